@@ -5,6 +5,8 @@
 
 mod backend;
 mod plugin;
+mod policy;
+mod tuning;
 
 use std::ffi::OsString;
 use std::ops::RangeInclusive;
@@ -15,7 +17,6 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use serde::Deserialize;
 
 use crate::keyspace::{self, KEY_BYTES_MAX};
-use crate::node::{ConfigLimits, ReadLevel, RedirectMode};
 use crate::push::Events;
 use crate::storage;
 
@@ -24,6 +25,8 @@ pub use self::plugin::{
     PluginBenchFlags, PluginCheckFlags, PluginCommand, PluginNewFlags, PluginTrialFlags,
     engine_option,
 };
+pub use self::policy::{ConfigLimits, ReadLevel, RedirectMode};
+pub use self::tuning::Tuning;
 
 /// Where clients connect by default.
 pub const ADDR: &str = "localhost:6379";

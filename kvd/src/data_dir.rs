@@ -10,15 +10,17 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::doors::Random;
+use crate::env::Random;
+#[doc(hidden)]
+pub use crate::fs::{replace_file, sync_dir, unfinished};
+use crate::ids::NodeId;
 use crate::incarnation::{Incarnation, Incarnations};
-use crate::raft::NodeId;
 
 const MAGIC: &str = "kvd-node";
 const FORMAT: u32 = 1;
@@ -633,45 +635,6 @@ fn new_identity(birth: &Birth, random: &Random) -> Identity {
         rebuilding: false,
         migrating: false,
     }
-}
-
-/// What a crash may leave beside a file that was being replaced.
-pub fn unfinished(path: &Path) -> PathBuf {
-    path.with_extension("tmp")
-}
-
-/// Replaces a file so that a crash leaves the old contents or the new ones.
-///
-/// # Errors
-///
-/// Writing, syncing or renaming failed.
-pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temporary = unfinished(path);
-    let mut file = OpenOptions::new()
-        .create(true)
-        .write(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)?;
-    crash_point!("file_created");
-    file.write_all(bytes)?;
-    crash_point!("file_written");
-    file.sync_all()?;
-    crash_point!("file_synced");
-    fs::rename(&temporary, path)?;
-    crash_point!("file_renamed");
-    let synced = sync_dir(path.parent().unwrap_or(Path::new(".")));
-    crash_point!("file_replaced");
-    synced
-}
-
-/// Makes created, renamed and removed names of a directory durable.
-///
-/// # Errors
-///
-/// The directory could not be opened or synced.
-pub fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
 }
 
 #[cfg(test)]

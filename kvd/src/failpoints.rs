@@ -51,7 +51,7 @@ mod points {
     use std::sync::{Once, OnceLock};
 
     /// Bugs that kvd itself must have for a test to look for them; most others are planted at its
-    /// doors.
+    /// env.
     pub const PLANTS: &[&str] = &[
         // A write that may be in the log is answered as one that did not happen.
         "wrong_refusal",

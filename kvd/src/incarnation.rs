@@ -7,8 +7,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::doors::Random;
-use crate::raft::codec::{Malformed, Reader};
+use crate::codec::{Malformed, Reader};
+use crate::env::Random;
 
 /// Starts whose ids are kept. A peer that has missed more of them cannot tell any more.
 const KEPT_MAX: usize = 256;

@@ -4,17 +4,20 @@
 #[macro_use]
 pub mod failpoints;
 
-pub mod clock;
+mod codec;
 pub mod command;
+mod compat;
 pub mod config;
 pub mod data_dir;
-pub mod doors;
+pub mod env;
 pub mod exit;
+mod exit_code;
+mod fs;
 mod hex;
+mod ids;
 pub mod incarnation;
 pub mod keyspace;
 pub mod metrics;
-pub mod net;
 pub mod node;
 pub mod offline;
 pub mod outcome;
@@ -24,3 +27,6 @@ pub mod resp;
 pub mod server;
 pub mod storage;
 pub mod timing;
+
+#[doc(hidden)]
+pub use self::compat::{clock, doors, net};

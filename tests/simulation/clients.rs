@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvd::doors::{Net, Random, Stream};
+use kvd::env::{Net, Random, Stream};
 use kvd::resp::{Reply, ReplyDecoder};
 use kvd_tests::history::{self, Op, PAIR, Record};
 use kvd_tests::lease::Lease;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kvd::doors::{Random, Wake, Workers, spawn};
+use kvd::env::{Random, Wake, Workers, spawn};
 use kvd::raft::log::{
     Body, Flushed, Journal, JournalState, MemoryDisk, MemoryJournal, SyncJob, Visit,
 };

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kvd::doors::Clock;
+use kvd::env::Clock;
 use kvd::keyspace::encoding;
 use kvd::storage::{
     Caps, Engine, EngineView, Feed, Flow, Limits, Mark, MemoryEngine, Op, Range, Read, Result,

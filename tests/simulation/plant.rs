@@ -1,5 +1,5 @@
 //! Bugs that are planted, each of them one that a server like this could have: a run with one must
-//! fail. They are planted at the doors, so that kvd itself holds no such code; those for which no door
+//! fail. They are planted in the environment, so that kvd itself holds no such code; those for which no door
 //! will do are in kvd's test builds alone (`kvd::failpoints::PLANTS`).
 
 use std::sync::OnceLock;

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use kvd::doors::Random;
+use kvd::env::Random;
 use kvd::resp::Reply;
 use kvd_tests::history::{Op, Record, keys};
 use tokio::time::{Instant, sleep, timeout};

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use kvd::data_dir::{Birth, DataDir};
-use kvd::doors::{Clock, Doors, NodeScope, Random};
+use kvd::env::{Clock, Env, NodeScope, Random};
 use kvd::node::{ConfigLimits, Node, Parts, ReadLevel, Role, Settings};
 use kvd::raft::log::LogStore;
 use kvd::raft::transport::NoAuth;
@@ -154,7 +154,7 @@ impl World {
         let random = Random::from_seed(self.random.next());
         let scope = NodeScope::new(random.clone(), true);
         let member = &mut self.members[n];
-        let doors = Doors {
+        let env = Env {
             net: self.wires.at(n),
             workers: Arc::new(Tasks {
                 random: random.clone(),
@@ -192,7 +192,7 @@ impl World {
                 join: Vec::new(),
             },
             dir,
-            doors: doors.clone(),
+            doors: env.clone(),
             raft_runtime: Handle::current(),
             io_runtime: Handle::current(),
             scope: scope.clone(),
@@ -210,12 +210,8 @@ impl World {
             }),
         };
         let starting = scope.spawn_on(&Handle::current(), async move {
-            let peers = doors
-                .net
-                .bind(&raft_addr(n))
-                .await
-                .expect("it can be bound");
-            let clients = doors
+            let peers = env.net.bind(&raft_addr(n)).await.expect("it can be bound");
+            let clients = env
                 .net
                 .bind(&client_addr(n))
                 .await
@@ -231,8 +227,8 @@ impl World {
                 },
                 ..ServerSettings::default()
             };
-            let server = Server::new(node.clone(), settings, doors);
-            kvd::doors::spawn(server::serve(server.clone(), clients));
+            let server = Server::new(node.clone(), settings, env);
+            kvd::env::spawn(server::serve(server.clone(), clients));
             Ok::<_, kvd::node::StartError>((node, server))
         });
         let started = timeout(Duration::from_secs(60), starting).await;

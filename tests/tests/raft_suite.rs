@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kvd::clock::SystemClock;
-use kvd::doors::{Doors, Random, Threads, stopwatch};
-use kvd::net::Tcp;
+use kvd::env::SystemClock;
+use kvd::env::Tcp;
+use kvd::env::{Env, Random, Threads, stopwatch};
 use kvd::raft::TypeConfig;
 use kvd::raft::executor::Executor;
 use kvd::raft::log::{Identity, Journal as _, LogStore, MemoryDisk, MemoryJournal};
@@ -58,7 +58,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Ove
         for folder in ["log", "engine", "snapshots"] {
             std::fs::create_dir(temp.path().join(folder)).unwrap();
         }
-        let doors = Doors {
+        let env = Env {
             net: Arc::new(Tcp),
             workers: Arc::new(Threads),
             clock: Arc::new(SystemClock),
@@ -70,7 +70,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Ove
         let dir = Arc::new(SnapshotDir::open(&temp.path().join("snapshots")).unwrap());
         let durable = recover(&store, &dir).unwrap();
         let machine = StateMachine::start(
-            &doors,
+            &env,
             store.clone(),
             log_of_everything(),
             dir,

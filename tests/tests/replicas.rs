@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvd::command::{self, Call};
-use kvd::doors::stopwatch;
+use kvd::env::stopwatch;
 use kvd::exit;
 use kvd::keyspace::{Limits, Txn};
 use kvd::raft::position::Position;

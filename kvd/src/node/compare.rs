@@ -34,17 +34,17 @@ impl Core {
             Err(reply) => return reply,
         };
         let deadline = Instant::now() + PATIENCE;
-        let asked: Vec<_> = self
-            .members()
-            .into_iter()
-            .map(|(id, member)| {
-                let (core, name) = (self.clone(), member.name.clone());
-                let answer = crate::doors::spawn(async move {
-                    core.digest_of(id, &member, index, deadline).await
-                });
-                (name, answer)
-            })
-            .collect();
+        let asked: Vec<_> =
+            self.members()
+                .into_iter()
+                .map(|(id, member)| {
+                    let (core, name) = (self.clone(), member.name.clone());
+                    let answer = crate::env::spawn(async move {
+                        core.digest_of(id, &member, index, deadline).await
+                    });
+                    (name, answer)
+                })
+                .collect();
         let mut found = Vec::with_capacity(asked.len());
         for (name, answer) in asked {
             let digest = answer.await.unwrap_or_else(|error| Err(error.to_string()));

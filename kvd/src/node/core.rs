@@ -20,7 +20,7 @@ use super::propose::Proposer;
 use super::publish::Published;
 use super::read::Barrier;
 use super::{NodeMetrics, OnFatal, Settings};
-use crate::doors::Doors;
+use crate::env::Env;
 use crate::raft::log::LogStore;
 use crate::raft::state_machine::{Observer, StateMachine};
 use crate::raft::transport::{CallError, RaftSlot, RequestClient};
@@ -66,7 +66,7 @@ pub(super) struct Core {
     pub(super) id: NodeId,
     pub(super) cluster: u128,
     pub(super) settings: Settings,
-    pub(super) doors: Doors,
+    pub(super) env: Env,
     /// Where Raft runs.
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) raft: Raft,
@@ -201,7 +201,7 @@ impl Core {
 
     /// The leader's time in `term`.
     pub(super) fn leader_time(&self, term: u64) -> u64 {
-        let (now, wall) = (Instant::now(), self.doors.clock.wall_ms());
+        let (now, wall) = (Instant::now(), self.env.clock.wall_ms());
         let mut time = self.time.lock().expect("no panic while held");
         match &mut *time {
             Some((of, time)) if *of == term => time.now(now, wall),

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 
 use super::core::{Core, Leadership};
 use crate::command::{self, Flags};
-use crate::doors;
+use crate::env;
 use crate::raft::entry::Group;
 use crate::storage::Caps;
 
@@ -216,7 +216,7 @@ impl Core {
                 }
                 guard.is_below()
             };
-            let below = doors::blocking(&*self.doors.workers, looked).await == Some(true);
+            let below = env::blocking(&*self.env.workers, looked).await == Some(true);
             let leads = matches!(self.leadership(), Leadership::Mine { .. });
             let crossed = below && !was_below;
             was_below = below;

@@ -136,14 +136,14 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::doors;
+    use crate::env;
 
     #[tokio::test(start_paused = true)]
     async fn those_on_their_way_back_are_waited_for() {
         let (gathering, waiting) = (Arc::new(Gathering::new()), Arc::new(AtomicUsize::new(10)));
         let began = Instant::now();
         let (own, count) = (gathering.clone(), waiting.clone());
-        doors::spawn(async move {
+        env::spawn(async move {
             for _ in 0..6 {
                 tokio::task::yield_now().await;
                 own.pushed(count.fetch_add(1, Ordering::SeqCst) + 1);

@@ -86,10 +86,10 @@ impl Core {
 
     async fn greet(&self, id: NodeId, member: &Member, was_member: bool) -> Answer {
         let deadline = Instant::now() + RETRY_AFTER;
-        let before = self.doors.clock.wall_ms();
+        let before = self.env.clock.wall_ms();
         let request = Request::Greet { member: was_member };
         let answer = self.ask(id, member, &request, deadline).await;
-        let after = self.doors.clock.wall_ms();
+        let after = self.env.clock.wall_ms();
         match answer {
             // It looked at its clock somewhere between the two.
             Ok(Response::Greeting { wall_ms }) => Answer::Offset(outside(wall_ms, before, after)),
@@ -100,7 +100,7 @@ impl Core {
 
     /// Answers a node's greeting.
     pub(super) async fn greeted(&self, from: NodeId, was_member: bool) -> Response {
-        let wall_ms = self.doors.clock.wall_ms();
+        let wall_ms = self.env.clock.wall_ms();
         let unknown = self.members().iter().all(|(id, _)| *id != from);
         // It may have come in under a leader that this node has not heard of; what is applied after
         // a read's barrier holds every change that was answered by now.

@@ -10,7 +10,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::core::{Core, Leadership};
 use super::membership::LEVEL_ENTRIES;
-use crate::doors;
+use crate::env;
 use crate::keyspace::View;
 use crate::raft::log::HELD_LOGS_MAX;
 use crate::raft::state_machine::Progress;
@@ -77,7 +77,7 @@ impl Core {
             0 => 0,
             _ => progress.time_ms,
         };
-        let look = doors::blocking(&*self.doors.workers, move || {
+        let look = env::blocking(&*self.env.workers, move || {
             let view = core.machine.store().read().ok()?;
             View::new(&view, 0, 0)
                 .and_then(|view| view.next_expiry(from_ms))
@@ -128,7 +128,7 @@ impl Core {
                 self.disk.sync_begins();
                 let kept = self.machine.make_durable().await;
                 let guard = self.disk.clone();
-                doors::blocking(&*self.doors.workers, move || guard.sync_ended()).await;
+                env::blocking(&*self.env.workers, move || guard.sync_ended()).await;
                 if let Err(error) = kept {
                     if durable_engine {
                         return;
@@ -142,7 +142,7 @@ impl Core {
             } else if applied <= durable && synced.elapsed() >= SYNC_INTERVAL_IDLE {
                 // Entries that a leader sends again and again must not count for ever.
                 let guard = self.disk.clone();
-                doors::blocking(&*self.doors.workers, move || guard.nothing_to_write()).await;
+                env::blocking(&*self.env.workers, move || guard.nothing_to_write()).await;
                 synced = Instant::now();
             }
             if too_long {

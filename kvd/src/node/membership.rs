@@ -19,7 +19,7 @@ use super::core::{AskError, Core, Leadership};
 use super::peer::{Request, Response};
 use super::types::{JoinRequest, ReadLevel, Reading};
 use crate::config::{is_loopback, is_wildcard, reachable};
-use crate::doors;
+use crate::env;
 use crate::outcome::{self, Fate};
 use crate::raft::entry::GroupBuilder;
 use crate::raft::executor::{META_DELETE, META_SET};
@@ -477,7 +477,7 @@ impl Core {
             return Ok(());
         };
         let target = raft_addr.to_owned();
-        let here = doors::blocking(&*self.doors.workers, move || is_here(&target));
+        let here = env::blocking(&*self.env.workers, move || is_here(&target));
         if here.await.unwrap_or(true) {
             return Ok(());
         }
@@ -893,7 +893,7 @@ impl Core {
 
     async fn applied_intents(&self) -> Result<Vec<JoinRequest>, Undone> {
         let store = self.machine.store().clone();
-        let found = doors::blocking(&*self.doors.workers, move || {
+        let found = env::blocking(&*self.env.workers, move || {
             // Times matter to keys alone.
             let reading = Reading::new(store.read()?, 0, 0);
             reading.view()?.systems(JOIN_INTENTS)

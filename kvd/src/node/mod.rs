@@ -7,6 +7,7 @@ mod backend;
 mod compare;
 mod core;
 mod disk;
+pub(crate) mod error;
 mod gather;
 mod greeting;
 mod leader_time;
@@ -37,6 +38,7 @@ use tokio::time::{Instant, timeout};
 use self::announce::Moved;
 use self::core::{Core, Leadership, Watcher};
 use self::disk::DiskGuard;
+pub use self::error::StartError;
 pub use self::membership::JOIN_INTENTS;
 #[doc(hidden)]
 pub use self::peer::fuzz_requests;
@@ -48,12 +50,13 @@ pub use self::types::{
     ConfigLimits, Early, JoinRequest, MemberStatus, ReadLevel, Reading, RedirectMode, Role, Status,
     Written,
 };
-use crate::data_dir::{Addresses, DataDir, DataDirError, Identity, Stage};
-use crate::doors::{Doors, NodeScope};
+use crate::config::Tuning;
+use crate::data_dir::{Addresses, DataDir, Identity, Stage};
+use crate::env::{Env, NodeScope};
 use crate::outcome;
 use crate::push::{Audience, Message};
 use crate::raft::entry::Group;
-use crate::raft::executor::{Executor, Stop};
+use crate::raft::executor::Executor;
 use crate::raft::log::{self, LogStore};
 use crate::raft::replay::{ReplayError, replay};
 use crate::raft::snapshot::SnapshotDir;
@@ -142,42 +145,6 @@ impl NodeMetrics {
     }
 }
 
-/// Why a node could not start.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// The data directory.
-    #[error(transparent)]
-    DataDir(#[from] DataDirError),
-    /// The engine.
-    #[error("backend: {}{}", .0, remedy(.0))]
-    Engine(storage::Error),
-    /// The log.
-    #[error(transparent)]
-    Log(#[from] log::OpenError),
-    /// Log and state do not fit together.
-    #[error(transparent)]
-    Restart(#[from] log::RestartError),
-    /// The state.
-    #[error("state: {0}")]
-    State(Stop),
-    /// Snapshot files.
-    #[error("snapshots: {0}")]
-    Io(#[from] io::Error),
-    /// Raft itself.
-    #[error("raft: {0}")]
-    Raft(String),
-}
-
-/// What to do about an engine's error, behind its message: engines know of no members.
-fn remedy(error: &storage::Error) -> &'static str {
-    match error.kind() {
-        storage::ErrorKind::Corruption => {
-            "; in a cluster, wipe this node's data directory and join it again as a new member"
-        }
-        _ => "",
-    }
-}
-
 /// A running node; cheap to clone.
 #[derive(Clone)]
 pub struct Node {
@@ -185,8 +152,9 @@ pub struct Node {
 }
 
 struct Shared {
+    tuning: Tuning,
     settings: Settings,
-    doors: Doors,
+    env: Env,
     scope: Arc<NodeScope>,
     runtime: tokio::runtime::Handle,
     io: tokio::runtime::Handle,
@@ -225,8 +193,8 @@ pub struct Parts {
     pub settings: Settings,
     /// Its locked data directory.
     pub dir: DataDir,
-    /// Its doors to the world.
-    pub doors: Doors,
+    /// Its environment.
+    pub doors: Env,
     /// Where Raft runs: a runtime that nothing else blocks.
     pub raft_runtime: tokio::runtime::Handle,
     /// Where everything else runs.
@@ -252,12 +220,26 @@ impl Node {
     /// See [`StartError`].
     pub async fn start(
         parts: Parts,
-        listener: Box<dyn crate::doors::Listener>,
+        listener: Box<dyn crate::env::Listener>,
+    ) -> Result<Self, StartError> {
+        Self::start_tuned(parts, Tuning::default(), listener).await
+    }
+
+    /// [`start`](Self::start) with other than the default tuning.
+    ///
+    /// # Errors
+    ///
+    /// See [`StartError`].
+    pub async fn start_tuned(
+        parts: Parts,
+        tuning: Tuning,
+        listener: Box<dyn crate::env::Listener>,
     ) -> Result<Self, StartError> {
         let disk = DiskGuard::new(parts.dir.path(), parts.settings.free_bytes_min)?;
         let shared = Arc::new(Shared {
+            tuning,
             settings: parts.settings,
-            doors: parts.doors,
+            env: parts.doors,
             scope: parts.scope,
             runtime: parts.raft_runtime,
             io: parts.io_runtime,
@@ -356,6 +338,11 @@ impl Node {
         if let Ok(_one) = self.shared.life.try_lock() {
             { self.shared.dir.lock().expect("no panic while held") }.let_go();
         }
+    }
+
+    /// The tuning that the node was started with.
+    pub fn tuning(&self) -> &Tuning {
+        &self.shared.tuning
     }
 
     /// Who this node is.
@@ -681,7 +668,7 @@ impl Node {
         Ok(())
     }
 
-    fn serve_peers(&self, listener: Box<dyn crate::doors::Listener>) {
+    fn serve_peers(&self, listener: Box<dyn crate::env::Listener>) {
         let shared = self.shared.clone();
         let port = Arc::new(PeerPort { node: self.clone() });
         let context = Arc::new(shared.context(port.clone()));
@@ -813,7 +800,7 @@ impl Shared {
                 group: 0,
                 node: identity.node,
             },
-            Arc::new(move |reason: &str| fatal(crate::exit::IO, reason)),
+            Arc::new(move |reason: &str| fatal(crate::exit_code::IO, reason)),
         )?;
         crash_point!("open_log_after");
         let newest_spool = snapshots.complete()?.last().map(|(index, _)| *index);
@@ -823,7 +810,7 @@ impl Shared {
             log.drop_contradicted(applied).await?;
         }
         log.check_restart(applied, newest_spool, identity.stage == Stage::Founded)?;
-        let replayed = replay(&log, &mut executor, &*self.doors.workers).await;
+        let replayed = replay(&log, &mut executor, &*self.env.workers).await;
         let replayed = replayed.map_err(|error| match error {
             ReplayError::Stop(stop) => StartError::State(stop),
             ReplayError::Log(error) => log::OpenError::of(&log_dir, error).into(),
@@ -838,7 +825,7 @@ impl Shared {
             fatal: self.fatal.clone(),
         });
         let machine = StateMachine::start(
-            &self.doors,
+            &self.env,
             store,
             log.clone(),
             snapshots,
@@ -868,7 +855,7 @@ impl Shared {
                 name: identity.name.clone(),
                 ..self.settings.clone()
             },
-            doors: self.doors.clone(),
+            env: self.env.clone(),
             runtime: self.runtime.clone(),
             raft: raft.clone(),
             log,
@@ -981,7 +968,7 @@ impl Shared {
     fn note(&self, change: impl FnOnce(&mut Identity)) {
         let noted = self.dir.lock().expect("no panic while held").update(change);
         if let Err(error) = noted {
-            (self.fatal)(crate::exit::IO, &error.to_string());
+            (self.fatal)(crate::exit_code::IO, &error.to_string());
         }
     }
 
@@ -998,7 +985,7 @@ impl Shared {
             },
         };
         // It ends this task too.
-        crate::doors::spawn(async move { port.removed().await });
+        crate::env::spawn(async move { port.removed().await });
     }
 
     /// Tells the cluster when this node was told to be elsewhere than before.
@@ -1027,13 +1014,13 @@ impl Shared {
 
     fn context(&self, gate: Arc<PeerPort>) -> transport::Context {
         transport::Context {
-            net: self.doors.net.clone(),
+            net: self.env.net.clone(),
             gate,
             auth: self.auth.clone(),
             limits: self.wire.clone(),
             io: self.io.clone(),
             raft: self.runtime.clone(),
-            workers: self.doors.workers.clone(),
+            workers: self.env.workers.clone(),
         }
     }
 
@@ -1048,7 +1035,10 @@ impl Shared {
             && !*self.stopped.borrow()
             && !*self.stopping.borrow()
         {
-            (self.fatal)(crate::exit::PANIC, &format!("raft has stopped: {error}"));
+            (self.fatal)(
+                crate::exit_code::PANIC,
+                &format!("raft has stopped: {error}"),
+            );
         }
     }
 }

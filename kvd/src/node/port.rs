@@ -14,8 +14,8 @@ use super::core::{Core, Leadership};
 use super::membership::taken_out;
 use super::peer::{Request, Response};
 use crate::data_dir::Stage;
-use crate::doors::BoxFuture;
-use crate::exit;
+use crate::env::BoxFuture;
+use crate::exit_code;
 use crate::keyspace::State;
 use crate::push::Message;
 use crate::raft::entry::FEATURE_LEVEL;
@@ -136,7 +136,7 @@ impl transport::Gate for PeerPort {
             node: self.node.clone(),
         };
         let reason = refusal.text.clone();
-        crate::doors::spawn(async move {
+        crate::env::spawn(async move {
             let _one = port.node.shared.life.lock().await;
             if port.withdraw().await {
                 tracing::error!(%reason, "this node serves no more");
@@ -154,7 +154,7 @@ impl PeerPort {
             node: self.node.clone(),
         };
         let (peer, target) = (hello.sender.name.clone(), hello.target);
-        crate::doors::spawn(async move {
+        crate::env::spawn(async move {
             let shared = &port.node.shared;
             // Who looks for a member dials again.
             let Ok(_one) = shared.life.try_lock() else {
@@ -171,7 +171,7 @@ impl PeerPort {
                 shared.settings.addresses(),
             );
             if let Err(error) = waiting {
-                (shared.fatal)(exit::IO, &error.to_string());
+                (shared.fatal)(exit_code::IO, &error.to_string());
                 return;
             }
             tracing::error!(
@@ -225,7 +225,7 @@ impl transport::RequestHandler for PeerPort {
                 }
                 // A change of life goes on when the peer that asked for it is gone.
                 Ok(request @ (Request::Adopt { .. } | Request::Removed)) => {
-                    let changed = crate::doors::spawn(async move {
+                    let changed = crate::env::spawn(async move {
                         port.answer(from.node, request, stranger).await
                     });
                     changed.await.unwrap_or(Response::Unknown)
@@ -296,7 +296,7 @@ impl PeerPort {
         // One request after the other, also where the connection of the one before has ended.
         let turn = shared.publishing.clone().lock_owned().await;
         let (done, wait) = oneshot::channel();
-        crate::doors::spawn_on(&self.node.shared.io, async move {
+        crate::env::spawn_on(&self.node.shared.io, async move {
             let _turn = turn;
             for message in &messages {
                 shared.audience.topics.publish(message);
@@ -335,13 +335,13 @@ impl PeerPort {
                 shared.settings.addresses(),
             );
             if let Err(error) = adopted {
-                (shared.fatal)(exit::of_data_dir(&error), &error.to_string());
+                (shared.fatal)(exit_code::of_data_dir(&error), &error.to_string());
                 return Response::Refused;
             }
             tracing::info!(cluster = %format!("{cluster:032x}"), %name, "taken in by a cluster");
             crash_point!("adopt_wiped");
             if let Err(error) = self.node.open().await {
-                (shared.fatal)(exit::of_start(&error), &error.to_string());
+                (shared.fatal)(super::error::of_start(&error), &error.to_string());
                 return Response::Refused;
             }
         }
@@ -405,7 +405,7 @@ impl PeerPort {
             .expect("no panic while held")
             .update(|identity| identity.stage = Stage::Removed);
         if let Err(error) = update {
-            (shared.fatal)(exit::of_data_dir(&error), &error.to_string());
+            (shared.fatal)(exit_code::of_data_dir(&error), &error.to_string());
             return Response::Refused;
         }
         crash_point!("removed_noted");

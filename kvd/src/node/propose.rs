@@ -26,7 +26,7 @@ use super::disk::grows;
 use super::gather::Gathering;
 use super::peer::{Request, Response};
 use super::types::{Early, Written};
-use crate::doors;
+use crate::env;
 use crate::outcome;
 use crate::raft::entry::{self, Group, Stamp};
 use crate::raft::{Member, NodeId, Proposal, ReplySlot, TypeConfig};
@@ -377,7 +377,7 @@ impl Core {
                         jobs.into_iter().partition(|job| job.term.is_some());
                     refuse(forwarded);
                     if !own.is_empty() {
-                        doors::spawn(self.clone().forward(term, id, member, own, permit));
+                        env::spawn(self.clone().forward(term, id, member, own, permit));
                     }
                 }
                 Leadership::Nobody => {
@@ -413,7 +413,7 @@ impl Core {
         let stamp = Stamp {
             level: entry::FEATURE_LEVEL,
             time_ms: self.leader_time(term),
-            seed: self.doors.random.next(),
+            seed: self.env.random.next(),
             limits: self.settings.limits.keyspace(),
         };
         let now = Instant::now();
@@ -525,7 +525,7 @@ impl Core {
             _ if planted!("sent_again") => self.try_again(jobs),
             _ => {
                 for (job, applied) in jobs.into_iter().zip(applied) {
-                    doors::spawn(
+                    env::spawn(
                         self.clone()
                             .resolve(term, installed, job, applied, deadline),
                     );

@@ -28,8 +28,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::core::{Core, Leadership};
 use super::peer::{Request, Response};
 use super::types::{ReadLevel, Reading};
-use crate::doors;
-use crate::exit;
+use crate::env;
+use crate::exit_code;
 use crate::outcome;
 use crate::raft::entry::GroupBuilder;
 use crate::raft::position::Position;
@@ -233,7 +233,10 @@ impl Core {
     pub(super) fn engine_failed(&self, error: &storage::Error) {
         match error.kind() {
             ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Corruption | ErrorKind::Panic => {
-                (self.fatal)(exit::of_engine(error), &format!("engine read: {error}"));
+                (self.fatal)(
+                    exit_code::of_engine(error),
+                    &format!("engine read: {error}"),
+                );
             }
             ErrorKind::Closed => {}
             _ => tracing::error!(%error, "an engine read failed"),
@@ -274,7 +277,7 @@ impl Core {
             }
             let readers = std::mem::take(&mut *barrier.waiting());
             let core = self.clone();
-            doors::spawn(async move {
+            env::spawn(async move {
                 let point = timeout_at(first + hold, core.round()).await;
                 drop(permit);
                 core.barrier.ended.notify_waiters();

@@ -2,31 +2,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+pub use crate::config::{ConfigLimits, ReadLevel, RedirectMode};
 use crate::keyspace::{self, State, View};
 use crate::raft::Member;
 use crate::raft::NodeId;
 use crate::resp::Reply;
 use crate::storage::ReadView;
-
-/// How fresh a read is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ReadLevel {
-    /// Sees every write that was acknowledged before the read began.
-    Linearizable,
-    /// Whatever this node has applied, but at least the connection's own writes.
-    Local,
-}
-
-/// What a node does with a write that another one must lead.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RedirectMode {
-    /// `MOVED` for connections that know of clusters, forwarding for the others.
-    Auto,
-    /// Always forward.
-    Forward,
-    /// Always `MOVED`.
-    Redirect,
-}
 
 /// A node's part in its cluster at this moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -165,27 +146,6 @@ pub struct JoinRequest {
     pub raft_addr: String,
     /// Whether it shall vote; one that does not holds the data and serves reads.
     pub voter: bool,
-}
-
-/// Sizes that are checked before a command enters the log, in bytes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct ConfigLimits {
-    /// Longest key.
-    pub key_bytes_max: usize,
-    /// Longest value.
-    pub value_bytes_max: usize,
-    /// Largest group of commands.
-    pub group_bytes_max: usize,
-}
-
-impl ConfigLimits {
-    /// Those of keys and values, as commands know them.
-    pub fn keyspace(&self) -> keyspace::Limits {
-        keyspace::Limits {
-            key_bytes_max: self.key_bytes_max as u64,
-            value_bytes_max: self.value_bytes_max as u64,
-        }
-    }
 }
 
 /// Is shown the replies of a group by the thread that has them, ahead of the outcome; dropped

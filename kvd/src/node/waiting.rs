@@ -12,7 +12,7 @@ use super::peer::{Request, Response};
 use super::port::PeerPort;
 use super::{JoinRequest, Node};
 use crate::data_dir::{Stage, new_ids};
-use crate::exit;
+use crate::exit_code;
 use crate::outcome::{self, Fate};
 use crate::raft::transport::{CallError, RequestClient};
 use crate::resp::Reply;
@@ -25,7 +25,7 @@ impl Node {
     pub async fn found(&self) -> Reply {
         let node = self.clone();
         // What is begun goes on when the client is gone.
-        let founded = crate::doors::spawn(async move { node.found_here().await });
+        let founded = crate::env::spawn(async move { node.found_here().await });
         founded.await.unwrap_or_else(|_| internal())
     }
 
@@ -118,17 +118,17 @@ impl Node {
         if identity.stage != Stage::Joining || identity.cluster != 0 {
             return self.unready();
         }
-        let (_, cluster) = new_ids(&shared.doors.random);
+        let (_, cluster) = new_ids(&shared.env.random);
         let noted = { shared.dir.lock().expect("no panic while held") }.update(|identity| {
             identity.cluster = cluster;
             identity.stage = Stage::Founding;
         });
         if let Err(error) = noted {
-            (shared.fatal)(exit::of_data_dir(&error), &error.to_string());
+            (shared.fatal)(exit_code::of_data_dir(&error), &error.to_string());
             return internal();
         }
         if let Err(error) = self.open().await {
-            (shared.fatal)(exit::of_start(&error), &error.to_string());
+            (shared.fatal)(super::error::of_start(&error), &error.to_string());
             return internal();
         }
         Reply::simple(format!("OK {cluster:032x}"))

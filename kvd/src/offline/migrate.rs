@@ -243,7 +243,7 @@ mod tests {
 
     use super::*;
     use crate::data_dir::Birth;
-    use crate::doors::Random;
+    use crate::env::Random;
     use crate::offline::restore_snapshot;
     use crate::raft::entry::{self, GroupBuilder, Rule, Stamp};
     use crate::raft::snapshot;

@@ -7,7 +7,7 @@ use openraft::EntryPayload;
 use super::{Error, State, engine_failed, fits, undamaged};
 use crate::config;
 use crate::data_dir::{Addresses, Birth, DataDir, Stage, new_ids};
-use crate::doors::Random;
+use crate::env::Random;
 use crate::keyspace::{Limits, View};
 use crate::node::{JOIN_INTENTS, OpenEngine};
 use crate::raft::entry::{self, GroupBuilder, Stamp};

@@ -9,14 +9,10 @@ use bytes::Bytes;
 use openraft::{EntryPayload, Membership};
 
 use super::types::{LogId, Member, NodeId, Proposal, StoredMembership, Vote, log_id};
+pub use crate::codec::{Malformed, Reader};
 
 /// A payload of the log: blank, a proposal, or a membership.
 pub type Payload = EntryPayload<Proposal, NodeId, Member>;
-
-/// Bytes that are not what they should be.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("malformed {0}")]
-pub struct Malformed(pub &'static str);
 
 type Result<T> = std::result::Result<T, Malformed>;
 
@@ -26,118 +22,6 @@ const PAYLOAD_MEMBERSHIP: u8 = 2;
 
 /// Longest name or address of a member, in bytes.
 pub const MEMBER_TEXT_BYTES_MAX: usize = 4096;
-
-/// Reads fixed-width fields from the front of a buffer; values are slices of it, not copies.
-pub struct Reader {
-    bytes: Bytes,
-}
-
-impl Reader {
-    /// Reads `bytes` from its start.
-    pub fn new(bytes: Bytes) -> Self {
-        Reader { bytes }
-    }
-
-    /// The next `n` bytes.
-    ///
-    /// # Errors
-    ///
-    /// Fewer are left.
-    pub fn take(&mut self, n: usize, what: &'static str) -> Result<Bytes> {
-        if self.bytes.len() < n {
-            return Err(Malformed(what));
-        }
-        Ok(self.bytes.split_to(n))
-    }
-
-    fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N]> {
-        let bytes = self.take(N, what)?;
-        Ok(bytes
-            .as_ref()
-            .try_into()
-            .expect("exactly N bytes were taken"))
-    }
-
-    /// One byte.
-    ///
-    /// # Errors
-    ///
-    /// Nothing is left.
-    pub fn u8(&mut self, what: &'static str) -> Result<u8> {
-        Ok(self.array::<1>(what)?[0])
-    }
-
-    /// A 16-bit number.
-    ///
-    /// # Errors
-    ///
-    /// Fewer than two bytes are left.
-    pub fn u16(&mut self, what: &'static str) -> Result<u16> {
-        Ok(u16::from_le_bytes(self.array(what)?))
-    }
-
-    /// A 32-bit number.
-    ///
-    /// # Errors
-    ///
-    /// Fewer than four bytes are left.
-    pub fn u32(&mut self, what: &'static str) -> Result<u32> {
-        Ok(u32::from_le_bytes(self.array(what)?))
-    }
-
-    /// A 64-bit number.
-    ///
-    /// # Errors
-    ///
-    /// Fewer than eight bytes are left.
-    pub fn u64(&mut self, what: &'static str) -> Result<u64> {
-        Ok(u64::from_le_bytes(self.array(what)?))
-    }
-
-    /// A value with a 32-bit length in front.
-    ///
-    /// # Errors
-    ///
-    /// Fewer bytes are left than promised.
-    pub fn blob(&mut self, what: &'static str) -> Result<Bytes> {
-        let len = self.u32(what)? as usize;
-        self.take(len, what)
-    }
-
-    /// UTF-8 text with a 16-bit length in front.
-    ///
-    /// # Errors
-    ///
-    /// Fewer bytes are left than promised, or they are not UTF-8.
-    pub fn text(&mut self, what: &'static str) -> Result<String> {
-        let len = self.u16(what)? as usize;
-        let bytes = self.take(len, what)?;
-        String::from_utf8(bytes.to_vec()).map_err(|_| Malformed(what))
-    }
-
-    /// All that is left.
-    pub fn rest(self) -> Bytes {
-        self.bytes
-    }
-
-    /// How many bytes are left.
-    pub fn remaining(&self) -> usize {
-        self.bytes.len()
-    }
-
-    /// Nothing may be left.
-    ///
-    /// # Errors
-    ///
-    /// Something is.
-    pub fn finish(self, what: &'static str) -> Result<()> {
-        if self.bytes.is_empty() {
-            Ok(())
-        } else {
-            Err(Malformed(what))
-        }
-    }
-}
 
 /// Writes a value with a 32-bit length in front.
 pub fn put_blob(out: &mut Vec<u8>, bytes: &[u8]) {

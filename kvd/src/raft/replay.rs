@@ -20,7 +20,7 @@ use super::log::LogStore;
 use super::speculation::Speculation;
 use super::types::{Entry, LogId};
 use crate::command;
-use crate::doors::Workers;
+use crate::env::Workers;
 use crate::keyspace::{View, encoding};
 use crate::storage::{Read as _, Store};
 

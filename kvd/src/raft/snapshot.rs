@@ -23,7 +23,7 @@ use super::position::Position;
 use super::spool::{SnapshotMeta, SnapshotSink, Spool, SpoolWriter};
 use super::steady::Steady;
 use super::types::LogId;
-use crate::data_dir::sync_dir;
+use crate::fs::sync_dir;
 use crate::keyspace::stream;
 use crate::storage::{Mark, ReadView, Store};
 

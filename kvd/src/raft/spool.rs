@@ -9,7 +9,7 @@ use openraft::type_config::alias::SnapshotMetaOf;
 use super::log::Hold;
 use super::shrink;
 use super::types::{NodeId, TypeConfig};
-use crate::doors::BoxFuture;
+use crate::env::BoxFuture;
 
 /// What Raft calls the meta of a snapshot: the last entry it covers, and the membership.
 pub type SnapshotMeta = SnapshotMetaOf<TypeConfig>;

@@ -24,8 +24,8 @@ use super::snapshot::{self, SnapshotDir, meta_of};
 use super::spool::{SnapshotData, SnapshotMeta, SnapshotSource, Spool};
 use super::storing::Storing;
 use super::types::{LogId, NodeId, StoredMembership, TypeConfig};
-use crate::doors::{BoxFuture, Doors, Worker};
-use crate::exit;
+use crate::env::{BoxFuture, Env, Worker};
+use crate::exit_code;
 use crate::resp::Reply;
 use crate::storage::{self, Caps, ReadView, Store};
 
@@ -184,7 +184,7 @@ impl StateMachine {
     ///
     /// The engine failed, or was written by a newer version.
     pub fn start(
-        doors: &Doors,
+        env: &Env,
         store: Arc<Store>,
         log: LogStore,
         dir: Arc<SnapshotDir>,
@@ -213,7 +213,7 @@ impl StateMachine {
             expired: AtomicU64::new(0),
         });
         let (from, files, state) = (store.clone(), dir.clone(), shared.clone());
-        let snapshots = Worker::start(&*doors.workers, "kvd-snapshot", move |jobs| {
+        let snapshots = Worker::start(&*env.workers, "kvd-snapshot", move |jobs| {
             for job in jobs {
                 spool(job, &from, &files, &state.digests);
             }
@@ -228,14 +228,14 @@ impl StateMachine {
             Ok(())
         }));
         let storing = Storing::start(
-            doors,
+            env,
             store.clone(),
             shared.clone(),
             log.clone(),
             observer.clone(),
         );
         let (state, phases, later) = (shared.clone(), log.clone(), storing.clone());
-        let apply = Worker::start(&*doors.workers, "kvd-apply", move |jobs| {
+        let apply = Worker::start(&*env.workers, "kvd-apply", move |jobs| {
             for job in jobs {
                 if !run(job, &mut executor, &state, &phases, &later, &*observer) {
                     return false;
@@ -504,7 +504,7 @@ fn run(
     observer: &dyn Observer,
 ) -> bool {
     let fail = |error: String, done: oneshot::Sender<io::Result<()>>| {
-        observer.stopped(exit::IO, &error);
+        observer.stopped(exit_code::IO, &error);
         // The receiver may be gone already, with the Raft task that waited.
         drop(done.send(Err(io::Error::other(error))));
         false

@@ -19,8 +19,8 @@ use super::snapshot;
 use super::spool::Spool;
 use super::state_machine::{Observer, Shared};
 use super::types::LogId;
-use crate::doors::{Doors, Worker};
-use crate::exit;
+use crate::env::{Env, Worker};
+use crate::exit_code;
 use crate::keyspace::{Failure, State, sweep};
 use crate::storage::{self, Amount, Caps, ErrorKind, Store};
 
@@ -183,7 +183,7 @@ struct Hands {
 
 impl Storing {
     pub(super) fn start(
-        doors: &Doors,
+        env: &Env,
         store: Arc<Store>,
         shared: Arc<Shared>,
         log: LogStore,
@@ -206,7 +206,7 @@ impl Storing {
             sweeping: (0, Vec::new()),
         };
         let again = asked.clone();
-        let worker = Worker::start(&*doors.workers, "kvd-store", move |jobs| {
+        let worker = Worker::start(&*env.workers, "kvd-store", move |jobs| {
             for job in jobs {
                 if matches!(job, Job::Some) {
                     again.store(false, Ordering::Release);
@@ -331,8 +331,8 @@ fn ended() -> io::Error {
 /// What a batch that its engine does not take is written again by each start.
 fn of_engine(error: &storage::Error) -> i32 {
     match error.kind() {
-        ErrorKind::TooLarge => exit::CONFIG,
-        _ => exit::IO,
+        ErrorKind::TooLarge => exit_code::CONFIG,
+        _ => exit_code::IO,
     }
 }
 
@@ -359,7 +359,7 @@ impl Hands {
                     Err(error) => {
                         let code = match &error {
                             Failure::Engine(error) => of_engine(error),
-                            _ => exit::IO,
+                            _ => exit_code::IO,
                         };
                         self.fail(code, &format!("engine: {error}"))
                     }
@@ -388,7 +388,7 @@ impl Hands {
                     }
                     Err(error) => {
                         let reason = format!("snapshot installation: {error}");
-                        self.fail(exit::IO, &reason);
+                        self.fail(exit_code::IO, &reason);
                         drop(done.send(Err(io::Error::other(reason))));
                         false
                     }

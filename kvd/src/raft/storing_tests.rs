@@ -18,8 +18,8 @@ use super::state_machine::{Observer, StateMachine};
 use super::storing::{WAITING_MAX, full_of};
 use super::suite_tests::{Unseen, log_of_everything, machine_of, machine_over};
 use super::types::{Entry, Proposal, TypeConfig, log_id};
-use crate::doors::Threads;
-use crate::exit;
+use crate::env::Threads;
+use crate::exit_code;
 use crate::keyspace::{Limits, View};
 use crate::resp::Reply;
 use crate::storage::test_engine::TestEngine;
@@ -131,7 +131,7 @@ async fn an_engine_that_stands_still_delays_no_reply() {
     );
     apply(&mut machine, set(1, "a", "1")).await;
     let storing = machine.clone();
-    let storing = crate::doors::spawn(async move { storing.store_all().await });
+    let storing = crate::env::spawn(async move { storing.store_all().await });
     tokio::task::block_in_place(|| barrier.wait_for_one());
     // The engine has begun to write, and does not end.
     for index in 2..=100 {
@@ -251,7 +251,7 @@ async fn an_engine_that_fails_to_store_stops_the_node_once() {
     let stopped = observer.stopped.lock().unwrap();
     assert_eq!(stopped.len(), 1);
     let (code, reason) = &stopped[0];
-    assert_eq!(*code, exit::IO);
+    assert_eq!(*code, exit_code::IO);
     assert!(reason.contains("the disk is gone"), "{stopped:?}");
 }
 

@@ -14,9 +14,9 @@ use super::snapshot::SnapshotDir;
 use super::spool::{SnapshotData, Spool};
 use super::state_machine::{Observer, StateMachine, recover};
 use super::types::{TypeConfig, log_id};
-use crate::clock::SystemClock;
-use crate::doors::{Doors, Random, Threads};
-use crate::net::Tcp;
+use crate::env::SystemClock;
+use crate::env::Tcp;
+use crate::env::{Env, Random, Threads};
 use crate::resp::Reply;
 use crate::storage::{Engine, Layer, MemoryEngine, Store};
 
@@ -71,7 +71,7 @@ pub(super) fn machine_of(
     dir: &Path,
     observer: Arc<dyn Observer>,
 ) -> StateMachine {
-    let doors = Doors {
+    let env = Env {
         net: Arc::new(Tcp),
         workers: Arc::new(Threads),
         clock: Arc::new(SystemClock),
@@ -82,7 +82,7 @@ pub(super) fn machine_of(
     let mark = store.engine().mark().unwrap();
     let durable = Position::from_mark(&mark).unwrap();
     let durable = durable.log_id.is_some().then_some(durable);
-    StateMachine::start(&doors, store, log, dir, durable, executor, observer)
+    StateMachine::start(&env, store, log, dir, durable, executor, observer)
 }
 
 struct OverMemoryEngine;
@@ -127,7 +127,7 @@ async fn a_snapshots_file_stays_until_the_cut_behind_it_is_synced() {
         .unwrap();
     log.purge(log_id(1, 5)).await.unwrap();
 
-    let retired = crate::doors::spawn(async move { machine.retire_spools().await });
+    let retired = crate::env::spawn(async move { machine.retire_spools().await });
     tokio::task::yield_now().await;
     assert_eq!(files.complete().unwrap().len(), 1);
     while !retired.is_finished() {

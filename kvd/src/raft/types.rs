@@ -13,8 +13,7 @@ use tokio::time::Instant;
 
 use crate::resp::Reply;
 
-/// A node's identity: random, made with its data directory, never used again.
-pub type NodeId = u64;
+pub use crate::ids::NodeId;
 
 /// A log id: the leader's term and the index.
 pub type LogId = LogIdOf<TypeConfig>;
@@ -161,7 +160,7 @@ impl AsyncRuntime for NodeRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        crate::doors::spawn(future)
+        crate::env::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -191,7 +190,7 @@ impl AsyncRuntime for NodeRuntime {
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        crate::doors::scoped_rng()
+        crate::env::scoped_rng()
     }
 
     fn new(threads: usize) -> Self {

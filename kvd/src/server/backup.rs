@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use super::Service;
 use super::connection::{Connection, internal};
 use crate::command::effect::Backup;
-use crate::doors;
+use crate::env;
 use crate::raft::spool::Spool;
 use crate::resp::Reply;
 
@@ -78,7 +78,7 @@ impl<S: Service> Connection<S> {
         };
         let spool = copy.spool.clone();
         let piece = move || read_at(&spool, offset);
-        match doors::blocking(&*self.shared.doors.workers, piece).await {
+        match env::blocking(&*self.shared.env.workers, piece).await {
             Some(Ok(piece)) => Reply::bulk(piece),
             Some(Err(error)) => {
                 tracing::error!(%error, "a backup's file could not be read");

@@ -26,7 +26,7 @@ use super::{ClientEntry, ServerSettings, Service, Shared};
 use crate::command::effect::ReplyMode;
 use crate::command::{self, Effect, Flags, Spec};
 use crate::config::DebugCommand;
-use crate::doors::{self, Aside, BoxFuture, Stream};
+use crate::env::{self, Aside, BoxFuture, Stream};
 use crate::keyspace;
 use crate::node::{Early, ReadLevel, RedirectMode};
 use crate::push::Overflow;
@@ -193,7 +193,7 @@ impl<S: Service> Connection<S> {
     fn move_to(mut self, to: &Handle) {
         self.aside = None;
         match std::mem::replace(&mut self.stream, Box::new(tokio::io::duplex(1).0)).detach() {
-            Ok(detached) => doors::spawn_on(to, async move {
+            Ok(detached) => env::spawn_on(to, async move {
                 match detached() {
                     Ok(stream) => {
                         self.place.moved();
@@ -204,7 +204,7 @@ impl<S: Service> Connection<S> {
             }),
             Err(stream) => {
                 self.place.stay();
-                doors::spawn_on(&Handle::current(), self.resume(stream));
+                env::spawn_on(&Handle::current(), self.resume(stream));
             }
         }
     }
@@ -671,7 +671,7 @@ impl<S: Service> Connection<S> {
             Some(_) if !AT_ONCE.contains(&request.spec.name) => return,
             _ => &[],
         };
-        let at_us = self.shared.doors.clock.wall_us();
+        let at_us = self.shared.env.clock.wall_us();
         for request in queued.iter().chain([request]) {
             // Passwords are for nobody else.
             let secret = ["auth", "hello"].contains(&request.spec.name);
@@ -868,7 +868,7 @@ impl<S: Service> Connection<S> {
         if !slow && !spike {
             return;
         }
-        let at_s = self.shared.doors.clock.wall_ms() / 1000;
+        let at_s = self.shared.env.clock.wall_ms() / 1000;
         let name = {
             let about = self.entry.about.lock().expect("no panic while held");
             about.name.clone()

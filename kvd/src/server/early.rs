@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Buf as _;
 
-use crate::doors::Aside;
+use crate::env::Aside;
 use crate::node::Early;
 use crate::resp::{self, OutputBuffer, Protocol, Reply};
 

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::connection::Connection;
 use super::{Service, cluster};
-use crate::doors;
+use crate::env;
 use crate::metrics::line;
 use crate::node::ReadLevel;
 use crate::push::Family;
@@ -178,7 +178,7 @@ impl<S: Service> Connection<S> {
             begin(&mut out, "Persistence");
             put(&mut out, "loading", u64::from(status.loading));
             // As LASTSAVE says, all that was acknowledged is on disk now.
-            let now_s = self.shared.doors.clock.wall_ms() / 1000;
+            let now_s = self.shared.env.clock.wall_ms() / 1000;
             put(&mut out, "rdb_changes_since_last_save", 0);
             put(&mut out, "rdb_bgsave_in_progress", 0);
             put(&mut out, "rdb_last_save_time", now_s);
@@ -296,7 +296,7 @@ impl<S: Service> Connection<S> {
                         let keys = view.records_len_while(&mut || began.elapsed() < COUNTED_FOR);
                         Some((keys.ok()?, view.state().expiring))
                     };
-                    doors::blocking(&*self.shared.doors.workers, count)
+                    env::blocking(&*self.shared.env.workers, count)
                         .await
                         .flatten()
                 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::Connection;
 use super::{About, ClientEntry, Server, Service};
-use crate::doors::{self, Listener, Stream};
+use crate::env::{self, Listener, Stream};
 use crate::push::Inbox;
 
 /// How long accepting pauses after an error, such as too many open files.
@@ -77,7 +77,7 @@ pub(super) fn begin<S: Service>(
     if let Some(text) = refusal {
         drop(clients);
         shared.metrics.rejected.fetch_add(1, Relaxed);
-        doors::spawn(async move {
+        env::spawn(async move {
             let _ = timeout(REFUSAL_TIME, async {
                 stream.write_all(text).await?;
                 stream.shutdown().await
@@ -115,5 +115,5 @@ pub(super) fn begin<S: Service>(
     clients.insert(entry.id, entry.clone());
     drop(clients);
     let connection = Connection::new(shared.clone(), stream, entry);
-    doors::spawn(connection.run());
+    env::spawn(connection.run());
 }

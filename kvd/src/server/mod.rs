@@ -41,7 +41,7 @@ use self::place::Turns;
 pub use self::settings::ServerSettings;
 use self::slow_log::{SlowLog, Spikes};
 use crate::command::effect::{ClientKind, Unblocked};
-use crate::doors::{Doors, Stream};
+use crate::env::{Env, Stream};
 use crate::metrics::Metrics;
 use crate::node::{ConfigLimits, Early, JoinRequest, ReadLevel, Reading, Status, Written};
 use crate::push::{Audience, Inbox, Message};
@@ -140,7 +140,7 @@ struct Shared<S> {
     /// How often they were changed: connections keep them until this changes.
     settings_changes: AtomicU64,
     metrics: Metrics,
-    doors: Doors,
+    env: Env,
     next_id: AtomicU64,
     clients: Mutex<BTreeMap<u64, Arc<ClientEntry>>>,
     stopping: watch::Sender<bool>,
@@ -201,10 +201,10 @@ struct CachingAbout {
 
 impl<S: Service> Server<S> {
     /// A server without connections.
-    pub fn new(service: S, settings: ServerSettings, doors: Doors) -> Self {
+    pub fn new(service: S, settings: ServerSettings, env: Env) -> Self {
         let mut run_id = String::new();
         for _ in 0..3 {
-            run_id += &format!("{:016x}", doors.random.next());
+            run_id += &format!("{:016x}", env.random.next());
         }
         run_id.truncate(40);
         service.audience().topics.tell_events(settings.events);
@@ -215,7 +215,7 @@ impl<S: Service> Server<S> {
                 changing: Mutex::default(),
                 settings_changes: AtomicU64::new(0),
                 metrics: Metrics::default(),
-                doors,
+                env,
                 next_id: AtomicU64::new(1),
                 clients: Mutex::default(),
                 stopping: watch::Sender::new(false),

@@ -4,7 +4,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Runtime;
 
 use super::*;
-use crate::net::Tcp;
+use crate::env::Tcp;
 
 /// A server, and the runtime that stands for Raft's.
 struct Sides {

@@ -10,7 +10,7 @@ use super::connection::{Connection, internal};
 use super::request::Request;
 use crate::command::effect::ReplyMode;
 use crate::command::{self, Call, Flags, REPLY_BYTES_MAX};
-use crate::doors;
+use crate::env;
 use crate::keyspace::{self, Lookups, View};
 use crate::node::{ReadLevel, Reading};
 use crate::resp::{self, Reply};
@@ -127,7 +127,7 @@ impl<S: Service> Connection<S> {
             } else {
                 let call = Call {
                     args: &request.args.slices(),
-                    seed: self.shared.doors.random.next(),
+                    seed: self.shared.env.random.next(),
                     room: REPLY_BYTES_MAX,
                 };
                 command::run_read(request.spec, &call, &view)?
@@ -218,14 +218,14 @@ impl<S: Service> Connection<S> {
                     return (requests, replies);
                 }
             };
-            let seed = self.shared.doors.random.next();
+            let seed = self.shared.env.random.next();
             let outcome = if cheap && self.shared.service.reads_are_fast() {
                 let outcome = run_reads(&reading, &requests, &watched, seed, together);
                 drop(reading);
                 outcome
             } else {
-                let workers = self.shared.doors.workers.clone();
-                let ran = doors::blocking(&*workers, move || {
+                let workers = self.shared.env.workers.clone();
+                let ran = env::blocking(&*workers, move || {
                     let outcome = run_reads(&reading, &requests, &watched, seed, together);
                     (requests, watched, outcome)
                 });

@@ -13,7 +13,7 @@ use crate::command::effect::{
     Successor, Unblocked,
 };
 use crate::command::{Kind, Spec};
-use crate::doors;
+use crate::env;
 use crate::keyspace::KEY_BYTES_MAX;
 use crate::node::{JoinRequest, ReadLevel, Role, Status};
 use crate::outcome::{self, Fate};
@@ -114,14 +114,14 @@ impl<S: Service> Connection<S> {
             Effect::Config(config) => self.config(config),
             Effect::Info { sections } => self.info(&sections).await,
             Effect::Time => {
-                let us = self.shared.doors.clock.wall_us();
+                let us = self.shared.env.clock.wall_us();
                 Reply::Array(vec![
                     Reply::bulk((us / 1_000_000).to_string()),
                     Reply::bulk((us % 1_000_000).to_string()),
                 ])
             }
             Effect::Role => cluster::role(&self.shown_status()),
-            Effect::LastSave => Reply::Int((self.shared.doors.clock.wall_ms() / 1000) as i64),
+            Effect::LastSave => Reply::Int((self.shared.env.clock.wall_ms() / 1000) as i64),
             Effect::SlowLog(what) => self.slow_log(what),
             Effect::Latency(what) => self.latency(what),
             Effect::Monitor => {
@@ -181,7 +181,7 @@ impl<S: Service> Connection<S> {
                     Cluster::Info | Cluster::MyId => Ok(service.status()),
                     _ => service.topology(self.shared.settings().hold).await,
                 };
-                let wall_ms = self.shared.doors.clock.wall_ms();
+                let wall_ms = self.shared.env.clock.wall_ms();
                 match status {
                     Ok(status) => cluster::reply(&what, &status, wall_ms),
                     Err(reply) => reply,
@@ -344,8 +344,8 @@ impl<S: Service> Connection<S> {
                 Ok(reading) => reading,
                 Err(reply) => return reply,
             };
-            let workers = self.shared.doors.workers.clone();
-            let seen = doors::blocking(&*workers, move || {
+            let workers = self.shared.env.workers.clone();
+            let seen = env::blocking(&*workers, move || {
                 let seen = modified(&reading, &keys);
                 (keys, seen)
             });

@@ -12,10 +12,10 @@ mod place;
 mod push;
 
 use super::*;
-use crate::clock::SystemClock;
 use crate::command::{self, Call};
 use crate::config::DebugCommand;
-use crate::doors::{BoxFuture, Listener, Net, Random, Stream, Threads};
+use crate::env::SystemClock;
+use crate::env::{BoxFuture, Listener, Net, Random, Stream, Threads};
 use crate::keyspace::{Limits, Txn};
 use crate::node::{RedirectMode, Role};
 use crate::raft::snapshot::SnapshotDir;
@@ -296,14 +296,14 @@ impl World {
     }
 
     fn with(settings: ServerSettings) -> Self {
-        let doors = Doors {
+        let env = Env {
             net: Arc::new(NoNet),
             workers: Arc::new(Threads),
             clock: Arc::new(SystemClock),
             random: Random::from_seed(1),
         };
         let fake = Fake::new();
-        let server = Server::new(fake.clone(), settings, doors);
+        let server = Server::new(fake.clone(), settings, env);
         World { fake, server }
     }
 

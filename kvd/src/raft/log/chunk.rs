@@ -13,7 +13,7 @@ use raft_log::{ChunkId, RaftLogAction, RaftLogRecord, RaftWalTypes, WalTypes};
 use super::ahead::{FileEnd, end_of, without_zeros};
 use super::journal::JournalState;
 use super::record::{Body, Id, LogTypes, Nothing, OutlineTypes, Passed, StoredVote};
-use crate::data_dir::sync_dir;
+use crate::fs::sync_dir;
 use crate::raft::types::{LogId, Vote};
 
 /// Recent entries stay in memory for replication and apply.

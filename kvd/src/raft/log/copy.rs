@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::format::FORMAT;
 use super::store::CHUNKS;
-use crate::data_dir::sync_dir;
+use crate::fs::sync_dir;
 
 /// Whether there is a log in `dir`: one that was opened at least once.
 pub fn exists(dir: &Path) -> bool {

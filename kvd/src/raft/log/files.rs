@@ -27,7 +27,7 @@ use super::journal::{Flushed, Journal, JournalState, SyncJob, Visit};
 use super::record::{Body, Id, LogTypes, StoredVote};
 use super::removal::{Leaving, Remover};
 use super::scan::chunks;
-use crate::data_dir::sync_dir;
+use crate::fs::sync_dir;
 use crate::raft::types::{LogId, Vote};
 
 /// A chunk of the log becomes removable as a whole, so chunks are small against the bound on the

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::data_dir::{replace_file, unfinished};
+use crate::fs::{replace_file, unfinished};
 use crate::raft::types::NodeId;
 
 const MAGIC: &str = "kvd-raft-log";

@@ -163,7 +163,7 @@ impl Journal for MemoryJournal {
     fn flush(&mut self, done: Flushed) -> io::Result<()> {
         *self.disk.0.lock().expect("no panic while held") = self.now.clone();
         // Never from within this call, whose caller holds the journal.
-        crate::doors::spawn(async move { done(Ok(())) });
+        crate::env::spawn(async move { done(Ok(())) });
         Ok(())
     }
 

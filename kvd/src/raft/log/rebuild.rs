@@ -12,7 +12,7 @@ use super::format::{self, Identity, OpenError};
 use super::journal::{Journal, JournalState};
 use super::record::Body;
 use super::store::CHUNKS;
-use crate::data_dir::sync_dir;
+use crate::fs::sync_dir;
 use crate::raft::types::LogId;
 
 /// What a new log holds.

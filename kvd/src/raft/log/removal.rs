@@ -10,7 +10,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use crate::data_dir::sync_dir;
+use crate::fs::sync_dir;
 use crate::raft::shrink::shrink;
 
 /// How long others have the disk after each step.

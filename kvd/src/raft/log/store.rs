@@ -21,7 +21,7 @@ use super::hold::{Hold, Holds};
 use super::journal::{Journal, JournalState};
 use super::record::Body;
 use super::restart::{RestartError, RestartState, check_restart};
-use crate::data_dir::sync_dir;
+use crate::fs::sync_dir;
 use crate::raft::codec::Payload;
 use crate::raft::phases::Phases;
 use crate::raft::standing::Standing;

@@ -26,7 +26,7 @@ use super::message::{
     self, Message, entry_bytes, read_appended, read_transferred, read_vote_response,
 };
 use super::{ConnKind, Context, transfer};
-use crate::doors;
+use crate::env;
 use crate::raft::codec::Malformed;
 use crate::raft::spool::SnapshotData;
 use crate::raft::{LogId, Member, NodeId, Standing, TypeConfig, Vote};
@@ -310,7 +310,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
         let (outcome, answer) = oneshot::channel();
         let task = {
             let _io = self.ctx.io.enter();
-            doors::spawn(async move {
+            env::spawn(async move {
                 let sent = transfer::send(&ctx, target, &addr, vote, snapshot).await;
                 let _ = outcome.send(sent);
             })

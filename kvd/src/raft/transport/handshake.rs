@@ -20,7 +20,7 @@ use tokio::io::{ReadHalf, WriteHalf, split};
 
 use super::frame::{Burst, FrameReader, WireError};
 use super::{ConnKind, Context, HANDSHAKE_FRAME_BYTES_MAX, Limits, PROTOCOL_VERSION};
-use crate::doors::{Random, Stream};
+use crate::env::{Random, Stream};
 use crate::incarnation::Incarnations;
 use crate::raft::NodeId;
 use crate::raft::codec::{Malformed, Reader, put_blob, put_text};
@@ -591,7 +591,7 @@ pub fn fuzz_handshake(data: &[u8]) {
         .expect("a runtime");
     runtime.block_on(async {
         let context = Context {
-            net: Arc::new(crate::net::Tcp),
+            net: Arc::new(crate::env::Tcp),
             gate: Arc::new(Anyone),
             auth: Arc::new(Secret::new(
                 b"a secret of the cluster",
@@ -600,7 +600,7 @@ pub fn fuzz_handshake(data: &[u8]) {
             limits: Limits::default(),
             io: tokio::runtime::Handle::current(),
             raft: tokio::runtime::Handle::current(),
-            workers: Arc::new(crate::doors::Threads),
+            workers: Arc::new(crate::env::Threads),
         };
         let peer = || -> Stream {
             let says = std::io::Cursor::new(data.to_vec());

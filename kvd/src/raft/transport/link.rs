@@ -16,7 +16,7 @@ use super::frame::{Burst, FLAG_FAILED, FLAG_RESPONSE, Frame, WireError};
 use super::handshake::{Conn, HandshakeError, Refusal, dial};
 use super::message::{KEEPALIVE, Message};
 use super::{ConnKind, Context, Throttle};
-use crate::doors;
+use crate::env;
 use crate::raft::NodeId;
 use crate::raft::codec::{Malformed, Reader};
 
@@ -238,7 +238,7 @@ impl Link {
                     let (caller, receiver) = oneshot::channel();
                     *slot = Slot::Connecting(vec![caller]);
                     let _io = self.ctx.io.enter();
-                    doors::spawn(self.clone().connect());
+                    env::spawn(self.clone().connect());
                     receiver
                 }
             }
@@ -307,7 +307,7 @@ impl Link {
             drop(self);
             let home = home(&ctx, kind).clone();
             let _home = home.enter();
-            doors::spawn(async move {
+            env::spawn(async move {
                 let error = run_connection(&ctx, conn, &state, requests).await;
                 match error {
                     WireError::Closed | WireError::Ended(_) => {

@@ -41,7 +41,7 @@ pub use handshake::{Auth, Gate, Hello, Identity, NoAuth, Refusal, RefusalCode, S
 pub use link::CallError;
 pub use server::{PeerIdentity, PortError, RaftPort, RaftSlot, RequestHandler, Service, serve};
 
-use crate::doors::{Net, Workers};
+use crate::env::{Net, Workers};
 
 #[doc(hidden)]
 pub use handshake::fuzz_handshake;

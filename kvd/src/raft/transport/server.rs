@@ -29,7 +29,7 @@ use super::message::{
     put_vote_response, read_append, read_transfer, read_vote_request,
 };
 use super::{ConnKind, Context, Throttle, transfer};
-use crate::doors::{self, BoxFuture, Listener, Stream};
+use crate::env::{self, BoxFuture, Listener, Stream};
 use crate::raft::codec::Malformed;
 use crate::raft::spool::{SnapshotData, SnapshotSink};
 use crate::raft::{NodeId, TypeConfig, Vote};
@@ -277,7 +277,7 @@ pub async fn serve(
                 let generation = service.generation.subscribe();
                 let io = service.ctx.io.clone();
                 let _entered = io.enter();
-                doors::spawn(connection(service, stream, peer, generation, permit));
+                env::spawn(connection(service, stream, peer, generation, permit));
             }
             Err(error) => {
                 // The door has rested already; the next try may succeed.
@@ -358,7 +358,7 @@ async fn on_raft(
     let task = {
         let _raft = raft.enter();
         // Who waited may have gone.
-        doors::spawn(async move { drop(ended.send(serve.await)) })
+        env::spawn(async move { drop(ended.send(serve.await)) })
     };
     let _abort = AbortOnDrop(task.abort_handle());
     end.await

@@ -20,9 +20,9 @@ use tokio::time::timeout;
 
 use super::frame::{Burst, FrameReader, HEAD_BYTES, parse};
 use super::*;
-use crate::doors::{self, BoxFuture, Listener, Random, Stream};
+use crate::env::Tcp;
+use crate::env::{self, BoxFuture, Listener, Random, Stream};
 use crate::incarnation::Incarnations;
-use crate::net::Tcp;
 use crate::raft::log::Hold;
 use crate::raft::spool::{
     SnapshotData, SnapshotMeta, SnapshotSink, SnapshotSource, Spool, SpoolWriter,
@@ -116,7 +116,7 @@ fn context(net: &Arc<dyn Net>, who: Identity) -> Context {
         limits: limits(),
         io: Handle::current(),
         raft: Handle::current(),
-        workers: Arc::new(doors::Threads),
+        workers: Arc::new(env::Threads),
     }
 }
 
@@ -343,7 +343,7 @@ impl World {
         let listener = net.bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr();
         let (stop, stopped) = oneshot::channel::<()>();
-        let served = doors::spawn(serve(service.clone(), listener, stopped.map(|_| ())));
+        let served = env::spawn(serve(service.clone(), listener, stopped.map(|_| ())));
         World {
             net,
             addr,
@@ -665,7 +665,7 @@ async fn silent_peer_is_given_up_although_each_caller_gives_up_sooner() {
     let ctx = context(&net, identity(SERVER, 1));
     let accepted = Arc::new(AtomicUsize::new(0));
     let count = accepted.clone();
-    let mute = doors::spawn(async move {
+    let mute = env::spawn(async move {
         let mut kept = Vec::new();
         loop {
             let (stream, _) = listener.accept().await.unwrap();
@@ -746,12 +746,12 @@ async fn slow_wire(net: Arc<dyn Net>, to: String) -> String {
     }
     let mut listener = net.bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr();
-    doors::spawn(async move {
+    env::spawn(async move {
         while let Ok((dialer, _)) = listener.accept().await {
             let (from_dialer, to_dialer) = tokio::io::split(dialer);
             let (from_acceptor, to_acceptor) = tokio::io::split(net.connect(&to).await.unwrap());
-            doors::spawn(pass(from_dialer, to_acceptor));
-            doors::spawn(pass(from_acceptor, to_dialer));
+            env::spawn(pass(from_dialer, to_acceptor));
+            env::spawn(pass(from_acceptor, to_dialer));
         }
     });
     addr
@@ -915,7 +915,7 @@ type Said = (Vec<u8>, Vec<u8>);
 async fn overhear(net: Arc<dyn Net>, to: String, said: oneshot::Sender<Said>) -> String {
     let mut listener = net.bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr();
-    doors::spawn(async move {
+    env::spawn(async move {
         let (mut dialer, _) = listener.accept().await.unwrap();
         let mut acceptor = net.connect(&to).await.unwrap();
         let mut heard = Said::default();
@@ -1322,7 +1322,7 @@ async fn three_real_members_elect_a_leader_and_agree_over_tcp() {
             },
         );
         let (stop, stopped) = oneshot::channel::<()>();
-        doors::spawn(serve(service, listener, stopped.map(|_| ())));
+        env::spawn(serve(service, listener, stopped.map(|_| ())));
         stops.push(stop);
         nodes.push((raft, counter));
     }

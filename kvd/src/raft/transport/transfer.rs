@@ -28,7 +28,7 @@ use super::message::{
 };
 use super::server::RaftPort;
 use super::{ConnKind, Context, Limits, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_FRAME_BYTES_MAX};
-use crate::doors;
+use crate::env;
 use crate::raft::codec::{Malformed, Reader, put_vote, read_vote};
 use crate::raft::log::Hold;
 use crate::raft::spool::{SnapshotData, SnapshotMeta, SnapshotSink, Spool};
@@ -306,7 +306,7 @@ async fn take<R: tokio::io::AsyncRead + Unpin>(
         }
     }
     // Reading and syncing a large file takes longer than the peer waits for a sign of life.
-    let spool = doors::blocking(&*ctx.workers, move || spool.finish())
+    let spool = env::blocking(&*ctx.workers, move || spool.finish())
         .await
         .unwrap_or_else(|| Err(io::Error::other("the worker has ended")))
         .map_err(own)?;

@@ -95,7 +95,7 @@ pub(crate) fn opener(
 ) -> OpenEngine {
     Arc::new(move |path| {
         let (options, calls) = (&options, calls.clone());
-        let engine = PluginEngine::open(&plugin, path, options, kvd::doors::stopwatch, calls)?;
+        let engine = PluginEngine::open(&plugin, path, options, kvd::env::stopwatch, calls)?;
         Ok(Arc::new(engine))
     })
 }

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::doors::{Aside, BoxFuture, Detached, Io, Listener, Net, Stream};
+use crate::env::{Aside, BoxFuture, Detached, Io, Listener, Net, Stream};
 
 /// How long accepting rests after it failed for want of descriptors or memory.
 const ACCEPT_REST: Duration = Duration::from_millis(50);

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::doors::Clock;
+use crate::env::Clock;
 
 /// The operating system's wall clock.
 pub struct SystemClock;
@@ -11,7 +11,7 @@ impl Clock for SystemClock {
     fn wall_us(&self) -> u64 {
         #[expect(
             clippy::disallowed_methods,
-            reason = "the door behind which the clock is read"
+            reason = "the one place where the clock is read"
         )]
         let now = SystemTime::now();
         now.duration_since(UNIX_EPOCH)

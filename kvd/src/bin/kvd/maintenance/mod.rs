@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use kvd::config::{Config, DataCommand, EngineFlags, RecoverFlags, SnapshotCommand, default_name};
 use kvd::data_dir::{Birth, DataDir, DataDirError};
-use kvd::doors::Random;
+use kvd::env::Random;
 use kvd::exit;
 use kvd::keyspace::Limits;
 use kvd::node::OpenEngine;

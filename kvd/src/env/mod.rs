@@ -1,7 +1,10 @@
-//! The doors between a node and the world: network, worker threads, wall clock, randomness, tasks.
+//! A node's environment: network, worker threads, wall clock, randomness, tasks.
 //!
 //! A node is built from these and holds no global state, so a test can hand it a simulated world.
 //! Monotonic time is `tokio::time::Instant`, which a paused runtime controls.
+
+mod clock;
+mod net;
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -14,7 +17,10 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
-/// A future of the doors, boxed so that they stay object-safe.
+pub use self::clock::SystemClock;
+pub use self::net::Tcp;
+
+/// A boxed future, so that the traits stay object-safe.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Both directions of one connection.
@@ -130,9 +136,9 @@ pub trait Clock: Send + Sync {
     }
 }
 
-/// All doors of one node.
+/// The environment of one node.
 #[derive(Clone)]
-pub struct Doors {
+pub struct Env {
     /// Connections.
     pub net: Arc<dyn Net>,
     /// Blocking work.
@@ -286,7 +292,7 @@ pub fn in_scope<F: Future>(node: Arc<NodeScope>, future: F) -> impl Future<Outpu
 /// Spawns a task that belongs to the same node as the one that calls.
 #[expect(
     clippy::disallowed_methods,
-    reason = "the door behind which tasks are spawned"
+    reason = "the one place where tasks are spawned"
 )]
 pub fn spawn<F>(future: F) -> tokio::task::JoinHandle<F::Output>
 where
@@ -453,7 +459,7 @@ impl Workers for Threads {
         let own = wake.clone();
         #[expect(
             clippy::disallowed_methods,
-            reason = "the door behind which threads are started"
+            reason = "the one place where threads are started"
         )]
         std::thread::Builder::new()
             .name(name.to_owned())
@@ -476,7 +482,7 @@ impl Workers for Threads {
 
     #[expect(
         clippy::disallowed_methods,
-        reason = "the door behind which jobs that block run"
+        reason = "the one place where jobs that block run"
     )]
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
         tokio::task::spawn_blocking(job);

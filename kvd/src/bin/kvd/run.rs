@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kvd::clock::SystemClock;
 use kvd::config::{self, Config, LogLevel};
 use kvd::data_dir::{Birth, DataDir, DataDirError};
-use kvd::doors::{Doors, Listener, Net as _, NodeScope, Random, Threads};
+use kvd::env::SystemClock;
+use kvd::env::Tcp;
+use kvd::env::{Env, Listener, Net as _, NodeScope, Random, Threads};
 use kvd::exit;
-use kvd::net::Tcp;
 use kvd::node::{Node, Parts, Settings, StartError};
 use kvd::raft::log::LogStore;
 use kvd::raft::transport::{Auth, NoAuth, Secret};
@@ -58,7 +58,7 @@ async fn serve(
     io_runtime: tokio::runtime::Handle,
     raft_runtime: tokio::runtime::Handle,
 ) -> Result<(), Failed> {
-    let doors = Doors {
+    let env = Env {
         net: Arc::new(Tcp),
         workers: Arc::new(Threads),
         clock: Arc::new(SystemClock),
@@ -74,9 +74,9 @@ async fn serve(
     // Addresses first: a second process on this machine is told of the port, not of the lock.
     let clients = bind(&config.addr).await?;
     let mut peers = bind(&config.raft_addr).await?;
-    let dir = DataDir::open(&config.directory, &birth, &doors.random).map_err(data_dir_failed)?;
+    let dir = DataDir::open(&config.directory, &birth, &env.random).map_err(data_dir_failed)?;
     let calls = Arc::<Calls>::default();
-    kvd::doors::spawn(plugin::watch(description.name.clone(), calls.clone()));
+    kvd::env::spawn(plugin::watch(description.name.clone(), calls.clone()));
     let open_engine = plugin::opener(plugin, config.backend_options.clone(), calls);
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
@@ -104,10 +104,10 @@ async fn serve(
             join: config.join.clone(),
         },
         dir,
-        doors: doors.clone(),
+        doors: env.clone(),
         raft_runtime,
         io_runtime,
-        scope: NodeScope::new(doors.random.clone(), false),
+        scope: NodeScope::new(env.random.clone(), false),
         open_engine,
         open_log: Arc::new(LogStore::open),
         auth,
@@ -129,7 +129,7 @@ async fn serve(
         }),
     };
     // `localhost` may be two addresses; peers need only one of them.
-    let node = Node::start(parts, peers.remove(0))
+    let node = Node::start_tuned(parts, config::Tuning::default(), peers.remove(0))
         .await
         .map_err(start_failed)?;
     let settings = ServerSettings {
@@ -147,11 +147,11 @@ async fn serve(
         idle_timeout: config.timeout,
         ..ServerSettings::default()
     };
-    let server = Server::new(node.clone(), settings, doors);
+    let server = Server::new(node.clone(), settings, env);
     // Whoever has had a reply may stop the node.
     let (stop, hangup) = (StopSignals::new()?, heard(SignalKind::hangup())?);
     for listener in clients {
-        kvd::doors::spawn(server::serve(server.clone(), listener));
+        kvd::env::spawn(server::serve(server.clone(), listener));
     }
     tracing::info!("Ready to accept connections");
     until_told(&node, stop, hangup).await;
@@ -196,7 +196,7 @@ async fn until_told(node: &Node, mut stop: StopSignals, mut hangup: Signal) {
     tracing::info!("stopping");
     node.shutdown();
     let told = Instant::now();
-    kvd::doors::spawn(async move {
+    kvd::env::spawn(async move {
         loop {
             stop.recv().await;
             if told.elapsed() >= ONE_SIGNAL {

@@ -1,0 +1,44 @@
+//! Settings of a node and its server that all have a usable default.
+
+use std::time::Duration;
+
+/// Timeouts, bootstrap and upgrade policy, and connection limits. Start from [`Tuning::default`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Tuning {
+    /// The interval between a leader's heartbeats.
+    pub heartbeat: Duration,
+    /// A follower that has lost its leader starts an election after one to two times this.
+    pub election_timeout: Duration,
+    /// The cluster's feature level does not rise above this; `None` means the newest.
+    pub feature_level_max: Option<u16>,
+    /// The largest forward step of replicated time on a sole voter; `None` means any.
+    pub clock_step_max: Option<Duration>,
+    /// Raft addresses of the other initial members, on the node that bootstraps the cluster. It
+    /// does so once all of them confirm that they have no cluster.
+    pub bootstrap_peers: Vec<String>,
+    /// Whether the engine is compacted when most of its space is dead.
+    pub auto_compact: bool,
+    /// The idle time before TCP keepalive probes are sent to a client; `None` turns them off.
+    pub tcp_keepalive: Option<Duration>,
+    /// The length of the client port's accept queue.
+    pub tcp_backlog: u32,
+    /// The most bytes of unprocessed requests that one client may have buffered.
+    pub query_buffer_bytes_max: usize,
+}
+
+impl Default for Tuning {
+    fn default() -> Self {
+        Tuning {
+            heartbeat: Duration::from_millis(75),
+            election_timeout: Duration::from_millis(250),
+            feature_level_max: None,
+            clock_step_max: None,
+            bootstrap_peers: Vec::new(),
+            auto_compact: true,
+            tcp_keepalive: Some(Duration::from_secs(300)),
+            tcp_backlog: 511,
+            query_buffer_bytes_max: 1 << 30,
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The exit codes of the process; they follow sysexits(3) where it has one.
+
+use crate::data_dir::DataDirError;
+use crate::storage::{self, ErrorKind};
+
+/// Done.
+pub const OK: i32 = 0;
+
+/// A log that ends with an unfinished record: `kvd log verify` and its like say so.
+pub const TORN: i32 = 1;
+
+/// A wrong flag, key or subcommand.
+pub const USAGE: i32 = 2;
+
+/// An address is in use or cannot be bound.
+pub const ADDRESS: i32 = 69;
+
+/// A bug: something panicked, or Raft stopped by itself.
+pub const PANIC: i32 = 70;
+
+/// The log or the engine could not be read or written.
+pub const IO: i32 = 74;
+
+/// Another process uses the data directory.
+pub const LOCKED: i32 = 75;
+
+/// The plugin or the data directory cannot be used as it is.
+pub const CONFIG: i32 = 78;
+
+/// Nobody read on what a command printed; a shell says the same of a tool that SIGPIPE ended.
+pub const UNREAD: i32 = 141;
+
+/// For an engine that cannot be opened or read: a disk that fails says nothing of what is on it.
+pub fn of_engine(error: &storage::Error) -> i32 {
+    match error.kind() {
+        ErrorKind::Io | ErrorKind::NoSpace => IO,
+        _ => CONFIG,
+    }
+}
+
+/// For a data directory that cannot be used.
+pub fn of_data_dir(error: &DataDirError) -> i32 {
+    match error {
+        DataDirError::Locked(_) => LOCKED,
+        DataDirError::Io { .. } => IO,
+        DataDirError::Foreign { .. }
+        | DataDirError::Absent(_)
+        | DataDirError::HalfRebuilt(_)
+        | DataDirError::HalfMigrated(_)
+        | DataDirError::Backend { .. } => CONFIG,
+    }
+}

@@ -1,0 +1,65 @@
+//! Why a node could not start, and the exit code for each cause.
+
+use std::io;
+
+use crate::data_dir::DataDirError;
+use crate::exit_code::{CONFIG, IO, PANIC, of_data_dir, of_engine};
+use crate::raft::executor::Stop;
+use crate::raft::log::{self, OpenError};
+use crate::storage;
+
+/// Why a node could not start.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The data directory.
+    #[error(transparent)]
+    DataDir(#[from] DataDirError),
+    /// The engine.
+    #[error("backend: {}{}", .0, remedy(.0))]
+    Engine(storage::Error),
+    /// The log.
+    #[error(transparent)]
+    Log(#[from] log::OpenError),
+    /// Log and state do not fit together.
+    #[error(transparent)]
+    Restart(#[from] log::RestartError),
+    /// The state.
+    #[error("state: {0}")]
+    State(Stop),
+    /// Snapshot files.
+    #[error("snapshots: {0}")]
+    Io(#[from] io::Error),
+    /// Raft itself.
+    #[error("raft: {0}")]
+    Raft(String),
+}
+
+/// What to do about an engine's error, behind its message: engines know of no members.
+fn remedy(error: &storage::Error) -> &'static str {
+    match error.kind() {
+        storage::ErrorKind::Corruption => {
+            "; in a cluster, wipe this node's data directory and join it again as a new member"
+        }
+        _ => "",
+    }
+}
+
+/// For a log that cannot be opened.
+pub fn of_log(error: &OpenError) -> i32 {
+    match error {
+        OpenError::Io { .. } => IO,
+        OpenError::Damaged { .. } | OpenError::Foreign { .. } => CONFIG,
+    }
+}
+
+/// For a node that does not start, or cannot go on as what it has become.
+pub fn of_start(error: &StartError) -> i32 {
+    match error {
+        StartError::DataDir(error) => of_data_dir(error),
+        StartError::Engine(error) | StartError::State(Stop::Engine(error)) => of_engine(error),
+        StartError::Log(error) => of_log(error),
+        StartError::Restart(_) | StartError::State(Stop::Entry { .. }) => CONFIG,
+        StartError::Io(_) => IO,
+        StartError::Raft(_) => PANIC,
+    }
+}
