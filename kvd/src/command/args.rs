@@ -1,5 +1,7 @@
 //! Arguments: numbers, options, and the errors that Redis gives for them.
 
+use bytes::Bytes;
+
 use crate::command::Spec;
 use crate::resp::{Reply, number};
 
@@ -25,6 +27,16 @@ pub(super) fn integer(arg: &[u8]) -> Result<i64, Reply> {
 /// Whether `arg` is this word, in any case.
 pub(super) fn is_word(arg: &[u8], word: &str) -> bool {
     arg.eq_ignore_ascii_case(word.as_bytes())
+}
+
+/// Whether `text` is printable ASCII without spaces.
+pub(super) fn is_plain(text: &[u8]) -> bool {
+    text.iter().all(u8::is_ascii_graphic)
+}
+
+/// A copy that does not keep the connection's input buffer alive.
+pub(super) fn owned(arg: &[u8]) -> Bytes {
+    Bytes::copy_from_slice(arg)
 }
 
 /// The error for a wrong number of arguments.

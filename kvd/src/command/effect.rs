@@ -138,6 +138,11 @@ pub enum Effect {
     },
 }
 
+/// The result of a session command that only replies.
+pub(super) fn ok(reply: Reply) -> Result<Effect, Reply> {
+    Ok(Effect::Reply(reply))
+}
+
 /// HELLO.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hello {

@@ -1,27 +1,89 @@
 //! COMMAND and its subcommands, answered from the table.
 
-use crate::command::Effect;
 use crate::command::args::{error, is_word, printable, syntax_error};
-use crate::command::spec::{Flags, Group, Keys, Spec};
-use crate::command::syntax;
+use crate::command::effect::{Effect, ok};
+use crate::command::flag_sets::ALWAYS;
 use crate::command::table::{TABLE, all, find, find_subcommand};
+use crate::command::{Flags, Group, Keys, Spec, container, syntax};
 use crate::resp::{Reply, glob};
 
-type Answer = Result<Effect, Reply>;
+pub(crate) const ROWS: &[Spec] = &[Spec::session("command", -1, command)
+    .flags(ALWAYS)
+    .complexity("O(N) with N commands")
+    .docs(
+        Group::Connection,
+        "2.8.13",
+        "",
+        "Answers what commands there are",
+    )
+    .subcommands(COMMAND)];
 
-fn ok(reply: Reply) -> Answer {
-    Ok(Effect::Reply(reply))
-}
+const COMMAND: &[Spec] = &[
+    Spec::session("command|count", 2, count).flags(ALWAYS).docs(
+        Group::Connection,
+        "2.8.13",
+        "",
+        "Answers how many commands there are",
+    ),
+    Spec::session("command|info", -2, info)
+        .flags(ALWAYS)
+        .complexity("O(N) with N commands")
+        .docs(
+            Group::Connection,
+            "2.8.13",
+            "[command-name [command-name ...]]",
+            "Answers arity, flags and keys of commands",
+        ),
+    Spec::session("command|docs", -2, docs)
+        .flags(ALWAYS)
+        .complexity("O(N) with N commands")
+        .docs(
+            Group::Connection,
+            "7.0.0",
+            "[command-name [command-name ...]]",
+            "Answers what commands do",
+        ),
+    Spec::session("command|list", -2, list)
+        .flags(ALWAYS)
+        .complexity("O(N) with N commands")
+        .docs(
+            Group::Connection,
+            "7.0.0",
+            "[FILTERBY MODULE module | ACLCAT category | PATTERN pattern]",
+            "Answers the names of commands",
+        ),
+    Spec::session("command|getkeys", -4, getkeys)
+        .flags(ALWAYS)
+        .complexity("O(N) with N arguments")
+        .docs(
+            Group::Connection,
+            "2.8.13",
+            "command arg [arg ...]",
+            "Answers which arguments of a command are keys",
+        ),
+    Spec::session("command|getkeysandflags", -4, getkeysandflags)
+        .flags(ALWAYS)
+        .complexity("O(N) with N arguments")
+        .docs(
+            Group::Connection,
+            "7.0.0",
+            "command [arg [arg ...]]",
+            "Answers which arguments of a request are keys, and what is done with them",
+        ),
+    container::help("command|help", Group::Connection, "5.0.0"),
+];
+
+type Answer = Result<Effect, Reply>;
 
 fn bulk(text: &str) -> Reply {
     Reply::bulk_from(text)
 }
 
-pub(super) fn command(_: &[&[u8]]) -> Answer {
+fn command(_: &[&[u8]]) -> Answer {
     ok(Reply::Array(TABLE.iter().map(info_of).collect()))
 }
 
-pub(super) fn count(_: &[&[u8]]) -> Answer {
+fn count(_: &[&[u8]]) -> Answer {
     ok(Reply::Int(TABLE.len() as i64))
 }
 
@@ -36,7 +98,7 @@ fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-pub(super) fn info(args: &[&[u8]]) -> Answer {
+fn info(args: &[&[u8]]) -> Answer {
     if args.len() == 2 {
         return command(args);
     }
@@ -164,7 +226,7 @@ fn key_specs(spec: &Spec) -> Reply {
     ])])
 }
 
-pub(super) fn docs(args: &[&[u8]]) -> Answer {
+fn docs(args: &[&[u8]]) -> Answer {
     if args.len() > 2 + NAMES_MAX {
         return Err(Reply::error(format!("ERR more than {NAMES_MAX} commands")));
     }
@@ -197,7 +259,7 @@ fn docs_of(spec: &Spec) -> (Reply, Reply) {
     (bulk(spec.name), Reply::Map(fields))
 }
 
-pub(super) fn list(args: &[&[u8]]) -> Answer {
+fn list(args: &[&[u8]]) -> Answer {
     let names = |keep: &dyn Fn(&Spec) -> bool| {
         let names = all().filter(|spec| keep(spec)).map(|spec| bulk(spec.name));
         ok(Reply::Array(names.collect()))
@@ -220,14 +282,14 @@ pub(super) fn list(args: &[&[u8]]) -> Answer {
     }
 }
 
-pub(super) fn getkeys(args: &[&[u8]]) -> Answer {
+fn getkeys(args: &[&[u8]]) -> Answer {
     let (_, keys) = keys_of(&args[2..])?;
     ok(Reply::Array(
         keys.into_iter().map(Reply::bulk_from).collect(),
     ))
 }
 
-pub(super) fn getkeysandflags(args: &[&[u8]]) -> Answer {
+fn getkeysandflags(args: &[&[u8]]) -> Answer {
     let (spec, keys) = keys_of(&args[2..])?;
     let keys = keys
         .into_iter()
@@ -247,4 +309,18 @@ fn keys_of<'a>(request: &'a [&'a [u8]]) -> Result<(&'static Spec, Vec<&'a [u8]>)
         return error("ERR Invalid number of arguments specified for command");
     }
     Ok((spec, spec.keys_of(request).collect()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Not a script, which every new command would have to update.
+    #[test]
+    fn command_count_is_the_length_of_the_command_reply() {
+        let Ok(Effect::Reply(Reply::Array(rows))) = command(&[]) else {
+            panic!("COMMAND returns an array");
+        };
+        assert_eq!(count(&[]), ok(Reply::Int(rows.len() as i64)));
+    }
 }

@@ -17,29 +17,34 @@ use crate::resp::Reply;
 use crate::storage;
 
 mod args;
-mod caching;
-mod dump;
+mod bounded_array;
+mod client;
+mod cluster;
+mod connection;
+mod container;
+mod diagnostics;
 pub mod effect;
-mod gather;
+mod flag_sets;
 mod introspect;
 mod key;
-mod lcs;
-mod long_double;
-mod object;
+mod membership;
+mod node;
 mod once;
 mod pubsub;
 mod reference;
 #[doc(hidden)]
 pub mod script;
 mod server;
-mod session;
 pub mod spec;
 mod string;
 mod syntax;
 mod table;
+mod transaction;
+mod unsupported;
 
+pub use bounded_array::too_long;
 pub use effect::Effect;
-pub use gather::too_long;
+pub(crate) use node::NodeRequest;
 pub use reference::reference;
 pub use spec::{Call, Flags, Group, Keys, Kind, REPLY_BYTES_MAX, Spec};
 pub use table::{TABLE, all, find};
@@ -198,6 +203,29 @@ pub fn session(spec: &Spec, args: &[&[u8]]) -> Option<Result<Effect, Reply>> {
         Kind::Session(function) => Some(function(args)),
         Kind::Read(_) | Kind::Write(_) => None,
     }
+}
+
+/// The work that a session command asks the server for.
+#[derive(Debug)]
+pub(crate) enum Action {
+    Effect(Effect),
+    Node(NodeRequest),
+}
+
+/// Like [`session()`], but also covers the commands that have no [`Effect`]. An error in the
+/// arguments becomes an [`Effect::Reply`].
+pub(crate) fn action(spec: &Spec, args: &[&[u8]]) -> Option<Action> {
+    Some(match node::request(spec) {
+        Some(request) => Action::Node(request),
+        None => Action::Effect(session(spec, args)?.unwrap_or_else(Effect::Reply)),
+    })
+}
+
+/// The feature level that the cluster needs before this request may enter the log. For ONCE it
+/// includes the level of the wrapped command.
+pub(crate) fn required_level(spec: &Spec, args: &[&[u8]]) -> u16 {
+    let wrapped = once::wrapped(spec, args).map_or(0, Spec::feature_level);
+    spec.feature_level().max(wrapped)
 }
 
 thread_local! {

@@ -13,9 +13,33 @@
 //! Numbers in names are 16 hex digits, so names sort by them. Time is replicated time.
 
 use crate::command::args::{error, integer, is_word};
-use crate::command::{self, Call, Failure, Kind, Spec};
+use crate::command::flag_sets::GROWS;
+use crate::command::{self, Call, Failure, Group, Kind, Spec};
 use crate::keyspace::{Txn, View};
 use crate::resp::{self, OutputBuffer, Protocol, Reply, ReplyDecoder};
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::write("once.token", -1, token)
+        .check(check_token)
+        .complexity("O(N) with N tokens")
+        .docs(
+            Group::Transactions,
+            "kvd 0.1.0",
+            "[seconds]",
+            "Issues a token for ONCE, which lives so long after its last use; an hour unless told",
+        ),
+    Spec::write("once", -4, once)
+        .routed(1)
+        .flags(GROWS)
+        .check(check)
+        .complexity("That of the command")
+        .docs(
+            Group::Transactions,
+            "kvd 0.1.0",
+            "token sequence command [arg ...]",
+            "Carries a command out once, however often it is sent, and answers the same each time",
+        ),
+];
 
 type Answer = Result<Reply, Failure>;
 
@@ -31,6 +55,7 @@ const REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// How long a token lives after its last use, in seconds: unless told, and at most.
 const LIFE_S: u64 = 3600;
+
 const LIFE_S_MAX: u64 = 30 * 24 * 3600;
 
 /// Tokens at one time.
@@ -119,12 +144,12 @@ fn life(args: &[&[u8]]) -> Result<u64, Reply> {
     }
 }
 
-pub(super) fn check_token(args: &[&[u8]]) -> Result<(), Reply> {
+fn check_token(args: &[&[u8]]) -> Result<(), Reply> {
     life(args).map(|_| ())
 }
 
 /// Issues a token.
-pub(super) fn token(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+fn token(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let life_s = life(call.args)?;
     remove_expired(txn, EXPIRED_AT_ONCE)?;
     let index = txn.index();
@@ -202,12 +227,20 @@ fn parts<'a>(args: &'a [&'a [u8]]) -> Result<(&'a str, u64, &'static Spec), Repl
     Ok((name, sequence, spec))
 }
 
-pub(super) fn check(args: &[&[u8]]) -> Result<(), Reply> {
+/// The row of the command inside an ONCE request; `None` for other or malformed requests.
+pub(super) fn wrapped(spec: &Spec, args: &[&[u8]]) -> Option<&'static Spec> {
+    if spec.name != "once" || !spec.accepts(args.len()) {
+        return None;
+    }
+    command::lookup(&args[3..]).ok()
+}
+
+fn check(args: &[&[u8]]) -> Result<(), Reply> {
     parts(args).map(|_| ())
 }
 
 /// Carries a command out, unless that was done before.
-pub(super) fn once(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+fn once(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (name, sequence, spec) = parts(call.args)?;
     let now_ms = txn.replicated_ms();
     let mut token = match Token::read(&txn.view(), name)? {

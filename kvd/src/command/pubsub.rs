@@ -1,12 +1,148 @@
-//! Channels: who listens, and what is said there.
+//! Pub/Sub commands.
 
 use bytes::Bytes;
 
-use crate::command::Effect;
 use crate::command::args::{error, wrong_subcommand};
-use crate::command::effect::Topics;
+use crate::command::effect::{Effect, Topics};
+use crate::command::flag_sets::{ALWAYS, FAST, NOSCRIPT};
+use crate::command::{Flags, Group, Spec, container};
 use crate::push::{Family, Message};
 use crate::resp::Reply;
+
+/// About who listens, without listening.
+const TOPICS: Flags = ALWAYS.with(Flags::PUBSUB);
+
+const SUBSCRIPTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::PUBSUB);
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::session("subscribe", -2, subscribe)
+        .flags(SUBSCRIPTION)
+        .complexity("O(N) with N channels")
+        .docs(
+            Group::PubSub,
+            "2.0.0",
+            "channel [channel ...]",
+            "Hears from now on what is published to channels on any node",
+        ),
+    Spec::session("unsubscribe", -1, unsubscribe)
+        .flags(SUBSCRIPTION)
+        .complexity("O(N) with N channels")
+        .docs(
+            Group::PubSub,
+            "2.0.0",
+            "[channel [channel ...]]",
+            "Hears these channels no more, or none at all",
+        ),
+    Spec::session("psubscribe", -2, psubscribe)
+        .flags(SUBSCRIPTION)
+        .complexity("O(N) with N patterns")
+        .docs(
+            Group::PubSub,
+            "2.0.0",
+            "pattern [pattern ...]",
+            "Hears from now on what is published to all channels that match",
+        ),
+    Spec::session("punsubscribe", -1, punsubscribe)
+        .flags(SUBSCRIPTION)
+        .complexity("O(N) with N patterns")
+        .docs(
+            Group::PubSub,
+            "2.0.0",
+            "[pattern [pattern ...]]",
+            "Hears no more what matches these patterns, or any",
+        ),
+    Spec::session("ssubscribe", -2, ssubscribe)
+        .routed(1)
+        .flags(SUBSCRIPTION)
+        .complexity("O(N) with N channels")
+        .docs(
+            Group::PubSub,
+            "7.0.0",
+            "shardchannel [shardchannel ...]",
+            "Hears from now on what is published to channels of the shard",
+        ),
+    Spec::session("sunsubscribe", -1, sunsubscribe)
+        .routed(1)
+        .flags(SUBSCRIPTION)
+        .complexity("O(N) with N channels")
+        .docs(
+            Group::PubSub,
+            "7.0.0",
+            "[shardchannel [shardchannel ...]]",
+            "Hears these channels of the shard no more, or none at all",
+        ),
+    Spec::session("publish", 3, publish)
+        .flags(TOPICS.with(FAST))
+        .complexity("O(N+M) with N subscribers and M patterns")
+        .docs(
+            Group::PubSub,
+            "2.0.0",
+            "channel message",
+            "Tells all who listen, on all nodes, and answers how many of this node did",
+        ),
+    Spec::session("spublish", 3, spublish)
+        .routed(1)
+        .flags(TOPICS.with(FAST))
+        .complexity("O(N) with N subscribers")
+        .docs(
+            Group::PubSub,
+            "7.0.0",
+            "shardchannel message",
+            "Tells all who listen to a channel of the shard, and answers how many of this node did",
+        ),
+    Spec::session("pubsub", -2, container::missing_subcommand)
+        .subcommands(PUBSUB)
+        .complexity("That of the subcommand")
+        .docs(Group::PubSub, "2.8.0", "", "About channels and who listens"),
+];
+
+const PUBSUB: &[Spec] = &[
+    Spec::session("pubsub|channels", -2, channels)
+        .flags(TOPICS)
+        .complexity("O(N) with N channels")
+        .docs(
+            Group::PubSub,
+            "2.8.0",
+            "[pattern]",
+            "Answers the channels that clients of this node listen to",
+        ),
+    Spec::session("pubsub|numsub", -2, numsub)
+        .flags(TOPICS)
+        .complexity("O(N) with N channels asked for")
+        .docs(
+            Group::PubSub,
+            "2.8.0",
+            "[channel [channel ...]]",
+            "Answers how many clients of this node listen to channels, not counting patterns",
+        ),
+    Spec::session("pubsub|numpat", 2, numpat)
+        .flags(TOPICS)
+        .docs(
+            Group::PubSub,
+            "2.8.0",
+            "",
+            "Answers how many patterns clients of this node listen to",
+        ),
+    Spec::session("pubsub|shardchannels", -2, shardchannels)
+        .flags(TOPICS)
+        .complexity("O(N) with N channels")
+        .docs(
+            Group::PubSub,
+            "7.0.0",
+            "[pattern]",
+            "Answers the channels of the shard that clients of this node listen to",
+        ),
+    Spec::session("pubsub|shardnumsub", -2, shardnumsub)
+        .flags(TOPICS)
+        .complexity("O(N) with N channels asked for")
+        .docs(
+            Group::PubSub,
+            "7.0.0",
+            "[shardchannel [shardchannel ...]]",
+            "Answers how many clients of this node listen to channels of the shard",
+        ),
+    container::help("pubsub|help", Group::PubSub, "6.2.0"),
+];
 
 type Answer = Result<Effect, Reply>;
 
@@ -32,41 +168,41 @@ fn names(family: Family, args: &[&[u8]]) -> Result<Vec<Bytes>, Reply> {
     args.iter().map(|arg| name(family, arg)).collect()
 }
 
-fn listen(family: Family, args: &[&[u8]]) -> Answer {
+fn subscribe_to(family: Family, args: &[&[u8]]) -> Answer {
     let names = names(family, &args[1..])?;
     Ok(Effect::Subscribe { family, names })
 }
 
-fn leave(family: Family, args: &[&[u8]]) -> Answer {
+fn unsubscribe_from(family: Family, args: &[&[u8]]) -> Answer {
     let names = names(family, &args[1..])?;
     Ok(Effect::Unsubscribe { family, names })
 }
 
-pub(super) fn subscribe(args: &[&[u8]]) -> Answer {
-    listen(Family::Channel, args)
+fn subscribe(args: &[&[u8]]) -> Answer {
+    subscribe_to(Family::Channel, args)
 }
 
-pub(super) fn psubscribe(args: &[&[u8]]) -> Answer {
-    listen(Family::Pattern, args)
+fn psubscribe(args: &[&[u8]]) -> Answer {
+    subscribe_to(Family::Pattern, args)
 }
 
-pub(super) fn ssubscribe(args: &[&[u8]]) -> Answer {
-    listen(Family::Shard, args)
+fn ssubscribe(args: &[&[u8]]) -> Answer {
+    subscribe_to(Family::Shard, args)
 }
 
-pub(super) fn unsubscribe(args: &[&[u8]]) -> Answer {
-    leave(Family::Channel, args)
+fn unsubscribe(args: &[&[u8]]) -> Answer {
+    unsubscribe_from(Family::Channel, args)
 }
 
-pub(super) fn punsubscribe(args: &[&[u8]]) -> Answer {
-    leave(Family::Pattern, args)
+fn punsubscribe(args: &[&[u8]]) -> Answer {
+    unsubscribe_from(Family::Pattern, args)
 }
 
-pub(super) fn sunsubscribe(args: &[&[u8]]) -> Answer {
-    leave(Family::Shard, args)
+fn sunsubscribe(args: &[&[u8]]) -> Answer {
+    unsubscribe_from(Family::Shard, args)
 }
 
-fn say(shard: bool, args: &[&[u8]]) -> Answer {
+fn message(shard: bool, args: &[&[u8]]) -> Answer {
     Ok(Effect::Publish(Message {
         shard,
         channel: name(Family::Channel, args[1])?,
@@ -74,15 +210,15 @@ fn say(shard: bool, args: &[&[u8]]) -> Answer {
     }))
 }
 
-pub(super) fn publish(args: &[&[u8]]) -> Answer {
-    say(false, args)
+fn publish(args: &[&[u8]]) -> Answer {
+    message(false, args)
 }
 
-pub(super) fn spublish(args: &[&[u8]]) -> Answer {
-    say(true, args)
+fn spublish(args: &[&[u8]]) -> Answer {
+    message(true, args)
 }
 
-fn heard(family: Family, args: &[&[u8]]) -> Answer {
+fn active_channels(family: Family, args: &[&[u8]]) -> Answer {
     let pattern = match args[2..] {
         [] => None,
         [pattern] => Some(name(Family::Pattern, pattern)?),
@@ -91,27 +227,27 @@ fn heard(family: Family, args: &[&[u8]]) -> Answer {
     Ok(Effect::Topics(Topics::Names { family, pattern }))
 }
 
-pub(super) fn channels(args: &[&[u8]]) -> Answer {
-    heard(Family::Channel, args)
+fn channels(args: &[&[u8]]) -> Answer {
+    active_channels(Family::Channel, args)
 }
 
-pub(super) fn shardchannels(args: &[&[u8]]) -> Answer {
-    heard(Family::Shard, args)
+fn shardchannels(args: &[&[u8]]) -> Answer {
+    active_channels(Family::Shard, args)
 }
 
-pub(super) fn numpat(_: &[&[u8]]) -> Answer {
+fn numpat(_: &[&[u8]]) -> Answer {
     Ok(Effect::Topics(Topics::Patterns))
 }
 
-fn numbers(family: Family, args: &[&[u8]]) -> Answer {
+fn subscriber_counts(family: Family, args: &[&[u8]]) -> Answer {
     let names = names(family, &args[2..])?;
     Ok(Effect::Topics(Topics::Subscribers { family, names }))
 }
 
-pub(super) fn numsub(args: &[&[u8]]) -> Answer {
-    numbers(Family::Channel, args)
+fn numsub(args: &[&[u8]]) -> Answer {
+    subscriber_counts(Family::Channel, args)
 }
 
-pub(super) fn shardnumsub(args: &[&[u8]]) -> Answer {
-    numbers(Family::Shard, args)
+fn shardnumsub(args: &[&[u8]]) -> Answer {
+    subscriber_counts(Family::Shard, args)
 }

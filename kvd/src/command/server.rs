@@ -1,91 +1,241 @@
-//! Reads about the store as a whole.
+//! Server administration: INFO, CONFIG, BACKUP and SHUTDOWN.
 
-use crate::command::args::{error, integer, is_word, syntax_error};
-use crate::command::gather::Gather;
-use crate::command::{Call, Failure};
-use crate::keyspace::View;
+use crate::command::args::{error, integer, is_word, owned, printable, syntax_error};
+use crate::command::effect::{Backup, Config, Effect, Shutdown, ok};
+use crate::command::flag_sets::{ADMIN, ALWAYS, FAST, NOSCRIPT};
+use crate::command::{Flags, Group, Spec, container};
 use crate::resp::Reply;
 
-type Answer = Result<Reply, Failure>;
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::session("info", -1, info)
+        .flags(ALWAYS.with(Flags::DANGEROUS))
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "[section [section ...]]",
+            "Answers the state of the server as text",
+        ),
+    Spec::session("config", -2, container::missing_subcommand)
+        .docs(Group::Server, "2.0.0", "", "Commands about settings")
+        .complexity("That of the subcommand")
+        .subcommands(CONFIG),
+    Spec::session("time", 1, time)
+        .flags(ALWAYS.with(FAST))
+        .docs(
+            Group::Server,
+            "2.6.0",
+            "",
+            "Answers the time in seconds and microseconds",
+        ),
+    Spec::session("lastsave", 1, lastsave)
+        .flags(ALWAYS.with(FAST))
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "",
+            "Answers the time at which everything acknowledged was on disk: now",
+        ),
+    Spec::session("lolwut", -1, lolwut).flags(FAST).docs(
+        Group::Server,
+        "5.0.0",
+        "[VERSION version]",
+        "Draws a little picture, and tells the version",
+    ),
+    Spec::session("role", 1, role)
+        .flags(ALWAYS.with(NOSCRIPT).with(FAST).with(Flags::DANGEROUS))
+        .docs(
+            Group::Server,
+            "2.8.12",
+            "",
+            "Answers what part this node plays",
+        ),
+    Spec::session("shutdown", -1, shutdown)
+        .flags(ADMIN.with(Flags::NO_MULTI).with(Flags::ALLOW_BUSY))
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
+            "Ends this node's process",
+        ),
+    Spec::session("backup", -2, container::missing_subcommand)
+        .flags(ADMIN.with(Flags::NO_MULTI))
+        .subcommands(BACKUP)
+        .complexity("That of the subcommand")
+        .docs(
+            Group::Server,
+            "kvd 0.1.0",
+            "",
+            "About copies of all data, as `kvd snapshot save` fetches them",
+        ),
+];
 
-/// The digest of this node's own applied contents, as 40 hex digits.
-pub(super) fn debug_digest(_: &Call<'_>, view: &View<'_>) -> Answer {
-    Ok(Reply::simple(crate::hex::text(&view.digest()?)))
-}
+const CONFIG: &[Spec] = &[
+    Spec::session("config|get", -3, config_get)
+        .flags(ADMIN)
+        .complexity("O(N) with N settings")
+        .docs(
+            Group::Server,
+            "2.0.0",
+            "pattern [pattern ...]",
+            "Answers the settings whose names match",
+        ),
+    Spec::session("config|set", -4, config_set)
+        .flags(ADMIN)
+        .complexity("O(N) with N settings")
+        .docs(
+            Group::Server,
+            "2.0.0",
+            "setting value [setting value ...]",
+            "Changes settings of this node, all or none",
+        ),
+    Spec::session("config|resetstat", 2, config_resetstat)
+        .flags(ADMIN)
+        .docs(
+            Group::Server,
+            "2.0.0",
+            "",
+            "Sets the counters of INFO to zero",
+        ),
+    Spec::session("config|rewrite", 2, config_rewrite)
+        .flags(ADMIN)
+        .docs(
+            Group::Server,
+            "2.8.0",
+            "",
+            "Is refused: kvd never writes its configuration file",
+        ),
+    container::help("config|help", Group::Server, "5.0.0"),
+];
 
-/// The number of slots.
-const SLOTS: i64 = 16384;
+const BACKUP: &[Spec] = &[
+    Spec::session("backup|open", 2, backup_open)
+        .flags(ADMIN.with(Flags::NO_MULTI))
+        .complexity("O(N) with N keys")
+        .docs(
+            Group::Server,
+            "kvd 0.1.0",
+            "",
+            "Writes a snapshot that holds everything acknowledged, keeps it for this connection, and \
+             answers the log's index that it holds and its length in bytes",
+        ),
+    Spec::session("backup|read", 3, backup_read)
+        .flags(ADMIN.with(Flags::NO_MULTI))
+        .docs(
+            Group::Server,
+            "kvd 0.1.0",
+            "offset",
+            "Answers up to 1 MiB of this connection's snapshot",
+        ),
+    Spec::session("backup|close", 2, backup_close)
+        .flags(ADMIN.with(Flags::NO_MULTI))
+        .docs(
+            Group::Server,
+            "kvd 0.1.0",
+            "",
+            "Removes this connection's snapshot, as its end does",
+        ),
+    container::help("backup|help", Group::Server, "kvd 0.1.0"),
+];
 
-fn slot(arg: &[u8]) -> Result<u16, Reply> {
-    let slot = integer(arg)?;
-    if !(0..SLOTS).contains(&slot) {
-        return error("ERR Invalid slot");
-    }
-    Ok(slot as u16)
-}
+type Answer = Result<Effect, Reply>;
 
-pub(super) fn check_countkeysinslot(args: &[&[u8]]) -> Result<(), Reply> {
-    slot(args[2]).map(|_| ())
-}
-
-pub(super) fn cluster_countkeysinslot(call: &Call<'_>, view: &View<'_>) -> Answer {
-    Ok(Reply::Int(
-        view.count_keys_in_slot(slot(call.args[2])?)? as i64
-    ))
-}
-
-/// One answer holds no more keys than this, however many are asked for.
-const KEYS_MAX: usize = 100_000;
-
-fn slot_and_count(args: &[&[u8]]) -> Result<(u16, usize), Reply> {
-    let (slot, count) = (integer(args[2])?, integer(args[3])?);
-    if !(0..SLOTS).contains(&slot) || count < 0 {
-        return error("ERR Invalid slot or number of keys");
-    }
-    let count = usize::try_from(count).map_or(KEYS_MAX, |count| count.min(KEYS_MAX));
-    Ok((slot as u16, count))
-}
-
-pub(super) fn check_getkeysinslot(args: &[&[u8]]) -> Result<(), Reply> {
-    slot_and_count(args).map(|_| ())
-}
-
-pub(super) fn cluster_getkeysinslot(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let (slot, count) = slot_and_count(call.args)?;
-    let mut keys = Gather::new(call);
-    let mut left = count;
-    if count > 0 {
-        view.keys_in_slot(slot, |key| {
-            left -= 1;
-            keys.push(Reply::bulk_from(key)) && left > 0
-        })?;
-    }
-    keys.finish()
-}
-
-/// What a stored value takes beside the bytes of key and value: its header and the key's slot,
-/// and an entry among the expiries where it has one.
-const RECORD_BYTES: usize = 32;
-
-pub(super) fn check_memory_usage(args: &[&[u8]]) -> Result<(), Reply> {
-    match args[3..] {
-        [] => Ok(()),
-        [option, count] if is_word(option, "SAMPLES") => match integer(count)? {
-            0.. => Ok(()),
-            _ => Err(syntax_error()),
-        },
-        _ => Err(syntax_error()),
-    }
-}
-
-pub(super) fn memory_usage(call: &Call<'_>, view: &View<'_>) -> Answer {
-    check_memory_usage(call.args)?;
-    let key = call.args[2];
-    let mut bytes = 0;
-    let found = view.string(key, |value| bytes = RECORD_BYTES + key.len() + value.len())?;
-    Ok(if found {
-        Reply::Int(bytes as i64)
-    } else {
-        Reply::Null
+fn info(args: &[&[u8]]) -> Answer {
+    Ok(Effect::Info {
+        sections: args[1..]
+            .iter()
+            .map(|arg| printable(arg).to_ascii_lowercase())
+            .collect(),
     })
+}
+
+fn config_get(args: &[&[u8]]) -> Answer {
+    Ok(Effect::Config(Config::Get(
+        args[2..].iter().map(|arg| owned(arg)).collect(),
+    )))
+}
+
+fn config_set(args: &[&[u8]]) -> Answer {
+    let pairs = args[2..].chunks_exact(2);
+    if !pairs.remainder().is_empty() {
+        return Err(syntax_error());
+    }
+    Ok(Effect::Config(Config::Set(
+        pairs
+            .map(|pair| (printable(pair[0]).to_ascii_lowercase(), owned(pair[1])))
+            .collect(),
+    )))
+}
+
+fn config_resetstat(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Config(Config::ResetStat))
+}
+
+fn config_rewrite(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Config(Config::Rewrite))
+}
+
+fn time(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Time)
+}
+
+fn lastsave(_: &[&[u8]]) -> Answer {
+    Ok(Effect::LastSave)
+}
+
+fn lolwut(args: &[&[u8]]) -> Answer {
+    match &args[1..] {
+        [] => {}
+        [option, version] if is_word(option, "VERSION") => {
+            integer(version)?;
+        }
+        _ => return Err(syntax_error()),
+    }
+    let version = env!("CARGO_PKG_VERSION");
+    ok(Reply::text(format!(
+        "  [1]--[2]--[3]     one of them leads,\n   |    |    |      two of them agree,\n  \
+         ===  ===  ===     three of them remember.\n\nRedis ver. 7.0.15, kvd ver. {version}\n"
+    )))
+}
+
+fn role(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Role)
+}
+
+fn shutdown(args: &[&[u8]]) -> Answer {
+    let mut shutdown = Shutdown::default();
+    let (mut save, mut nosave) = (false, false);
+    for option in &args[1..] {
+        if is_word(option, "NOSAVE") {
+            nosave = true;
+        } else if is_word(option, "SAVE") {
+            save = true;
+        } else if is_word(option, "NOW") {
+            shutdown.now = true;
+        } else if is_word(option, "FORCE") {
+            shutdown.force = true;
+        } else if is_word(option, "ABORT") {
+            shutdown.abort = true;
+        } else {
+            return Err(syntax_error());
+        }
+    }
+    if (shutdown.abort && args.len() > 2) || (save && nosave) {
+        return Err(syntax_error());
+    }
+    Ok(Effect::Shutdown(shutdown))
+}
+
+fn backup_open(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Backup(Backup::Open))
+}
+
+fn backup_read(args: &[&[u8]]) -> Answer {
+    match u64::try_from(integer(args[2])?) {
+        Ok(offset) => Ok(Effect::Backup(Backup::Read(offset))),
+        Err(_) => error("ERR offset is out of range"),
+    }
+}
+
+fn backup_close(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Backup(Backup::Close))
 }

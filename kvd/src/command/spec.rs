@@ -107,7 +107,11 @@ pub enum Keys {
 
 /// Properties of a command, as a set. The bits are not a format: nothing stores them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Flags(u32);
+pub struct Flags(u64);
+
+/// The bits from here up hold a row's feature level minus one, because the public [`Spec`] cannot
+/// gain a field.
+const LEVEL_SHIFT: u32 = 32;
 
 impl Flags {
     /// No property.
@@ -247,6 +251,19 @@ impl Spec {
             complexity: "O(1)",
             subcommands: &[],
         }
+        .level(1)
+    }
+
+    /// The same row, allowed into the log only from this feature level on. A new read needs one
+    /// too, since reads are logged with the writes of their pipeline or transaction.
+    pub(crate) const fn level(mut self, level: u16) -> Spec {
+        let properties = self.flags.0 & ((1 << LEVEL_SHIFT) - 1);
+        self.flags = Flags(properties | ((level as u64 - 1) << LEVEL_SHIFT));
+        self
+    }
+
+    pub(super) const fn feature_level(&self) -> u16 {
+        (self.flags.0 >> LEVEL_SHIFT) as u16 + 1
     }
 
     /// A row that reads.

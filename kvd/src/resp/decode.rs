@@ -420,5 +420,4 @@ fn written(replies: &[Reply]) -> Vec<u8> {
 }
 
 #[cfg(test)]
-#[path = "decode_tests.rs"]
 mod tests;

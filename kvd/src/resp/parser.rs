@@ -610,5 +610,4 @@ fn requests(
 }
 
 #[cfg(test)]
-#[path = "parser_tests.rs"]
 mod tests;

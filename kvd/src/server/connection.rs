@@ -24,7 +24,7 @@ use super::place::Place;
 use super::request::{Args, Ranges, Request};
 use super::{ClientEntry, ServerSettings, Service, Shared};
 use crate::command::effect::ReplyMode;
-use crate::command::{self, Effect, Flags, Spec};
+use crate::command::{self, Action, Effect, Flags, NodeRequest, Spec};
 use crate::config::DebugCommand;
 use crate::env::{self, Aside, BoxFuture, Stream};
 use crate::keyspace;
@@ -682,8 +682,12 @@ impl<S: Service> Connection<S> {
     }
 
     async fn take_session(&mut self, request: Request) -> Result<(), Gone> {
-        let effect = match self.session_effect(&request) {
-            Some(Ok(command::Effect::Reply(reply)) | Err(reply)) => {
+        let action = match self.pong_while_listening(&request) {
+            Some(pong) => Some(Action::Effect(Effect::Reply(pong))),
+            None => command::action(request.spec, &request.args.slices()),
+        };
+        let action = match action {
+            Some(Action::Effect(Effect::Reply(reply))) => {
                 self.end_caching(request.spec.name);
                 let failed = reply.is_error();
                 self.shared
@@ -693,13 +697,17 @@ impl<S: Service> Connection<S> {
                 self.push_answer(reply);
                 return Ok(());
             }
-            Some(Ok(effect)) => effect,
+            Some(action) => action,
             None => unreachable!("the caller has looked at the kind"),
         };
         self.finish_run().await?;
         { self.entry.about.lock().expect("no panic while held") }.command = request.spec.name;
         let started = Instant::now();
-        let reply = Box::pin(self.perform(effect)).await;
+        let reply = match action {
+            Action::Effect(effect) => Box::pin(self.perform(effect)).await,
+            Action::Node(NodeRequest::Compact) => Some(self.shared.service.compact().await),
+            Action::Node(NodeRequest::ResetTime) => Some(self.shared.service.reset_time().await),
+        };
         self.settings = self.shared.settings();
         let failed = reply.as_ref().is_some_and(Reply::is_error);
         self.shared

@@ -117,6 +117,14 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn shutdown(&self);
     /// Sizes that are checked before a command enters the log.
     fn limits(&self) -> ConfigLimits;
+    /// Compacts this node's engine, and replies when it is done.
+    fn compact(&self) -> impl Future<Output = Reply> + Send {
+        async { Reply::error("ERR this service does not support COMPACT") }
+    }
+    /// Sets replicated time back to the leader's wall clock.
+    fn reset_time(&self) -> impl Future<Output = Reply> + Send {
+        async { Reply::error("ERR this service does not support RAFT.RESETTIME") }
+    }
 }
 
 /// The server of one node: what its connections share. Cheap to clone.

@@ -721,9 +721,9 @@ fn wrong_password() -> Reply {
     Reply::error("WRONGPASS invalid username-password pair or user is disabled.")
 }
 
-/// Compares without telling by its time how far two passwords agree.
+/// Compares passwords in constant time. Hashing them first hides their lengths too.
 fn equal(a: &[u8], b: &[u8]) -> bool {
     use sha2::{Digest as _, Sha256};
-    let (a, b) = (Sha256::digest(a), Sha256::digest(b));
-    a.iter().zip(b.iter()).fold(0, |all, (a, b)| all | (a ^ b)) == 0
+    use subtle::ConstantTimeEq as _;
+    Sha256::digest(a)[..].ct_eq(&Sha256::digest(b)[..]).into()
 }

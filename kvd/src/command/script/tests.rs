@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::*;
-use crate::command::{self, Call, Effect, Kind, Spec, TABLE};
+use crate::command::{self, Action, Call, Effect, Kind, Spec, TABLE};
 use crate::keyspace::{Limits, Txn, View};
 use crate::storage::{Mark, MemoryEngine, Store};
 
@@ -21,12 +21,13 @@ fn arguments(args: &[Vec<u8>]) -> Vec<&[u8]> {
 fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     let spec = command::lookup(args)?;
     command::validate(spec, args, &Limits::default())?;
-    match command::session(spec, args) {
+    match command::action(spec, args) {
         None => Ok(spec),
-        Some(Ok(Effect::Reply(reply)) | Err(reply)) => Err(reply),
-        // A node is a cluster to its clients unless it is told otherwise.
-        Some(Ok(Effect::Refuse { cluster, .. })) => Err(Reply::error(cluster)),
-        Some(Ok(effect)) => Err(Reply::simple(format!("effect {effect:?}"))),
+        Some(Action::Effect(Effect::Reply(reply))) => Err(reply),
+        // Cluster mode is the default.
+        Some(Action::Effect(Effect::Refuse { cluster, .. })) => Err(Reply::error(cluster)),
+        Some(Action::Effect(effect)) => Err(Reply::simple(format!("effect {effect:?}"))),
+        Some(Action::Node(request)) => Err(Reply::simple(format!("node {request:?}"))),
     }
 }
 
@@ -140,6 +141,8 @@ fn every_command_has_a_script() {
             spec.accepts(args.len()).then_some(spec.name)
         })
         .collect();
+    // Its reply changes with every new command, so it has a unit test instead.
+    run.push("command|count");
     run.sort_unstable();
     for spec in TABLE {
         let name = format!("{}/{}", spec.group.name(), spec.name);
@@ -263,6 +266,23 @@ fn what_is_costly_stays_off_the_sockets() {
     assert!(!cheap(&[b"SCAN", b"0"]));
     assert!(!cheap(&[b"DEBUG", b"DIGEST"]));
     assert!(!cheap(&vec![b"MGET".as_slice(); 1000]));
+}
+
+#[test]
+fn a_row_declares_its_feature_level() {
+    let old = Spec::write("new", 1, refusing);
+    let new = old.level(3).flags(command::Flags::FAST);
+    assert_eq!(command::required_level(&old, &[b"new"]), 1);
+    assert_eq!(command::required_level(&new, &[b"new"]), 3);
+    assert!(new.has(command::Flags::WRITE.with(command::Flags::FAST)));
+
+    let args: [&[u8]; 5] = [b"ONCE", b"token", b"1", b"INCR", b"a"];
+    let once = command::lookup(&args).expect("the command exists");
+    let wrapped = command::once::wrapped(once, &args);
+    assert_eq!(wrapped.map(|spec| spec.name), Some("incr"));
+    for len in 1..=args.len() {
+        assert_eq!(command::required_level(once, &args[..len]), 1);
+    }
 }
 
 #[test]

@@ -15,7 +15,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sha2::{Digest as _, Sha256};
+use hmac::{Hmac, KeyInit as _, Mac as _};
+use sha2::Sha256;
 use tokio::io::{ReadHalf, WriteHalf, split};
 
 use super::frame::{Burst, FrameReader, WireError};
@@ -239,20 +240,15 @@ impl Auth for NoAuth {
 
 /// HMAC-SHA-256 with a shared secret.
 pub struct Secret {
-    key: [u8; 64],
+    mac: Hmac<Sha256>,
     random: Random,
 }
 
 impl Secret {
     /// Uses `secret`, of any length; nonces come from `random`.
     pub fn new(secret: &[u8], random: Random) -> Self {
-        let mut key = [0; 64];
-        if secret.len() > key.len() {
-            key[..32].copy_from_slice(&Sha256::digest(secret));
-        } else {
-            key[..secret.len()].copy_from_slice(secret);
-        }
-        Secret { key, random }
+        let mac = Hmac::new_from_slice(secret).expect("HMAC takes a key of any length");
+        Secret { mac, random }
     }
 }
 
@@ -264,22 +260,13 @@ impl Auth for Secret {
     }
 
     fn prove(&self, said: &[u8]) -> Vec<u8> {
-        let inner = Sha256::new()
-            .chain_update(self.key.map(|b| b ^ 0x36))
-            .chain_update(said);
-        let outer = Sha256::new().chain_update(self.key.map(|b| b ^ 0x5c));
-        outer.chain_update(inner.finalize()).finalize().to_vec()
+        let mac = self.mac.clone().chain_update(said);
+        mac.finalize().into_bytes().to_vec()
     }
 
     fn verify(&self, said: &[u8], proof: &[u8]) -> bool {
-        let right = self.prove(said);
-        // The time it takes must not tell how much of a guess was right.
-        right.len() == proof.len()
-            && right
-                .iter()
-                .zip(proof)
-                .fold(0, |differ, (a, b)| differ | (a ^ b))
-                == 0
+        let mac = self.mac.clone().chain_update(said);
+        mac.verify_slice(proof).is_ok()
     }
 }
 

@@ -5,15 +5,15 @@ use crate::command::spec::REPLY_BYTES_MAX;
 use crate::resp::Reply;
 
 /// The parts of one reply.
-pub(super) struct Gather {
+pub(super) struct BoundedArray {
     parts: Vec<Reply>,
     room: usize,
     over: bool,
 }
 
-impl Gather {
+impl BoundedArray {
     pub(super) fn new(call: &Call<'_>) -> Self {
-        Gather {
+        BoundedArray {
             parts: Vec::new(),
             room: call.room,
             over: false,
@@ -59,13 +59,13 @@ mod tests {
             room: 1000,
             ..Call::new(&[], 0)
         };
-        let mut few = Gather::new(&call);
+        let mut few = BoundedArray::new(&call);
         assert!((0..10).all(|_| few.push(Reply::bulk("value"))));
         assert_eq!(
             few.finish().unwrap(),
             Reply::Array(vec![Reply::bulk("value"); 10])
         );
-        let mut many = Gather::new(&call);
+        let mut many = BoundedArray::new(&call);
         let taken = (0..100).filter(|_| many.push(Reply::bulk("value"))).count();
         assert!(taken < 100);
         assert_eq!(many.parts.capacity(), 0);

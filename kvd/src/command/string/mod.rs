@@ -1,14 +1,125 @@
-//! Strings.
+//! String commands that read or replace whole values: GET, SET and their variants.
 
-use bytes::Bytes;
+pub(super) mod counter;
+pub(super) mod lcs;
+mod long_double;
+pub(super) mod range;
 
-use crate::command::args::{self, Deadline, Unit, deadline, error, integer, is_word, syntax_error};
-use crate::command::gather::Gather;
-use crate::command::key;
-use crate::command::long_double::LongDouble;
-use crate::command::{Call, Failure};
+use crate::command::args::{Deadline, Unit, deadline, error, is_word, syntax_error};
+use crate::command::bounded_array::BoundedArray;
+use crate::command::flag_sets::{FAST, GROWS};
+use crate::command::key::expire;
+use crate::command::{Call, Failure, Group, Spec};
 use crate::keyspace::{Expire, Txn, View};
 use crate::resp::Reply;
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::read("get", 2, get)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .docs(Group::String, "1.0.0", "key", "Answers the value of a key"),
+    Spec::write("set", -3, set)
+        .keys(1, 1, 1)
+        .flags(GROWS)
+        .check(check_set)
+        .docs(
+            Group::String,
+            "1.0.0",
+            "key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
+             PXAT unix-time-milliseconds | KEEPTTL]",
+            "Sets the value of a key, whatever it held, under conditions and with an expiry if asked",
+        ),
+    Spec::write("setnx", 3, setnx)
+        .keys(1, 1, 1)
+        .flags(GROWS.with(FAST))
+        .docs(
+            Group::String,
+            "1.0.0",
+            "key value",
+            "Sets the value of a key that does not exist",
+        ),
+    Spec::write("setex", 4, setex)
+        .keys(1, 1, 1)
+        .flags(GROWS)
+        .check(check_setex)
+        .docs(
+            Group::String,
+            "2.0.0",
+            "key seconds value",
+            "Sets the value of a key and lets it expire after some seconds",
+        ),
+    Spec::write("psetex", 4, psetex)
+        .keys(1, 1, 1)
+        .flags(GROWS)
+        .check(check_psetex)
+        .docs(
+            Group::String,
+            "2.6.0",
+            "key milliseconds value",
+            "Sets the value of a key and lets it expire after some milliseconds",
+        ),
+    Spec::write("getset", 3, getset)
+        .keys(1, 1, 1)
+        .flags(GROWS.with(FAST))
+        .docs(
+            Group::String,
+            "1.0.0",
+            "key value",
+            "Sets the value of a key and answers the one before",
+        ),
+    Spec::write("getex", -2, getex)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .check(check_getex)
+        .docs(
+            Group::String,
+            "6.2.0",
+            "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
+             PXAT unix-time-milliseconds | PERSIST]",
+            "Answers the value of a key and changes its expiry",
+        ),
+    Spec::write("getdel", 2, getdel)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .docs(
+            Group::String,
+            "6.2.0",
+            "key",
+            "Answers the value of a key and deletes it",
+        ),
+    Spec::read("mget", -2, mget)
+        .keys(1, -1, 1)
+        .flags(FAST)
+        .complexity("O(N) with N keys")
+        .docs(
+            Group::String,
+            "1.0.0",
+            "key [key ...]",
+            "Answers the values of several keys",
+        ),
+    Spec::write("mset", -3, mset)
+        .keys(1, -1, 2)
+        .flags(GROWS)
+        .check(check_mset)
+        .complexity("O(N) with N keys")
+        .docs(
+            Group::String,
+            "1.0.1",
+            "key value [key value ...]",
+            "Sets the values of several keys at once",
+        ),
+    Spec::write("msetnx", -3, msetnx)
+        .keys(1, -1, 2)
+        .flags(GROWS)
+        .check(check_msetnx)
+        .complexity("O(N) with N keys")
+        .docs(
+            Group::String,
+            "1.0.1",
+            "key value [key value ...]",
+            "Sets the values of several keys at once if none of them exists",
+        ),
+];
 
 type Answer = Result<Reply, Failure>;
 
@@ -42,18 +153,13 @@ fn put(txn: &mut Txn<'_>, key: &[u8], value: &[u8], expire: Expire) -> Result<()
     Ok(())
 }
 
-pub(super) fn get(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn get(call: &Call<'_>, view: &View<'_>) -> Answer {
     bulk_of(view, call.args[1])
 }
 
-pub(super) fn strlen(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let length = read_string(view, call.args[1], <[u8]>::len)?;
-    Ok(Reply::Int(length.unwrap_or(0) as i64))
-}
-
 /// MGET answers nil for keys of other types, as Redis does.
-pub(super) fn mget(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let mut values = Gather::new(call);
+fn mget(call: &Call<'_>, view: &View<'_>) -> Answer {
+    let mut values = BoundedArray::new(call);
     for key in &call.args[1..] {
         let room = values.push(match bulk_of(view, key) {
             Err(Failure::Answer(_)) => Reply::Null,
@@ -123,11 +229,11 @@ fn expiry_option<'a>(
     Ok((unit, value))
 }
 
-pub(super) fn check_set(args: &[&[u8]]) -> Result<(), Reply> {
+fn check_set(args: &[&[u8]]) -> Result<(), Reply> {
     SetOptions::parse(args).map(|_| ())
 }
 
-pub(super) fn set(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+fn set(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let options = SetOptions::parse(call.args)?;
     let (key, value) = (call.args[1], call.args[2]);
     let expire = match options.expire {
@@ -149,7 +255,7 @@ pub(super) fn set(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     Ok(old.unwrap_or(Reply::Ok))
 }
 
-pub(super) fn setnx(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+fn setnx(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (key, value) = (call.args[1], call.args[2]);
     if txn.view().exists(key)? {
         return Ok(Reply::Int(0));
@@ -158,19 +264,19 @@ pub(super) fn setnx(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     Ok(Reply::Int(1))
 }
 
-pub(super) fn check_setex(args: &[&[u8]]) -> Result<(), Reply> {
+fn check_setex(args: &[&[u8]]) -> Result<(), Reply> {
     deadline(args[2], Unit::Ex, "setex").map(|_| ())
 }
 
-pub(super) fn setex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+fn setex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     set_for(call, txn, Unit::Ex, "setex")
 }
 
-pub(super) fn check_psetex(args: &[&[u8]]) -> Result<(), Reply> {
+fn check_psetex(args: &[&[u8]]) -> Result<(), Reply> {
     deadline(args[2], Unit::Px, "psetex").map(|_| ())
 }
 
-pub(super) fn psetex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+fn psetex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     set_for(call, txn, Unit::Px, "psetex")
 }
 
@@ -180,13 +286,13 @@ fn set_for(call: &Call<'_>, txn: &mut Txn<'_>, unit: Unit, command: &str) -> Ans
     Ok(Reply::Ok)
 }
 
-pub(super) fn getset(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+fn getset(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let old = bulk_of(&txn.view(), call.args[1])?;
     put(txn, call.args[1], call.args[2], Expire::Clear)?;
     Ok(old)
 }
 
-pub(super) fn getdel(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+fn getdel(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let old = bulk_of(&txn.view(), call.args[1])?;
     if txn.delete(call.args[1])? {
         txn.tell("del", call.args[1]);
@@ -225,11 +331,11 @@ impl<'a> GetexOption<'a> {
     }
 }
 
-pub(super) fn check_getex(args: &[&[u8]]) -> Result<(), Reply> {
+fn check_getex(args: &[&[u8]]) -> Result<(), Reply> {
     GetexOption::parse(args).map(|_| ())
 }
 
-pub(super) fn getex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+fn getex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let option = GetexOption::parse(call.args)?;
     let key = call.args[1];
     let value = bulk_of(&txn.view(), key)?;
@@ -239,7 +345,7 @@ pub(super) fn getex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     match option {
         GetexOption::None => {}
         GetexOption::Persist => {
-            key::keep(txn, key)?;
+            expire::clear(txn, key)?;
         }
         GetexOption::Expire(unit, arg) => {
             let at_ms = deadline(arg, unit, "getex")?.resolve(txn.view().now_ms(), "getex")?;
@@ -252,11 +358,11 @@ pub(super) fn getex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     Ok(value)
 }
 
-pub(super) fn check_mset(args: &[&[u8]]) -> Result<(), Reply> {
+fn check_mset(args: &[&[u8]]) -> Result<(), Reply> {
     check_pairs(args, "mset")
 }
 
-pub(super) fn check_msetnx(args: &[&[u8]]) -> Result<(), Reply> {
+fn check_msetnx(args: &[&[u8]]) -> Result<(), Reply> {
     check_pairs(args, "msetnx")
 }
 
@@ -269,13 +375,13 @@ fn check_pairs(args: &[&[u8]], command: &str) -> Result<(), Reply> {
     Ok(())
 }
 
-pub(super) fn mset(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+fn mset(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     check_mset(call.args)?;
     set_pairs(call, txn)?;
     Ok(Reply::Ok)
 }
 
-pub(super) fn msetnx(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+fn msetnx(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     check_msetnx(call.args)?;
     for pair in call.args[1..].chunks_exact(2) {
         if txn.view().exists(pair[0])? {
@@ -291,165 +397,4 @@ fn set_pairs(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<(), Failure> {
         put(txn, pair[0], pair[1], Expire::Clear)?;
     }
     Ok(())
-}
-
-fn check_length(txn: &Txn<'_>, length: u64) -> Result<(), Reply> {
-    if length > args::STRING_BYTES_MAX.min(txn.limits().value_bytes_max) {
-        return error("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
-    }
-    Ok(())
-}
-
-pub(super) fn append(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    let (key, tail) = (call.args[1], call.args[2]);
-    let joined = read_string(&txn.view(), key, |old| {
-        let mut joined = Vec::with_capacity(old.len() + tail.len());
-        joined.extend_from_slice(old);
-        joined.extend_from_slice(tail);
-        joined
-    })?;
-    let value = joined.as_deref().unwrap_or(tail);
-    check_length(txn, value.len() as u64)?;
-    txn.set_string(key, value, Expire::Keep)?;
-    txn.tell("append", key);
-    Ok(Reply::Int(value.len() as i64))
-}
-
-pub(super) fn check_getrange(args: &[&[u8]]) -> Result<(), Reply> {
-    integer(args[2])?;
-    integer(args[3])?;
-    Ok(())
-}
-
-pub(super) fn getrange(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let (start, end) = (integer(call.args[2])?, integer(call.args[3])?);
-    let part = read_string(view, call.args[1], |value| {
-        Bytes::copy_from_slice(range(value, start, end))
-    })?;
-    Ok(Reply::Bulk(part.unwrap_or_default()))
-}
-
-/// The bytes from `start` to `end`, both included; negative positions count from the end.
-fn range(value: &[u8], start: i64, end: i64) -> &[u8] {
-    if start < 0 && end < 0 && start > end {
-        return &[];
-    }
-    let length = value.len() as i64;
-    let position = |at: i64| if at < 0 { (length + at).max(0) } else { at };
-    let start = position(start);
-    let end = position(end).min(length - 1);
-    if start > end {
-        return &[];
-    }
-    &value[start as usize..=end as usize]
-}
-
-fn offset(arg: &[u8]) -> Result<u64, Reply> {
-    u64::try_from(integer(arg)?).or_else(|_| error("ERR offset is out of range"))
-}
-
-pub(super) fn check_setrange(args: &[&[u8]]) -> Result<(), Reply> {
-    offset(args[2]).map(|_| ())
-}
-
-pub(super) fn setrange(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    let (key, at, patch) = (call.args[1], offset(call.args[2])?, call.args[3]);
-    if patch.is_empty() {
-        let length = read_string(&txn.view(), key, <[u8]>::len)?;
-        return Ok(Reply::Int(length.unwrap_or(0) as i64));
-    }
-    // The key's type is looked at before the length, and nothing is made large before both.
-    let length = read_string(&txn.view(), key, <[u8]>::len)?.unwrap_or(0);
-    let end = at.saturating_add(patch.len() as u64);
-    check_length(txn, end)?;
-    let (at, end) = (at as usize, end as usize);
-    let mut value = Vec::with_capacity(length.max(end));
-    txn.view().string(key, |old| value.extend_from_slice(old))?;
-    value.resize(length.max(end), 0);
-    value[at..end].copy_from_slice(patch);
-    txn.set_string(key, &value, Expire::Keep)?;
-    txn.tell("setrange", key);
-    Ok(Reply::Int(value.len() as i64))
-}
-
-pub(super) fn incr(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    add(txn, call.args[1], 1)
-}
-
-pub(super) fn decr(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    add(txn, call.args[1], -1)
-}
-
-pub(super) fn check_incrby(args: &[&[u8]]) -> Result<(), Reply> {
-    integer(args[2]).map(|_| ())
-}
-
-pub(super) fn incrby(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    add(txn, call.args[1], integer(call.args[2])?)
-}
-
-fn decrement(arg: &[u8]) -> Result<i64, Reply> {
-    integer(arg)?
-        .checked_neg()
-        .ok_or_else(|| Reply::error("ERR decrement would overflow"))
-}
-
-pub(super) fn check_decrby(args: &[&[u8]]) -> Result<(), Reply> {
-    decrement(args[2]).map(|_| ())
-}
-
-pub(super) fn decrby(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    add(txn, call.args[1], decrement(call.args[2])?)
-}
-
-fn add(txn: &mut Txn<'_>, key: &[u8], delta: i64) -> Answer {
-    let old = match read_string(&txn.view(), key, integer)? {
-        Some(value) => value?,
-        None => 0,
-    };
-    let Some(new) = old.checked_add(delta) else {
-        return Ok(error("ERR increment or decrement would overflow")?);
-    };
-    let mut buffer = itoa::Buffer::new();
-    txn.set_string(key, buffer.format(new).as_bytes(), Expire::Keep)?;
-    txn.tell("incrby", key);
-    Ok(Reply::Int(new))
-}
-
-pub(super) fn incrbyfloat(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    let key = call.args[1];
-    let float = |bytes: &[u8]| {
-        LongDouble::parse(bytes).ok_or_else(|| Reply::error("ERR value is not a valid float"))
-    };
-    let old = match read_string(&txn.view(), key, float)? {
-        Some(value) => value?,
-        None => LongDouble::ZERO,
-    };
-    let sum = old.add(float(call.args[2])?);
-    let Some(text) = sum.to_text() else {
-        return Ok(error("ERR increment would produce NaN or Infinity")?);
-    };
-    txn.set_string(key, text.as_bytes(), Expire::Keep)?;
-    txn.tell("incrbyfloat", key);
-    Ok(Reply::Bulk(text.into()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::range;
-
-    #[test]
-    fn range_takes_negative_positions_from_the_end() {
-        let value = b"This is a string";
-        assert_eq!(range(value, 0, 3), b"This");
-        assert_eq!(range(value, -3, -1), b"ing");
-        assert_eq!(range(value, 0, -1), value);
-        assert_eq!(range(value, 10, 100), b"string");
-        assert_eq!(range(value, -100, 3), b"This");
-        assert_eq!(range(value, 3, -100), b"");
-        assert_eq!(range(value, -1, -5), b"");
-        assert_eq!(range(b"", 0, -1), b"");
-        assert_eq!(range(value, i64::MIN, i64::MAX), value);
-        assert_eq!(range(value, i64::MIN, i64::MIN), b"T");
-    }
 }

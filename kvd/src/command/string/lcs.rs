@@ -2,9 +2,22 @@
 //! a row is kept, and for each cell the bit that leads back through it.
 
 use crate::command::args::{error, integer, is_word, syntax_error};
-use crate::command::{Call, Failure};
+use crate::command::flag_sets::COSTLY;
+use crate::command::{Call, Failure, Group, Spec};
 use crate::keyspace::View;
 use crate::resp::Reply;
+
+pub(crate) const ROWS: &[Spec] = &[Spec::read("lcs", -3, lcs)
+    .keys(1, 2, 1)
+    .flags(COSTLY)
+    .check(check)
+    .complexity("O(N*M) with strings of N and M bytes")
+    .docs(
+        Group::String,
+        "7.0.0",
+        "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]",
+        "Answers the longest common subsequence of two strings",
+    )];
 
 /// Most cells of the table of one call, which grows with the product of both lengths: as many as
 /// Redis has room for, at four bytes each in 512 MiB.
@@ -44,11 +57,11 @@ fn options(args: &[&[u8]]) -> Result<Options, Reply> {
     Ok(options)
 }
 
-pub(super) fn check(args: &[&[u8]]) -> Result<(), Reply> {
+fn check(args: &[&[u8]]) -> Result<(), Reply> {
     options(&args[3..]).map(|_| ())
 }
 
-pub(super) fn lcs(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+fn lcs(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
     let options = options(&call.args[3..])?;
     let a = view.get_string(call.args[1])?.unwrap_or_default();
     let b = view.get_string(call.args[2])?.unwrap_or_default();

@@ -1,10 +1,54 @@
-//! OBJECT: how values are held, as far as that means something here.
+//! OBJECT: the encoding and reference count that Redis would report for a value.
 
 use std::ops::Range;
 
-use crate::command::{Call, Failure};
+use crate::command::{Call, Failure, Group, Spec, container};
 use crate::keyspace::View;
 use crate::resp::{Reply, number};
+
+pub(crate) const ROWS: &[Spec] = &[Spec::session("object", -2, container::missing_subcommand)
+    .docs(
+        Group::Generic,
+        "2.2.3",
+        "",
+        "Commands about how values are held",
+    )
+    .complexity("That of the subcommand")
+    .subcommands(OBJECT)];
+
+const OBJECT: &[Spec] = &[
+    Spec::read("object|encoding", 3, encoding)
+        .keys(2, 2, 1)
+        .docs(
+            Group::Generic,
+            "2.2.3",
+            "key",
+            "Answers how Redis would hold the value of a key",
+        ),
+    Spec::read("object|freq", 3, freq).keys(2, 2, 1).docs(
+        Group::Generic,
+        "4.0.0",
+        "key",
+        "Refused: accesses are not counted",
+    ),
+    Spec::read("object|idletime", 3, idletime)
+        .keys(2, 2, 1)
+        .docs(
+            Group::Generic,
+            "2.2.3",
+            "key",
+            "Answers 0: accesses are not noted",
+        ),
+    Spec::read("object|refcount", 3, refcount)
+        .keys(2, 2, 1)
+        .docs(
+            Group::Generic,
+            "2.2.3",
+            "key",
+            "Answers 1: values are not shared",
+        ),
+    container::help("object|help", Group::Generic, "6.2.0"),
+];
 
 type Answer = Result<Reply, Failure>;
 
@@ -15,7 +59,7 @@ const EMBEDDED_BYTES_MAX: usize = 44;
 const SHARED_INTEGERS: Range<i64> = 0..10_000;
 
 /// What Redis 7 chooses for a string that was set as a whole.
-pub(super) fn encoding(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn encoding(call: &Call<'_>, view: &View<'_>) -> Answer {
     let mut name = "raw";
     let found = view.string(call.args[2], |value| {
         if number::parse_int(value).is_some() {
@@ -31,7 +75,7 @@ pub(super) fn encoding(call: &Call<'_>, view: &View<'_>) -> Answer {
     })
 }
 
-pub(super) fn freq(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn freq(call: &Call<'_>, view: &View<'_>) -> Answer {
     if !view.exists(call.args[2])? {
         return Ok(Reply::Null);
     }
@@ -43,13 +87,13 @@ pub(super) fn freq(call: &Call<'_>, view: &View<'_>) -> Answer {
     .into())
 }
 
-pub(super) fn idletime(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn idletime(call: &Call<'_>, view: &View<'_>) -> Answer {
     let there = view.exists(call.args[2])?;
     Ok(if there { Reply::Int(0) } else { Reply::Null })
 }
 
 /// Redis has one object for each small integer, which is never let go, whoever holds it.
-pub(super) fn refcount(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn refcount(call: &Call<'_>, view: &View<'_>) -> Answer {
     let mut count = 1;
     let found = view.string(call.args[2], |value| {
         if number::parse_int(value).is_some_and(|value| SHARED_INTEGERS.contains(&value)) {

@@ -8,10 +8,39 @@
 //! an integer, or, from Redis itself, compressed by LZF. The format of strings is the same in all
 //! versions, so any is taken.
 
+use bytes::Bytes;
+
+use crc::{CRC_64_REDIS, Crc, Table};
+
 use crate::command::args::{error, integer, is_word, syntax_error};
-use crate::command::{Call, Failure};
+use crate::command::flag_sets::{COSTLY, GROWS};
+use crate::command::{Call, Failure, Flags, Group, Spec};
 use crate::keyspace::{self, Expire, Txn, View, What};
 use crate::resp::Reply;
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::read("dump", 2, dump)
+        .keys(1, 1, 1)
+        .flags(COSTLY)
+        .complexity("O(N) with N bytes of value")
+        .docs(
+            Group::Generic,
+            "2.6.0",
+            "key",
+            "Answers the value of a key as bytes that RESTORE takes, also that of a Redis",
+        ),
+    Spec::write("restore", -4, restore)
+        .keys(1, 1, 1)
+        .flags(GROWS.with(Flags::DANGEROUS))
+        .check(check_restore)
+        .complexity("O(N) with N bytes of value")
+        .docs(
+            Group::Generic,
+            "2.6.0",
+            "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
+            "Sets a key to a string that DUMP gave, here or in a Redis",
+        ),
+];
 
 type Answer = Result<Reply, Failure>;
 
@@ -24,7 +53,7 @@ const VERSION: u16 = 10;
 /// The version and the checksum.
 const FOOTER_BYTES: usize = 2 + 8;
 
-pub(super) fn dump(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn dump(call: &Call<'_>, view: &View<'_>) -> Answer {
     let mut payload = None;
     view.string(call.args[1], |value| payload = Some(encode(value)))?;
     Ok(payload.map_or(Reply::Null, Reply::bulk))
@@ -69,11 +98,11 @@ impl Options {
     }
 }
 
-pub(super) fn check_restore(args: &[&[u8]]) -> Result<(), Reply> {
+fn check_restore(args: &[&[u8]]) -> Result<(), Reply> {
     Options::parse(args).map(|_| ())
 }
 
-pub(super) fn restore(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+fn restore(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let options = Options::parse(call.args)?;
     let (key, ttl, payload) = (call.args[1], call.args[2], call.args[3]);
     if !options.replace && txn.view().exists(key)? {
@@ -278,41 +307,10 @@ fn unpack(mut packed: &[u8], len: usize) -> Option<Vec<u8>> {
     (out.len() == len).then_some(out)
 }
 
-/// CRC-64 with Jones' polynomial, from the lowest bit on; eight bytes at a time.
 fn crc64(bytes: &[u8]) -> u64 {
-    let (words, rest) = bytes.as_chunks::<8>();
-    let crc = words.iter().fold(0, |crc: u64, word| {
-        let word = (crc ^ u64::from_le_bytes(*word)).to_le_bytes();
-        let parts = word.iter().zip(CRC64.iter().rev());
-        parts.fold(0, |crc: u64, (byte, table)| crc ^ table[usize::from(*byte)])
-    });
-    rest.iter().fold(crc, |crc, byte| {
-        crc >> 8 ^ CRC64[0][usize::from(crc as u8 ^ byte)]
-    })
+    static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
+    CRC.checksum(bytes)
 }
-
-/// What each byte does, with 0 to 7 bytes behind it.
-static CRC64: [[u64; 256]; 8] = {
-    let polynomial = 0xad93_d235_94c9_35a9_u64.reverse_bits();
-    let mut tables = [[0; 256]; 8];
-    let mut byte = 0;
-    while byte < 256 {
-        let (mut crc, mut shifts) = (byte as u64, 0);
-        while shifts < 64 {
-            crc = if crc & 1 == 1 {
-                crc >> 1 ^ polynomial
-            } else {
-                crc >> 1
-            };
-            shifts += 1;
-            if shifts % 8 == 0 {
-                tables[shifts / 8 - 1][byte] = crc;
-            }
-        }
-        byte += 1;
-    }
-    tables
-};
 
 #[cfg(test)]
 mod tests {

@@ -1,0 +1,208 @@
+//! CLUSTER and its subcommands, for Redis Cluster clients.
+
+use crate::command::args::{error, integer, is_word, printable, syntax_error};
+use crate::command::bounded_array::BoundedArray;
+use crate::command::effect::{Cluster, Effect, Successor, ok};
+use crate::command::flag_sets::{ADMIN, ALWAYS, COSTLY};
+use crate::command::{Call, Failure, Flags, Group, Spec, container};
+use crate::keyspace::{self, View};
+use crate::resp::Reply;
+
+pub(crate) const ROWS: &[Spec] = &[Spec::session("cluster", -2, container::missing_subcommand)
+    .docs(Group::Cluster, "3.0.0", "", "Commands about the cluster")
+    .complexity("That of the subcommand")
+    .subcommands(CLUSTER)];
+
+const CLUSTER: &[Spec] = &[
+    Spec::session("cluster|slots", 2, cluster_slots)
+        .flags(Flags::STALE)
+        .docs(
+            Group::Cluster,
+            "3.0.0",
+            "",
+            "Answers who serves which slots",
+        ),
+    Spec::session("cluster|shards", 2, cluster_shards)
+        .flags(Flags::STALE)
+        .docs(
+            Group::Cluster,
+            "7.0.0",
+            "",
+            "Answers who serves which slots, by shard",
+        ),
+    Spec::session("cluster|nodes", 2, cluster_nodes)
+        .flags(Flags::STALE)
+        .complexity("O(N) with N members")
+        .docs(
+            Group::Cluster,
+            "3.0.0",
+            "",
+            "Answers a line about each member",
+        ),
+    Spec::session("cluster|info", 2, cluster_info)
+        .flags(Flags::STALE)
+        .docs(
+            Group::Cluster,
+            "3.0.0",
+            "",
+            "Answers the state of the cluster as text",
+        ),
+    Spec::session("cluster|myid", 2, cluster_myid)
+        .flags(Flags::STALE)
+        .docs(Group::Cluster, "3.0.0", "", "Answers this node's identity"),
+    Spec::session("cluster|keyslot", 3, cluster_keyslot)
+        .flags(Flags::STALE)
+        .complexity("O(N) with N bytes of the key")
+        .docs(Group::Cluster, "3.0.0", "key", "Answers the slot of a key"),
+    Spec::read("cluster|countkeysinslot", 3, cluster_countkeysinslot)
+        .flags(Flags::STALE.with(Flags::LOCAL).with(COSTLY))
+        .check(check_countkeysinslot)
+        .complexity("O(N) with N keys in the slot")
+        .docs(
+            Group::Cluster,
+            "3.0.0",
+            "slot",
+            "Answers how many keys this node holds in a slot",
+        ),
+    Spec::read("cluster|getkeysinslot", 4, cluster_getkeysinslot)
+        .flags(Flags::STALE.with(Flags::LOCAL).with(COSTLY))
+        .check(check_getkeysinslot)
+        .complexity("O(N) with a count of N")
+        .docs(
+            Group::Cluster,
+            "3.0.0",
+            "slot count",
+            "Answers some keys that this node holds in a slot",
+        ),
+    Spec::session("cluster|links", 2, cluster_links)
+        .flags(ALWAYS)
+        .complexity("O(N) with N members")
+        .docs(
+            Group::Cluster,
+            "7.0.0",
+            "",
+            "Answers this node's connections to the other members",
+        ),
+    Spec::session("cluster|replicas", 3, cluster_replicas)
+        .flags(ADMIN)
+        .complexity("O(N) with N members")
+        .docs(
+            Group::Cluster,
+            "5.0.0",
+            "node-id",
+            "Answers the lines of the members that follow a leader",
+        ),
+    Spec::session("cluster|slaves", 3, cluster_replicas)
+        .flags(ADMIN)
+        .complexity("O(N) with N members")
+        .docs(
+            Group::Cluster,
+            "3.0.0",
+            "node-id",
+            "The same under its old name",
+        ),
+    Spec::session("cluster|failover", -2, cluster_failover)
+        .flags(ADMIN)
+        .docs(
+            Group::Cluster,
+            "3.0.0",
+            "[FORCE | TAKEOVER]",
+            "Hands leadership to this node",
+        ),
+    container::help("cluster|help", Group::Cluster, "5.0.0"),
+];
+
+type Answer = Result<Effect, Reply>;
+
+fn cluster_slots(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::Slots))
+}
+
+fn cluster_shards(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::Shards))
+}
+
+fn cluster_nodes(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::Nodes))
+}
+
+fn cluster_info(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::Info))
+}
+
+fn cluster_myid(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::MyId))
+}
+
+fn cluster_links(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::Links))
+}
+
+fn cluster_replicas(args: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::Replicas(printable(args[2]))))
+}
+
+/// An election without the leader's consent is Raft's own business: FORCE and TAKEOVER ask for no
+/// more than the plain form.
+fn cluster_failover(args: &[&[u8]]) -> Answer {
+    match args[2..] {
+        [] => {}
+        [word] if is_word(word, "FORCE") || is_word(word, "TAKEOVER") => {}
+        _ => return Err(syntax_error()),
+    }
+    Ok(Effect::TransferLeader(Successor::This))
+}
+
+fn cluster_keyslot(args: &[&[u8]]) -> Answer {
+    ok(Reply::Int(i64::from(keyspace::slot(args[2]))))
+}
+
+/// The number of slots.
+const SLOTS: i64 = 16384;
+
+fn slot(arg: &[u8]) -> Result<u16, Reply> {
+    let slot = integer(arg)?;
+    if !(0..SLOTS).contains(&slot) {
+        return error("ERR Invalid slot");
+    }
+    Ok(slot as u16)
+}
+
+fn check_countkeysinslot(args: &[&[u8]]) -> Result<(), Reply> {
+    slot(args[2]).map(|_| ())
+}
+
+fn cluster_countkeysinslot(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+    Ok(Reply::Int(
+        view.count_keys_in_slot(slot(call.args[2])?)? as i64
+    ))
+}
+
+/// One answer holds no more keys than this, however many are asked for.
+const KEYS_MAX: usize = 100_000;
+
+fn slot_and_count(args: &[&[u8]]) -> Result<(u16, usize), Reply> {
+    let (slot, count) = (integer(args[2])?, integer(args[3])?);
+    if !(0..SLOTS).contains(&slot) || count < 0 {
+        return error("ERR Invalid slot or number of keys");
+    }
+    let count = usize::try_from(count).map_or(KEYS_MAX, |count| count.min(KEYS_MAX));
+    Ok((slot as u16, count))
+}
+
+fn check_getkeysinslot(args: &[&[u8]]) -> Result<(), Reply> {
+    slot_and_count(args).map(|_| ())
+}
+
+fn cluster_getkeysinslot(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+    let (slot, count) = slot_and_count(call.args)?;
+    let mut keys = BoundedArray::new(call);
+    let mut left = count;
+    if count > 0 {
+        view.keys_in_slot(slot, |key| {
+            left -= 1;
+            keys.push(Reply::bulk_from(key)) && left > 0
+        })?;
+    }
+    keys.finish()
+}

@@ -1,0 +1,42 @@
+//! The parts shared by container commands, such as CLIENT, which group subcommands.
+
+use crate::command::args::{error, printable, syntax_error};
+use crate::command::effect::{Effect, ok};
+use crate::command::flag_sets::ALWAYS;
+use crate::command::{Group, Spec, table};
+use crate::resp::Reply;
+
+/// The row of a container's HELP subcommand.
+pub(super) const fn help(name: &'static str, group: Group, since: &'static str) -> Spec {
+    Spec::session(name, 2, help_text).flags(ALWAYS).docs(
+        group,
+        since,
+        "",
+        "Answers what subcommands there are",
+    )
+}
+
+/// What a container answers when only a subcommand makes sense; its arity keeps it from being run.
+pub(super) fn missing_subcommand(args: &[&[u8]]) -> Result<Effect, Reply> {
+    error(format!(
+        "ERR wrong number of arguments for '{}' command",
+        printable(args[0]).to_ascii_lowercase()
+    ))
+}
+
+/// The HELP of a container, from its rows.
+fn help_text(args: &[&[u8]]) -> Result<Effect, Reply> {
+    let Some(spec) = table::find(args[0]) else {
+        return Err(syntax_error());
+    };
+    let mut lines = vec![format!(
+        "{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+        spec.name.to_ascii_uppercase()
+    )];
+    for row in spec.subcommands {
+        let name = row.short_name().to_ascii_uppercase();
+        lines.push(format!("{name} {}", row.syntax).trim_end().to_owned());
+        lines.push(format!("    {}.", row.summary));
+    }
+    ok(Reply::Array(lines.into_iter().map(Reply::simple).collect()))
+}

@@ -1,0 +1,300 @@
+//! Commands that set, read and remove the expiry of a key.
+
+use crate::command::args::{self, error, integer, invalid_expire, is_word};
+use crate::command::flag_sets::FAST;
+use crate::command::{Call, Failure, Group, Spec};
+use crate::keyspace::{Txn, View};
+use crate::resp::Reply;
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::write("expire", -3, expire)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .check(check_expire)
+        .docs(
+            Group::Generic,
+            "1.0.0",
+            "key seconds [NX | XX | GT | LT]",
+            "Lets a key expire after some seconds",
+        ),
+    Spec::write("pexpire", -3, pexpire)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .check(check_pexpire)
+        .docs(
+            Group::Generic,
+            "2.6.0",
+            "key milliseconds [NX | XX | GT | LT]",
+            "Lets a key expire after some milliseconds",
+        ),
+    Spec::write("expireat", -3, expireat)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .check(check_expireat)
+        .docs(
+            Group::Generic,
+            "1.2.0",
+            "key unix-time-seconds [NX | XX | GT | LT]",
+            "Lets a key expire at a time, in seconds",
+        ),
+    Spec::write("pexpireat", -3, pexpireat)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .check(check_pexpireat)
+        .docs(
+            Group::Generic,
+            "2.6.0",
+            "key unix-time-milliseconds [NX | XX | GT | LT]",
+            "Lets a key expire at a time, in milliseconds",
+        ),
+    Spec::read("ttl", 2, ttl).keys(1, 1, 1).flags(FAST).docs(
+        Group::Generic,
+        "1.0.0",
+        "key",
+        "Answers in how many seconds a key expires: -1 never, -2 there is no such key",
+    ),
+    Spec::read("pttl", 2, pttl).keys(1, 1, 1).flags(FAST).docs(
+        Group::Generic,
+        "2.6.0",
+        "key",
+        "Answers in how many milliseconds a key expires: -1 never, -2 there is no such key",
+    ),
+    Spec::read("expiretime", 2, expiretime)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .docs(
+            Group::Generic,
+            "7.0.0",
+            "key",
+            "Answers at what time a key expires, in seconds",
+        ),
+    Spec::read("pexpiretime", 2, pexpiretime)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .docs(
+            Group::Generic,
+            "7.0.0",
+            "key",
+            "Answers at what time a key expires, in milliseconds",
+        ),
+    Spec::write("persist", 2, persist)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .docs(Group::Generic, "2.2.0", "key", "Takes away a key's expiry"),
+];
+
+type Answer = Result<Reply, Failure>;
+
+/// What an EXPIRE was asked.
+#[derive(Debug)]
+struct ExpireRequest {
+    /// As given, in milliseconds.
+    ms: i64,
+    absent: bool,
+    present: bool,
+    later: bool,
+    earlier: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ExpireForm {
+    command: &'static str,
+    seconds: bool,
+    relative: bool,
+}
+
+const EXPIRE: ExpireForm = ExpireForm {
+    command: "expire",
+    seconds: true,
+    relative: true,
+};
+
+const PEXPIRE: ExpireForm = ExpireForm {
+    command: "pexpire",
+    seconds: false,
+    relative: true,
+};
+
+const EXPIREAT: ExpireForm = ExpireForm {
+    command: "expireat",
+    seconds: true,
+    relative: false,
+};
+
+const PEXPIREAT: ExpireForm = ExpireForm {
+    command: "pexpireat",
+    seconds: false,
+    relative: false,
+};
+
+impl ExpireForm {
+    fn parse(self, args: &[&[u8]]) -> Result<ExpireRequest, Reply> {
+        let mut request = ExpireRequest {
+            ms: 0,
+            absent: false,
+            present: false,
+            later: false,
+            earlier: false,
+        };
+        for option in &args[3..] {
+            if is_word(option, "NX") {
+                request.absent = true;
+            } else if is_word(option, "XX") {
+                request.present = true;
+            } else if is_word(option, "GT") {
+                request.later = true;
+            } else if is_word(option, "LT") {
+                request.earlier = true;
+            } else {
+                return error(format!(
+                    "ERR Unsupported option {}",
+                    args::printable_at_end(option)
+                ));
+            }
+        }
+        if request.absent && (request.present || request.later || request.earlier) {
+            return error("ERR NX and XX, GT or LT options at the same time are not compatible");
+        }
+        if request.later && request.earlier {
+            return error("ERR GT and LT options at the same time are not compatible");
+        }
+        let value = integer(args[2])?;
+        request.ms = if self.seconds {
+            value
+                .checked_mul(1000)
+                .ok_or_else(|| invalid_expire(self.command))?
+        } else {
+            value
+        };
+        Ok(request)
+    }
+
+    fn check(self, args: &[&[u8]]) -> Result<(), Reply> {
+        self.parse(args).map(|_| ())
+    }
+
+    fn run(self, call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+        let request = self.parse(call.args)?;
+        let key = call.args[1];
+        let now_ms = txn.view().now_ms() as i64;
+        let at_ms = if self.relative {
+            request
+                .ms
+                .checked_add(now_ms)
+                .ok_or_else(|| invalid_expire(self.command))?
+        } else {
+            request.ms
+        };
+        let Some(meta) = txn.view().meta(key)? else {
+            return Ok(Reply::Int(0));
+        };
+        let current = meta.expires_at_ms.map(|ms| ms as i64);
+        let refused = match current {
+            None => request.present || request.later,
+            Some(current) => {
+                request.absent
+                    || (request.later && at_ms <= current)
+                    || (request.earlier && at_ms >= current)
+            }
+        };
+        if refused {
+            return Ok(Reply::Int(0));
+        }
+        if at_ms <= now_ms {
+            txn.delete(key)?;
+            txn.tell("del", key);
+        } else {
+            txn.set_expiry(key, Some(at_ms as u64))?;
+            txn.tell("expire", key);
+        }
+        Ok(Reply::Int(1))
+    }
+}
+
+fn check_expire(args: &[&[u8]]) -> Result<(), Reply> {
+    EXPIRE.check(args)
+}
+
+fn check_pexpire(args: &[&[u8]]) -> Result<(), Reply> {
+    PEXPIRE.check(args)
+}
+
+fn check_expireat(args: &[&[u8]]) -> Result<(), Reply> {
+    EXPIREAT.check(args)
+}
+
+fn check_pexpireat(args: &[&[u8]]) -> Result<(), Reply> {
+    PEXPIREAT.check(args)
+}
+
+fn expire(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    EXPIRE.run(call, txn)
+}
+
+fn pexpire(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    PEXPIRE.run(call, txn)
+}
+
+fn expireat(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    EXPIREAT.run(call, txn)
+}
+
+fn pexpireat(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    PEXPIREAT.run(call, txn)
+}
+
+/// Takes away when a key expires, and says whether it did.
+pub(crate) fn clear(txn: &mut Txn<'_>, key: &[u8]) -> Result<bool, Failure> {
+    let meta = txn.view().meta(key)?;
+    let has_expiry = meta.is_some_and(|meta| meta.expires_at_ms.is_some());
+    if has_expiry {
+        txn.set_expiry(key, None)?;
+        txn.tell("persist", key);
+    }
+    Ok(has_expiry)
+}
+
+fn persist(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    Ok(Reply::Int(i64::from(clear(txn, call.args[1])?)))
+}
+
+/// What TTL and its relatives answer for a key that is absent, or stays for ever.
+const TTL_ABSENT: i64 = -2;
+
+const TTL_NONE: i64 = -1;
+
+fn with_expiry(call: &Call<'_>, view: &View<'_>, show: impl FnOnce(i64) -> i64) -> Answer {
+    Ok(Reply::Int(match view.meta(call.args[1])? {
+        None => TTL_ABSENT,
+        Some(meta) => meta
+            .expires_at_ms
+            .map_or(TTL_NONE, |ms| show(i64::try_from(ms).unwrap_or(i64::MAX))),
+    }))
+}
+
+/// Milliseconds as the nearest whole seconds, as Redis shows them.
+fn rounded_seconds(ms: i64) -> i64 {
+    ms.saturating_add(500) / 1000
+}
+
+fn remaining_ms(at_ms: i64, view: &View<'_>) -> i64 {
+    at_ms.saturating_sub(view.now_ms() as i64).max(0)
+}
+
+fn ttl(call: &Call<'_>, view: &View<'_>) -> Answer {
+    with_expiry(call, view, |at_ms| {
+        rounded_seconds(remaining_ms(at_ms, view))
+    })
+}
+
+fn pttl(call: &Call<'_>, view: &View<'_>) -> Answer {
+    with_expiry(call, view, |at_ms| remaining_ms(at_ms, view))
+}
+
+fn expiretime(call: &Call<'_>, view: &View<'_>) -> Answer {
+    with_expiry(call, view, rounded_seconds)
+}
+
+fn pexpiretime(call: &Call<'_>, view: &View<'_>) -> Answer {
+    with_expiry(call, view, |at_ms| at_ms)
+}

@@ -1,0 +1,348 @@
+//! Commands on keys of any type: deleting, listing, copying and renaming.
+
+pub(super) mod dump;
+pub(super) mod expire;
+pub(super) mod object;
+
+use crate::command::args::{error, integer, is_word, syntax_error};
+use crate::command::bounded_array::BoundedArray;
+use crate::command::flag_sets::{COSTLY, FAST, GROWS};
+use crate::command::{Call, Failure, Flags, Group, Spec};
+use crate::keyspace::{Txn, View};
+use crate::resp::{Reply, glob};
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::write("del", -2, del)
+        .keys(1, -1, 1)
+        .complexity("O(N) with N keys")
+        .docs(
+            Group::Generic,
+            "1.0.0",
+            "key [key ...]",
+            "Deletes keys and answers how many there were",
+        ),
+    Spec::write("unlink", -2, del)
+        .keys(1, -1, 1)
+        .flags(FAST)
+        .complexity("O(N) with N keys")
+        .docs(
+            Group::Generic,
+            "4.0.0",
+            "key [key ...]",
+            "Deletes keys and answers how many there were, as DEL does",
+        ),
+    Spec::read("exists", -2, exists)
+        .keys(1, -1, 1)
+        .flags(FAST)
+        .complexity("O(N) with N keys")
+        .docs(
+            Group::Generic,
+            "1.0.0",
+            "key [key ...]",
+            "Answers how many of these keys exist",
+        ),
+    Spec::read("touch", -2, exists)
+        .keys(1, -1, 1)
+        .flags(FAST)
+        .complexity("O(N) with N keys")
+        .docs(
+            Group::Generic,
+            "3.2.1",
+            "key [key ...]",
+            "Answers how many of these keys exist",
+        ),
+    Spec::read("type", 2, type_of)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .docs(
+            Group::Generic,
+            "1.0.0",
+            "key",
+            "Answers what type of value a key holds",
+        ),
+    Spec::read("keys", 2, keys)
+        .flags(COSTLY.with(Flags::DANGEROUS))
+        .complexity("O(N) with N keys in the store")
+        .docs(
+            Group::Generic,
+            "1.0.0",
+            "pattern",
+            "Answers all keys that match a pattern",
+        ),
+    Spec::read("scan", -2, scan)
+        .flags(COSTLY)
+        .check(check_scan)
+        .complexity("O(N) with a count of N")
+        .docs(
+            Group::Generic,
+            "2.8.0",
+            "cursor [MATCH pattern] [COUNT count] [TYPE type]",
+            "Answers some keys, and a cursor to go on from",
+        ),
+    Spec::read("randomkey", 1, randomkey).docs(Group::Generic, "1.0.0", "", "Answers some key"),
+    Spec::write("copy", -3, copy)
+        .keys(1, 2, 1)
+        .flags(GROWS)
+        .check(check_copy)
+        .complexity("O(N) with N bytes of value")
+        .docs(
+            Group::Generic,
+            "6.2.0",
+            "source destination [DB destination-db] [REPLACE]",
+            "Gives another key the value and the expiry of a key",
+        ),
+    Spec::write("rename", 3, rename).keys(1, 2, 1).docs(
+        Group::Generic,
+        "1.0.0",
+        "key newkey",
+        "Gives a key another name, over whatever has that name",
+    ),
+    Spec::write("renamenx", 3, renamenx)
+        .keys(1, 2, 1)
+        .flags(FAST)
+        .docs(
+            Group::Generic,
+            "1.0.0",
+            "key newkey",
+            "Gives a key another name if nothing has that name",
+        ),
+    Spec::write("flushdb", -1, flush)
+        .flags(Flags::DANGEROUS)
+        .check(check_flush)
+        .docs(
+            Group::Generic,
+            "1.0.0",
+            "[ASYNC | SYNC]",
+            "Deletes all keys, at once whatever their number",
+        ),
+    Spec::write("flushall", -1, flush)
+        .flags(Flags::DANGEROUS)
+        .check(check_flush)
+        .docs(
+            Group::Generic,
+            "1.0.0",
+            "[ASYNC | SYNC]",
+            "Deletes all keys, at once whatever their number",
+        ),
+    // Costly because it looks up every key that has an unflushed change.
+    Spec::read("dbsize", 1, dbsize)
+        .flags(FAST.with(COSTLY))
+        .docs(Group::Generic, "1.0.0", "", "Answers the number of keys"),
+];
+
+type Answer = Result<Reply, Failure>;
+
+/// DEL and UNLINK: deleting is cheap for any size here, so they are one.
+fn del(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    let mut deleted = 0;
+    for key in &call.args[1..] {
+        if txn.delete(key)? {
+            txn.tell("del", key);
+            deleted += 1;
+        }
+    }
+    Ok(Reply::Int(deleted))
+}
+
+/// EXISTS and TOUCH: a key that is named twice counts twice.
+fn exists(call: &Call<'_>, view: &View<'_>) -> Answer {
+    let mut found = 0;
+    for key in &call.args[1..] {
+        found += i64::from(view.exists(key)?);
+    }
+    Ok(Reply::Int(found))
+}
+
+fn type_of(call: &Call<'_>, view: &View<'_>) -> Answer {
+    let name = view.kind(call.args[1])?.map_or("none", |kind| kind.name());
+    Ok(Reply::simple(name))
+}
+
+/// How many keys KEYS asks the view for at a time.
+const KEYS_STEP: usize = 1024;
+
+fn keys(call: &Call<'_>, view: &View<'_>) -> Answer {
+    let pattern = call.args[1];
+    let mut found = BoundedArray::new(call);
+    let (mut cursor, mut room) = (0, true);
+    loop {
+        cursor = view.scan(cursor, KEYS_STEP, |key, _| {
+            if glob::matches(pattern, key, false) {
+                room = found.push(Reply::bulk_from(key));
+            }
+        })?;
+        if cursor == 0 || !room {
+            return found.finish();
+        }
+    }
+}
+
+/// What SCAN was asked.
+#[derive(Debug)]
+struct Scan<'a> {
+    cursor: u64,
+    count: usize,
+    pattern: Option<&'a [u8]>,
+    kind: Option<&'a [u8]>,
+}
+
+/// One SCAN looks at no more keys than this, however many it asks for; a client that wants more
+/// goes on with the cursor.
+const SCAN_COUNT_MAX: usize = 100_000;
+
+impl<'a> Scan<'a> {
+    fn parse(args: &[&'a [u8]]) -> Result<Scan<'a>, Reply> {
+        let mut scan = Scan {
+            cursor: cursor(args[1])?,
+            count: 10,
+            pattern: None,
+            kind: None,
+        };
+        for option in args[2..].chunks(2) {
+            let &[name, value] = option else {
+                return Err(syntax_error());
+            };
+            if is_word(name, "COUNT") {
+                let count = integer(value)?;
+                if count < 1 {
+                    return Err(syntax_error());
+                }
+                scan.count = usize::try_from(count)
+                    .map_or(SCAN_COUNT_MAX, |count| count.min(SCAN_COUNT_MAX));
+            } else if is_word(name, "MATCH") {
+                scan.pattern = Some(value);
+            } else if is_word(name, "TYPE") {
+                scan.kind = Some(value);
+            } else {
+                return Err(syntax_error());
+            }
+        }
+        Ok(scan)
+    }
+}
+
+/// A cursor is an unsigned number; Redis takes leading zeros and a plus sign too.
+fn cursor(arg: &[u8]) -> Result<u64, Reply> {
+    std::str::from_utf8(arg)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .ok_or_else(|| Reply::error("ERR invalid cursor"))
+}
+
+fn check_scan(args: &[&[u8]]) -> Result<(), Reply> {
+    Scan::parse(args).map(|_| ())
+}
+
+fn scan(call: &Call<'_>, view: &View<'_>) -> Answer {
+    let scan = Scan::parse(call.args)?;
+    let mut found = BoundedArray::new(call);
+    let cursor = view.scan(scan.cursor, scan.count, |key, meta| {
+        let wanted = scan.kind.is_none_or(|name| is_word(name, meta.kind.name()))
+            && scan
+                .pattern
+                .is_none_or(|pattern| glob::matches(pattern, key, false));
+        if wanted {
+            found.push(Reply::bulk_from(key));
+        }
+    })?;
+    let mut buffer = itoa::Buffer::new();
+    Ok(Reply::Array(vec![
+        Reply::bulk_from(buffer.format(cursor)),
+        found.finish()?,
+    ]))
+}
+
+fn randomkey(call: &Call<'_>, view: &View<'_>) -> Answer {
+    Ok(view.random_key(call.seed)?.map_or(Reply::Null, Reply::Bulk))
+}
+
+fn no_such_key() -> Reply {
+    Reply::error("ERR no such key")
+}
+
+fn move_to(txn: &mut Txn<'_>, from: &[u8], to: &[u8]) -> Result<(), Failure> {
+    txn.rename(from, to)?;
+    txn.tell("rename_from", from);
+    txn.tell("rename_to", to);
+    Ok(())
+}
+
+fn rename(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    let (from, to) = (call.args[1], call.args[2]);
+    if !txn.view().exists(from)? {
+        return Err(no_such_key().into());
+    }
+    if from != to {
+        move_to(txn, from, to)?;
+    }
+    Ok(Reply::Ok)
+}
+
+/// Whether COPY was asked to replace.
+fn copy_replaces(args: &[&[u8]]) -> Result<bool, Reply> {
+    let (mut replace, mut rest) = (false, &args[3..]);
+    loop {
+        rest = match rest {
+            [] => break,
+            [option, rest @ ..] if is_word(option, "REPLACE") => {
+                replace = true;
+                rest
+            }
+            [option, index, rest @ ..] if is_word(option, "DB") => match integer(index)? {
+                0 => rest,
+                _ => return error("ERR DB index is out of range"),
+            },
+            _ => return Err(syntax_error()),
+        };
+    }
+    if args[1] == args[2] {
+        return error("ERR source and destination objects are the same");
+    }
+    Ok(replace)
+}
+
+fn check_copy(args: &[&[u8]]) -> Result<(), Reply> {
+    copy_replaces(args).map(|_| ())
+}
+
+fn copy(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    let replace = copy_replaces(call.args)?;
+    let (from, to) = (call.args[1], call.args[2]);
+    if !txn.view().exists(from)? || (!replace && txn.view().exists(to)?) {
+        return Ok(Reply::Int(0));
+    }
+    txn.copy(from, to)?;
+    txn.tell("copy_to", to);
+    Ok(Reply::Int(1))
+}
+
+fn renamenx(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    let (from, to) = (call.args[1], call.args[2]);
+    if !txn.view().exists(from)? {
+        return Err(no_such_key().into());
+    }
+    if txn.view().exists(to)? {
+        return Ok(Reply::Int(0));
+    }
+    move_to(txn, from, to)?;
+    Ok(Reply::Int(1))
+}
+
+fn check_flush(args: &[&[u8]]) -> Result<(), Reply> {
+    match args {
+        [_] => Ok(()),
+        [_, mode] if is_word(mode, "ASYNC") || is_word(mode, "SYNC") => Ok(()),
+        _ => Err(syntax_error()),
+    }
+}
+
+/// FLUSHALL and FLUSHDB: there is one database. Both modes take the same time.
+fn flush(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    check_flush(call.args)?;
+    txn.flush_all()?;
+    Ok(Reply::Ok)
+}
+
+fn dbsize(_: &Call<'_>, view: &View<'_>) -> Answer {
+    Ok(Reply::Int(view.len()? as i64))
+}

@@ -1,0 +1,65 @@
+//! Maintenance commands that the node executes.
+//!
+//! [`Effect`] is public and exhaustive, so it cannot gain variants. A new command about the node
+//! gets a row here and a variant of the private [`NodeRequest`] instead.
+
+use crate::command::args::{error, printable};
+use crate::command::flag_sets::NOSCRIPT;
+use crate::command::{Effect, Flags, Group, Spec};
+use crate::resp::Reply;
+
+const MAINTENANCE: Flags = Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_MULTI);
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::session("compact", 1, needs_node)
+        .flags(MAINTENANCE.with(Flags::STALE))
+        .complexity("O(N) with N bytes in the store")
+        .docs(
+            Group::Server,
+            "kvd 0.2.0",
+            "",
+            "Compacts this node's engine to release disk space, and replies when it is done",
+        ),
+    Spec::session("raft.resettime", 1, needs_node)
+        .flags(MAINTENANCE)
+        .docs(
+            Group::Cluster,
+            "kvd 0.2.0",
+            "",
+            "Sets replicated time back to the leader's wall clock after a wrong forward step",
+        ),
+];
+
+/// An operation on the node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum NodeRequest {
+    Compact,
+    ResetTime,
+}
+
+/// The operation that a row of this family asks for; `None` for other rows.
+pub(super) fn request(spec: &Spec) -> Option<NodeRequest> {
+    match spec.name {
+        "compact" => Some(NodeRequest::Compact),
+        "raft.resettime" => Some(NodeRequest::ResetTime),
+        _ => None,
+    }
+}
+
+/// The reply for callers of [`session`](super::session), which can only return an [`Effect`].
+fn needs_node(args: &[&[u8]]) -> Result<Effect, Reply> {
+    let name = printable(args[0]).to_ascii_uppercase();
+    error(format!("ERR {name} needs a running node"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_row_has_a_request() {
+        for spec in ROWS {
+            assert!(request(spec).is_some(), "{}", spec.name);
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! Redis persistence and replication commands that Raft replaces. Each error names the remedy.
+
+use crate::command::args::{error, printable};
+use crate::command::effect::Effect;
+use crate::command::flag_sets::{ADMIN, NOSCRIPT};
+use crate::command::{Flags, Group, Spec};
+use crate::resp::Reply;
+
+/// What has no meaning here: shown as Redis shows it, and refused.
+const REFUSED: Flags = Flags::ADMIN
+    .with(NOSCRIPT)
+    .with(Flags::STALE)
+    .with(Flags::NO_ASYNC_LOADING);
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::session("replicaof", 3, refuse_replicaof)
+        .flags(REFUSED)
+        .docs(
+            Group::Server,
+            "5.0.0",
+            "host port",
+            "Refused: JOIN takes a node in",
+        ),
+    Spec::session("slaveof", 3, refuse_replicaof)
+        .flags(REFUSED)
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "host port",
+            "Refused: JOIN takes a node in",
+        ),
+    Spec::session("failover", -1, refuse_failover)
+        .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::STALE))
+        .docs(
+            Group::Server,
+            "6.2.0",
+            "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]",
+            "Refused: Raft elects the leader",
+        ),
+    Spec::session("psync", -3, refuse_replication)
+        .flags(
+            Flags::ADMIN
+                .with(NOSCRIPT)
+                .with(Flags::NO_ASYNC_LOADING)
+                .with(Flags::NO_MULTI),
+        )
+        .docs(
+            Group::Server,
+            "2.8.0",
+            "replicationid offset",
+            "Refused: nodes replicate by Raft",
+        ),
+    Spec::session("sync", 1, refuse_replication)
+        .flags(
+            Flags::ADMIN
+                .with(NOSCRIPT)
+                .with(Flags::NO_ASYNC_LOADING)
+                .with(Flags::NO_MULTI),
+        )
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "",
+            "Refused: nodes replicate by Raft",
+        ),
+    Spec::session("replconf", -1, refuse_replication)
+        .flags(ADMIN.with(Flags::ALLOW_BUSY))
+        .docs(
+            Group::Server,
+            "3.0.0",
+            "",
+            "Refused: nodes replicate by Raft",
+        ),
+    Spec::session("save", 1, refuse_save)
+        .flags(
+            Flags::ADMIN
+                .with(NOSCRIPT)
+                .with(Flags::NO_ASYNC_LOADING)
+                .with(Flags::NO_MULTI),
+        )
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "",
+            "Refused: every write is durable before its reply",
+        ),
+    Spec::session("bgsave", -1, refuse_save)
+        .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_ASYNC_LOADING))
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "[SCHEDULE]",
+            "Refused: every write is durable before its reply",
+        ),
+    Spec::session("bgrewriteaof", 1, refuse_rewrite)
+        .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_ASYNC_LOADING))
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "",
+            "Refused: every write is durable before its reply",
+        ),
+    Spec::session("migrate", -6, refuse_migrate)
+        .flags(Flags::DANGEROUS)
+        .docs(
+            Group::Generic,
+            "2.6.0",
+            "host port key destination-db timeout",
+            "Refused: all members hold all keys",
+        ),
+];
+
+type Answer = Result<Effect, Reply>;
+
+/// A single Redis would become a replica.
+fn refuse_replicaof(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Refuse {
+        cluster: "ERR REPLICAOF not allowed in cluster mode.",
+        single: "ERR REPLICAOF not allowed: nodes replicate by Raft. Use JOIN command instead.",
+    })
+}
+
+fn refuse_failover(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Refuse {
+        cluster: "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
+        single: "ERR FAILOVER not allowed: nodes elect their leader by Raft. Use \
+                 RAFT.TRANSFER_LEADER command instead.",
+    })
+}
+
+fn refuse_replication(args: &[&[u8]]) -> Answer {
+    error(format!(
+        "ERR {} is not supported: nodes replicate by Raft, add one with JOIN",
+        printable(args[0]).to_ascii_uppercase()
+    ))
+}
+
+fn refuse_save(args: &[&[u8]]) -> Answer {
+    error(format!(
+        "ERR {} is not supported: every write is on disk on a majority before its reply; to take \
+         a backup, run `kvd snapshot save FILE`",
+        printable(args[0]).to_ascii_uppercase()
+    ))
+}
+
+fn refuse_rewrite(_: &[&[u8]]) -> Answer {
+    error(
+        "ERR BGREWRITEAOF is not supported: the Raft log is purged automatically; to release disk \
+         space, use COMPACT; to take a backup, run `kvd snapshot save FILE`",
+    )
+}
+
+fn refuse_migrate(_: &[&[u8]]) -> Answer {
+    error(
+        "ERR MIGRATE is not supported: all members of the cluster hold all keys; to copy a key to \
+         another server, use DUMP and RESTORE",
+    )
+}
