@@ -1,4 +1,4 @@
-//! The numbers that INFO shows about clients and commands.
+//! Client and command counters for INFO.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write as _;
@@ -11,7 +11,7 @@ use crate::command::{self, Spec};
 use crate::keyspace::Lookups;
 use crate::timing::{Timing, percentile};
 
-/// What one command has cost so far.
+/// The statistics of one command.
 #[derive(Debug, Default)]
 struct CommandStat {
     times: Timing,
@@ -34,27 +34,27 @@ pub struct Metrics {
     pub input_bytes: AtomicU64,
     /// Bytes that went to clients.
     pub output_bytes: AtomicU64,
-    /// Lookups of keys by reads that found them. What runs together with writes is not counted: all
-    /// members carry that out, and none of them for a client.
+    /// Successful key lookups. Reads batched with writes are not counted, since every member
+    /// executes them.
     pub hits: AtomicU64,
-    /// Lookups of keys by reads that did not.
+    /// Failed key lookups.
     pub misses: AtomicU64,
     /// Keys that had expired when the counters were set to zero.
     expired_before: AtomicU64,
     errors: Mutex<BTreeMap<String, u64>>,
-    /// One for each row of the table: nothing is locked to count.
+    /// One entry per row of the table, so counting needs no lock.
     per_command: HashMap<&'static str, CommandStat>,
     window: Mutex<Window>,
 }
 
-/// What is told as so much a second: commands, bytes from clients and bytes to clients.
+/// The sampling window for the rates of commands, input bytes and output bytes.
 #[derive(Debug)]
 struct Window {
-    /// When the counters were looked at last.
+    /// The time of the last sample.
     since: Instant,
-    /// What they were then.
+    /// The counters at that time.
     counts: [u64; 3],
-    /// What came in a second between the time before and that one.
+    /// The rates per second between the last two samples.
     rates: [f64; 3],
 }
 
@@ -97,7 +97,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// Notes calls of one command, how many of them failed, and how long each took.
+    /// Records calls of one command, how many of them failed, and how long each took.
     pub fn ran(&self, spec: &Spec, calls: usize, failed: usize, took: Duration) {
         self.commands.fetch_add(calls as u64, Relaxed);
         if let Some(stat) = self.per_command.get(spec.name) {
@@ -106,20 +106,20 @@ impl Metrics {
         }
     }
 
-    /// Notes a command that was refused before it ran.
+    /// Records a command that was rejected before it ran.
     pub fn refused(&self, spec: &Spec) {
         if let Some(stat) = self.per_command.get(spec.name) {
             stat.rejected.fetch_add(1, Relaxed);
         }
     }
 
-    /// Notes what reads have looked up.
+    /// Records keyspace hits and misses.
     pub fn looked_up(&self, lookups: Lookups) {
         self.hits.fetch_add(lookups.hits, Relaxed);
         self.misses.fetch_add(lookups.misses, Relaxed);
     }
 
-    /// Notes an error reply by its first word.
+    /// Records an error reply by its prefix.
     pub fn error(&self, prefix: &str) {
         let mut errors = self.errors.lock().expect("no panic while held");
         if let Some(count) = errors.get_mut(prefix) {
@@ -148,8 +148,7 @@ impl Metrics {
         window.rates
     }
 
-    /// Of the keys that a node says have expired since it started, those since the counters were set
-    /// to zero.
+    /// The keys expired since the last reset, given the node's total.
     pub fn expired(&self, since_start: u64) -> u64 {
         since_start.saturating_sub(self.expired_before.load(Relaxed))
     }
@@ -192,8 +191,7 @@ impl Metrics {
         }
     }
 
-    /// For each command that was called and is `wanted`: the calls, and how many of them took at
-    /// most so many microseconds.
+    /// The call count and cumulative histogram, in microseconds, of each `wanted` command that ran.
     pub fn histograms(
         &self,
         wanted: impl Fn(&Spec) -> bool,
@@ -208,7 +206,7 @@ impl Metrics {
             .collect()
     }
 
-    /// The lines of INFO's `# Latencystats`: upper bounds of what shares of the calls took.
+    /// The lines of INFO's `# Latencystats`: upper bounds of the percentiles.
     pub fn latency_lines(&self, out: &mut String) {
         for (name, _, bounds) in self.histograms(|_| true) {
             let text = format!(
@@ -221,7 +219,7 @@ impl Metrics {
         }
     }
 
-    /// Sets what CONFIG RESETSTAT sets to zero; so many keys have expired since the node started.
+    /// CONFIG RESETSTAT. `expired` is the node's current total of expired keys.
     pub fn reset(&self, expired: u64) {
         self.expired_before.store(expired, Relaxed);
         for counter in [

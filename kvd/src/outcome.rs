@@ -1,24 +1,22 @@
-//! What an error says became of its command.
+//! Cluster errors, and the outcome that each error prefix implies.
 //!
-//! Clients act on the first word of an error: they repeat what did not happen, and must not repeat
-//! what may have. So every error about the cluster is made here, and a command that has entered
-//! the log is never answered with one that says it did not happen. For people the same is in
-//! `docs/errors.md`.
+//! Clients decide by the prefix whether a retry is safe. A command that has entered the log must
+//! therefore never get a prefix that means "not executed". See `docs/errors.md`.
 
 use crate::resp::Reply;
 
-/// What became of a command that was answered with an error.
+/// The outcome of a command that returned an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
     /// It did not happen, and will not.
     NotDone,
-    /// It was looked at and changed nothing.
+    /// It was evaluated and changed nothing.
     Refused,
     /// It may have happened, or may still.
     Unknown,
 }
 
-/// The first words that are more than `ERR`, and what they say.
+/// The error prefixes with their outcomes.
 pub const PREFIXES: &[(&str, Fate)] = &[
     ("MOVED", Fate::NotDone),
     ("REDIRECT", Fate::NotDone),
@@ -40,7 +38,7 @@ pub const PREFIXES: &[(&str, Fate)] = &[
     ("UNKNOWN", Fate::Unknown),
 ];
 
-/// What an error says; nothing for a reply that is none, or has a word that is not kvd's.
+/// The outcome that an error implies; `None` for other replies and unknown prefixes.
 pub fn fate(reply: &Reply) -> Option<Fate> {
     let prefix = reply.error_prefix()?;
     PREFIXES
@@ -58,14 +56,14 @@ pub(crate) fn no_cluster() -> Reply {
     Reply::error("NOCLUSTER No Raft Cluster")
 }
 
-/// The node was a member.
+/// The node was removed from its cluster.
 pub(crate) fn removed() -> Reply {
     Reply::error("NOCLUSTER No Raft Cluster (this node was removed from its cluster)")
 }
 
-/// A local read before what was known to be committed is carried out.
+/// A local read while committed entries are still being replayed.
 pub(crate) fn loading() -> Reply {
-    Reply::error("LOADING kvd is carrying out what was committed before the start")
+    Reply::error("LOADING kvd is replaying committed log entries")
 }
 
 /// A local read of what may be older than allowed; Redis's text for a replica without a primary.
@@ -73,7 +71,7 @@ pub(crate) fn stale() -> Reply {
     Reply::error("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.")
 }
 
-/// The leader has no room.
+/// The leader's disk is nearly full.
 pub(crate) fn disk_full() -> Reply {
     Reply::error(
         "MISCONF The leader's disk is nearly full: commands that may grow the data are refused",
@@ -82,30 +80,27 @@ pub(crate) fn disk_full() -> Reply {
 
 /// The proposal was dropped or replaced.
 pub(crate) fn leadership_changed() -> Reply {
-    Reply::error("UNKNOWN the outcome of the command is unknown: leadership changed under it")
+    Reply::error("UNKNOWN the outcome of the command is unknown: leadership changed")
 }
 
-/// The proposal waits for its majority still.
+/// The proposal is still uncommitted.
 pub(crate) fn no_majority() -> Reply {
     Reply::error("TIMEOUT no majority answered in time: the outcome of the command is unknown")
 }
 
 /// A JOIN or LEAVE was forwarded, and its answer did not come.
 pub(crate) fn answer_lost() -> Reply {
-    Reply::error("UNKNOWN the leader's answer was lost; ask again")
+    Reply::error("UNKNOWN the leader's reply was lost; repeat the command")
 }
 
-/// A JOIN that goes on.
+/// A JOIN that is still in progress.
 pub(crate) fn join_goes_on() -> Reply {
-    Reply::error(
-        "TIMEOUT the node is not taken in yet; what was begun goes on, JOIN it again to wait for \
-         the end",
-    )
+    Reply::error("TIMEOUT the node is still joining; repeat JOIN to wait for it")
 }
 
-/// A LEAVE that goes on.
+/// A LEAVE that is still in progress.
 pub(crate) fn leave_goes_on() -> Reply {
-    Reply::error("TIMEOUT the change is not finished; LEAVE again to go on")
+    Reply::error("TIMEOUT the membership change is not finished; repeat LEAVE to continue")
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ pub(super) fn wrong_arity(spec: &Spec) -> Reply {
     ))
 }
 
-/// Redis shows at most this much of what it did not understand.
+/// Redis quotes at most this many bytes of an unknown command.
 const SHOWN_BYTES_MAX: usize = 128;
 
 /// The error for a name that is not in the table.
@@ -96,12 +96,12 @@ fn cut(bytes: &[u8], room: usize) -> &[u8] {
     &bytes[..end]
 }
 
-/// Text for an error line, which must not hold a line's end.
+/// Text for an error reply, with line breaks replaced by spaces.
 pub(super) fn printable(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).replace(['\r', '\n'], " ")
 }
 
-/// The same for the end of the line: line ends there go, as in Redis.
+/// Like [`printable`], but trailing line breaks are dropped, as in Redis.
 pub(super) fn printable_at_end(bytes: &[u8]) -> String {
     let kept = bytes
         .iter()
@@ -109,10 +109,10 @@ pub(super) fn printable_at_end(bytes: &[u8]) -> String {
     printable(&bytes[..kept.map_or(0, |last| last + 1)])
 }
 
-/// When a key shall expire, as an argument says it.
+/// A parsed expiry argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Deadline {
-    /// So long from now, in milliseconds.
+    /// Milliseconds from now.
     After(i64),
     /// At this time, in milliseconds since the epoch.
     At(i64),
@@ -132,7 +132,7 @@ pub(super) enum Unit {
 }
 
 impl Unit {
-    /// The option of SET and GETEX that this word is.
+    /// Parses an expiry option of SET or GETEX.
     pub(super) fn from_option(arg: &[u8]) -> Option<Unit> {
         [
             ("EX", Unit::Ex),

@@ -1,10 +1,10 @@
-//! Replies made of many parts, as long as there is room for them.
+//! Builds an array reply within the reply size limit.
 
 use super::{Call, Failure};
 use crate::command::spec::REPLY_BYTES_MAX;
 use crate::resp::Reply;
 
-/// The parts of one reply.
+/// An array reply under construction.
 pub(super) struct BoundedArray {
     parts: Vec<Reply>,
     room: usize,
@@ -20,7 +20,7 @@ impl BoundedArray {
         }
     }
 
-    /// Takes another part; says whether there is room for more.
+    /// Appends an element. Returns false once the limit is exceeded.
     pub(super) fn push(&mut self, part: Reply) -> bool {
         let bytes = part.bytes();
         if self.over || bytes > self.room {
@@ -33,7 +33,7 @@ impl BoundedArray {
         true
     }
 
-    /// All parts; an error when there was no room for them.
+    /// The array, or an error if it exceeded the limit.
     pub(super) fn finish(self) -> Result<Reply, Failure> {
         match self.over {
             true => Err(Failure::Answer(too_long())),
@@ -42,7 +42,7 @@ impl BoundedArray {
     }
 }
 
-/// What is answered instead of a reply that there is no room for.
+/// The error that replaces a reply over the size limit.
 pub fn too_long() -> Reply {
     Reply::error(format!(
         "ERR replies of one request take more than {REPLY_BYTES_MAX} bytes"

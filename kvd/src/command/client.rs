@@ -22,26 +22,16 @@ pub(crate) const ROWS: &[Spec] = &[Spec::session("client", -2, container::missin
         "",
         "Commands about this connection and the others",
     )
-    .complexity("That of the subcommand")
+    .complexity("Depends on the subcommand")
     .subcommands(CLIENT)];
 
 const CLIENT: &[Spec] = &[
     Spec::session("client|id", 2, client_id)
         .flags(ALWAYS.with(NOSCRIPT))
-        .docs(
-            Group::Connection,
-            "5.0.0",
-            "",
-            "Answers the number of this connection",
-        ),
+        .docs(Group::Connection, "5.0.0", "", "Returns the client id"),
     Spec::session("client|info", 2, client_info)
         .flags(ALWAYS.with(NOSCRIPT))
-        .docs(
-            Group::Connection,
-            "6.2.0",
-            "",
-            "Answers a line about this connection",
-        ),
+        .docs(Group::Connection, "6.2.0", "", "Describes this connection"),
     Spec::session("client|list", -2, client_list)
         .flags(ADMIN)
         .complexity("O(N) with N connections")
@@ -49,7 +39,7 @@ const CLIENT: &[Spec] = &[
             Group::Connection,
             "2.4.0",
             "[TYPE type | ID client-id [client-id ...]]",
-            "Answers a line about each connection",
+            "Lists the connections",
         ),
     Spec::session("client|setname", 3, client_setname)
         .flags(ALWAYS.with(NOSCRIPT))
@@ -65,7 +55,7 @@ const CLIENT: &[Spec] = &[
             Group::Connection,
             "2.6.9",
             "",
-            "Answers this connection's name",
+            "Returns this connection's name",
         ),
     Spec::session("client|setinfo", 4, client_setinfo)
         .flags(ALWAYS.with(NOSCRIPT))
@@ -73,7 +63,7 @@ const CLIENT: &[Spec] = &[
             Group::Connection,
             "7.2.0",
             "LIB-NAME libname | LIB-VER libver",
-            "Says which library the client uses",
+            "Sets the name or version of the client library",
         ),
     Spec::session("client|kill", -3, client_kill)
         .flags(ADMIN)
@@ -91,7 +81,7 @@ const CLIENT: &[Spec] = &[
             Group::Connection,
             "3.2.0",
             "ON | OFF | SKIP",
-            "Says which replies this connection wants",
+            "Turns replies on or off, or skips the next one",
         ),
     Spec::session("client|no-evict", 3, client_no)
         .flags(ADMIN)
@@ -107,17 +97,17 @@ const CLIENT: &[Spec] = &[
             Group::Connection,
             "7.2.0",
             "ON | OFF",
-            "Changes nothing: accesses are not noted",
+            "Changes nothing: access times are not recorded",
         ),
     Spec::session("client|tracking", -3, tracking)
         .flags(ALWAYS.with(NOSCRIPT))
-        .complexity("O(1), and O(N) with N keys for each change that is told of")
+        .complexity("O(1), and O(N) with N keys for each invalidation")
         .docs(
             Group::Connection,
             "6.0.0",
             "OFF | ON [REDIRECT client-id] [PREFIX prefix [PREFIX prefix ...]] [BCAST] [OPTIN] \
              [OPTOUT] [NOLOOP]",
-            "Tells a client that caches what it reads when that has changed",
+            "Turns invalidation messages for client-side caching on or off",
         ),
     Spec::session("client|caching", 3, caching)
         .flags(ALWAYS.with(NOSCRIPT))
@@ -125,7 +115,7 @@ const CLIENT: &[Spec] = &[
             Group::Connection,
             "6.0.0",
             "YES | NO",
-            "Says whether the client caches what the next command reads",
+            "Sets whether the keys of the next command are tracked",
         ),
     Spec::session("client|getredir", 2, getredir)
         .flags(ALWAYS.with(NOSCRIPT))
@@ -133,7 +123,7 @@ const CLIENT: &[Spec] = &[
             Group::Connection,
             "6.0.0",
             "",
-            "Answers the number of the connection that is told of changes in this one's place",
+            "Returns the id of the client that receives this connection's invalidations",
         ),
     Spec::session("client|trackinginfo", 2, trackinginfo)
         .flags(ALWAYS.with(NOSCRIPT))
@@ -141,7 +131,7 @@ const CLIENT: &[Spec] = &[
             Group::Connection,
             "6.2.0",
             "",
-            "Answers how this connection is told of changes",
+            "Returns this connection's tracking options",
         ),
     Spec::session("client|capa", -3, client_capa)
         .flags(ALWAYS.with(NOSCRIPT))
@@ -149,7 +139,7 @@ const CLIENT: &[Spec] = &[
             Group::Connection,
             "8.0.0",
             "capability [capability ...]",
-            "Tells what the client can do: with redirect, it follows -REDIRECT to the leader",
+            "Declares client capabilities; `redirect` enables -REDIRECT to the leader",
         ),
     Spec::session("client|pause", -3, client_pause)
         .flags(ADMIN)
@@ -157,12 +147,12 @@ const CLIENT: &[Spec] = &[
             Group::Connection,
             "3.0.0",
             "timeout [WRITE | ALL]",
-            "Holds the commands of all clients of this node, or only those that write, for a time",
+            "Pauses all commands, or only writes, on this node",
         ),
     Spec::session("client|unpause", 2, client_unpause)
         .flags(ADMIN)
         .complexity("O(N) with N held clients")
-        .docs(Group::Connection, "6.2.0", "", "Lets held commands go on"),
+        .docs(Group::Connection, "6.2.0", "", "Ends a pause"),
     Spec::session("client|unblock", -3, client_unblock)
         .flags(ADMIN)
         .complexity("O(log N) with N connections")
@@ -170,7 +160,7 @@ const CLIENT: &[Spec] = &[
             Group::Connection,
             "5.0.0",
             "client-id [TIMEOUT | ERROR]",
-            "Ends the WAIT of another connection, with what it would answer now or with an error",
+            "Unblocks a client in WAIT, as if by a timeout or with an error",
         ),
     container::help("client|help", Group::Connection, "5.0.0"),
 ];
@@ -288,7 +278,7 @@ fn yes_or_no(value: &[u8], yes: &str, no: &str) -> Result<bool, Reply> {
     }
 }
 
-/// Nothing is evicted here, and no access is noted: there is nothing to turn off.
+/// NO-EVICT and NO-TOUCH are no-ops: kvd neither evicts clients nor records access times.
 fn client_no(args: &[&[u8]]) -> Answer {
     yes_or_no(args[2], "ON", "OFF")?;
     ok(Reply::Ok)
@@ -325,7 +315,7 @@ fn client_pause(args: &[&[u8]]) -> Answer {
     let Ok(ms) = u64::try_from(ms) else {
         return error("ERR timeout is negative");
     };
-    // Some centuries are as good as for ever, and can be added to a moment.
+    // Capped at a few centuries, so that adding it to an instant cannot overflow.
     let time = Duration::from_millis(ms.min(1 << 43));
     Ok(Effect::Client(Client::Pause { time, all }))
 }
@@ -344,7 +334,7 @@ fn client_unblock(args: &[&[u8]]) -> Answer {
     };
     match u64::try_from(integer(args[2])?) {
         Ok(id) => Ok(Effect::Client(Client::Unblock { id, with })),
-        // No connection has such a number.
+        // Client ids are never negative.
         Err(_) => ok(Reply::Int(0)),
     }
 }

@@ -10,7 +10,7 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[Spec::session("cluster", -2, container::missing_subcommand)
     .docs(Group::Cluster, "3.0.0", "", "Commands about the cluster")
-    .complexity("That of the subcommand")
+    .complexity("Depends on the subcommand")
     .subcommands(CLUSTER)];
 
 const CLUSTER: &[Spec] = &[
@@ -20,7 +20,7 @@ const CLUSTER: &[Spec] = &[
             Group::Cluster,
             "3.0.0",
             "",
-            "Answers who serves which slots",
+            "Returns the mapping of slots to nodes",
         ),
     Spec::session("cluster|shards", 2, cluster_shards)
         .flags(Flags::STALE)
@@ -28,32 +28,27 @@ const CLUSTER: &[Spec] = &[
             Group::Cluster,
             "7.0.0",
             "",
-            "Answers who serves which slots, by shard",
+            "Returns the mapping of slots to nodes, by shard",
         ),
     Spec::session("cluster|nodes", 2, cluster_nodes)
         .flags(Flags::STALE)
         .complexity("O(N) with N members")
-        .docs(
-            Group::Cluster,
-            "3.0.0",
-            "",
-            "Answers a line about each member",
-        ),
+        .docs(Group::Cluster, "3.0.0", "", "Lists the members"),
     Spec::session("cluster|info", 2, cluster_info)
         .flags(Flags::STALE)
         .docs(
             Group::Cluster,
             "3.0.0",
             "",
-            "Answers the state of the cluster as text",
+            "Returns the state of the cluster as text",
         ),
     Spec::session("cluster|myid", 2, cluster_myid)
         .flags(Flags::STALE)
-        .docs(Group::Cluster, "3.0.0", "", "Answers this node's identity"),
+        .docs(Group::Cluster, "3.0.0", "", "Returns this node's id"),
     Spec::session("cluster|keyslot", 3, cluster_keyslot)
         .flags(Flags::STALE)
         .complexity("O(N) with N bytes of the key")
-        .docs(Group::Cluster, "3.0.0", "key", "Answers the slot of a key"),
+        .docs(Group::Cluster, "3.0.0", "key", "Returns the slot of a key"),
     Spec::read("cluster|countkeysinslot", 3, cluster_countkeysinslot)
         .flags(Flags::STALE.with(Flags::LOCAL).with(COSTLY))
         .check(check_countkeysinslot)
@@ -62,7 +57,7 @@ const CLUSTER: &[Spec] = &[
             Group::Cluster,
             "3.0.0",
             "slot",
-            "Answers how many keys this node holds in a slot",
+            "Returns how many keys this node holds in a slot",
         ),
     Spec::read("cluster|getkeysinslot", 4, cluster_getkeysinslot)
         .flags(Flags::STALE.with(Flags::LOCAL).with(COSTLY))
@@ -72,7 +67,7 @@ const CLUSTER: &[Spec] = &[
             Group::Cluster,
             "3.0.0",
             "slot count",
-            "Answers some keys that this node holds in a slot",
+            "Returns some keys that this node holds in a slot",
         ),
     Spec::session("cluster|links", 2, cluster_links)
         .flags(ALWAYS)
@@ -81,7 +76,7 @@ const CLUSTER: &[Spec] = &[
             Group::Cluster,
             "7.0.0",
             "",
-            "Answers this node's connections to the other members",
+            "Returns this node's connections to the other members",
         ),
     Spec::session("cluster|replicas", 3, cluster_replicas)
         .flags(ADMIN)
@@ -90,7 +85,7 @@ const CLUSTER: &[Spec] = &[
             Group::Cluster,
             "5.0.0",
             "node-id",
-            "Answers the lines of the members that follow a leader",
+            "Lists the replicas of the leader",
         ),
     Spec::session("cluster|slaves", 3, cluster_replicas)
         .flags(ADMIN)
@@ -99,7 +94,7 @@ const CLUSTER: &[Spec] = &[
             Group::Cluster,
             "3.0.0",
             "node-id",
-            "The same under its old name",
+            "Alias of CLUSTER REPLICAS",
         ),
     Spec::session("cluster|failover", -2, cluster_failover)
         .flags(ADMIN)
@@ -107,7 +102,7 @@ const CLUSTER: &[Spec] = &[
             Group::Cluster,
             "3.0.0",
             "[FORCE | TAKEOVER]",
-            "Hands leadership to this node",
+            "Transfers leadership to this node",
         ),
     container::help("cluster|help", Group::Cluster, "5.0.0"),
 ];
@@ -142,8 +137,8 @@ fn cluster_replicas(args: &[&[u8]]) -> Answer {
     Ok(Effect::Cluster(Cluster::Replicas(printable(args[2]))))
 }
 
-/// An election without the leader's consent is Raft's own business: FORCE and TAKEOVER ask for no
-/// more than the plain form.
+/// FORCE and TAKEOVER act like the plain form: Raft elects a new leader by itself when the old one
+/// is unreachable.
 fn cluster_failover(args: &[&[u8]]) -> Answer {
     match args[2..] {
         [] => {}
@@ -178,7 +173,7 @@ fn cluster_countkeysinslot(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Fa
     ))
 }
 
-/// One answer holds no more keys than this, however many are asked for.
+/// The most keys that CLUSTER GETKEYSINSLOT returns.
 const KEYS_MAX: usize = 100_000;
 
 fn slot_and_count(args: &[&[u8]]) -> Result<(u16, usize), Reply> {

@@ -9,7 +9,7 @@ use crate::command::flag_sets::{ALWAYS, FAST, NOSCRIPT};
 use crate::command::{Flags, Group, Spec};
 use crate::resp::Reply;
 
-/// What a client may send before it has said who it is.
+/// Allowed before authentication.
 const HANDSHAKE: Flags = ALWAYS
     .with(NOSCRIPT)
     .with(FAST)
@@ -21,22 +21,22 @@ pub(crate) const ROWS: &[Spec] = &[
         Group::Connection,
         "1.0.0",
         "[message]",
-        "Answers PONG, or the message",
+        "Returns PONG, or the message",
     ),
     Spec::session("echo", 2, echo)
         .flags(ALWAYS.with(FAST))
-        .docs(Group::Connection, "1.0.0", "message", "Answers the message"),
+        .docs(Group::Connection, "1.0.0", "message", "Returns the message"),
     Spec::session("hello", -1, hello).flags(HANDSHAKE).docs(
         Group::Connection,
         "6.0.0",
         "[protover [AUTH username password] [SETNAME clientname]]",
-        "Begins a connection: protocol, user and name",
+        "Negotiates the protocol, and optionally authenticates and names the connection",
     ),
     Spec::session("auth", -2, auth).flags(HANDSHAKE).docs(
         Group::Connection,
         "1.0.0",
         "[username] password",
-        "Says who the client is",
+        "Authenticates the connection",
     ),
     Spec::session("quit", -1, quit).flags(HANDSHAKE).docs(
         Group::Connection,
@@ -48,7 +48,7 @@ pub(crate) const ROWS: &[Spec] = &[
         Group::Connection,
         "6.2.0",
         "",
-        "Makes the connection as it was when it was new",
+        "Resets the connection to its initial state",
     ),
     Spec::session("select", 2, select)
         .flags(ALWAYS.with(FAST))
@@ -62,7 +62,7 @@ pub(crate) const ROWS: &[Spec] = &[
         Group::Connection,
         "3.0.0",
         "numreplicas timeout",
-        "Waits until other members hold the last write, and answers how many do",
+        "Waits until other members hold the last write, and returns how many do",
     ),
     Spec::session("readonly", 1, readonly)
         .flags(ALWAYS.with(FAST))
@@ -70,16 +70,16 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Connection,
             "3.0.0",
             "",
-            "Lets this connection read what this node has applied, at once",
+            "Serves this connection's reads from local state, which may be stale",
         ),
     Spec::session("readwrite", 1, readwrite)
         .flags(ALWAYS.with(FAST))
-        .docs(Group::Connection, "3.0.0", "", "Takes READONLY back"),
+        .docs(Group::Connection, "3.0.0", "", "Ends READONLY"),
     Spec::session("asking", 1, asking).flags(FAST).docs(
         Group::Connection,
         "3.0.0",
         "",
-        "Says that the client was sent here for the next command",
+        "Marks the connection as a cluster client",
     ),
 ];
 

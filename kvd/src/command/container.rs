@@ -8,15 +8,12 @@ use crate::resp::Reply;
 
 /// The row of a container's HELP subcommand.
 pub(super) const fn help(name: &'static str, group: Group, since: &'static str) -> Spec {
-    Spec::session(name, 2, help_text).flags(ALWAYS).docs(
-        group,
-        since,
-        "",
-        "Answers what subcommands there are",
-    )
+    Spec::session(name, 2, help_text)
+        .flags(ALWAYS)
+        .docs(group, since, "", "Lists the subcommands")
 }
 
-/// What a container answers when only a subcommand makes sense; its arity keeps it from being run.
+/// The function of a container that needs a subcommand. The arity check normally fails first.
 pub(super) fn missing_subcommand(args: &[&[u8]]) -> Result<Effect, Reply> {
     error(format!(
         "ERR wrong number of arguments for '{}' command",

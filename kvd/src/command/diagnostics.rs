@@ -9,34 +9,34 @@ use crate::command::{Call, Failure, Flags, Group, Spec, container};
 use crate::keyspace::View;
 use crate::resp::Reply;
 
-/// What reads this node's own state, for administrators.
+/// An administrative read of this node's local state.
 const DEBUG_READ: Flags = ADMIN.with(Flags::LOCAL).with(COSTLY).with(Flags::DEBUG);
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::session("memory", -2, container::missing_subcommand)
         .subcommands(MEMORY)
-        .complexity("That of the subcommand")
-        .docs(Group::Server, "4.0.0", "", "About memory"),
+        .complexity("Depends on the subcommand")
+        .docs(Group::Server, "4.0.0", "", "Memory diagnostics"),
     Spec::session("slowlog", -2, container::missing_subcommand)
         .flags(ADMIN)
         .subcommands(SLOWLOG)
-        .complexity("That of the subcommand")
-        .docs(Group::Server, "2.2.12", "", "About slow commands"),
+        .complexity("Depends on the subcommand")
+        .docs(Group::Server, "2.2.12", "", "Slow log commands"),
     Spec::session("latency", -2, container::missing_subcommand)
         .flags(ADMIN)
         .subcommands(LATENCY)
-        .complexity("That of the subcommand")
-        .docs(Group::Server, "2.8.13", "", "About how long commands take"),
+        .complexity("Depends on the subcommand")
+        .docs(Group::Server, "2.8.13", "", "Latency diagnostics"),
     Spec::session("monitor", 1, monitor).flags(ADMIN).docs(
         Group::Server,
         "1.0.0",
         "",
-        "Shows every command that this node is sent, from then on",
+        "Streams every command that this node receives",
     ),
     Spec::session("debug", -2, container::missing_subcommand)
         .flags(ADMIN.with(Flags::DEBUG))
         .docs(Group::Server, "1.0.0", "", "Commands for tests")
-        .complexity("That of the subcommand")
+        .complexity("Depends on the subcommand")
         .subcommands(DEBUG),
 ];
 
@@ -48,19 +48,19 @@ const MEMORY: &[Spec] = &[
             Group::Server,
             "4.0.0",
             "key [SAMPLES count]",
-            "Answers how many bytes a key and its value take in the store",
+            "Returns how many bytes a key and its value take in the store",
         ),
     Spec::session("memory|doctor", 2, memory_doctor).docs(
         Group::Server,
         "4.0.0",
         "",
-        "Says where to look for what this node's memory is used for",
+        "Names the commands that show memory use",
     ),
     Spec::session("memory|purge", 2, memory_purge).docs(
         Group::Server,
         "4.0.0",
         "",
-        "Does nothing: memory goes back to the system by itself",
+        "Does nothing: free memory is released automatically",
     ),
     container::help("memory|help", Group::Server, "4.0.0"),
 ];
@@ -73,7 +73,7 @@ const SLOWLOG: &[Spec] = &[
             Group::Server,
             "2.2.12",
             "[count]",
-            "Answers the latest slow commands, 10 unless told",
+            "Returns the latest slow log entries, 10 by default",
         ),
     Spec::session("slowlog|len", 2, slowlog_len)
         .flags(ADMIN)
@@ -81,12 +81,12 @@ const SLOWLOG: &[Spec] = &[
             Group::Server,
             "2.2.12",
             "",
-            "Answers how many slow commands are kept",
+            "Returns the length of the slow log",
         ),
     Spec::session("slowlog|reset", 2, slowlog_reset)
         .flags(ADMIN)
         .complexity("O(N) with N entries")
-        .docs(Group::Server, "2.2.12", "", "Forgets the slow commands"),
+        .docs(Group::Server, "2.2.12", "", "Clears the slow log"),
     container::help("slowlog|help", Group::Server, "6.2.0"),
 ];
 
@@ -97,7 +97,7 @@ const LATENCY: &[Spec] = &[
             Group::Server,
             "2.8.13",
             "",
-            "Answers the latest and the longest spike of each event",
+            "Returns the latest and the longest spike of each event",
         ),
     Spec::session("latency|history", 3, latency_history)
         .flags(ADMIN)
@@ -105,7 +105,7 @@ const LATENCY: &[Spec] = &[
             Group::Server,
             "2.8.13",
             "event",
-            "Answers the spikes of an event, each with its time",
+            "Returns the spikes of an event, each with its time",
         ),
     Spec::session("latency|reset", -2, latency_reset)
         .flags(ADMIN)
@@ -113,7 +113,7 @@ const LATENCY: &[Spec] = &[
             Group::Server,
             "2.8.13",
             "[event [event ...]]",
-            "Forgets the spikes of these events, or of all, and answers of how many",
+            "Clears the spikes of the given events, or of all",
         ),
     Spec::session("latency|histogram", -2, latency_histogram)
         .flags(ADMIN)
@@ -122,7 +122,7 @@ const LATENCY: &[Spec] = &[
             Group::Server,
             "7.0.0",
             "[command [command ...]]",
-            "Answers how many calls of each command took at most how long",
+            "Returns the cumulative latency histogram of each command",
         ),
     Spec::session("latency|doctor", 2, latency_doctor)
         .flags(ADMIN)
@@ -130,7 +130,7 @@ const LATENCY: &[Spec] = &[
             Group::Server,
             "2.8.13",
             "",
-            "Says where to look when commands are slow",
+            "Names the commands that help to diagnose latency",
         ),
     container::help("latency|help", Group::Server, "2.8.13"),
 ];
@@ -143,7 +143,7 @@ const DEBUG: &[Spec] = &[
             Group::Server,
             "1.0.0",
             "",
-            "Answers a digest of what this node has applied, the same with every engine",
+            "Returns an engine-independent digest of this node's applied state",
         ),
     Spec::session("debug|sleep", 3, debug_sleep)
         .flags(ADMIN.with(Flags::DEBUG))
@@ -151,15 +151,14 @@ const DEBUG: &[Spec] = &[
             Group::Server,
             "1.0.0",
             "seconds",
-            "Holds this connection for a while",
+            "Blocks this connection for the given time",
         ),
     container::help("debug|help", Group::Server, "1.0.0").flags(Flags::DEBUG),
 ];
 
 type Answer = Result<Effect, Reply>;
 
-/// What a stored value takes beside the bytes of key and value: its header and the key's slot,
-/// and an entry among the expiries where it has one.
+/// The overhead of a record: its header, the key's slot and a possible expiry index entry.
 const RECORD_BYTES: usize = 32;
 
 fn check_memory_usage(args: &[&[u8]]) -> Result<(), Reply> {
@@ -187,8 +186,8 @@ fn memory_usage(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
 
 fn memory_doctor(_: &[&[u8]]) -> Answer {
     ok(Reply::text(
-        "INFO memory shows what the process holds, INFO backend what the storage engine says of \
-         its caches, and CLIENT LIST what waits for each client (omem).",
+        "INFO memory shows the memory of the process, INFO backend the engine's caches, and CLIENT \
+         LIST the buffers of each client (qbuf, omem).",
     ))
 }
 
@@ -197,9 +196,9 @@ fn memory_purge(_: &[&[u8]]) -> Answer {
 }
 
 fn slowlog_get(args: &[&[u8]]) -> Answer {
-    const UNLESS_TOLD: usize = 10;
+    const DEFAULT_COUNT: usize = 10;
     let count = match args[2..] {
-        [] => Some(UNLESS_TOLD),
+        [] => Some(DEFAULT_COUNT),
         [count] => match integer(count).map(usize::try_from) {
             Ok(Ok(count)) => Some(count),
             _ if integer(count) == Ok(-1) => None,
@@ -243,7 +242,7 @@ fn latency_histogram(args: &[&[u8]]) -> Answer {
 fn latency_doctor(_: &[&[u8]]) -> Answer {
     ok(Reply::text(
         "LATENCY HISTOGRAM shows how long commands take, SLOWLOG GET which took longest. Spikes \
-         are noted once CONFIG SET latency-monitor-threshold is above 0. A write waits for two \
+         are kept once CONFIG SET latency-monitor-threshold is above 0. A write waits for two \
          disks: INFO raft shows the members and how far each lags.",
     ))
 }

@@ -1,4 +1,4 @@
-//! What commands about the connection, the node or the cluster ask for, as data.
+//! Effects: the parsed form of commands about the connection, the node or the cluster.
 
 use std::time::Duration;
 
@@ -7,33 +7,33 @@ use bytes::Bytes;
 use crate::push::{Family, Message};
 use crate::resp::Reply;
 
-/// What the connection or the node shall do, and answer.
+/// An operation for the connection or the node to perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Nothing is to be done: this is the answer.
+    /// Only send this reply.
     Reply(Reply),
-    /// Nothing is to be done: the answer is an error, in the words of what clients are shown.
+    /// Only send an error, whose text depends on `cluster-enabled`.
     Refuse {
-        /// That of a cluster.
+        /// The text in cluster mode.
         cluster: &'static str,
-        /// That of a single server.
+        /// The text in standalone mode.
         single: &'static str,
     },
     /// Answer OK, then close.
     Quit,
-    /// Answer what the server is, after switching protocol, name and user as asked.
+    /// Switch protocol, name and user, then describe the server.
     Hello(Hello),
     /// Forget the connection's state, and answer `+RESET`.
     Reset,
     /// Check a password.
     Auth(Credentials),
-    /// Send these replies from now on.
+    /// CLIENT REPLY.
     ReplyMode(ReplyMode),
-    /// About this connection, or all of them.
+    /// Inspect or change client connections.
     Client(Client),
-    /// About what this connection keeps.
+    /// Inspect or change client tracking.
     Caching(Caching),
-    /// About settings.
+    /// Read or change settings.
     Config(Config),
     /// The text of INFO.
     Info {
@@ -42,19 +42,19 @@ pub enum Effect {
     },
     /// The wall clock: seconds and microseconds as an array of two strings.
     Time,
-    /// What part this node plays.
+    /// Report this node's role.
     Role,
     /// The wall clock in seconds: all that was acknowledged is on disk.
     LastSave,
-    /// About slow commands.
+    /// Read or reset the slow log.
     SlowLog(SlowLog),
-    /// About how long commands take.
+    /// Read or reset latency statistics.
     Latency(Latency),
-    /// Show from now on what every connection is told to do.
+    /// Stream every command that this node receives.
     Monitor,
     /// Hand leadership over.
     TransferLeader(Successor),
-    /// Take another node in under a name of its own, by its address alone.
+    /// Add a voter, using its address as its name.
     AddNode {
         /// `host:port` of its Raft port.
         addr: String,
@@ -65,7 +65,7 @@ pub enum Effect {
     Shutdown(Shutdown),
     /// Do nothing on this connection for a while, then answer OK.
     Sleep(Duration),
-    /// Take another node into the cluster.
+    /// Add a member.
     Join {
         /// The member's name from then on.
         name: String,
@@ -74,29 +74,29 @@ pub enum Effect {
         /// Whether it shall vote.
         voter: bool,
     },
-    /// Found a cluster, on a node that waits for one.
+    /// Bootstrap a cluster on a node that has none.
     Found,
-    /// Have this node taken in, if it waits for a cluster.
+    /// Join an existing cluster from a node that has none.
     Enter {
         /// `host:port` of members' Raft ports.
         members: Vec<String>,
     },
     /// Compare the contents of all members.
     Compare,
-    /// About a copy of all data, taken while the node serves.
+    /// Take or read an online backup.
     Backup(Backup),
     /// Remove a member.
     Leave {
         /// The member's name.
         name: String,
     },
-    /// About the cluster.
+    /// Describe the cluster topology.
     Cluster(Cluster),
     /// From now on this connection reads what this node has applied.
     ReadOnly,
     /// From now on this connection's reads are as strong as the server's default.
     ReadWrite,
-    /// The next command may meet a slot that is on its way here.
+    /// ASKING: mark the client as cluster-aware.
     Asking,
     /// Start queueing.
     Multi,
@@ -111,29 +111,29 @@ pub enum Effect {
     },
     /// Forget the watched keys.
     Unwatch,
-    /// Hear from now on what is said there.
+    /// Subscribe to channels or patterns.
     Subscribe {
-        /// What the names are.
+        /// Whether the names are channels, patterns or shard channels.
         family: Family,
         /// The names.
         names: Vec<Bytes>,
     },
-    /// Hear it no more.
+    /// Unsubscribe from channels or patterns.
     Unsubscribe {
-        /// What the names are.
+        /// Whether the names are channels, patterns or shard channels.
         family: Family,
         /// The names; none means all of them.
         names: Vec<Bytes>,
     },
-    /// Tell all who listen.
+    /// Publish a message.
     Publish(Message),
-    /// About what this node's clients listen to.
+    /// Inspect this node's subscriptions.
     Topics(Topics),
     /// Answer how many other members hold this connection's last write.
     Wait {
         /// Answer as soon as this many do.
         replicas: u64,
-        /// Answer after this time at the latest; none means without end.
+        /// The longest wait; `None` waits forever.
         timeout: Option<Duration>,
     },
 }
@@ -146,11 +146,11 @@ pub(super) fn ok(reply: Reply) -> Result<Effect, Reply> {
 /// HELLO.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Hello {
-    /// 2 or 3; none keeps what is.
+    /// 2 or 3; `None` keeps the current version.
     pub protocol: Option<u8>,
     /// Checked before anything else is done.
     pub auth: Option<Credentials>,
-    /// The connection's new name; empty takes it away.
+    /// The connection's new name; empty clears it.
     pub name: Option<Bytes>,
 }
 
@@ -174,22 +174,22 @@ impl std::fmt::Debug for Credentials {
 /// CLIENT.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Client {
-    /// The connection's number.
+    /// The client id.
     Id,
     /// The line of this connection.
     Info,
     /// The lines of all connections that match.
     List {
-        /// Only these numbers; none means all.
+        /// Only these client ids; `None` means all.
         ids: Option<Vec<u64>>,
         /// Only connections of this type.
         kind: Option<ClientKind>,
     },
-    /// Sets the connection's name; empty takes it away.
+    /// Sets the connection's name; empty clears it.
     SetName(Bytes),
     /// The connection's name.
     GetName,
-    /// What the client's library says of itself.
+    /// Sets the name or version of the client library.
     SetInfo(LibraryInfo, Bytes),
     /// Closes the one connection from this address.
     KillAddr(String),
@@ -197,82 +197,81 @@ pub enum Client {
     Kill(KillFilter),
     /// The client follows redirections of the whole connection.
     Redirectable,
-    /// Ends the wait of the connection with this number.
+    /// Unblocks a client that is in WAIT.
     Unblock {
-        /// The number.
+        /// The client id.
         id: u64,
-        /// What the one that waits is answered.
+        /// The reply that the blocked client gets.
         with: Unblocked,
     },
-    /// Holds commands for a time.
+    /// Pauses clients.
     Pause {
         /// How long.
         time: Duration,
-        /// Also those that only read.
+        /// Pause all commands, not only writes.
         all: bool,
     },
-    /// Lets held commands go on.
+    /// Ends the pause.
     Unpause,
 }
 
-/// CLIENT TRACKING and its like: about clients that keep what they have read.
+/// Client tracking, which supports client-side caching.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Caching {
-    /// Tells this connection from now on when that has changed.
+    /// CLIENT TRACKING ON.
     Begin(TrackingOptions),
-    /// Ends that.
+    /// CLIENT TRACKING OFF.
     End,
-    /// Whether the client keeps what the next command reads; none is neither yes nor no.
+    /// CLIENT CACHING: whether to track the next command's keys; `None` is an invalid argument.
     Next(Option<bool>),
-    /// The number of the connection that is told in this one's place.
+    /// The id of the client that receives this connection's invalidations.
     Redirection,
-    /// How this connection is told.
+    /// CLIENT TRACKINGINFO.
     Info,
 }
 
 /// CLIENT TRACKING ON.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct TrackingOptions {
-    /// The number of the connection that is told in this one's place.
+    /// The id of the client that receives this connection's invalidations.
     pub redirect: Option<i64>,
-    /// Tell of all keys with these prefixes, whatever was read.
+    /// Invalidate every key with one of the prefixes, whether or not it was read.
     pub broadcast: bool,
     /// The prefixes; none means all keys.
     pub prefixes: Vec<Bytes>,
-    /// Only what is read after CLIENT CACHING YES.
+    /// Track only the keys read after CLIENT CACHING YES.
     pub opt_in: bool,
-    /// Not what is read after CLIENT CACHING NO.
+    /// Do not track the keys read after CLIENT CACHING NO.
     pub opt_out: bool,
-    /// The client does not want to hear of its own changes. It does: nobody knows any more whose they
-    /// are when they are carried out.
+    /// Accepted but without effect: an entry does not record which client wrote it.
     pub no_loop: bool,
 }
 
 /// PUBSUB.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Topics {
-    /// The names that somebody listens to.
+    /// The names that have subscribers.
     Names {
-        /// What the names are.
+        /// Whether the names are channels, patterns or shard channels.
         family: Family,
         /// Only those that match.
         pattern: Option<Bytes>,
     },
-    /// How many listen to each of these.
+    /// The number of subscribers of each name.
     Subscribers {
-        /// What the names are.
+        /// Whether the names are channels, patterns or shard channels.
         family: Family,
         /// The names.
         names: Vec<Bytes>,
     },
-    /// How many patterns somebody listens to.
+    /// The number of subscribed patterns.
     Patterns,
 }
 
-/// What a client is answered whose wait another one has ended.
+/// The reply of a client that CLIENT UNBLOCK wakes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unblocked {
-    /// What it would be if its time were over.
+    /// The same reply as after a timeout.
     Timeout,
     /// An error.
     Error,
@@ -305,15 +304,15 @@ pub enum Latency {
 /// BACKUP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Backup {
-    /// Take one for this connection, and answer its index and its length.
+    /// Take a backup for this connection, and return its log index and length.
     Open,
-    /// Some of its bytes, from this offset on.
+    /// Read a chunk at this offset.
     Read(u64),
-    /// Drop it.
+    /// Delete the backup.
     Close,
 }
 
-/// Who shall lead next.
+/// The target of a leadership transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Successor {
     /// The member that is best placed.
@@ -324,10 +323,10 @@ pub enum Successor {
     Named(String),
 }
 
-/// Which connections CLIENT KILL closes: those that meet all that is given.
+/// The filter of CLIENT KILL. A connection must match every given field.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KillFilter {
-    /// The number.
+    /// The client id.
     pub id: Option<u64>,
     /// The client's address.
     pub addr: Option<String>,
@@ -385,10 +384,10 @@ pub enum Config {
     Rewrite,
 }
 
-/// CLUSTER, as far as it is about this cluster rather than about keys.
+/// The CLUSTER subcommands that describe the topology.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Cluster {
-    /// Who serves which slots.
+    /// The mapping of slots to nodes.
     Slots,
     /// The same, in the newer form.
     Shards,
@@ -400,7 +399,7 @@ pub enum Cluster {
     MyId,
     /// This node's connections to the other members.
     Links,
-    /// The lines of the members that follow the one of this identity.
+    /// The CLUSTER NODES lines of this node id's replicas.
     Replicas(String),
 }
 
@@ -409,7 +408,7 @@ pub enum Cluster {
 pub struct Shutdown {
     /// Do not wait for what is in flight.
     pub now: bool,
-    /// Go even if something speaks against it.
+    /// FORCE: shut down despite errors.
     pub force: bool,
     /// Call off a shutdown that is under way.
     pub abort: bool,

@@ -10,12 +10,7 @@ use crate::resp::{Reply, glob};
 pub(crate) const ROWS: &[Spec] = &[Spec::session("command", -1, command)
     .flags(ALWAYS)
     .complexity("O(N) with N commands")
-    .docs(
-        Group::Connection,
-        "2.8.13",
-        "",
-        "Answers what commands there are",
-    )
+    .docs(Group::Connection, "2.8.13", "", "Describes all commands")
     .subcommands(COMMAND)];
 
 const COMMAND: &[Spec] = &[
@@ -23,7 +18,7 @@ const COMMAND: &[Spec] = &[
         Group::Connection,
         "2.8.13",
         "",
-        "Answers how many commands there are",
+        "Returns the number of commands",
     ),
     Spec::session("command|info", -2, info)
         .flags(ALWAYS)
@@ -32,7 +27,7 @@ const COMMAND: &[Spec] = &[
             Group::Connection,
             "2.8.13",
             "[command-name [command-name ...]]",
-            "Answers arity, flags and keys of commands",
+            "Returns arity, flags and keys of commands",
         ),
     Spec::session("command|docs", -2, docs)
         .flags(ALWAYS)
@@ -41,7 +36,7 @@ const COMMAND: &[Spec] = &[
             Group::Connection,
             "7.0.0",
             "[command-name [command-name ...]]",
-            "Answers what commands do",
+            "Returns the documentation of commands",
         ),
     Spec::session("command|list", -2, list)
         .flags(ALWAYS)
@@ -50,7 +45,7 @@ const COMMAND: &[Spec] = &[
             Group::Connection,
             "7.0.0",
             "[FILTERBY MODULE module | ACLCAT category | PATTERN pattern]",
-            "Answers the names of commands",
+            "Returns the names of commands",
         ),
     Spec::session("command|getkeys", -4, getkeys)
         .flags(ALWAYS)
@@ -59,7 +54,7 @@ const COMMAND: &[Spec] = &[
             Group::Connection,
             "2.8.13",
             "command arg [arg ...]",
-            "Answers which arguments of a command are keys",
+            "Returns the keys of a request",
         ),
     Spec::session("command|getkeysandflags", -4, getkeysandflags)
         .flags(ALWAYS)
@@ -68,7 +63,7 @@ const COMMAND: &[Spec] = &[
             Group::Connection,
             "7.0.0",
             "command [arg [arg ...]]",
-            "Answers which arguments of a request are keys, and what is done with them",
+            "Returns the keys of a request with their access flags",
         ),
     container::help("command|help", Group::Connection, "5.0.0"),
 ];
@@ -87,7 +82,7 @@ fn count(_: &[&[u8]]) -> Answer {
     ok(Reply::Int(TABLE.len() as i64))
 }
 
-/// So many commands may be asked about at once: more than there are, and an answer takes kilobytes.
+/// The most names in one COMMAND INFO or DOCS request, since each adds kilobytes to the reply.
 const NAMES_MAX: usize = 1024;
 
 /// The row for `get` or `config|get`.

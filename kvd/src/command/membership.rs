@@ -13,8 +13,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Cluster,
             "kvd 0.1.0",
             "name host:port [NONVOTER]",
-            "Takes another node into the cluster, by its Raft address; without a vote it only holds \
-             the data and serves reads",
+            "Adds a member by its Raft address; a NONVOTER holds the data but does not vote",
         ),
     Spec::session("leave", 2, leave)
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_MULTI))
@@ -30,25 +29,22 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Cluster,
             "kvd 0.1.0",
             "INIT | JOIN host:port [host:port ...]",
-            "RedisRaft's way to make and enter a cluster, on a node that waits for one",
+            "Bootstraps or joins a cluster from a node that has none, as in RedisRaft",
         ),
-    Spec::session("raft.node", -2, raft_node)
-        .flags(ADMIN)
-        .docs(
-            Group::Cluster,
-            "kvd 0.1.0",
-            "ADD id host:port | REMOVE id",
-            "RedisRaft's way to change members: JOIN and LEAVE by a member's id",
-        ),
+    Spec::session("raft.node", -2, raft_node).flags(ADMIN).docs(
+        Group::Cluster,
+        "kvd 0.1.0",
+        "ADD id host:port | REMOVE id",
+        "Adds or removes a member by id, as in RedisRaft",
+    ),
     Spec::session("raft.compare", 1, raft_compare)
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_MULTI))
-        .complexity("O(N) with N keys, on each member, beside its work")
+        .complexity("O(N) with N keys, on each member, in the background")
         .docs(
             Group::Cluster,
             "kvd 0.1.0",
             "",
-            "Answers an index of the log, whether all members' contents behind it are equal, and the \
-             digest of each",
+            "Compares the digests of all members at one log index",
         ),
     Spec::session("raft.transfer_leader", -1, raft_transfer_leader)
         .flags(ADMIN)
@@ -56,7 +52,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Cluster,
             "kvd 0.1.0",
             "[name]",
-            "Hands leadership to a member, by its name or id, or to the one that is best placed",
+            "Transfers leadership to a member, by name or id, or to the best candidate",
         ),
 ];
 

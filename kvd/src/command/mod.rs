@@ -1,13 +1,15 @@
-//! What a client can ask: one table of rows, and one pure function for each command.
+//! The command table and one pure function per command.
 //!
-//! A request is served in three steps, and each of them is a function here. [`lookup`] finds the
-//! row, or says in Redis's words that there is none. [`validate`] checks all that can be checked
-//! without state, so that what must fail never enters the log. Then the row's [`Kind`] says who
-//! carries it out: [`run_read`] on a view, [`run_write`] on a transaction, or, for what is about
-//! the connection or the cluster, [`session()`], whose [`Effect`] the connection or the node performs.
+//! [`lookup`] finds a request's row. [`validate`] runs the stateless checks, so that an invalid
+//! request never enters the log. The row's [`Kind`] then selects how it executes: [`run_read`] on a
+//! view, [`run_write`] in a transaction, or [`session()`], which returns an [`Effect`] for the
+//! connection or the node to perform.
 //!
-//! Functions see arguments, a view or a transaction (which carries the time) and a seed, and
-//! nothing else; so the same entry gives the same changes and replies on every node.
+//! A function sees only its arguments, a view or transaction (which carries the time) and a seed,
+//! so an entry produces the same changes and replies on every node.
+//!
+//! To add a command, put a row and a function in its family's file, and a script in
+//! `scripts/<group>/<name>.txt`.
 
 use std::cell::Cell;
 use std::panic::{self, AssertUnwindSafe};
@@ -54,7 +56,7 @@ pub use table::{TABLE, all, find};
 pub enum Failure {
     /// An error that is the answer: the same on every node. The command changes nothing.
     Answer(Reply),
-    /// The engine failed: this node's trouble, never an answer.
+    /// The engine failed: a local fault, never a reply.
     Engine(storage::Error),
 }
 
@@ -106,8 +108,8 @@ pub fn validate(spec: &Spec, args: &[&[u8]], limits: &Limits) -> Result<(), Repl
     }
 }
 
-/// As [`validate`], for a request that is queued: what its arguments are is looked at when it is
-/// carried out, and then is an error among the replies of the others.
+/// As [`validate`], for a request that is queued: its arguments are checked only when it
+/// executes, so an error appears among the replies of EXEC.
 pub fn validate_queued(spec: &Spec, args: &[&[u8]], limits: &Limits) -> Result<(), Reply> {
     if !spec.accepts(args.len()) {
         return Err(args::wrong_arity(spec));
@@ -177,7 +179,7 @@ pub fn run_write(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Repl
     let function = match spec.kind {
         Kind::Write(function) => function,
         Kind::Read(_) => return run_read(spec, call, &txn.view()),
-        Kind::Session(_) => panic!("{} has no business in an entry", spec.name),
+        Kind::Session(_) => panic!("{} cannot be in an entry", spec.name),
     };
     if !spec.accepts(call.args.len()) {
         return Ok(args::wrong_arity(spec));
@@ -197,7 +199,7 @@ pub fn run_write(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Repl
     }
 }
 
-/// What a command about the connection or the cluster asks for; `None` for other rows.
+/// The effect of a command about the connection or the cluster; `None` for other rows.
 pub fn session(spec: &Spec, args: &[&[u8]]) -> Option<Result<Effect, Reply>> {
     match spec.kind {
         Kind::Session(function) => Some(function(args)),
@@ -238,7 +240,7 @@ pub fn panic_is_contained() -> bool {
     CONTAINED.get()
 }
 
-/// Turns a panic of a command's function into an error reply: a bug, but not a cluster's death.
+/// Turns a panic of a command's function into an error reply: the bug must not stop every node.
 fn contained<T>(spec: &Spec, run: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
     let before = CONTAINED.replace(true);
     let outcome = panic::catch_unwind(AssertUnwindSafe(run));

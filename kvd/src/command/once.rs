@@ -1,16 +1,15 @@
-//! Exactly once, for those who ask: a client that does not know whether its command was carried
-//! out sends it again, with the same token and sequence number, and gets the reply of the first
-//! time.
+//! Exactly-once writes. A client that lost a reply resends the command with the same token and
+//! sequence number, and gets the stored reply of the first execution.
 //!
-//! Tokens and replies are part of the replicated state, beside the keys:
+//! Tokens and replies are system keys in the replicated state:
 //!
 //! ```text
-//! once:t:TOKEN           seconds it lives after its last use u64 | last used ms u64 | highest u64
-//! once:e:MS:TOKEN        when to look whether it has expired; one for each token
+//! once:t:TOKEN           idle lifetime in seconds u64 | last used ms u64 | highest u64
+//! once:e:MS:TOKEN        the expiry index; one entry per token
 //! once:r:TOKEN:SEQUENCE  the reply, in RESP3
 //! ```
 //!
-//! Numbers in names are 16 hex digits, so names sort by them. Time is replicated time.
+//! Numbers in names are 16 hex digits, so names sort numerically. Time is replicated time.
 
 use crate::command::args::{error, integer, is_word};
 use crate::command::flag_sets::GROWS;
@@ -26,45 +25,44 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Transactions,
             "kvd 0.1.0",
             "[seconds]",
-            "Issues a token for ONCE, which lives so long after its last use; an hour unless told",
+            "Issues a token for ONCE with an idle lifetime, one hour by default",
         ),
     Spec::write("once", -4, once)
         .routed(1)
         .flags(GROWS)
         .check(check)
-        .complexity("That of the command")
+        .complexity("Depends on the command")
         .docs(
             Group::Transactions,
             "kvd 0.1.0",
             "token sequence command [arg ...]",
-            "Carries a command out once, however often it is sent, and answers the same each time",
+            "Executes a write once per sequence number; a retry returns the stored reply",
         ),
 ];
 
 type Answer = Result<Reply, Failure>;
 
-/// What all names begin with.
+/// The prefix of these system keys.
 const PREFIX: &str = "once:";
 
-/// How many sequence numbers below the highest are remembered: as many commands as a connection
-/// takes on at once.
+/// Sequence numbers remembered per token; equal to a connection's largest batch.
 const WINDOW: u64 = 1024;
 
 /// Longest reply that is kept, in bytes.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 
-/// How long a token lives after its last use, in seconds: unless told, and at most.
+/// The default and the longest idle lifetime of a token, in seconds.
 const LIFE_S: u64 = 3600;
 
 const LIFE_S_MAX: u64 = 30 * 24 * 3600;
 
-/// Tokens at one time.
+/// The most live tokens.
 const TOKENS_MAX: usize = if cfg!(test) { 100 } else { 10_000 };
 
-/// Tokens whose end is looked at when a new one is asked for: more than come, so none pile up.
+/// Expiry candidates checked per new token. More than one, so expired tokens cannot pile up.
 const EXPIRED_AT_ONCE: usize = 2;
 
-/// Not known whether it was carried out; it is not now.
+/// The error for a command whose earlier execution can no longer be ruled out.
 fn forgotten(why: &str) -> Failure {
     Failure::Answer(Reply::error(format!(
         "UNKNOWN {why}: whether the command was carried out before cannot be told, and it was not \
@@ -108,8 +106,7 @@ impl Token {
         self.used_ms.saturating_add(self.life_s * 1000)
     }
 
-    /// Removes what is kept of the sequence numbers that fall out of the window when `highest`
-    /// becomes the highest; of all of them when there is none.
+    /// Deletes the replies that leave the window when it advances to `highest`; `None` deletes all.
     fn forget(&self, txn: &mut Txn<'_>, name: &str, highest: Option<u64>) {
         let kept_from = self.highest.saturating_sub(WINDOW - 1);
         let end = match highest {
@@ -160,7 +157,7 @@ fn token(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     }
     let tokens = format!("{PREFIX}t:");
     if txn.view().systems_at_most(&tokens, TOKENS_MAX)?.len() == TOKENS_MAX {
-        // Those that would have expired first may all have been used since.
+        // The first candidates may all have been renewed.
         remove_expired(txn, TOKENS_MAX)?;
         if txn.view().systems_at_most(&tokens, TOKENS_MAX)?.len() == TOKENS_MAX {
             return Err(Reply::error(format!("ERR there are {TOKENS_MAX} tokens already")).into());
@@ -176,7 +173,7 @@ fn token(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     Ok(Reply::bulk(name))
 }
 
-/// Looks at up to `max` tokens that would have expired first, had they not been used since.
+/// Checks up to `max` entries of the expiry index, deleting or rescheduling their tokens.
 fn remove_expired(txn: &mut Txn<'_>, max: usize) -> Result<(), Failure> {
     let prefix = format!("{PREFIX}e:");
     let first = txn.view().systems_at_most(&prefix, max)?;
@@ -239,7 +236,7 @@ fn check(args: &[&[u8]]) -> Result<(), Reply> {
     parts(args).map(|_| ())
 }
 
-/// Carries a command out, unless that was done before.
+/// Executes the wrapped command, or returns its stored reply.
 fn once(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (name, sequence, spec) = parts(call.args)?;
     let now_ms = txn.replicated_ms();

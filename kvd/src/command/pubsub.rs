@@ -9,7 +9,7 @@ use crate::command::{Flags, Group, Spec, container};
 use crate::push::{Family, Message};
 use crate::resp::Reply;
 
-/// About who listens, without listening.
+/// Pub/Sub commands that do not change subscriptions.
 const TOPICS: Flags = ALWAYS.with(Flags::PUBSUB);
 
 const SUBSCRIPTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::PUBSUB);
@@ -22,7 +22,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::PubSub,
             "2.0.0",
             "channel [channel ...]",
-            "Hears from now on what is published to channels on any node",
+            "Subscribes to channels, for messages published on any node",
         ),
     Spec::session("unsubscribe", -1, unsubscribe)
         .flags(SUBSCRIPTION)
@@ -31,7 +31,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::PubSub,
             "2.0.0",
             "[channel [channel ...]]",
-            "Hears these channels no more, or none at all",
+            "Unsubscribes from the given channels, or from all",
         ),
     Spec::session("psubscribe", -2, psubscribe)
         .flags(SUBSCRIPTION)
@@ -40,7 +40,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::PubSub,
             "2.0.0",
             "pattern [pattern ...]",
-            "Hears from now on what is published to all channels that match",
+            "Subscribes to channel patterns",
         ),
     Spec::session("punsubscribe", -1, punsubscribe)
         .flags(SUBSCRIPTION)
@@ -49,7 +49,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::PubSub,
             "2.0.0",
             "[pattern [pattern ...]]",
-            "Hears no more what matches these patterns, or any",
+            "Unsubscribes from the given patterns, or from all",
         ),
     Spec::session("ssubscribe", -2, ssubscribe)
         .routed(1)
@@ -59,7 +59,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::PubSub,
             "7.0.0",
             "shardchannel [shardchannel ...]",
-            "Hears from now on what is published to channels of the shard",
+            "Subscribes to shard channels",
         ),
     Spec::session("sunsubscribe", -1, sunsubscribe)
         .routed(1)
@@ -69,7 +69,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::PubSub,
             "7.0.0",
             "[shardchannel [shardchannel ...]]",
-            "Hears these channels of the shard no more, or none at all",
+            "Unsubscribes from the given shard channels, or from all",
         ),
     Spec::session("publish", 3, publish)
         .flags(TOPICS.with(FAST))
@@ -78,7 +78,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::PubSub,
             "2.0.0",
             "channel message",
-            "Tells all who listen, on all nodes, and answers how many of this node did",
+            "Publishes a message on all nodes and returns the number of local receivers",
         ),
     Spec::session("spublish", 3, spublish)
         .routed(1)
@@ -88,12 +88,17 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::PubSub,
             "7.0.0",
             "shardchannel message",
-            "Tells all who listen to a channel of the shard, and answers how many of this node did",
+            "Publishes to a shard channel and returns the number of local receivers",
         ),
     Spec::session("pubsub", -2, container::missing_subcommand)
         .subcommands(PUBSUB)
-        .complexity("That of the subcommand")
-        .docs(Group::PubSub, "2.8.0", "", "About channels and who listens"),
+        .complexity("Depends on the subcommand")
+        .docs(
+            Group::PubSub,
+            "2.8.0",
+            "",
+            "Commands that inspect subscriptions",
+        ),
 ];
 
 const PUBSUB: &[Spec] = &[
@@ -104,7 +109,7 @@ const PUBSUB: &[Spec] = &[
             Group::PubSub,
             "2.8.0",
             "[pattern]",
-            "Answers the channels that clients of this node listen to",
+            "Lists the channels that have subscribers on this node",
         ),
     Spec::session("pubsub|numsub", -2, numsub)
         .flags(TOPICS)
@@ -113,7 +118,7 @@ const PUBSUB: &[Spec] = &[
             Group::PubSub,
             "2.8.0",
             "[channel [channel ...]]",
-            "Answers how many clients of this node listen to channels, not counting patterns",
+            "Counts this node's subscribers per channel, excluding patterns",
         ),
     Spec::session("pubsub|numpat", 2, numpat)
         .flags(TOPICS)
@@ -121,7 +126,7 @@ const PUBSUB: &[Spec] = &[
             Group::PubSub,
             "2.8.0",
             "",
-            "Answers how many patterns clients of this node listen to",
+            "Counts the patterns subscribed to on this node",
         ),
     Spec::session("pubsub|shardchannels", -2, shardchannels)
         .flags(TOPICS)
@@ -130,7 +135,7 @@ const PUBSUB: &[Spec] = &[
             Group::PubSub,
             "7.0.0",
             "[pattern]",
-            "Answers the channels of the shard that clients of this node listen to",
+            "Lists the shard channels that have subscribers on this node",
         ),
     Spec::session("pubsub|shardnumsub", -2, shardnumsub)
         .flags(TOPICS)
@@ -139,7 +144,7 @@ const PUBSUB: &[Spec] = &[
             Group::PubSub,
             "7.0.0",
             "[shardchannel [shardchannel ...]]",
-            "Answers how many clients of this node listen to channels of the shard",
+            "Counts this node's subscribers per shard channel",
         ),
     container::help("pubsub|help", Group::PubSub, "6.2.0"),
 ];
@@ -149,8 +154,7 @@ type Answer = Result<Effect, Reply>;
 /// Longest name of a channel, in bytes.
 const CHANNEL_BYTES_MAX: usize = 64 << 10;
 
-/// Longest pattern, in bytes: each message is compared with each pattern, and each byte of the one may
-/// meet each of the other.
+/// The longest pattern. Every message is matched against every pattern, in quadratic time at worst.
 const PATTERN_BYTES_MAX: usize = 1024;
 
 fn name(family: Family, arg: &[u8]) -> Result<Bytes, Reply> {

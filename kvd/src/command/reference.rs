@@ -1,4 +1,4 @@
-//! The reference of commands, written from the table.
+//! Generates the command reference from the table.
 
 use std::fmt::Write as _;
 
@@ -8,19 +8,19 @@ use crate::command::table::TABLE;
 const INTRODUCTION: &str = "\
 # Commands
 
-This page is written from the table of commands, and a test keeps it so.
-Where a command is Redis's, its semantics, replies and errors are those of Redis 7.
+This page is generated from the command table.
+Redis commands have the semantics, replies and errors of Redis 7.
 
-*Read* commands only look at the keyspace: they are linearizable on every node unless the
-connection or the server asks for less. *Write* commands go through the log: when the reply comes,
-a majority has them on disk. The others are about the connection, the node or the cluster.
+*Read* commands are linearizable on every node, unless the connection or the server selects local
+reads. *Write* commands go through the Raft log and are on a majority's disks before the reply.
+The others act on the connection, the node or the cluster.
 ";
 
 /// The page `docs/commands.md`.
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
     for group in Group::ALL {
-        write!(page, "\n## {}\n", title(*group)).expect("a string takes everything");
+        write!(page, "\n## {}\n", title(*group)).expect("writing to a string");
         let mut rows: Vec<&Spec> = TABLE
             .iter()
             .filter(|spec| spec.group == *group)
@@ -71,7 +71,7 @@ fn entry(spec: &Spec, page: &mut String) {
         spec.summary,
         spec.complexity,
     )
-    .expect("a string takes everything");
+    .expect("writing to a string");
 }
 
 #[cfg(test)]

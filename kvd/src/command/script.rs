@@ -1,19 +1,18 @@
-//! Text scripts: what a client sends, and what it must get.
+//! Golden test scripts: commands with their expected replies.
 //!
 //! ```text
 //! !kvd-only              the script is not for redis-server
-//! !offline               the script is for the functions alone, whose time it rules
+//! !offline               the script runs only on the command functions, with a manual clock
 //! !live                  the script needs a connection: the functions alone cannot run it
 //! # a comment
 //! > SET a "x y"          a command, in the quoting of redis-cli
 //! +OK                    its reply, in lines until something else begins
-//! @advance 1500ms        time goes on
+//! @advance 1500ms        advance the clock
 //! @sorted                the next reply's innermost lists come in any order
 //! ```
 //!
-//! Scripts live in `scripts/<family>/<name>.txt`. They run against the functions in this module's
-//! tests, and through [`Script::replay`] against anything that answers commands, so that a running
-//! kvd and redis-server can be asked the same.
+//! Scripts live in `scripts/<family>/<name>.txt`. Unit tests run them against the command
+//! functions, and [`Script::replay`] runs them against a live kvd or redis-server.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -32,7 +31,7 @@ pub struct Script {
     pub name: String,
     /// Whether redis-server answers otherwise, for a reason that the script states.
     pub kvd_only: bool,
-    /// Whether only the functions, whose time it rules, can run it.
+    /// Whether it runs only against the command functions, with a manual clock.
     pub offline: bool,
     /// Whether only a server with connections can run it.
     pub live: bool,
@@ -53,12 +52,12 @@ enum Line {
     },
 }
 
-/// What a script asks for, one after the other.
+/// One step of a script.
 #[derive(Debug)]
 pub enum Step<'a> {
-    /// Carry out this command and answer.
+    /// Execute this command.
     Command(&'a [Vec<u8>]),
-    /// Let so much time go by; the answer is not looked at.
+    /// Advance the clock; the reply is ignored.
     Advance(Duration),
 }
 
@@ -150,7 +149,7 @@ impl Script {
         })
     }
 
-    /// Runs the script on something that answers, and returns the script with what it answered.
+    /// Runs the script and returns a copy with the actual replies.
     pub fn run(&self, answer: &mut dyn FnMut(Step<'_>) -> Reply) -> Script {
         let mut script = self.clone();
         for line in &mut script.lines {
@@ -173,11 +172,11 @@ impl Script {
         script
     }
 
-    /// Runs the script on something that answers.
+    /// Runs the script and compares the replies.
     ///
     /// # Errors
     ///
-    /// The first reply that is not the expected one, told for people.
+    /// A description of the first mismatch.
     pub fn replay(&self, answer: &mut dyn FnMut(Step<'_>) -> Reply) -> Result<(), String> {
         let got = self.run(answer);
         for (wanted, got) in self.lines.iter().zip(&got.lines) {
@@ -212,7 +211,7 @@ impl Script {
                     if *sorted {
                         text.push_str("@sorted\n");
                     }
-                    writeln!(text, "> {command}").expect("a string takes everything");
+                    writeln!(text, "> {command}").expect("writing to a string");
                     text.push_str(expected);
                 }
             }
@@ -245,7 +244,7 @@ fn split(line: &str) -> Option<Vec<Vec<u8>>> {
     }
 }
 
-/// A reply in lines, each of which begins with what kind of thing it is.
+/// Renders a reply as lines that each start with a type marker.
 fn rendered(mut reply: Reply, sorted: bool) -> String {
     if sorted {
         sort_innermost(&mut reply);
@@ -278,7 +277,7 @@ fn sort_innermost(reply: &mut Reply) {
 
 fn render(reply: &Reply, depth: usize, out: &mut String) {
     let list = |mark: char, items: &[Reply], out: &mut String| {
-        writeln!(out, "{mark}{}", items.len()).expect("a string takes everything");
+        writeln!(out, "{mark}{}", items.len()).expect("writing to a string");
         for item in items {
             render(item, depth + 1, out);
         }
@@ -331,7 +330,7 @@ fn quoted(bytes: &[u8]) -> String {
             b'\r' => out.push_str("\\r"),
             b'\t' => out.push_str("\\t"),
             b' '..=b'~' => out.push(char::from(*byte)),
-            _ => write!(out, "\\x{byte:02x}").expect("a string takes everything"),
+            _ => write!(out, "\\x{byte:02x}").expect("writing to a string"),
         }
     }
     out.push('"');

@@ -13,11 +13,11 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Server,
             "1.0.0",
             "[section [section ...]]",
-            "Answers the state of the server as text",
+            "Returns the state of the server as text",
         ),
     Spec::session("config", -2, container::missing_subcommand)
         .docs(Group::Server, "2.0.0", "", "Commands about settings")
-        .complexity("That of the subcommand")
+        .complexity("Depends on the subcommand")
         .subcommands(CONFIG),
     Spec::session("time", 1, time)
         .flags(ALWAYS.with(FAST))
@@ -25,7 +25,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Server,
             "2.6.0",
             "",
-            "Answers the time in seconds and microseconds",
+            "Returns the time in seconds and microseconds",
         ),
     Spec::session("lastsave", 1, lastsave)
         .flags(ALWAYS.with(FAST))
@@ -33,13 +33,13 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Server,
             "1.0.0",
             "",
-            "Answers the time at which everything acknowledged was on disk: now",
+            "Returns the current time, since every acknowledged write is on disk",
         ),
     Spec::session("lolwut", -1, lolwut).flags(FAST).docs(
         Group::Server,
         "5.0.0",
         "[VERSION version]",
-        "Draws a little picture, and tells the version",
+        "Draws a picture and shows the version",
     ),
     Spec::session("role", 1, role)
         .flags(ALWAYS.with(NOSCRIPT).with(FAST).with(Flags::DANGEROUS))
@@ -47,7 +47,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Server,
             "2.8.12",
             "",
-            "Answers what part this node plays",
+            "Returns this node's replication role",
         ),
     Spec::session("shutdown", -1, shutdown)
         .flags(ADMIN.with(Flags::NO_MULTI).with(Flags::ALLOW_BUSY))
@@ -55,17 +55,17 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Server,
             "1.0.0",
             "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
-            "Ends this node's process",
+            "Stops this node",
         ),
     Spec::session("backup", -2, container::missing_subcommand)
         .flags(ADMIN.with(Flags::NO_MULTI))
         .subcommands(BACKUP)
-        .complexity("That of the subcommand")
+        .complexity("Depends on the subcommand")
         .docs(
             Group::Server,
             "kvd 0.1.0",
             "",
-            "About copies of all data, as `kvd snapshot save` fetches them",
+            "Online backup commands, used by `kvd snapshot save`",
         ),
 ];
 
@@ -77,7 +77,7 @@ const CONFIG: &[Spec] = &[
             Group::Server,
             "2.0.0",
             "pattern [pattern ...]",
-            "Answers the settings whose names match",
+            "Returns the settings whose names match",
         ),
     Spec::session("config|set", -4, config_set)
         .flags(ADMIN)
@@ -102,7 +102,7 @@ const CONFIG: &[Spec] = &[
             Group::Server,
             "2.8.0",
             "",
-            "Is refused: kvd never writes its configuration file",
+            "Refused: kvd never writes its configuration file",
         ),
     container::help("config|help", Group::Server, "5.0.0"),
 ];
@@ -115,8 +115,7 @@ const BACKUP: &[Spec] = &[
             Group::Server,
             "kvd 0.1.0",
             "",
-            "Writes a snapshot that holds everything acknowledged, keeps it for this connection, and \
-             answers the log's index that it holds and its length in bytes",
+            "Takes a snapshot of all acknowledged writes; returns its log index and size",
         ),
     Spec::session("backup|read", 3, backup_read)
         .flags(ADMIN.with(Flags::NO_MULTI))
@@ -124,7 +123,7 @@ const BACKUP: &[Spec] = &[
             Group::Server,
             "kvd 0.1.0",
             "offset",
-            "Answers up to 1 MiB of this connection's snapshot",
+            "Returns up to 1 MiB of this connection's snapshot",
         ),
     Spec::session("backup|close", 2, backup_close)
         .flags(ADMIN.with(Flags::NO_MULTI))
@@ -132,7 +131,7 @@ const BACKUP: &[Spec] = &[
             Group::Server,
             "kvd 0.1.0",
             "",
-            "Removes this connection's snapshot, as its end does",
+            "Deletes this connection's snapshot, as disconnecting does",
         ),
     container::help("backup|help", Group::Server, "kvd 0.1.0"),
 ];

@@ -1,4 +1,4 @@
-//! What one row of the table says.
+//! A row of the command table: arity, flags, key positions, function and documentation.
 
 use crate::command::Failure;
 use crate::command::effect::Effect;
@@ -58,25 +58,23 @@ pub type SessionFn = fn(&[&[u8]]) -> Result<Effect, Reply>;
 /// A check of arguments that needs no state.
 pub type CheckFn = fn(&[&[u8]]) -> Result<(), Reply>;
 
-/// What a command is called with; time comes from the view.
+/// The input of a command function. Time comes from the view.
 #[derive(Debug, Clone, Copy)]
 pub struct Call<'a> {
     /// The arguments, the name first.
     pub args: &'a [&'a [u8]],
-    /// What anything random is drawn from. A write's comes from its entry, so it is the same on
-    /// every node.
+    /// The random seed. A write gets it from its entry, so it is the same on every node.
     pub seed: u64,
     /// How many bytes the reply may take.
     pub room: usize,
 }
 
-/// Most bytes that the replies of one transaction, of the commands of one group, or of one command
-/// alone may take: what a client may make a node hold for it. Any single value fits. As writes
-/// depend on it, it is the same on every node.
+/// The size limit for the replies of one command, command batch or transaction. Any single value
+/// fits. The outcome of writes depends on it, so it must be the same on every node.
 pub const REPLY_BYTES_MAX: usize = 513 << 20;
 
 impl<'a> Call<'a> {
-    /// A call that may take all the room there is.
+    /// A call with the full reply size limit.
     pub fn new(args: &'a [&'a [u8]], seed: u64) -> Self {
         Call {
             args,
@@ -100,8 +98,7 @@ pub enum Keys {
         /// Distance between keys.
         step: usize,
     },
-    /// None, but cluster clients go by the argument with this index as if it were one: without any
-    /// they do not know whom to ask.
+    /// No keys, but cluster clients route by the argument at this index.
     Routed(usize),
 }
 
@@ -142,19 +139,20 @@ impl Flags {
     pub const NO_ASYNC_LOADING: Flags = Flags(1 << 11);
     /// Is answered while a script is busy.
     pub const ALLOW_BUSY: Flags = Flags(1 << 12);
-    /// Its keys cannot be told from positions alone.
+    /// Its keys are not at fixed positions.
     pub const MOVABLE_KEYS: Flags = Flags(1 << 13);
 
     /// Is about channels.
     pub const PUBSUB: Flags = Flags(1 << 14);
 
-    /// Is dangerous without being for administrators (KEYS, FLUSHALL). Ours, not shown as a flag.
+    /// Dangerous but not administrative (KEYS, FLUSHALL). Not shown by COMMAND.
     pub const DANGEROUS: Flags = Flags(1 << 24);
-    /// Costs time in proportion to the data: never inside an entry or on a socket's thread. Ours.
+    /// Takes time proportional to the data, so it is not batched with writes or run on an I/O
+    /// thread. Not shown by COMMAND.
     pub const COSTLY: Flags = Flags(1 << 25);
-    /// Reads this node's own applied state, without a read barrier. Ours.
+    /// Reads this node's applied state without a read barrier. Not shown by COMMAND.
     pub const LOCAL: Flags = Flags(1 << 26);
-    /// Is for loopback connections unless enabled. Ours.
+    /// Subject to `enable-debug-command`. Not shown by COMMAND.
     pub const DEBUG: Flags = Flags(1 << 27);
 
     /// The flags that clients see, in Redis's words and order.
@@ -293,7 +291,7 @@ impl Spec {
         self
     }
 
-    /// The same row for cluster clients that go by the argument at `index`, which is no key.
+    /// The same row, routed by the non-key argument at `index`.
     pub const fn routed(mut self, index: usize) -> Spec {
         self.keys = Keys::Routed(index);
         self
@@ -347,7 +345,8 @@ impl Spec {
         matches!(self.kind, Kind::Read(_))
     }
 
-    /// Whether a call with `arguments` arguments may ride in an entry or run on a socket's thread.
+    /// Whether a call with `arguments` arguments may be batched with writes or run on an I/O
+    /// thread.
     pub fn is_cheap(&self, arguments: usize) -> bool {
         !self.has(Flags::COSTLY) && arguments <= CHEAP_KEYS_MAX + 1
     }
@@ -383,7 +382,7 @@ impl Spec {
             .map(|position| args[position])
     }
 
-    /// What cluster clients go by to find who serves a request: its first key, or what stands for one.
+    /// The argument that cluster clients route by: usually the first key.
     pub fn route_of<'a>(&self, args: &'a [&'a [u8]]) -> Option<&'a [u8]> {
         match self.keys {
             Keys::Routed(index) => args.get(index).copied(),

@@ -1,7 +1,7 @@
-//! The arguments of a command as data, read from how people write them.
+//! Parses a command's syntax string into the argument tree of COMMAND DOCS.
 //!
-//! `key [EX seconds | PERSIST] [key ...]`: square brackets hold what may be left out, bars stand
-//! between alternatives, words in capitals are sent as they are, and `...` repeats.
+//! In `key [EX seconds | PERSIST] [key ...]`, brackets mark optional parts, bars separate
+//! alternatives, capitals are literal tokens, and `...` repeats.
 
 use crate::resp::Reply;
 
@@ -10,7 +10,7 @@ use crate::resp::Reply;
 pub(super) struct Argument {
     name: String,
     kind: &'static str,
-    /// The word that stands before it, or that it is.
+    /// The literal token that precedes the argument, or is the argument.
     token: Option<String>,
     optional: bool,
     multiple: bool,
@@ -111,7 +111,7 @@ fn kind_of(name: &str) -> &'static str {
     }
 }
 
-/// What belongs together, as one.
+/// Combines several arguments into one block.
 fn together(mut parts: Vec<Argument>) -> Argument {
     if parts.len() == 1 {
         return parts.remove(0);

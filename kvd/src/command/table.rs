@@ -65,7 +65,7 @@ pub fn all() -> impl Iterator<Item = &'static Spec> {
 /// No row.
 const VACANT: u16 = u16::MAX;
 
-/// Where rows are by their names' hashes; collisions go to the next bucket.
+/// Row numbers by name hash, with linear probing.
 static INDEX: [u16; BUCKETS] = {
     assert!(TABLE.len() < VACANT as usize);
     let mut index = [VACANT; BUCKETS];

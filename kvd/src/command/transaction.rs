@@ -11,20 +11,15 @@ const TRANSACTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::ALLOW_BUSY);
 pub(crate) const ROWS: &[Spec] = &[
     Spec::session("multi", 1, multi)
         .flags(TRANSACTION.with(FAST))
-        .docs(
-            Group::Transactions,
-            "1.2.0",
-            "",
-            "Begins a transaction: commands are queued from here on",
-        ),
+        .docs(Group::Transactions, "1.2.0", "", "Starts a transaction"),
     Spec::session("exec", 1, exec)
         .flags(ALWAYS.with(NOSCRIPT).with(Flags::SKIP_SLOWLOG))
-        .complexity("That of the queued commands")
+        .complexity("Depends on the queued commands")
         .docs(
             Group::Transactions,
             "1.2.0",
             "",
-            "Runs the queued commands as one",
+            "Executes the queued commands atomically",
         ),
     Spec::session("discard", 1, discard)
         .flags(TRANSACTION.with(FAST))
@@ -32,7 +27,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Transactions,
             "2.0.0",
             "",
-            "Forgets the queued commands",
+            "Discards the queued commands",
         ),
     Spec::session("watch", -2, watch)
         .keys(1, -1, 1)
@@ -42,11 +37,11 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Transactions,
             "2.2.0",
             "key [key ...]",
-            "Lets the next EXEC do nothing if one of these keys has changed by then",
+            "Aborts the next EXEC if one of these keys changes",
         ),
     Spec::session("unwatch", 1, unwatch)
         .flags(TRANSACTION.with(FAST))
-        .docs(Group::Transactions, "2.2.0", "", "Forgets the watched keys"),
+        .docs(Group::Transactions, "2.2.0", "", "Stops watching all keys"),
 ];
 
 type Answer = Result<Effect, Reply>;

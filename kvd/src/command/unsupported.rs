@@ -6,7 +6,7 @@ use crate::command::flag_sets::{ADMIN, NOSCRIPT};
 use crate::command::{Flags, Group, Spec};
 use crate::resp::Reply;
 
-/// What has no meaning here: shown as Redis shows it, and refused.
+/// The flags that Redis reports for REPLICAOF.
 const REFUSED: Flags = Flags::ADMIN
     .with(NOSCRIPT)
     .with(Flags::STALE)
@@ -19,7 +19,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Server,
             "5.0.0",
             "host port",
-            "Refused: JOIN takes a node in",
+            "Refused: add a member with JOIN",
         ),
     Spec::session("slaveof", 3, refuse_replicaof)
         .flags(REFUSED)
@@ -27,7 +27,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Server,
             "1.0.0",
             "host port",
-            "Refused: JOIN takes a node in",
+            "Refused: add a member with JOIN",
         ),
     Spec::session("failover", -1, refuse_failover)
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::STALE))
@@ -82,7 +82,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Server,
             "1.0.0",
             "",
-            "Refused: every write is durable before its reply",
+            "Refused: writes are always durable; take backups with `kvd snapshot save`",
         ),
     Spec::session("bgsave", -1, refuse_save)
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_ASYNC_LOADING))
@@ -90,7 +90,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Server,
             "1.0.0",
             "[SCHEDULE]",
-            "Refused: every write is durable before its reply",
+            "Refused: writes are always durable; take backups with `kvd snapshot save`",
         ),
     Spec::session("bgrewriteaof", 1, refuse_rewrite)
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_ASYNC_LOADING))
@@ -98,7 +98,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Server,
             "1.0.0",
             "",
-            "Refused: every write is durable before its reply",
+            "Refused: the log is purged automatically; COMPACT releases disk space",
         ),
     Spec::session("migrate", -6, refuse_migrate)
         .flags(Flags::DANGEROUS)
@@ -112,7 +112,6 @@ pub(crate) const ROWS: &[Spec] = &[
 
 type Answer = Result<Effect, Reply>;
 
-/// A single Redis would become a replica.
 fn refuse_replicaof(_: &[&[u8]]) -> Answer {
     Ok(Effect::Refuse {
         cluster: "ERR REPLICAOF not allowed in cluster mode.",

@@ -1,4 +1,4 @@
-//! The only place that asks what time it is.
+//! The system clock: the only place that reads wall time.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -94,21 +94,21 @@ pub trait Listener: Send {
 
 /// Starts the workers that may block: log writes, apply, snapshots.
 pub trait Workers: Send + Sync {
-    /// Calls `run` once after each wake-up, in a thread of its own; wake-ups that come while it
-    /// runs are joined into one more call. `run` returning `false` ends the worker.
+    /// Calls `run` on a dedicated thread after each wake-up. Wake-ups during a call are coalesced
+    /// into one more call. Returning `false` ends the worker.
     fn start(&self, name: &'static str, run: Box<dyn FnMut() -> bool + Send>) -> Arc<dyn Wake>;
 
-    /// Runs one job that may block, as a long read does, beside all others.
+    /// Runs a blocking job, such as a long read, on a thread pool.
     fn run(&self, job: Box<dyn FnOnce() + Send>);
 }
 
-/// Runs `job` where it may block, and waits for what it gives; none when it panicked.
+/// Runs a blocking `job` and returns its result; `None` if it panicked.
 pub async fn blocking<T: Send + 'static>(
     workers: &dyn Workers,
     job: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
     let (done, wait) = oneshot::channel();
-    // Whoever waited may have gone.
+    // The caller may have been cancelled.
     workers.run(Box::new(move || drop(done.send(job()))));
     wait.await.ok()
 }
@@ -119,7 +119,7 @@ pub trait Wake: Send + Sync {
     fn wake(&self);
 }
 
-/// The time since something long ago, for differences: what an engine's calls take.
+/// Monotonic time since an arbitrary origin, for timing engine calls.
 pub fn stopwatch() -> std::time::Duration {
     static BEGAN: OnceLock<tokio::time::Instant> = OnceLock::new();
     BEGAN.get_or_init(tokio::time::Instant::now).elapsed()
@@ -173,15 +173,15 @@ impl Random {
     }
 }
 
-/// What belongs to one node among the tasks of a runtime.
+/// The tasks and the random source of one node.
 pub struct NodeScope {
     random: Random,
-    /// Handles to end all tasks of the node, as a crash does; kept by simulated worlds only.
+    /// Abort handles for simulating a crash; `None` outside simulations.
     tasks: Option<Mutex<Vec<tokio::task::AbortHandle>>>,
     pause: Arc<Mutex<Pause>>,
 }
 
-/// Whether a node's tasks run, and those that wait until they do.
+/// Whether a node is paused, and the tasks to wake when it resumes.
 #[derive(Default)]
 struct Pause {
     paused: bool,
@@ -244,13 +244,13 @@ impl NodeScope {
         handle
     }
 
-    /// Stops all tasks of the node where they stand until [`resume`](Self::resume), as SIGSTOP stops
-    /// a process: time goes on without it. Only for a scope whose tasks are remembered.
+    /// Suspends the node's tasks until [`resume`](Self::resume), like SIGSTOP. Needs a `crashable`
+    /// scope.
     pub fn pause(&self) {
         self.pause.lock().expect("no panic while held").paused = true;
     }
 
-    /// Lets the tasks of the node go on.
+    /// Resumes the node's tasks.
     pub fn resume(&self) {
         let waiting = {
             let mut pause = self.pause.lock().expect("no panic while held");
@@ -262,7 +262,7 @@ impl NodeScope {
         }
     }
 
-    /// Ends all tasks of the node where they stand, and waits until they are gone.
+    /// Aborts the node's tasks and waits until they have ended.
     pub async fn crash(&self) {
         let Some(tasks) = &self.tasks else { return };
         loop {
@@ -363,7 +363,7 @@ pub struct Worker<J> {
     wake: Arc<dyn Wake>,
 }
 
-/// Gets all jobs that wait, and returns whether to go on.
+/// Processes the queued jobs, and returns whether the worker continues.
 type Handle<J> = Box<dyn FnMut(VecDeque<J>) -> bool + Send>;
 
 impl<J> Clone for Worker<J> {
@@ -377,7 +377,7 @@ impl<J> Clone for Worker<J> {
 }
 
 impl<J: Send + 'static> Worker<J> {
-    /// Starts a worker; `handle` gets all jobs that wait at once and returns whether to go on.
+    /// Starts a worker. `handle` processes all queued jobs and returns whether to continue.
     pub fn start(
         workers: &dyn Workers,
         name: &'static str,
@@ -413,8 +413,7 @@ impl<J: Send + 'static> Worker<J> {
         self.wake.wake();
     }
 
-    /// Does a job at once and in this thread, where the worker has nothing to do; otherwise hands
-    /// it over. For short jobs: waking a thread may take longer.
+    /// Runs a short job inline if the worker is idle, which saves a wake-up. Otherwise submits it.
     pub fn run(&self, job: J) {
         let Ok(mut handle) = self.handle.try_lock() else {
             return self.submit(job);
@@ -426,13 +425,13 @@ impl<J: Send + 'static> Worker<J> {
         if !handle(VecDeque::from([job])) {
             *handle = Box::new(|_| false);
             drop(handle);
-            // The worker itself ends when it meets that.
+            // Let the worker thread see the replaced handler and exit.
             self.wake.wake();
         }
     }
 }
 
-/// The real world: operating system threads.
+/// Workers on operating system threads.
 pub struct Threads;
 
 struct ThreadWake {

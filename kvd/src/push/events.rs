@@ -1,4 +1,4 @@
-//! What happens to keys, as messages: the setting `notify-keyspace-events`.
+//! Keyspace notifications and the `notify-keyspace-events` setting.
 
 use std::fmt;
 use std::str::FromStr;
@@ -7,23 +7,22 @@ use bytes::Bytes;
 
 use super::topics::Message;
 
-/// Which happenings are told of, and how: a set of letters.
+/// The enabled event classes and channels, one letter each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Events(u16);
 
-/// All letters, in the order in which they are shown. Those of other types than strings are taken,
-/// and nothing of theirs happens.
+/// All letters in display order. Classes of types other than strings are accepted but never fire.
 const LETTERS: &str = "g$lshzxetdKE";
 
-/// What `A` stands for: all but the two forms.
+/// The alias `A`: every class, without `K` and `E`.
 const ALL: u16 = (1 << 10) - 1;
 
 const GENERIC: u16 = 1;
 const STRING: u16 = 1 << 1;
 const EXPIRED: u16 = 1 << 6;
-/// A message to the key's channel, which says what happened.
+/// `K`: publish the event's name on the key's channel.
 const BY_KEY: u16 = 1 << 10;
-/// A message to the event's channel, which says to which key.
+/// `E`: publish the key on the event's channel.
 const BY_EVENT: u16 = 1 << 11;
 
 impl Events {
@@ -35,12 +34,12 @@ impl Events {
         self.0
     }
 
-    /// Whether anything is told.
+    /// Whether any notification is enabled.
     pub fn any(self) -> bool {
         self.0 & ALL != 0 && self.0 & (BY_KEY | BY_EVENT) != 0
     }
 
-    /// The messages that tell of an event, by its name in Redis.
+    /// The messages to publish for an event, given by its Redis name.
     pub(super) fn messages(
         self,
         name: &'static str,
@@ -74,7 +73,7 @@ impl FromStr for Events {
                 ('A', _) => ALL,
                 (_, Some(bit)) => 1 << bit,
                 ('m' | 'n', None) => {
-                    return Err("keys that are missed (m) or new (n) are not told of");
+                    return Err("key-miss (m) and new-key (n) events are not supported");
                 }
                 (_, None) => return Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
             };

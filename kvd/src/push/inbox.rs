@@ -1,4 +1,4 @@
-//! What waits to be sent to one client.
+//! A bounded queue of push messages for one client.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -9,33 +9,32 @@ use futures_util::task::AtomicWaker;
 
 use super::topics::Message;
 
-/// So many bytes may wait for one client: as Redis does, a node lets go of one that is further
-/// behind.
+/// The most bytes queued for one client. As in Redis, a slower client is disconnected.
 pub const INBOX_BYTES_MAX: usize = 32 << 20;
 
-/// What a message takes in memory besides its bytes.
+/// The memory overhead of a queued message.
 const PUSH_BYTES: usize = 128;
 
-/// One thing to tell a client.
+/// A push message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Push {
-    /// A message of a channel that the client listens to.
+    /// A Pub/Sub message.
     Message {
-        /// By which pattern, if by one.
+        /// The pattern that matched, for a pattern subscription.
         pattern: Option<Bytes>,
         /// The message.
         message: Message,
     },
-    /// What the client has cached of these keys is old.
+    /// A tracking invalidation.
     Forget {
-        /// The keys; none means all that there are.
+        /// The keys; `None` means all.
         keys: Option<Vec<Bytes>>,
-        /// Another connection has cached it.
+        /// Whether it was redirected from another connection.
         redirected: bool,
     },
-    /// The connection that was told in this one's place is gone; this was its number.
+    /// The target of this connection's tracking redirect has disconnected.
     Orphaned {
-        /// The number.
+        /// The target's client id.
         client: u64,
     },
 }
@@ -57,13 +56,13 @@ impl Push {
     }
 }
 
-/// More waited for a client than may.
+/// The inbox exceeded [`INBOX_BYTES_MAX`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Overflow;
 
-/// What waits for one client, in order.
+/// The pending push messages of one client, in order.
 pub struct Inbox {
-    /// Looked at for every request, so without a lock.
+    /// Checked for every request, so it avoids the lock.
     any: AtomicBool,
     waiting: Mutex<Waiting>,
     /// Wakes the connection.
@@ -78,7 +77,7 @@ struct Waiting {
 }
 
 impl Inbox {
-    /// An empty one of a connection that waits with `wake`.
+    /// An empty inbox that wakes its connection through `wake`.
     pub fn new(wake: Arc<AtomicWaker>) -> Self {
         Inbox {
             any: AtomicBool::new(false),
@@ -87,18 +86,18 @@ impl Inbox {
         }
     }
 
-    /// Whether [`take`](Self::take) has something to say.
+    /// Whether [`take`](Self::take) would return messages or an error.
     pub fn any(&self) -> bool {
         self.any.load(SeqCst)
     }
 
-    /// Adds one thing, and wakes the connection. Never waits for the client.
+    /// Queues a message and wakes the connection. Never waits for the client.
     pub fn put(&self, push: Push) {
         let mut waiting = self.lock();
         if waiting.overflown {
             return;
         }
-        // One alone may be longer: the client cannot have read it yet.
+        // The first message is not counted, so a single one may exceed the limit.
         if !waiting.pushes.is_empty() {
             waiting.bytes += push.bytes();
         }
@@ -115,13 +114,13 @@ impl Inbox {
         self.wake.wake();
     }
 
-    /// All that waits.
+    /// Removes and returns all messages.
     ///
     /// # Errors
     ///
-    /// It was more than [`INBOX_BYTES_MAX`], and is gone.
+    /// The inbox overflowed and its messages were dropped.
     pub fn take(&self) -> Result<VecDeque<Push>, Overflow> {
-        // Before the look: what comes after it is told again.
+        // Cleared first, so that a concurrent `put` sets it again.
         self.any.store(false, SeqCst);
         let mut waiting = self.lock();
         if waiting.overflown {

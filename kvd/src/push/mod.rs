@@ -1,7 +1,6 @@
-//! What clients are told without asking at that moment: messages of channels, and keys to forget.
+//! Push messages: Pub/Sub, keyspace notifications and client tracking invalidations.
 //!
-//! A node keeps who listens here; what it has for a client goes into the client's [`Inbox`], and
-//! from there to the socket when the connection has answered what it was asked.
+//! Messages go into a client's [`Inbox`]. Its connection writes them after the pending replies.
 
 mod events;
 mod inbox;
@@ -13,11 +12,11 @@ pub use inbox::{INBOX_BYTES_MAX, Inbox, Overflow, Push};
 pub use topics::{Family, Message, Topics};
 pub use tracking::{Noted, Reader, Tracking};
 
-/// The clients of this node who are told.
+/// This node's receivers of push messages.
 #[derive(Default)]
 pub struct Audience {
-    /// What they listen to.
+    /// Pub/Sub subscriptions.
     pub topics: Topics,
-    /// What they have cached.
+    /// Client tracking.
     pub tracking: Tracking,
 }

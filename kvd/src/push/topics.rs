@@ -1,4 +1,4 @@
-//! Who listens to what on this node.
+//! The Pub/Sub subscriptions of this node's clients.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
@@ -10,15 +10,14 @@ use super::events::Events;
 use super::inbox::{Inbox, Push};
 use crate::resp::glob;
 
-/// What a subscription names.
+/// The kind of a subscription.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Family {
     /// A channel.
     Channel,
     /// All channels whose names match a pattern.
     Pattern,
-    /// A channel of a shard. As all members serve all slots, they are channels with names of their
-    /// own.
+    /// A shard channel. There is one shard, so this is only a separate namespace.
     Shard,
 }
 
@@ -27,46 +26,45 @@ impl Family {
     pub const ALL: [Family; 3] = [Family::Channel, Family::Pattern, Family::Shard];
 }
 
-/// What is sent to everybody who listens to a channel.
+/// A published message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Message {
-    /// The channel is one of a shard.
+    /// Whether the channel is a shard channel.
     pub shard: bool,
     /// The channel's name.
     pub channel: Bytes,
-    /// What is said.
+    /// The payload.
     pub payload: Bytes,
 }
 
 impl Message {
-    /// What it takes in memory.
+    /// Its size in memory.
     pub fn bytes(&self) -> usize {
         size_of::<Message>() + self.channel.len() + self.payload.len()
     }
 }
 
-/// The connections that listen to something, by their numbers.
+/// Inboxes by client id.
 type Subscribers = BTreeMap<u64, Arc<Inbox>>;
 
 /// The subscriptions of this node's clients.
 #[derive(Default)]
 pub struct Topics {
     subscriptions: Mutex<Subscriptions>,
-    /// What happens to keys is told so.
+    /// The enabled keyspace notifications.
     events: AtomicU16,
 }
 
 #[derive(Default)]
 struct Subscriptions {
-    /// By what they name, in the order of [`Family::ALL`].
+    /// Subscribers by name, in the order of [`Family::ALL`].
     names: [BTreeMap<Bytes, Subscribers>; 3],
-    /// The patterns among them, once somebody has asked since they changed: comparing takes long, and
-    /// is done without the lock.
+    /// A cached list of the patterns, so that matching runs without the lock.
     patterns: Option<Arc<[Bytes]>>,
 }
 
 impl Topics {
-    /// From now on a client hears what it names.
+    /// Adds a subscription.
     pub fn subscribe(&self, family: Family, name: Bytes, client: u64, inbox: Arc<Inbox>) {
         let mut subscriptions = self.lock();
         let names = &mut subscriptions.names[family as usize];
@@ -76,7 +74,7 @@ impl Topics {
         }
     }
 
-    /// Ends that. Once this has returned, nothing more of it gets into the client's inbox.
+    /// Removes a subscription. None of its messages reach the inbox after this returns.
     pub fn unsubscribe(&self, family: Family, name: &Bytes, client: u64) {
         let mut subscriptions = self.lock();
         let names = &mut subscriptions.names[family as usize];
@@ -91,8 +89,7 @@ impl Topics {
         }
     }
 
-    /// Gives a message to all who listen to its channel, and says how many times: a client may hear
-    /// it by several subscriptions.
+    /// Delivers a message, and returns the number of matching subscriptions.
     pub fn publish(&self, message: &Message) -> usize {
         let patterns = match message.shard {
             true => Arc::default(),
@@ -132,30 +129,30 @@ impl Topics {
             .clone()
     }
 
-    /// From now on these events of keys are told.
+    /// Sets the enabled keyspace notifications.
     pub fn tell_events(&self, events: Events) {
         self.events.store(events.bits(), Relaxed);
     }
 
-    /// Which events of keys are told.
+    /// The enabled keyspace notifications.
     pub fn events(&self) -> Events {
         Events::from_bits(self.events.load(Relaxed))
     }
 
-    /// Whether somebody may hear what happens to keys.
+    /// Whether a keyspace notification could reach a subscriber.
     pub fn hear_events(&self) -> bool {
         let listens = |family: &Family| self.count(*family) > 0;
         self.events().any() && [Family::Channel, Family::Pattern].iter().any(listens)
     }
 
-    /// Tells what happened to a key.
+    /// Publishes a keyspace notification.
     pub fn tell(&self, event: &'static str, key: &Bytes) {
         for message in self.events().messages(event, key) {
             self.publish(&message);
         }
     }
 
-    /// The names that somebody listens to, those that match `pattern` if one is given, in order.
+    /// The subscribed names in order, optionally filtered by `pattern`.
     pub fn names(&self, family: Family, pattern: Option<&[u8]>) -> Vec<Bytes> {
         let mut names: Vec<Bytes> = {
             let subscriptions = self.lock();
@@ -168,12 +165,12 @@ impl Topics {
         names
     }
 
-    /// How many names somebody listens to.
+    /// The number of subscribed names.
     pub fn count(&self, family: Family) -> usize {
         self.lock().names[family as usize].len()
     }
 
-    /// How many listen to this name.
+    /// The number of subscribers of a name.
     pub fn subscribers(&self, family: Family, name: &[u8]) -> usize {
         self.lock().names[family as usize]
             .get(name)

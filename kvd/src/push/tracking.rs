@@ -1,9 +1,8 @@
-//! What this node's clients keep of what they have read, and who is told when it changes.
+//! The invalidation table for client tracking.
 //!
-//! A client's keys are noted before they are read. A change is told once it is visible: so whoever
-//! has read the value before it is told, and by the order of a connection's output after the value
-//! itself. Only changes that this node has carried out are told of; one that is cut off from the
-//! cluster knows of none.
+//! A key is registered before it is read, and invalidated after a change is visible. A client that
+//! read the old value therefore always gets an invalidation, and gets it after the value. Only
+//! changes that this node has applied cause invalidations, so a partitioned node sends none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -14,47 +13,45 @@ use bytes::Bytes;
 
 use super::inbox::{Inbox, Push};
 
-/// What is noted of clients' keys may take so much memory, about: beyond it clients are told to forget
-/// some.
+/// The approximate memory limit of the table. Beyond it, keys are evicted by invalidating them.
 const NOTED_BYTES_MAX: usize = 128 << 20;
 
-/// What a key takes besides its bytes, with its first reader.
+/// The memory overhead of a key with one reader.
 const KEY_BYTES: usize = 192;
 
-/// What a further reader takes.
+/// The memory overhead of each further reader.
 const READER_BYTES: usize = 24;
 
-/// So many keys are noted at a time.
+/// Keys registered per lock acquisition.
 const NOTED_STEP: usize = 256;
 
-/// A client that caches what it reads.
+/// A client with tracking enabled.
 pub struct Reader {
     /// Its own inbox.
     pub inbox: Arc<Inbox>,
-    /// The number and the inbox of the connection that is told in its place.
+    /// The client id and inbox that its invalidations are redirected to.
     pub instead: Option<(u64, Weak<Inbox>)>,
-    /// It is told of all keys that begin so, whatever it has read; none means that it is told of
-    /// what it has read.
+    /// Its prefixes in broadcast mode. When empty, only the keys that it reads are tracked.
     pub prefixes: Vec<Bytes>,
 }
 
-/// What is noted, in numbers.
+/// The size of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Noted {
-    /// Clients that cache.
+    /// Clients with tracking enabled.
     pub clients: usize,
-    /// Keys that they may have.
+    /// Tracked keys.
     pub keys: usize,
-    /// The same, once for each client that may have it.
+    /// Pairs of a key and a client.
     pub items: usize,
-    /// Prefixes that are told of.
+    /// Broadcast prefixes.
     pub prefixes: usize,
 }
 
-/// Who may have cached what.
+/// The keys and prefixes that each client may have cached.
 #[derive(Default)]
 pub struct Tracking {
-    /// Looked at for each batch of changes, so without a lock.
+    /// Checked for every applied batch, so it avoids the lock.
     any: AtomicBool,
     table: Mutex<Table>,
 }
@@ -62,25 +59,25 @@ pub struct Tracking {
 #[derive(Default)]
 struct Table {
     readers: BTreeMap<u64, Reader>,
-    /// By prefix those who are told of it.
+    /// Client ids by broadcast prefix.
     prefixes: BTreeMap<Bytes, BTreeSet<u64>>,
-    /// How many prefixes are so long: a key is looked up by as much of it.
+    /// The number of prefixes of each length. A changed key is looked up once per length.
     lengths: BTreeMap<usize, usize>,
-    /// By key those who may have it. Some of them may have ended.
+    /// Client ids by key. May include clients that have disconnected.
     keys: BTreeMap<Bytes, BTreeSet<u64>>,
     items: usize,
     bytes: usize,
-    /// The key that was given up last, for want of room.
+    /// The key that was evicted last.
     given_up: Bytes,
 }
 
 impl Tracking {
-    /// Whether any client caches.
+    /// Whether any client has tracking enabled.
     pub fn any(&self) -> bool {
         self.any.load(SeqCst)
     }
 
-    /// From now on a client is told of changes, as `reader` says.
+    /// Enables tracking for a client, or replaces its options.
     pub fn begin(&self, client: u64, reader: Reader) {
         let mut table = self.lock();
         table.leave(client);
@@ -91,23 +88,23 @@ impl Tracking {
         self.any.store(true, SeqCst);
     }
 
-    /// Ends that. Once this has returned, nothing more of it gets into an inbox.
+    /// Disables tracking for a client. It gets no invalidation after this returns.
     pub fn end(&self, client: u64) {
         let mut table = self.lock();
         table.leave(client);
         if table.readers.is_empty() {
             self.any.store(false, SeqCst);
             let all = std::mem::take(&mut *table);
-            // There may be much to let go of, and others wait.
+            // Free a large table outside the lock.
             drop(table);
             drop(all);
         }
     }
 
-    /// Notes that a client is about to read these keys.
+    /// Registers keys that a client is about to read.
     pub fn note<'k>(&self, client: u64, keys: impl Iterator<Item = &'k [u8]>) {
         let mut keys = keys.peekable();
-        // Whoever carries out changes waits for no more than a step.
+        // Release the lock between steps, so that the apply worker is not held up.
         while keys.peek().is_some() {
             let mut table = self.lock();
             for key in keys.by_ref().take(NOTED_STEP) {
@@ -119,7 +116,7 @@ impl Tracking {
         }
     }
 
-    /// Tells those whom it concerns that these keys have changed, which is visible by now.
+    /// Invalidates keys whose changes are already visible.
     pub fn changed<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         let table = &mut *self.lock();
         let mut told: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
@@ -127,8 +124,8 @@ impl Tracking {
             let mut known = None;
             if let Some((key, readers)) = table.take(key) {
                 for client in readers {
-                    // Another connection may hear of it before this one has the value, which holds the
-                    // change already: it has to hear of the next one too.
+                    // A redirected invalidation can overtake a reply that already has the new
+                    // value, so the key stays tracked.
                     let reader = table.readers.get(&client);
                     if reader.is_some_and(|reader| reader.instead.is_some()) {
                         table.note(client, &key);
@@ -153,7 +150,7 @@ impl Tracking {
         }
     }
 
-    /// Tells everybody that nothing they have is good any more.
+    /// Invalidates all keys for all clients.
     pub fn all_changed(&self) {
         let mut table = self.lock();
         if !table
@@ -168,7 +165,7 @@ impl Tracking {
         }
     }
 
-    /// How much is noted.
+    /// The size of the table.
     pub fn noted(&self) -> Noted {
         let table = self.lock();
         Noted {
@@ -185,7 +182,7 @@ impl Tracking {
 }
 
 impl Table {
-    /// A client is told no more.
+    /// Removes a client and its prefixes.
     fn leave(&mut self, client: u64) {
         let Some(reader) = self.readers.remove(&client) else {
             return;
@@ -238,7 +235,7 @@ impl Table {
         Some((key, readers))
     }
 
-    /// Makes room: the next key in order is forgotten, as if it had changed.
+    /// Evicts the next key in order by invalidating it.
     fn give_up_one(&mut self) {
         let behind = (Bound::Excluded(&self.given_up), Bound::Unbounded);
         let next = self.keys.range::<Bytes, _>(behind).next();

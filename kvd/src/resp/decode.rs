@@ -1,4 +1,4 @@
-//! Replies from bytes.
+//! An incremental decoder for RESP2 and RESP3 replies.
 
 use std::borrow::Cow;
 
@@ -7,8 +7,8 @@ use bytes::{Buf, Bytes, BytesMut};
 use super::number::{parse_double, parse_int};
 use super::{OutputBuffer, Protocol, Reply, write};
 
-/// How many arrays, maps, sets and pushes may lie within one another. It bounds what dropping,
-/// comparing or writing a decoded reply takes of the stack.
+/// The deepest nesting of aggregates. It bounds the stack that dropping, comparing or writing a
+/// reply needs.
 pub const DEPTH_MAX: usize = 64;
 
 /// Bytes of a line: a simple string, an error, a number, a length.
@@ -24,12 +24,11 @@ pub const ITEMS_MAX: usize = u32::MAX as usize;
 /// The decoder keeps at most this many bytes of an allocation that has been read to its end.
 const IDLE_CAPACITY_MAX: usize = 64 * 1024;
 
-/// Bytes that are no reply. Where the next reply would begin is not known, so the connection they
-/// came from is of no more use.
+/// A malformed reply. The stream cannot be resynchronized, so the connection must be closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// A reply begins with a byte that names no kind; the byte.
-    #[error("no kind of reply begins with the byte {0:#04x}")]
+    /// An unknown type byte.
+    #[error("unknown reply type byte {0:#04x}")]
     UnknownKind(u8),
     /// A line ends in something other than a carriage return and a line feed.
     #[error("a line does not end in CR LF")]
@@ -41,10 +40,10 @@ pub enum DecodeError {
     /// carriage return and a line feed.
     #[error("a bulk string does not end in CR LF")]
     BlobEnd,
-    /// A length or a number of items that is no number, negative or above its limit.
+    /// A length or item count that is malformed, negative or above its limit.
     #[error("invalid length")]
     Length,
-    /// An integer, double, big number, truth value or null that is none.
+    /// A malformed integer, double, big number, boolean or null.
     #[error("invalid value")]
     Value,
     /// A verbatim string without its three-letter format.
@@ -55,7 +54,7 @@ pub enum DecodeError {
     TooDeep,
 }
 
-/// Cuts replies off a stream of bytes, in RESP2 and RESP3 alike.
+/// Splits a byte stream into replies, in RESP2 and RESP3 alike.
 ///
 /// It remembers how far it got, so the cost is linear in the bytes whatever the pieces in which
 /// they come. Memory is taken only for bytes that have come, never for a length that was promised.
@@ -71,13 +70,13 @@ pub enum DecodeError {
 /// ```
 #[derive(Debug, Default)]
 pub struct ReplyDecoder {
-    /// What has come and was not understood yet.
+    /// Received bytes that are not decoded yet.
     buffer: BytesMut,
     /// No line end lies before this offset.
     scanned: usize,
-    /// The blob that is coming, once its length has been said.
+    /// The blob being read, once its length is known.
     blob: Option<(Blob, usize)>,
-    /// The aggregates that are coming, the outermost first; each still lacks an item.
+    /// The incomplete aggregates, outermost first.
     open: Vec<Aggregate>,
     failed: Option<DecodeError>,
 }
@@ -124,7 +123,7 @@ impl Aggregate {
     }
 }
 
-/// What stands at the front of the buffer.
+/// The item at the front of the buffer.
 enum Token {
     /// A reply that holds no others.
     Value(Reply),
@@ -140,7 +139,7 @@ impl ReplyDecoder {
         Self::default()
     }
 
-    /// Takes a copy of the bytes that come next. After an error they are dropped.
+    /// Appends received bytes. After an error they are dropped.
     pub fn feed(&mut self, bytes: &[u8]) {
         if self.failed.is_some() {
             return;
@@ -241,7 +240,7 @@ impl ReplyDecoder {
         let Some(&kind) = self.buffer.first() else {
             return Ok(None);
         };
-        // What no reply begins with is refused at once: its line may never end.
+        // Reject an unknown type byte at once, since its line may never end.
         if !b"+-:$*_,#(=%~>!".contains(&kind) {
             return Err(DecodeError::UnknownKind(kind));
         }
@@ -293,7 +292,7 @@ impl ReplyDecoder {
     }
 }
 
-/// What the line `rest` after the byte `kind` says.
+/// Parses the line `rest` that follows the type byte `kind`.
 fn token(kind: u8, rest: &[u8]) -> Result<Token, DecodeError> {
     let value = match kind {
         b'$' if rest == b"-1" => Reply::Null,

@@ -1,4 +1,4 @@
-//! Patterns as KEYS, SCAN and CONFIG GET know them.
+//! Redis glob patterns, as used by KEYS, SCAN and CONFIG GET.
 
 /// Whether `text` as a whole matches `pattern`, byte by byte.
 ///
@@ -11,7 +11,7 @@
 /// most the product of the two lengths.
 pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     let (mut at, mut from) = (0, 0);
-    // Where to go on when the way since the last star has failed.
+    // The backtracking point of the last star.
     let mut star: Option<(usize, usize)> = None;
     loop {
         if pattern.get(at) == Some(&b'*') {

@@ -1,10 +1,8 @@
-//! Bytes to values and back: the Redis protocol, versions 2 and 3, without IO.
+//! The Redis protocol, RESP2 and RESP3, without I/O.
 //!
-//! A request travels from [`RequestParser`] as slices of the connection's buffer, and its answer
-//! travels as a [`Reply`] through [`write()`] into an [`OutputBuffer`].
-//! On the other side of the connection, a [`ReplyDecoder`] makes replies of those bytes again.
-//! Everything here is a pure function of the bytes it is given, whatever the pieces in which they
-//! arrive, and uses memory only for bytes that have come.
+//! [`RequestParser`] yields requests as slices of the connection's buffer, and [`write()`] encodes
+//! a [`Reply`] into an [`OutputBuffer`]. [`ReplyDecoder`] is the client side. Results do not depend
+//! on how the input is fragmented, and memory is allocated only for bytes received.
 
 pub mod decode;
 pub mod glob;

@@ -1,8 +1,8 @@
-//! Requests from bytes.
+//! An incremental parser for multibulk and inline requests.
 
 use super::number::parse_int;
 
-/// What one request may be. The defaults are Redis's.
+/// Size limits for one request. The defaults are Redis's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limits {
     /// Arguments of one request.
@@ -33,25 +33,23 @@ impl Default for Limits {
     }
 }
 
-/// Bytes that are no request. The connection answers with the error and closes, because where the
-/// next request would begin is not known.
-///
-/// The texts are Redis's.
+/// A malformed request, with Redis's error text. The stream cannot be resynchronized, so the
+/// connection replies and closes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
-    /// The number of arguments is no number, or too large.
+    /// The argument count is malformed or too large.
     #[error("Protocol error: invalid multibulk length")]
     InvalidMultibulkLength,
-    /// The length of an argument is no number, negative, or too large.
+    /// An argument length is malformed, negative or too large.
     #[error("Protocol error: invalid bulk length")]
     InvalidBulkLength,
-    /// An inline request without an end in sight.
+    /// An inline request exceeds the line limit.
     #[error("Protocol error: too big inline request")]
     TooBigInline,
-    /// A number of arguments without an end in sight.
+    /// An argument count exceeds the line limit.
     #[error("Protocol error: too big mbulk count string")]
     TooBigMultibulkCount,
-    /// The length of an argument without an end in sight.
+    /// An argument length exceeds the line limit.
     #[error("Protocol error: too big bulk count string")]
     TooBigBulkCount,
     /// An argument that does not begin with `$`; what it begins with, made printable.
@@ -66,19 +64,19 @@ pub enum ProtocolError {
     /// A longer argument than a client may send before it has authenticated.
     #[error("Protocol error: unauthenticated bulk length")]
     UnauthenticatedBulkLength,
-    /// More bytes than one request may have. Redis closes without a word.
+    /// The request exceeds its size limit. Redis closes without a reply.
     #[error("Protocol error: too big request")]
     TooBigRequest,
 }
 
 impl ProtocolError {
-    /// The error as the client is told it.
+    /// The error reply for the client.
     pub fn to_reply(self) -> super::Reply {
         super::Reply::error(format!("ERR {self}"))
     }
 }
 
-/// What the front of the buffer is.
+/// The result of parsing the front of the buffer.
 #[derive(Debug, PartialEq)]
 pub enum Parsed<'a> {
     /// A whole request with at least one argument.
@@ -88,18 +86,18 @@ pub enum Parsed<'a> {
         /// How many bytes it takes at the front of the buffer.
         consumed: usize,
     },
-    /// Bytes that ask for nothing: empty lines and empty arrays. They are to be dropped.
+    /// An empty line or array, to be skipped.
     Nothing {
         /// How many bytes they take at the front of the buffer.
         consumed: usize,
     },
     /// The request has not come in full.
     Incomplete {
-        /// At least so many bytes are missing, one or more. It is a promise of the client's:
-        /// reserve from it only up to a bound.
+        /// A lower bound on the missing bytes, at least one. The client controls it, so cap any
+        /// allocation based on it.
         needed: usize,
     },
-    /// The bytes are no request, and nothing after them can be read.
+    /// The input is malformed.
     Error(ProtocolError),
 }
 
@@ -157,23 +155,22 @@ impl<'a> Args<'a> {
             .map(move |span| &base[span.start as usize..span.end as usize])
     }
 
-    /// Where the arguments lie, for a caller that shares what they lie in: the buffer that was
-    /// parsed, or [`elsewhere`](Self::elsewhere).
+    /// The byte ranges of the arguments in the parsed buffer, or in [`elsewhere`](Self::elsewhere).
     pub fn ranges(&self) -> impl ExactSizeIterator<Item = std::ops::Range<u32>> + use<'a> {
         self.spans.iter().map(|span| span.start..span.end)
     }
 
-    /// What the arguments of an inline request lie in; nothing for others.
+    /// The unescaped text of an inline request; `None` for a multibulk request.
     pub fn elsewhere(&self) -> Option<&'a [u8]> {
         self.inline.then_some(self.base)
     }
 }
 
-/// Cuts requests off a stream of bytes.
+/// Splits a byte stream into requests.
 ///
-/// It remembers how far it got, so the cost is linear in the bytes whatever the pieces. Until a
-/// call returns something other than [`Parsed::Incomplete`], each call must be given the same
-/// bytes as the one before, with more behind them; after a command, the bytes behind it.
+/// It keeps its position, so the cost is linear however the input is fragmented. After
+/// [`Parsed::Incomplete`], pass the same bytes with more appended. After a command, pass the bytes
+/// that follow it.
 #[derive(Debug)]
 pub struct RequestParser {
     limits: Limits,
@@ -182,9 +179,9 @@ pub struct RequestParser {
     at: usize,
     /// No line end lies between `at` and this offset.
     scanned: usize,
-    /// How many arguments are still to come, once the request has said how many it has.
+    /// The arguments still to read, once the count is known.
     args_left: Option<usize>,
-    /// The length of the argument that is coming, once it has been said.
+    /// The length of the current argument, once it is known.
     bulk_len: Option<usize>,
     spans: Vec<Span>,
     /// The arguments of an inline request, resolved.
@@ -194,8 +191,7 @@ pub struct RequestParser {
     finished: bool,
 }
 
-/// What is kept of the argument table and the inline text between requests, so that one long
-/// request does not cost memory for as long as its connection lives.
+/// The capacity kept between requests, so that one large request does not pin memory.
 const SPANS_KEPT_MAX: usize = 1024;
 const INLINE_KEPT_MAX: usize = 4096;
 
@@ -431,8 +427,7 @@ impl RequestParser {
     }
 }
 
-/// The number in a header such as `*3\r\n` at `at` and the offset behind it, for the spelling that
-/// every client uses; anything else is left to the slower way.
+/// The fast path for a canonical header such as `*3\r\n` at `at`: its number and the next offset.
 fn header(buffer: &[u8], at: usize) -> Option<(i64, usize)> {
     let digits = buffer.get(at + 1..)?;
     let mut value = i64::from(digits.first()?.wrapping_sub(b'0'));

@@ -1,10 +1,10 @@
-//! What a command answers.
+//! The reply type, independent of the protocol version.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 
-/// What each part of a reply counts for beside its text.
+/// The overhead counted for each element of a reply.
 const PART_BYTES: usize = 40;
 
 /// An answer to one command, independent of the protocol version it is written in.
@@ -94,8 +94,8 @@ impl Reply {
         matches!(self, Reply::Error(_))
     }
 
-    /// About how many bytes of memory it takes. Whether a write is carried out can depend on it, so
-    /// it is the same on every machine and for every build.
+    /// Its approximate size in memory. The outcome of a write can depend on it, so it is the same
+    /// on every machine and in every build.
     pub fn bytes(&self) -> usize {
         let all = |items: &[Reply]| items.iter().map(Reply::bytes).sum();
         PART_BYTES

@@ -1,4 +1,4 @@
-//! Replies to bytes.
+//! Reply encoding and the output buffer.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -128,7 +128,7 @@ impl OutputBuffer {
         }
     }
 
-    /// Takes back what was appended since `mark`; nothing may have been sent in between.
+    /// Discards the bytes appended since `mark`. Nothing may have been sent in between.
     pub fn roll_back(&mut self, mark: &Mark) {
         // What was the tail then may have been chained since.
         if let Some(then) = self.chained.get(mark.chained) {
@@ -222,7 +222,7 @@ pub fn write(reply: &Reply, protocol: Protocol, out: &mut OutputBuffer) {
     match reply {
         Reply::Ok => out.put(b"+OK\r\n"),
         Reply::Simple(text) => out.put_line(b"+", text),
-        // As in Redis: line ends at the end go, and others become blanks.
+        // As in Redis, trailing line breaks are dropped and others become spaces.
         Reply::Error(text) => out.put_line(b"-", text.trim_end_matches(['\r', '\n'])),
         Reply::Int(value) => out.put_header(b':', *value),
         Reply::Bulk(bytes) => {

@@ -1,12 +1,11 @@
-//! DUMP and RESTORE: a value as bytes that any Redis reads, in the format of its RDB files.
+//! DUMP and RESTORE, in Redis's RDB serialization format.
 //!
 //! ```text
 //! 0 u8 (a string) | string | version u16 | CRC-64 of all before
 //! ```
 //!
-//! Numbers are little-endian, but for those that tell a length. A string is its length and its bytes, or
-//! an integer, or, from Redis itself, compressed by LZF. The format of strings is the same in all
-//! versions, so any is taken.
+//! Lengths are big-endian, other numbers little-endian. A string is length-prefixed, an integer or
+//! LZF-compressed (read only). Strings are the same in every RDB version, so any is accepted.
 
 use bytes::Bytes;
 
@@ -27,7 +26,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "2.6.0",
             "key",
-            "Answers the value of a key as bytes that RESTORE takes, also that of a Redis",
+            "Serializes a key's value for RESTORE in kvd or Redis",
         ),
     Spec::write("restore", -4, restore)
         .keys(1, 1, 1)
@@ -38,7 +37,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "2.6.0",
             "key ttl serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]",
-            "Sets a key to a string that DUMP gave, here or in a Redis",
+            "Creates a key from a string serialized by DUMP in kvd or Redis",
         ),
 ];
 
@@ -47,7 +46,7 @@ type Answer = Result<Reply, Failure>;
 /// The type of a string.
 const STRING: u8 = 0;
 
-/// What is written: that of Redis 7.0.
+/// The RDB version of Redis 7.0.
 const VERSION: u16 = 10;
 
 /// The version and the checksum.
@@ -59,7 +58,7 @@ fn dump(call: &Call<'_>, view: &View<'_>) -> Answer {
     Ok(payload.map_or(Reply::Null, Reply::bulk))
 }
 
-/// What the options of RESTORE say.
+/// The options of RESTORE.
 #[derive(Debug, Default)]
 struct Options {
     replace: bool,
@@ -81,7 +80,7 @@ impl Options {
             } else if let (Some(word), [value, after @ ..]) = (access, after)
                 && used.is_none_or(|used| used == word)
             {
-                // They say how the key was used, which is not noted here.
+                // Validated and ignored: kvd keeps no access statistics.
                 (rest, used) = (after, Some(word));
                 let value = integer(value)?;
                 if word == "IDLETIME" && value < 0 {
@@ -118,21 +117,21 @@ fn restore(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let limit = txn.limits().value_bytes_max;
     let value = match decode(body, limit) {
         Ok(value) => value,
-        Err(Unread::TooLong) => {
+        Err(DecodeError::TooLong) => {
             let what = What::Value;
             return Err(keyspace::Failure::TooLarge { what, limit }.into());
         }
-        Err(Unread::OtherType) => {
+        Err(DecodeError::OtherType) => {
             let text = "ERR Bad data format: only strings can be restored";
             return Err(Reply::error(text).into());
         }
-        Err(Unread::Malformed) => return Err(Reply::error("ERR Bad data format").into()),
+        Err(DecodeError::Malformed) => return Err(Reply::error("ERR Bad data format").into()),
     };
     let now_ms = txn.replicated_ms();
     let expire = match ttl_ms {
         0 => Expire::Clear,
         at if options.absolute && at <= now_ms => {
-            // A time that is over already leaves no key.
+            // An expiry in the past deletes the key.
             if txn.delete(key)? {
                 txn.tell("del", key);
             }
@@ -181,7 +180,7 @@ fn encode(value: &[u8]) -> Vec<u8> {
     out
 }
 
-/// The integer that a value is, if it is written as that would be.
+/// The value as an integer, if it is the canonical spelling of one.
 fn short_integer(value: &[u8]) -> Option<i32> {
     if value.len() > "-2147483648".len() {
         return None;
@@ -190,7 +189,7 @@ fn short_integer(value: &[u8]) -> Option<i32> {
     (itoa::Buffer::new().format(number).as_bytes() == value).then_some(number)
 }
 
-/// What stands before the footer, where that is right.
+/// The payload without its footer, if the checksum matches.
 fn checked(payload: &[u8]) -> Option<&[u8]> {
     let (rest, crc) = payload.split_last_chunk()?;
     let (body, _version) = rest.split_last_chunk::<2>()?;
@@ -199,64 +198,64 @@ fn checked(payload: &[u8]) -> Option<&[u8]> {
 
 /// Why a payload gives no value.
 #[derive(Debug, PartialEq, Eq)]
-enum Unread {
+enum DecodeError {
     Malformed,
     OtherType,
     TooLong,
 }
 
-fn decode(body: &[u8], limit: u64) -> Result<Vec<u8>, Unread> {
-    let (&kind, mut rest) = body.split_first().ok_or(Unread::Malformed)?;
+fn decode(body: &[u8], limit: u64) -> Result<Vec<u8>, DecodeError> {
+    let (&kind, mut rest) = body.split_first().ok_or(DecodeError::Malformed)?;
     if kind != STRING {
-        return Err(Unread::OtherType);
+        return Err(DecodeError::OtherType);
     }
     let fits = |len: u64| match len <= limit {
         true => Ok(len as usize),
-        false => Err(Unread::TooLong),
+        false => Err(DecodeError::TooLong),
     };
     let number = |number: i32| itoa::Buffer::new().format(number).as_bytes().to_vec();
-    let take = |rest: &mut &[u8], len: usize| -> Result<Vec<u8>, Unread> {
-        let (taken, after) = rest.split_at_checked(len).ok_or(Unread::Malformed)?;
+    let take = |rest: &mut &[u8], len: usize| -> Result<Vec<u8>, DecodeError> {
+        let (taken, after) = rest.split_at_checked(len).ok_or(DecodeError::Malformed)?;
         *rest = after;
         Ok(taken.to_vec())
     };
     match length(&mut rest)? {
         Length::Bytes(len) => take(&mut rest, fits(len)?),
         Length::Encoded(0) => {
-            let bytes = rest.first_chunk().ok_or(Unread::Malformed)?;
+            let bytes = rest.first_chunk().ok_or(DecodeError::Malformed)?;
             Ok(number(i8::from_le_bytes(*bytes).into()))
         }
         Length::Encoded(1) => {
-            let bytes = rest.first_chunk().ok_or(Unread::Malformed)?;
+            let bytes = rest.first_chunk().ok_or(DecodeError::Malformed)?;
             Ok(number(i16::from_le_bytes(*bytes).into()))
         }
         Length::Encoded(2) => {
-            let bytes = rest.first_chunk().ok_or(Unread::Malformed)?;
+            let bytes = rest.first_chunk().ok_or(DecodeError::Malformed)?;
             Ok(number(i32::from_le_bytes(*bytes)))
         }
         Length::Encoded(3) => {
             let (Length::Bytes(packed), Length::Bytes(len)) =
                 (length(&mut rest)?, length(&mut rest)?)
             else {
-                return Err(Unread::Malformed);
+                return Err(DecodeError::Malformed);
             };
-            let packed = usize::try_from(packed).map_err(|_| Unread::Malformed)?;
+            let packed = usize::try_from(packed).map_err(|_| DecodeError::Malformed)?;
             let packed = take(&mut rest, packed)?;
-            unpack(&packed, fits(len)?).ok_or(Unread::Malformed)
+            unpack(&packed, fits(len)?).ok_or(DecodeError::Malformed)
         }
-        Length::Encoded(_) => Err(Unread::Malformed),
+        Length::Encoded(_) => Err(DecodeError::Malformed),
     }
 }
 
 enum Length {
     Bytes(u64),
-    /// No length, but how the string is encoded.
+    /// A special string encoding instead of a length.
     Encoded(u8),
 }
 
-fn length(rest: &mut &[u8]) -> Result<Length, Unread> {
-    fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], Unread> {
-        let (taken, after) = rest.split_first_chunk().ok_or(Unread::Malformed)?;
+fn length(rest: &mut &[u8]) -> Result<Length, DecodeError> {
+    fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], DecodeError> {
+        let (taken, after) = rest.split_first_chunk().ok_or(DecodeError::Malformed)?;
         *rest = after;
         Ok(*taken)
     }
@@ -270,12 +269,12 @@ fn length(rest: &mut &[u8]) -> Result<Length, Unread> {
         2 if first == 0x80 => Length::Bytes(u32::from_be_bytes(take(rest)?).into()),
         2 if first == 0x81 => Length::Bytes(u64::from_be_bytes(take(rest)?)),
         3 => Length::Encoded(first & 0x3f),
-        _ => return Err(Unread::Malformed),
+        _ => return Err(DecodeError::Malformed),
     })
 }
 
-/// Undoes LZF: a byte below 32 stands before so many bytes and one more, any other tells how long a part
-/// that was there before comes again, and how far back it stands. The whole has `len` bytes.
+/// Decompresses LZF to exactly `len` bytes. A control byte below 32 starts a literal run of that
+/// many bytes plus one; any other starts a back-reference.
 fn unpack(mut packed: &[u8], len: usize) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     while let [head, rest @ ..] = packed {
@@ -294,7 +293,7 @@ fn unpack(mut packed: &[u8], len: usize) -> Option<Vec<u8>> {
             let (low, rest) = rest.split_first()?;
             let back = ((head & 0x1f) << 8 | usize::from(*low)) + 1;
             let from = out.len().checked_sub(back)?;
-            // It may reach into itself.
+            // A back-reference may overlap its own output.
             for at in from..from + (head >> 5) + more + 2 {
                 out.push(out[at]);
             }
@@ -318,7 +317,7 @@ mod tests {
 
     use super::*;
 
-    fn read(payload: &[u8]) -> Result<Vec<u8>, Unread> {
+    fn read(payload: &[u8]) -> Result<Vec<u8>, DecodeError> {
         decode(checked(payload).expect("the checksum is right"), 1 << 20)
     }
 
@@ -360,18 +359,18 @@ mod tests {
 
     #[test]
     fn what_is_no_string_or_too_long_is_refused() {
-        assert_eq!(decode(b"\x12\x01\x02", 9), Err(Unread::OtherType));
-        assert_eq!(decode(b"\x00\x03ab", 9), Err(Unread::Malformed));
-        assert_eq!(decode(b"\x00\xc4", 9), Err(Unread::Malformed));
-        assert_eq!(decode(b"\x00\x03abc", 2), Err(Unread::TooLong));
+        assert_eq!(decode(b"\x12\x01\x02", 9), Err(DecodeError::OtherType));
+        assert_eq!(decode(b"\x00\x03ab", 9), Err(DecodeError::Malformed));
+        assert_eq!(decode(b"\x00\xc4", 9), Err(DecodeError::Malformed));
+        assert_eq!(decode(b"\x00\x03abc", 2), Err(DecodeError::TooLong));
         // Some bytes that promise a thousand.
         assert_eq!(
             decode(b"\x00\xc3\x05\x43\xe8\x00a\xe0\xff\x00", 99),
-            Err(Unread::TooLong)
+            Err(DecodeError::TooLong)
         );
         assert_eq!(
             decode(b"\x00\xc3\x05\x09\x00a\xe0\xff\x00", 99),
-            Err(Unread::Malformed)
+            Err(DecodeError::Malformed)
         );
     }
 

@@ -15,7 +15,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "1.0.0",
             "key seconds [NX | XX | GT | LT]",
-            "Lets a key expire after some seconds",
+            "Sets a key's time to live in seconds",
         ),
     Spec::write("pexpire", -3, pexpire)
         .keys(1, 1, 1)
@@ -25,7 +25,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "2.6.0",
             "key milliseconds [NX | XX | GT | LT]",
-            "Lets a key expire after some milliseconds",
+            "Sets a key's time to live in milliseconds",
         ),
     Spec::write("expireat", -3, expireat)
         .keys(1, 1, 1)
@@ -35,7 +35,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "1.2.0",
             "key unix-time-seconds [NX | XX | GT | LT]",
-            "Lets a key expire at a time, in seconds",
+            "Sets a key's expiry as a Unix time in seconds",
         ),
     Spec::write("pexpireat", -3, pexpireat)
         .keys(1, 1, 1)
@@ -45,19 +45,19 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "2.6.0",
             "key unix-time-milliseconds [NX | XX | GT | LT]",
-            "Lets a key expire at a time, in milliseconds",
+            "Sets a key's expiry as a Unix time in milliseconds",
         ),
     Spec::read("ttl", 2, ttl).keys(1, 1, 1).flags(FAST).docs(
         Group::Generic,
         "1.0.0",
         "key",
-        "Answers in how many seconds a key expires: -1 never, -2 there is no such key",
+        "Returns a key's time to live in seconds: -1 without expiry, -2 if missing",
     ),
     Spec::read("pttl", 2, pttl).keys(1, 1, 1).flags(FAST).docs(
         Group::Generic,
         "2.6.0",
         "key",
-        "Answers in how many milliseconds a key expires: -1 never, -2 there is no such key",
+        "Returns a key's time to live in milliseconds: -1 without expiry, -2 if missing",
     ),
     Spec::read("expiretime", 2, expiretime)
         .keys(1, 1, 1)
@@ -66,7 +66,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "7.0.0",
             "key",
-            "Answers at what time a key expires, in seconds",
+            "Returns a key's expiry as a Unix time in seconds",
         ),
     Spec::read("pexpiretime", 2, pexpiretime)
         .keys(1, 1, 1)
@@ -75,17 +75,17 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "7.0.0",
             "key",
-            "Answers at what time a key expires, in milliseconds",
+            "Returns a key's expiry as a Unix time in milliseconds",
         ),
     Spec::write("persist", 2, persist)
         .keys(1, 1, 1)
         .flags(FAST)
-        .docs(Group::Generic, "2.2.0", "key", "Takes away a key's expiry"),
+        .docs(Group::Generic, "2.2.0", "key", "Removes a key's expiry"),
 ];
 
 type Answer = Result<Reply, Failure>;
 
-/// What an EXPIRE was asked.
+/// The arguments of EXPIRE and its variants.
 #[derive(Debug)]
 struct ExpireRequest {
     /// As given, in milliseconds.
@@ -243,7 +243,7 @@ fn pexpireat(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     PEXPIREAT.run(call, txn)
 }
 
-/// Takes away when a key expires, and says whether it did.
+/// Removes a key's expiry. Returns whether it had one.
 pub(crate) fn clear(txn: &mut Txn<'_>, key: &[u8]) -> Result<bool, Failure> {
     let meta = txn.view().meta(key)?;
     let has_expiry = meta.is_some_and(|meta| meta.expires_at_ms.is_some());
@@ -258,7 +258,7 @@ fn persist(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     Ok(Reply::Int(i64::from(clear(txn, call.args[1])?)))
 }
 
-/// What TTL and its relatives answer for a key that is absent, or stays for ever.
+/// The replies of TTL for a missing key and for a key without expiry.
 const TTL_ABSENT: i64 = -2;
 
 const TTL_NONE: i64 = -1;

@@ -19,7 +19,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "1.0.0",
             "key [key ...]",
-            "Deletes keys and answers how many there were",
+            "Deletes keys and returns how many there were",
         ),
     Spec::write("unlink", -2, del)
         .keys(1, -1, 1)
@@ -29,7 +29,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "4.0.0",
             "key [key ...]",
-            "Deletes keys and answers how many there were, as DEL does",
+            "Deletes keys and returns how many there were, as DEL does",
         ),
     Spec::read("exists", -2, exists)
         .keys(1, -1, 1)
@@ -39,7 +39,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "1.0.0",
             "key [key ...]",
-            "Answers how many of these keys exist",
+            "Returns how many of these keys exist",
         ),
     Spec::read("touch", -2, exists)
         .keys(1, -1, 1)
@@ -49,7 +49,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "3.2.1",
             "key [key ...]",
-            "Answers how many of these keys exist",
+            "Returns how many of these keys exist",
         ),
     Spec::read("type", 2, type_of)
         .keys(1, 1, 1)
@@ -58,7 +58,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "1.0.0",
             "key",
-            "Answers what type of value a key holds",
+            "Returns the type of a key's value",
         ),
     Spec::read("keys", 2, keys)
         .flags(COSTLY.with(Flags::DANGEROUS))
@@ -67,7 +67,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "1.0.0",
             "pattern",
-            "Answers all keys that match a pattern",
+            "Returns all keys that match a pattern",
         ),
     Spec::read("scan", -2, scan)
         .flags(COSTLY)
@@ -77,9 +77,9 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "2.8.0",
             "cursor [MATCH pattern] [COUNT count] [TYPE type]",
-            "Answers some keys, and a cursor to go on from",
+            "Iterates over keys with a cursor",
         ),
-    Spec::read("randomkey", 1, randomkey).docs(Group::Generic, "1.0.0", "", "Answers some key"),
+    Spec::read("randomkey", 1, randomkey).docs(Group::Generic, "1.0.0", "", "Returns a random key"),
     Spec::write("copy", -3, copy)
         .keys(1, 2, 1)
         .flags(GROWS)
@@ -89,13 +89,13 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "6.2.0",
             "source destination [DB destination-db] [REPLACE]",
-            "Gives another key the value and the expiry of a key",
+            "Copies a key's value and expiry to another key",
         ),
     Spec::write("rename", 3, rename).keys(1, 2, 1).docs(
         Group::Generic,
         "1.0.0",
         "key newkey",
-        "Gives a key another name, over whatever has that name",
+        "Renames a key, overwriting the destination",
     ),
     Spec::write("renamenx", 3, renamenx)
         .keys(1, 2, 1)
@@ -104,7 +104,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "1.0.0",
             "key newkey",
-            "Gives a key another name if nothing has that name",
+            "Renames a key unless the destination exists",
         ),
     Spec::write("flushdb", -1, flush)
         .flags(Flags::DANGEROUS)
@@ -113,7 +113,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "1.0.0",
             "[ASYNC | SYNC]",
-            "Deletes all keys, at once whatever their number",
+            "Deletes all keys in constant time",
         ),
     Spec::write("flushall", -1, flush)
         .flags(Flags::DANGEROUS)
@@ -122,12 +122,12 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Generic,
             "1.0.0",
             "[ASYNC | SYNC]",
-            "Deletes all keys, at once whatever their number",
+            "Deletes all keys in constant time",
         ),
     // Costly because it looks up every key that has an unflushed change.
     Spec::read("dbsize", 1, dbsize)
         .flags(FAST.with(COSTLY))
-        .docs(Group::Generic, "1.0.0", "", "Answers the number of keys"),
+        .docs(Group::Generic, "1.0.0", "", "Returns the number of keys"),
 ];
 
 type Answer = Result<Reply, Failure>;
@@ -177,7 +177,7 @@ fn keys(call: &Call<'_>, view: &View<'_>) -> Answer {
     }
 }
 
-/// What SCAN was asked.
+/// The arguments of SCAN.
 #[derive(Debug)]
 struct Scan<'a> {
     cursor: u64,
@@ -186,8 +186,7 @@ struct Scan<'a> {
     kind: Option<&'a [u8]>,
 }
 
-/// One SCAN looks at no more keys than this, however many it asks for; a client that wants more
-/// goes on with the cursor.
+/// The cap on COUNT. A client continues with the cursor.
 const SCAN_COUNT_MAX: usize = 100_000;
 
 impl<'a> Scan<'a> {

@@ -7,13 +7,8 @@ use crate::keyspace::View;
 use crate::resp::{Reply, number};
 
 pub(crate) const ROWS: &[Spec] = &[Spec::session("object", -2, container::missing_subcommand)
-    .docs(
-        Group::Generic,
-        "2.2.3",
-        "",
-        "Commands about how values are held",
-    )
-    .complexity("That of the subcommand")
+    .docs(Group::Generic, "2.2.3", "", "Commands that inspect values")
+    .complexity("Depends on the subcommand")
     .subcommands(OBJECT)];
 
 const OBJECT: &[Spec] = &[
@@ -23,7 +18,7 @@ const OBJECT: &[Spec] = &[
             Group::Generic,
             "2.2.3",
             "key",
-            "Answers how Redis would hold the value of a key",
+            "Returns the encoding that Redis would use for a key's value",
         ),
     Spec::read("object|freq", 3, freq).keys(2, 2, 1).docs(
         Group::Generic,
@@ -37,7 +32,7 @@ const OBJECT: &[Spec] = &[
             Group::Generic,
             "2.2.3",
             "key",
-            "Answers 0: accesses are not noted",
+            "Returns 0: access times are not recorded",
         ),
     Spec::read("object|refcount", 3, refcount)
         .keys(2, 2, 1)
@@ -45,20 +40,20 @@ const OBJECT: &[Spec] = &[
             Group::Generic,
             "2.2.3",
             "key",
-            "Answers 1: values are not shared",
+            "Returns 1: values are not shared",
         ),
     container::help("object|help", Group::Generic, "6.2.0"),
 ];
 
 type Answer = Result<Reply, Failure>;
 
-/// The longest string that Redis keeps in one piece with its header.
+/// The longest string that Redis encodes as `embstr`.
 const EMBEDDED_BYTES_MAX: usize = 44;
 
-/// The integers of which Redis has one object each.
+/// Redis's shared integer objects.
 const SHARED_INTEGERS: Range<i64> = 0..10_000;
 
-/// What Redis 7 chooses for a string that was set as a whole.
+/// The encoding that Redis 7 picks after a SET.
 fn encoding(call: &Call<'_>, view: &View<'_>) -> Answer {
     let mut name = "raw";
     let found = view.string(call.args[2], |value| {
@@ -92,7 +87,7 @@ fn idletime(call: &Call<'_>, view: &View<'_>) -> Answer {
     Ok(if there { Reply::Int(0) } else { Reply::Null })
 }
 
-/// Redis has one object for each small integer, which is never let go, whoever holds it.
+/// Redis reports the maximum count for its shared integers.
 fn refcount(call: &Call<'_>, view: &View<'_>) -> Answer {
     let mut count = 1;
     let found = view.string(call.args[2], |value| {

@@ -12,7 +12,12 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("incr", 2, incr)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
-        .docs(Group::String, "1.0.0", "key", "Adds one to an integer"),
+        .docs(
+            Group::String,
+            "1.0.0",
+            "key",
+            "Increments an integer by one",
+        ),
     Spec::write("decr", 2, decr)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
@@ -20,7 +25,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::String,
             "1.0.0",
             "key",
-            "Takes one away from an integer",
+            "Decrements an integer by one",
         ),
     Spec::write("incrby", 3, incrby)
         .keys(1, 1, 1)
@@ -30,7 +35,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::String,
             "1.0.0",
             "key increment",
-            "Adds a number to an integer",
+            "Increments an integer by a number",
         ),
     Spec::write("decrby", 3, decrby)
         .keys(1, 1, 1)
@@ -40,7 +45,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::String,
             "1.0.0",
             "key decrement",
-            "Takes a number away from an integer",
+            "Decrements an integer by a number",
         ),
     Spec::write("incrbyfloat", 3, incrbyfloat)
         .keys(1, 1, 1)
@@ -49,7 +54,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::String,
             "2.6.0",
             "key increment",
-            "Adds a number, which may have a fraction, to one",
+            "Increments a floating-point value by a number",
         ),
 ];
 

@@ -1,5 +1,5 @@
-//! LCS: the longest common subsequence of two strings, by the usual table of prefix lengths, of which
-//! a row is kept, and for each cell the bit that leads back through it.
+//! LCS: the longest common subsequence of two strings, by dynamic programming. It keeps one row of
+//! lengths and one backtracking bit per cell.
 
 use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::flag_sets::COSTLY;
@@ -16,7 +16,7 @@ pub(crate) const ROWS: &[Spec] = &[Spec::read("lcs", -3, lcs)
         Group::String,
         "7.0.0",
         "key1 key2 [LEN] [IDX] [MINMATCHLEN min-match-len] [WITHMATCHLEN]",
-        "Answers the longest common subsequence of two strings",
+        "Returns the longest common subsequence of two strings",
     )];
 
 /// Most cells of the table of one call, which grows with the product of both lengths: as many as
@@ -100,7 +100,7 @@ fn lcs(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
     ]))
 }
 
-/// What the lengths for all pairs of prefixes say.
+/// The result of the dynamic programming pass.
 struct Table {
     /// The length for both whole strings.
     length: u32,
@@ -171,7 +171,7 @@ struct Range {
     len: usize,
 }
 
-/// Joins neighbours; from the last to the first.
+/// Merges adjacent matches into ranges, last first.
 fn ranges(pairs: &[(usize, usize)]) -> Vec<Range> {
     let mut ranges: Vec<Range> = Vec::new();
     for &(a, b) in pairs {

@@ -1,10 +1,9 @@
-//! INCRBYFLOAT's numbers: Redis adds them in the 80-bit format of x86, with 64 bits of mantissa,
-//! and shows 17 digits after the point. Rust has no such type, so it is made of integers here,
-//! which also makes it the same on every machine.
+//! A software x87 80-bit float for INCRBYFLOAT. Redis adds with a 64-bit mantissa and prints 17
+//! decimals. Integer arithmetic reproduces that identically on every machine.
 
 use std::cmp::Ordering;
 
-/// A number of 64 significant bits, or infinity, or none.
+/// A number with 64 significant bits, infinity or NaN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum LongDouble {
     /// `mantissa * 2^exponent`; the mantissa's highest bit is set, unless it is zero.
@@ -91,8 +90,7 @@ impl LongDouble {
         if (a_exponent, a) < (b_exponent, b) {
             return other.add(self);
         }
-        // Both get 63 bits below the larger one's last; what the smaller has beneath them is only
-        // remembered as being there.
+        // Align both with 63 guard bits; lower bits of the smaller one become a sticky bit.
         let large = u128::from(a) << 63;
         let distance = (a_exponent - b_exponent) as u32;
         let small = u128::from(b) << 63;
@@ -178,7 +176,7 @@ fn split_power(text: &[u8], mark: u8) -> Option<(&[u8], i64)> {
     }
 }
 
-/// A number whose text is not zero, unless it came out as zero or as infinite.
+/// Rejects a non-zero literal that underflowed or overflowed.
 fn in_range(number: LongDouble) -> Option<LongDouble> {
     match number {
         LongDouble::Finite { mantissa: 0, .. } | LongDouble::Infinite { .. } => None,
@@ -371,7 +369,7 @@ impl Natural {
             .then_with(|| self.0.iter().rev().cmp(other.0.iter().rev()))
     }
 
-    /// Takes away `other`, which is not larger.
+    /// Subtracts `other`, which must not be larger.
     fn subtract(&mut self, other: &Natural) {
         let mut borrow = false;
         for (at, digit) in self.0.iter_mut().enumerate() {

@@ -14,10 +14,12 @@ use crate::keyspace::{Expire, Txn, View};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
-    Spec::read("get", 2, get)
-        .keys(1, 1, 1)
-        .flags(FAST)
-        .docs(Group::String, "1.0.0", "key", "Answers the value of a key"),
+    Spec::read("get", 2, get).keys(1, 1, 1).flags(FAST).docs(
+        Group::String,
+        "1.0.0",
+        "key",
+        "Returns the value of a key",
+    ),
     Spec::write("set", -3, set)
         .keys(1, 1, 1)
         .flags(GROWS)
@@ -27,7 +29,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "1.0.0",
             "key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
              PXAT unix-time-milliseconds | KEEPTTL]",
-            "Sets the value of a key, whatever it held, under conditions and with an expiry if asked",
+            "Sets the value of a key, with an optional condition and expiry",
         ),
     Spec::write("setnx", 3, setnx)
         .keys(1, 1, 1)
@@ -46,7 +48,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::String,
             "2.0.0",
             "key seconds value",
-            "Sets the value of a key and lets it expire after some seconds",
+            "Sets the value of a key with an expiry in seconds",
         ),
     Spec::write("psetex", 4, psetex)
         .keys(1, 1, 1)
@@ -56,7 +58,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::String,
             "2.6.0",
             "key milliseconds value",
-            "Sets the value of a key and lets it expire after some milliseconds",
+            "Sets the value of a key with an expiry in milliseconds",
         ),
     Spec::write("getset", 3, getset)
         .keys(1, 1, 1)
@@ -65,7 +67,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::String,
             "1.0.0",
             "key value",
-            "Sets the value of a key and answers the one before",
+            "Sets the value of a key and returns the previous value",
         ),
     Spec::write("getex", -2, getex)
         .keys(1, 1, 1)
@@ -76,7 +78,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "6.2.0",
             "key [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
              PXAT unix-time-milliseconds | PERSIST]",
-            "Answers the value of a key and changes its expiry",
+            "Returns the value of a key and changes its expiry",
         ),
     Spec::write("getdel", 2, getdel)
         .keys(1, 1, 1)
@@ -85,7 +87,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::String,
             "6.2.0",
             "key",
-            "Answers the value of a key and deletes it",
+            "Returns the value of a key and deletes it",
         ),
     Spec::read("mget", -2, mget)
         .keys(1, -1, 1)
@@ -95,7 +97,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::String,
             "1.0.0",
             "key [key ...]",
-            "Answers the values of several keys",
+            "Returns the values of several keys",
         ),
     Spec::write("mset", -3, mset)
         .keys(1, -1, 2)
@@ -128,7 +130,7 @@ fn bulk_of(view: &View<'_>, key: &[u8]) -> Answer {
     Ok(view.get_string(key)?.into())
 }
 
-/// What `read` makes of the value of a key, without a copy of it; `None` when there is no key.
+/// Applies `read` to a key's value without copying it; `None` if the key is missing.
 fn read_string<T>(
     view: &View<'_>,
     key: &[u8],
@@ -139,9 +141,9 @@ fn read_string<T>(
     Ok(out)
 }
 
-/// Sets a key, and tells so.
+/// Sets a key and emits its keyspace events.
 fn put(txn: &mut Txn<'_>, key: &[u8], value: &[u8], expire: Expire) -> Result<(), Failure> {
-    // A time that is over already leaves no key.
+    // An expiry in the past deletes the key.
     txn.set_string(key, value, expire)?;
     txn.tell("set", key);
     if let Expire::At(at_ms) = expire {
@@ -172,7 +174,7 @@ fn mget(call: &Call<'_>, view: &View<'_>) -> Answer {
     values.finish()
 }
 
-/// What the options of SET say.
+/// The options of SET.
 #[derive(Debug, Default)]
 struct SetOptions {
     only_if: Option<Presence>,
@@ -215,7 +217,7 @@ impl SetOptions {
     }
 }
 
-/// Reads EX, PX, EXAT or PXAT with its value. Redis lets one repeat itself, but not meet another.
+/// Parses EX, PX, EXAT or PXAT with its value. Redis allows repeating one, but not mixing them.
 fn expiry_option<'a>(
     option: &[u8],
     rest: &mut std::slice::Iter<'_, &'a [u8]>,
@@ -300,8 +302,7 @@ fn getdel(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     Ok(old)
 }
 
-/// What the options of GETEX say, with the value of an expiry still unread: Redis looks at the key
-/// first.
+/// The option of GETEX. The expiry stays unparsed, because Redis looks up the key first.
 enum GetexOption<'a> {
     None,
     Persist,
@@ -349,7 +350,7 @@ fn getex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         }
         GetexOption::Expire(unit, arg) => {
             let at_ms = deadline(arg, unit, "getex")?.resolve(txn.view().now_ms(), "getex")?;
-            // A time that is over already deletes the key.
+            // An expiry in the past deletes the key.
             txn.set_expiry(key, Some(at_ms))?;
             let is_over = at_ms <= txn.replicated_ms();
             txn.tell(if is_over { "del" } else { "expire" }, key);

@@ -18,7 +18,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::String,
             "2.0.0",
             "key value",
-            "Adds to the end of a key's value",
+            "Appends to the value of a key",
         ),
     Spec::read("strlen", 2, strlen)
         .keys(1, 1, 1)
@@ -27,27 +27,27 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::String,
             "2.2.0",
             "key",
-            "Answers the length of a key's value in bytes",
+            "Returns the length of a key's value in bytes",
         ),
     Spec::read("getrange", 4, getrange)
         .keys(1, 1, 1)
         .check(check_getrange)
-        .complexity("O(N) with N bytes of the answer")
+        .complexity("O(N) with N bytes of the reply")
         .docs(
             Group::String,
             "2.4.0",
             "key start end",
-            "Answers a part of a key's value",
+            "Returns a part of a key's value",
         ),
     Spec::read("substr", 4, getrange)
         .keys(1, 1, 1)
         .check(check_getrange)
-        .complexity("O(N) with N bytes of the answer")
+        .complexity("O(N) with N bytes of the reply")
         .docs(
             Group::String,
             "1.0.0",
             "key start end",
-            "Answers a part of a key's value, as GETRANGE does",
+            "Returns a part of a key's value, as GETRANGE does",
         ),
     Spec::write("setrange", 4, setrange)
         .keys(1, 1, 1)
@@ -58,7 +58,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::String,
             "2.2.0",
             "key offset value",
-            "Overwrites a part of a key's value, after zeros if it is too short",
+            "Overwrites part of a key's value, padding it with zeros if needed",
         ),
 ];
 
@@ -134,7 +134,7 @@ fn setrange(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         let length = read_string(&txn.view(), key, <[u8]>::len)?;
         return Ok(Reply::Int(length.unwrap_or(0) as i64));
     }
-    // The key's type is looked at before the length, and nothing is made large before both.
+    // Check the type, then the length, before allocating.
     let length = read_string(&txn.view(), key, <[u8]>::len)?.unwrap_or(0);
     let end = at.saturating_add(patch.len() as u64);
     check_length(txn, end)?;
