@@ -7,8 +7,6 @@
 //! Lengths are big-endian, other numbers little-endian. A string is length-prefixed, an integer or
 //! LZF-compressed (read only). Strings are the same in every RDB version, so any is accepted.
 
-use bytes::Bytes;
-
 use crc::{CRC_64_REDIS, Crc, Table};
 
 use crate::command::args::{error, integer, is_word, syntax_error};
