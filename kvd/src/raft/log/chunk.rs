@@ -10,8 +10,8 @@ use codeq::{Decode as _, Encode as _, OffsetReader};
 use raft_log::chunked_wal::Config;
 use raft_log::{ChunkId, RaftLogAction, RaftLogRecord, RaftWalTypes, WalTypes};
 
-use super::ahead::{FileEnd, end_of, without_zeros};
 use super::journal::JournalState;
+use super::preallocation::{FileEnd, end_of, without_zeros};
 use super::record::{Body, Id, LogTypes, Nothing, OutlineTypes, Passed, StoredVote};
 use crate::fs::sync_dir;
 use crate::raft::types::{LogId, Vote};

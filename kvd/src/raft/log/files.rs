@@ -18,12 +18,12 @@ use codeq::{Decode as _, Encode as _};
 use raft_log::RaftWalTypes;
 use raft_log::chunked_wal::{ChunkedWal, Config, WalLock};
 
-use super::ahead::Ahead;
 use super::chunk::{
     Action, Cache, Chunk, Reader, Record, Slot, check_append, check_commit, check_truncate,
     check_vote, checkpoint_of, damaged, is_begun, purge, refused,
 };
 use super::journal::{Flushed, Journal, JournalState, SyncJob, Visit};
+use super::preallocation::Ahead;
 use super::record::{Body, Id, LogTypes, StoredVote};
 use super::removal::{Leaving, Remover};
 use super::scan::chunks;
@@ -448,5 +448,4 @@ impl Journal for FileJournal {
 }
 
 #[cfg(test)]
-#[path = "files_tests.rs"]
 mod tests;

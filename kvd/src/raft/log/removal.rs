@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use crate::fs::sync_dir;
-use crate::raft::shrink::shrink;
+use crate::raft::slow_delete::shrink;
 
 /// How long others have the disk after each step.
 const PAUSE: Duration = Duration::from_millis(20);

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use codeq::Decode as _;
 use raft_log::{RaftLogAction, RaftLogRecord, WALRecord};
 
-use super::ahead::{FileEnd, end_of, without_zeros};
 use super::journal::JournalState;
+use super::preallocation::{FileEnd, end_of, without_zeros};
 use super::record::{Body, LogTypes};
 use crate::raft::codec::Payload;
 use crate::raft::entry;

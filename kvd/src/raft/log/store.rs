@@ -750,5 +750,4 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 }
 
 #[cfg(test)]
-#[path = "store_tests.rs"]
 pub(super) mod tests;

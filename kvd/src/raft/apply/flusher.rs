@@ -12,16 +12,16 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
-use super::log::LogStore;
-use super::pace::{Full, Pace};
 use super::position::Position;
-use super::snapshot;
-use super::spool::Spool;
 use super::state_machine::{Observer, Shared};
-use super::types::LogId;
+use super::throttle::{Full, Pace};
 use crate::env::{Env, Worker};
 use crate::exit_code;
 use crate::keyspace::{Failure, State, sweep};
+use crate::raft::log::LogStore;
+use crate::raft::snapshot;
+use crate::raft::snapshot::spool::Spool;
+use crate::raft::types::LogId;
 use crate::storage::{self, Amount, Caps, ErrorKind, Store};
 
 /// From here on the engine gets something without being asked: the more changes a page of its tree

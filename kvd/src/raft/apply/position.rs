@@ -9,8 +9,8 @@
 
 use bytes::Bytes;
 
-use super::codec::{self, Malformed, Reader};
-use super::types::{LogId, NodeId, StoredMembership, log_id};
+use crate::raft::codec::{self, Malformed, Reader};
+use crate::raft::types::{LogId, NodeId, StoredMembership, log_id};
 use crate::storage::Mark;
 
 const FORMAT: u8 = 1;

@@ -8,15 +8,15 @@ use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::testing::log::{StoreBuilder, Suite};
 
 use super::executor::Executor;
-use super::log::{Journal as _, LogStore, MemoryDisk, MemoryJournal, held};
 use super::position::Position;
-use super::snapshot::SnapshotDir;
-use super::spool::{SnapshotData, Spool};
 use super::state_machine::{Observer, StateMachine, recover};
-use super::types::{TypeConfig, log_id};
 use crate::env::SystemClock;
 use crate::env::Tcp;
 use crate::env::{Env, Random, Threads};
+use crate::raft::log::{Journal as _, LogStore, MemoryDisk, MemoryJournal, held};
+use crate::raft::snapshot::SnapshotDir;
+use crate::raft::snapshot::spool::{SnapshotData, Spool};
+use crate::raft::types::{TypeConfig, log_id};
 use crate::resp::Reply;
 use crate::storage::{Engine, Layer, MemoryEngine, Store};
 

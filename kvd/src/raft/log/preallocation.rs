@@ -137,5 +137,4 @@ pub(super) fn without_zeros(bytes: &[u8]) -> &[u8] {
 }
 
 #[cfg(test)]
-#[path = "ahead_tests.rs"]
 mod tests;

@@ -18,14 +18,14 @@ use tokio::time::Instant;
 
 use super::digests::Digests;
 use super::executor::{Executor, Stop};
-use super::log::{Hold, LogStore};
+use super::flusher::Storing;
 use super::position::Position;
-use super::snapshot::{self, SnapshotDir, meta_of};
-use super::spool::{SnapshotData, SnapshotMeta, SnapshotSource, Spool};
-use super::storing::Storing;
-use super::types::{LogId, NodeId, StoredMembership, TypeConfig};
 use crate::env::{BoxFuture, Env, Worker};
 use crate::exit_code;
+use crate::raft::log::{Hold, LogStore};
+use crate::raft::snapshot::spool::{SnapshotData, SnapshotMeta, SnapshotSource, Spool};
+use crate::raft::snapshot::{self, SnapshotDir, meta_of};
+use crate::raft::types::{LogId, NodeId, StoredMembership, TypeConfig};
 use crate::resp::Reply;
 use crate::storage::{self, Caps, ReadView, Store};
 

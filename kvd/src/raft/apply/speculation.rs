@@ -6,8 +6,8 @@
 //! before have left true what was supposed of them.
 
 use super::executor::{Executor, Progress, Stop};
-use super::types::Entry;
 use crate::keyspace::{Changes, State, Txn};
+use crate::raft::types::Entry;
 use crate::storage::{Error, ErrorKind, Flow, Range, Read, Result};
 
 /// Short commands may write long values: of more than this there is only one stretch in memory at a

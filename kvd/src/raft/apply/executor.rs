@@ -9,13 +9,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::EntryPayload;
 
-use super::codec::Malformed;
-use super::entry::{self, Group, Rule, Stamp};
 use super::position::Position;
-use super::types::{Applied, Entry, StoredMembership};
 use crate::command::{self, Call, Kind, REPLY_BYTES_MAX};
 use crate::keyspace::{Changes, Failure, State, Txn, encoding};
 use crate::push::Audience;
+use crate::raft::codec::Malformed;
+use crate::raft::entry::{self, Group, Rule, Stamp};
+use crate::raft::types::{Applied, Entry, StoredMembership};
 use crate::resp::Reply;
 use crate::storage::{self, Layer, Store};
 

@@ -14,14 +14,14 @@ use std::sync::Arc;
 use openraft::EntryPayload;
 use tokio::sync::oneshot;
 
-use super::entry;
 use super::executor::{Executor, Stop};
-use super::log::LogStore;
 use super::speculation::Speculation;
-use super::types::{Entry, LogId};
 use crate::command;
 use crate::env::Workers;
 use crate::keyspace::{View, encoding};
+use crate::raft::entry;
+use crate::raft::log::LogStore;
+use crate::raft::types::{Entry, LogId};
 use crate::storage::{Read as _, Store};
 
 /// Entries of about so many bytes become one layer: reads look through all of them until the engine

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use openraft::type_config::alias::SnapshotMetaOf;
 
-use super::log::Hold;
-use super::shrink;
-use super::types::{NodeId, TypeConfig};
 use crate::env::BoxFuture;
+use crate::raft::log::Hold;
+use crate::raft::slow_delete;
+use crate::raft::types::{NodeId, TypeConfig};
 
 /// What Raft calls the meta of a snapshot: the last entry it covers, and the membership.
 pub type SnapshotMeta = SnapshotMetaOf<TypeConfig>;
@@ -92,7 +92,7 @@ impl Spool {
 impl Drop for Spool {
     fn drop(&mut self) {
         if !self.keep
-            && let Err(error) = shrink::remove(&self.path)
+            && let Err(error) = slow_delete::remove(&self.path)
             && error.kind() != io::ErrorKind::NotFound
         {
             tracing::warn!(file = %self.path.display(), %error, "snapshot file not removed");

@@ -10,6 +10,9 @@
 //! the only proof that a state beyond the log is legitimate. With an engine that keeps nothing the
 //! newest complete file is what a restart begins from.
 
+pub mod spool;
+mod writeback;
+
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
@@ -19,12 +22,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kvd_plugin_api::write_out;
 
-use super::position::Position;
-use super::spool::{SnapshotMeta, SnapshotSink, Spool, SpoolWriter};
-use super::steady::Steady;
+use self::spool::{SnapshotMeta, SnapshotSink, Spool, SpoolWriter};
+use self::writeback::Steady;
 use super::types::LogId;
 use crate::fs::sync_dir;
 use crate::keyspace::stream;
+use crate::raft::apply::position::Position;
 use crate::storage::{Mark, ReadView, Store};
 
 /// The meta of a position.
