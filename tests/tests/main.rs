@@ -36,6 +36,7 @@ mod preload;
 mod push;
 mod raft_suite;
 mod readme;
+mod release;
 mod replicas;
 mod ride;
 mod starting;

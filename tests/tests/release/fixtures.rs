@@ -1,0 +1,128 @@
+//! Opens the data directories and backups in `tests/fixtures`, which `tests/fixtures/create` wrote
+//! with each release's own binaries.
+
+use std::fs;
+use std::process::Command;
+use std::time::UNIX_EPOCH;
+
+use kvd::resp::Reply;
+use kvd_tests::{Node, alone, done, repository, text};
+use tempfile::TempDir;
+
+use crate::preload::preload;
+
+const RELEASES: [&str; 1] = ["0.1.0"];
+const ENGINES: [&str; 3] = ["redb", "sled", "fjall"];
+
+/// An unpacked archive.
+struct Fixture(TempDir);
+
+impl Fixture {
+    fn unpack(release: &str, name: &str) -> Self {
+        eprintln!("fixture {release}/{name}");
+        let temp = tempfile::tempdir().unwrap();
+        let archive = repository().join(format!("tests/fixtures/{release}/{name}.tar.gz"));
+        let args = ["-xmzf", text(&archive), "-C", text(temp.path())];
+        assert!(Command::new("tar").args(args).status().unwrap().success());
+        Fixture(temp)
+    }
+
+    fn path(&self, name: &str) -> String {
+        text(&self.0.path().join(name)).to_owned()
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name))
+            .unwrap()
+            .trim()
+            .to_owned()
+    }
+
+    /// Starts a node on the data, checks it, writes to it, and does so again after a crash.
+    fn serve(&self, engine: &str) {
+        // ONCE tokens expire, so the node's clock is set to an hour after the fixture was made.
+        let created: i64 = self.read("unix-time").parse().unwrap();
+        let offset_s = created + 3600 - UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
+        fs::write(self.path("clock"), (offset_s * 1000).to_string()).unwrap();
+        let mut node = Node::new(self.0.path(), "node0", engine)
+            .env("LD_PRELOAD", text(&preload("clock")))
+            .env("KVD_CLOCK", &self.path("clock"));
+        for starts in 1..=2 {
+            node.start();
+            assert_eq!(node.client().call(&["INCR", "starts"]), Reply::Int(starts));
+            check_contents(&node, &self.read("token"));
+            node.kill();
+        }
+    }
+}
+
+fn check_contents(node: &Node, token: &str) {
+    let mut client = node.client();
+    for (prefix, sequence) in [("early", "1"), ("late", "2")] {
+        let once = format!("{prefix}:once");
+        let retried = client.call(&["ONCE", token, sequence, "INCRBY", &once, "5"]);
+        assert_eq!(retried, Reply::Int(5), "{once}");
+        for (command, key, expected) in [
+            ("GET", "text", Reply::bulk("hello world")),
+            ("GET", "empty", Reply::bulk("")),
+            ("GET", "\0\r\n", Reply::bulk(vec![0, 0xff])),
+            ("GET", "deleted", Reply::Null),
+            ("GET", "old", Reply::Null),
+            ("GET", "new", Reply::bulk("renamed")),
+            ("EXPIRETIME", "expiring", Reply::Int(32_503_680_000)),
+            ("TTL", "persisted", Reply::Int(-1)),
+            ("GET", "once", Reply::bulk("5")),
+            ("GET", "committed", Reply::bulk("2")),
+            ("GET", "watched", Reply::bulk("x")),
+            ("GET", "aborted", Reply::Null),
+        ] {
+            let key = format!("{prefix}:{key}");
+            assert_eq!(client.call(&[command, &key]), expected, "{command} {key:?}");
+        }
+    }
+    assert_eq!(client.call(&["GET", "flushed"]), Reply::Null);
+    assert!(client.call(&["GET", "large"]) == Reply::bulk("v".repeat(100_000)));
+    assert_eq!(client.call(&["DBSIZE"]), Reply::Int(20));
+}
+
+fn directories_open(ending: &str) {
+    let _alone = alone();
+    for release in RELEASES {
+        for engine in ENGINES {
+            let name = format!("{engine}-{ending}");
+            Fixture::unpack(release, &name).serve(engine);
+
+            let fixture = Fixture::unpack(release, &name);
+            done(&["log", "verify", &fixture.path("node0")]);
+            let verified = done(&["data", "verify", &fixture.path("node0")]);
+            let digest = verified
+                .lines()
+                .find_map(|line| line.strip_prefix("digest"));
+            assert_eq!(digest.map(str::trim), Some(&*fixture.read("digest")));
+        }
+    }
+}
+
+#[test]
+fn cleanly_stopped_directories_of_each_release_open() {
+    directories_open("stopped");
+}
+
+#[test]
+fn killed_directories_of_each_release_replay_their_log() {
+    directories_open("killed");
+}
+
+#[test]
+fn backups_of_each_release_restore_to_every_engine() {
+    let _alone = alone();
+    for release in RELEASES {
+        for engine in ENGINES {
+            let fixture = Fixture::unpack(release, "backup");
+            let (backup, dir) = (fixture.path("backup.snap"), fixture.path("node0"));
+            done(&["snapshot", "verify", &backup]);
+            done(&["snapshot", "restore", &backup, &dir, "--backend", engine]);
+            fixture.serve(engine);
+        }
+    }
+}

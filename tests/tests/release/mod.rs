@@ -1,0 +1,17 @@
+//! Compatibility with released versions: their data still opens, and code written against their
+//! crates still compiles and runs.
+
+mod fixtures;
+mod paths;
+mod program;
+#[rustfmt::skip]
+mod types;
+
+use kvd_tests::{alone, free_port};
+
+#[test]
+fn a_program_written_against_0_1_0_still_runs() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    program::main(&temp.path().join("node0"), free_port(), free_port()).unwrap();
+}
