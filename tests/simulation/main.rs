@@ -2,9 +2,9 @@
 //! number, so a run that fails is run again bit for bit.
 //!
 //! ```text
-//! cargo test -p kvd-tests --test simulation                  a few seeds
-//! KVD_SEEDS=1000 cargo test -p kvd-tests --test simulation    more of them, from KVD_SEED on (1)
-//! cargo test -p kvd-tests --test simulation -- --seed 42      one of them, with all its events
+//! cargo test --workspace --test simulation                  a few seeds
+//! KVD_SEEDS=1000 cargo test --workspace --test simulation    more of them, from KVD_SEED on (1)
+//! cargo test --workspace --test simulation -- --seed 42      one of them, with all its events
 //! KVD_PLANT=early-sync cargo test ... -- --seed 42            the same with a planted bug
 //! ```
 //!
@@ -34,13 +34,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kvd_tests::told;
-
-/// Seeds of a smoke run.
-const SEEDS: u64 = 24;
+use kvd_tests::{is_soak, repetitions, told};
 
 /// Seeds of which one must show a planted bug.
-const PLANTED_SEEDS: u64 = 90;
+const PLANTED_SEEDS: u64 = 200;
 
 /// A run takes seconds; one that takes this long hangs.
 const RUN_TIME: Duration = Duration::from_secs(300);
@@ -135,7 +132,7 @@ fn one(seed: u64) -> ExitCode {
 fn all() -> ExitCode {
     let (first, count) = (
         told("KVD_SEED").unwrap_or(1),
-        told("KVD_SEEDS").unwrap_or(SEEDS),
+        repetitions("KVD_SEEDS", 7, 500),
     );
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicU64::new(first);
@@ -200,7 +197,7 @@ fn all() -> ExitCode {
 /// Says at once what failed: a long run may be looked at before its end.
 fn fail(failed: &Mutex<Vec<u64>>, seed: u64, said: String) {
     println!("seed {seed}: {said}");
-    println!("again: cargo test -p kvd-tests --test simulation -- --seed {seed}");
+    println!("again: cargo test --workspace --test simulation -- --seed {seed}");
     failed.lock().unwrap().push(seed);
 }
 
@@ -211,11 +208,13 @@ fn find_planted(threads: usize) -> Vec<&'static str> {
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
-                while let Some((name, _, known)) =
+                while let Some((name, _, rarity)) =
                     plant::ALL.get(next.fetch_add(1, Ordering::Relaxed))
                 {
-                    let shown = std::iter::once(*known)
-                        .chain(1..=PLANTED_SEEDS)
+                    if *rarity == plant::Rarity::Rare && !is_soak() {
+                        continue;
+                    }
+                    let shown = (1..=PLANTED_SEEDS)
                         .find_map(|seed| Some((seed, child(seed, Some(name)).err()?)));
                     match shown {
                         None => missed.lock().unwrap().push(*name),

@@ -27,20 +27,41 @@ pub(crate) enum Plant {
     Within(&'static str),
 }
 
-/// All of them, by name, with the seed that has shown it: others are tried if it no longer does.
-pub(crate) const ALL: [(&str, Plant, u64); 12] = [
-    ("early-sync", Plant::EarlySync, 1),
-    ("early-vote", Plant::EarlyVote, 1),
-    ("forgotten-vote", Plant::ForgottenVote, 1),
-    ("early-truncation", Plant::EarlyTruncation, 14),
-    ("eager-purge", Plant::EagerPurge, 1),
-    ("local-expiry", Plant::LocalExpiry, 1),
-    ("lost-mark", Plant::LostMark, 1),
-    ("local-reads", Plant::LocalReads, 1),
-    ("wrong-refusal", Plant::Within("wrong_refusal"), 16),
-    ("sent-again", Plant::Within("sent_again"), 5),
-    ("leader-restored", Plant::Within("leader_restored"), 8),
-    ("unheld-barrier", Plant::Within("unheld_barrier"), 5),
+/// How many seeds it takes to detect a bug.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Rarity {
+    /// A few, so every test run looks for it.
+    Common,
+    /// Possibly dozens, so only a soak run looks for it.
+    Rare,
+}
+
+/// Every bug, by name.
+pub(crate) const ALL: [(&str, Plant, Rarity); 12] = [
+    ("early-sync", Plant::EarlySync, Rarity::Common),
+    ("early-vote", Plant::EarlyVote, Rarity::Common),
+    ("forgotten-vote", Plant::ForgottenVote, Rarity::Common),
+    ("early-truncation", Plant::EarlyTruncation, Rarity::Rare),
+    ("eager-purge", Plant::EagerPurge, Rarity::Common),
+    ("local-expiry", Plant::LocalExpiry, Rarity::Common),
+    ("lost-mark", Plant::LostMark, Rarity::Common),
+    ("local-reads", Plant::LocalReads, Rarity::Common),
+    (
+        "wrong-refusal",
+        Plant::Within("wrong_refusal"),
+        Rarity::Rare,
+    ),
+    ("sent-again", Plant::Within("sent_again"), Rarity::Rare),
+    (
+        "leader-restored",
+        Plant::Within("leader_restored"),
+        Rarity::Rare,
+    ),
+    (
+        "unheld-barrier",
+        Plant::Within("unheld_barrier"),
+        Rarity::Rare,
+    ),
 ];
 
 /// Where the run is told its bug.

@@ -6,32 +6,31 @@
     reason = "tests of real processes live in real time"
 )]
 
+mod client;
 pub mod history;
 pub mod lease;
 pub mod patience;
 pub mod proxy;
+mod schedule;
+pub mod scripts;
 
 use std::fs::File;
-use std::io::{self, Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use kvd::resp::{Protocol, Reply, ReplyDecoder};
+use kvd::resp::Reply;
+use rustix::net::{self, AddressFamily, SocketFlags, SocketType};
 
+pub use self::client::{Client, PROTOCOL, request};
 use self::patience::Patience;
+pub use self::schedule::{Permit, alone, shared};
 
 /// How long anything may take that should take moments; only a hang meets it.
 pub const PATIENCE: Duration = Duration::from_secs(60);
-
-/// Lets one test of processes run at a time: they share two cores, and elections are timed.
-pub fn alone() -> MutexGuard<'static, ()> {
-    static ALONE: Mutex<()> = Mutex::new(());
-    ALONE.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 /// The folder with the `kvd` binary and the plugins: the one that `KVD_BUILT` names, or built when
 /// first asked for.
@@ -73,6 +72,31 @@ pub fn told(variable: &str) -> Option<u64> {
     told.map(|told| told.parse().expect("a number"))
 }
 
+/// Whether this is a run of `tests/soak`.
+pub fn is_soak() -> bool {
+    told("KVD_SOAK").is_some_and(|soak| soak != 0)
+}
+
+/// How often to repeat a scenario: `KVD_ROUNDS`, else `soak` in a soak run, else `quick`.
+pub fn rounds(quick: usize, soak: usize) -> usize {
+    repetitions("KVD_ROUNDS", quick as u64, soak as u64) as usize
+}
+
+/// The number in `variable`, else `soak` in a soak run, else `quick`.
+pub fn repetitions(variable: &str, quick: u64, soak: u64) -> u64 {
+    told(variable).unwrap_or(if is_soak() { soak } else { quick })
+}
+
+/// The variants of a scenario to run: `always`, and in a soak run `soak_only` as well.
+pub fn variants<T: Clone>(always: &[T], soak_only: &[T]) -> Vec<T> {
+    [always, if is_soak() { soak_only } else { &[] }].concat()
+}
+
+/// The target folder of out-of-tree crates, shared so that their dependencies compile once.
+pub fn kit() -> PathBuf {
+    built().parent().expect("a target folder").join("kit")
+}
+
 /// The root of the repository.
 pub fn repository() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -102,16 +126,30 @@ pub fn free_port() -> u16 {
     for _ in 0..room {
         let n = NEXT.fetch_add(1, Ordering::Relaxed) % room;
         let port = FIRST + ((u32::from(offset) + u32::from(n)) % u32::from(room)) as u16;
-        let taken = |host: &str| {
-            let bound = TcpListener::bind((host, port));
-            // A machine without IPv6 has nobody who listens there.
-            bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse)
-        };
-        if !taken("127.0.0.1") && !taken("::1") {
+        if !is_taken(Ipv4Addr::LOCALHOST.into(), port)
+            && !is_taken(Ipv6Addr::LOCALHOST.into(), port)
+        {
             return port;
         }
     }
     panic!("no port is free");
+}
+
+/// Binds without listening: a process that another test is spawning briefly holds a copy of the
+/// socket, and a listening copy would keep the port from its node.
+fn is_taken(host: IpAddr, port: u16) -> bool {
+    let family = if host.is_ipv4() {
+        AddressFamily::INET
+    } else {
+        AddressFamily::INET6
+    };
+    let socket = net::socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None);
+    let bound = socket.and_then(|socket| {
+        net::sockopt::set_socket_reuseaddr(&socket, true)?;
+        net::bind(&socket, &SocketAddr::new(host, port))
+    });
+    // Other errors mean that the machine has no IPv6.
+    bound == Err(rustix::io::Errno::ADDRINUSE)
 }
 
 /// The room on the file system of `path`.
@@ -450,179 +488,6 @@ pub fn refused(args: &[&str], code: i32, part: &str) {
         !text.contains("panicked") && !text.contains("backtrace"),
         "{text}"
     );
-}
-
-/// A redis-server to compare with, ended when it is dropped.
-pub struct Redis {
-    process: Child,
-    /// Where it listens.
-    pub addr: String,
-}
-
-impl Redis {
-    /// Starts one with a single database, on a free port; none where it is not installed.
-    ///
-    /// # Panics
-    ///
-    /// It does not answer.
-    pub fn start(dir: &Path) -> Option<Self> {
-        let port = free_port();
-        let started = Command::new("redis-server")
-            .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
-            .args(["--save", "", "--databases", "1"])
-            .args(["--enable-debug-command", "yes"])
-            .current_dir(dir)
-            .stdout(Stdio::null())
-            .spawn();
-        let Ok(process) = started else {
-            eprintln!("redis-server is not installed: nothing to compare with");
-            return None;
-        };
-        let addr = format!("127.0.0.1:{port}");
-        let redis = Redis { process, addr };
-        until("redis answers", || {
-            Client::connect(&redis.addr)
-                .and_then(|mut client| client.try_call(&["PING"]))
-                .is_ok_and(|reply| reply == Reply::pong())
-        });
-        Some(redis)
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        // It may have ended by itself.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-/// A connection that speaks RESP.
-pub struct Client {
-    stream: TcpStream,
-    decoder: ReplyDecoder,
-}
-
-impl Client {
-    /// Connects.
-    ///
-    /// # Errors
-    ///
-    /// Nobody listens there.
-    pub fn connect(addr: &str) -> io::Result<Self> {
-        let stream = TcpStream::connect(addr)?;
-        stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
-        Ok(Client {
-            stream,
-            decoder: ReplyDecoder::default(),
-        })
-    }
-
-    /// How long a reply may take; [`PATIENCE`] unless told.
-    ///
-    /// # Panics
-    ///
-    /// The connection is broken.
-    pub fn set_patience(&mut self, patience: Duration) {
-        let set = self.stream.set_read_timeout(Some(patience));
-        set.expect("a timeout can be set");
-    }
-
-    /// Sends a command and waits for its reply.
-    ///
-    /// # Errors
-    ///
-    /// The connection was closed or timed out.
-    pub fn try_call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<Reply> {
-        self.send(args)?;
-        self.receive()
-    }
-
-    /// Sends a command and waits for its reply.
-    ///
-    /// # Panics
-    ///
-    /// The connection was closed or timed out.
-    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
-        self.try_call(args).expect("the node answers")
-    }
-
-    /// Sends a command without waiting.
-    ///
-    /// # Errors
-    ///
-    /// The connection was closed.
-    pub fn send<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<()> {
-        self.stream.write_all(&request(args))
-    }
-
-    /// Sends bytes as they are.
-    ///
-    /// # Errors
-    ///
-    /// The connection was closed.
-    pub fn send_raw(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.write_all(bytes)
-    }
-
-    /// A second handle on the connection, for sending while replies are read.
-    ///
-    /// # Panics
-    ///
-    /// The operating system gives none.
-    pub fn split_writer(&self) -> TcpStream {
-        self.stream.try_clone().expect("a socket can be shared")
-    }
-
-    /// The next reply.
-    ///
-    /// # Errors
-    ///
-    /// The connection was closed or timed out, or what came is not RESP.
-    pub fn receive(&mut self) -> io::Result<Reply> {
-        let mut chunk = [0; 64 * 1024];
-        loop {
-            if let Some(reply) = self.decoder.next().map_err(io::Error::other)? {
-                return Ok(reply);
-            }
-            match self.stream.read(&mut chunk)? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                n => self.decoder.feed(&chunk[..n]),
-            }
-        }
-    }
-}
-
-/// A command as bytes.
-pub fn request<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
-    let mut out = format!("*{}\r\n", args.len()).into_bytes();
-    for arg in args {
-        let arg = arg.as_ref();
-        out.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-        out.extend_from_slice(arg);
-        out.extend_from_slice(b"\r\n");
-    }
-    out
-}
-
-/// The protocol that connections of the harness speak.
-pub const PROTOCOL: Protocol = Protocol::Resp2;
-
-/// The folder where clients of other languages are installed; installs them where they are not.
-///
-/// # Panics
-///
-/// They cannot be installed.
-pub fn client_programs() -> PathBuf {
-    let installed = Command::new(repository().join("tests/clients/install"))
-        .stderr(Stdio::inherit())
-        .output()
-        .expect("bash runs");
-    assert!(installed.status.success(), "the clients are installed");
-    let path = String::from_utf8(installed.stdout).expect("a path");
-    PathBuf::from(path.trim())
 }
 
 /// Founds a cluster of the given backends; the first node leads at first.

@@ -109,7 +109,8 @@ impl Patience {
             began: now,
             counted: Duration::ZERO,
             looked: now,
-            threads: threads(),
+            // Most waits end before the first sample, which then covers the threads' whole lives.
+            threads: BTreeMap::new(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! What INFO shows of the storage engine.
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, until};
+use kvd_tests::{Node, shared, until};
 
 /// A number in a line such as `calls=3,usec=17`.
 fn part(line: &str, name: &str) -> f64 {
@@ -14,7 +14,7 @@ fn part(line: &str, name: &str) -> f64 {
 
 #[test]
 fn info_says_what_the_engine_is_how_it_was_set_up_and_what_its_calls_cost() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let flags = ["--backend-opt", "cache_size=8MiB"];
     let mut node = Node::new(temp.path(), "node0", "redb").with(&flags);

@@ -11,7 +11,7 @@ use kvd::resp::Reply;
 use kvd_plugin_api::host::Plugin;
 use kvd_plugin_api::testkit::history::mark;
 use kvd_plugin_api::{ErrorKind, Op};
-use kvd_tests::{Node, alone, built, kvd, refused, repository};
+use kvd_tests::{Node, alone, built, kvd, refused, repository, shared};
 use serde_json::Value;
 
 /// Compiles a library into the folder of what was built, with every warning an error.
@@ -56,7 +56,7 @@ fn said(args: &[&str]) -> (Option<i32>, String) {
 
 #[test]
 fn the_example_in_c_keeps_the_contract() {
-    let _alone = alone();
+    let _shared = shared();
     let library = journal().to_str().unwrap();
     let (code, said) = said(&["plugin", "check", library, "--quick", "--crash", "5"]);
     assert_eq!(code, Some(exit::OK), "{said}");
@@ -78,7 +78,7 @@ fn the_example_in_c_keeps_the_contract() {
 /// The journal is written anew in nearly every sync, also in the moment of a kill.
 #[test]
 fn the_example_in_c_keeps_its_promises_when_its_journal_is_short() {
-    let _alone = alone();
+    let _shared = shared();
     let library = journal().to_str().unwrap();
     let check = ["plugin", "check", library, "--quick", "--crash", "5"];
     let (code, said) = said(&[&check[..], &["--backend-opt=slack=0"]].concat());
@@ -124,7 +124,7 @@ fn the_example_in_c_refuses_damage_and_cuts_a_torn_end_off() {
 
 #[test]
 fn a_library_in_c_says_what_it_is() {
-    let _alone = alone();
+    let _shared = shared();
     let library = journal().to_str().unwrap();
     let (code, told) = said(&["plugin", "info", library]);
     assert_eq!(code, Some(exit::OK), "{told}");
@@ -162,7 +162,7 @@ fn a_library_in_c_says_what_it_is() {
 
 #[test]
 fn a_node_runs_on_an_engine_in_c() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node", journal().to_str().unwrap());
     node.start();
@@ -202,7 +202,7 @@ fn a_node_runs_on_an_engine_in_c() {
 
 #[test]
 fn a_bad_table_is_refused_in_one_line() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("node");
     for (bad, why) in [
@@ -254,7 +254,7 @@ fn a_bad_table_is_refused_in_one_line() {
 /// Before anything is made: an engine that stops at some entry stops there again at each start.
 #[test]
 fn an_engine_that_stores_less_than_its_node_may_be_given_is_refused_when_it_is_loaded() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("node");
     let flag = "hint: --max-entry-bytes";
@@ -316,7 +316,7 @@ fn an_engine_that_stores_less_than_its_node_may_be_given_is_refused_when_it_is_l
 
 #[test]
 fn what_an_engine_in_c_does_wrong_is_contained_and_named() {
-    let _alone = alone();
+    let _shared = shared();
     let library = rogue().to_str().unwrap();
     let (code, told) = said(&["plugin", "check", library, "--quick", "--crash=0"]);
     assert_eq!(code, Some(exit::OK), "{told}");
@@ -376,7 +376,7 @@ fn what_an_engine_in_c_does_wrong_is_contained_and_named() {
 /// What the engine says reaches the node's log, and what it breaks ends the node in order.
 #[test]
 fn a_node_hears_an_engine_in_c_and_ends_in_order_when_it_lies() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let library = rogue().to_str().unwrap();
     let mut node = Node::new(temp.path(), "good", library);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::patience::Patience;
-use kvd_tests::{Node, alone, leader, level_digests, told, until};
+use kvd_tests::{Node, leader, level_digests, rounds, shared, until, variants};
 
 use crate::preload::preload;
 
@@ -50,14 +50,15 @@ fn write_beyond(nodes: &[Node], index: u64) {
 
 #[test]
 fn a_member_that_was_away_while_the_log_was_cut_catches_up_by_a_snapshot() {
-    let _alone = alone();
-    for backends in [
-        ["redb", "redb", "redb"],
-        ["redb", "redb", "sled"],
-        ["sled", "sled", "memory"],
-        ["redb", "sled", "fjall"],
-        ["fjall", "fjall", "redb"],
-    ] {
+    let _shared = shared();
+    for backends in variants(
+        &[["sled", "sled", "memory"], ["fjall", "fjall", "redb"]],
+        &[
+            ["redb", "redb", "redb"],
+            ["redb", "redb", "sled"],
+            ["redb", "sled", "fjall"],
+        ],
+    ) {
         let temp = tempfile::tempdir().unwrap();
         let mut nodes = small_logs(temp.path(), &backends);
         assert_eq!(nodes[0].client().call(&["SET", "early", "bird"]), Reply::Ok);
@@ -163,7 +164,7 @@ fn holds_snapshot(folder: &Path) -> bool {
 
 /// Kills a node at up to `kills` steps, evenly spread over those that [`matter`].
 fn comes_back_after_kills_at_steps(backend: &str, kills: usize) {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path().canonicalize().unwrap();
     let mut nodes = small_logs(&root, &["redb", "redb", backend]);
@@ -227,11 +228,6 @@ fn comes_back_after_kills_at_steps(backend: &str, kills: usize) {
     assert!(killed > 0);
 }
 
-/// Kills with each engine but the default one: a few here, all on demand (`KVD_ROUNDS=1000`).
-fn few() -> usize {
-    told("KVD_ROUNDS").map_or(10, |rounds| rounds as usize)
-}
-
 #[test]
 fn a_node_on_redb_comes_back_after_a_kill_at_each_step_of_an_installation() {
     comes_back_after_kills_at_steps("redb", usize::MAX);
@@ -239,24 +235,24 @@ fn a_node_on_redb_comes_back_after_a_kill_at_each_step_of_an_installation() {
 
 #[test]
 fn a_node_on_sled_comes_back_after_kills_at_steps_of_an_installation() {
-    comes_back_after_kills_at_steps("sled", few());
+    comes_back_after_kills_at_steps("sled", rounds(3, 100));
 }
 
 #[test]
 fn a_node_on_fjall_comes_back_after_kills_at_steps_of_an_installation() {
-    comes_back_after_kills_at_steps("fjall", few());
+    comes_back_after_kills_at_steps("fjall", rounds(3, 100));
 }
 
 #[test]
 fn a_volatile_node_comes_back_after_kills_at_steps_of_an_installation() {
-    comes_back_after_kills_at_steps("memory", few());
+    comes_back_after_kills_at_steps("memory", rounds(3, 100));
 }
 
 /// Each entry is longer than the log may be, so each is due to be cut once it is durable. A cut that
 /// falls between an entry's arrival and its application stops before it: one of a few must not.
 #[test]
 fn a_cut_goes_as_far_as_the_durable_state_and_not_as_the_one_of_the_cut_before() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let node = small_logs(temp.path(), &["redb"]).remove(0);
     let mut client = node.client();

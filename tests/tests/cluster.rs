@@ -1,11 +1,11 @@
 //! Three members: birth, JOIN, reads and writes everywhere, the loss of members.
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, cluster, join, leader, level_digests, until};
+use kvd_tests::{Client, Node, cluster, join, leader, level_digests, rounds, shared, until};
 
 #[test]
 fn three_members_serve_reads_and_writes_on_every_node() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     for (n, node) in nodes.iter().enumerate() {
@@ -25,7 +25,7 @@ fn three_members_serve_reads_and_writes_on_every_node() {
 
 #[test]
 fn joining_again_is_no_error_and_a_node_with_data_is_refused() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb"]);
     let again = nodes[1].raft_addr();
@@ -46,7 +46,7 @@ fn joining_again_is_no_error_and_a_node_with_data_is_refused() {
 
 #[test]
 fn the_loss_of_the_leader_loses_nothing() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     let mut client = nodes[0].client();
@@ -77,7 +77,7 @@ fn the_loss_of_the_leader_loses_nothing() {
 
 #[test]
 fn wait_tells_how_many_other_members_hold_the_write() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "sled", "memory"]);
     let first = leader(&nodes);
@@ -109,7 +109,7 @@ fn member_lines(client: &mut Client) -> Vec<String> {
 
 #[test]
 fn a_member_that_is_gone_is_shown_as_failed_by_every_other_one() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     let first = leader(&nodes);
@@ -139,7 +139,7 @@ fn a_member_that_is_gone_is_shown_as_failed_by_every_other_one() {
 
 #[test]
 fn a_leader_that_is_gone_is_named_to_nobody() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     let first = leader(&nodes);
@@ -170,7 +170,7 @@ fn a_leader_that_is_gone_is_named_to_nobody() {
 
 #[test]
 fn leadership_moves_by_command_and_reads_and_writes_go_on() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     let mut client = nodes[0].client();
@@ -207,7 +207,7 @@ fn leadership_moves_by_command_and_reads_and_writes_go_on() {
 
 #[test]
 fn members_come_and_go_by_the_commands_of_redisraft() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb"]);
     let mut third = Node::new(temp.path(), "node2", "redb");
@@ -245,7 +245,7 @@ fn members_come_and_go_by_the_commands_of_redisraft() {
 
 #[test]
 fn nodes_that_wait_found_a_cluster_and_enter_it_by_the_commands_of_redisraft() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = ["node0", "node1"]
         .map(|name| Node::new(temp.path(), name, "redb").with(&["--no-bootstrap"]));
@@ -277,7 +277,7 @@ fn nodes_that_wait_found_a_cluster_and_enter_it_by_the_commands_of_redisraft() {
 
 #[test]
 fn local_reads_go_on_without_a_leader_unless_their_age_is_limited() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = ["node0", "node1", "node2"].map(|name| Node::new(temp.path(), name, "redb"));
     nodes[2] = Node::new(temp.path(), "node2", "redb").with(&["--max-staleness", "1000"]);
@@ -307,7 +307,7 @@ fn local_reads_go_on_without_a_leader_unless_their_age_is_limited() {
 
 #[test]
 fn a_command_that_is_sent_again_with_a_token_counts_once_also_after_a_failover() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "memory", "sled"]);
     let mut client = nodes[1].client();
@@ -345,7 +345,7 @@ fn a_command_that_is_sent_again_with_a_token_counts_once_also_after_a_failover()
 
 #[test]
 fn a_member_without_a_vote_serves_reads_and_counts_for_no_majority() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb"]);
     nodes.push(Node::new(temp.path(), "replica", "redb"));
@@ -378,7 +378,7 @@ fn a_member_without_a_vote_serves_reads_and_counts_for_no_majority() {
 
 #[test]
 fn nodes_that_are_told_to_join_are_taken_in_without_a_command() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let first = Node::new(temp.path(), "node0", "redb");
     let addr = first.raft_addr();
@@ -406,7 +406,7 @@ fn nodes_that_are_told_to_join_are_taken_in_without_a_command() {
 
 #[test]
 fn a_cluster_is_born_of_the_list_of_its_members() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = ["c", "a", "b"]
         .iter()
@@ -443,7 +443,7 @@ fn a_cluster_is_born_of_the_list_of_its_members() {
 
 #[test]
 fn a_member_that_comes_back_at_other_addresses_is_found_there() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     for n in [2, 0] {
@@ -474,7 +474,7 @@ fn a_member_that_comes_back_at_other_addresses_is_found_there() {
 
 #[test]
 fn members_find_each_other_where_most_or_all_have_moved_at_once() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     for moving in [&[0, 1][..], &[0, 1, 2]] {
@@ -521,10 +521,10 @@ fn members_find_each_other_where_most_or_all_have_moved_at_once() {
 /// restarted, forgotten the lease, and elected another one.
 #[test]
 fn a_leader_that_was_paused_answers_no_read_from_before_although_a_voter_restarted() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
-    for round in 0..3 {
+    for round in 0..rounds(1, 10) {
         let (before, after) = (format!("before{round}"), format!("after{round}"));
         let paused = leader(&nodes);
         let (voter, other) = ((paused + 1) % 3, (paused + 2) % 3);
@@ -547,7 +547,7 @@ fn a_leader_that_was_paused_answers_no_read_from_before_although_a_voter_restart
 
 #[test]
 fn a_member_stays_where_its_join_said_whatever_it_calls_itself() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut first = Node::new(temp.path(), "node0", "redb");
     first.start();
@@ -581,7 +581,7 @@ fn a_member_stays_where_its_join_said_whatever_it_calls_itself() {
 
 #[test]
 fn the_phases_of_a_write_are_told_apart() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "sled", "memory"]);
     let first = leader(&nodes);
@@ -622,7 +622,7 @@ fn the_phases_of_a_write_are_told_apart() {
 /// committed something, and begins again when the last other voter is out.
 #[test]
 fn a_node_reads_on_its_own_only_while_it_is_the_only_voter() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = vec![Node::new(temp.path(), "node0", "memory").with(&["--hold", "1000"])];
     nodes.push(Node::new(temp.path(), "node1", "memory"));

@@ -1,39 +1,11 @@
 //! Every command's script against a live kvd and, where there is one, against redis-server 7: the
 //! replies are those of the script, which are Redis's own.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
-use kvd::command::script::{FOLDER, Script, Step};
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, Redis, alone, until};
-
-/// Replays scripts on a fresh connection each; returns what differed.
-fn replay(addr: &str, skip: impl Fn(&Script) -> bool) -> (usize, Vec<String>) {
-    let (mut count, mut differences) = (0, Vec::new());
-    for script in Script::load(Path::new(FOLDER)) {
-        if skip(&script) {
-            continue;
-        }
-        count += 1;
-        let mut client = Client::connect(addr).expect("the server accepts a connection");
-        client.call(&["HELLO", "3"]);
-        assert_eq!(client.call(&["FLUSHALL"]), Reply::Ok);
-        let replayed = script.replay(&mut |step| match step {
-            Step::Command(args) => client.call(args),
-            Step::Advance(time) => {
-                // The script is about time that passes on the server.
-                let end = Instant::now() + time;
-                until("time passes", || Instant::now() >= end);
-                Reply::Ok
-            }
-        });
-        if let Err(difference) = replayed {
-            differences.push(format!("{}: {difference}", script.name));
-        }
-    }
-    (count, differences)
-}
+use kvd_tests::scripts::replay;
+use kvd_tests::{Node, alone, until};
 
 #[test]
 fn a_node_answers_every_script_as_redis_does() {
@@ -44,18 +16,6 @@ fn a_node_answers_every_script_as_redis_does() {
     let (count, differences) = replay(&node.addr(), |script| script.offline);
     assert!(differences.is_empty(), "{}", differences.join("\n"));
     assert!(count > 60, "{count} scripts were found");
-}
-
-#[test]
-fn redis_answers_the_same_scripts_the_same() {
-    let _alone = alone();
-    let temp = tempfile::tempdir().unwrap();
-    let Some(redis) = Redis::start(temp.path()) else {
-        return;
-    };
-    let (count, differences) = replay(&redis.addr, |script| script.offline || script.kvd_only);
-    assert!(differences.is_empty(), "{}", differences.join("\n"));
-    assert!(count > 40, "{count} scripts were found");
 }
 
 #[test]

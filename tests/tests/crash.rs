@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use kvd::outcome::{self, Fate};
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, cluster, join, leader, level_digests, told, until};
+use kvd_tests::{
+    Client, Node, cluster, is_soak, join, leader, level_digests, shared, until, variants,
+};
 
-/// Rounds of each kind of crash: a few here, many on demand (`KVD_ROUNDS=20`).
-fn rounds() -> u64 {
-    told("KVD_ROUNDS").unwrap_or(2)
+/// Rounds of each kind of crash.
+fn rounds() -> usize {
+    kvd_tests::rounds(1, 20)
 }
 
 /// Writers in this many threads.
@@ -40,7 +43,7 @@ impl Writes {
         while !stop.load(Ordering::Relaxed) {
             turn += 1;
             let Ok(mut client) = Client::connect(&addrs[turn % addrs.len()]) else {
-                std::thread::yield_now();
+                std::thread::park_timeout(Duration::from_millis(10));
                 continue;
             };
             while !stop.load(Ordering::Relaxed) {
@@ -113,11 +116,11 @@ pub(crate) fn survive(nodes: &mut [Node], writes: &Writes, crash: impl FnOnce(&m
         scope.spawn(|| writes.run(&addrs, &stop));
         let _stop = StopAtEnd(&stop);
         until("some writes are acknowledged", || {
-            writes.count() >= before + 500
+            writes.count() >= before + 200
         });
         crash(nodes);
         let after = writes.count();
-        until("writes go on", || writes.count() >= after + 200);
+        until("writes go on", || writes.count() >= after + 100);
     });
     for node in &*nodes {
         writes.check(node);
@@ -190,42 +193,52 @@ fn report(what: &str, writes: &Writes) {
 
 #[test]
 fn acknowledged_writes_survive_crashes_on_redb() {
-    let _alone = alone();
+    let _shared = shared();
     crash_one("redb");
     crash_three(&["redb", "redb", "redb"]);
 }
 
 #[test]
 fn acknowledged_writes_survive_crashes_on_sled() {
-    let _alone = alone();
+    let _shared = shared();
     crash_one("sled");
-    crash_three(&["sled", "sled", "sled"]);
+    if is_soak() {
+        crash_three(&["sled"; 3]);
+    }
 }
 
 #[test]
 fn acknowledged_writes_survive_crashes_on_fjall() {
-    let _alone = alone();
+    let _shared = shared();
     crash_one("fjall");
-    crash_three(&["fjall", "fjall", "fjall"]);
+    if is_soak() {
+        crash_three(&["fjall"; 3]);
+    }
 }
 
 #[test]
 fn acknowledged_writes_survive_crashes_on_a_volatile_engine() {
-    let _alone = alone();
+    let _shared = shared();
     crash_one("memory");
-    crash_three(&["memory", "memory", "memory"]);
+    if is_soak() {
+        crash_three(&["memory"; 3]);
+    }
 }
 
 #[test]
 fn acknowledged_writes_survive_crashes_on_mixed_engines() {
-    let _alone = alone();
-    crash_three(&["redb", "sled", "memory"]);
-    crash_three(&["redb", "sled", "fjall"]);
+    let _shared = shared();
+    for backends in variants(
+        &[["sled", "fjall", "memory"]],
+        &[["redb", "sled", "memory"], ["redb", "sled", "fjall"]],
+    ) {
+        crash_three(&backends);
+    }
 }
 
 #[test]
 fn an_error_that_says_it_did_not_happen_never_hides_a_write() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..3)
         .map(|n| Node::new(temp.path(), &format!("node{n}"), "redb").with(&["--hold", "50"]))

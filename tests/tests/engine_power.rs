@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use kvd_plugin_api::testkit::history::Random;
 use kvd_plugin_api::testkit::power::{Disk, Shim};
-use kvd_tests::{alone, built, kvd, until};
+use kvd_tests::{built, kvd, shared, until};
 use serde_json::Value;
 
 /// Runs the process of `kvd plugin check --crash` until it has promised something more, and kills
@@ -53,7 +53,7 @@ fn keeps(root: &Path, library: &str, promised: u64) -> bool {
 
 #[test]
 fn a_disk_that_lies_about_syncs_loses_what_engines_promised() {
-    let _alone = alone();
+    let _shared = shared();
     let shim = Shim::build().unwrap();
     for engine in ["redb", "sled", "fjall"] {
         let temp = tempfile::tempdir().unwrap();

@@ -1,16 +1,10 @@
 //! How long writes wait for a new leader, and that redis-benchmark does not notice.
 
-use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, cluster, join, leader, level_digests, told, until};
-
-/// Rounds: few here, many on demand (`KVD_ROUNDS=20`).
-fn rounds() -> usize {
-    told("KVD_ROUNDS").map_or(2, |rounds| rounds as usize)
-}
+use kvd_tests::{Client, Node, alone, cluster, join, leader, level_digests, rounds, until};
 
 fn other_than(nodes: &[Node], gone: usize) -> &Node {
     &nodes[(gone + 1) % nodes.len()]
@@ -44,7 +38,7 @@ fn a_write_waits_for_the_next_leader_after_a_kill_or_a_handover() {
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     let (mut killed, mut handed) = (Vec::new(), Vec::new());
-    for round in 0..rounds() {
+    for round in 0..rounds(1, 20) {
         let first = leader(&nodes);
         let mut client = other_than(&nodes, first).client();
         client.call(&["SET", "gap", "first"]);
@@ -103,7 +97,7 @@ fn a_write_waits_no_longer_for_the_next_leader_while_logs_are_cut() {
                 }
             });
         }
-        for _ in 0..rounds() {
+        for _ in 0..rounds(1, 20) {
             let first = leader(&nodes);
             let survivor = other_than(&nodes, first);
             let cut = survivor.info_number("raft_purged_index");
@@ -121,55 +115,4 @@ fn a_write_waits_no_longer_for_the_next_leader_while_logs_are_cut() {
     });
     level_digests(&nodes);
     report("kill -9 of the leader while logs are cut", killed);
-}
-
-#[test]
-fn redis_benchmark_on_a_survivor_outlives_the_leader() {
-    let _alone = alone();
-    let temp = tempfile::tempdir().unwrap();
-    let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
-    for round in 0..rounds() {
-        let first = leader(&nodes);
-        let survivor = (first + 1) % nodes.len();
-        let before = nodes[survivor].info_number("total_commands_processed");
-        let benchmark = Command::new("redis-benchmark")
-            .args(["-p", &nodes[survivor].port.to_string(), "-t", "set,get"])
-            .args(["-n", "20000", "-c", "20", "--csv"])
-            .stdout(std::process::Stdio::piped())
-            .stderr(std::process::Stdio::piped())
-            .spawn()
-            .expect("redis-benchmark is installed; .ci/run does it");
-        let progressed = |nodes: &[Node], by: u64| {
-            until("the benchmark is under way", || {
-                nodes[survivor].info_number("total_commands_processed") > before + by
-            });
-        };
-        progressed(&nodes, 2000);
-        let to = format!("node{survivor}");
-        assert_eq!(
-            nodes[survivor]
-                .client()
-                .call(&["RAFT.TRANSFER_LEADER", &to]),
-            Reply::Ok
-        );
-        let to = format!("node{first}");
-        assert_eq!(
-            nodes[survivor]
-                .client()
-                .call(&["RAFT.TRANSFER_LEADER", &to]),
-            Reply::Ok
-        );
-        progressed(&nodes, 6000);
-        nodes[first].kill();
-        progressed(&nodes, 10_000);
-        let output = benchmark.wait_with_output().expect("it ends");
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).to_lowercase();
-        let (said, complained) = (text(&output.stdout), text(&output.stderr));
-        assert!(
-            output.status.success() && !said.contains("error") && complained.is_empty(),
-            "round {round}: {complained}{said}"
-        );
-        nodes[first].start();
-        level_digests(&nodes);
-    }
 }

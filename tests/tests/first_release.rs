@@ -11,7 +11,7 @@ use kvd::exit;
 use kvd::resp::Reply;
 use kvd_plugin_api::ErrorKind;
 use kvd_plugin_api::host::{Plugin, read_manifest};
-use kvd_tests::{Node, alone, built, kvd, refused, repository};
+use kvd_tests::{Node, built, kvd, refused, repository, shared};
 
 use crate::c_plugin::journal;
 use crate::plugin_kit::{cargo, kit, succeeds};
@@ -99,7 +99,7 @@ fn serves(library: &Path, more: &[&str]) -> (String, String) {
 
 #[test]
 fn a_plugin_of_the_first_release_keeps_the_contract_and_serves() {
-    let _alone = alone();
+    let _shared = shared();
     is_accepted(first(), "first");
     let (info, log) = serves(first(), &["--backend-opt=label=of old"]);
     assert!(info.contains("first_label:of old"), "{info}");
@@ -108,7 +108,7 @@ fn a_plugin_of_the_first_release_keeps_the_contract_and_serves() {
 
 #[test]
 fn a_plugin_in_c_of_the_first_release_keeps_the_contract_and_serves() {
-    let _alone = alone();
+    let _shared = shared();
     is_accepted(first_c(), "first-c");
     let (info, log) = serves(first_c(), &[]);
     assert!(info.contains("backend_name:first-c"), "{info}");
@@ -118,7 +118,7 @@ fn a_plugin_in_c_of_the_first_release_keeps_the_contract_and_serves() {
 /// Both by the same call of the host: the old one says that it knows nothing of it, and goes on.
 #[test]
 fn what_came_since_is_unsupported_by_an_old_plugin_and_works_with_a_new_one() {
-    let _alone = alone();
+    let _shared = shared();
     let given = |value: &str| vec![("slack".to_owned(), value.to_owned())];
     for old in [first(), first_c()] {
         assert_eq!(read_manifest(old).unwrap().about, "");
@@ -158,7 +158,7 @@ fn what_came_since_is_unsupported_by_an_old_plugin_and_works_with_a_new_one() {
 /// What the interface never does: the same version, and one field of another size.
 #[test]
 fn another_layout_under_the_same_version_is_refused_in_one_line() {
-    let _alone = alone();
+    let _shared = shared();
     let folder = kit().join("other-layout");
     drop(fs::remove_dir_all(&folder));
     let mut copy = Command::new("cp");

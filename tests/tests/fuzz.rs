@@ -5,7 +5,7 @@ use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use kvd_tests::told;
+use kvd_tests::{repetitions, shared, told};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -61,9 +61,10 @@ fn mutate(input: &mut Vec<u8>, other: &[u8], random: &mut StdRng) {
 
 #[test]
 fn no_input_makes_a_reader_of_foreign_bytes_panic() {
+    let _shared = shared();
     let corpora = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus");
     let (rounds, seed) = (
-        told("KVD_FUZZ_ROUNDS").unwrap_or(5000),
+        repetitions("KVD_FUZZ_ROUNDS", 1000, 100_000),
         told("KVD_SEED").unwrap_or(1),
     );
     for (name, target) in TARGETS {

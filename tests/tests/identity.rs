@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, cluster, leader, level_digests, until};
+use kvd_tests::{Node, cluster, leader, level_digests, shared, until};
 
 fn copy_folder(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
@@ -20,7 +20,7 @@ fn copy_folder(from: &Path, to: &Path) {
 
 #[test]
 fn a_member_restored_from_an_old_copy_is_refused_however_often_it_starts() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     assert_eq!(nodes[2].terminate(), Some(0));
@@ -54,7 +54,7 @@ fn a_member_restored_from_an_old_copy_is_refused_however_often_it_starts() {
 
 #[test]
 fn a_member_with_the_directory_of_another_is_refused() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     assert_eq!(nodes[0].client().call(&["SET", "a", "1"]), Reply::Ok);
@@ -77,7 +77,7 @@ fn a_member_with_the_directory_of_another_is_refused() {
 
 #[test]
 fn a_wiped_member_serves_nothing_until_it_is_taken_in_again_under_its_old_name() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     assert_eq!(nodes[0].client().call(&["SET", "a", "1"]), Reply::Ok);
@@ -116,7 +116,7 @@ fn a_wiped_member_serves_nothing_until_it_is_taken_in_again_under_its_old_name()
 
 #[test]
 fn what_was_taken_out_of_service_is_not_wiped_by_another_cluster() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     assert_eq!(nodes[0].client().call(&["SET", "a", "1"]), Reply::Ok);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use kvd::exit;
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, join, leader, until};
+use kvd_tests::{Client, Node, join, leader, shared, until, variants};
 
 use crate::crash::{Writes, survive};
 use crate::preload::preload;
@@ -57,8 +57,8 @@ const LOG: [&str; 2] = ["sync /log/", "write /log/"];
 
 #[test]
 fn a_node_alone_whose_log_fails_stops_and_loses_nothing() {
-    let _alone = alone();
-    for backend in ["redb", "memory"] {
+    let _shared = shared();
+    for backend in variants(&["redb"], &["memory"]) {
         let temp = tempfile::tempdir().unwrap();
         let mut nodes = [fallible(temp.path(), "node0", backend)];
         nodes[0].start();
@@ -80,12 +80,13 @@ fn cluster(root: &Path, backends: [&str; 3]) -> Vec<Node> {
 
 #[test]
 fn the_others_go_on_when_a_members_log_or_engine_fails() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), ["redb", "redb", "redb"]);
     let writes = Writes::default();
     for what in [LOG[0], LOG[1], "sync /engine/", "write /engine/"] {
-        for leads in [true, false] {
+        let on_leader = what.starts_with("sync");
+        for leads in variants(&[on_leader], &[!on_leader]) {
             survive(&mut nodes, &writes, |nodes| {
                 let first = leader(nodes);
                 let n = if leads { first } else { (first + 1) % 3 };
@@ -98,7 +99,7 @@ fn the_others_go_on_when_a_members_log_or_engine_fails() {
 /// A disk that cannot be read says nothing of what is on it: nobody must be told to wipe it.
 #[test]
 fn a_node_whose_disk_fails_at_its_start_ends_as_one_whose_disk_fails_later() {
-    let _alone = alone();
+    let _shared = shared();
     for backend in ["redb", "sled"] {
         let temp = tempfile::tempdir().unwrap();
         let mut node = fallible(temp.path(), "node0", backend);
@@ -142,7 +143,7 @@ fn a_node_whose_disk_fails_at_its_start_ends_as_one_whose_disk_fails_later() {
 
 #[test]
 fn a_node_whose_engine_cannot_be_read_stops() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     // Little of it fits into the engine's memory.
     let node = fallible(temp.path(), "node0", "redb");
@@ -178,7 +179,7 @@ fn a_node_whose_engine_cannot_be_read_stops() {
 
 #[test]
 fn the_others_go_on_when_an_engine_of_another_kind_fails() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), ["redb", "sled", "fjall"]);
     let writes = Writes::default();

@@ -1,11 +1,11 @@
 //! Members that are taken out.
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, cluster, leader, until};
+use kvd_tests::{Node, cluster, leader, shared, until};
 
 #[test]
 fn a_member_leaves_and_serves_no_more() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     assert_eq!(nodes[0].client().call(&["LEAVE", "node2"]), Reply::Ok);
@@ -23,7 +23,7 @@ fn a_member_leaves_and_serves_no_more() {
 
 #[test]
 fn the_leader_leaves_and_the_others_go_on() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     let first = leader(&nodes);
@@ -38,7 +38,7 @@ fn the_leader_leaves_and_the_others_go_on() {
 
 #[test]
 fn a_member_leaves_although_the_leader_loses_its_majority_for_a_moment() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     let first = leader(&nodes);
@@ -91,7 +91,7 @@ fn says_removed(node: &Node) -> bool {
 
 #[test]
 fn a_leave_that_was_cut_short_does_not_take_out_the_next_member_of_that_name() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb", "redb"]);
     let first = leader(&nodes);
@@ -138,7 +138,7 @@ fn a_leave_that_was_cut_short_does_not_take_out_the_next_member_of_that_name() {
 
 #[test]
 fn a_member_that_was_taken_out_while_it_was_down_is_told_when_it_comes_back() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     assert_eq!(nodes[0].client().call(&["SET", "a", "1"]), Reply::Ok);
@@ -164,7 +164,7 @@ fn a_member_that_was_taken_out_while_it_was_down_is_told_when_it_comes_back() {
 
 #[test]
 fn a_member_that_was_taken_out_while_it_was_cut_off_is_told_when_it_is_back() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     assert_eq!(
@@ -181,7 +181,7 @@ fn a_member_that_was_taken_out_while_it_was_cut_off_is_told_when_it_is_back() {
 
 #[test]
 fn a_deposed_leader_does_not_take_a_member_for_one_that_has_left() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb", "redb"]);
     let first = leader(&nodes);

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, alone, cluster, done, kvd, leader, level_digests, refused, text, until,
+    Client, Node, cluster, done, kvd, leader, level_digests, refused, shared, text, until, variants,
 };
 
 use crate::crash::{Writes, survive};
@@ -50,7 +50,7 @@ fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 
 #[test]
 fn a_stopped_node_is_the_same_node_on_each_other_engine() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
@@ -65,10 +65,12 @@ fn a_stopped_node_is_the_same_node_on_each_other_engine() {
     assert!(!client.call(&["ONCE.TOKEN"]).is_error());
     let id = node.info("raft_node_id").unwrap();
     let cluster = node.info("raft_cluster_id").unwrap();
-    let backends = [
-        "sled", "memory", "redb", "memory", "fjall", "redb", "fjall", "sled", "fjall", "memory",
-        "sled", "redb",
-    ];
+    let backends = variants(
+        &["sled", "memory", "fjall", "redb"],
+        &[
+            "memory", "redb", "fjall", "sled", "fjall", "memory", "sled", "redb",
+        ],
+    );
     for (round, backend) in backends.iter().enumerate() {
         // In order, and as by a crash: then part of the state is in the log alone.
         match round % 2 {
@@ -114,7 +116,7 @@ fn a_stopped_node_is_the_same_node_on_each_other_engine() {
 
 #[test]
 fn a_copy_to_another_engine_is_refused_where_it_would_harm() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
@@ -184,7 +186,7 @@ fn a_copy_to_another_engine_is_refused_where_it_would_harm() {
 /// Both directories are the same node: its cluster lets in only the one that it saw last.
 #[test]
 fn of_a_nodes_old_and_new_directory_only_the_one_that_ran_first_is_let_in() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     assert_eq!(nodes[0].client().call(&["SET", "a", "1"]), Reply::Ok);
@@ -231,11 +233,11 @@ fn compare(nodes: &[Node]) {
 
 #[test]
 fn all_members_of_a_serving_cluster_change_engine_by_copies() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     let writes = Writes::default();
-    for backend in ["sled", "fjall"] {
+    for backend in variants(&["fjall"], &["sled", "fjall"]) {
         survive(&mut nodes, &writes, |nodes| {
             for n in 0..nodes.len() {
                 assert_eq!(nodes[n].terminate(), Some(exit::OK), "{}", nodes[n].log());
@@ -253,7 +255,7 @@ fn all_members_of_a_serving_cluster_change_engine_by_copies() {
 
 #[test]
 fn all_members_of_a_serving_cluster_change_engine_by_leaving_and_joining() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["memory", "memory", "memory"]);
     let writes = Writes::default();

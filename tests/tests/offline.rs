@@ -7,7 +7,9 @@ use std::process::Command;
 
 use kvd::exit;
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, built, cluster, done, kvd, level_digests, refused, text, until};
+use kvd_tests::{
+    Node, built, cluster, done, kvd, level_digests, refused, shared, text, until, variants,
+};
 
 /// The value behind a name in what `kvd data verify` and its like print.
 fn value(printed: &str, name: &str) -> String {
@@ -42,7 +44,7 @@ fn newest_chunk(node: &Node) -> PathBuf {
 /// The engine would give out whatever is there.
 #[test]
 fn a_start_refuses_a_damaged_page_of_a_small_engine_and_says_what_to_do() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
@@ -79,7 +81,7 @@ fn ends_quietly_unread(args: &[&str]) {
 
 #[test]
 fn a_backup_of_a_running_cluster_becomes_a_new_cluster_on_any_engine() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "sled", "memory"]);
     fill(&nodes[0], 0, 500);
@@ -95,7 +97,7 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_on_any_engine() {
     fill(&nodes[0], 500, 600);
 
     let old = nodes[0].info("raft_cluster_id").unwrap();
-    for backend in ["redb", "sled", "fjall", "memory"] {
+    for backend in variants(&["redb", "memory"], &["sled", "fjall"]) {
         let mut reborn = Node::new(temp.path(), &format!("reborn-{backend}"), backend);
         let dir = reborn.dir.clone();
         let restore = ["snapshot", "restore", text(&file), text(&dir), "--backend"];
@@ -125,7 +127,7 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_on_any_engine() {
 
 #[test]
 fn a_damaged_backup_is_refused_before_anything_is_made() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
@@ -152,9 +154,9 @@ fn a_damaged_backup_is_refused_before_anything_is_made() {
 
 #[test]
 fn what_is_left_of_a_lost_majority_becomes_a_new_cluster() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    for backend in ["redb", "sled", "fjall", "memory"] {
+    for backend in variants(&["redb", "memory"], &["sled", "fjall"]) {
         let root = temp.path().join(backend);
         fs::create_dir(&root).unwrap();
         let mut nodes = cluster(&root, &[backend, backend, backend]);
@@ -191,7 +193,7 @@ fn what_is_left_of_a_lost_majority_becomes_a_new_cluster() {
 
 #[test]
 fn a_recovery_that_was_cut_off_is_given_again() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
@@ -223,7 +225,7 @@ fn a_recovery_that_was_cut_off_is_given_again() {
 
 #[test]
 fn damage_of_a_log_is_told_from_an_unfinished_write_and_repaired_as_far_as_one_says() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
@@ -325,7 +327,7 @@ fn damage_of_a_log_is_told_from_an_unfinished_write_and_repaired_as_far_as_one_s
 
 #[test]
 fn a_member_whose_log_was_shortened_does_not_vote() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["memory", "memory", "memory"]);
     fill(&nodes[0], 0, 100);

@@ -9,13 +9,9 @@ use std::sync::OnceLock;
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_plugin_api::manifest::PLUGIN_API;
-use kvd_tests::{Node, alone, built, done, join, kvd, refused, repository, until};
+pub(crate) use kvd_tests::kit;
+use kvd_tests::{Node, alone, built, done, join, kvd, refused, repository, shared, until};
 use serde_json::Value;
-
-/// Where crates outside of the tree are made and built; what they depend on is compiled once.
-pub(crate) fn kit() -> PathBuf {
-    built().parent().expect("a target folder").join("kit")
-}
 
 pub(crate) fn cargo(folder: &Path, args: &[&str]) -> Output {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
@@ -24,6 +20,7 @@ pub(crate) fn cargo(folder: &Path, args: &[&str]) -> Output {
         .current_dir(folder)
         .env("CARGO_TARGET_DIR", kit())
         .env("CARGO_NET_OFFLINE", "true")
+        .env("CARGO_PROFILE_DEV_DEBUG", "false")
         .output()
         .expect("cargo runs")
 }
@@ -103,7 +100,7 @@ fn check(library: &Path, more: &[&str]) -> (Option<i32>, String) {
 
 #[test]
 fn a_new_engine_is_built_outside_of_the_tree_and_passes_and_serves() {
-    let _alone = alone();
+    let _shared = shared();
     let folder = new_crate("mine");
     succeeds(&cargo(&folder, &["fmt", "--check"]));
     let output = cargo(&folder, &["test"]);
@@ -131,7 +128,7 @@ fn a_new_engine_is_built_outside_of_the_tree_and_passes_and_serves() {
 /// Where the guide is followed first: in a checkout, whose workspace does not know the new crate.
 #[test]
 fn a_new_engine_in_the_checkout_is_built_without_a_flag() {
-    let _alone = alone();
+    let _shared = shared();
     let target = repository().join("target");
     fs::create_dir_all(&target).unwrap();
     let temp = tempfile::tempdir_in(target).unwrap();
@@ -203,7 +200,7 @@ fn a_new_engine_is_not_given_the_name_of_one_that_comes_with_kvd() {
 /// It says nothing of the engine, so no clause is tried.
 #[test]
 fn a_wrong_option_is_named_in_one_line_and_nothing_is_tried_with_it() {
-    let _alone = alone();
+    let _shared = shared();
     for (option, why) in [
         ("sise=1", "unknown option 'sise' (known: "),
         (
@@ -226,7 +223,7 @@ fn a_wrong_option_is_named_in_one_line_and_nothing_is_tried_with_it() {
 
 #[test]
 fn the_shipped_engines_keep_the_contract_as_libraries() {
-    let _alone = alone();
+    let _shared = shared();
     for name in ["files", "memory", "redb", "sled", "fjall"] {
         let library = built().join(format!("libkvd_{name}.so"));
         let (code, said) = check(&library, &["--crash", "3"]);
@@ -334,7 +331,7 @@ fn node_with(fault: &str, root: &Path) -> Node {
 
 #[test]
 fn a_panic_of_the_engine_ends_its_node_in_order_and_is_named() {
-    let _alone = alone();
+    let _shared = shared();
     for (fault, code) in [
         ("panic in open", exit::CONFIG),
         ("panic in get", exit::IO),
@@ -358,7 +355,7 @@ fn a_panic_of_the_engine_ends_its_node_in_order_and_is_named() {
 /// It says what was refused, and that the next start meets it again.
 #[test]
 fn an_engine_that_refuses_what_its_limits_allow_is_named_when_its_node_ends() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = node_with("refuse in write", temp.path());
     node.start();
@@ -384,7 +381,7 @@ fn an_engine_that_refuses_what_its_limits_allow_is_named_when_its_node_ends() {
 /// Its name finds no library, and is all that the directory knows.
 #[test]
 fn an_engine_that_was_given_by_a_path_is_asked_for_and_told_by_one() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let library = rogue().to_str().unwrap();
     let mut node = Node::new(temp.path(), "node", library);
@@ -417,7 +414,7 @@ fn an_engine_that_was_given_by_a_path_is_asked_for_and_told_by_one() {
 /// Its node ends as if nothing had happened, and says what did.
 #[test]
 fn a_panic_of_the_engines_destructor_goes_no_further() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = node_with("panic in drop", temp.path());
     node.start();
@@ -429,7 +426,7 @@ fn a_panic_of_the_engines_destructor_goes_no_further() {
 /// memory, and the log says why.
 #[test]
 fn an_engine_that_blocks_in_a_write_does_not_block_its_node() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = node_with("block in write", temp.path());
     node.start();
@@ -471,7 +468,7 @@ fn a_member_whose_engine_stands_still_keeps_no_writes_from_the_leader() {
 /// A start waits for its engine, whatever comes, but says so.
 #[test]
 fn a_start_that_waits_for_its_engine_says_so() {
-    let _alone = alone();
+    let _shared = shared();
     for call in ["open", "sync"] {
         let temp = tempfile::tempdir().unwrap();
         let mut node = node_with(&format!("block in {call}"), temp.path());
@@ -487,7 +484,7 @@ fn a_start_that_waits_for_its_engine_says_so() {
 
 #[test]
 fn an_engine_that_lied_about_its_mark_is_found_out_by_the_next_start() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = node_with("lie in sync", temp.path());
     node.start();
@@ -542,7 +539,7 @@ fn of_another_machine(bytes: &mut [u8]) {
 
 #[test]
 fn a_bad_file_is_refused_in_one_line_by_every_command_and_by_a_node() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let root = temp.path();
     let text = root.join("text.so");
@@ -586,7 +583,7 @@ fn a_bad_file_is_refused_in_one_line_by_every_command_and_by_a_node() {
 
 #[test]
 fn a_manifest_is_told_also_of_a_file_that_cannot_be_loaded() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let whole = kvd(&["plugin", "info", "memory", "--json"]);
     let whole: Value = serde_json::from_slice(&whole.stdout).unwrap();
@@ -759,7 +756,7 @@ fn an_engine_and_the_interface_are_measured() {
 /// The guide's commands are ones that kvd takes, and a new crate is announced as the guide has it.
 #[test]
 fn the_guide_says_what_is_true() {
-    let _alone = alone();
+    let _shared = shared();
     built();
     let page = fs::read_to_string(repository().join("docs/plugins.md")).unwrap();
     let mut commands = 0;

@@ -19,7 +19,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, until};
+use kvd_tests::{Client, Node, rounds, shared, until};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -237,11 +237,11 @@ fn powered(root: &Path, backend: &str) -> Powered {
 }
 
 fn acknowledged_writes_survive(backend: &str) {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut powered = powered(temp.path(), backend);
     let acknowledged = Acknowledged::default();
-    for round in 0..3 {
+    for round in 0..rounds(2, 10) {
         powered.node.start();
         assert_eq!(
             acknowledged.missing(&powered.node),
@@ -279,7 +279,7 @@ fn acknowledged_writes_survive_a_loss_of_power_on_a_volatile_engine() {
 /// The test above can fail: with a disk that only says it has synced, writes are lost.
 #[test]
 fn a_disk_that_lies_about_syncs_is_found_out() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut powered = powered(temp.path(), "memory");
     let acknowledged = Acknowledged::default();

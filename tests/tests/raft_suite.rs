@@ -84,6 +84,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Ove
 }
 
 async fn suite_passes_over(plugin: &str) {
+    let _shared = kvd_tests::shared();
     let library = format!(
         "{}kvd_{plugin}{}",
         std::env::consts::DLL_PREFIX,

@@ -12,7 +12,7 @@ use kvd::raft::position::Position;
 use kvd::resp::Reply;
 use kvd::storage::{Engine as _, PluginEngine};
 use kvd_plugin_api::host::Plugin;
-use kvd_tests::{Client, Node, alone, built, cluster};
+use kvd_tests::{Client, Node, built, cluster, shared};
 
 /// What RAFT.COMPARE answers: the index, the verdict, and a digest or an error for each member.
 #[track_caller]
@@ -37,7 +37,7 @@ fn compare(node: &Node) -> (i64, String, Vec<(String, Reply)>) {
 
 #[test]
 fn members_are_compared_at_one_entry_while_they_serve_writes() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "sled", "fjall"]);
     let stop = AtomicBool::new(false);
@@ -88,7 +88,7 @@ fn spoil(dir: &Path) {
 
 #[test]
 fn a_member_whose_contents_differ_is_found() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     assert_eq!(nodes[0].client().call(&["SET", "a", "right"]), Reply::Ok);

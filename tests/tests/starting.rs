@@ -5,7 +5,7 @@ use std::path::Path;
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, alone, built, cluster, done, free_port, kvd, level_digests, refused, request,
+    Client, Node, built, cluster, done, free_port, kvd, level_digests, refused, request, shared,
     text, until,
 };
 
@@ -27,7 +27,7 @@ fn refused_in(dir: &Path, extra: &[&str], code: i32, part: &str) {
 
 #[test]
 fn every_engine_serves_and_keeps_what_was_written_over_an_orderly_stop() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     for backend in ["redb", "sled", "fjall", "memory", "plugins/redb"] {
         let mut node = Node::new(temp.path(), &backend.replace('/', "-"), backend);
@@ -45,7 +45,7 @@ fn every_engine_serves_and_keeps_what_was_written_over_an_orderly_stop() {
 
 #[test]
 fn wrong_plugins_are_refused_in_one_line() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("data");
     refused_in(
@@ -77,7 +77,7 @@ fn wrong_plugins_are_refused_in_one_line() {
 
 #[test]
 fn a_directory_of_another_engine_is_refused() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "data", "redb");
     node.start();
@@ -92,7 +92,7 @@ fn a_directory_of_another_engine_is_refused() {
 
 #[test]
 fn a_wrong_option_at_the_first_start_leaves_a_directory_for_any_engine() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wrong = ["--backend=fjall", "--backend-opt=cache_sise=1GiB"];
     let part = "unknown option 'cache_sise'";
@@ -105,7 +105,7 @@ fn a_wrong_option_at_the_first_start_leaves_a_directory_for_any_engine() {
 /// What comes next in a script may be another command on the same directory.
 #[test]
 fn a_connection_that_asked_for_the_stop_closes_when_the_directory_is_free() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     for _ in 0..5 {
@@ -124,7 +124,7 @@ fn a_connection_that_asked_for_the_stop_closes_when_the_directory_is_free() {
 
 #[test]
 fn a_cluster_for_trying_out_takes_over_no_node_that_runs() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
@@ -146,7 +146,7 @@ fn a_cluster_for_trying_out_takes_over_no_node_that_runs() {
 
 #[test]
 fn a_cluster_for_trying_out_that_cannot_start_says_why() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("dev");
     let addresses = [free_port().to_string(), free_port().to_string()];
@@ -167,7 +167,7 @@ fn a_cluster_for_trying_out_that_cannot_start_says_why() {
 /// Such a node could vote a second time in the same term.
 #[test]
 fn a_member_whose_data_was_lost_does_not_start_as_if_it_were_new() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb"]);
     assert_eq!(nodes[0].client().call(&["SET", "a", "42"]), Reply::Ok);
@@ -182,7 +182,7 @@ fn a_member_whose_data_was_lost_does_not_start_as_if_it_were_new() {
 
 #[test]
 fn a_port_or_directory_in_use_is_named() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "data", "redb");
     node.start();
@@ -199,7 +199,7 @@ fn a_port_or_directory_in_use_is_named() {
 
 #[test]
 fn wrong_flags_are_named() {
-    let _alone = alone();
+    let _shared = shared();
     refused(&["--nope"], exit::USAGE, "'--nope'");
     refused(
         &["--addr", "nowhere"],
@@ -215,7 +215,7 @@ fn wrong_flags_are_named() {
 
 #[test]
 fn half_a_command_is_answered_by_what_may_follow() {
-    let _alone = alone();
+    let _shared = shared();
     for command in ["backend", "data", "log", "plugin", "snapshot"] {
         let output = kvd(&[command]);
         let said = String::from_utf8_lossy(&output.stderr);
@@ -228,7 +228,7 @@ fn half_a_command_is_answered_by_what_may_follow() {
 
 #[test]
 fn a_plugin_says_what_it_offers() {
-    let _alone = alone();
+    let _shared = shared();
     for backend in ["redb", "sled", "fjall", "memory"] {
         built();
         let output = kvd(&["plugin", "info", backend]);
@@ -245,7 +245,7 @@ fn a_plugin_says_what_it_offers() {
 /// A shell ignores SIGINT for what it runs in the background, so who is not ready for one loses it.
 #[test]
 fn a_node_that_has_answered_once_hears_that_it_shall_stop() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let addr = format!("127.0.0.1:{}", free_port());
     let raft_addr = format!("127.0.0.1:{}", free_port());

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, cluster, leader, level_digests, until};
+use kvd_tests::{Node, cluster, leader, level_digests, shared, until};
 
 #[test]
 fn a_transaction_through_a_follower_is_one_and_its_errors_are_its_own() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     let follower = (leader(&nodes) + 1) % 3;
@@ -32,7 +32,7 @@ fn a_transaction_through_a_follower_is_one_and_its_errors_are_its_own() {
 
 #[test]
 fn a_watched_key_is_watched_across_a_failover() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     for changed in [false, true] {
@@ -64,7 +64,7 @@ fn a_watched_key_is_watched_across_a_failover() {
 
 #[test]
 fn a_join_whose_leader_dies_is_finished_by_the_next_one() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     nodes.push(Node::new(temp.path(), "node3", "redb"));
@@ -101,7 +101,7 @@ fn a_join_whose_leader_dies_is_finished_by_the_next_one() {
 
 #[test]
 fn a_key_that_has_expired_can_be_watched() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use kvd_tests::{Node, alone, until};
+use kvd_tests::{Node, shared, until};
 
 use super::clients::{Plant, Shared};
 use super::cluster::Cluster;
@@ -19,7 +19,7 @@ fn addrs(cluster: &Cluster<'_>) -> Vec<String> {
 
 #[test]
 fn local_reads_taken_for_linearizable_ones_are_found() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let report = Mutex::new(Report::new());
     let cluster = Cluster::start(temp.path(), &ENGINES, &report);
@@ -41,7 +41,7 @@ fn local_reads_taken_for_linearizable_ones_are_found() {
 
 #[test]
 fn writes_that_are_sent_again_without_a_token_are_found() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let report = Mutex::new(Report::new());
     let mut cluster = Cluster::start(temp.path(), &ENGINES, &report);
@@ -63,7 +63,7 @@ fn writes_that_are_sent_again_without_a_token_are_found() {
 
 #[test]
 fn disks_that_lie_about_syncs_are_found_when_all_power_goes() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let report = Mutex::new(Report::new());
     let mut cluster = Cluster::start(temp.path(), &ENGINES, &report);

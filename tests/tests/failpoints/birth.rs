@@ -1,7 +1,7 @@
 //! A node ends at each step of its first start.
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, until};
+use kvd_tests::{Node, shared, until};
 
 use super::{Point, arm, ends_at};
 
@@ -42,7 +42,7 @@ pub(super) const BEING_BORN: &[Point] = &[
 
 #[test]
 fn a_node_ends_at_each_step_of_its_birth() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut points = BEING_BORN.to_vec();
     for nth in 1..FILES {

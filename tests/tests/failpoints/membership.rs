@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, free_port, until};
+use kvd_tests::{Client, Node, free_port, shared, until};
 
 use super::{Cluster, Point, arm, ends_at};
 
@@ -124,7 +124,7 @@ impl Cluster {
 
 #[test]
 fn the_next_leader_finishes_a_change_of_members() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::of_redb(temp.path());
     for (n, point) in JOINING.iter().enumerate() {
@@ -165,7 +165,7 @@ fn the_next_leader_finishes_a_change_of_members() {
 
 #[test]
 fn a_node_ends_at_each_step_of_being_taken_in_and_out() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::of_redb(temp.path());
     for (n, point) in JOINED.iter().enumerate() {
@@ -210,7 +210,7 @@ fn a_node_ends_at_each_step_of_being_taken_in_and_out() {
 
 #[test]
 fn a_leader_ends_while_a_member_is_replaced_or_has_moved() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::of_redb(temp.path());
     for point in REPLACING {

@@ -4,7 +4,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
 
 use kvd::exit;
-use kvd_tests::{Node, alone, built, kvd, refused};
+use kvd_tests::{Node, built, kvd, refused, shared};
 
 use super::{Point, Writes};
 
@@ -31,7 +31,7 @@ const NOTHING: [(&str, usize); 1] = [("file_created", 0)];
 
 #[test]
 fn a_copy_to_another_engine_ends_at_each_step_and_is_made_again() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();

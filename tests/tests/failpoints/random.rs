@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use kvd_tests::{Client, Node, alone, told, until};
+use kvd_tests::{Client, Node, rounds, shared, told, until};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -50,11 +50,8 @@ impl Cluster {
 
 #[test]
 fn members_end_at_random_points_while_clients_write() {
-    let _alone = alone();
-    let (seed, rounds) = (
-        told("KVD_SEED").unwrap_or(1),
-        told("KVD_ROUNDS").unwrap_or(10),
-    );
+    let _shared = shared();
+    let (seed, rounds) = (told("KVD_SEED").unwrap_or(1), rounds(3, 200));
     eprintln!("KVD_SEED={seed} KVD_ROUNDS={rounds}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut below = |end: usize| random.next_u64() as usize % end;
@@ -66,7 +63,11 @@ fn members_end_at_random_points_while_clients_write() {
     let mut cluster = Cluster::over(backends.into_iter().enumerate().map(node).collect());
     let points: Vec<Point> = TABLES.iter().copied().flatten().copied().collect();
     let mut ended = Vec::new();
-    for _ in 0..rounds {
+    // Many failpoints are never reached in this scenario, so continue until one has fired.
+    for round in 0..rounds + 50 {
+        if round >= rounds && !ended.is_empty() {
+            break;
+        }
         // One, or two that are a majority.
         let first = below(3);
         let members = [first, (first + 1) % 3];

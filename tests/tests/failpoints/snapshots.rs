@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use kvd_tests::{Client, Node, alone, until};
+use kvd_tests::{Client, Node, shared, until};
 
 use super::{Cluster, Point, arm, ends_at};
 
@@ -108,7 +108,7 @@ impl Cluster {
 
 #[test]
 fn a_member_ends_at_each_step_of_cutting_its_log() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = small_logs(temp.path(), ["redb", "redb", "memory"]);
     let of_redb = CUTTING.iter().map(|point| (*point, false));
@@ -135,7 +135,7 @@ fn a_member_ends_at_each_step_of_cutting_its_log() {
 
 #[test]
 fn members_end_at_each_step_of_a_snapshot_on_its_way() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = small_logs(temp.path(), ["redb", "redb", "redb"]);
     let n = 2;

@@ -1,7 +1,7 @@
 //! A member ends at each step of a write, of an election and of an orderly stop.
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, alone, info_of, until};
+use kvd_tests::{Client, info_of, shared, until};
 
 use super::{Cluster, Point, Writes, arm, ends_at};
 
@@ -101,7 +101,7 @@ fn follower_ends(cluster: &mut Cluster, point: Point, mut go_on: impl FnMut(&Sce
 
 #[test]
 fn a_member_ends_at_each_step_of_a_write() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::of_redb(temp.path());
     for point in FOLLOWING {
@@ -155,7 +155,7 @@ fn a_member_ends_at_each_step_of_a_write() {
 
 #[test]
 fn a_member_ends_at_each_step_of_an_election_and_of_a_stop() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::of_redb(temp.path());
     for point in VOTING {

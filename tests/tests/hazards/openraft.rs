@@ -7,7 +7,7 @@ use kvd::outcome::Fate;
 use kvd::resp::Reply;
 use kvd_tests::history;
 use kvd_tests::proxy::Trouble;
-use kvd_tests::{Client, Node, alone, level_digests, until};
+use kvd_tests::{Client, Node, alone, level_digests, rounds, shared, until};
 
 use super::wired::{SMALL_LOG, Wired, members_are, name, write_beyond};
 
@@ -74,7 +74,7 @@ fn a_member_catches_up_by_one_snapshot_although_logs_are_cut_meanwhile() {
 /// Nothing is written besides: the snapshot alone must make it level.
 #[test]
 fn a_fresh_member_is_taken_in_after_the_log_was_cut() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 2, 1, &SMALL_LOG);
     write_beyond(&wired.nodes[0], 20);
@@ -85,7 +85,7 @@ fn a_fresh_member_is_taken_in_after_the_log_was_cut() {
 
 #[test]
 fn a_member_that_was_away_for_one_cut_needs_no_snapshot() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
     wired.lead(0);
@@ -146,7 +146,7 @@ fn a_writer_that_waits_is_answered_when_a_snapshot_replaces_its_entry() {
 /// The fourth member hears both the old leader and the majority that the old leader lost.
 #[test]
 fn a_leader_without_a_majority_does_not_keep_the_others_from_electing_one() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 4, 4, &[]);
     wired.lead(0);
@@ -217,7 +217,7 @@ fn leadership_is_handed_only_to_a_voter_that_is_level() {
 /// Raft counts as level who lacks less than it was told, be that everything.
 #[test]
 fn a_member_votes_only_when_it_is_level() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 3, 2, &SMALL_LOG);
     wired.lead(0);
@@ -242,7 +242,7 @@ fn a_member_votes_only_when_it_is_level() {
 /// The follower that passed the JOIN on is gone, and the leader stays the same.
 #[test]
 fn a_member_gets_its_vote_although_nobody_waits_for_its_join_any_more() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 4, 3, &SMALL_LOG);
     wired.lead(0);
@@ -261,7 +261,7 @@ fn a_member_gets_its_vote_although_nobody_waits_for_its_join_any_more() {
 
 #[test]
 fn members_leave_while_another_one_catches_up_and_so_does_that_one() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 4, 3, &SMALL_LOG);
     wired.lead(0);
@@ -292,9 +292,9 @@ fn catches_up(wired: &Wired, n: usize, asked: &mut Client) {
 
 #[test]
 fn a_new_node_leads_before_it_answers() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    for n in 0..5 {
+    for n in 0..rounds(2, 20) {
         let mut node = Node::new(temp.path(), &name(n), "redb").with(&["--hold", "0"]);
         node.spawn();
         let mut client = None;
@@ -310,7 +310,7 @@ fn a_new_node_leads_before_it_answers() {
 /// A leader that replicates to itself would end with a panic.
 #[test]
 fn a_node_is_not_joined_to_itself() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 2, 2, &[]);
     wired.lead(0);
@@ -326,7 +326,7 @@ fn a_node_is_not_joined_to_itself() {
 
 #[test]
 fn members_come_and_go_while_leadership_moves() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 4, 3, &[]);
     let stop = AtomicBool::new(false);
@@ -357,7 +357,7 @@ fn members_come_and_go_while_leadership_moves() {
             }
             written
         });
-        for round in 0..4 {
+        for round in 0..rounds(2, 12) {
             until("it is taken in", || wired.join(round % 3, 3) == Reply::Ok);
             until("it is taken out", || {
                 let reply = wired.nodes[(round + 1) % 3]

@@ -13,6 +13,7 @@ fn tests() -> BTreeSet<String> {
         "kvd/src",
         "plugin-api",
         "plugins",
+        "tests/interop",
         "tests/src",
         "tests/tests",
     ] {
@@ -52,11 +53,8 @@ fn plants() -> BTreeSet<String> {
     let text = fs::read_to_string(repository().join("tests/simulation/plant.rs")).unwrap();
     let all = text.split_once("pub(crate) const ALL").unwrap().1;
     let all = all.split_once("];").unwrap().0;
-    let names = all.lines().filter_map(|line| {
-        let rest = line.trim().strip_prefix("(\"")?;
-        Some(format!("simulation:{}", rest.split('"').next()?))
-    });
-    names.collect()
+    let names = all.split('"').skip(1).step_by(2);
+    names.map(|name| format!("simulation:{name}")).collect()
 }
 
 /// What stands between backquotes.

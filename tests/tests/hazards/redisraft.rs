@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
-use kvd_tests::{Client, Node, alone, cluster, level_digests, repository, until};
+use kvd_tests::{Client, Node, alone, cluster, level_digests, repository, rounds, shared, until};
 
 use super::wired::{SMALL_LOG, Wired, members_are, name, write_beyond};
 
@@ -43,7 +43,7 @@ fn one_write_is_one_entry_with_one_effect_on_every_member() {
 
 #[test]
 fn two_changes_of_members_at_once_are_carried_out_one_after_the_other() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 5, 4, &[]);
     std::thread::scope(|scope| {
@@ -69,14 +69,14 @@ fn two_changes_of_members_at_once_are_carried_out_one_after_the_other() {
 /// There reads were answered before the log was carried out again.
 #[test]
 fn after_a_restart_of_all_no_read_is_answered_from_before() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..3)
         .map(|n| Node::new(temp.path(), &name(n), "redb").with(&["--hold", "300"]))
         .collect();
     kvd_tests::join(&mut nodes);
-    for round in 0..3 {
-        let mut client = nodes[round].client();
+    for round in 0..rounds(1, 9) {
+        let mut client = nodes[round % 3].client();
         let mut latest = String::new();
         for n in 0..200 {
             latest = format!("{round}.{n}");
@@ -113,7 +113,7 @@ fn after_a_restart_of_all_no_read_is_answered_from_before() {
 /// There clients were given the replies of others when connections between nodes broke.
 #[test]
 fn each_client_gets_its_own_replies_through_members_whose_wires_break() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 3, 3, &["--hold", "2000"]);
     wired.lead(0);
@@ -157,7 +157,7 @@ fn each_client_gets_its_own_replies_through_members_whose_wires_break() {
                 }
             });
         }
-        for round in 0..12 {
+        for round in 0..rounds(4, 24) {
             let (from, to) = [(0, 1), (1, 0), (0, 2), (2, 0)][round % 4];
             wired.trouble(from, to, Trouble::Lossy(5));
             let before = answered.load(Ordering::Relaxed);
@@ -174,7 +174,7 @@ fn each_client_gets_its_own_replies_through_members_whose_wires_break() {
 /// There a snapshot of a state that had come as a snapshot had lost the members.
 #[test]
 fn a_snapshot_of_a_snapshot_keeps_the_members() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 4, 2, &SMALL_LOG);
     wired.lead(0);
@@ -206,7 +206,7 @@ fn a_snapshot_of_a_snapshot_keeps_the_members() {
 /// There a member that was removed while it was being promoted ended the leader.
 #[test]
 fn a_member_that_is_taken_out_while_it_is_taken_in_stops_nobody() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 4, 3, &SMALL_LOG);
     wired.lead(0);
@@ -236,11 +236,11 @@ fn a_member_that_is_taken_out_while_it_is_taken_in_stops_nobody() {
 /// There a flush in the middle of loading ended the follower.
 #[test]
 fn a_snapshot_is_installed_while_clients_read_and_the_leader_flushes() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
     wired.lead(0);
-    for round in 0..3 {
+    for round in 0..rounds(2, 6) {
         level_digests(&wired.nodes);
         let last = wired.nodes[2].info_number("raft_last_log_index");
         wired.nodes[2].kill();
@@ -360,7 +360,7 @@ fn copy(from: &Path, to: &Path) {
 /// that there was: an identity, a log and a snapshot.
 #[test]
 fn a_directory_of_each_earlier_format_is_served() {
-    let _alone = alone();
+    let _shared = shared();
     let formats = repository().join("tests/formats");
     let mut found = 0;
     for format in fs::read_dir(formats).unwrap() {

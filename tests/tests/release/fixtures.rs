@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, done, repository, text};
+use kvd_tests::{Node, done, repository, shared, text};
 use tempfile::TempDir;
 
 use crate::preload::preload;
@@ -86,7 +86,7 @@ fn check_contents(node: &Node, token: &str) {
 }
 
 fn directories_open(ending: &str) {
-    let _alone = alone();
+    let _shared = shared();
     for release in RELEASES {
         for engine in ENGINES {
             let name = format!("{engine}-{ending}");
@@ -115,7 +115,7 @@ fn killed_directories_of_each_release_replay_their_log() {
 
 #[test]
 fn backups_of_each_release_restore_to_every_engine() {
-    let _alone = alone();
+    let _shared = shared();
     for release in RELEASES {
         for engine in ENGINES {
             let fixture = Fixture::unpack(release, "backup");

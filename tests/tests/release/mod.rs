@@ -7,11 +7,11 @@ mod program;
 #[rustfmt::skip]
 mod types;
 
-use kvd_tests::{alone, free_port};
+use kvd_tests::{free_port, shared};
 
 #[test]
 fn a_program_written_against_0_1_0_still_runs() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     program::main(&temp.path().join("node0"), free_port(), free_port()).unwrap();
 }

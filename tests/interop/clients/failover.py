@@ -1,6 +1,6 @@
 """A loop of SET and GET with redis-py, until standard input ends; prints one line of JSON.
 
-ride.py plain|cluster HOST:PORT...   (a plain client uses the first address only)
+failover.py plain|cluster HOST:PORT...   (a plain client uses the first address only)
 """
 
 import json

@@ -9,15 +9,14 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, Redis, alone, told};
+use kvd_tests::{Client, Node, alone, repetitions, told};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-/// Requests of one test run, unless `KVD_REQUESTS` says otherwise.
-const REQUESTS: u64 = 4000;
+use crate::programs::Redis;
 
 fn requests() -> u64 {
-    told("KVD_REQUESTS").unwrap_or(REQUESTS)
+    repetitions("KVD_REQUESTS", 4000, 40_000)
 }
 
 const KEYS: &[&str] = &["a", "b", "c", "d", "{t}1", "{t}2", "", "k\0\r\n"];
@@ -411,9 +410,7 @@ fn exec_alike(queued: &[String], ours: &Reply, theirs: &Reply) -> bool {
 fn random_requests_are_answered_as_redis_answers_them() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
-    let Some(redis) = Redis::start(temp.path()) else {
-        return;
-    };
+    let redis = Redis::start(temp.path());
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
     let seed = told("KVD_SEED").unwrap_or(7);
@@ -511,9 +508,7 @@ fn exchange(addr: &str, bytes: &[u8]) -> String {
 fn broken_requests_are_answered_as_redis_answers_them() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
-    let Some(redis) = Redis::start(temp.path()) else {
-        return;
-    };
+    let redis = Redis::start(temp.path());
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
     let mut rng = StdRng::seed_from_u64(11);

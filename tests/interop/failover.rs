@@ -8,7 +8,9 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, PATIENCE, alone, client_programs, cluster, leader, repository, until};
+use kvd_tests::{Node, PATIENCE, alone, cluster, leader, until};
+
+use crate::programs::client_script;
 
 /// The keys that the clients set.
 const KEYS: [&str; 8] = [
@@ -188,12 +190,10 @@ fn redis_cli(nodes: &[Node]) -> Ride {
 }
 
 fn clients(nodes: &[Node]) -> Vec<Ride> {
-    let here = repository().join("tests/clients");
-    let work = client_programs();
     let mut rides = vec![redis_rs_cluster(nodes), redis_cli(nodes)];
     for (name, kind) in [("redis-py", "plain"), ("redis-py cluster", "cluster")] {
-        let mut command = Command::new(work.join("venv/bin/python"));
-        command.arg(here.join("ride.py")).arg(kind);
+        let mut command = client_script("failover.py");
+        command.arg(kind);
         rides.push(process(name, &mut command, nodes));
     }
     for kind in [
@@ -202,11 +202,8 @@ fn clients(nodes: &[Node]) -> Vec<Ride> {
         "node-redis",
         "node-redis-cluster",
     ] {
-        let mut command = Command::new("node");
-        command
-            .env("NODE_PATH", work.join("node_modules"))
-            .arg(here.join("ride.mjs"))
-            .arg(kind);
+        let mut command = client_script("failover.mjs");
+        command.arg(kind);
         rides.push(process(kind, &mut command, nodes));
     }
     rides

@@ -13,10 +13,8 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use kvd_tests::{Client, alone, built, free_port, repository, until};
+use kvd_tests::{Client, alone, built, free_port, kit, repository, until};
 use rustix::process::{Pid, Signal, kill_process_group};
-
-use crate::plugin_kit::kit;
 
 /// A fenced block: the word behind the fence, and the lines.
 struct Block {
@@ -108,7 +106,7 @@ impl Reader {
              'run --release --') shift 3; exec {} \"$@\";;\n\
              'build --release ') exit 0;;\n\
              'build --release --manifest-path') shift 2\n\
-             export CARGO_TARGET_DIR={} CARGO_NET_OFFLINE=true\n\
+             export CARGO_TARGET_DIR={} CARGO_NET_OFFLINE=true CARGO_PROFILE_DEV_DEBUG=false\n\
              exec {} build --quiet \"$@\";;\n\
              *) echo \"no part of the README: cargo $*\" >&2; exit 1;;\nesac\n",
             built().join("kvd").display(),
@@ -277,10 +275,7 @@ fn installed(tool: &str) -> String {
         .args(["-c", &format!("command -v {tool}")])
         .output()
         .unwrap();
-    assert!(
-        found.status.success(),
-        "{tool} is not installed; .ci/run does it"
-    );
+    assert!(found.status.success(), "{tool} is not installed");
     String::from_utf8(found.stdout).unwrap().trim().to_owned()
 }
 

@@ -8,7 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, client_programs, repository};
+use kvd_tests::{Node, alone};
+
+use crate::programs::client_script;
 
 /// Passes everything on to `to`, but swallows the reply of the first INCR and closes.
 fn swallow_a_reply(listener: TcpListener, to: String) {
@@ -80,16 +82,10 @@ fn a_lost_reply_counts_twice_without_a_token_and_once_with_one() {
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
-    let work = client_programs();
-    let here = repository().join("tests/clients");
     for (kind, total) in [("plain", "2"), ("once", "1")] {
-        let mut python = Command::new(work.join("venv/bin/python"));
-        python.arg(here.join("twice.py"));
-        assert_eq!(counts(&node, &mut python, kind), total, "redis-py, {kind}");
-        let mut ioredis = Command::new("node");
-        ioredis
-            .env("NODE_PATH", work.join("node_modules"))
-            .arg(here.join("twice.mjs"));
-        assert_eq!(counts(&node, &mut ioredis, kind), total, "ioredis, {kind}");
+        for script in ["twice.py", "twice.mjs"] {
+            let counted = counts(&node, &mut client_script(script), kind);
+            assert_eq!(counted, total, "{script}, {kind}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 // A loop of SET and GET, until standard input ends; prints one line of JSON.
 //
-// node ride.mjs ioredis|ioredis-cluster|node-redis|node-redis-cluster HOST:PORT...
+// node failover.mjs ioredis|ioredis-cluster|node-redis|node-redis-cluster HOST:PORT...
 // (a plain client uses the first address only)
 
 import { createRequire } from "node:module";

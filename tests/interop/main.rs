@@ -1,0 +1,17 @@
+//! Tests against outside programs: redis-server, redis-cli, redis-benchmark, and the Python and
+//! Node.js clients. Run them with `tests/interop/run`. A missing program is a failure.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "tests of real processes live in real time"
+)]
+
+mod benchmark;
+mod compare;
+mod defaults;
+mod failover;
+mod once;
+mod programs;
+mod push;
+mod readme;
+mod scripts;

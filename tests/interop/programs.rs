@@ -1,0 +1,63 @@
+//! Starts the outside programs.
+
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use kvd::resp::Reply;
+use kvd_tests::{Client, free_port, repository, until};
+
+/// The command that runs a script of `clients/` with the pinned libraries.
+pub(crate) fn client_script(name: &str) -> Command {
+    let installed = std::env::var_os("KVD_CLIENTS").map(PathBuf::from);
+    let installed = installed.expect("run this test through tests/interop/run");
+    let mut command = if name.ends_with(".py") {
+        Command::new(installed.join("venv/bin/python"))
+    } else {
+        Command::new("node")
+    };
+    command.env("NODE_PATH", installed.join("node_modules"));
+    command.arg(repository().join("tests/interop/clients").join(name));
+    command
+}
+
+/// A redis-server to compare with, ended when it is dropped.
+pub(crate) struct Redis {
+    process: Child,
+    /// Where it listens.
+    pub(crate) addr: String,
+}
+
+impl Redis {
+    /// Starts one with a single database, on a free port.
+    ///
+    /// # Panics
+    ///
+    /// It is not installed, or does not answer.
+    pub(crate) fn start(dir: &Path) -> Self {
+        let port = free_port();
+        let process = Command::new("redis-server")
+            .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
+            .args(["--save", "", "--databases", "1"])
+            .args(["--enable-debug-command", "yes"])
+            .current_dir(dir)
+            .stdout(Stdio::null())
+            .spawn()
+            .expect("redis-server is installed");
+        let addr = format!("127.0.0.1:{port}");
+        let redis = Redis { process, addr };
+        until("redis answers", || {
+            Client::connect(&redis.addr)
+                .and_then(|mut client| client.try_call(&["PING"]))
+                .is_ok_and(|reply| reply == Reply::pong())
+        });
+        redis
+    }
+}
+
+impl Drop for Redis {
+    fn drop(&mut self) {
+        // It may have ended by itself.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+}

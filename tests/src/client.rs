@@ -1,0 +1,122 @@
+//! A blocking RESP client.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use kvd::resp::{Protocol, Reply, ReplyDecoder};
+
+use crate::PATIENCE;
+
+/// A connection that speaks RESP.
+pub struct Client {
+    stream: TcpStream,
+    decoder: ReplyDecoder,
+}
+
+impl Client {
+    /// Connects.
+    ///
+    /// # Errors
+    ///
+    /// Nobody listens there.
+    pub fn connect(addr: &str) -> io::Result<Self> {
+        let stream = TcpStream::connect(addr)?;
+        stream.set_nodelay(true)?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_write_timeout(Some(PATIENCE))?;
+        Ok(Client {
+            stream,
+            decoder: ReplyDecoder::default(),
+        })
+    }
+
+    /// How long a reply may take; [`PATIENCE`] unless told.
+    ///
+    /// # Panics
+    ///
+    /// The connection is broken.
+    pub fn set_patience(&mut self, patience: Duration) {
+        let set = self.stream.set_read_timeout(Some(patience));
+        set.expect("a timeout can be set");
+    }
+
+    /// Sends a command and waits for its reply.
+    ///
+    /// # Errors
+    ///
+    /// The connection was closed or timed out.
+    pub fn try_call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<Reply> {
+        self.send(args)?;
+        self.receive()
+    }
+
+    /// Sends a command and waits for its reply.
+    ///
+    /// # Panics
+    ///
+    /// The connection was closed or timed out.
+    pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Reply {
+        self.try_call(args).expect("the node answers")
+    }
+
+    /// Sends a command without waiting.
+    ///
+    /// # Errors
+    ///
+    /// The connection was closed.
+    pub fn send<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<()> {
+        self.stream.write_all(&request(args))
+    }
+
+    /// Sends bytes as they are.
+    ///
+    /// # Errors
+    ///
+    /// The connection was closed.
+    pub fn send_raw(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.stream.write_all(bytes)
+    }
+
+    /// A second handle on the connection, for sending while replies are read.
+    ///
+    /// # Panics
+    ///
+    /// The operating system gives none.
+    pub fn split_writer(&self) -> TcpStream {
+        self.stream.try_clone().expect("a socket can be shared")
+    }
+
+    /// The next reply.
+    ///
+    /// # Errors
+    ///
+    /// The connection was closed or timed out, or what came is not RESP.
+    pub fn receive(&mut self) -> io::Result<Reply> {
+        let mut chunk = [0; 64 * 1024];
+        loop {
+            if let Some(reply) = self.decoder.next().map_err(io::Error::other)? {
+                return Ok(reply);
+            }
+            match self.stream.read(&mut chunk)? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                n => self.decoder.feed(&chunk[..n]),
+            }
+        }
+    }
+}
+
+/// A command as bytes.
+pub fn request<A: AsRef<[u8]>>(args: &[A]) -> Vec<u8> {
+    let mut out = format!("*{}\r\n", args.len()).into_bytes();
+    for arg in args {
+        let arg = arg.as_ref();
+        out.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
+        out.extend_from_slice(arg);
+        out.extend_from_slice(b"\r\n");
+    }
+    out
+}
+
+/// The protocol that connections of the harness speak.
+pub const PROTOCOL: Protocol = Protocol::Resp2;

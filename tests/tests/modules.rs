@@ -1,0 +1,137 @@
+//! The top-level modules of the `kvd` crate have no import cycle. `compat` and test code are exempt.
+//!
+//! The sources are scanned as text, which relies on rustfmt's layout.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::Path;
+
+use kvd_tests::repository;
+
+/// For each top-level module, the other ones that it imports.
+type Graph = BTreeMap<String, BTreeSet<String>>;
+
+/// `source` without comment lines and `#[cfg(test)]` items.
+fn production_code(source: &str) -> String {
+    let mut code = String::new();
+    let mut lines = source
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("//"));
+    while let Some(line) = lines.next() {
+        match line.strip_suffix("#[cfg(test)]") {
+            Some(indent) => {
+                let is_last =
+                    |rest: &str| !rest.starts_with(' ') && rest.ends_with([';', '}', ',']);
+                lines.find(|line| line.strip_prefix(indent).is_some_and(is_last));
+            }
+            None => code.extend([line, "\n"]),
+        }
+    }
+    code
+}
+
+/// The first segment of each path from the crate root, in a module `depth` levels below it.
+fn imports(code: &str, depth: usize) -> BTreeSet<String> {
+    let first_word = |text: &str| -> String {
+        let characters = text.trim_start().chars();
+        characters
+            .take_while(|c| c.is_alphanumeric() || *c == '_')
+            .collect()
+    };
+    let mut found = BTreeSet::new();
+    let code = code.replace(&"super::".repeat(depth), "crate::");
+    for path in code.split("crate::").skip(1) {
+        found.insert(first_word(path));
+        let mut braces = 0;
+        for (at, character) in path.char_indices() {
+            braces += i32::from(character == '{') - i32::from(character == '}');
+            if braces <= 0 {
+                break;
+            }
+            if braces == 1 && matches!(character, '{' | ',') {
+                found.insert(first_word(&path[at + 1..]));
+            }
+        }
+    }
+    found.remove("");
+    found
+}
+
+/// The modules that `code` declares in other files.
+fn children(code: &str) -> impl Iterator<Item = &str> {
+    code.lines().filter_map(|line| {
+        let (visibility, name) = line.strip_suffix(';')?.split_once("mod ")?;
+        (visibility.is_empty() || visibility.starts_with("pub")).then_some(name)
+    })
+}
+
+/// The imports of the module at `path` (without an extension) and of all modules below it.
+fn imports_below(path: &Path, depth: usize) -> BTreeSet<String> {
+    let source = fs::read_to_string(path.with_extension("rs"))
+        .or_else(|_| fs::read_to_string(path.join("mod.rs")))
+        .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    let code = production_code(&source);
+    let mut found = imports(&code, depth);
+    for child in children(&code) {
+        found.extend(imports_below(&path.join(child), depth + 1));
+    }
+    found
+}
+
+/// One cycle of the graph, as `a -> b -> a`.
+fn find_cycle(mut graph: Graph) -> Option<String> {
+    let next = |graph: &Graph, from: &String| {
+        let mut imports = graph[from].iter();
+        imports
+            .find(|to| *to != from && graph.contains_key(*to))
+            .cloned()
+    };
+    while let Some(leaf) = graph
+        .keys()
+        .find(|name| next(&graph, name).is_none())
+        .cloned()
+    {
+        graph.remove(&leaf);
+    }
+    // Without leaves, any walk ends in a cycle.
+    let mut walk = vec![graph.keys().next()?.clone()];
+    loop {
+        let to = next(&graph, walk.last()?)?;
+        if let Some(start) = walk.iter().position(|name| *name == to) {
+            return Some(format!("{} -> {to}", walk[start..].join(" -> ")));
+        }
+        walk.push(to);
+    }
+}
+
+#[test]
+fn top_level_modules_have_no_import_cycle() {
+    let src = repository().join("kvd/src");
+    let root = production_code(&fs::read_to_string(src.join("lib.rs")).unwrap());
+    let graph: Graph = children(&root)
+        .filter(|name| *name != "compat")
+        .map(|name| (name.to_owned(), imports_below(&src.join(name), 1)))
+        .collect();
+    assert!(graph["server"].contains("node"), "{graph:#?}");
+    assert_eq!(find_cycle(graph), None);
+}
+
+#[test]
+fn the_scan_finds_every_form_of_import_and_a_cycle() {
+    let source = "\
+// crate::comment
+use crate::{b::{x, y}, c};
+#[cfg(test)]
+mod tests {
+    use crate::test_only;
+}
+fn f() { super::super::d::f(super::sibling::X, crate::e::Y) }
+";
+    let found = imports(&production_code(source), 2);
+    assert_eq!(Vec::from_iter(&found), ["b", "c", "d", "e"]);
+    let graph = [
+        ("a".to_owned(), found),
+        ("d".to_owned(), imports("use crate::a;", 1)),
+    ];
+    assert_eq!(find_cycle(graph.into()).as_deref(), Some("a -> d -> a"));
+}
