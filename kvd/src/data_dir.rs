@@ -168,13 +168,25 @@ pub struct Birth {
 }
 
 impl DataDir {
+    /// Whether `path` is a node's data directory.
+    pub fn exists(path: &Path) -> bool {
+        path.join("NODE").exists()
+    }
+
+    /// The name of the engine that a data directory records, read without taking its lock.
+    pub fn backend_of(path: &Path) -> Option<String> {
+        let file = path.join("NODE");
+        let identity = read_identity(&file, &fs::read(&file).ok()?).ok()?;
+        Some(identity.backend)
+    }
+
     /// Locks the directory, creating it where it is absent, and notes the start durably.
     ///
     /// # Errors
     ///
     /// See [`DataDirError`].
     pub fn open(path: &Path, birth: &Birth, random: &Random) -> Result<Self, DataDirError> {
-        if !path.join("NODE").exists() {
+        if !Self::exists(path) {
             make_named(path)?;
         }
         crash_point!("dir_made");
@@ -266,7 +278,7 @@ impl DataDir {
     /// See [`DataDirError`].
     pub fn create(path: &Path, birth: &Birth, random: &Random) -> Result<Self, DataDirError> {
         make_named(path)?;
-        let is_empty = fs::read_dir(path).map_err(at(path))?.next().is_none();
+        let is_empty = is_unused(path).map_err(at(path))?;
         // Or what an earlier attempt has left whose engine refused to be opened.
         let file = path.join("NODE");
         let begun = || fs::read(&file).is_ok_and(|bytes| is_rebuilding(&file, &bytes));
@@ -498,6 +510,32 @@ impl DataDir {
     }
 }
 
+/// Whether a directory is empty, apart from the entries of a fresh volume and the files that kvd
+/// creates before `NODE`.
+///
+/// # Errors
+///
+/// The directory cannot be read.
+pub fn is_unused(path: &Path) -> io::Result<bool> {
+    const VOLUME_ENTRIES: [&str; 7] = [
+        "lost+found",
+        ".snapshot",
+        ".snapshots",
+        ".zfs",
+        ".trashcan",
+        "aquota.user",
+        "aquota.group",
+    ];
+    let leftovers = [path.join("LOCK"), unfinished(&path.join("NODE"))];
+    for entry in fs::read_dir(path)? {
+        let entry = entry?.path();
+        if !leftovers.contains(&entry) && !VOLUME_ENTRIES.iter().any(|name| entry.ends_with(name)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 /// Whether neither an engine nor a log has ever been in a directory.
 fn is_bare(path: &Path) -> bool {
     let is_empty = |sub| fs::read_dir(path.join(sub)).is_ok_and(|mut files| files.next().is_none());
@@ -519,11 +557,7 @@ fn takes_copy_of(path: &Path, node: &Identity) -> Result<(), DataDirError> {
             }
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let mut others = fs::read_dir(path)
-                .map_err(at(path))?
-                .map(|entry| entry.map(|entry| entry.path()));
-            let made_before_it = [path.join("LOCK"), unfinished(&file)];
-            if others.all(|other| other.is_ok_and(|other| made_before_it.contains(&other))) {
+            if is_unused(path).map_err(at(path))? {
                 return Ok(());
             }
         }

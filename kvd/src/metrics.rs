@@ -11,6 +11,14 @@ use crate::command::{self, Spec};
 use crate::keyspace::Lookups;
 use crate::timing::{Timing, percentile};
 
+/// Log lines that this process could not write.
+pub(crate) static LOG_LINES_DROPPED: AtomicU64 = AtomicU64::new(0);
+
+/// Counts a lost log line, for INFO's `log_lines_dropped`.
+pub fn count_dropped_log_line() {
+    LOG_LINES_DROPPED.fetch_add(1, Relaxed);
+}
+
 /// The statistics of one command.
 #[derive(Debug, Default)]
 struct CommandStat {

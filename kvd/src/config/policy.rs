@@ -1,8 +1,20 @@
-//! Settings that the node and the server share: read level, redirection and size limits.
+//! Value types that several modules share: read level, redirection, log level and size limits.
 
-use crate::keyspace;
+use std::ops::RangeInclusive;
 
-/// How fresh a read is.
+use clap::ValueEnum;
+use serde::Deserialize;
+
+use crate::keyspace::{self, KEY_BYTES_MAX};
+use crate::storage;
+
+/// The range of `--max-entry-bytes`.
+pub(super) const ENTRY_BYTES: RangeInclusive<usize> = 1 << 10..=512 << 20;
+
+/// Room in an entry beside the largest value: the command's other arguments and the framing.
+const ENTRY_ROOM_BYTES: usize = 1 << 20;
+
+/// The consistency of a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadLevel {
     /// Sees every write that was acknowledged before the read began.
@@ -11,15 +23,43 @@ pub enum ReadLevel {
     Local,
 }
 
-/// What a node does with a write that another one must lead.
+/// How a follower handles a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedirectMode {
-    /// `MOVED` for connections that know of clusters, forwarding for the others.
+    /// `MOVED` for cluster-aware clients, forwarding for the others.
     Auto,
     /// Always forward.
     Forward,
     /// Always `MOVED`.
     Redirect,
+}
+
+/// The clients that may use DEBUG.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DebugCommand {
+    /// Nobody
+    No,
+    /// Every client
+    Yes,
+    /// Clients that connect over loopback
+    Local,
+}
+
+/// The minimum severity of log lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogLevel {
+    /// Corruption, data loss and unavailability
+    Error,
+    /// Unexpected conditions that the node survived
+    Warn,
+    /// Normal operational events
+    Info,
+    /// Details for troubleshooting
+    Debug,
+    /// Everything
+    Trace,
 }
 
 /// Sizes that are checked before a command enters the log, in bytes.
@@ -29,16 +69,42 @@ pub struct ConfigLimits {
     pub key_bytes_max: usize,
     /// Longest value.
     pub value_bytes_max: usize,
-    /// Largest group of commands.
+    /// Largest command batch.
     pub group_bytes_max: usize,
 }
 
 impl ConfigLimits {
-    /// Those of keys and values, as commands know them.
+    /// The limits that follow from `--max-entry-bytes`.
+    pub(super) fn for_entry_bytes(entry_bytes: usize) -> ConfigLimits {
+        ConfigLimits {
+            key_bytes_max: KEY_BYTES_MAX.min(entry_bytes),
+            value_bytes_max: entry_bytes,
+            group_bytes_max: entry_bytes + ENTRY_ROOM_BYTES,
+        }
+    }
+
+    /// The key and value limits, as the keyspace takes them.
     pub fn keyspace(&self) -> keyspace::Limits {
         keyspace::Limits {
             key_bytes_max: self.key_bytes_max as u64,
             value_bytes_max: self.value_bytes_max as u64,
         }
     }
+}
+
+/// The largest `--max-entry-bytes` that an engine with these limits supports.
+///
+/// # Errors
+///
+/// One of the engine's limits is too low even for the minimum.
+pub fn entry_bytes_within(engine: &storage::Limits) -> Result<usize, keyspace::Misfit> {
+    ConfigLimits::for_entry_bytes(*ENTRY_BYTES.start())
+        .keyspace()
+        .fit(engine)?;
+    let within = keyspace::Limits::within(engine);
+    let mut entry = within.value_bytes_max;
+    if within.key_bytes_max < KEY_BYTES_MAX as u64 {
+        entry = entry.min(within.key_bytes_max);
+    }
+    Ok(entry.min(*ENTRY_BYTES.end() as u64) as usize)
 }

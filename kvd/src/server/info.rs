@@ -241,6 +241,8 @@ impl<S: Service> Connection<S> {
             put(&mut out, "tracking_total_items", noted.items as u64);
             put(&mut out, "tracking_total_prefixes", noted.prefixes as u64);
             put(&mut out, "total_error_replies", metrics.error_total());
+            let dropped = crate::metrics::LOG_LINES_DROPPED.load(Relaxed);
+            put(&mut out, "log_lines_dropped", dropped);
         }
         if wanted("replication") {
             begin(&mut out, "Replication");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::cluster;
 use crate::command::REPLY_BYTES_MAX;
-use crate::config::{self, DebugCommand};
+use crate::config::{DebugCommand, NodeConfig, Values};
 use crate::node::{ReadLevel, RedirectMode};
 use crate::push::{Events, INBOX_BYTES_MAX};
 use crate::resp::{Reply, number};
@@ -61,24 +61,59 @@ impl ServerSettings {
 
 impl Default for ServerSettings {
     fn default() -> Self {
+        Self::from_values(&Values::default())
+    }
+}
+
+impl From<&NodeConfig> for ServerSettings {
+    fn from(node: &NodeConfig) -> Self {
+        let config = node.config.clone();
         ServerSettings {
-            clients_max: 10_000,
-            password: None,
-            protected_mode: true,
-            cluster_enabled: true,
-            debug_command: DebugCommand::Local,
-            addr: config::ADDR.to_owned(),
-            directory: config::DIRECTORY.into(),
-            events: Events::default(),
-            read_level: ReadLevel::Linearizable,
-            follower_writes: RedirectMode::Auto,
-            hold: Duration::from_secs(5),
-            idle_timeout: Duration::ZERO,
-            slower_than: Some(Duration::from_millis(10)),
-            slow_log_max: 128,
-            spike: Duration::ZERO,
+            clients_max: config.maxclients,
+            password: config.requirepass,
+            protected_mode: config.protected_mode,
+            cluster_enabled: config.cluster_enabled,
+            debug_command: config.enable_debug_command,
+            addr: config.addr,
+            directory: std::path::absolute(&config.directory).unwrap_or(config.directory),
+            events: config.events,
+            read_level: config.read_level,
+            follower_writes: config.follower_writes,
+            hold: config.hold,
+            idle_timeout: config.timeout,
+            ..Self::from_values(&node.values)
         }
     }
+}
+
+/// Defines the conversions between [`ServerSettings`] and the settings table's [`Values`].
+macro_rules! mirror {
+    ($($field:ident: $setting:ident,)+) => {
+        impl ServerSettings {
+            fn from_values(values: &Values) -> Self {
+                let values = values.clone();
+                ServerSettings { $($field: values.$setting,)+ }
+            }
+        }
+    };
+}
+
+mirror! {
+    clients_max: maxclients,
+    password: requirepass,
+    protected_mode: protected_mode,
+    cluster_enabled: cluster_enabled,
+    debug_command: enable_debug_command,
+    addr: addr,
+    directory: directory,
+    events: notify_keyspace_events,
+    read_level: read_level,
+    follower_writes: follower_writes,
+    hold: hold,
+    idle_timeout: timeout,
+    slower_than: slowlog_log_slower_than,
+    slow_log_max: slowlog_max_len,
+    spike: latency_monitor_threshold,
 }
 
 /// What CONFIG GET knows, in the order of names.

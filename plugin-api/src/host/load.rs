@@ -163,6 +163,27 @@ impl Plugin {
         })
     }
 
+    /// Wraps an engine that is linked into this process in the same interface as a library's.
+    /// [`path`](Self::path) returns `label`. Each call leaks a few hundred bytes.
+    pub fn linked<B: Backend>(label: &Path) -> Self {
+        let text = |text: &str| text.trim_end_matches('\0').to_owned();
+        Plugin {
+            path: label.to_owned(),
+            manifest: Manifest {
+                api_version: manifest::API_VERSION,
+                debug: manifest::flags() & manifest::FLAG_DEBUG != 0,
+                is_c: false,
+                name: text(B::NAME),
+                version: text(B::VERSION),
+                plugin_api: text(manifest::PLUGIN_API),
+                rustc: text(manifest::RUSTC),
+                target: text(manifest::TARGET),
+                about: text(B::ABOUT),
+            },
+            root: Root::Rust(v1::plugin::<B>()),
+        }
+    }
+
     /// Where it was loaded from.
     pub fn path(&self) -> &Path {
         &self.path

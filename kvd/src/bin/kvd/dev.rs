@@ -2,20 +2,22 @@
 //! others; each line of a node's log carries its name.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::Path;
+use std::io::{BufRead as _, BufReader};
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
-use kvd::config::DevFlags;
+use kvd::data_dir::DataDir;
 use kvd::exit;
 use kvd::resp::Reply;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::Failed;
 use crate::client::Client;
+use crate::line_queue::LineQueue;
 use crate::signals::StopSignals;
+use crate::{Failed, bare_words, logging};
 
 /// How long a node may take to answer for the first time.
 const START_TIME: Duration = Duration::from_secs(30);
@@ -24,10 +26,12 @@ const START_TIME: Duration = Duration::from_secs(30);
 const ANSWER_TIME: Duration = Duration::from_secs(90);
 
 /// What the environment may say of a single node, and what would keep these from being one cluster.
-const OF_ONE_NODE: [&str; 8] = [
+const NOT_INHERITED: [&str; 10] = [
     "KVD_ANNOUNCE_ADDR",
     "KVD_ANNOUNCE_RAFT_ADDR",
+    "KVD_BACKEND",
     "KVD_CONFIG",
+    "KVD_FORCE_BOOTSTRAP",
     "KVD_INITIAL_MEMBERS",
     "KVD_JOIN",
     "KVD_NAME",
@@ -35,11 +39,33 @@ const OF_ONE_NODE: [&str; 8] = [
     "KVD_REQUIREPASS",
 ];
 
-/// Prints a line. The nodes go on where nobody reads it.
-macro_rules! tell {
-    ($($text:tt)*) => {
-        drop(writeln!(std::io::stdout(), $($text)*))
+/// Queues a line for standard output.
+macro_rules! print_line {
+    ($out:expr, $($text:tt)*) => {
+        $out.push((format!($($text)*) + "\n").into_bytes())
     };
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct DevFlags {
+    /// Number of nodes
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
+    nodes: u16,
+    /// Client port of the first node; the others use the following ports
+    #[arg(long, default_value_t = 6379)]
+    port: u16,
+    /// Raft port of the first node; the others use the following ports
+    #[arg(long, default_value_t = 19000)]
+    raft_port: u16,
+    /// Storage engine of all nodes [default: the engine that wrote their data, or redb]
+    #[arg(long, value_name = "NAME_OR_PATH")]
+    backend: Option<String>,
+    /// Parent of the nodes' data directories
+    #[arg(default_value = "./kvd-dev")]
+    directory: PathBuf,
+    /// Same as the DIRECTORY argument
+    #[arg(long, value_name = "DIRECTORY", conflicts_with = "directory")]
+    dir: Option<PathBuf>,
 }
 
 #[derive(Clone)]
@@ -51,19 +77,27 @@ struct Node {
 
 /// Runs the cluster until a signal.
 pub(crate) fn run(flags: &DevFlags) -> Result<(), Failed> {
+    if !DataDir::exists(&flags.directory.join("node0")) {
+        bare_words::check_directory(&flags.directory)?;
+    }
+    logging::detach_stderr().map_err(Failed::no_thread)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failed::new(exit::PANIC, format!("no runtime: {error}")))?;
-    runtime.block_on(serve(flags))
+        .map_err(Failed::no_thread)?;
+    let notice = |lines| format!("dev   | {lines} lines were dropped: the output was blocked\n");
+    let out = LineQueue::start(std::io::stdout(), || {}, notice).map_err(Failed::no_thread)?;
+    let result = runtime.block_on(serve(flags, &out));
+    out.flush();
+    result
 }
 
-async fn serve(flags: &DevFlags) -> Result<(), Failed> {
+async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     let nodes = nodes_of(flags)?;
     let mut stop_signals = StopSignals::new()?;
     let mut children = BTreeMap::new();
     for node in &nodes {
-        children.insert(node.name.clone(), start(node, flags)?);
+        children.insert(node.name.clone(), start(node, flags, out.clone())?);
     }
     let pids = { nodes.iter() }
         .map(|node| children[&node.name].id())
@@ -99,12 +133,16 @@ async fn serve(flags: &DevFlags) -> Result<(), Failed> {
         return Err(failed);
     }
     let ports: Vec<String> = nodes.iter().map(|node| node.port.to_string()).collect();
-    tell!(
+    print_line!(
+        out,
         "dev   | a cluster of {} serves on ports {}",
         nodes.len(),
         ports.join(", ")
     );
-    tell!("dev   | Ctrl-C stops it; a node that is killed can be started again by hand");
+    print_line!(
+        out,
+        "dev   | Ctrl-C stops it; a node that is killed can be started again by hand"
+    );
     let mut look = tokio::time::interval(Duration::from_millis(500));
     loop {
         tokio::select! {
@@ -112,13 +150,13 @@ async fn serve(flags: &DevFlags) -> Result<(), Failed> {
             _ = look.tick() => {
                 children.retain(|name, child| match child.try_wait() {
                     Ok(Some(status)) => {
-                        tell!("{name} | ended with {status}; the others go on");
+                        print_line!(out, "{name} | ended with {status}; the others go on");
                         false
                     }
                     _ => true,
                 });
                 if children.is_empty() {
-                    tell!("dev   | no node is left");
+                    print_line!(out, "dev   | no node is left");
                     break;
                 }
             }
@@ -148,18 +186,18 @@ fn nodes_of(flags: &DevFlags) -> Result<Vec<Node>, Failed> {
         .collect()
 }
 
-fn start(node: &Node, flags: &DevFlags) -> Result<Child, Failed> {
+fn start(node: &Node, flags: &DevFlags, out: Arc<LineQueue>) -> Result<Child, Failed> {
     let exe = std::env::current_exe()
         .map_err(|error| Failed::new(exit::PANIC, format!("own executable: {error}")))?;
-    let directory: &Path = &flags.directory;
+    let directory = flags.dir.as_ref().unwrap_or(&flags.directory);
     let mut command = Command::new(exe);
-    for setting in OF_ONE_NODE {
+    for setting in NOT_INHERITED {
         command.env_remove(setting);
     }
     let mut child = command
         .args(["--addr", &format!("localhost:{}", node.port)])
         .args(["--raft-addr", &format!("localhost:{}", node.raft_port)])
-        .args(["--backend", &flags.backend])
+        .args(flags.backend.iter().flat_map(|name| ["--backend", name]))
         .arg(directory.join(&node.name))
         .stdin(Stdio::null())
         .stderr(Stdio::piped())
@@ -173,7 +211,7 @@ fn start(node: &Node, flags: &DevFlags) -> Result<Child, Failed> {
     )]
     std::thread::spawn(move || {
         for line in lines.lines().map_while(Result::ok) {
-            tell!("{name} | {line}");
+            print_line!(out, "{name} | {line}");
         }
     });
     Ok(child)

@@ -1,20 +1,26 @@
-//! Parses arguments, starts a node, runs it until a signal, returns an exit code.
+//! The `kvd` executable: runs a node or a subcommand, and turns failures into exit codes.
 
 mod allocator;
+mod bare_words;
+mod cli;
 mod client;
 mod dev;
+mod line_queue;
+mod logging;
 mod maintenance;
 mod output;
 mod plugin;
 mod run;
+mod secret;
 mod signals;
 
-use clap::Parser as _;
-use clap::error::ErrorKind;
-use kvd::config::{Cli, Command, Config, rewrite_arguments};
+use std::path::Path;
+
 use kvd::exit;
 
-/// A start or a command that failed: one line, perhaps a hint, and an exit code.
+use self::cli::{Command, Invocation};
+
+/// A failed start or subcommand: an exit code, a one-line message and an optional hint.
 pub(crate) struct Failed {
     code: i32,
     message: String,
@@ -30,6 +36,15 @@ impl Failed {
         }
     }
 
+    pub(crate) fn io(path: &Path, error: &std::io::Error) -> Self {
+        Failed::new(exit::IO, format!("{}: {error}", path.display()))
+    }
+
+    /// The system refused a thread or an async runtime.
+    pub(crate) fn no_thread(error: std::io::Error) -> Self {
+        Failed::new(exit::PANIC, format!("cannot start a thread: {error}"))
+    }
+
     pub(crate) fn with_hint(self, hint: Option<&str>) -> Self {
         Failed {
             hint: hint.map(str::to_owned),
@@ -39,46 +54,34 @@ impl Failed {
 }
 
 fn main() {
-    let cli = match Cli::try_parse_from(rewrite_arguments(std::env::args_os())) {
-        Ok(cli) => cli,
-        Err(error) => {
-            let shown = match error.kind() {
-                ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Some(exit::OK),
-                // `kvd plugin` and its like, of which the help says what may follow.
-                ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => Some(exit::USAGE),
-                _ => None,
-            };
-            if let Some(code) = shown {
-                // A closed pipe is the reader's choice.
-                drop(error.print());
-                std::process::exit(code);
-            }
-            let text = error.to_string();
-            // What is missing stands on lines of its own, up to an empty one.
-            let lines = text.lines().take_while(|line| !line.trim().is_empty());
-            let line = lines.map(str::trim).collect::<Vec<_>>().join(" ");
-            eprintln!("kvd: {}", line.trim_start_matches("error: "));
-            eprintln!("     hint: kvd --help");
-            std::process::exit(exit::USAGE);
-        }
+    let result = cli::parse().and_then(|invocation| match invocation {
+        Invocation::Node(node) => run::run(*node),
+        Invocation::Command(command) => execute(*command),
+    });
+    let Err(Failed {
+        code,
+        message,
+        hint,
+    }) = result
+    else {
+        logging::exit_with(exit::OK, || {});
     };
-    let done = match cli.command {
-        None => Config::new(cli.run)
-            .map_err(|error| Failed::new(exit::USAGE, error))
-            .and_then(run::run),
-        Some(Command::Dev(flags)) => dev::run(&flags),
-        Some(Command::Snapshot(command)) => maintenance::snapshot(command),
-        Some(Command::Backend(command)) => maintenance::backend(command),
-        Some(Command::Recover(flags)) => maintenance::recover(&flags),
-        Some(Command::Log(command)) => maintenance::log(command),
-        Some(Command::Data(command)) => maintenance::data(command),
-        Some(Command::Plugin(command)) => plugin::command(command),
-    };
-    if let Err(failed) = done {
-        eprintln!("kvd: {}", failed.message);
-        if let Some(hint) = failed.hint {
-            eprintln!("     hint: {hint}");
-        }
-        std::process::exit(failed.code);
+    let hint = hint.map_or(String::new(), |hint| format!("     hint: {hint}\n"));
+    logging::exit_with(code, || logging::print(format!("kvd: {message}\n{hint}")));
+}
+
+fn execute(command: Command) -> Result<(), Failed> {
+    match command {
+        Command::Dev(flags) => dev::run(&flags)?,
+        Command::Plugin(command) => plugin::command(command)?,
+        Command::Backend(command) => maintenance::backend(command)?,
+        Command::Snapshot(command) => maintenance::snapshot(command)?,
+        Command::Recover(flags) => maintenance::recover(&flags)?,
+        Command::Log(command) => maintenance::log(command)?,
+        Command::Data(command) => maintenance::data(command)?,
+        Command::Completions { shell } => cli::completions(shell),
+        Command::Man { to } => cli::man(to.as_deref())?,
+        Command::Version => output::say!("kvd {}", env!("CARGO_PKG_VERSION")),
     }
+    Ok(())
 }

@@ -3,25 +3,22 @@
 use std::io;
 use std::net::ToSocketAddrs as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kvd::config::{self, Config, LogLevel};
+use kvd::config::NodeConfig;
 use kvd::data_dir::{Birth, DataDir, DataDirError};
-use kvd::env::SystemClock;
-use kvd::env::Tcp;
-use kvd::env::{Env, Listener, Net as _, NodeScope, Random, Threads};
+use kvd::env::{Env, Listener, Net as _, NodeScope, Random, SystemClock, Tcp, Threads};
 use kvd::exit;
 use kvd::node::{Node, Parts, Settings, StartError};
 use kvd::raft::log::LogStore;
-use kvd::raft::transport::{Auth, NoAuth, Secret};
+use kvd::raft::transport::Auth;
 use kvd::server::{self, Server, ServerSettings};
 use kvd::storage::Calls;
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::time::Instant;
 
 use crate::signals::{StopSignals, heard};
-use crate::{Failed, plugin};
+use crate::{Failed, logging, plugin, secret};
 
 /// How long connections have to take their last answers when the node stops.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
@@ -30,19 +27,22 @@ const DRAIN_TIME: Duration = Duration::from_secs(5);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a node.
-pub(crate) fn run(config: Config) -> Result<(), Failed> {
-    start_logging(config.log_level);
-    end_on_panic();
+pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
+    let config = &node_config.config;
+    logging::start(config.log_level).map_err(Failed::no_thread)?;
+    for warning in &node_config.warnings {
+        tracing::warn!("{warning}");
+    }
     raise_file_limit(config.maxclients);
-    let auth = auth_of(&config)?;
+    let auth = secret::peer_auth(config)?;
     let io_runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("kvd-io")
         .enable_all()
         .build()
-        .map_err(|error| Failed::new(exit::PANIC, format!("no runtime: {error}")))?;
+        .map_err(Failed::no_thread)?;
     let raft_runtime = raft_runtime()?;
     let served = io_runtime.block_on(serve(
-        config,
+        node_config,
         auth,
         io_runtime.handle().clone(),
         raft_runtime,
@@ -53,7 +53,7 @@ pub(crate) fn run(config: Config) -> Result<(), Failed> {
 }
 
 async fn serve(
-    config: Config,
+    mut node_config: NodeConfig,
     auth: Arc<dyn Auth>,
     io_runtime: tokio::runtime::Handle,
     raft_runtime: tokio::runtime::Handle,
@@ -64,6 +64,13 @@ async fn serve(
         clock: Arc::new(SystemClock),
         random: Random::from_os(),
     };
+    if !node_config.is_set("backend")
+        && let Some(backend) = DataDir::backend_of(&node_config.config.directory)
+    {
+        plugin::find_recorded(&backend, "--backend")?;
+        node_config.config.backend = backend;
+    }
+    let config = &node_config.config;
     let plugin = plugin::load_for(&config.backend, &config.limits.keyspace())?;
     let description = plugin.describe();
     let birth = Birth {
@@ -72,18 +79,26 @@ async fn serve(
         found: config.bootstrap,
     };
     // Addresses first: a second process on this machine is told of the port, not of the lock.
-    let clients = bind(&config.addr).await?;
-    let mut peers = bind(&config.raft_addr).await?;
+    let clients = bind(&config.addr, "--addr or --port").await?;
+    let mut peers = bind(&config.raft_addr, "--raft-addr").await?;
     let dir = DataDir::open(&config.directory, &birth, &env.random).map_err(data_dir_failed)?;
+    let name = dir.identity().name.clone();
+    if node_config.is_set("name") && name != config.name {
+        tracing::warn!(
+            "--name {} is ignored: the data directory belongs to the node '{name}'",
+            config.name
+        );
+    }
     let calls = Arc::<Calls>::default();
     kvd::env::spawn(plugin::watch(description.name.clone(), calls.clone()));
-    let open_engine = plugin::opener(plugin, config.backend_options.clone(), calls);
+    let open_engine = plugin::opener(plugin.clone(), config.backend_options.clone(), calls);
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         pid = std::process::id(),
         node = %format!("{:016x}", dir.identity().node),
-        name = %dir.identity().name,
+        %name,
         backend = %format!("{} {}", description.name, description.version),
+        backend_file = %plugin.path().display(),
         addr = %config.addr,
         raft_addr = %config.raft_addr,
         directory = %config.directory.display(),
@@ -112,41 +127,22 @@ async fn serve(
         open_log: Arc::new(LogStore::open),
         auth,
         fatal: Arc::new(|code, reason| {
-            static SAID: AtomicBool = AtomicBool::new(false);
-            // One failure makes others; the first one is the reason.
-            if !SAID.swap(true, Ordering::SeqCst) {
-                // Nobody else gets a word in between this line and the end: it would be about what
-                // follows from the failure, and look like another.
-                let _last_word = std::io::stderr().lock();
-                if code == exit::CONFIG {
-                    tracing::error!(%reason, "kvd cannot go on, nor could it after a restart");
-                } else {
-                    let then = "a restart finds what reached the disk";
-                    tracing::error!(%reason, "kvd cannot go on; {then}");
+            logging::exit_with(code, || match code {
+                exit::CONFIG => {
+                    tracing::error!(%reason, "kvd cannot go on, nor could it after a restart")
                 }
-                std::process::exit(code);
-            }
+                _ => {
+                    tracing::error!(%reason, "kvd cannot go on; a restart finds what reached the disk")
+                }
+            })
         }),
     };
     // `localhost` may be two addresses; peers need only one of them.
-    let node = Node::start_tuned(parts, config::Tuning::default(), peers.remove(0))
+    let node = Node::start_tuned(parts, node_config.tuning.clone(), peers.remove(0))
         .await
         .map_err(start_failed)?;
-    let settings = ServerSettings {
-        clients_max: config.maxclients,
-        password: config.requirepass.clone(),
-        protected_mode: config.protected_mode,
-        cluster_enabled: config.cluster_enabled,
-        debug_command: config.enable_debug_command,
-        events: config.events,
-        addr: config.addr.clone(),
-        directory: std::path::absolute(&config.directory).unwrap_or(config.directory),
-        read_level: config.read_level,
-        follower_writes: config.follower_writes,
-        hold: config.hold,
-        idle_timeout: config.timeout,
-        ..ServerSettings::default()
-    };
+    node_config.config.name = name;
+    let settings = ServerSettings::from(&node_config);
     let server = Server::new(node.clone(), settings, env);
     // Whoever has had a reply may stop the node.
     let (stop, hangup) = (StopSignals::new()?, heard(SignalKind::hangup())?);
@@ -200,17 +196,20 @@ async fn until_told(node: &Node, mut stop: StopSignals, mut hangup: Signal) {
         loop {
             stop.recv().await;
             if told.elapsed() >= ONE_SIGNAL {
-                eprintln!("kvd: stopped at once by a second signal");
-                std::process::exit(exit::OK);
+                logging::exit_with(exit::OK, || {
+                    logging::print("kvd: stopped immediately by a second signal\n")
+                });
             }
         }
     });
 }
 
 /// Binds every address of `addr`; a name may have several, and one is enough.
-async fn bind(addr: &str) -> Result<Vec<Box<dyn Listener>>, Failed> {
-    let failed =
-        |error: &dyn std::fmt::Display| Failed::new(exit::ADDRESS, format!("{addr}: {error}"));
+async fn bind(addr: &str, flag: &str) -> Result<Vec<Box<dyn Listener>>, Failed> {
+    let hint = format!("{flag} sets this address");
+    let failed = |error: &dyn std::fmt::Display| {
+        Failed::new(exit::ADDRESS, format!("{addr}: {error}")).with_hint(Some(&hint))
+    };
     let mut addresses: Vec<_> = addr
         .to_socket_addrs()
         .map_err(|error| failed(&error))?
@@ -240,11 +239,10 @@ async fn bind(addr: &str) -> Result<Vec<Box<dyn Listener>>, Failed> {
 
 /// One thread for Raft alone: nothing on it blocks, and nothing else delays it.
 fn raft_runtime() -> Result<tokio::runtime::Handle, Failed> {
-    let failed = |error: io::Error| Failed::new(exit::PANIC, format!("no runtime: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(failed)?;
+        .map_err(Failed::no_thread)?;
     let handle = runtime.handle().clone();
     #[expect(
         clippy::disallowed_methods,
@@ -258,40 +256,8 @@ fn raft_runtime() -> Result<tokio::runtime::Handle, Failed> {
             drop(base2histogram::Histogram::<()>::new());
             runtime.block_on(std::future::pending::<()>());
         })
-        .map_err(failed)?;
+        .map_err(Failed::no_thread)?;
     Ok(handle)
-}
-
-fn auth_of(config: &Config) -> Result<Arc<dyn Auth>, Failed> {
-    if let Some(path) = &config.cluster_secret_file {
-        let secret = std::fs::read(path).map_err(|error| {
-            Failed::new(
-                exit::CONFIG,
-                format!("cluster secret {}: {error}", path.display()),
-            )
-        })?;
-        let secret = secret.trim_ascii();
-        if secret.len() < 16 {
-            return Err(Failed::new(
-                exit::CONFIG,
-                format!("cluster secret {}: shorter than 16 bytes", path.display()),
-            ));
-        }
-        return Ok(Arc::new(Secret::new(secret, Random::from_os())));
-    }
-    if !config::is_loopback(&config.raft_addr) && !config.insecure_raft {
-        return Err(Failed::new(
-            exit::USAGE,
-            format!(
-                "raft-addr {} can be reached from elsewhere, and there is no cluster secret",
-                config.raft_addr
-            ),
-        )
-        .with_hint(Some(
-            "--cluster-secret-file FILE, or --insecure-raft where only members reach the port",
-        )));
-    }
-    Ok(Arc::new(NoAuth))
 }
 
 pub(crate) fn data_dir_failed(error: DataDirError) -> Failed {
@@ -352,77 +318,5 @@ fn raise_file_limit(maxclients: usize) {
             wanted,
             "the limit on open files is too low for maxclients"
         );
-    }
-}
-
-fn start_logging(level: LogLevel) {
-    let level = match level {
-        LogLevel::Error => tracing::Level::ERROR,
-        LogLevel::Warn => tracing::Level::WARN,
-        LogLevel::Info => tracing::Level::INFO,
-        LogLevel::Debug => tracing::Level::DEBUG,
-        LogLevel::Trace => tracing::Level::TRACE,
-    };
-    use std::io::IsTerminal as _;
-    use tracing_subscriber::layer::SubscriberExt as _;
-    use tracing_subscriber::util::SubscriberInitExt as _;
-    tracing_subscriber::registry()
-        .with(
-            tracing_subscriber::fmt::layer()
-                .with_writer(io::stderr)
-                .with_target(false)
-                .with_ansi(io::stderr().is_terminal()),
-        )
-        .with(targets(level))
-        .init();
-}
-
-/// Whose lines are shown from which level on.
-fn targets(level: tracing::Level) -> tracing_subscriber::filter::Targets {
-    use tracing::Level;
-    use tracing_subscriber::filter::LevelFilter;
-    let (libraries, engines) = match level {
-        Level::DEBUG | Level::TRACE => (LevelFilter::from_level(level), level),
-        _ => (LevelFilter::OFF, level.min(Level::WARN)),
-    };
-    tracing_subscriber::filter::Targets::new()
-        .with_default(level)
-        // Raft's own lines are for those who debug Raft; kvd says what an operator acts on.
-        .with_target("openraft", level.min(Level::ERROR))
-        // What these find comes back as a result, of which kvd says one line.
-        .with_target("raft_log", libraries)
-        .with_target("chunked_wal", libraries)
-        // fjall's tree, which tells of each batch that it has taken.
-        .with_target("plugin::lsm_tree", engines)
-}
-
-/// A panic in any thread or task of kvd's own ends the process: a server whose Raft task has died
-/// must not look alive.
-fn end_on_panic() {
-    static ONCE: AtomicBool = AtomicBool::new(false);
-    std::panic::set_hook(Box::new(|info| {
-        if kvd::command::panic_is_contained() {
-            return;
-        }
-        if !ONCE.swap(true, Ordering::SeqCst) {
-            eprintln!("kvd: a bug: {info}");
-            std::process::exit(exit::PANIC);
-        }
-    }));
-}
-
-#[cfg(test)]
-mod tests {
-    use tracing::Level;
-
-    use super::targets;
-
-    #[test]
-    fn what_an_engine_does_with_each_batch_is_shown_to_those_who_debug() {
-        let batch = "plugin::lsm_tree::tree::ingest";
-        assert!(!targets(Level::INFO).would_enable(batch, &Level::INFO));
-        assert!(targets(Level::INFO).would_enable(batch, &Level::WARN));
-        assert!(targets(Level::INFO).would_enable("plugin::mine", &Level::INFO));
-        assert!(targets(Level::DEBUG).would_enable(batch, &Level::DEBUG));
     }
 }

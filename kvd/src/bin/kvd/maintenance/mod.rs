@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kvd::config::{Config, DataCommand, EngineFlags, RecoverFlags, SnapshotCommand, default_name};
+use kvd::config::{Config, EngineFlags, RecoverFlags, SnapshotCommand, default_name};
 use kvd::data_dir::{Birth, DataDir, DataDirError};
 use kvd::env::Random;
 use kvd::exit;
@@ -22,6 +22,7 @@ use kvd::resp::Reply;
 
 pub(crate) use self::backend::backend;
 pub(crate) use self::log::log;
+use crate::cli::DataCommand;
 use crate::client::Client;
 use crate::output::say;
 use crate::run::data_dir_failed;
@@ -79,15 +80,7 @@ fn engine(flags: &EngineFlags, written_by: Option<&str>) -> Result<Engine, Faile
 fn engine_of(flags: &EngineFlags, flag: &str, directory: &Path) -> Result<Engine, Failed> {
     let dir = DataDir::open_stopped(directory).map_err(data_dir_failed)?;
     if flags.backend.is_none() {
-        // The directory knows its engine's name, and not the path that a node may have been given.
-        plugin::find(&dir.identity().backend).map_err(|lost| {
-            let given = format!("{flag} FILE_OR_FOLDER says where it is");
-            let hint = match &lost.hint {
-                Some(hint) => format!("{given}; {hint}"),
-                None => given,
-            };
-            lost.with_hint(Some(&hint))
-        })?;
+        plugin::find_recorded(&dir.identity().backend, flag)?;
     }
     let engine = engine(flags, Some(&dir.identity().backend))?;
     if engine.name != dir.identity().backend {

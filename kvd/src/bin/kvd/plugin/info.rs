@@ -6,19 +6,26 @@ use kvd_plugin_api::Limits;
 use kvd_plugin_api::host::{self, Description, LoadError, Manifest, Places, Plugin};
 use serde_json::{Value, json};
 
-use super::{find, refused};
+use super::{built_in, find, load_file, refused};
 use crate::Failed;
 use crate::output::say;
 
 /// `kvd plugin list`.
 pub(super) fn list(json: bool) -> Result<(), Failed> {
-    let found = host::found(&Places::of_process());
-    if found.is_empty() && !json {
-        say!("no plugins; they are looked for in KVD_PLUGIN_PATH and beside the executable");
+    let mut found = host::found(&Places::of_process());
+    if !found.iter().any(|found| found.name == built_in::NAME) {
+        found.push(host::Found {
+            name: built_in::NAME.to_owned(),
+            path: built_in::PATH.into(),
+            hidden_by: None,
+        });
     }
     for found in found {
-        let manifest = host::peek_manifest(&found.path);
-        let loaded = Plugin::load(&found.path);
+        let loaded = load_file(&found.path);
+        let manifest = match &loaded {
+            Ok(plugin) => Ok(plugin.manifest().clone()),
+            Err(_) => host::peek_manifest(&found.path),
+        };
         let warning = manifest.as_ref().ok().and_then(|manifest| {
             // As it stands in the file's name.
             (found.name != manifest.name.replace('-', "_")).then(|| {
@@ -64,7 +71,7 @@ pub(super) fn list(json: bool) -> Result<(), Failed> {
 /// `kvd plugin info`.
 pub(super) fn info(spec: &str, json: bool) -> Result<(), Failed> {
     let path = find(spec)?;
-    let loaded = Plugin::load(&path);
+    let loaded = load_file(&path);
     let manifest = match &loaded {
         Ok(plugin) => Some(plugin.manifest().clone()),
         // The manifest is data, and can be read where nothing can be called.

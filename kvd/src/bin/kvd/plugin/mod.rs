@@ -2,15 +2,19 @@
 
 mod age;
 mod bench;
+pub(crate) mod built_in;
 mod check;
 mod info;
 mod new;
 mod trial;
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd::config::{PluginCommand, entry_bytes_within};
+use kvd::config::{
+    PluginBenchFlags, PluginCheckFlags, PluginNewFlags, PluginTrialFlags, entry_bytes_within,
+};
 use kvd::exit;
 use kvd::keyspace::{Limits, Misfit};
 use kvd::node::OpenEngine;
@@ -27,11 +31,61 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// How often a node looks whether the engine is still in the same call.
 const LOOK: Duration = Duration::from_millis(500);
 
-/// Finds the library that an operator named.
-pub(crate) fn find(spec: &str) -> Result<std::path::PathBuf, Failed> {
-    host::resolve(spec, &Places::of_process()).map_err(|error| {
-        Failed::new(exit::CONFIG, format!("backend '{spec}': {error}")).with_hint(error.hint())
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum PluginCommand {
+    /// List the plugins on the search path
+    List {
+        /// Print one JSON object per plugin
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show a plugin's version, capabilities and options, or why it cannot be loaded
+    Info {
+        /// Plugin name, library or folder
+        plugin: String,
+        /// Print a JSON object
+        #[arg(long)]
+        json: bool,
+    },
+    /// Run the conformance and crash tests against a plugin
+    Check(PluginCheckFlags),
+    /// Benchmark a plugin's engine
+    Bench(PluginBenchFlags),
+    /// Create a plugin crate from a template
+    New(PluginNewFlags),
+    /// Run one test of `check`, as its child process
+    #[command(hide = true)]
+    Trial(PluginTrialFlags),
+}
+
+/// Resolves a plugin's name or path to a library, or to [`built_in::PATH`].
+fn find(spec: &str) -> Result<PathBuf, Failed> {
+    host::resolve(spec, &Places::of_process()).or_else(|error| {
+        if error.is_not_found() && built_in::matches(spec) {
+            return Ok(built_in::PATH.into());
+        }
+        Err(Failed::new(exit::CONFIG, format!("backend '{spec}': {error}")).with_hint(error.hint()))
     })
+}
+
+/// Finds the engine that a data directory records. Only its name is recorded, so a plugin outside
+/// the search path needs `flag`.
+pub(crate) fn find_recorded(name: &str, flag: &str) -> Result<PathBuf, Failed> {
+    find(name).map_err(|failed| {
+        let mut hint = format!(
+            "the data directory needs this engine, and {flag} FILE_OR_FOLDER says where it is"
+        );
+        hint.extend(failed.hint.iter().map(|more| format!("; {more}")));
+        failed.with_hint(Some(&hint))
+    })
+}
+
+/// Loads a path that [`find`] returned.
+fn load_file(library: &Path) -> Result<Plugin, LoadError> {
+    match library == Path::new(built_in::PATH) {
+        true => Ok(built_in::plugin()),
+        false => Plugin::load(library),
+    }
 }
 
 /// Finds and loads it.
@@ -41,7 +95,7 @@ pub(crate) fn load(spec: &str) -> Result<Plugin, Failed> {
         let source = source.display();
         tracing::warn!(backend = spec, %source, "the plugin is older than its source: build it");
     }
-    Plugin::load(&library).map_err(|error| {
+    load_file(&library).map_err(|error| {
         if let Some(details) = error.details() {
             tracing::debug!(backend = spec, details, "the plugin does not fit");
         }
@@ -134,7 +188,7 @@ pub(crate) fn command(command: PluginCommand) -> Result<(), Failed> {
 }
 
 /// A directory for engines, which goes away with the value.
-fn workshop(within: Option<&std::path::Path>) -> Result<tempfile::TempDir, Failed> {
+fn workshop(within: Option<&Path>) -> Result<tempfile::TempDir, Failed> {
     let made = match within {
         Some(dir) => tempfile::tempdir_in(dir),
         None => tempfile::tempdir(),

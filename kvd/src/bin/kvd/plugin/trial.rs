@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 use kvd::config::PluginTrialFlags;
 use kvd::exit;
 use kvd_plugin_api::ErrorKind;
-use kvd_plugin_api::host::Plugin;
 use kvd_plugin_api::testkit::crash::Told;
 use kvd_plugin_api::testkit::history::{Lives, Random};
 use kvd_plugin_api::testkit::{Candidate, Clause, Kit, Outcome, crash};
@@ -51,7 +50,7 @@ pub(super) fn run(flags: &PluginTrialFlags) -> Result<(), Failed> {
 }
 
 fn try_it(flags: &PluginTrialFlags) -> Value {
-    let plugin = match Plugin::load(&flags.file) {
+    let plugin = match super::load_file(&flags.file) {
         Ok(plugin) => plugin,
         Err(error) => return json!({ "refused": error.to_string(), "hint": error.hint() }),
     };

@@ -1,46 +1,46 @@
-//! `kvd backend`: flags of what changes a node's engine.
+//! Arguments of `kvd backend`.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::EngineFlags;
+use super::{EngineFlags, entry_bytes};
 
 /// `kvd backend`.
 #[derive(Debug, Subcommand)]
 pub enum BackendCommand {
-    /// Copy a stopped node to a new directory on another engine; it stays the same node
+    /// Copy a stopped node to a new data directory with another engine, keeping its identity
     Migrate(MigrateFlags),
 }
 
-/// `kvd backend migrate`. Nothing is taken from the environment, which speaks of one engine.
+/// `kvd backend migrate`. The environment is ignored, since it describes only one engine.
 #[derive(Debug, Args)]
 pub struct MigrateFlags {
-    /// The stopped node's directory; it stays as it is
+    /// Data directory of the stopped node; it is left unchanged
     #[arg(long, value_name = "DIRECTORY")]
     pub from: PathBuf,
-    /// The new directory
+    /// Data directory to create; must be absent or empty
     #[arg(long, value_name = "DIRECTORY")]
     pub to: PathBuf,
-    /// The new storage engine: a plugin's name, file or folder
+    /// New storage engine: a plugin's name, library or folder
     #[arg(long, value_name = "NAME_OR_PATH")]
     pub backend: String,
-    /// An option of the new engine; may be repeated (see `kvd plugin info`)
+    /// Option of the new engine; repeatable (see `kvd plugin info`)
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
     pub backend_opt: Vec<String>,
-    /// The old storage engine [default: the one that wrote the directory]
+    /// Old storage engine [default: the engine that wrote the data directory]
     #[arg(long, value_name = "NAME_OR_PATH")]
     pub from_backend: Option<String>,
-    /// An option of the old engine; may be repeated
+    /// Option of the old engine; repeatable
     #[arg(long, value_name = "KEY=VALUE", value_delimiter = ',')]
     pub from_backend_opt: Vec<String>,
-    /// The cluster's --max-entry-bytes [default: 67108864]
-    #[arg(long, value_name = "BYTES")]
+    /// The cluster's --max-entry-bytes [default: 64MiB]
+    #[arg(long, value_name = "SIZE", value_parser = entry_bytes)]
     pub max_entry_bytes: Option<usize>,
 }
 
 impl MigrateFlags {
-    /// How the old directory's engine is opened.
+    /// The flags of the source engine.
     pub fn old_engine(&self) -> EngineFlags {
         EngineFlags {
             backend: self.from_backend.clone(),
@@ -49,7 +49,7 @@ impl MigrateFlags {
         }
     }
 
-    /// How the new one is opened.
+    /// The flags of the destination engine.
     pub fn new_engine(&self) -> EngineFlags {
         EngineFlags {
             backend: Some(self.backend.clone()),

@@ -1,0 +1,173 @@
+//! The command line: subcommands, parsing, and the generated man page and completions.
+
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+
+use clap::error::ErrorKind;
+use clap::{FromArgMatches as _, Subcommand};
+use clap_complete::Shell;
+use kvd::config::{
+    self, BackendCommand, EngineFlags, LogCommand, NodeConfig, RecoverFlags, SnapshotCommand,
+    Sources,
+};
+use kvd::exit;
+
+use crate::dev::DevFlags;
+use crate::plugin::PluginCommand;
+use crate::{Failed, bare_words, output};
+
+const AFTER_HELP: &str = "\
+Without a command, kvd runs a node. Each of its flags --some-name is also the environment variable \
+KVD_SOME_NAME and the key some-name in the --config file. A flag overrides the environment, which \
+overrides the file.
+
+Sizes and durations take units: 64mb, 1GiB, 250ms, 5s, 2h.";
+
+/// A parsed command line.
+pub(crate) enum Invocation {
+    Node(Box<NodeConfig>),
+    Command(Box<Command>),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Run a local cluster for development
+    Dev(DevFlags),
+    /// Install, inspect, test and create storage plugins
+    #[command(subcommand)]
+    Plugin(PluginCommand),
+    /// Migrate a stopped node to another storage engine
+    #[command(subcommand)]
+    Backend(BackendCommand),
+    /// Save, verify and restore backups
+    #[command(subcommand)]
+    Snapshot(SnapshotCommand),
+    /// Force a new cluster from a surviving member after quorum is lost for good
+    Recover(RecoverFlags),
+    /// Inspect, verify and repair the Raft log of a stopped node
+    #[command(subcommand)]
+    Log(LogCommand),
+    /// Maintain the data of a stopped node
+    #[command(subcommand)]
+    Data(DataCommand),
+    /// Print a shell completion script
+    Completions {
+        /// Shell to generate the script for
+        #[arg(ignore_case = true)]
+        shell: Shell,
+    },
+    /// Print the man page
+    Man {
+        /// Write the pages of kvd and all its commands to this directory instead
+        #[arg(long, value_name = "DIRECTORY")]
+        to: Option<PathBuf>,
+    },
+    /// Print the version
+    Version,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DataCommand {
+    /// Check a stopped node's log, engine, keys and snapshots
+    Verify {
+        /// Data directory
+        directory: PathBuf,
+        #[command(flatten)]
+        engine: EngineFlags,
+    },
+}
+
+pub(crate) fn definition() -> clap::Command {
+    Command::augment_subcommands(clap::Command::new("kvd"))
+        .version(env!("CARGO_PKG_VERSION"))
+        .about(env!("CARGO_PKG_DESCRIPTION"))
+        .args(config::node_flags())
+        .args_conflicts_with_subcommands(true)
+        .after_help(AFTER_HELP)
+}
+
+/// Parses the process's arguments and, for a node, its environment and configuration file.
+pub(crate) fn parse() -> Result<Invocation, Failed> {
+    let mut args = config::rewrite_arguments(std::env::args_os());
+    let definition = definition();
+    bare_words::prefer_data_directory(&mut args);
+    let also_directory = bare_words::attach_switch_values(&mut args, &definition);
+    let matches = definition
+        .try_get_matches_from(&args)
+        .map_err(|error| rejected(&error, &args))?;
+    if matches.subcommand().is_some() {
+        let command =
+            Command::from_arg_matches(&matches).map_err(|error| rejected(&error, &args))?;
+        return Ok(Invocation::Command(Box::new(command)));
+    }
+    let usage = |error| Failed::new(exit::USAGE, error);
+    let mut sources = Sources::default();
+    sources.read_flags(&matches).map_err(usage)?;
+    sources.read_environment(std::env::vars_os());
+    let mut warning = None;
+    match (matches.get_one::<OsString>("directory"), also_directory) {
+        (Some(directory), _) => bare_words::check_directory(Path::new(directory))?,
+        (None, Some(word)) if !matches.contains_id("dir") => {
+            warning = Some(format!(
+                "'{word}' is used both as a switch's value and as the existing data directory \
+                 ./{word}; name the directory with --dir"
+            ));
+            sources.set("directory", word).map_err(usage)?;
+        }
+        (None, _) => {}
+    }
+    let mut node = NodeConfig::load(sources).map_err(usage)?;
+    node.warnings.extend(warning);
+    Ok(Invocation::Node(Box::new(node)))
+}
+
+/// Reduces clap's error to one line and a hint. For help and version, prints them and exits.
+fn rejected(error: &clap::Error, args: &[OsString]) -> Failed {
+    if matches!(
+        error.kind(),
+        ErrorKind::DisplayHelp
+            | ErrorKind::DisplayVersion
+            | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
+    ) {
+        error.exit();
+    }
+    // In `kvd backup FILE` the mistake is the first word, not the surplus argument.
+    if let Some(first) = args.get(1)
+        && !first.as_encoded_bytes().starts_with(b"-")
+        && definition().find_subcommand(first).is_none()
+        && let Err(failed) = bare_words::check_directory(Path::new(first))
+    {
+        return failed;
+    }
+    let text = error.to_string();
+    let mut lines = text.lines().map(str::trim);
+    let message: Vec<_> = lines.by_ref().take_while(|line| !line.is_empty()).collect();
+    let tip = lines.find_map(|line| {
+        line.strip_prefix("tip: ")
+            .filter(|tip| tip.contains("similar"))
+    });
+    Failed::new(exit::USAGE, message.join(" ").trim_start_matches("error: "))
+        .with_hint(tip.or(Some("kvd --help")))
+}
+
+/// `kvd completions`.
+pub(crate) fn completions(shell: Shell) {
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut definition(), "kvd", &mut script);
+    output::write(format_args!("{}", String::from_utf8_lossy(&script)));
+}
+
+/// `kvd man`.
+pub(crate) fn man(directory: Option<&Path>) -> Result<(), Failed> {
+    if let Some(directory) = directory {
+        return std::fs::create_dir_all(directory)
+            .and_then(|()| clap_mangen::generate_to(definition(), directory))
+            .map_err(|error| Failed::io(directory, &error));
+    }
+    let mut page = Vec::new();
+    clap_mangen::Man::new(definition())
+        .render(&mut page)
+        .expect("writing to memory succeeds");
+    output::write(format_args!("{}", String::from_utf8_lossy(&page)));
+    Ok(())
+}

@@ -1,0 +1,162 @@
+//! A node's log on standard error, and the process's exit path. Neither waits for a reader.
+//!
+//! Pipes, sockets and terminals are written through a [`LineQueue`]. A regular file has no reader
+//! to wait for and is written directly, so its last lines survive `kill -9` or a crashing plugin.
+
+use std::io::{self, IsTerminal as _, Write};
+use std::sync::{Arc, OnceLock};
+use std::thread::{self, ThreadId};
+
+use kvd::config::LogLevel;
+use kvd::exit;
+use kvd::metrics::count_dropped_log_line;
+use rustix::fs::FileType;
+use tracing::Level;
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::util::SubscriberInitExt as _;
+
+use crate::line_queue::LineQueue;
+use crate::plugin::built_in;
+
+static QUEUE: OnceLock<Arc<LineQueue>> = OnceLock::new();
+
+/// The thread that is ending the process. Only it may still log.
+static EXITING: OnceLock<ThreadId> = OnceLock::new();
+
+/// Installs the log subscriber and the panic hook.
+pub(crate) fn start(level: LogLevel) -> io::Result<()> {
+    detach_stderr()?;
+    let level = match level {
+        LogLevel::Error => Level::ERROR,
+        LogLevel::Warn => Level::WARN,
+        LogLevel::Info => Level::INFO,
+        LogLevel::Debug => Level::DEBUG,
+        LogLevel::Trace => Level::TRACE,
+    };
+    let format = tracing_subscriber::fmt::layer()
+        .with_writer(|| Stderr)
+        .with_target(false)
+        .with_ansi(io::stderr().is_terminal());
+    tracing_subscriber::registry()
+        .with(format)
+        .with(targets(level))
+        .init();
+    exit_on_panic();
+    Ok(())
+}
+
+/// Keeps [`print()`] from blocking from now on.
+pub(crate) fn detach_stderr() -> io::Result<()> {
+    let stat = rustix::fs::fstat(io::stderr());
+    if !stat.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile) {
+        let queue = LineQueue::start(io::stderr(), count_dropped_log_line, dropped_notice)?;
+        QUEUE.get_or_init(|| queue);
+    }
+    Ok(())
+}
+
+/// Writes complete lines to standard error.
+pub(crate) fn print(lines: impl AsRef<[u8]>) {
+    if EXITING
+        .get()
+        .is_some_and(|id| *id != thread::current().id())
+    {
+        return;
+    }
+    if let Some(queue) = QUEUE.get() {
+        queue.push(lines.as_ref().to_vec());
+    } else if io::stderr().write_all(lines.as_ref()).is_err() {
+        count_dropped_log_line();
+    }
+}
+
+/// Ends the process after `report` has logged the reason.
+///
+/// One failure causes others, so the first caller sets the exit code and writes the last line.
+/// Later callers wait for the end.
+pub(crate) fn exit_with(code: i32, report: impl FnOnce()) -> ! {
+    let this = thread::current().id();
+    while *EXITING.get_or_init(|| this) != this {
+        thread::park();
+    }
+    report();
+    if let Some(queue) = QUEUE.get() {
+        queue.flush();
+    }
+    std::process::exit(code)
+}
+
+/// The subscriber's writer, which receives one whole event per call.
+struct Stderr;
+
+impl Write for Stderr {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        print(event);
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+fn dropped_notice(lines: u64) -> String {
+    let mut time = String::new();
+    // Writing to a string cannot fail.
+    let _ = SystemTime.format_time(&mut Writer::new(&mut time));
+    format!(
+        "{time}  WARN log lines were dropped because standard error was blocked lines={lines}\n"
+    )
+}
+
+/// The log level of each library.
+fn targets(level: Level) -> Targets {
+    let (libraries, engines) = match level {
+        Level::DEBUG | Level::TRACE => (LevelFilter::from_level(level), level),
+        _ => (LevelFilter::OFF, level.min(Level::WARN)),
+    };
+    Targets::new()
+        .with_default(level)
+        // kvd itself logs the Raft events that an operator acts on.
+        .with_target("openraft", level.min(Level::ERROR))
+        // These return their errors, which kvd reports once.
+        .with_target("raft_log", libraries)
+        .with_target("chunked_wal", libraries)
+        // fjall's LSM tree logs every batch at the info level.
+        .with_target("plugin::lsm_tree", engines)
+}
+
+/// Makes a panic in kvd's own code end the process: a server whose Raft task has died must not
+/// look alive.
+fn exit_on_panic() {
+    std::panic::set_hook(Box::new(|info| {
+        if info
+            .location()
+            .is_some_and(|at| built_in::owns_source(at.file()))
+        {
+            // As in a library, the plugin interface turns this panic into an engine error.
+            tracing::error!("panic in the plugin: {info}");
+        } else if !kvd::command::panic_is_contained() {
+            exit_with(exit::PANIC, || print(format!("kvd: a bug: {info}\n")));
+        }
+    }));
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+
+    use super::targets;
+
+    #[test]
+    fn per_batch_engine_lines_need_the_debug_level() {
+        let batch = "plugin::lsm_tree::tree::ingest";
+        assert!(!targets(Level::INFO).would_enable(batch, &Level::INFO));
+        assert!(targets(Level::INFO).would_enable(batch, &Level::WARN));
+        assert!(targets(Level::INFO).would_enable("plugin::mine", &Level::INFO));
+        assert!(targets(Level::DEBUG).would_enable(batch, &Level::DEBUG));
+    }
+}

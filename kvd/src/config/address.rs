@@ -1,0 +1,73 @@
+//! Parsing and classification of `HOST:PORT` addresses.
+
+use std::fmt::Display;
+use std::net::{IpAddr, Ipv6Addr};
+
+use super::syntax::Invalid;
+
+/// Whether the host is `0.0.0.0` or `::`, which can be listened on but not advertised.
+pub fn is_wildcard(addr: &str) -> bool {
+    ip(addr).is_some_and(|ip| ip.is_unspecified())
+}
+
+/// Whether an address can only be reached from this machine.
+pub fn is_loopback(addr: &str) -> bool {
+    split(addr).0.eq_ignore_ascii_case("localhost") || ip(addr).is_some_and(|ip| ip.is_loopback())
+}
+
+/// The client address to advertise: `addr`, with the host of `raft_addr` in place of a wildcard.
+pub fn reachable(addr: &str, raft_addr: &str) -> String {
+    match (raft_addr.rsplit_once(':'), addr.rsplit_once(':')) {
+        (Some((host, _)), Some((_, port))) if is_wildcard(addr) => format!("{host}:{port}"),
+        _ => addr.to_owned(),
+    }
+}
+
+/// Checks a `HOST:PORT`. An empty host means all interfaces.
+pub(super) fn parse(text: &str) -> Result<String, Invalid> {
+    let text = text.trim();
+    let (host, port) = text.rsplit_once(':').ok_or(Invalid::Form)?;
+    if port.parse::<u16>().is_err() || host.contains(['/', ' ', ',']) {
+        return Err(Invalid::Form);
+    }
+    Ok(match host {
+        "" | "*" => join("0.0.0.0", port),
+        _ => text.to_owned(),
+    })
+}
+
+/// Checks a host without a port, as Redis's `bind` spells it.
+pub(super) fn parse_host(text: &str) -> Result<String, Invalid> {
+    let invalid = |reason: &str| Err(Invalid::Other(reason.to_owned()));
+    let host = text.trim().trim_matches(['[', ']']);
+    let without_zone = host.split('%').next().unwrap_or(host);
+    match host {
+        "" => Err(Invalid::Form),
+        "*" => Ok("0.0.0.0".to_owned()),
+        "::*" => Ok("::".to_owned()),
+        _ if host.contains([' ', ',']) => invalid(
+            "give one host; localhost covers both loopback addresses, 0.0.0.0 or :: all interfaces",
+        ),
+        _ if host.contains(':') && without_zone.parse::<Ipv6Addr>().is_err() => {
+            invalid("give a host without a port, or use addr for HOST:PORT")
+        }
+        _ => Ok(host.to_owned()),
+    }
+}
+
+/// The host, without brackets, and the port.
+pub(super) fn split(addr: &str) -> (&str, &str) {
+    let (host, port) = addr.rsplit_once(':').unwrap_or((addr, "0"));
+    (host.trim_matches(['[', ']']), port)
+}
+
+pub(super) fn join(host: &str, port: impl Display) -> String {
+    match host.contains(':') {
+        true => format!("[{host}]:{port}"),
+        false => format!("{host}:{port}"),
+    }
+}
+
+fn ip(addr: &str) -> Option<IpAddr> {
+    Some(split(addr).0.parse::<IpAddr>().ok()?.to_canonical())
+}

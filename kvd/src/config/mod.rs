@@ -1,0 +1,78 @@
+//! Settings from flags, the environment and a TOML file, in that order of precedence.
+//!
+//! Each setting is one row in `table.rs`. The row defines the flag `--some-name`, the variable
+//! `KVD_SOME_NAME`, the file key and CONFIG parameter `some-name`, and the entry in
+//! `docs/configuration.md`.
+//!
+//! ```
+//! use kvd::config::{NodeConfig, Sources};
+//!
+//! let mut sources = Sources::default();
+//! sources.set("port", "7000")?;
+//! sources.set("max-log-bytes", "16mb")?;
+//! let node = NodeConfig::load(sources)?;
+//! assert_eq!(node.config.addr, "localhost:7000");
+//! # Ok::<(), kvd::config::ConfigError>(())
+//! ```
+
+mod address;
+mod file;
+mod flags;
+mod members;
+mod policy;
+#[cfg(test)]
+mod reference;
+mod resolved;
+mod setting;
+mod sources;
+mod subcommands;
+mod syntax;
+mod table;
+#[cfg(test)]
+mod tests;
+mod text_file;
+mod tuning;
+mod units;
+
+pub use self::address::{is_loopback, is_wildcard, reachable};
+pub use self::flags::{node_flags, rewrite_arguments};
+pub use self::policy::{
+    ConfigLimits, DebugCommand, LogLevel, ReadLevel, RedirectMode, entry_bytes_within,
+};
+pub use self::resolved::{Config, NodeConfig, default_name};
+pub(crate) use self::setting::Setting;
+pub use self::sources::Sources;
+pub use self::subcommands::{
+    BackendCommand, EngineFlags, LogCommand, MigrateFlags, PluginBenchFlags, PluginCheckFlags,
+    PluginNewFlags, PluginTrialFlags, RecoverFlags, SnapshotCommand,
+};
+pub use self::syntax::engine_option;
+pub(crate) use self::table::Values;
+pub use self::text_file::TextFile;
+pub use self::tuning::Tuning;
+pub use self::units::parse_bool;
+#[doc(hidden)]
+pub use crate::compat::config::{
+    Cli, Command, DataCommand, DevFlags, FollowerWritesFlag, PluginCommand, ReadLevelFlag,
+    RunFlags, YesNo,
+};
+
+/// The default client address.
+pub const ADDR: &str = "localhost:6379";
+
+/// The default Raft address.
+pub const RAFT_ADDR: &str = "localhost:19000";
+
+/// The default storage engine.
+pub const BACKEND: &str = "redb";
+
+/// The default data directory.
+pub const DIRECTORY: &str = "./kvd-data";
+
+/// The default log size that triggers a purge. A restart reads this much in well under a second.
+pub const LOG_BYTES: u64 = 64 << 20;
+
+/// An invalid setting, described in one line.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ConfigError(pub String);

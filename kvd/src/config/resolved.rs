@@ -1,0 +1,209 @@
+//! A node's complete configuration: derived defaults filled in, and combinations checked.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::sources::Merged;
+use super::{
+    ConfigError, ConfigLimits, DebugCommand, LogLevel, ReadLevel, RedirectMode, Sources, Tuning,
+    Values, engine_option, members, reachable,
+};
+use crate::push::Events;
+
+/// All settings of a node and its server.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct NodeConfig {
+    /// Addresses, storage, identity and client policy.
+    pub config: Config,
+    /// Timeouts, bootstrap and upgrade policy, and connection limits.
+    pub tuning: Tuning,
+    /// Ignored input, for the caller to log.
+    pub warnings: Vec<String>,
+    pub(crate) values: Values,
+    given: Vec<&'static str>,
+}
+
+/// The basic settings of a node, complete and checked.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Config {
+    /// The data directory.
+    pub directory: PathBuf,
+    /// The address to listen on for clients.
+    pub addr: String,
+    /// The address to listen on for peers.
+    pub raft_addr: String,
+    /// The address advertised to clients.
+    pub announce_addr: String,
+    /// The address advertised to peers.
+    pub announce_raft_addr: String,
+    /// The plugin's name or path.
+    pub backend: String,
+    /// The engine's options.
+    pub backend_options: Vec<(String, String)>,
+    /// Size limits, checked before a command enters the log.
+    pub limits: ConfigLimits,
+    /// The log size that triggers a purge.
+    pub log_bytes_max: u64,
+    /// The size of the read cache.
+    pub read_cache_bytes: usize,
+    /// Free disk space below which data may not grow; `None` means a share of the disk.
+    pub free_bytes_min: Option<u64>,
+    /// The node's name.
+    pub name: String,
+    /// Whether a new node bootstraps a cluster immediately.
+    pub bootstrap: bool,
+    /// Raft addresses of the members that a new node asks to add it.
+    pub join: Vec<String>,
+    /// How long commands wait for a leader.
+    pub hold: Duration,
+    /// The file with the cluster's secret.
+    pub cluster_secret_file: Option<PathBuf>,
+    /// Whether a non-loopback Raft address is allowed without a secret.
+    pub insecure_raft: bool,
+    /// The default read consistency.
+    pub read_level: ReadLevel,
+    /// The maximum staleness of a local read; `None` means no limit.
+    pub staleness_max: Option<Duration>,
+    /// How a follower handles writes.
+    pub follower_writes: RedirectMode,
+    /// The client password.
+    pub requirepass: Option<String>,
+    /// The maximum number of client connections.
+    pub maxclients: usize,
+    /// The idle time after which a connection is closed; zero means never.
+    pub timeout: Duration,
+    /// Whether non-loopback clients are refused while there is no password.
+    pub protected_mode: bool,
+    /// Whether clients see a Redis Cluster.
+    pub cluster_enabled: bool,
+    /// The clients that may use DEBUG.
+    pub enable_debug_command: DebugCommand,
+    /// The keyspace notifications to publish.
+    pub events: Events,
+    /// The minimum severity of log lines.
+    pub log_level: LogLevel,
+}
+
+impl NodeConfig {
+    /// Reads the configuration file, if any, and parses and checks all settings.
+    ///
+    /// # Errors
+    ///
+    /// The file or a value is invalid, or two settings contradict each other.
+    pub fn load(sources: Sources) -> Result<Self, ConfigError> {
+        let Merged {
+            mut values,
+            given,
+            warnings,
+        } = sources.merge()?;
+        if values.name.is_empty() {
+            values.name = default_name(&values.directory);
+        }
+        let start = members::first_start(&values)?;
+        if values.announce_raft_addr.is_empty() {
+            values.announce_raft_addr = start.listed_addr.unwrap_or(values.raft_addr.clone());
+        }
+        if values.announce_addr.is_empty() {
+            values.announce_addr = reachable(&values.addr, &values.announce_raft_addr);
+        }
+        scale_timeouts(&mut values, &given)?;
+        let tuning = Tuning {
+            heartbeat: values.heartbeat_interval,
+            election_timeout: values.election_timeout,
+            feature_level_max: values.max_feature_level,
+            clock_step_max: values.max_clock_step,
+            bootstrap_peers: start.bootstrap_peers,
+            auto_compact: values.auto_compact,
+            tcp_keepalive: values.tcp_keepalive,
+            tcp_backlog: values.tcp_backlog,
+            query_buffer_bytes_max: values.client_query_buffer_limit,
+        };
+        let config = Config::from_values(values.clone(), start.bootstrap, start.join);
+        Ok(NodeConfig {
+            config,
+            tuning,
+            warnings,
+            values,
+            given,
+        })
+    }
+
+    /// Whether a flag, a variable or the file set the setting with this canonical name.
+    pub fn is_set(&self, name: &str) -> bool {
+        self.given.contains(&name)
+    }
+}
+
+impl Config {
+    fn from_values(values: Values, bootstrap: bool, join: Vec<String>) -> Self {
+        Config {
+            directory: values.directory,
+            addr: values.addr,
+            raft_addr: values.raft_addr,
+            announce_addr: values.announce_addr,
+            announce_raft_addr: values.announce_raft_addr,
+            backend: values.backend,
+            backend_options: values
+                .backend_opt
+                .iter()
+                .flat_map(|pair| engine_option(pair))
+                .collect(),
+            limits: ConfigLimits::for_entry_bytes(values.max_entry_bytes),
+            log_bytes_max: values.max_log_bytes,
+            read_cache_bytes: values.read_cache_bytes,
+            free_bytes_min: values.min_free_bytes,
+            name: values.name,
+            bootstrap,
+            join,
+            hold: values.hold,
+            cluster_secret_file: values.cluster_secret_file,
+            insecure_raft: values.insecure_raft,
+            read_level: values.read_level,
+            staleness_max: values.max_staleness,
+            follower_writes: values.follower_writes,
+            requirepass: values.requirepass,
+            maxclients: values.maxclients,
+            timeout: values.timeout,
+            protected_mode: values.protected_mode,
+            cluster_enabled: values.cluster_enabled,
+            enable_debug_command: values.enable_debug_command,
+            events: values.notify_keyspace_events,
+            log_level: values.log_level,
+        }
+    }
+}
+
+/// If only one Raft timeout is set, derives the other by the ratio of their defaults. The election
+/// timeout is never lowered implicitly, because that could destabilize a cluster.
+fn scale_timeouts(values: &mut Values, given: &[&str]) -> Result<(), ConfigError> {
+    // Raft counts in whole milliseconds.
+    let ms = |time: Duration| time.as_millis() as u64;
+    let defaults = Tuning::default();
+    let (default_heartbeat, default_election) =
+        (ms(defaults.heartbeat), ms(defaults.election_timeout));
+    let (mut heartbeat, mut election) =
+        (ms(values.heartbeat_interval), ms(values.election_timeout));
+    if !given.contains(&"election-timeout") {
+        election = election.max(heartbeat * default_election / default_heartbeat);
+    } else if !given.contains(&"heartbeat-interval") {
+        heartbeat = (election * default_heartbeat / default_election).max(1);
+    }
+    if election <= heartbeat {
+        return Err(ConfigError(format!(
+            "election-timeout {election}ms must be longer than heartbeat-interval {heartbeat}ms"
+        )));
+    }
+    values.heartbeat_interval = Duration::from_millis(heartbeat);
+    values.election_timeout = Duration::from_millis(election);
+    Ok(())
+}
+
+/// The default name of a node: the last component of its data directory.
+pub fn default_name(directory: &Path) -> String {
+    let absolute = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
+    match absolute.file_name().and_then(|name| name.to_str()) {
+        Some(name) => name.replace(char::is_whitespace, "_"),
+        None => "kvd".to_owned(),
+    }
+}

@@ -1,0 +1,199 @@
+//! Collects settings from flags, the environment and the file, and merges them by precedence.
+
+use std::ffi::{OsStr, OsString};
+use std::path::PathBuf;
+
+use super::syntax::Form;
+use super::{ConfigError, Setting, Values, file};
+
+/// Unparsed settings, to be passed to [`NodeConfig::load`](super::NodeConfig::load).
+#[derive(Debug, Default)]
+pub struct Sources {
+    flags: Vec<Assignment>,
+    environment: Vec<Assignment>,
+    file: Option<PathBuf>,
+    warnings: Vec<String>,
+}
+
+/// One setting as one source gave it.
+#[derive(Debug)]
+pub(super) struct Assignment {
+    pub(super) setting: &'static Setting,
+    pub(super) items: Vec<OsString>,
+    /// The prefix of error messages: the variable, or the file and line.
+    pub(super) origin: String,
+}
+
+/// The result of merging all sources over the defaults.
+#[derive(Default)]
+pub(super) struct Merged {
+    pub(super) values: Values,
+    /// The names of the settings that some source gave.
+    pub(super) given: Vec<&'static str>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Sources {
+    /// Sets a value with the precedence of a flag. For a list, each call adds one item.
+    ///
+    /// # Errors
+    ///
+    /// There is no such setting. The value is checked when the sources are loaded.
+    pub fn set(&mut self, name: &str, value: impl Into<OsString>) -> Result<(), ConfigError> {
+        self.set_items(name, vec![value.into()])
+    }
+
+    pub(crate) fn set_items(
+        &mut self,
+        name: &str,
+        items: Vec<OsString>,
+    ) -> Result<(), ConfigError> {
+        let setting =
+            Setting::find(name).ok_or_else(|| ConfigError(format!("unknown setting '{name}'")))?;
+        match self
+            .flags
+            .iter_mut()
+            .find(|flag| flag.setting.name == setting.name)
+        {
+            Some(flag) => flag.items.extend(items),
+            None => self.flags.push(Assignment {
+                setting,
+                items,
+                origin: String::new(),
+            }),
+        }
+        Ok(())
+    }
+
+    /// Names the TOML file to read.
+    pub fn set_file(&mut self, path: impl Into<PathBuf>) {
+        self.file = Some(path.into());
+    }
+
+    /// Takes the `KVD_*` variables from `variables`, usually [`std::env::vars_os`].
+    pub fn read_environment(&mut self, variables: impl IntoIterator<Item = (OsString, OsString)>) {
+        for (variable, value) in variables {
+            let variable = variable.to_string_lossy();
+            let upper = variable.to_ascii_uppercase();
+            let Some(name) = upper.strip_prefix("KVD_") else {
+                continue;
+            };
+            if variable == "KVD_PLUGIN_PATH" || is_service_link(&variable, &value) {
+                continue;
+            }
+            if variable == "KVD_CONFIG" {
+                if !value.is_empty() {
+                    self.file.get_or_insert(value.into());
+                }
+                continue;
+            }
+            let Some(setting) = Setting::all().iter().find(|row| row.variable() == variable) else {
+                let hint =
+                    Setting::similar(name).map(|row| format!("; did you mean {}?", row.variable()));
+                let hint = hint.unwrap_or_default();
+                self.warnings.push(format!(
+                    "ignoring unknown environment variable {variable}{hint}"
+                ));
+                continue;
+            };
+            // Templates leave unused variables empty. An empty member list or path remains an
+            // error: the default would bootstrap a cluster, or start without the data or secret.
+            let is_optional = setting.shorthand_for().is_some()
+                || !matches!(setting.form, Form::List(_) | Form::Path(_) | Form::Text(_));
+            if !(value.is_empty() && is_optional) {
+                let (items, origin) = (setting.split(value), format!("{variable}: "));
+                self.environment.push(Assignment {
+                    setting,
+                    items,
+                    origin,
+                });
+            }
+        }
+    }
+
+    pub(super) fn merge(self) -> Result<Merged, ConfigError> {
+        let Sources {
+            flags,
+            mut environment,
+            file,
+            warnings,
+        } = self;
+        let mut file = file.as_deref().map_or(Ok(Vec::new()), file::read)?;
+        // An overridden value is not parsed, so a flag can correct an invalid variable.
+        environment.retain(|low| !low.is_overridden_by(&flags));
+        file.retain(|low| !low.is_overridden_by(&flags) && !low.is_overridden_by(&environment));
+        let mut merged = Merged {
+            warnings,
+            ..Merged::default()
+        };
+        for source in [file, environment, flags] {
+            merged.apply(&source)?;
+        }
+        Ok(merged)
+    }
+}
+
+impl Assignment {
+    fn is_overridden_by(&self, source: &[Assignment]) -> bool {
+        source.iter().any(|high| {
+            let name = high.setting.name.as_str();
+            self.setting.name == name || self.setting.shorthand_for() == Some(name)
+        })
+    }
+}
+
+impl Merged {
+    /// Applies one source. Within it, a full setting takes precedence over its shorthands.
+    fn apply(&mut self, source: &[Assignment]) -> Result<(), ConfigError> {
+        let mut shadowed = Vec::new();
+        for assignment in source {
+            let Assignment {
+                setting,
+                items,
+                origin,
+            } = assignment;
+            if let Some(full) = setting.shorthand_for()
+                && source.iter().any(|other| other.setting.name == full)
+            {
+                shadowed.push((assignment, full));
+                continue;
+            }
+            setting
+                .assign(&mut self.values, items)
+                .map_err(|reason| ConfigError(format!("{origin}{reason}")))?;
+            self.given.push(&setting.name);
+        }
+        for (
+            Assignment {
+                setting,
+                items,
+                origin,
+            },
+            full,
+        ) in shadowed
+        {
+            let mut copy = self.values.clone();
+            if setting.assign(&mut copy, items).is_ok()
+                && setting.show(&copy) == setting.show(&self.values)
+            {
+                continue;
+            }
+            let conflict = format!("{origin}{} contradicts {full}", setting.name);
+            // A start script may use a variable such as KVD_DIR for its own purposes.
+            match origin.starts_with("KVD_") {
+                true => self.warnings.push(format!("{conflict} and is ignored")),
+                false => return Err(ConfigError(format!("{conflict}; set only one of them"))),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether Kubernetes or Docker injected the variable for a service called `kvd` or `kvd-*`.
+fn is_service_link(variable: &str, value: &OsStr) -> bool {
+    let numbered = |(_, rest): (&str, &str)| rest.starts_with(|c: char| c.is_ascii_digit());
+    variable.ends_with("_PORT") && value.to_string_lossy().contains("://")
+        || variable.ends_with("_SERVICE_HOST")
+        || variable.contains("_SERVICE_PORT")
+        || variable.rsplit_once("_PORT_").is_some_and(numbered)
+}

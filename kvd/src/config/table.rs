@@ -1,0 +1,262 @@
+//! The settings table. To add a setting, add a row and read its field in `resolved.rs`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::policy::ENTRY_BYTES;
+use super::setting::Attribute::{
+    Defaults, Live, Positional, Saturating, Secret, ShorthandFor, Switch,
+};
+use super::setting::Setting;
+use super::syntax::{
+    Bool, Choice, Form, Integer, Invalid, List, OffAt, Optional, Path, Size, Syntax, Text, Time,
+};
+use super::units::{MICROSECOND, MILLISECOND, SECOND};
+use super::{
+    ADDR, BACKEND, DIRECTORY, DebugCommand, LOG_BYTES, LogLevel, RAFT_ADDR, ReadLevel,
+    RedirectMode, Tuning, address, engine_option, members,
+};
+use crate::push::Events;
+
+const I32_MAX: i128 = i32::MAX as i128;
+const I64_MAX: i128 = i64::MAX as i128;
+const U64_MAX: i128 = u64::MAX as i128;
+
+/// Defines [`Values`] and [`rows`] from rows of the form `name: type = default, syntax, attributes;`.
+/// A row's doc comment is its help text.
+macro_rules! settings {
+    ($($section:literal {$(
+        $(#[doc = $help:literal])+
+        $field:ident: $type:ty = $default:expr, $syntax:expr $(, $attribute:expr)*;
+    )+})+) => {
+        /// The parsed value of every setting.
+        #[derive(Debug, Clone)]
+        pub(crate) struct Values {
+            $($(pub(crate) $field: $type,)+)+
+        }
+
+        impl Default for Values {
+            fn default() -> Self {
+                Values { $($($field: $default,)+)+ }
+            }
+        }
+
+        pub(super) fn rows() -> Vec<Setting> {
+            let mut rows = vec![$($(Setting {
+                name: stringify!($field).replace('_', "-"),
+                section: $section,
+                help: concat!($($help),+).trim_start(),
+                form: Syntax::<$type>::form(&$syntax),
+                attributes: &[$($attribute),*],
+                get: |values| $syntax.show(&values.$field),
+                set: |values, items| $syntax.parse_items(items).map(|value| values.$field = value),
+            },)+)+];
+            rows.extend(shorthands());
+            rows
+        }
+    };
+}
+
+settings! {
+    "Addresses" {
+        /// Address to listen on for clients
+        addr: String = ADDR.to_owned(), ADDRESS;
+        /// Address to listen on for other nodes
+        raft_addr: String = RAFT_ADDR.to_owned(), ADDRESS;
+        /// Client address to advertise in redirects and CLUSTER replies
+        announce_addr: String = String::new(), ADDRESS,
+            Defaults("--addr, with the advertised Raft host in place of a wildcard");
+        /// Raft address to advertise to other nodes
+        announce_raft_addr: String = String::new(), ADDRESS,
+            Defaults("this node's entry in --initial-members, or --raft-addr");
+    }
+    "Storage" {
+        /// Data directory, created if it does not exist
+        directory: PathBuf = DIRECTORY.into(), Path("DIRECTORY"), Positional;
+        /// Storage engine: a plugin's name, library or folder
+        backend: String = BACKEND.to_owned(), Text("NAME_OR_PATH", non_empty),
+            Defaults("the engine that wrote the data directory, or redb");
+        /// Engine option; repeatable. `kvd plugin info NAME` lists an engine's options
+        backend_opt: Vec<String> = Vec::new(), List("KEY=VALUE", key_value);
+        /// Maximum size of a value; a whole command may be 1 MiB larger. Use the same on every
+        /// member
+        max_entry_bytes: usize = 64 << 20,
+            Size(*ENTRY_BYTES.start() as i128..=*ENTRY_BYTES.end() as i128);
+        /// Raft log size that triggers a purge
+        max_log_bytes: u64 = LOG_BYTES, Size(64 << 10..=U64_MAX);
+        /// Size of the read cache in front of the engine; 0 disables it
+        read_cache_bytes: usize = 48 << 20, Size(0..=U64_MAX);
+        /// Free disk space below which commands that may grow the data are refused
+        min_free_bytes: Option<u64> = None, Optional(Size(0..=U64_MAX)),
+            Defaults("5% of the disk, between 16MiB and 256MiB");
+        /// Compact the engine's files when most of their space is dead
+        auto_compact: bool = Tuning::default().auto_compact, Bool, Switch;
+    }
+    "Cluster" {
+        /// Name of a new node; an existing data directory keeps its name
+        name: String = String::new(), Text("NAME", members::parse_name),
+            Defaults("the last component of the data directory");
+        /// In an empty data directory, wait for JOIN instead of bootstrapping a cluster
+        no_bootstrap: bool = false, Bool, Switch;
+        /// Raft address of a member that a new node asks to add it; repeatable
+        join: Vec<String> = Vec::new(), List("HOST:PORT", address::parse);
+        /// Names and Raft addresses of all members of a new cluster, the same on each. The node
+        /// whose name sorts first bootstraps once all others confirm that they have no cluster
+        initial_members: Vec<String> = Vec::new(), List("NAME=HOST:PORT", members::parse_member);
+        /// In an empty data directory, bootstrap without asking the other --initial-members. Use
+        /// it once and on one node: it creates a second cluster if one exists
+        force_bootstrap: bool = false, Bool, Switch;
+        /// Interval between the leader's heartbeats. Scales with --election-timeout if only that
+        /// is set
+        heartbeat_interval: Duration = Tuning::default().heartbeat, Time(MILLISECOND, 1..=60_000);
+        /// A follower that has lost its leader starts an election after one to two times this.
+        /// Must exceed --heartbeat-interval, and scales up with it if only that is set
+        election_timeout: Duration = Tuning::default().election_timeout,
+            Time(MILLISECOND, 2..=3_600_000);
+        /// How long commands wait for a leader before they fail
+        hold: Duration = Duration::from_secs(5), Time(MILLISECOND, 0..=I64_MAX);
+        /// Keep the cluster's feature level from rising above this, so that an upgrade can be
+        /// rolled back
+        max_feature_level: Option<u16> = Tuning::default().feature_level_max,
+            Optional(Integer(1..=65_535)), Defaults("no limit");
+        /// Largest forward step of the system clock that a sole voter applies to key expiry
+        max_clock_step: Option<Duration> = Tuning::default().clock_step_max,
+            Optional(Time(SECOND, 0..=I32_MAX)), Defaults("no limit");
+        /// File with the shared secret that authenticates the nodes, at least 16 bytes
+        cluster_secret_file: Option<PathBuf> = None, Optional(Path("FILE"));
+        /// Allow a non-loopback Raft address without a secret. Anyone who can reach that port can
+        /// read and change all data
+        insecure_raft: bool = false, Bool, Switch;
+    }
+    "Clients" {
+        /// Default read consistency. A linearizable read sees every acknowledged write; a local
+        /// read may be stale but needs no leader
+        read_level: ReadLevel = ReadLevel::Linearizable, READ_LEVELS, Live;
+        /// Refuse local reads when the node's data may be older than this; 0 means no limit
+        max_staleness: Option<Duration> = None, OffAt("0", Time(MILLISECOND, 0..=I64_MAX));
+        /// Whether a follower forwards writes to the leader or redirects with MOVED; auto
+        /// redirects only cluster-aware clients
+        follower_writes: RedirectMode = RedirectMode::Auto, REDIRECT_MODES, Live;
+        /// Password that clients must send with AUTH
+        requirepass: Option<String> = None, OffAt("", Text("PASSWORD", non_empty)), Live, Secret;
+        /// Refuse non-loopback clients while no password is set
+        protected_mode: bool = true, Bool, Live;
+        /// Maximum number of client connections, lowered to fit the open file limit
+        maxclients: usize = 10_000, Integer(1..=i128::from(u32::MAX)), Live, Saturating;
+        /// Close client connections that are idle for this long; 0 means never
+        timeout: Duration = Duration::ZERO, Time(SECOND, 0..=I32_MAX), Live, Saturating;
+        /// Idle time before TCP keepalive probes are sent to a client; 0 disables them
+        tcp_keepalive: Option<Duration> = Tuning::default().tcp_keepalive,
+            OffAt("0", Time(SECOND, 0..=I32_MAX));
+        /// Length of the client port's accept queue
+        tcp_backlog: u32 = Tuning::default().tcp_backlog, Integer(0..=I32_MAX);
+        /// Maximum size of one client's buffered, unprocessed requests
+        client_query_buffer_limit: usize = Tuning::default().query_buffer_bytes_max,
+            Size(1 << 20..=I64_MAX);
+        /// Appear to clients as a Redis Cluster with one shard instead of a standalone server
+        cluster_enabled: bool = true, Bool;
+        /// Allow the DEBUG command; local allows it on loopback connections only
+        enable_debug_command: DebugCommand = DebugCommand::Local, DEBUG_ACCESS;
+        /// Keyspace notifications to publish, as Redis's class letters, for example KEA
+        notify_keyspace_events: Events = Events::default(), Text("LETTERS", events), Live;
+    }
+    "Diagnostics" {
+        /// Minimum severity of the lines logged to standard error
+        log_level: LogLevel = LogLevel::Info, LOG_LEVELS;
+        /// Record commands slower than this in SLOWLOG; -1 disables it
+        slowlog_log_slower_than: Option<Duration> = Some(Duration::from_millis(10)),
+            OffAt("-1", Time(MICROSECOND, -1..=I64_MAX)), Live;
+        /// Maximum number of SLOWLOG entries
+        slowlog_max_len: usize = 128, Integer(0..=100_000), Live;
+        /// Record commands at least this slow for LATENCY; 0 disables it
+        latency_monitor_threshold: Duration = Duration::ZERO, Time(MILLISECOND, 0..=I64_MAX), Live;
+    }
+}
+
+/// Redis's names for parts of other settings. They have no field of their own.
+fn shorthands() -> [Setting; 3] {
+    const SECTION: &str = "Redis shorthands";
+    [
+        Setting {
+            name: "port".to_owned(),
+            section: SECTION,
+            help: "Port of --addr",
+            form: Form::Integer,
+            attributes: &[ShorthandFor("addr")],
+            get: |values| address::split(&values.addr).1.to_owned(),
+            set: |values, items| {
+                let port: u16 = Integer(1..=65_535).parse_items(items)?;
+                values.addr = address::join(address::split(&values.addr).0, port);
+                Ok(())
+            },
+        },
+        Setting {
+            name: "bind".to_owned(),
+            section: SECTION,
+            help: "Host of --addr: one name or IP address",
+            form: Form::Text("HOST"),
+            attributes: &[ShorthandFor("addr")],
+            get: |values| address::split(&values.addr).0.to_owned(),
+            set: |values, items| {
+                let host = Text("HOST", address::parse_host).parse_items(items)?;
+                values.addr = address::join(&host, address::split(&values.addr).1);
+                Ok(())
+            },
+        },
+        Setting {
+            name: "dir".to_owned(),
+            section: SECTION,
+            help: "Data directory",
+            form: Form::Path("DIRECTORY"),
+            attributes: &[ShorthandFor("directory")],
+            get: |values| values.directory.display().to_string(),
+            set: |values, items| {
+                values.directory = Path("DIRECTORY").parse_items(items)?;
+                Ok(())
+            },
+        },
+    ]
+}
+
+const ADDRESS: Text<String> = Text("HOST:PORT", address::parse);
+
+const READ_LEVELS: Choice<ReadLevel> = Choice(&[
+    (ReadLevel::Linearizable, &["linearizable"]),
+    (ReadLevel::Local, &["local"]),
+]);
+
+const REDIRECT_MODES: Choice<RedirectMode> = Choice(&[
+    (RedirectMode::Auto, &["auto"]),
+    (RedirectMode::Forward, &["forward"]),
+    (RedirectMode::Redirect, &["redirect"]),
+]);
+
+const DEBUG_ACCESS: Choice<DebugCommand> = Choice(&[
+    (DebugCommand::No, &["no"]),
+    (DebugCommand::Yes, &["yes"]),
+    (DebugCommand::Local, &["local"]),
+]);
+
+const LOG_LEVELS: Choice<LogLevel> = Choice(&[
+    (LogLevel::Error, &["error"]),
+    (LogLevel::Warn, &["warn", "warning"]),
+    (LogLevel::Info, &["info", "notice", "verbose"]),
+    (LogLevel::Debug, &["debug"]),
+    (LogLevel::Trace, &["trace"]),
+]);
+
+fn non_empty(text: &str) -> Result<String, Invalid> {
+    (!text.is_empty())
+        .then(|| text.to_owned())
+        .ok_or(Invalid::Form)
+}
+
+fn key_value(text: &str) -> Result<String, Invalid> {
+    let (key, value) = engine_option(text).map_err(|_| Invalid::Form)?;
+    Ok(format!("{key}={value}"))
+}
+
+fn events(text: &str) -> Result<Events, Invalid> {
+    text.parse()
+        .map_err(|reason: &str| Invalid::Other(reason.to_owned()))
+}

@@ -1,0 +1,205 @@
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Parser as _;
+
+use super::policy::ENTRY_BYTES;
+use super::*;
+use crate::storage;
+
+fn parse(args: &[&str]) -> Result<Config, String> {
+    let args = rewrite_arguments(args.iter().map(OsString::from));
+    let cli = Cli::try_parse_from(args).map_err(|error| error.to_string())?;
+    Config::new(cli.run).map_err(|error| error.to_string())
+}
+
+#[test]
+fn the_flags_are_well_formed() {
+    use clap::CommandFactory as _;
+    Cli::command().debug_assert();
+}
+
+#[test]
+fn nothing_given_means_the_defaults() {
+    let config = parse(&["kvd"]).unwrap();
+    assert_eq!(config.addr, ADDR);
+    assert_eq!(config.raft_addr, RAFT_ADDR);
+    assert_eq!(
+        (config.backend.as_str(), config.name.as_str()),
+        ("redb", "kvd-data")
+    );
+    assert!(config.bootstrap && config.protected_mode && !config.insecure_raft);
+    assert_eq!(config.limits.value_bytes_max, 64 << 20);
+}
+
+#[test]
+fn a_switch_does_not_take_the_directory_for_its_value() {
+    let config = parse(&["kvd", "--insecure-raft", "--no-bootstrap", "./node1"]).unwrap();
+    assert!(!config.bootstrap && config.insecure_raft);
+    assert_eq!(config.directory, PathBuf::from("./node1"));
+    assert!(parse(&["kvd", "--no-bootstrap=false"]).unwrap().bootstrap);
+}
+
+#[test]
+fn the_originals_single_dashes_are_understood() {
+    let config = parse(&[
+        "kvd",
+        "-addr",
+        "localhost:6380",
+        "-raft-addr",
+        "localhost:19001",
+        "./node1",
+    ])
+    .unwrap();
+    assert_eq!(config.addr, "localhost:6380");
+    assert_eq!(config.raft_addr, "localhost:19001");
+    assert_eq!(
+        (config.directory.as_path(), config.name.as_str()),
+        (Path::new("./node1"), "node1")
+    );
+}
+
+#[test]
+fn wrong_values_are_named() {
+    for (args, part) in [
+        (
+            &["kvd", "--addr", "6379"][..],
+            "addr '6379' is not HOST:PORT",
+        ),
+        (
+            &["kvd", "--backend-opt", "cache"],
+            "backend-opt 'cache' is not KEY=VALUE",
+        ),
+        (&["kvd", "--nope"], "unexpected argument '--nope'"),
+        (&["kvd", "--maxclients", "0"], "maxclients 0"),
+        (
+            &["kvd", "--config", "/does/not/exist"],
+            "config /does/not/exist: ",
+        ),
+    ] {
+        let error = parse(args).unwrap_err();
+        assert!(error.contains(part), "{error}");
+    }
+}
+
+#[test]
+fn the_largest_entry_can_be_sent_to_members() {
+    let largest = ConfigLimits::for_entry_bytes(*ENTRY_BYTES.end()).group_bytes_max;
+    let frame = crate::raft::transport::Limits::default().frame_bytes_max;
+    assert!(frame >= largest + (8 << 20));
+}
+
+#[test]
+fn entries_that_fit_into_an_engine_are_the_largest_that_do() {
+    let engine = |key, value, batch| storage::Limits {
+        key_bytes_max: key,
+        value_bytes_max: value,
+        batch_bytes_max: batch,
+    };
+    const ANY: u64 = u64::MAX;
+    for (limits, entry) in [
+        (engine(ANY, ANY, ANY), 512 << 20),
+        (engine(65_557, 1 << 20, ANY), (1 << 20) - 34),
+        (engine(65_556, ANY, ANY), 65_535),
+        (engine(2021, 2000, ANY), 1966),
+        (engine(2021, 3000, ANY), 2000),
+    ] {
+        assert_eq!(entry_bytes_within(&limits), Ok(entry), "{limits:?}");
+        let fits = |entry| {
+            ConfigLimits::for_entry_bytes(entry)
+                .keyspace()
+                .fit(&limits)
+                .is_ok()
+        };
+        assert!(fits(entry) && (!fits(entry + 1) || entry == 512 << 20));
+    }
+    for limits in [
+        engine(511, ANY, ANY),
+        engine(ANY, 1024, ANY),
+        engine(ANY, ANY, 1 << 40),
+    ] {
+        assert!(entry_bytes_within(&limits).is_err(), "{limits:?}");
+    }
+}
+
+#[test]
+fn flags_go_before_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("kvd.toml");
+    std::fs::write(
+        &file,
+        "addr = \"localhost:7000\"\nhold = 100\nread-level = \"local\"\n\
+         enable-debug-command = \"no\"\n",
+    )
+    .unwrap();
+    let file = file.to_str().unwrap();
+    let config = parse(&["kvd", "--config", file, "--hold", "200"]).unwrap();
+    assert_eq!(config.addr, "localhost:7000");
+    assert_eq!(config.hold, Duration::from_millis(200));
+    assert_eq!(config.read_level, ReadLevel::Local);
+    assert_eq!(config.enable_debug_command, DebugCommand::No);
+}
+
+#[test]
+fn an_unknown_key_in_the_file_is_named_with_its_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("kvd.toml");
+    std::fs::write(&file, "hold = 100\nadress = \"localhost:7000\"\n").unwrap();
+    let error = parse(&["kvd", "--config", file.to_str().unwrap()]).unwrap_err();
+    assert!(error.contains("line 2: unknown field `adress`"), "{error}");
+}
+
+#[test]
+fn loopback_addresses_are_told_apart() {
+    for addr in ["localhost:1", "127.0.0.1:1", "127.9.9.9:1", "[::1]:1"] {
+        assert!(is_loopback(addr), "{addr}");
+    }
+    for addr in ["0.0.0.0:1", "10.0.0.1:1", "[::]:1", "example.org:1"] {
+        assert!(!is_loopback(addr), "{addr}");
+    }
+}
+
+#[test]
+fn clients_find_a_node_where_members_do() {
+    for (addr, raft, reached) in [
+        ("0.0.0.0:6379", "10.0.0.1:19000", "10.0.0.1:6379"),
+        ("[::]:6379", "[fd00::1]:19000", "[fd00::1]:6379"),
+        ("0.0.0.0:6379", "0.0.0.0:19000", "0.0.0.0:6379"),
+        ("localhost:6379", "10.0.0.1:19000", "localhost:6379"),
+    ] {
+        assert_eq!(reachable(addr, raft), reached);
+    }
+}
+
+#[test]
+fn the_first_of_the_initial_members_founds_and_the_others_ask() {
+    let list = "b=h2:1,a=h1:1,c=h3:1";
+    let of =
+        |name: &str| parse(&["kvd", "--name", name, "--initial-members", list, "./node"]).unwrap();
+    let (first, second) = (of("a"), of("b"));
+    assert!(first.bootstrap && first.join.is_empty());
+    assert_eq!(first.announce_raft_addr, "h1:1");
+    assert!(!second.bootstrap);
+    assert_eq!(second.join, ["h1:1", "h3:1"]);
+    for wrong in ["a", "a=h", "a=h:1,a=h:2", "b=h:1"] {
+        let parsed = parse(&["kvd", "--name", "a", "--initial-members", wrong]);
+        assert!(parsed.unwrap_err().contains("initial-members"), "{wrong}");
+    }
+    // The first one again, with an empty disk: its cluster is there already.
+    let again = |more: &[&str]| {
+        let args = ["kvd", "--name", "a", "--initial-members", list];
+        parse(&[&args, more].concat()).unwrap()
+    };
+    for (more, others) in [
+        (&["--no-bootstrap"][..], &["h2:1", "h3:1"][..]),
+        (&["--join", "h3:1"], &["h3:1", "h2:1"]),
+    ] {
+        let config = again(more);
+        assert!(!config.bootstrap, "{more:?}");
+        assert_eq!(config.join, others);
+    }
+    let joining = parse(&["kvd", "--join", "h1:1,h2:1", "--join", "h3:1"]).unwrap();
+    assert!(!joining.bootstrap);
+    assert_eq!(joining.join, ["h1:1", "h2:1", "h3:1"]);
+}

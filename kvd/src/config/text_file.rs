@@ -1,0 +1,57 @@
+//! Reads small text files in the encodings that editors and shells save them in.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::Path;
+
+/// Bounds the memory used when the path names a device or a data file by mistake.
+const BYTES_MAX: u64 = 16 << 20;
+
+/// The contents of a configuration or secret file.
+pub struct TextFile(Vec<u8>);
+
+impl TextFile {
+    /// Reads a file.
+    ///
+    /// # Errors
+    ///
+    /// The file cannot be read, or is larger than 16 MiB.
+    pub fn read(path: &Path) -> io::Result<Self> {
+        let mut bytes = Vec::new();
+        File::open(path)?
+            .take(BYTES_MAX + 1)
+            .read_to_end(&mut bytes)?;
+        if bytes.len() as u64 > BYTES_MAX {
+            return Err(io::Error::other("the file is larger than 16 MiB"));
+        }
+        Ok(TextFile(bytes))
+    }
+
+    /// The bytes as they are on disk.
+    pub fn raw(&self) -> &[u8] {
+        &self.0
+    }
+
+    /// The text without a byte order mark and with `\n` line ends, if it is UTF-8 or marked UTF-16.
+    pub fn text(&self) -> Option<String> {
+        let text = self.text_lossy();
+        (str::from_utf8(&self.0).is_ok() || !text.contains(char::REPLACEMENT_CHARACTER))
+            .then_some(text)
+    }
+
+    /// Like [`text`](Self::text), with U+FFFD in place of invalid sequences.
+    pub(super) fn text_lossy(&self) -> String {
+        let utf16 = |unit: fn([u8; 2]) -> u16| {
+            let units: Vec<u16> = self.0.as_chunks().0.iter().copied().map(unit).collect();
+            String::from_utf16_lossy(&units)
+        };
+        let text = match self.0[..] {
+            [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
+            [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+            _ => String::from_utf8_lossy(&self.0).into_owned(),
+        };
+        text.trim_start_matches('\u{feff}')
+            .replace("\r\n", "\n")
+            .replace('\r', "\n")
+    }
+}
