@@ -41,5 +41,10 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
 ///
 /// The directory could not be opened or synced.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
-    File::open(path)?.sync_all()
+    use io::ErrorKind::{InvalidInput, Unsupported};
+    match File::open(path)?.sync_all() {
+        // Some network and shared-folder file systems cannot sync a directory.
+        Err(error) if matches!(error.kind(), InvalidInput | Unsupported) => Ok(()),
+        synced => synced,
+    }
 }

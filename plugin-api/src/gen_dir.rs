@@ -304,7 +304,15 @@ fn remove(path: &Path) -> Result<()> {
 fn sync_dir(dir: &Path) -> Result<()> {
     // Only Unix lets a directory be opened and synced; elsewhere a rename is as durable as it gets.
     #[cfg(unix)]
-    File::open(dir)?.sync_all()?;
+    match File::open(dir)?.sync_all() {
+        // Some network and shared-folder file systems cannot sync a directory.
+        Err(error)
+            if matches!(
+                error.kind(),
+                IoErrorKind::InvalidInput | IoErrorKind::Unsupported
+            ) => {}
+        synced => synced?,
+    }
     #[cfg(not(unix))]
     let _ = dir;
     Ok(())

@@ -276,6 +276,8 @@ mod long_keys;
 #[doc(hidden)]
 pub mod manifest;
 mod options;
+#[cfg(unix)]
+pub mod space;
 #[cfg(any(test, feature = "testkit"))]
 pub mod testkit;
 mod types;

@@ -18,20 +18,21 @@ impl Options {
     ) -> Result<Options> {
         let mut values = BTreeMap::new();
         for (name, value) in given {
-            let Some(spec) = specs.iter().find(|spec| spec.name == name) else {
+            let Some(spec) = find_named(specs, |spec| spec.name, name) else {
                 let known: Vec<_> = specs.iter().map(|spec| spec.name).collect();
                 let known = known.join(", ");
                 return Err(invalid(format!("unknown option '{name}' (known: {known})")));
             };
-            check(spec, value)?;
-            if values.insert(name.to_owned(), value.to_owned()).is_some() {
+            if values
+                .insert(spec.name.to_owned(), checked(spec, value)?)
+                .is_some()
+            {
                 return Err(invalid(format!("option '{name}' is given twice")));
             }
         }
         for spec in specs {
             if !values.contains_key(spec.name) {
-                check(spec, spec.default)?;
-                values.insert(spec.name.to_owned(), spec.default.to_owned());
+                values.insert(spec.name.to_owned(), checked(spec, spec.default)?);
             }
         }
         Ok(Options { values })
@@ -122,22 +123,74 @@ impl Options {
     }
 }
 
-fn check(spec: &OptionSpec, value: &str) -> Result<()> {
-    let (is_valid, expected) = match spec.kind {
-        OptionKind::Size => (parse_size(value).is_some(), "a size such as 64MiB"),
-        OptionKind::Duration => (parse_duration(value).is_some(), "a duration such as 250ms"),
-        OptionKind::Bool => (parse_bool(value).is_some(), "yes or no"),
-        OptionKind::Int => (parse_int(value).is_some(), "a whole number"),
-        OptionKind::Enum => (!value.is_empty(), "a word"),
-        OptionKind::String => (true, "text"),
-    };
-    if is_valid {
-        return Ok(());
+/// Finds an option by its exact name, or else regardless of letter case.
+pub(crate) fn find_named<'a, T>(
+    options: &'a [T],
+    name_of: fn(&T) -> &str,
+    name: &str,
+) -> Option<&'a T> {
+    let exact = options.iter().find(|option| name_of(option) == name);
+    exact.or_else(|| {
+        options
+            .iter()
+            .find(|option| name_of(option).eq_ignore_ascii_case(name))
+    })
+}
+
+/// Rewrites a value in the spelling that every 1.x plugin parses; `None` if it is invalid.
+pub(crate) fn canonical(kind: OptionKind, value: &str) -> Option<String> {
+    let lower = value.trim().to_ascii_lowercase();
+    let (number, unit) = split_unit(&lower);
+    let unit = unit.trim_start();
+    match kind {
+        OptionKind::Size => {
+            parse_int(number)?;
+            // As in redis.conf, `k` is 1000 and `kb` is 1024.
+            let suffix = match unit {
+                "" => "",
+                "b" => "B",
+                "k" => "000",
+                "m" => "000000",
+                "g" => "000000000",
+                "t" => "000000000000",
+                "kb" | "kib" => "KiB",
+                "mb" | "mib" => "MiB",
+                "gb" | "gib" => "GiB",
+                "tb" | "tib" => "TiB",
+                _ => return None,
+            };
+            let text = format!("{number}{suffix}");
+            parse_size(&text).map(|_| text)
+        }
+        OptionKind::Duration => {
+            let text = format!("{number}{unit}");
+            parse_duration(&text).map(|_| text)
+        }
+        OptionKind::Bool => match lower.as_str() {
+            "1" | "on" => Some("yes".to_owned()),
+            "0" | "off" => Some("no".to_owned()),
+            word => parse_bool(word).map(|_| word.to_owned()),
+        },
+        OptionKind::Int => parse_int(&lower).map(|_| lower),
+        OptionKind::Enum if value.is_empty() => None,
+        OptionKind::Enum | OptionKind::String => Some(value.to_owned()),
     }
-    Err(invalid(format!(
-        "option '{}' is '{value}', expected {expected}",
-        spec.name
-    )))
+}
+
+fn checked(spec: &OptionSpec, value: &str) -> Result<String> {
+    canonical(spec.kind, value).ok_or_else(|| {
+        let expected = match spec.kind {
+            OptionKind::Size => "a size such as 64MiB",
+            OptionKind::Duration => "a duration such as 250ms",
+            OptionKind::Bool => "yes or no",
+            OptionKind::Int => "a whole number",
+            OptionKind::Enum | OptionKind::String => "a word",
+        };
+        invalid(format!(
+            "option '{}' is '{value}', expected {expected}",
+            spec.name
+        ))
+    })
 }
 
 fn parse_int(text: &str) -> Option<u64> {
@@ -238,12 +291,30 @@ mod tests {
     }
 
     #[test]
+    fn common_spellings_are_accepted_in_any_letter_case() {
+        let parse = |name, value| Options::parse(SPECS, [(name, value)]).unwrap();
+        for size in ["64mb", "64MB", "64MiB", "64 mib", "65536KB", "67108864b"] {
+            assert_eq!(parse("Cache", size).size("cache"), 64 << 20, "{size}");
+        }
+        assert_eq!(parse("cache", "1gib").size("cache"), 1 << 30);
+        assert_eq!(parse("cache", "2k").size("cache"), 2000);
+        for (text, ms) in [("5S", 5000), ("250Ms", 250), ("2m", 120_000)] {
+            assert_eq!(parse("wait", text).duration("wait").as_millis(), ms);
+        }
+        for (on, off) in [("YES", "No"), ("True", "FALSE"), ("1", "0"), ("on", "off")] {
+            assert!(parse("check", on).bool("check") && !parse("check", off).bool("check"));
+        }
+        assert_eq!(parse("label", " MiXed").str("label"), " MiXed");
+    }
+
+    #[test]
     fn wrong_options_are_refused_with_their_name() {
         for (name, value) in [
             ("cahce", "1"),
             ("cache", ""),
             ("cache", "MiB"),
-            ("cache", "1MB"),
+            ("cache", "1MBs"),
+            ("cache", "99999999999999999g"),
             ("cache", "99999999999GiB"),
             ("wait", "5"),
             ("check", "maybe"),

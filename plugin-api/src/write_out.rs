@@ -117,9 +117,17 @@ mod linux {
         let (at, len) = (piece.start as i64, (piece.end - piece.start) as i64);
         // SAFETY: the descriptor is open as long as `file` is borrowed, and no memory is passed.
         let done = unsafe { libc::sync_file_range(file.as_raw_fd(), at, len, flags) };
-        match done {
-            0 => Ok(()),
-            _ => Err(io::Error::last_os_error()),
+        if done == 0 {
+            return Ok(());
+        }
+        let error = io::Error::last_os_error();
+        match error.raw_os_error() {
+            // The kernel, file system or sandbox lacks the call. No writeback error was consumed,
+            // and the fsync that follows does all the work.
+            Some(libc::ENOSYS | libc::EINVAL | libc::EOPNOTSUPP | libc::EPERM | libc::EACCES) => {
+                Ok(())
+            }
+            _ => Err(error),
         }
     }
 }

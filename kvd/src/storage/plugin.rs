@@ -178,7 +178,7 @@ impl Engine for PluginEngine {
     fn set_option(&self, name: &str, value: &str) -> Result<()> {
         let mut options = self.options.lock().unwrap_or_else(PoisonError::into_inner);
         let mut changed = options.clone();
-        changed.retain(|(known, _)| known != name);
+        changed.retain(|(known, _)| !known.eq_ignore_ascii_case(name));
         changed.push((name.to_owned(), value.to_owned()));
         self.engine.reconfigure(&changed)?;
         *options = changed;
@@ -193,7 +193,10 @@ impl Engine for PluginEngine {
         let given = self.options.lock().unwrap_or_else(PoisonError::into_inner);
         let in_force = |option: host::OptionInfo| {
             // The last one counts where one is given twice.
-            let given = given.iter().rev().find(|(name, _)| *name == option.name);
+            let given = given
+                .iter()
+                .rev()
+                .find(|(name, _)| name.eq_ignore_ascii_case(&option.name));
             let value = given.map_or(option.default, |(_, value)| value.clone());
             (option.name, value)
         };

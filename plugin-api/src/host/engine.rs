@@ -278,6 +278,7 @@ impl Engine {
     /// The engine's own; `Unsupported` of one that knows nothing of it.
     pub fn reconfigure(&self, options: &[(String, String)]) -> Result<()> {
         self.check()?;
+        let options = self.description.canonical(options);
         let pairs = options
             .iter()
             .map(|(name, value)| (name.as_str(), value.as_str()));

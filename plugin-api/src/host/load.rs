@@ -6,11 +6,13 @@ use std::path::{Path, PathBuf};
 
 use abi_stable::library::{AbiHeaderRef, LibraryError, ROOT_MODULE_LOADER_NAME_WITH_NUL};
 use abi_stable::std_types::{RStr, RVec, Tuple2};
+use libloading::os::unix::{Library, RTLD_LOCAL, RTLD_NOW};
 
 use super::c_engine;
 use super::c_table::Table;
 use super::engine::Engine;
 use crate::abi::v1;
+use crate::options::{canonical, find_named};
 use crate::{Backend, Caps, Error, ErrorKind, Limits, OptionKind, manifest};
 
 /// Why a library cannot be used: one line, and perhaps what to do about it.
@@ -78,6 +80,21 @@ pub struct Description {
     pub limits: Limits,
     /// Its options.
     pub options: Vec<OptionInfo>,
+}
+
+impl Description {
+    /// Respells options so that plugins built with an earlier 1.x accept them too. Invalid ones are
+    /// passed on unchanged, for the plugin to reject.
+    pub(super) fn canonical(&self, given: &[(String, String)]) -> Vec<(String, String)> {
+        let respell = |(name, value): &(String, String)| {
+            let option = find_named(&self.options, |option| &option.name, name)?;
+            Some((option.name.clone(), canonical(option.kind, value)?))
+        };
+        given
+            .iter()
+            .map(|pair| respell(pair).unwrap_or_else(|| pair.clone()))
+            .collect()
+    }
 }
 
 /// One option of an engine.
@@ -251,6 +268,7 @@ fn describe(root: Root) -> Description {
 
 pub(super) fn open(root: Root, dir: &Path, options: &[(String, String)]) -> Result<Engine, Error> {
     let description = describe(root);
+    let options = &description.canonical(options);
     let opened = match root {
         Root::Rust(root) => {
             let text = dir
@@ -314,11 +332,12 @@ fn open_library(path: &Path) -> Result<(&'static libloading::Library, Manifest),
             ..LoadError::new("not a shared library (the file is cut short)")
         });
     }
+    // With lazy binding a missing function would end the process at its first call.
     // SAFETY: loading runs the library's constructors; the operator named the file.
-    let library = unsafe { libloading::Library::new(&file) }
-        .map_err(|error| LoadError::new(format!("not a shared library ({})", cause(&error))))?;
+    let library = unsafe { Library::open(Some(&file), RTLD_NOW | RTLD_LOCAL) }
+        .map_err(|error| dlopen_error(&error))?;
     // Never unloaded: engines, views and error texts may point into it for ever.
-    let library: &'static libloading::Library = Box::leak(Box::new(library));
+    let library: &'static libloading::Library = Box::leak(Box::new(library.into()));
     // SAFETY: the symbol is data of the library, which is never unloaded.
     let manifest = unsafe {
         let symbol = library
@@ -329,6 +348,19 @@ fn open_library(path: &Path) -> Result<(&'static libloading::Library, Manifest),
         copy_manifest(at)?
     };
     Ok((library, manifest))
+}
+
+fn dlopen_error(error: &libloading::Error) -> LoadError {
+    let cause = cause(error);
+    // The words of glibc and of musl.
+    if !cause.contains("undefined symbol") && !cause.contains("symbol not found") {
+        return LoadError::new(format!("not a shared library ({cause})"));
+    }
+    let hint = "link the library that defines it; -Wl,--no-undefined reports this at build time";
+    LoadError {
+        hint: Some(hint.to_owned()),
+        ..LoadError::new(format!("the library has an unresolved symbol ({cause})"))
+    }
 }
 
 /// Whether an ELF file ends before what its headers promise, as a copy under way does.

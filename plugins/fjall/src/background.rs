@@ -5,16 +5,16 @@
     reason = "an LSM tree merges its tables on threads of its own"
 )]
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread::{self, JoinHandle};
 
-use kvd_plugin_api::{Error, Result};
+use kvd_plugin_api::{Error, Result, space};
 use lsm_tree::compaction::Leveled;
 use lsm_tree::{AbstractTree, AnyTree};
 
 use crate::error::from_lsm;
-use crate::instants::Instants;
+use crate::read_points::ReadPoints;
 use crate::write_behind::{Following, WriteBehind};
 
 /// New tables are merged into the levels when there are this many runs of them, and they are not
@@ -29,8 +29,20 @@ const RUNS_TOO_MANY: usize = 24;
 const SHARE: u64 = 4;
 
 /// The size of a table. The first level has four of them, each further one ten times more.
-const TABLE_BYTES: u64 = 16 << 20;
+pub(crate) const TABLE_BYTES: u64 = 16 << 20;
 const TABLES_MIN: u8 = 4;
+
+/// A merge below L0 reads at most 50 tables of its target level and a few of the level above.
+const LEVEL_MERGE_BYTES_MAX: u64 = 64 * TABLE_BYTES;
+
+/// A merge starts only if it leaves this much free for flushes and the Raft log.
+const FREE_BYTES_MIN: u64 = 12 << 20;
+
+/// A bound on the output of the next merge, which coexists with its input until it is complete.
+pub(crate) fn merge_bytes_max(tree: &AnyTree) -> u64 {
+    tree.disk_space()
+        .min(tree.current_version().l0().size() + LEVEL_MERGE_BYTES_MAX)
+}
 
 /// A tree and its threads.
 pub(crate) struct Background {
@@ -39,9 +51,10 @@ pub(crate) struct Background {
 }
 
 struct Shared {
+    dir: PathBuf,
     tree: AnyTree,
     written: WriteBehind,
-    instants: Arc<Instants>,
+    read_points: Arc<ReadPoints>,
     strategy: Arc<Leveled>,
     work: Mutex<Work>,
     changed: Condvar,
@@ -53,15 +66,20 @@ struct Work {
     flush: bool,
     merge: bool,
     stop: bool,
+    /// No merge may start.
+    paused: bool,
+    /// A merge is due, but is paused or does not fit on the disk.
+    deferred: bool,
 }
 
 impl Background {
     /// Starts the threads of `tree`, which is in `dir`.
-    pub(crate) fn start(dir: &Path, tree: AnyTree, instants: Arc<Instants>) -> Result<Self> {
+    pub(crate) fn start(dir: &Path, tree: AnyTree, read_points: Arc<ReadPoints>) -> Result<Self> {
         let shared = Arc::new(Shared {
+            dir: dir.to_owned(),
             tree,
             written: WriteBehind::start(dir)?,
-            instants,
+            read_points,
             strategy: Arc::new(
                 Leveled::default()
                     .with_table_target_size(TABLE_BYTES)
@@ -120,6 +138,18 @@ impl Background {
         self.shared.ask(|work| work.merge = true);
     }
 
+    /// Forbids or allows new merges; a running one finishes.
+    pub(crate) fn pause_merges(&self, paused: bool) {
+        lock(&self.shared.work).paused = paused;
+    }
+
+    pub(crate) fn retry_deferred_merge(&self) {
+        let deferred = std::mem::take(&mut lock(&self.shared.work).deferred);
+        if deferred {
+            self.merge_soon();
+        }
+    }
+
     /// Makes all sealed memory a table, durably, before it returns.
     pub(crate) fn flush(&self) -> Result<()> {
         self.shared.flush()
@@ -133,7 +163,7 @@ impl Background {
     /// Waits while there are so many runs of new tables that reads suffer.
     pub(crate) fn wait_for_merges(&self) -> Result<()> {
         let mut work = lock(&self.shared.work);
-        while self.shared.tree.l0_run_count() >= RUNS_TOO_MANY && !work.stop {
+        while self.shared.tree.l0_run_count() >= RUNS_TOO_MANY && !work.stop && !work.deferred {
             self.check()?;
             work.merge = true;
             self.shared.changed.notify_all();
@@ -200,7 +230,7 @@ impl Shared {
         let lock = self.tree.get_flush_lock();
         if self.tree.sealed_memtable_count() > 0 {
             let _following = self.written.follow();
-            let oldest = self.instants.oldest();
+            let oldest = self.read_points.oldest();
             self.tree.flush(&lock, oldest).map_err(from_lsm)?;
         }
         drop(lock);
@@ -210,6 +240,13 @@ impl Shared {
 
     fn merge(&self) -> Result<()> {
         while self.is_merge_due() && !lock(&self.work).stop {
+            let needed = merge_bytes_max(&self.tree) + FREE_BYTES_MIN;
+            let deferred = lock(&self.work).paused
+                || space::volume(&self.dir).is_ok_and(|volume| volume.free_bytes < needed);
+            lock(&self.work).deferred = deferred;
+            if deferred {
+                break;
+            }
             let before = self.tree.current_version().id();
             self.merge_once()?;
             // Writes may wait for it.
@@ -223,7 +260,7 @@ impl Shared {
 
     fn merge_once(&self) -> Result<()> {
         let strategy = Arc::clone(&self.strategy);
-        let oldest = self.instants.oldest();
+        let oldest = self.read_points.oldest();
         let _following = self.written.follow();
         self.tree.compact(strategy, oldest).map_err(from_lsm)
     }

@@ -7,7 +7,9 @@
 
 mod background;
 mod error;
-mod instants;
+mod feed;
+mod periodic;
+mod read_points;
 mod store;
 mod write_behind;
 
@@ -16,12 +18,16 @@ mod tests;
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
+use std::time::Duration;
 
+use kvd_plugin_api::space::{self, CheckedFeed};
 use kvd_plugin_api::{
     Backend, Caps, Error, ErrorKind, Feed, Flow, GenDir, Limits, Mark, Op, OpenContext, OptionKind,
     OptionSpec, Range, Result, View,
 };
 
+use crate::feed::ViewFeed;
+use crate::periodic::Periodic;
 use crate::store::{LIMITS, Settings, State, Store};
 
 const FORMAT: &str = "kvd-fjall 1";
@@ -30,13 +36,19 @@ const FORMAT: &str = "kvd-fjall 1";
 const CACHE_BYTES_MIN: u64 = 1 << 20;
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
+/// How often the input tables of finished merges are deleted.
+const CLEANUP_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The state that reads see; `None` after `close`.
+type Current = RwLock<Option<Arc<State>>>;
+
 /// The engine.
 pub struct FjallBackend {
+    _cleanup: Periodic,
     settings: Settings,
     /// `None` after `close`, and after a failure that left a part of a batch in memory.
-    writer: Mutex<Option<Writer>>,
-    /// What reads see; `None` after `close`.
-    current: RwLock<Option<Arc<State>>>,
+    writer: Arc<Mutex<Option<Writer>>>,
+    current: Arc<Current>,
 }
 
 struct Writer {
@@ -45,6 +57,38 @@ struct Writer {
     mark: Mark,
     /// Whether anything was written since the last sync.
     is_dirty: bool,
+}
+
+impl Writer {
+    /// Makes all writes visible, and deletes the tables that no reader needs any more.
+    fn publish(&self, current: &Current) -> Result<()> {
+        set_current(
+            current,
+            Some(Arc::new(self.store.read_at(self.mark.clone()))),
+        );
+        self.store.drop_old_versions()
+    }
+}
+
+/// Replaces the state that reads see, and drops the old one outside the lock.
+fn set_current(current: &Current, state: Option<Arc<State>>) {
+    let mut slot = current.write().unwrap_or_else(PoisonError::into_inner);
+    let old = std::mem::replace(&mut *slot, state);
+    drop(slot);
+    drop(old);
+}
+
+/// The published state pins the input tables of every later merge. Without this they would stay
+/// until the next write, which never comes on a full disk.
+fn clean_up(writer: &Mutex<Option<Writer>>, current: &Current) {
+    if let Ok(slot) = writer.try_lock()
+        && let Some(writer) = &*slot
+    {
+        if let Err(error) = writer.publish(current) {
+            log::debug!("cannot delete obsolete tables: {error}");
+        }
+        writer.store.retry_deferred_merge();
+    }
 }
 
 impl Drop for Writer {
@@ -75,10 +119,17 @@ impl FjallBackend {
             mark: state.mark().clone(),
             is_dirty: false,
         };
+        let writer = Arc::new(Mutex::new(Some(writer)));
+        let current = Arc::new(RwLock::new(Some(Arc::new(state))));
+        let cleanup = {
+            let (writer, current) = (Arc::clone(&writer), Arc::clone(&current));
+            move || clean_up(&writer, &current)
+        };
         Ok(FjallBackend {
+            _cleanup: Periodic::start("fjall-cleanup", CLEANUP_INTERVAL, cleanup)?,
             settings,
-            writer: Mutex::new(Some(writer)),
-            current: RwLock::new(Some(Arc::new(state))),
+            writer,
+            current,
         })
     }
 
@@ -97,14 +148,6 @@ impl FjallBackend {
         self.current.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts `state` in the place of what reads see; the old one is let go outside the lock.
-    fn publish(&self, state: Option<Arc<State>>) {
-        let mut slot = self.current.write().unwrap_or_else(PoisonError::into_inner);
-        let old = std::mem::replace(&mut *slot, state);
-        drop(slot);
-        drop(old);
-    }
-
     /// Lets `change` write; after an error of its nothing is written any more.
     fn change(&self, change: impl FnOnce(&mut Writer) -> Result<()>) -> Result<Mark> {
         let mut slot = self.writer();
@@ -118,20 +161,14 @@ impl FjallBackend {
         }
     }
 
-    fn show(&self, writer: &Writer) {
-        let state = writer.store.read_at(writer.mark.clone());
-        self.publish(Some(Arc::new(state)));
-    }
-
     fn make_durable(&self, writer: &mut Writer) -> Result<()> {
         if !writer.is_dirty {
             return Ok(());
         }
         writer.store.sync()?;
         writer.is_dirty = false;
-        // What reads see holds the memory that is a table now.
-        self.show(writer);
-        writer.store.tidy()
+        // The published state still pins the memtable that was flushed.
+        writer.publish(&self.current)
     }
 }
 
@@ -172,7 +209,7 @@ impl Backend for FjallBackend {
     type View = FjallView;
 
     fn open(cx: &OpenContext<'_>) -> Result<Self> {
-        let is_compressed = match cx.options.str("compression") {
+        let is_compressed = match cx.options.str("compression").to_ascii_lowercase().as_str() {
             "lz4" => true,
             "none" => false,
             other => {
@@ -216,7 +253,7 @@ impl Backend for FjallBackend {
             if let Some(mark) = new_mark {
                 writer.mark = mark.clone();
             }
-            self.show(writer);
+            writer.publish(&self.current)?;
             writer.store.make_room()
         };
         self.change(change).map(drop)
@@ -249,9 +286,8 @@ impl Backend for FjallBackend {
         let old = std::mem::replace(&mut writer.store, store);
         writer.mark = mark.clone();
         writer.is_dirty = false;
-        self.show(writer);
         old.was_replaced();
-        Ok(())
+        writer.publish(&self.current)
     }
 
     fn property(&self, name: &str) -> Option<String> {
@@ -259,6 +295,7 @@ impl Backend for FjallBackend {
         let store = state.store();
         match name {
             "kvd.disk.bytes" => Some(store.disk_bytes().to_string()),
+            space::RESERVE_BYTES => Some(store.reserve_bytes().to_string()),
             "fjall.tables" => {
                 let levels = store.tables();
                 let levels: Vec<String> = levels.iter().map(usize::to_string).collect();
@@ -273,6 +310,7 @@ impl Backend for FjallBackend {
     fn properties(&self) -> Vec<&'static str> {
         vec![
             "kvd.disk.bytes",
+            space::RESERVE_BYTES,
             "fjall.tables",
             "fjall.memory.used_bytes",
             "fjall.cache.used_bytes",
@@ -280,13 +318,22 @@ impl Backend for FjallBackend {
     }
 
     fn compact(&self) -> Result<()> {
-        let change = |writer: &mut Writer| {
-            self.make_durable(writer)?;
-            writer.store.compact()?;
-            self.show(writer);
-            writer.store.tidy()
-        };
-        self.change(change).map(drop)
+        if self.current()?.store().major_compaction_fits() {
+            let merge = |writer: &mut Writer| {
+                self.make_durable(writer)?;
+                writer.store.major_compact()?;
+                writer.publish(&self.current)
+            };
+            return self.change(merge).map(drop);
+        }
+        // A copy into a new tree is uncompressed, but holds only live entries whatever views are
+        // open, and can be abandoned when space runs out.
+        let state = self.current()?;
+        let store = state.store();
+        store.without_merges(|| {
+            let mut feed = CheckedFeed::new(ViewFeed::new(&*state), store.dir());
+            self.replace(&mut feed, state.mark())
+        })
     }
 
     fn verify(&self) -> Result<()> {
@@ -296,7 +343,7 @@ impl Backend for FjallBackend {
 
     fn close(&self) -> Result<()> {
         let synced = self.sync();
-        self.publish(None);
+        set_current(&self.current, None);
         // With the threads and the lock; views may still hold the tree.
         drop(self.writer().take());
         synced.map(drop)

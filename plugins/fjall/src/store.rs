@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kvd_plugin_api::space;
 use kvd_plugin_api::{
     Error, ErrorKind, Feed, Flow, Limits, LongKeys, Mark, Op, Range, Result, Stored, StoredMut,
     View,
@@ -19,9 +20,9 @@ use lsm_tree::{
 };
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::background::Background;
+use crate::background::{Background, TABLE_BYTES, merge_bytes_max};
 use crate::error::from_lsm;
-use crate::instants::{Instant, Instants};
+use crate::read_points::{ReadPoint, ReadPoints};
 
 /// The key of the mark: in front of all of the host's, which begin with 1 or 2.
 const MARK: &[u8] = &[0];
@@ -59,7 +60,7 @@ pub(crate) struct Settings {
 /// An open tree.
 pub(crate) struct Store {
     background: Background,
-    instants: Arc<Instants>,
+    read_points: Arc<ReadPoints>,
     seqno: SequenceNumberCounter,
     cache: Arc<Cache>,
     dir: PathBuf,
@@ -101,10 +102,10 @@ impl Store {
         File::open(dir)?.sync_all()?;
         // Nothing is readable at 0.
         seqno.set(tree.get_highest_persisted_seqno().unwrap_or(0) + 1);
-        let instants = Arc::new(Instants::default());
+        let read_points = Arc::new(ReadPoints::default());
         Ok(Store {
-            background: Background::start(dir, tree, Arc::clone(&instants))?,
-            instants,
+            background: Background::start(dir, tree, Arc::clone(&read_points))?,
+            read_points,
             seqno,
             cache,
             dir: dir.to_owned(),
@@ -135,7 +136,7 @@ impl Store {
     /// As [`read`](Self::read), where the mark is known.
     pub(crate) fn read_at(self: &Arc<Self>, mark: Mark) -> State {
         State {
-            instant: self.instants.keep(self.seqno.get()),
+            read_point: self.read_points.keep(self.seqno.get()),
             mark,
             store: Arc::clone(self),
         }
@@ -230,8 +231,8 @@ impl Store {
     }
 
     /// Forgets versions of the tree that nobody reads.
-    pub(crate) fn tidy(&self) -> Result<()> {
-        let oldest = self.instants.oldest();
+    pub(crate) fn drop_old_versions(&self) -> Result<()> {
+        let oldest = self.read_points.oldest();
         let mut versions = self.tree().get_version_history_lock();
         versions.maintenance(&self.dir, oldest).map_err(from_lsm)
     }
@@ -274,14 +275,35 @@ impl Store {
         self.background.settle()
     }
 
+    /// Whether the disk can hold the output of a running merge and of a major compaction.
+    pub(crate) fn major_compaction_fits(&self) -> bool {
+        let free = space::volume(&self.dir).map_or(u64::MAX, |volume| volume.free_bytes);
+        free / 3 > self.tree().disk_space()
+    }
+
     /// Merges all tables into the last level.
-    pub(crate) fn compact(&self) -> Result<()> {
-        let oldest = self.instants.oldest();
-        let table_bytes = 64 << 20;
+    pub(crate) fn major_compact(&self) -> Result<()> {
         let _making = self.background.makes_tables();
-        let merged = self.tree().major_compact(table_bytes, oldest);
-        merged.map_err(from_lsm)?;
-        self.tidy()
+        self.tree()
+            .major_compact(TABLE_BYTES, self.read_points.oldest())
+            .map_err(from_lsm)
+    }
+
+    /// Runs `work` while no new merge starts.
+    pub(crate) fn without_merges<T>(&self, work: impl FnOnce() -> T) -> T {
+        self.background.pause_merges(true);
+        let result = work();
+        self.background.pause_merges(false);
+        result
+    }
+
+    /// Tries again a merge that did not fit on the disk.
+    pub(crate) fn retry_deferred_merge(&self) {
+        self.background.retry_deferred_merge();
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
     }
 
     /// Reads every table, and compares it with the checksum that the manifest has of it.
@@ -310,9 +332,15 @@ impl Store {
         self.is_replaced.store(true, Ordering::Release);
     }
 
-    /// The size of the tables, in bytes.
+    /// The size of all files, including obsolete tables and the output of a running merge.
     pub(crate) fn disk_bytes(&self) -> u64 {
-        self.tree().disk_space()
+        space::allocated_bytes(&self.dir)
+    }
+
+    /// The free space that the next merge needs, less what a merge occupies already.
+    pub(crate) fn reserve_bytes(&self) -> u64 {
+        let tree = self.tree();
+        (tree.disk_space() + merge_bytes_max(tree)).saturating_sub(self.disk_bytes())
     }
 
     /// How many tables each level has, from the newest.
@@ -374,7 +402,7 @@ impl StoredMut for Writing<'_> {
 
 /// The contents at one moment.
 pub(crate) struct State {
-    instant: Instant,
+    read_point: ReadPoint,
     mark: Mark,
     store: Arc<Store>,
 }
@@ -386,7 +414,7 @@ impl State {
     }
 
     fn get_stored(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        get(self.store.tree(), self.instant.at(), key, out)
+        get(self.store.tree(), self.read_point.at(), key, out)
     }
 }
 
@@ -396,7 +424,7 @@ impl Stored for State {
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
-        scan(self.store.tree(), self.instant.at(), range, out)
+        scan(self.store.tree(), self.read_point.at(), range, out)
     }
 }
 

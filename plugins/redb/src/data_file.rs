@@ -11,7 +11,7 @@ use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 
 use crate::error::from_redb;
-use crate::slack::Slack;
+use crate::pacer::Pacer;
 use crate::write_behind::{Backlog, WriteBehind};
 
 /// redb's own access to a file, but for its syncs.
@@ -21,18 +21,18 @@ pub(crate) struct DataFile {
     /// The same file.
     file: File,
     behind: WriteBehind,
-    slack: Arc<Slack>,
+    pacer: Arc<Pacer>,
 }
 
 impl DataFile {
     /// A new file at `path`.
-    pub(crate) fn create(path: &Path, slack: &Arc<Slack>) -> Result<Self> {
-        Self::with(OpenOptions::new().create(true).truncate(false), path, slack)
+    pub(crate) fn create(path: &Path, pacer: &Arc<Pacer>) -> Result<Self> {
+        Self::with(OpenOptions::new().create(true).truncate(false), path, pacer)
     }
 
     /// The file at `path`, which redb has written before.
-    pub(crate) fn open(path: &Path, slack: &Arc<Slack>) -> Result<Self> {
-        let file = Self::with(&mut OpenOptions::new(), path, slack)?;
+    pub(crate) fn open(path: &Path, pacer: &Arc<Pacer>) -> Result<Self> {
+        let file = Self::with(&mut OpenOptions::new(), path, pacer)?;
         // redb would take it for a new one.
         match file.len().map_err(from_redb)? {
             0 => Err(Error::new(ErrorKind::Corruption, "redb: the file is empty")),
@@ -53,7 +53,7 @@ impl DataFile {
         self.behind.backlog()
     }
 
-    fn with(options: &mut OpenOptions, path: &Path, slack: &Arc<Slack>) -> Result<Self> {
+    fn with(options: &mut OpenOptions, path: &Path, pacer: &Arc<Pacer>) -> Result<Self> {
         let opened = options.read(true).write(true).open(path);
         let file = opened.map_err(from_redb)?;
         let same = file.try_clone().map_err(from_redb)?;
@@ -62,8 +62,8 @@ impl DataFile {
         Ok(DataFile {
             inner: FileBackend::new(same).map_err(from_redb)?,
             file,
-            behind: WriteBehind::start(other, slack).map_err(from_redb)?,
-            slack: Arc::clone(slack),
+            behind: WriteBehind::start(other, pacer).map_err(from_redb)?,
+            pacer: Arc::clone(pacer),
         })
     }
 }
@@ -84,7 +84,7 @@ impl StorageBackend for DataFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.slack.write_out(&self.file, self.behind.rest())?;
+        self.pacer.write_out(&self.file, self.behind.rest())?;
         self.inner.sync_data()
     }
 

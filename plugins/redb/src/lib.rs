@@ -7,7 +7,7 @@
 
 mod data_file;
 mod error;
-mod slack;
+mod pacer;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::thread;
 use std::time::Duration;
 
+use kvd_plugin_api::space::{self, CheckedFeed};
 use kvd_plugin_api::{
     Backend, Caps, Error, ErrorKind, Feed, Flow, GenDir, Limits, Mark, Op, OpenContext, OptionKind,
     OptionSpec, Options, Range, Result, View,
@@ -46,6 +47,11 @@ const CHECK_ON_OPEN: OptionSpec = OptionSpec {
 /// waits in between: about a second in all.
 const QUIET_TRIES: u32 = 1000;
 const QUIET_PAUSE: Duration = Duration::from_millis(1);
+
+/// Even a delete copies the pages it touches, and the originals are freed only by the next sync.
+/// The reserve covers the copies for the largest log entry of single-key commands.
+const RESERVE_BYTES_MAX: u64 = 48 << 20;
+const COPIED_BYTES_PER_KEY: u64 = 8 << 10;
 
 /// The engine.
 pub struct RedbBackend {
@@ -229,8 +235,23 @@ impl Backend for RedbBackend {
     }
 
     fn property(&self, name: &str) -> Option<String> {
+        if name == space::REUSABLE_BYTES {
+            return Some(
+                self.writer()
+                    .as_ref()?
+                    .store
+                    .reusable_bytes()
+                    .ok()?
+                    .to_string(),
+            );
+        }
         let state = self.current().ok()?;
         match name {
+            space::RESERVE_BYTES => {
+                let file_bytes = space::allocated_bytes(state.store().path());
+                let copied = state.len().ok()?.saturating_mul(COPIED_BYTES_PER_KEY);
+                Some(copied.min(file_bytes).min(RESERVE_BYTES_MAX).to_string())
+            }
             "kvd.disk.bytes" => Some(
                 std::fs::metadata(state.store().path())
                     .ok()?
@@ -244,7 +265,12 @@ impl Backend for RedbBackend {
     }
 
     fn properties(&self) -> Vec<&'static str> {
-        vec!["kvd.disk.bytes", "kvd.keys", "redb.cache.used_bytes"]
+        vec![
+            "kvd.disk.bytes",
+            space::RESERVE_BYTES,
+            "kvd.keys",
+            "redb.cache.used_bytes",
+        ]
     }
 
     fn compact(&self) -> Result<()> {
@@ -252,7 +278,8 @@ impl Backend for RedbBackend {
         // every read and view until it is done.
         let mut slot = self.writer();
         let state = self.current()?;
-        self.install(&mut slot, &mut state.feed()?, state.mark())
+        let mut feed = CheckedFeed::new(state.feed()?, state.store().path());
+        self.install(&mut slot, &mut feed, state.mark())
     }
 
     fn verify(&self) -> Result<()> {
@@ -322,9 +349,9 @@ impl View for RedbView {
 /// What [`CHECK_ON_OPEN`] says.
 fn checked_bytes_max(options: &Options) -> Result<u64> {
     let name = CHECK_ON_OPEN.name;
-    match options.str(name) {
-        "yes" | "true" => Ok(u64::MAX),
-        "no" | "false" => Ok(0),
+    match options.str(name).to_ascii_lowercase().as_str() {
+        "yes" | "true" | "on" | "1" => Ok(u64::MAX),
+        "no" | "false" | "off" => Ok(0),
         other => {
             let size = OptionSpec {
                 kind: OptionKind::Size,

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kvd_plugin_api::space;
 use kvd_plugin_api::{Error, ErrorKind, Feed, Flow, Limits, Mark, Op, Range, Result, View};
 use redb::{
     Builder, Database, Durability, ReadOnlyTable, ReadableDatabase, ReadableTable,
@@ -11,7 +12,7 @@ use redb::{
 
 use crate::data_file::DataFile;
 use crate::error::from_redb;
-use crate::slack::Slack;
+use crate::pacer::Pacer;
 use crate::write_behind::Backlog;
 
 const DATA: TableDefinition<'static, &[u8], &[u8]> = TableDefinition::new("data");
@@ -44,7 +45,7 @@ const READ_AHEAD_MIN: u64 = 64 << 20;
 pub(crate) struct Store {
     db: Database,
     path: PathBuf,
-    slack: Arc<Slack>,
+    pacer: Arc<Pacer>,
     backlog: Arc<Backlog>,
     /// So much may a transaction change, in pages.
     piece_bytes: usize,
@@ -53,21 +54,21 @@ pub(crate) struct Store {
 impl Store {
     /// Makes the file at `path`, where nothing lies.
     pub(crate) fn create(path: &Path, cache_bytes: usize) -> Result<Store> {
-        let slack = Arc::new(Slack::new());
-        let file = DataFile::create(path, &slack)?;
+        let pacer = Arc::new(Pacer::new());
+        let file = DataFile::create(path, &pacer)?;
         let backlog = file.backlog();
         let db = Builder::new()
             .set_cache_size(cache_bytes)
             .create_with_backend(file)
             .map_err(from_redb)?;
-        Store::with_database(db, path, slack, backlog, cache_bytes)
+        Store::with_database(db, path, pacer, backlog, cache_bytes)
     }
 
     /// Opens the file at `path`, which was made before; repairs it after a crash. Every page's
     /// checksum is compared where the file is no longer than `checked_bytes_max`.
     pub(crate) fn open(path: &Path, cache_bytes: usize, checked_bytes_max: u64) -> Result<Store> {
-        let slack = Arc::new(Slack::new());
-        let file = DataFile::open(path, &slack)?;
+        let pacer = Arc::new(Pacer::new());
+        let file = DataFile::open(path, &pacer)?;
         let check = file.len().map_err(from_redb)? <= checked_bytes_max;
         if check {
             // What memory has no room for would be read twice.
@@ -84,14 +85,14 @@ impl Store {
             // then each opening would have to repair the file.
             commit_durably(db.begin_write().map_err(from_redb)?)?;
         }
-        Store::with_database(db, path, slack, backlog, cache_bytes)
+        Store::with_database(db, path, pacer, backlog, cache_bytes)
     }
 
     /// The same over an open database with such a cache; makes the tables where there are none.
     pub(crate) fn with_database(
         db: Database,
         path: &Path,
-        slack: Arc<Slack>,
+        pacer: Arc<Pacer>,
         backlog: Arc<Backlog>,
         cache_bytes: usize,
     ) -> Result<Store> {
@@ -107,7 +108,7 @@ impl Store {
         Ok(Store {
             db,
             path: path.to_owned(),
-            slack,
+            pacer,
             backlog,
             // Half of the cache is for pages that were changed, and some of them are branches.
             piece_bytes: cache_bytes / 4,
@@ -152,7 +153,7 @@ impl Store {
         for op in batch {
             LIMITS.check(op)?;
         }
-        self.slack.work(|| {
+        self.pacer.work(|| {
             let mut left = batch;
             loop {
                 let (piece, rest) = left.split_at(self.fitting(left));
@@ -231,7 +232,7 @@ impl Store {
     /// Makes all earlier writes durable.
     pub(crate) fn sync(&self) -> Result<()> {
         let commit = || commit_durably(self.db.begin_write().map_err(from_redb)?);
-        self.slack.sync(commit)
+        self.pacer.sync(commit)
     }
 
     /// Fills a new store from `feed`; durable on return.
@@ -241,7 +242,10 @@ impl Store {
             let txn = self.db.begin_write().map_err(from_redb)?;
             let mut table = txn.open_table(DATA).map_err(from_redb)?;
             let mut bytes = 0;
-            while more && bytes < FILL_BYTES {
+            // redb buffers a transaction's pages, where a check of the free space misses them.
+            let free = space::volume(&self.path).map_or(u64::MAX, |volume| volume.free_bytes);
+            let bytes_max = (free / 8).clamp(PAGE_BYTES as u64, FILL_BYTES as u64) as usize;
+            while more && bytes < bytes_max {
                 let mut inserted = Ok(());
                 more = feed.next(&mut |key, value| {
                     bytes += key.len() + value.len();
@@ -265,6 +269,15 @@ impl Store {
     /// Needs that nothing reads: no [`State`] of this store may live.
     pub(crate) fn check(&mut self) -> Result<bool> {
         self.db.check_integrity().map_err(from_redb)
+    }
+
+    /// The disk space of the file's free pages. Walks the whole tree.
+    pub(crate) fn reusable_bytes(&self) -> Result<u64> {
+        let txn = self.db.begin_write().map_err(from_redb)?;
+        let stats = txn.stats().map_err(from_redb)?;
+        txn.abort().map_err(from_redb)?;
+        let used = stats.allocated_pages() * stats.page_size() as u64;
+        Ok(space::allocated_bytes(&self.path).saturating_sub(used))
     }
 
     /// The file.

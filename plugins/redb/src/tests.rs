@@ -12,7 +12,7 @@ use redb::{
     Builder, ReadableDatabase as _, ReadableTableMetadata as _, StorageBackend, TableDefinition,
 };
 
-use crate::slack::Slack;
+use crate::pacer::Pacer;
 use crate::store::Store;
 use crate::{CHECK_ON_OPEN, RedbBackend, Settings};
 
@@ -446,9 +446,9 @@ fn store(disk: &Disk) -> Arc<Store> {
         .create_with_backend(disk.clone())
         .unwrap();
     // As if it had less, so that a batch takes a transaction for every other change.
-    let (slack, cache_bytes) = (Arc::new(Slack::new()), 20_000);
+    let (pacer, cache_bytes) = (Arc::new(Pacer::new()), 20_000);
     Arc::new(
-        Store::with_database(db, Path::new("memory"), slack, Arc::default(), cache_bytes).unwrap(),
+        Store::with_database(db, Path::new("memory"), pacer, Arc::default(), cache_bytes).unwrap(),
     )
 }
 

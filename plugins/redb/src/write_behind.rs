@@ -18,7 +18,7 @@ use std::thread::{self, JoinHandle};
 
 use kvd_plugin_api::write_out_pieces;
 
-use crate::slack::Slack;
+use crate::pacer::Pacer;
 
 /// The file is accounted for in parts of so many bytes.
 const PART: u64 = 512 << 10;
@@ -97,13 +97,13 @@ impl Backlog {
 
 impl WriteBehind {
     /// Starts to follow what is [`written`](Self::written) to `file`.
-    pub(crate) fn start(file: File, slack: &Arc<Slack>) -> io::Result<Self> {
+    pub(crate) fn start(file: File, pacer: &Arc<Pacer>) -> io::Result<Self> {
         let backlog = Arc::<Backlog>::default();
-        let (slack, known) = (Arc::clone(slack), Arc::clone(&backlog));
+        let (pacer, known) = (Arc::clone(pacer), Arc::clone(&backlog));
         let follow = move || {
             while let Some(piece) = known.piece() {
                 // What fails here fails the next sync, which asks the system by another handle.
-                drop(write_out_pieces(&file, iter::once(piece), slack.pause()));
+                drop(write_out_pieces(&file, iter::once(piece), pacer.pause()));
             }
         };
         #[expect(
@@ -226,7 +226,7 @@ mod tests {
 
     fn start() -> WriteBehind {
         let file = tempfile::tempfile().unwrap();
-        WriteBehind::start(file, &Arc::new(Slack::new())).unwrap()
+        WriteBehind::start(file, &Arc::new(Pacer::new())).unwrap()
     }
 
     #[test]

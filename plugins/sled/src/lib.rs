@@ -14,6 +14,7 @@ mod tests;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
+use kvd_plugin_api::space::{self, CheckedFeed};
 use kvd_plugin_api::{
     Backend, Caps, Error, ErrorKind, Feed, Flow, GenDir, Limits, Mark, NoView, Op, OpenContext,
     OptionKind, OptionSpec, Range, Result,
@@ -27,6 +28,10 @@ const FORMAT: &str = "kvd-sled 1";
 
 /// Below this sled evicts pages faster than it can use them.
 const CACHE_BYTES_MIN: u64 = 1 << 20;
+
+/// sled appends rewritten pages to its log and frees the old segments later, so a batch, even of
+/// deletes, can take many times its own size.
+const RESERVE_BYTES_MAX: u64 = 1 << 30;
 
 /// The engine.
 pub struct SledBackend {
@@ -182,7 +187,7 @@ impl Backend for SledBackend {
         let cache_bytes = cx
             .options
             .size_at_least("cache_capacity", CACHE_BYTES_MIN)?;
-        let mode = match cx.options.str("mode") {
+        let mode = match cx.options.str("mode").to_ascii_lowercase().as_str() {
             "low-space" => Mode::LowSpace,
             "high-throughput" => Mode::HighThroughput,
             other => {
@@ -281,23 +286,33 @@ impl Backend for SledBackend {
         let store = &current.as_ref()?.store;
         match name {
             "kvd.disk.bytes" => Some(store.disk_bytes().ok()?.to_string()),
+            space::RESERVE_BYTES => Some(
+                space::allocated_bytes(store.dir())
+                    .min(RESERVE_BYTES_MAX)
+                    .to_string(),
+            ),
             "sled.dir" => Some(store.dir().display().to_string()),
             _ => None,
         }
     }
 
     fn properties(&self) -> Vec<&'static str> {
-        vec!["kvd.disk.bytes", "sled.dir"]
+        vec!["kvd.disk.bytes", space::RESERVE_BYTES, "sled.dir"]
     }
 
     fn compact(&self) -> Result<()> {
         // sled gives space back when it likes; a copy into a new directory does it for certain.
         let mut slot = self.writer();
-        let (mut feed, mark) = {
+        let (feed, mark, dir) = {
             let current = self.current();
             let current = current.as_ref().ok_or_else(|| self.gone())?;
-            (current.store.feed(), current.mark.clone())
+            (
+                current.store.feed(),
+                current.mark.clone(),
+                current.store.dir().to_owned(),
+            )
         };
+        let mut feed = CheckedFeed::new(feed, &dir);
         let replaced = self.install(&mut slot, &mut feed, &mark)?;
         drop(feed);
         let removed = Self::remove_replaced(&slot);

@@ -21,7 +21,7 @@ use kvd::exit;
 use kvd_plugin_api::testkit::crash::Moment;
 use kvd_plugin_api::testkit::power::{self, Disk, Shim};
 use kvd_plugin_api::testkit::{self, Outcome, crash, history};
-use kvd_plugin_api::{Caps, Limits};
+use kvd_plugin_api::{Caps, Limits, space};
 use serde_json::Value;
 
 use super::{find, largest_entry, trial, workshop};
@@ -49,6 +49,9 @@ const POWER: &str = "loss_of_power_leaves_the_state_after_some_write";
 const POWER_TEXT: &str = "after a loss of power at any moment, with what was not synced gone in \
                           parts, the state is that after some write, with its mark, not older \
                           than the mark that sync or replace last promised";
+
+/// Power losses were simulated and survived, but none of them had anything to discard.
+const NOTHING_UNSYNCED: &str = "all was synced whenever the power was lost";
 
 /// `kvd plugin check`.
 pub(super) fn check(flags: &PluginCheckFlags) -> Result<(), Failed> {
@@ -85,6 +88,7 @@ pub(super) fn check(flags: &PluginCheckFlags) -> Result<(), Failed> {
     let rounds = flags.crash.unwrap_or(if flags.quick { 1 } else { 5 });
     let is_durable = engine.caps.contains(Caps::DURABLE);
     let mut crashed = Vec::new();
+    let mut unchecked = (is_durable && rounds == 0).then_some("--crash 0 simulates no power loss");
     let crashes: [(_, _, _, &dyn Fn() -> (Outcome, u32)); 2] = [
         (CRASH, CRASH_TEXT, "kills", &|| {
             trials.crash(rounds, is_durable)
@@ -107,16 +111,20 @@ pub(super) fn check(flags: &PluginCheckFlags) -> Result<(), Failed> {
         match outcome {
             Outcome::Kept => crashed.push(tried),
             Outcome::Broken(_) => broken.push(name),
+            Outcome::Skipped(why) if name == POWER && is_durable && why != NOTHING_UNSYNCED => {
+                unchecked = Some(why)
+            }
             Outcome::Skipped(_) => {}
         }
     }
     if broken.is_empty() {
-        say!(
-            "{} {} keeps the contract, {}",
-            engine.name,
-            engine.version,
-            as_far_as(&crashed, rounds)
-        );
+        let verdict = match unchecked {
+            Some(why) => {
+                format!("passed the checks that ran, but durability was not checked: {why}")
+            }
+            None => format!("keeps the contract, {}", as_far_as(&crashed, rounds)),
+        };
+        say!("{} {} {verdict}", engine.name, engine.version);
         return Ok(());
     }
     let message = format!(
@@ -363,6 +371,9 @@ impl Trials<'_> {
                 let promised = victim.write_and_die(losses, &environment, |process| {
                     unseen = power::unseen(process, disk.engine());
                 })?;
+                if promised > 0 && space::allocated_bytes(disk.engine()) == 0 {
+                    unseen = unseen.or(Some("the engine stores nothing in its own directory"));
+                }
                 if unseen.is_some() {
                     break;
                 }
@@ -377,9 +388,7 @@ impl Trials<'_> {
         let outcome = match (tried, unseen) {
             (Err(how), _) => Outcome::Broken(how),
             (Ok(()), Some(why)) => Outcome::Skipped(why),
-            (Ok(()), None) if lost == 0 => {
-                Outcome::Skipped("all was synced whenever the power was lost")
-            }
+            (Ok(()), None) if lost == 0 => Outcome::Skipped(NOTHING_UNSYNCED),
             (Ok(()), None) => Outcome::Kept,
         };
         (outcome, losses)

@@ -7,20 +7,20 @@ use lsm_tree::SeqNo;
 
 /// How many readers each moment has.
 #[derive(Debug, Default)]
-pub(crate) struct Instants(Mutex<BTreeMap<SeqNo, usize>>);
+pub(crate) struct ReadPoints(Mutex<BTreeMap<SeqNo, usize>>);
 
 /// A moment, which is kept readable while this lives.
 #[derive(Debug)]
-pub(crate) struct Instant {
+pub(crate) struct ReadPoint {
     at: SeqNo,
-    all: Arc<Instants>,
+    all: Arc<ReadPoints>,
 }
 
-impl Instants {
+impl ReadPoints {
     /// Keeps what is readable at `at`, which is not below any that was kept before.
-    pub(crate) fn keep(self: &Arc<Self>, at: SeqNo) -> Instant {
+    pub(crate) fn keep(self: &Arc<Self>, at: SeqNo) -> ReadPoint {
         *self.lock().entry(at).or_default() += 1;
-        Instant {
+        ReadPoint {
             at,
             all: Arc::clone(self),
         }
@@ -36,14 +36,14 @@ impl Instants {
     }
 }
 
-impl Instant {
+impl ReadPoint {
     /// The sequence number: writes below it are seen.
     pub(crate) fn at(&self) -> SeqNo {
         self.at
     }
 }
 
-impl Drop for Instant {
+impl Drop for ReadPoint {
     fn drop(&mut self) {
         let mut all = self.all.lock();
         if let Some(readers) = all.get_mut(&self.at) {
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn the_oldest_reader_counts() {
-        let all = Arc::new(Instants::default());
+        let all = Arc::new(ReadPoints::default());
         assert_eq!(all.oldest(), 0);
         let first = all.keep(5);
         let again = all.keep(5);

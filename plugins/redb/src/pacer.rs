@@ -17,7 +17,7 @@ const WRITING_MIN: Duration = Duration::from_secs(1);
 
 /// What the engine did with its time.
 #[derive(Debug)]
-pub(crate) struct Slack(Mutex<State>);
+pub(crate) struct Pacer(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
@@ -52,9 +52,9 @@ fn now() -> Instant {
     Instant::now()
 }
 
-impl Slack {
+impl Pacer {
     pub(crate) fn new() -> Self {
-        Slack(Mutex::new(State {
+        Pacer(Mutex::new(State {
             idle_from: now(),
             spent: Spent::default(),
             pause: 0.0,
