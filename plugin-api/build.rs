@@ -1,4 +1,4 @@
-//! Notes the compiler and the target for the manifest.
+//! Records the compiler and the target for the manifest.
 
 use std::process::Command;
 

@@ -1,10 +1,10 @@
-//! What an engine's author implements: [`Backend`] and [`View`], in safe Rust.
+//! The traits that an engine implements in safe Rust: [`Backend`] and [`View`].
 
 use std::path::Path;
 
 use crate::{Caps, Error, ErrorKind, Limits, OptionSpec, Options, Result};
 
-/// Where a state stands in the host's history.
+/// The position of a state in the host's log.
 ///
 /// `index` orders marks; `data` belongs to the host: an engine stores it, returns it, and never
 /// reads it. [`Mark::default`] means "nothing was ever written".
@@ -61,7 +61,7 @@ pub struct Range<'a> {
     pub reverse: bool,
 }
 
-/// What a visitor wants next.
+/// Whether a scan continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flow {
     /// Go on with the next entry.
@@ -70,7 +70,7 @@ pub enum Flow {
     Stop,
 }
 
-/// What [`Backend::open`] is given.
+/// The arguments of [`Backend::open`].
 pub struct OpenContext<'a> {
     /// The engine's own directory; it exists, and nothing else writes into it.
     pub dir: &'a Path,
@@ -113,7 +113,7 @@ pub trait Backend: Send + Sync + Sized + 'static {
     /// A sentence on the engine, of at most 255 bytes, for `kvd plugin list`: what it is good for,
     /// or what to know before using it. Since 1.1 of this crate.
     const ABOUT: &'static str = "";
-    /// What the engine can do beyond the minimum.
+    /// The engine's optional capabilities.
     const CAPS: Caps = Caps::empty();
     /// The largest things it can store.
     const LIMITS: Limits = Limits::UNBOUNDED;
@@ -202,11 +202,13 @@ pub trait Backend: Send + Sync + Sized + 'static {
         Vec::new()
     }
 
-    /// Gives unused space back, as far as the engine can while it is open.
+    /// Returns dead space to the file system. kvd calls it when most of the engine's space is dead,
+    /// and on an operator's request. Reads continue meanwhile.
     ///
     /// # Errors
     ///
-    /// `Unsupported` unless overridden; `Io`.
+    /// `Unsupported` unless overridden; `NoSpace`, after which the engine must still be usable;
+    /// `Io`, which stops the node.
     fn compact(&self) -> Result<()> {
         Err(Error::unsupported("compact"))
     }

@@ -1,14 +1,13 @@
-//! Contents that are held in memory: what an engine does, without the engine.
+//! A copy-on-write ordered map in memory, for engines to build on.
 //!
 //! ```text
 //! fences:  first 16 bytes of a block's first key, and the block; ascending
 //! block:   places | keys and values, one entry behind the other; ascending
 //! ```
 //!
-//! A block that a clone shares is never changed but replaced, and so is one whose entries become
-//! longer, shorter, more or fewer; so a write costs the blocks that it touches, and the least where
-//! it writes new values of the same length over old ones. A lookup meets fewer pieces of memory than in a tree of single entries, which is
-//! what takes the time with a million of them.
+//! A block is copied when a clone shares it or when the size or number of its entries changes, so a
+//! write costs the blocks it touches; overwriting with values of the same length is cheapest. A
+//! lookup causes fewer cache misses than in a tree of single entries.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -351,7 +350,7 @@ impl Block {
 struct Builder {
     fences: Vec<Fence>,
     block: Block,
-    /// A block ends once it has so many bytes, and before it is too long.
+    /// A block ends once it has this many bytes, and before it is too long.
     enough: usize,
 }
 

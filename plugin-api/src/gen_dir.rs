@@ -1,4 +1,4 @@
-//! Swapping in whole new contents safely, for engines that cannot do it in one transaction.
+//! Atomic replacement of an engine's files, through numbered generations.
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{ErrorKind as IoErrorKind, Write};
@@ -58,7 +58,7 @@ impl Generation {
 }
 
 impl GenDir {
-    /// Locks `dir`, which exists, and reads which generation is in force; removes others, which
+    /// Locks `dir`, which exists, and reads which generation is current; removes others, which
     /// are what a crash left of a replacement.
     ///
     /// `format` is one line, such as `kvd-redb 1`; an empty directory gets it.
@@ -96,15 +96,15 @@ impl GenDir {
         if is_new {
             this.point_to(None)?;
         } else {
-            // Whoever wrote `CURRENT` may have been killed before its name was durable, and the one
-            // before it could come back with the loss of power, when its generation is gone.
+            // The last process may have died before syncing the rename of `CURRENT`. A power loss
+            // could then bring back the old pointer after its generation was deleted.
             sync_dir(dir)?;
         }
         this.remove_stale()?;
         Ok(this)
     }
 
-    /// As [`open`](Self::open), and opens what is in force; in a new directory it is created first,
+    /// As [`open`](Self::open), and opens what is current; in a new directory it is created first,
     /// which must make it durable.
     ///
     /// # Errors
@@ -129,13 +129,13 @@ impl GenDir {
         Ok((this, opened))
     }
 
-    /// Puts what `build` makes, durably, in force in the place of what is. What was in force
-    /// before stays on disk, as after [`switch`](Self::switch).
+    /// Builds a generation and durably makes it current. The previous one stays on disk, as after
+    /// [`switch`](Self::switch).
     ///
     /// # Errors
     ///
-    /// The outer one is that of the switch: either may be in force then, and the engine must not
-    /// write to any. With the inner one, that of `build`, the old one is in force as before.
+    /// The outer one is that of the switch: either may be current then, and the engine must not
+    /// write to any. With the inner one, that of `build`, the old one is current as before.
     pub fn install<T>(&mut self, build: impl FnOnce(&Path) -> Result<T>) -> Result<Result<T>> {
         let next = match self.prepare() {
             Ok(next) => next,
@@ -154,7 +154,7 @@ impl GenDir {
         }
     }
 
-    /// The generation in force, or `None` in a directory that never had one.
+    /// The current generation, or `None` in a directory that never had one.
     pub fn current(&self) -> Option<Generation> {
         self.current.map(|number| self.generation(number))
     }
@@ -170,14 +170,14 @@ impl GenDir {
         Ok(generation)
     }
 
-    /// Puts `next` in force, durably; it must itself be complete and durable.
+    /// Durably makes `next` current; it must be complete and synced.
     ///
-    /// What was in force before stays on disk, for readers that still use it, until
+    /// What was current before stays on disk, for readers that still use it, until
     /// [`remove_stale`](Self::remove_stale).
     ///
     /// # Errors
     ///
-    /// `Io` or `NoSpace`. Either one may be in force then: the engine must not write to any.
+    /// `Io` or `NoSpace`. Either one may be current then: the engine must not write to any.
     pub fn switch(&mut self, next: &Generation) -> Result<()> {
         // The new generation's own directory entry must be there before anything points to it.
         sync_dir(&self.dir)?;
@@ -224,7 +224,7 @@ impl GenDir {
     }
 }
 
-/// Whether the directory is new, and the number of the generation in force.
+/// Whether the directory is new, and the number of the current generation.
 fn read_current(dir: &Path, format: &str) -> Result<(bool, Option<u64>)> {
     let text = match fs::read_to_string(dir.join(CURRENT)) {
         Ok(text) => text,

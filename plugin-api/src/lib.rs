@@ -6,8 +6,8 @@
 //!
 //! # An engine
 //!
-//! This one is complete. It keeps everything in memory, which kvd is content with. Its structure is
-//! spelled out here; [`Contents`] is the same, ready made.
+//! This engine is complete, and volatile. [`Contents`] offers a ready-made map for the same
+//! purpose.
 //!
 //! ```standalone_crate
 //! use std::collections::BTreeMap;
@@ -167,7 +167,7 @@
 //! 5. What an engine cannot do, it says as data, in [`Backend::CAPS`] and [`Backend::LIMITS`]. kvd
 //!    asks for nothing that is not claimed there.
 //!
-//! ## The journey of a write
+//! ## The write path
 //!
 //! A client's `SET` becomes an entry of the Raft log, which a majority of the nodes has on disk
 //! before the client hears of it. Each node then applies the entry: the changes of many commands
@@ -177,31 +177,26 @@
 //!
 //! ## Durability
 //!
-//! So the log is the write-ahead log, and an engine needs none: a write may stay in memory, and be
-//! lost, as long as all writes after it are lost with it. An engine that fsyncs in each write is
-//! right, and slow for nothing. An engine that survives a crash claims [`Caps::DURABLE`]; one that
-//! does not returns `Mark::default()` from `sync`, and kvd keeps a file of its own with the whole
-//! state, from time to time. `Mark::default()` says "nothing": that is also the mark of an engine
-//! that was just created.
+//! The Raft log is the write-ahead log, so an engine needs none: a write may be lost in a crash as
+//! long as all later writes are lost too. An engine that survives a crash claims [`Caps::DURABLE`].
+//! A volatile one returns `Mark::default()`, the mark of an empty engine, from `sync`, and kvd
+//! keeps snapshot files for it.
 //!
-//! What counts is what the disk has, not what the system was told: a mark that `sync` has returned
-//! must survive the loss of power. After an error of `write`, `sync` or `replace` kvd writes nothing
-//! more, as nobody can know what a failed fsync has left; a restart begins from what is there.
+//! A mark returned by `sync` must survive a power loss. After an error from `write`, `sync` or
+//! `replace` kvd stops writing, because the state after a failed fsync is unknown.
 //!
 //! ## Views
 //!
-//! kvd takes a view to make a snapshot for another node, and reads it for minutes, while it writes
-//! on. An engine with cheap ones claims [`Caps::VIEW`]. One without has [`NoView`] as its
-//! [`Backend::View`], and does not make up for it: kvd keeps what a long reader still needs before
-//! it lets the engine change it.
+//! kvd may hold a view for minutes to build a snapshot while writes continue. An engine with cheap
+//! views claims [`Caps::VIEW`]. Others use [`NoView`] as their [`Backend::View`], and kvd keeps
+//! before-images for long readers.
 //!
 //! ## Replacing everything
 //!
-//! A node that was away for long gets the whole state from another one, possibly from another
-//! engine: a sorted stream, for [`Backend::replace`]. The new contents are built beside the old and
-//! put in force in one step, durably. After a crash in the middle the engine opens with the old
-//! contents, the new ones, or nothing and `Mark::default()`, never with a mixture. Views that were
-//! taken before stay as they were. [`GenDir`] does this for engines whose own transactions cannot.
+//! A lagging node receives a snapshot, possibly from another engine, as a sorted stream for
+//! [`Backend::replace`]. Build the new contents beside the old and switch atomically and durably.
+//! After a crash the engine opens with the old contents, the new ones, or empty with
+//! `Mark::default()`. Earlier views stay valid. [`GenDir`] implements the switch.
 //!
 //! ## Options
 //!
@@ -212,9 +207,8 @@
 //!
 //! # Errors
 //!
-//! An engine's error is never a client's answer: the other nodes have carried the same command out,
-//! so a node that cannot must stop, loudly. What kvd does depends on the [`ErrorKind`] and on the
-//! call:
+//! An engine's error is never a client's reply: the other nodes have applied the same command, so
+//! this one must stop. The reaction depends on the [`ErrorKind`] and the call:
 //!
 //! | kind | means | and then |
 //! | --- | --- | --- |
@@ -262,7 +256,7 @@
 //! # Features
 //!
 //! An author needs none, but `testkit` for tests: the conformance suite. `host` is the other side
-//! of the border: it finds a library, checks it and opens engines in it, as kvd does.
+//! of the FFI boundary: it finds a library, checks it and opens engines in it, as kvd does.
 
 #[doc(hidden)]
 pub mod abi;

@@ -1,4 +1,5 @@
-//! What a plugin logs goes to the host: a library has its own copy of `log` and of the panic hook.
+//! Forwards a plugin's log records and panic messages to the host. A library has its own copy of
+//! `log` and of the panic hook.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -101,7 +101,7 @@ impl Error {
         Error::new(ErrorKind::Closed, "the engine is closed")
     }
 
-    /// What the host decides by.
+    /// The kind, which determines the host's reaction.
     pub fn kind(&self) -> ErrorKind {
         self.kind
     }
@@ -119,7 +119,7 @@ impl From<std::io::Error> for Error {
     }
 }
 
-/// What an engine can do beyond the minimum, as a set of bits.
+/// An engine's optional capabilities, as a bit set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Caps(u64);
 
@@ -225,15 +225,15 @@ impl Limits {
     }
 }
 
-/// What an option's value looks like.
+/// The type of an option's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum OptionKind {
-    /// A number of bytes: `1048576`, `64MiB`, `1GiB`.
+    /// A number of bytes: `1048576`, `64mb`, `64MiB`, `1gib`.
     Size,
     /// A span of time: `250ms`, `5s`, `2m`.
     Duration,
-    /// `yes`, `no`, `true`, `false`.
+    /// `yes`, `no`, `true`, `false`, `on`, `off`, `1` or `0`, in any letter case.
     Bool,
     /// A non-negative whole number.
     Int,

@@ -1,34 +1,32 @@
-//! Syncs of large files that leave the disk to others in between.
+//! Paced writeback of large files, so that their fsync does not delay the Raft log's.
 
 use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
-/// So much of the file is written at a time, in bytes: a few milliseconds of a disk.
+/// This much of the file is written at a time, in bytes: a few milliseconds of a disk.
 const PIECE: u64 = 512 << 10;
 
-/// Has the system write out what it holds of `file` in memory, bit by bit, so that little is left for
-/// the sync that must follow: nothing is durable before that.
+/// Writes back the dirty pages of `file` in small ranges. Nothing is durable until the fsync that
+/// must follow.
 ///
-/// A sync of hundreds of megabytes keeps the disk busy for seconds, and the log's syncs, which
-/// clients wait for, take tens of milliseconds meanwhile. Here the disk is left to others after each
-/// piece, `pause` times as long as the piece took: half of the time where it is 1, which is the most,
-/// and never where it is 0. It does nothing on systems other than Linux.
+/// One large fsync occupies the disk for seconds. This sleeps after each range for `pause` (0 to 1)
+/// times as long as the range took. It does nothing where `sync_file_range` is unavailable.
 ///
 /// Returns how long the disk has written.
 ///
 /// # Errors
 ///
-/// Writing failed. The system tells this once, so it has to count as a failed sync.
+/// Writeback failed. The kernel reports this only once, so treat it as a failed sync.
 pub fn write_out(file: &File, pause: f64) -> io::Result<Duration> {
     let len = file.metadata()?.len();
     let pieces = (0..len).step_by(PIECE as usize).map(|at| at..at + PIECE);
     write_out_pieces(file, pieces, pause)
 }
 
-/// The same for these pieces of the file, in bytes from its beginning, one after the other: for an
-/// engine that knows where it has written. A piece should have some hundred kilobytes to be written.
+/// Like [`write_out`], for the given byte ranges. Each should hold a few hundred kilobytes of dirty
+/// pages.
 ///
 /// # Errors
 ///
@@ -47,8 +45,8 @@ pub fn write_out_pieces(
     }
 }
 
-/// Has the system begin to write out a piece of a file, in bytes from its beginning, and does not wait for
-/// it: [`write_out_pieces`] does, a few pieces later. It does nothing on systems other than Linux.
+/// Starts writeback of a byte range without waiting for it. It does nothing where `sync_file_range`
+/// is unavailable.
 ///
 /// # Errors
 ///

@@ -1,5 +1,4 @@
-//! Lets sled write its log in the right order, its flush be a real sync, and no sync fail unheard: see
-//! `src/flush.rs`.
+//! Links sled's write and sync calls to the wrappers in `src/flush.rs`.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

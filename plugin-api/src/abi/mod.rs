@@ -1,5 +1,5 @@
-//! The frozen interfaces, one module for each. A released one never changes: what grows, grows
-//! through strings, open codes and `ext`, or in a new module beside it.
+//! The frozen ABIs, one module per version. A released ABI never changes: it is extended through
+//! strings, open-ended codes and `ext`, or by a new module.
 
 #[cfg(feature = "host")]
 pub mod c;

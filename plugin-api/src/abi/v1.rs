@@ -1,6 +1,6 @@
 //! Interface 1.
 //!
-//! Plain data, borrowed slices and callbacks cross the border; no panic does, in either direction.
+//! Plain data, borrowed slices and callbacks cross the FFI boundary; no panic does, in either direction.
 
 #![allow(
     non_local_definitions,
@@ -245,7 +245,7 @@ fn discard<T>(value: T) {
 }
 
 /// A plugin's value whose destructor's panic goes no further: the box that holds it is dropped by
-/// the host, across the border.
+/// the host, across the FFI boundary.
 struct Contained<T>(ManuallyDrop<T>);
 
 impl<T> Contained<T> {

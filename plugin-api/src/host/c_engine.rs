@@ -1,7 +1,6 @@
-//! An engine in C, as the interface that engines in Rust have: the host knows only that one.
+//! Adapts a C engine to the Rust ABI, the only one the rest of the host knows.
 //!
-//! What a safe language rules out is looked at here: bytes of an absurd length or without an
-//! address, marks that do not come, engines that are not there.
+//! It checks what Rust's types would rule out: null pointers, absurd lengths and missing results.
 
 #![expect(unsafe_code, reason = "calling C")]
 

@@ -1,4 +1,4 @@
-//! A plugin in C: its table, checked before anything in it is called.
+//! Validates the function table of a C plugin before anything in it is called.
 
 #![expect(unsafe_code, reason = "reading C data of a library")]
 

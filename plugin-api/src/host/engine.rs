@@ -1,4 +1,4 @@
-//! An opened engine, as safe methods: no panic of either side crosses the border.
+//! A safe wrapper around an open engine. No panic crosses the FFI boundary in either direction.
 
 #![expect(
     unsafe_code,

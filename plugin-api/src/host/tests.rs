@@ -1,4 +1,4 @@
-//! Engines that panic, lie and fail, linked in and used through the border as a library's would be.
+//! Engines that panic, lie and fail, linked in and called through the ABI.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, panic_any};

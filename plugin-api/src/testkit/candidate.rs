@@ -1,4 +1,4 @@
-//! What is tried: an engine that is linked in, or the one of a library.
+//! The engine under test: linked in, or loaded from a library.
 
 use std::path::Path;
 
@@ -35,7 +35,7 @@ impl Candidate {
         }
     }
 
-    /// The engine of a loaded library: every call crosses the border, as kvd's calls do.
+    /// The engine of a loaded library: every call crosses the FFI boundary, as kvd's calls do.
     #[cfg(feature = "host")]
     pub fn loaded(plugin: &host::Plugin) -> Self {
         // Like the library itself, which is never unloaded.

@@ -1,10 +1,10 @@
-//! The clauses that try one thing each, but for the random operations of [`super::model`].
+//! The clauses that each test one property. The randomized test is in [`super::model`].
 
+mod concurrency;
 mod contents;
-mod life;
+mod lifecycle;
 mod order;
 mod replacing;
-mod together;
 mod views;
 
 use crate::{Caps, Range};
@@ -46,7 +46,7 @@ pub(super) const ALL: &[Clause] = &[
     clause!(2, order::scan_keeps_to_its_bounds, Caps::empty(), "a scan visits the keys >= from and < to"),
     clause!(2, order::reverse_scan_goes_backwards, Caps::empty(), "a reverse scan visits the same keys backwards"),
     clause!(2, order::scan_stops_when_told, Caps::empty(), "a scan ends when its callback says stop"),
-    clause!(2, together::readers_never_see_half_a_batch, Caps::empty(), "a reader beside a write sees all of its batch or nothing, and the mark that belongs to it"),
+    clause!(2, concurrency::readers_never_see_half_a_batch, Caps::empty(), "a reader beside a write sees all of its batch or nothing, and the mark that belongs to it"),
     clause!(2, views::view_stays_as_it_was, Caps::VIEW, "a view stays as it was, whatever is written later"),
     clause!(2, views::view_has_the_mark_of_its_moment, Caps::VIEW, "a view has the mark of its moment"),
     clause!(2, views::view_reads_as_its_engine_does, Caps::VIEW, "get and scan of a view keep the same rules as those of the engine"),
@@ -57,15 +57,15 @@ pub(super) const ALL: &[Clause] = &[
     clause!(2, replacing::replace_by_nothing_leaves_nothing, Caps::empty(), "replace by an empty feed leaves nothing but the mark"),
     clause!(2, replacing::replace_is_durable, Caps::empty(), "what replace has put in force is durable where the engine is"),
     clause!(2, replacing::failed_replace_leaves_old_contents_or_none, Caps::empty(), "replace returns its feed's error, and leaves the old contents or none"),
-    clause!(2, life::reopened_engine_has_what_was_synced, Caps::empty(), "opened again, the engine has the state after some write, not older than what sync returned"),
-    clause!(2, life::closed_engine_keeps_everything, Caps::DURABLE, "close makes everything durable"),
-    clause!(2, life::second_opening_is_locked, Caps::DURABLE, "a directory that is open is Locked for a second opening, which does no harm"),
-    clause!(2, life::compact_keeps_contents, Caps::empty(), "compact works where it is claimed, and changes no contents"),
-    clause!(2, life::verify_accepts_sound_contents, Caps::empty(), "verify finds nothing wrong with sound contents"),
-    clause!(2, life::properties_have_values, Caps::empty(), "each listed property has a value, and no other name has one"),
-    clause!(2, life::reconfigure_keeps_contents, Caps::RECONFIGURE, "options that are in force may be given again while the engine is open, unknown ones are refused, and no contents change"),
-    clause!(3, together::readers_never_see_half_a_replacement, Caps::empty(), "a reader beside replace sees the old contents or the new"),
-    clause!(3, together::readers_go_on_beside_sync_and_compact, Caps::empty(), "sync and compact change nothing for a reader beside them"),
+    clause!(2, lifecycle::reopened_engine_has_what_was_synced, Caps::empty(), "opened again, the engine has the state after some write, not older than what sync returned"),
+    clause!(2, lifecycle::closed_engine_keeps_everything, Caps::DURABLE, "close makes everything durable"),
+    clause!(2, lifecycle::second_opening_is_locked, Caps::DURABLE, "a directory that is open is Locked for a second opening, which does no harm"),
+    clause!(2, lifecycle::compact_keeps_contents, Caps::empty(), "compact works where it is claimed, and changes no contents"),
+    clause!(2, lifecycle::verify_accepts_sound_contents, Caps::empty(), "verify finds nothing wrong with sound contents"),
+    clause!(2, lifecycle::properties_have_values, Caps::empty(), "each listed property has a value, and no other name has one"),
+    clause!(2, lifecycle::reconfigure_keeps_contents, Caps::RECONFIGURE, "options that are in force may be given again while the engine is open, unknown ones are refused, and no contents change"),
+    clause!(3, concurrency::readers_never_see_half_a_replacement, Caps::empty(), "a reader beside replace sees the old contents or the new"),
+    clause!(3, concurrency::readers_go_on_beside_sync_and_compact, Caps::empty(), "sync and compact change nothing for a reader beside them"),
     clause!(3, model::reads_among_many_keys_match_a_model, Caps::empty(), "get and scan find the same among many keys, from anywhere, in both directions"),
     clause!(4, model::random_operations_match_a_model, Caps::empty(), "after any operations the engine is as a map would be"),
 ];

@@ -1,13 +1,10 @@
-//! A process that writes is killed again and again, and what it leaves is compared with the
-//! [`history`](super::history) that it was writing.
+//! Crash testing: a writer process is killed repeatedly, and the recovered contents are compared
+//! with its [`history`](super::history).
 //!
-//! Each process writes values of its own, so that what an engine takes up again of writes that were
-//! lost before is not mistaken for newer ones; every second process is killed soon after it was
-//! opened, while that shows.
+//! Each process writes distinct values, so that resurrected writes are detected. Every second
+//! process is killed soon after opening, before a faulty recovery is overwritten.
 //!
-//! Killing a process leaves what it told the system: this shows that a batch and its mark come
-//! together and that nothing in memory was promised. What a disk keeps when its power is lost is
-//! another matter, and tried by [`check_power`].
+//! A kill keeps the page cache, so it tests atomicity and not syncing. [`check_power`] tests that.
 
 #![expect(
     clippy::disallowed_methods,

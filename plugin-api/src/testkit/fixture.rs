@@ -1,4 +1,4 @@
-//! What the tests of an engine need again and again, beside the suite.
+//! Helpers for an engine's own tests.
 
 use std::fs;
 use std::io;

@@ -1,5 +1,5 @@
-//! A history of batches that is the same wherever it is told: what an engine holds after a crash
-//! can be compared with it by the mark, and by where each process took it up.
+//! A deterministic sequence of batches. The expected contents after a crash follow from the mark
+//! and from the index at which each process resumed.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,13 +1,12 @@
-//! The conformance suite: what every engine owes its host, as clauses with names.
+//! The conformance suite: the engine contract as named clauses.
 //!
-//! An engine's author calls [`check`] in a test, and `kvd plugin check` tries the same clauses on a
-//! library that was built. Each clause works in a directory of its own and needs as little as it
-//! can of what the other clauses are about, so that a fault is reported under its own name.
-//! What a crash leaves is tried by [`crash`].
+//! Call [`check`] in a test; `kvd plugin check` runs the same clauses on a built library. Each
+//! clause has its own directory and relies on the others as little as possible, so that a bug is
+//! reported under the right name. Crash recovery is tested by [`crash`].
 //!
-//! # What is asked, and how it is known that the answer can be no
+//! # Clauses and the injected bugs that they detect
 //!
-//! A clause of which an engine leaves nothing to try is skipped, and says why.
+//! A clause that does not apply to an engine is skipped with a reason.
 //!
 //! Each clause has been seen to fail: an engine with one fault each breaks it, and no other clause.
 //!
@@ -54,11 +53,10 @@
 //! | get and scan find the same among many keys, from anywhere, in both directions | `reads_among_many_keys_match_a_model` | `fault_of_long_scans_is_found` |
 //! | after any operations the engine is as a map would be | `random_operations_match_a_model` | `rare_fault_is_found` |
 //!
-//! [`crash`] is tried on what engines leave that lose what they promised, or that tear a mark from
-//! its batch, and on one that keeps its promises when it is dropped; [`power`] on a disk that only
-//! says it has synced. Not tried are: damage to files (`Corruption`), foreign files
-//! (`Incompatible`) and full disks (`NoSpace`), which only the engine's author can make; and that a
-//! callback is not called when its method has returned, which safe Rust cannot do.
+//! [`crash`] is tested with engines that lose synced writes or separate a mark from its batch, and
+//! [`power`] with a disk that ignores syncs. The suite does not cover damaged files (`Corruption`),
+//! foreign files (`Incompatible`), full disks (`NoSpace`), or callbacks invoked after their method
+//! has returned.
 
 mod candidate;
 mod clauses;

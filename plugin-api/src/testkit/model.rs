@@ -1,4 +1,4 @@
-//! Random operations, compared with a map; what fails is made as small as it can be.
+//! Model-based testing: random operations are compared with a map, and failures are shrunk.
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};

@@ -1,16 +1,13 @@
-//! A process that writes loses its power again and again: it is killed, its files go back to what a
-//! disk may hold of them, and the engine must open with the state after some write, not older than
-//! its last promise.
+//! Simulated power loss: after a writer is killed, unsynced data is discarded at random. The engine
+//! must recover the state after some write, no older than its last sync.
 //!
-//! A small library that is preloaded into the process keeps a copy of each file and directory as it
-//! was when its last completed sync began (see `preload/keep_synced.c`). What was written since is
-//! lost by the block, by chance: a block of a file is the synced one or the one that was there at
-//! the kill. Names are those of the last sync of their directory and of new files that were synced
-//! themselves, or all that were there at the kill, so that renames and removals are undone or not.
+//! A preloaded library (`preload/keep_synced.c`) copies each file and directory when it is synced.
+//! Each block then reverts to that copy or keeps its latest contents. Each directory keeps all its
+//! entries, or only the synced ones, which undoes renames and deletions.
 //!
-//! Not simulated: a block that was written twice since its sync and is in between, and a block that
-//! is torn. Only what goes through the C library's `fsync` and `fdatasync` is seen: of an engine
-//! that writes through mapped memory or io_uring this says nothing ([`unseen`]).
+//! Torn blocks and intermediate versions of a block are not simulated. Only libc's `fsync` and
+//! `fdatasync` are seen, so engines that write through mmap or io_uring cannot be checked
+//! ([`unseen`]).
 
 use std::collections::HashMap;
 use std::ffi::OsString;

@@ -1,4 +1,4 @@
-//! The engine under trial, and how clauses read, write and compare it.
+//! An open engine under test, with the read, write and comparison helpers of the clauses.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,9 +1,7 @@
-//! A storage engine for kvd over plain files: the example of one that is written from nothing.
+//! An example engine built from plain files: an append-only log and an index in memory.
 //!
-//! A file has a record for each write; where the value of each key lies in it is in memory. `sync`
-//! is the file's `fdatasync`. When the file has become much longer than what is in force, a new one
-//! is written beside it and takes its place, and so it is with `replace`. There are no views: kvd
-//! reads and writes in turn.
+//! Each write is one record, and `sync` is `fdatasync`. The log is rewritten when it is much longer
+//! than the live data, and by `replace`. There are no views.
 
 mod log;
 
@@ -49,7 +47,7 @@ impl State {
         Ok(())
     }
 
-    /// The bytes that a file with nothing but what is in force would have, about.
+    /// The bytes that a file with nothing but what is current would have, about.
     fn live_bytes(&self) -> u64 {
         let puts = self.index.iter();
         puts.map(|(key, place)| key.len() as u64 + place.len + PUT_BYTES)
@@ -142,7 +140,7 @@ impl Backend for Files {
         name: "slack",
         kind: OptionKind::Size,
         default: "64MiB",
-        help: "the file is written anew when it has as many bytes more than twice what is in force",
+        help: "the log is rewritten when it exceeds twice the live data by this many bytes",
     }];
     type View = NoView<Self>;
 

@@ -1,10 +1,10 @@
-//! A file of records, one for each write: its checksum, its length, and as many bytes.
+//! The append-only log: one record per write, with a checksum and a length.
 //!
-//! The bytes are the mark and the changes. All numbers are eight bytes of little endian, but for the
-//! kind of a change, which is one.
+//! A record holds the mark and the changes. Numbers are 64-bit little-endian; a change's kind is
+//! one byte.
 //!
-//! The first record is no write: the index of its mark says how far the file was synced. Each sync
-//! writes over it, which it survives, since a disk writes so few bytes as a whole or not at all.
+//! The first record is a header whose mark index is the synced length. Each sync overwrites it,
+//! which is atomic because it lies within one sector.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -173,7 +173,7 @@ impl Log {
     /// Makes everything durable that was written, and notes that it is.
     pub(crate) fn sync(&self) -> Result<()> {
         self.file.sync_data()?;
-        // Not before: after a loss of power the note could be there, and what it speaks of not.
+        // Not before: after a power loss the note could be there, and what it speaks of not.
         self.file.write_all_at(&synced_up_to(self.end), 0)?;
         Ok(self.file.sync_data()?)
     }
@@ -237,7 +237,10 @@ fn bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8]> {
 }
 
 fn senseless() -> Error {
-    Error::new(ErrorKind::Corruption, "a whole record makes no sense")
+    Error::new(
+        ErrorKind::Corruption,
+        "a record with a valid checksum is malformed",
+    )
 }
 
 /// Enough to tell a record that was torn or never came from a whole one.

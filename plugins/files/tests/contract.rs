@@ -1,4 +1,4 @@
-//! The contract, clause by clause, and what a killed process and a loss of power leave.
+//! The conformance suite, and recovery after kills and power losses.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ fn lost_power_takes_nothing_that_was_synced_with_short_files() {
     kvd_plugin_api::testkit::crash::check_power::<Files>(this, 5, &[("slack", "0")]);
 }
 
-/// The file that is in force.
+/// The file that is current.
 fn current(dir: &Path) -> PathBuf {
     let is_current = |path: &PathBuf| path.to_string_lossy().contains("gen-");
     let mut entries = { fs::read_dir(dir).unwrap() }.map(|entry| entry.unwrap().path());

@@ -1,4 +1,4 @@
-//! What goes on behind the writes: memory becomes tables, and tables are merged.
+//! The background threads that flush memtables and merge tables.
 
 #![expect(
     clippy::disallowed_methods,
@@ -118,7 +118,7 @@ impl Background {
         &self.shared.tree
     }
 
-    /// Whoever makes tables holds this meanwhile.
+    /// Enables background writeback while the guard lives.
     pub(crate) fn makes_tables(&self) -> Following<'_> {
         self.shared.written.follow()
     }
@@ -128,7 +128,7 @@ impl Background {
         self.shared.failure.get().cloned().map_or(Ok(()), Err)
     }
 
-    /// The sealed memory is to become a table soon.
+    /// Schedules a flush of the sealed memtables.
     pub(crate) fn flush_soon(&self) {
         self.shared.ask(|work| work.flush = true);
     }
@@ -150,7 +150,7 @@ impl Background {
         }
     }
 
-    /// Makes all sealed memory a table, durably, before it returns.
+    /// Flushes all sealed memtables durably.
     pub(crate) fn flush(&self) -> Result<()> {
         self.shared.flush()
     }
@@ -160,7 +160,7 @@ impl Background {
         self.shared.merge_once()
     }
 
-    /// Waits while there are so many runs of new tables that reads suffer.
+    /// Stalls writes while L0 has too many runs, unless the merge has been deferred.
     pub(crate) fn wait_for_merges(&self) -> Result<()> {
         let mut work = lock(&self.shared.work);
         while self.shared.tree.l0_run_count() >= RUNS_TOO_MANY && !work.stop && !work.deferred {

@@ -1,4 +1,4 @@
-//! The tree's errors in the host's terms.
+//! The tree's errors, mapped to the host's error kinds.
 
 use std::io;
 

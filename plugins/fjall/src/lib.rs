@@ -1,9 +1,8 @@
-//! fjall's LSM tree as a storage engine for kvd: for much writing.
+//! fjall's LSM tree as a storage engine for kvd, for write-heavy workloads.
 //!
-//! This is the tree alone (the crate `lsm-tree`), without fjall's journal: Raft's log is the
-//! write-ahead log already. A write goes to memory, `sync` makes a table of what is there, and the
-//! manifest that names the tables is replaced as a whole; so a crash leaves the state after some
-//! batch, there is nothing to replay, and nothing is written twice.
+//! It uses the `lsm-tree` crate without fjall's journal, since the Raft log is already a
+//! write-ahead log. A write goes to the memtable, `sync` flushes it to a table, and the manifest is
+//! replaced atomically. A crash leaves the state after some batch, with nothing to replay.
 
 mod background;
 mod error;
@@ -195,15 +194,14 @@ impl Backend for FjallBackend {
             name: "memtable_size",
             kind: OptionKind::Size,
             default: "32MiB",
-            help: "what is written in memory before it becomes a table, in bytes; up to five times \
+            help: "memtable size that triggers a flush, in bytes; up to five times \
                    as much is used; at least 1MiB",
         },
         OptionSpec {
             name: "compression",
             kind: OptionKind::Enum,
             default: "lz4",
-            help: "lz4 or none: of the tables of the lower levels, from the next one that is \
-                   written",
+            help: "lz4 or none: compression of new tables in the lower levels",
         },
     ];
     type View = FjallView;
@@ -278,7 +276,7 @@ impl Backend for FjallBackend {
         let store = match installed {
             Ok(installed) => installed?,
             Err(error) => {
-                // Either tree may be in force now, so nothing may be written to any.
+                // Either tree may be current now, so nothing may be written to any.
                 *slot = None;
                 return Err(error);
             }

@@ -1,15 +1,15 @@
-//! The moments that somebody still reads: what came before all of them may be forgotten.
+//! The sequence numbers pinned by readers. Versions below the oldest may be dropped.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use lsm_tree::SeqNo;
 
-/// How many readers each moment has.
+/// The reader count of each sequence number.
 #[derive(Debug, Default)]
 pub(crate) struct ReadPoints(Mutex<BTreeMap<SeqNo, usize>>);
 
-/// A moment, which is kept readable while this lives.
+/// A sequence number that stays readable while this lives.
 #[derive(Debug)]
 pub(crate) struct ReadPoint {
     at: SeqNo,
@@ -26,7 +26,7 @@ impl ReadPoints {
         }
     }
 
-    /// The oldest moment that somebody reads; 0 while nobody does.
+    /// The oldest pinned sequence number; 0 if there is none.
     pub(crate) fn oldest(&self) -> SeqNo {
         self.lock().keys().next().copied().unwrap_or(0)
     }

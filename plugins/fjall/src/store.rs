@@ -37,10 +37,10 @@ pub(crate) const LIMITS: Limits = Limits {
     batch_bytes_max: u64::MAX,
 };
 
-/// Sealed memory that waits to become a table: a write makes the table itself from here on.
+/// With more sealed memtables than this, a write flushes them itself.
 const SEALED_MAX: usize = 3;
 
-/// A batch of so many changes becomes tables at once, without the way through memory.
+/// A batch of this many changes is ingested as tables, bypassing the memtable.
 pub(crate) const TABLE_FROM: usize = if cfg!(test) { 64 } else { 1 << 14 };
 
 /// Files of tables that are kept open.
@@ -98,7 +98,7 @@ impl Store {
             ]))
             .open()
             .map_err(from_lsm)?;
-        // Whoever wrote the manifest may have been killed before the name `current` was durable.
+        // The last process may have died before syncing the rename of `current`.
         File::open(dir)?.sync_all()?;
         // Nothing is readable at 0.
         seqno.set(tree.get_highest_persisted_seqno().unwrap_or(0) + 1);
@@ -204,7 +204,7 @@ impl Store {
         Ok(true)
     }
 
-    /// Lets what was written become tables, where it has become much.
+    /// Seals the memtable and schedules its flush if it is full.
     pub(crate) fn make_room(&self) -> Result<()> {
         if self.tree().active_memtable().size() < self.memory_bytes {
             return Ok(());
@@ -224,7 +224,7 @@ impl Store {
         self.tree().rotate_memtable();
         self.background.flush()?;
         if self.tree().sealed_memtable_count() > 0 {
-            let message = "fjall: memory was not made a table";
+            let message = "fjall: a memtable was not flushed";
             return Err(Error::new(ErrorKind::Other, message));
         }
         self.background.wait_for_merges()
@@ -314,7 +314,7 @@ impl Store {
         for table in version.iter_tables() {
             if checksum(&table.path)? != table.checksum().into_u128() {
                 let name = table.path.display();
-                let message = format!("fjall: {name} is not what was written");
+                let message = format!("fjall: {name} has a wrong checksum");
                 return Err(Error::new(ErrorKind::Corruption, message));
             }
         }
@@ -493,7 +493,7 @@ fn check_manifest(dir: &Path) -> Result<()> {
     let manifest = dir.join(format!("v{}", u64::from_le_bytes(*number)));
     match checksum(&manifest) {
         Ok(found) if found == u128::from_le_bytes(*expected) => Ok(()),
-        Ok(_) => Err(damaged("the manifest is not what was written")),
+        Ok(_) => Err(damaged("the manifest has a wrong checksum")),
         Err(error) => Err(damaged(&format!("the manifest: {error}"))),
     }
 }

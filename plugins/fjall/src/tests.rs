@@ -1,4 +1,4 @@
-//! What the engine promises, beyond the conformance suite: crashes, views, merges and damage.
+//! Tests beyond the conformance suite: crashes, views, merges and damage.
 
 use std::collections::BTreeMap;
 use std::fs;

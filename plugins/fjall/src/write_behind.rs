@@ -1,8 +1,7 @@
-//! Writes tables out while the tree makes them.
+//! Background writeback of tables while they are written.
 //!
-//! The tree gives a table to the system bit by bit and syncs it when it is complete, 16 MB at once. The
-//! log's syncs, which clients wait for, wait for that. Here a thread follows behind what grows, so that
-//! little is left for the tree's sync.
+//! The tree syncs a table only when it is complete, which delays the Raft log's syncs. A thread
+//! follows the growing files, so that little is left for that sync.
 
 use std::collections::HashSet;
 use std::ffi::OsString;
@@ -18,7 +17,7 @@ use kvd_plugin_api::write_out_pieces;
 /// Where the tree has its tables, in its own directory.
 const TABLES: &str = "tables";
 
-/// So many bytes are written at a time.
+/// This many bytes are written at a time.
 const PIECE: u64 = 128 << 10;
 
 /// The disk is left to others behind each piece, for as long as it took.
@@ -44,7 +43,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Work {
-    /// So many threads make tables.
+    /// This many threads make tables.
     makers: usize,
     stop: bool,
 }
@@ -76,7 +75,7 @@ impl WriteBehind {
     /// Starts to follow the tables of the tree in `dir`, of which none is being made.
     #[expect(
         clippy::disallowed_methods,
-        reason = "it lives as long as the tree, and a plugin knows no doors"
+        reason = "it lives as long as the tree, and a plugin owns its threads"
     )]
     pub(crate) fn start(dir: &Path) -> io::Result<Self> {
         let shared = Arc::new(Shared::default());
@@ -130,7 +129,7 @@ struct Tables {
 
 struct Growing {
     file: File,
-    /// So many bytes are written out, in whole pieces.
+    /// This many bytes are written out, in whole pieces.
     done: u64,
     /// For so many looks there was nothing more.
     rested: u32,

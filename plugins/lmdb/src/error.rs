@@ -1,4 +1,4 @@
-//! LMDB's errors in the host's terms.
+//! LMDB's errors, mapped to the host's error kinds.
 
 use std::io;
 

@@ -1,7 +1,7 @@
-//! LMDB as a storage engine for kvd: a B-tree in one mapped file, for much reading.
+//! LMDB as a storage engine for kvd: a B-tree in one mapped file, for read-heavy workloads.
 //!
-//! `write` is a transaction whose pages are synced and whose last page is not; `sync` syncs that
-//! one too. A view is a read transaction of LMDB's.
+//! `write` is a transaction that syncs its data pages; `sync` also syncs the meta page. A view is a
+//! read transaction.
 
 mod error;
 mod store;
@@ -104,7 +104,7 @@ impl LmdbBackend {
         let store = match writer.generations.install(|path| build(current, path)) {
             Ok(installed) => Arc::new(installed?),
             Err(error) => {
-                // Either environment may be in force now, so nothing may be written to any.
+                // Either environment may be current now, so nothing may be written to any.
                 *slot = None;
                 return Err(error);
             }

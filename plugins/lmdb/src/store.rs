@@ -101,7 +101,7 @@ impl Store {
     /// Applies `batch` in one transaction, with `mark` where one is given.
     ///
     /// LMDB syncs the pages of a transaction before it writes the page that makes them the current
-    /// ones; only that page itself is left to the next sync. A loss of power undoes the last
+    /// ones; only that page itself is left to the next sync. A power loss undoes the last
     /// transaction as a whole, and no other, because the pages that the one before needs are not
     /// used again before the next has begun, with its own sync first. (Without any sync, as LMDB
     /// offers too, the file could be damaged.)

@@ -1,4 +1,4 @@
-//! What the engine promises, beyond the conformance suite: crashes, views, keys and damage.
+//! Tests beyond the conformance suite: crashes, views, keys and damage.
 
 use std::fs;
 use std::path::Path;

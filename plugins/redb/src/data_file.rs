@@ -1,4 +1,4 @@
-//! The file that redb keeps everything in, with syncs that leave the disk to others in between.
+//! redb's file backend, with paced writeback before each sync.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read as _};

@@ -1,4 +1,4 @@
-//! redb's errors in the host's terms.
+//! redb's errors, mapped to the host's error kinds.
 
 use std::io::{self, ErrorKind as IoErrorKind};
 

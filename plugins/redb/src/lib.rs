@@ -56,7 +56,7 @@ const COPIED_BYTES_PER_KEY: u64 = 8 << 10;
 /// The engine.
 pub struct RedbBackend {
     settings: Settings,
-    /// `None` after `close`, and after a failure that left open which file is in force.
+    /// `None` after `close`, and after a failure that left open which file is current.
     writer: Mutex<Option<Writer>>,
     /// What reads see; `None` after `close`.
     current: RwLock<Option<Arc<State>>>,
@@ -122,7 +122,7 @@ impl RedbBackend {
         std::mem::replace(&mut *slot, state)
     }
 
-    /// Builds a new file from `feed` and puts it in force.
+    /// Builds a new file from `feed` and makes it current.
     fn install(&self, slot: &mut Option<Writer>, feed: &mut dyn Feed, mark: &Mark) -> Result<()> {
         let writer = slot.as_mut().ok_or_else(Error::closed)?;
         let installed = writer.generations.install(|path| {
@@ -135,7 +135,7 @@ impl RedbBackend {
         let (store, state) = match installed {
             Ok(installed) => installed?,
             Err(error) => {
-                // Either file may be in force now, so nothing may be written to any.
+                // Either file may be current now, so nothing may be written to any.
                 *slot = None;
                 return Err(error);
             }

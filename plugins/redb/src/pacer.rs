@@ -1,7 +1,7 @@
-//! How much of its time the engine has to spare.
+//! Paces writeback according to the engine's idle time.
 //!
-//! While a sync writes, it leaves the disk to others in between: to the syncs of kvd's log, which
-//! clients wait for. Where the engine itself is what they wait for, that would only slow them down.
+//! Pauses let the Raft log's syncs through, which clients wait for. When the engine itself is the
+//! bottleneck they would only slow clients down, so they shrink with the idle time.
 
 use std::fs::File;
 use std::io;
@@ -15,7 +15,7 @@ use kvd_plugin_api::write_out_pieces;
 /// of the first one nothing is known.
 const WRITING_MIN: Duration = Duration::from_secs(1);
 
-/// What the engine did with its time.
+/// Tracks the engine's idle time and writeback time.
 #[derive(Debug)]
 pub(crate) struct Pacer(Mutex<State>);
 
@@ -25,7 +25,7 @@ struct State {
     idle_from: Instant,
     /// Of the time since the last sync began.
     spent: Spent,
-    /// So many times as long as a piece takes the disk is left to others behind it.
+    /// The pause after each range, as a multiple of its write time.
     pause: f64,
 }
 
@@ -88,7 +88,7 @@ impl Pacer {
         })
     }
 
-    /// How long the disk is left to others behind a piece, against what the piece took.
+    /// The pause after each range, as a multiple of its write time.
     pub(crate) fn pause(&self) -> f64 {
         self.lock().pause
     }

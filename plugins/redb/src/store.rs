@@ -33,12 +33,11 @@ const FILL_BYTES: usize = 64 << 20;
 /// The smallest page, which a change makes anew.
 const PAGE_BYTES: usize = 4096;
 
-/// redb joins pages that little is left in, but only where a key is removed: values that become
-/// shorter would leave them nearly empty for good, and each is written whole whenever one of its keys
-/// changes. So once they have become shorter by so much, in bytes, a key is removed and set again.
+/// redb merges underfull pages only on removal, so shrinking values would leave them nearly empty.
+/// After values have shrunk by this many bytes, one key is removed and reinserted.
 const JOIN_AFTER: usize = PAGE_BYTES / 4;
 
-/// So much of a file may be read ahead, whatever the engine's own cache holds: the system's has room.
+/// This much of a file may be read ahead, whatever the engine's own cache holds: the system's has room.
 const READ_AHEAD_MIN: u64 = 64 << 20;
 
 /// An open redb file.
@@ -47,7 +46,7 @@ pub(crate) struct Store {
     path: PathBuf,
     pacer: Arc<Pacer>,
     backlog: Arc<Backlog>,
-    /// So much may a transaction change, in pages.
+    /// The most bytes of pages that one transaction may dirty.
     piece_bytes: usize,
 }
 

@@ -1,4 +1,4 @@
-//! What the engine promises, beyond the conformance suite: crashes, locks, views and replacements.
+//! Tests beyond the conformance suite: crashes, locks, views and replacements.
 
 use std::fs;
 use std::path::Path;

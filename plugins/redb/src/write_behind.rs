@@ -1,12 +1,10 @@
-//! Writes redb's file out while redb changes more of it.
+//! Background writeback of redb's file.
 //!
-//! redb gives pages to the system, and waits for the disk only at a sync. Where there are many keys
-//! nearly every change makes a page of its own, and the disk took as long for a sync as the processor
-//! had taken for the changes before it. Here a thread follows behind the changes, so that both are at
-//! work at once, and little is left for the sync.
+//! With many keys nearly every change dirties its own page. A thread writes those pages back while
+//! redb goes on, which overlaps CPU and disk time and leaves little for the sync.
 //!
-//! Where the thread does not keep up the changes wait for it: whoever asks the system to write out all
-//! that it holds, as `sync` does, would keep the log's syncs from the disk for seconds otherwise.
+//! Writes wait when the thread falls behind. Otherwise a system-wide `sync` could block the Raft
+//! log for seconds.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,21 +18,20 @@ use kvd_plugin_api::write_out_pieces;
 
 use crate::pacer::Pacer;
 
-/// The file is accounted for in parts of so many bytes.
+/// The file is accounted for in parts of this many bytes.
 const PART: u64 = 512 << 10;
 
-/// So many changed bytes are written at a time, and at most a part more, where so many are close to
+/// This many changed bytes are written at a time, and at most a part more, where so many are close to
 /// each other: the log's syncs wait for them.
 const PIECE: u64 = 128 << 10;
 
 /// The most that a piece spans, in parts.
 const PIECE_PARTS_MAX: u64 = 16;
 
-/// So many bytes wait for more: redb goes through the file from its beginning, but not in strict
-/// order.
+/// Writeback starts above this many dirty bytes, since redb writes only roughly in file order.
 const BEHIND: u64 = 16 << 20;
 
-/// Above so many bytes the next changes wait.
+/// Above this many bytes the next changes wait.
 const BEHIND_MAX: u64 = 32 << 20;
 
 /// The thread, and what it knows of the file.
@@ -44,7 +41,7 @@ pub(crate) struct WriteBehind {
     thread: Option<JoinHandle<()>>,
 }
 
-/// What the system has got, and the disk has not.
+/// The file's dirty ranges.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     state: Mutex<State>,
@@ -86,7 +83,7 @@ impl Backlog {
         }
     }
 
-    /// Waits while too much is to be written; not to be called by who reads, or keeps redb's locks.
+    /// Blocks while too much is dirty. Must not be called by a reader or under redb's locks.
     pub(crate) fn room(&self) {
         let mut state = self.lock();
         while state.syncs == 0 && state.written.bytes > BEHIND_MAX {
@@ -108,7 +105,7 @@ impl WriteBehind {
         };
         #[expect(
             clippy::disallowed_methods,
-            reason = "it lives as long as the file, and a plugin knows no doors"
+            reason = "it lives as long as the file, and a plugin owns its threads"
         )]
         let thread = thread::Builder::new()
             .name("kvd-redb-write".to_owned())

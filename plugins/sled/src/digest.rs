@@ -1,5 +1,5 @@
-//! A sum over all entries and the mark, kept with every batch: what sled recovers after a loss of
-//! power can lack a part that it had, and does not say so.
+//! A checksum over all entries and the mark, stored with every batch. It detects entries that sled
+//! silently drops when it recovers from a power loss.
 
 use kvd_plugin_api::Mark;
 

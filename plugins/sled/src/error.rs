@@ -1,4 +1,4 @@
-//! sled's errors in the host's terms.
+//! sled's errors, mapped to the host's error kinds.
 
 use std::io;
 

@@ -1,17 +1,13 @@
-//! What sled leaves out between its writes: syncs.
+//! Adds the syncs that sled omits.
 //!
-//! sled notes in its log how far it is on the disk, overwrites what is replaced behind that point,
-//! and after a crash passes over what it cannot read before it. But on Linux it asks for a
-//! `sync_file_range` in between, which neither empties the disk's cache nor covers the file's
-//! length. And it never syncs the files of large values, of which a crash may leave what the log
-//! says of them alone; that it passes over as well. So a loss of power could take a part from the
-//! middle, even of what had been synced.
+//! On Linux sled flushes with `sync_file_range`, which covers neither the disk's cache nor the
+//! file's length, and it never syncs blob files. Its recovery skips what it cannot read, so a power
+//! loss could silently drop synced entries.
 //!
-//! `build.rs` has the linker send three calls of this library here. Before sled's log is written, the
-//! files of large values are synced; `sync_file_range` is an `fdatasync`. Of each of them, and of
-//! `fsync`, it is noted when it fails: sled shortens its log behind everybody's back, keeps to itself
-//! what became of the sync behind that, and may wait for ever for a write that failed. Elsewhere sled
-//! calls `fsync` by itself, and large values are as it leaves them until the plugin's own sync.
+//! `build.rs` makes the linker redirect three calls here. Blobs are synced before the log is
+//! written, and `sync_file_range` becomes `fdatasync`. Failures of these and of `fsync` are
+//! recorded, because sled ignores some and hangs after others. On other systems sled calls `fsync`
+//! itself, and blobs are synced only by the plugin's `sync`.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -95,7 +91,7 @@ impl Watched {
         let run = move || drop(done.send(work()));
         #[expect(
             clippy::disallowed_methods,
-            reason = "it has to outlive who waits for it, and a plugin knows no doors"
+            reason = "it has to outlive who waits for it, and a plugin owns its threads"
         )]
         thread::Builder::new()
             .name("kvd-sled-flush".to_owned())

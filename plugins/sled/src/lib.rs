@@ -36,7 +36,7 @@ const RESERVE_BYTES_MAX: u64 = 1 << 30;
 /// The engine.
 pub struct SledBackend {
     settings: Settings,
-    /// `None` after `close`, and after a failure that left open which directory is in force.
+    /// `None` after `close`, and after a failure that left open which directory is current.
     writer: Mutex<Option<Writer>>,
     /// Written to under the lock, so that a scan meets whole batches only; `None` after `close`, and
     /// after a batch that failed.
@@ -112,7 +112,7 @@ impl SledBackend {
         std::mem::replace(&mut *slot, current)
     }
 
-    /// Builds a new directory from `feed` and puts it in force; returns the files of the one before,
+    /// Builds a new directory from `feed` and makes it current; returns the files of the one before,
     /// which have to outlive whoever uses that.
     fn install(
         &self,
@@ -130,7 +130,7 @@ impl SledBackend {
         let (store, files, digest) = match installed {
             Ok(installed) => installed?,
             Err(error) => {
-                // Either directory may be in force now, so nothing may be written to any.
+                // Either directory may be current now, so nothing may be written to any.
                 let error = self.failed(error);
                 *slot = None;
                 return Err(error);

@@ -174,7 +174,7 @@ impl Store {
             // Directories of earlier versions have none.
             Some(stored) if *stored != digest.with(mark) => Err(Error::new(
                 ErrorKind::Corruption,
-                "sled: what is there is not what was written: parts of it are gone",
+                "sled: digest mismatch: entries were lost",
             )),
             _ => Ok(digest),
         }

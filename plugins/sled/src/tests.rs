@@ -1,4 +1,4 @@
-//! What the engine promises, beyond the conformance suite: crashes, locks and replacements.
+//! Tests beyond the conformance suite: crashes, locks and replacements.
 
 use std::fs;
 use std::path::Path;
@@ -234,7 +234,7 @@ fn contents_without_a_mark_are_corruption() {
     });
 }
 
-/// As after a loss of power that took a part of what was not synced, from the middle.
+/// As after a power loss that took a part of what was not synced, from the middle.
 #[test]
 fn contents_that_are_not_those_that_were_written_are_corruption() {
     type Loss = fn(&sled::Db);

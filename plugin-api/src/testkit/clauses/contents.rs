@@ -1,4 +1,4 @@
-//! Keys, values, batches and marks: what is written is there.
+//! Clauses on keys, values, batches and marks.
 
 use crate::{ErrorKind, Mark, Op, Options};
 

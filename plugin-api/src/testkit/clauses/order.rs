@@ -1,4 +1,4 @@
-//! Ranges: what scans visit, and what is deleted.
+//! Clauses on key order, scans and range deletes.
 
 use crate::{Flow, Op, Range};
 

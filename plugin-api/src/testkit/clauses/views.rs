@@ -1,4 +1,4 @@
-//! Views: reads that stay as they are.
+//! Clauses on the isolation of views.
 
 use crate::{Caps, ErrorKind, Mark, Op, Range};
 

@@ -1,4 +1,4 @@
-//! Readers beside a writer.
+//! Clauses on readers that run concurrently with a writer.
 
 use std::panic::resume_unwind;
 use std::sync::Barrier;

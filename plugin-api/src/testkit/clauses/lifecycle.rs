@@ -1,4 +1,4 @@
-//! From opening to opening again.
+//! Clauses on the lifecycle: open, close, reopen and maintenance calls.
 
 use crate::{Caps, ErrorKind, Mark, Op};
 
@@ -122,7 +122,7 @@ pub(super) fn properties_have_values(kit: &Kit<'_>) -> Verdict {
 pub(super) fn reconfigure_keeps_contents(kit: &Kit<'_>) -> Verdict {
     let mut expected = letters();
     let subject = kit.open_with(&expected)?;
-    // What is in force may be given again, and is taken.
+    // What is current may be given again, and is taken.
     let given = kit.given();
     subject
         .backend
