@@ -19,7 +19,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use super::{Flow, Range, Read, Result, filter};
+use super::{Flow, Range, Read, Result, bloom};
 
 /// Parts with a lock of their own.
 const SHARDS: usize = 64;
@@ -172,7 +172,7 @@ impl Cache {
     /// The engine holds another value for `key` since the newest generation. What is here is
     /// renewed, and nothing else is added.
     pub(super) fn changed(&self, key: &[u8], value: Option<&[u8]>) {
-        let hash = filter::hash(key);
+        let hash = bloom::hash(key);
         let counted = self.of(hash);
         // An offer that comes from now on is of the generation before. A node that is only written to,
         // as most followers are, has next to nothing here.
@@ -223,7 +223,7 @@ pub(super) struct Cached<'a> {
 
 impl Read for Cached<'_> {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        let (hash, generation) = (filter::hash(key), self.generation);
+        let (hash, generation) = (bloom::hash(key), self.generation);
         if let Some(found) = self.cache.get(hash, key, generation, out) {
             return Ok(found);
         }
@@ -375,7 +375,7 @@ impl Shard {
                 }
                 Some(_) => {
                     let entry = self.entry(self.tail);
-                    let (hash, bytes) = (filter::hash(entry.key), entry.bytes);
+                    let (hash, bytes) = (bloom::hash(entry.key), entry.bytes);
                     let (first, slot) = (self.set(hash), (self.tail + 1) as u32);
                     for of_set in &mut self.slots[first..first + WAYS] {
                         // It may have been given another entry meanwhile.
@@ -410,7 +410,7 @@ mod tests {
 
     fn get(cache: &Cache, key: &[u8], generation: u64) -> Option<Option<Vec<u8>>> {
         let mut got = None;
-        let found = cache.get(filter::hash(key), key, generation, &mut |value| {
+        let found = cache.get(bloom::hash(key), key, generation, &mut |value| {
             got = Some(value.to_vec());
         });
         assert_eq!(found == Some(true), got.is_some());
@@ -418,7 +418,7 @@ mod tests {
     }
 
     fn offer(cache: &Cache, key: &[u8], value: Option<&[u8]>, generation: u64) {
-        cache.offer(filter::hash(key), key, value, generation);
+        cache.offer(bloom::hash(key), key, value, generation);
     }
 
     #[test]

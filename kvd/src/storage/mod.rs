@@ -1,37 +1,43 @@
-//! Where bytes live: the host's [`Engine`] and its views, change layers, and the [`Store`] that
+//! Where bytes live: the host's [`Engine`] and its views, change memtables, and the [`Store`] that
 //! gives readers one consistent read whatever the engine can do.
 //!
 //! Everything here blocks, and knows no command, clock, task or socket. One thread applies and one
 //! stores; many read.
 
-mod before;
+mod before_images;
+mod bloom;
 mod cache;
-mod costs;
-mod filter;
-mod layer;
-mod layer_key;
+mod call_stats;
+mod key_count;
 mod memory;
+mod memtable;
+mod memtable_key;
 mod plugin;
 mod present;
+mod stack;
 mod store;
-mod tally;
 #[cfg(test)]
 pub(crate) mod test_engine;
 #[cfg(test)]
 mod tests;
-mod waiting;
+mod unflushed;
 
-pub use before::KEPT_BYTES_MAX;
+pub use before_images::KEPT_BYTES_MAX;
 pub use cache::CacheCounts;
-pub use costs::{Call, Cost, Costs, READS_PER_SAMPLE, Stopwatch};
+pub use call_stats::{Call, Cost, Costs, READS_PER_SAMPLE, Stopwatch};
+pub use key_count::KeyCount;
+#[doc(hidden)]
+pub use key_count::KeyCount as Tally;
 pub use kvd_plugin_api::{Caps, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, Range, Result};
-pub use layer::{Layer, Stack};
-pub(crate) use layer_key::LayerKey;
 pub use memory::MemoryEngine;
+pub use memtable::Memtable;
+#[doc(hidden)]
+pub use memtable::Memtable as Layer;
+pub(crate) use memtable_key::LayerKey;
 pub use plugin::{Calls, Origin, PluginEngine};
+pub use stack::Stack;
 pub use store::{Latest, ReadView, Store};
-pub use tally::Tally;
-pub use waiting::Amount;
+pub use unflushed::Amount;
 
 /// Reads of one ordered keyspace of byte strings.
 ///
@@ -56,7 +62,7 @@ pub trait Read {
     /// # Errors
     ///
     /// The engine's own failure, or a number that is not readable.
-    fn count(&self, tally: &Tally) -> Result<i64> {
+    fn count(&self, tally: &KeyCount) -> Result<i64> {
         self.count_while(tally, &mut || true)
     }
 
@@ -66,7 +72,7 @@ pub trait Read {
     /// # Errors
     ///
     /// As for [`count`](Self::count).
-    fn count_while(&self, tally: &Tally, _goes_on: &mut dyn FnMut() -> bool) -> Result<i64> {
+    fn count_while(&self, tally: &KeyCount, _goes_on: &mut dyn FnMut() -> bool) -> Result<i64> {
         let mut number = Some(0);
         self.get(&tally.number, &mut |bytes| {
             number = bytes.try_into().ok().map(i64::from_le_bytes);

@@ -87,7 +87,7 @@ impl Present {
 
     /// What a key is known by here.
     pub(super) fn hash(&self, key: &[u8]) -> u64 {
-        filter::hash_from(self.secret, key)
+        bloom::hash_from(self.secret, key)
     }
 
     /// Notes that the key of a hash is there; `true` where it is known that it was.

@@ -1,4 +1,4 @@
-//! Layers against a model, the memory engine's disk, and both kinds of read views.
+//! Memtables against a model, the memory engine's disk, and both kinds of read views.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -111,7 +111,7 @@ fn mark(index: u64) -> Mark {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..Default::default() })]
 
-    /// Reads through layers are those of a map to which all changes were applied in order.
+    /// Reads through memtables are those of a map to which all changes were applied in order.
     #[test]
     fn stack_reads_as_if_all_layers_were_applied(
         base in prop::collection::vec(change(), 0..120),
@@ -124,8 +124,8 @@ proptest! {
             engine.write(&[change.op()], &mark(1)).unwrap();
             change.apply(&mut model);
         }
-        let stored: Vec<Layer> = layers.iter().map(|changes| {
-            let mut layer = Layer::new();
+        let stored: Vec<Memtable> = layers.iter().map(|changes| {
+            let mut layer = Memtable::new();
             for change in changes {
                 layer.apply(change.op());
                 change.apply(&mut model);
@@ -148,14 +148,14 @@ proptest! {
             let range = Range { from, to: to.as_deref(), reverse: *reverse };
             prop_assert_eq!(collect(&stack, range, *max), expected(&model, range, *max));
         }
-        // A layer's batch does to an engine what the layer does to reads.
+        // A memtable's batch does to an engine what the memtable does to reads.
         for layer in &stored {
             engine.write(&layer.ops(), &mark(2)).unwrap();
         }
         prop_assert_eq!(collect(&engine, ALL, usize::MAX), expected(&model, ALL, usize::MAX));
     }
 
-    /// Several layers are the same as one that is joined of them, and as one batch.
+    /// Several memtables are the same as one that is joined of them, and as one batch.
     #[test]
     fn layers_are_joined_and_make_one_batch(
         layers in prop::collection::vec(prop::collection::vec(change(), 0..20), 0..6),
@@ -163,7 +163,7 @@ proptest! {
     ) {
         let (mut model, mut stored) = (Model::new(), Vec::new());
         for changes in &layers {
-            let mut layer = Layer::new();
+            let mut layer = Memtable::new();
             for change in changes {
                 if ranges_too || !matches!(change, Change::DeleteRange(..)) {
                     layer.apply(change.op());
@@ -172,7 +172,7 @@ proptest! {
             }
             stored.push(layer);
         }
-        let joined = [Layer::joined(&stored)];
+        let joined = [Memtable::joined(&stored)];
         let nothing = MemoryEngine::new();
         let all = expected(&model, ALL, usize::MAX);
         prop_assert_eq!(collect(&Stack::new(&nothing, &joined), ALL, usize::MAX), all.clone());
@@ -181,7 +181,7 @@ proptest! {
         }).sum();
         prop_assert_eq!(joined[0].bytes(), bytes);
         let mut keys = Vec::new();
-        let (engine, batch) = (MemoryEngine::new(), layer::batch_of(&stored, &mut keys));
+        let (engine, batch) = (MemoryEngine::new(), memtable::batch_of(&stored, &mut keys));
         if !ranges_too {
             prop_assert_eq!(&batch, &joined[0].ops());
         }
@@ -192,7 +192,7 @@ proptest! {
     /// What one `set` did is undone by what it returned.
     #[test]
     fn restore_takes_back_a_set(changes in prop::collection::vec(change(), 0..40), later in prop::collection::vec((key(), prop::option::of(any::<u8>())), 1..20)) {
-        let mut layer = Layer::new();
+        let mut layer = Memtable::new();
         for change in &changes {
             layer.apply(change.op());
         }
@@ -211,7 +211,7 @@ proptest! {
     }
 }
 
-/// A scan over a base of which a layer hides most looks at a small part of it.
+/// A scan over a base of which a memtable hides most looks at a small part of it.
 #[test]
 fn scan_seeks_past_a_removed_range() {
     struct Counting(MemoryEngine, std::cell::Cell<usize>);
@@ -232,7 +232,7 @@ fn scan_seeks_past_a_removed_range() {
             .write(&[Op::Put(&number.to_be_bytes(), b"")], &mark(1))
             .unwrap();
     }
-    let mut layer = Layer::new();
+    let mut layer = Memtable::new();
     layer.apply(Op::DeleteRange(
         &10_u32.to_be_bytes(),
         &9_990_u32.to_be_bytes(),
@@ -324,8 +324,8 @@ fn at_leisure(memory: &MemoryEngine, batch: &[Op<'_>], mark: &Mark) -> Result<()
     Ok(())
 }
 
-fn layer(changes: &[Op<'_>]) -> Layer {
-    let mut layer = Layer::new();
+fn layer(changes: &[Op<'_>]) -> Memtable {
+    let mut layer = Memtable::new();
     for change in changes {
         layer.apply(*change);
     }
@@ -493,7 +493,7 @@ fn a_store_reads_as_if_nothing_waited(caps: Caps, at_length: bool, steps: &[Step
         match step {
             Step::Apply(changes) => {
                 index += 1;
-                let mut layer = Layer::new();
+                let mut layer = Memtable::new();
                 for change in changes {
                     change.apply(&mut model);
                     layer.apply(change.op());
@@ -643,7 +643,7 @@ fn the_mark_of_the_first_layer_is_seen() {
     assert_eq!(value(&view, b"a"), Some(b"1".to_vec()));
 }
 
-/// However many layers are applied, a read looks through few, the fewer the more is read, and the
+/// However many memtables are applied, a read looks through few, the fewer the more is read, and the
 /// engine gets them as few batches.
 #[test]
 fn many_small_layers_become_few() {
@@ -740,13 +740,13 @@ fn replacement_out_of_order_is_refused() {
     assert_eq!(value(&store.read().unwrap(), b"b"), Some(b"v".to_vec()));
 }
 
-/// A layer over the keys of one prefix that has them counted.
-fn counted_layer(prefix: u8, changes: &[(u8, bool)]) -> (Layer, Tally) {
-    let tally = Tally {
+/// A memtable over the keys of one prefix that has them counted.
+fn counted_layer(prefix: u8, changes: &[(u8, bool)]) -> (Memtable, KeyCount) {
+    let tally = KeyCount {
         prefix: vec![prefix].into(),
         number: vec![b'~', prefix].into(),
     };
-    let mut layer = Layer::new();
+    let mut layer = Memtable::new();
     for (key, there) in changes {
         let key = [prefix, *key];
         layer.apply(match there {

@@ -6,15 +6,19 @@
 //! still.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
+use super::backlog::{
+    FLUSH_THRESHOLD, SYNC_THRESHOLD, UNFLUSHED_MAX, UNSYNCED_MAX, Unsynced, fraction, pressure_of,
+    reached,
+};
 use super::position::Position;
-use super::state_machine::{Observer, Shared};
-use super::throttle::{Full, Pace};
+use super::progress::{Observer, Shared};
+use super::throttle::Throttle;
 use crate::env::{Env, Worker};
 use crate::exit_code;
 use crate::keyspace::{Failure, State, sweep};
@@ -22,40 +26,14 @@ use crate::raft::log::LogStore;
 use crate::raft::snapshot;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::types::LogId;
-use crate::storage::{self, Amount, Caps, ErrorKind, Store};
-
-/// From here on the engine gets something without being asked: the more changes a page of its tree
-/// gets at once, the less each of them costs.
-const STORED_FROM: Amount = Amount {
-    bytes: 40 << 20,
-    changes: SYNCED_CHANGES as usize,
-    layers: 640,
-};
-
-/// What may wait for the engine. A batch of entries that begins below it may end above it.
-pub(super) const WAITING_MAX: Amount = Amount {
-    bytes: 160 << 20,
-    changes: 1 << 20,
-    layers: 2560,
-};
-
-/// After so many changes a durable engine is synced without being asked.
-const SYNCED_CHANGES: u64 = 1 << 17;
-
-/// So many changes may be applied that a durable engine could lose: a start carries them out again,
-/// before it answers anybody, and takes some microseconds for each. They are two thirds of this where
-/// the engine takes as long as it usually does.
-const LOSABLE_MAX: u64 = 3 * SYNCED_CHANGES;
-
-/// What a start has left counts from here on.
-const LEFT_FROM: u64 = 2 * SYNCED_CHANGES;
+use crate::storage::{self, Amount, ErrorKind, Store};
 
 /// How many leftovers of earlier epochs are removed at once.
 const SWEPT_AT_ONCE_MAX: usize = 1024;
 
 enum Job {
-    Some,
-    All {
+    Flush,
+    FlushAll {
         done: oneshot::Sender<bool>,
     },
     Sync {
@@ -73,115 +51,36 @@ enum Job {
 
 /// The handle of the worker; cheap to clone.
 #[derive(Clone)]
-pub(super) struct Storing {
+pub(super) struct Flusher {
     worker: Worker<Job>,
     asked: Arc<AtomicBool>,
     store: Arc<Store>,
-    pace: Arc<Pace>,
+    throttle: Arc<Throttle>,
     room: Room,
-    losable: Losable,
+    unsynced: Unsynced,
     /// What a start has left waiting, and still does: it has room of its own.
     left: Arc<Mutex<Amount>>,
-}
-
-/// Changes that were applied and that the engine could lose.
-#[derive(Clone)]
-struct Losable {
-    store: Arc<Store>,
-    /// So many of all changes it could not.
-    durable: Arc<AtomicU64>,
-    /// The first so many a start has carried out again.
-    left: u64,
-    /// A volatile engine loses all of them whatever is done.
-    counts: bool,
-}
-
-impl Losable {
-    fn new(store: &Arc<Store>) -> Self {
-        Losable {
-            store: store.clone(),
-            durable: Arc::default(),
-            left: store.changes(),
-            counts: store.engine().caps().contains(Caps::DURABLE),
-        }
-    }
-
-    /// What the engine has got until now is on disk.
-    fn settle(&self) {
-        let stored = self.store.stored_changes();
-        self.durable.fetch_max(stored, Ordering::Relaxed);
-    }
-
-    fn changes(&self) -> u64 {
-        self.since_durable(self.store.changes())
-    }
-
-    /// Whether the engine should get something without being asked.
-    fn is_due(&self) -> bool {
-        reached(self.store.waiting(), STORED_FROM) || self.changes() >= SYNCED_CHANGES
-    }
-
-    /// Those of them that came since the start.
-    fn new_changes(&self) -> u64 {
-        let came = self.store.changes().saturating_sub(self.left);
-        came.min(self.changes())
-    }
-
-    /// Those of them that the engine has got.
-    fn stored(&self) -> u64 {
-        self.since_durable(self.store.stored_changes())
-    }
-
-    fn since_durable(&self, changes: u64) -> u64 {
-        match self.counts {
-            true => changes.saturating_sub(self.durable.load(Ordering::Relaxed)),
-            false => 0,
-        }
-    }
-}
-
-/// How full it is where so many changes could be lost, `new` of them since the start.
-///
-/// What a start has left counts from [`LEFT_FROM`] on: a node that is killed again before its engine
-/// was synced would have more to carry out each time. That slows changes down and does not stop them:
-/// whoever reads waits for them.
-pub(super) fn full_of(losable: u64, new: u64) -> Full {
-    let left = losable.saturating_sub(new);
-    Full {
-        new: share_of_room(new, SYNCED_CHANGES, LOSABLE_MAX),
-        left: share_of_room(losable.min(LEFT_FROM + left), LEFT_FROM, LOSABLE_MAX),
-    }
-}
-
-/// How much of the room between these bounds is taken. Below the first the engine has nothing to do,
-/// and nobody waits for it.
-fn share_of_room(taken: u64, from: u64, max: u64) -> f64 {
-    taken.saturating_sub(from) as f64 / (max - from) as f64
 }
 
 /// Changes whenever something was stored; true once nothing more will be.
 type Room = watch::Sender<bool>;
 
-fn reached(amount: Amount, bound: Amount) -> bool {
-    amount.bytes >= bound.bytes || amount.changes >= bound.changes || amount.layers >= bound.layers
-}
-
 /// What the worker does its jobs with.
-struct Hands {
+struct FlushWorker {
     store: Arc<Store>,
     shared: Arc<Shared>,
     log: LogStore,
     observer: Arc<dyn Observer>,
-    pace: Arc<Pace>,
+    throttle: Arc<Throttle>,
     room: Room,
-    losable: Losable,
+    unsynced: Unsynced,
     /// Nothing is left of epochs before this one.
     swept: u32,
     /// Of those before this one nothing is left up to this key.
     sweeping: (u32, Vec<u8>),
 }
 
-impl Storing {
+impl Flusher {
     pub(super) fn start(
         env: &Env,
         store: Arc<Store>,
@@ -192,58 +91,58 @@ impl Storing {
         let room = Room::new(false);
         let left = Arc::new(Mutex::new(store.waiting()));
         let asked = Arc::new(AtomicBool::new(false));
-        let pace = Arc::<Pace>::default();
-        let losable = Losable::new(&store);
-        let mut hands = Hands {
+        let throttle = Arc::<Throttle>::default();
+        let unsynced = Unsynced::new(&store);
+        let mut state = FlushWorker {
             store: store.clone(),
             shared,
             log,
             observer,
-            pace: pace.clone(),
+            throttle: throttle.clone(),
             room: room.clone(),
-            losable: losable.clone(),
+            unsynced: unsynced.clone(),
             swept: 0,
             sweeping: (0, Vec::new()),
         };
         let again = asked.clone();
         let worker = Worker::start(&*env.workers, "kvd-store", move |jobs| {
             for job in jobs {
-                if matches!(job, Job::Some) {
+                if matches!(job, Job::Flush) {
                     again.store(false, Ordering::Release);
                 }
-                hands.pace.begins(Instant::now());
-                let goes_on = hands.run(job);
-                hands.pace.rests(Instant::now());
-                if !goes_on {
+                state.throttle.flush_started(Instant::now());
+                let alive = state.run(job);
+                state.throttle.flush_ended(Instant::now());
+                if !alive {
                     return false;
                 }
             }
             true
         });
-        let storing = Storing {
+        let flusher = Flusher {
             worker,
             asked,
             store,
-            pace,
+            throttle,
             room,
-            losable,
+            unsynced,
             left,
         };
         // What the start has left.
-        storing.wake();
-        storing
+        flusher.wake();
+        flusher
     }
 
     /// So many bytes more wait. Never blocks.
     pub(super) fn applied(&self, bytes: usize) {
-        self.pace.applied(bytes);
+        self.throttle.applied(bytes);
         self.wake();
     }
 
     /// Has the engine get something, if much waits.
     fn wake(&self) {
-        if self.losable.is_due() && !self.asked.swap(true, Ordering::AcqRel) {
-            self.worker.submit(Job::Some);
+        if self.unsynced.is_due() && !self.asked.swap(true, Ordering::AcqRel) {
+            self.worker.submit(Job::Flush);
         }
     }
 
@@ -270,14 +169,14 @@ impl Storing {
             if *changes.borrow_and_update() {
                 return Err(ended());
             }
-            let (waiting, new) = (self.waiting(), self.losable.new_changes());
-            if !reached(waiting, WAITING_MAX) && new < LOSABLE_MAX {
-                let mut full = full_of(self.losable.changes(), new);
+            let (waiting, new) = (self.waiting(), self.unsynced.new_changes());
+            if !reached(waiting, UNFLUSHED_MAX) && new < UNSYNCED_MAX {
+                let mut full = pressure_of(self.unsynced.changes(), new);
                 let [taken, from, max] =
-                    [waiting, STORED_FROM, WAITING_MAX].map(|of| of.bytes as u64);
-                full.new = full.new.max(share_of_room(taken, from, max));
+                    [waiting, FLUSH_THRESHOLD, UNFLUSHED_MAX].map(|of| of.bytes as u64);
+                full.new = full.new.max(fraction(taken, from, max));
                 let storing = self.store.being_stored();
-                if let Some(pause) = self.pace.pause(full, storing, Instant::now()) {
+                if let Some(pause) = self.throttle.pause(full, storing, Instant::now()) {
                     sleep(pause).await;
                 }
                 return Ok(());
@@ -292,7 +191,7 @@ impl Storing {
     /// returns whether more is left.
     pub(super) async fn store_all(&self) -> bool {
         let (done, wait) = oneshot::channel();
-        self.worker.submit(Job::All { done });
+        self.worker.submit(Job::FlushAll { done });
         wait.await.unwrap_or(false)
     }
 
@@ -329,27 +228,27 @@ fn ended() -> io::Error {
 }
 
 /// What a batch that its engine does not take is written again by each start.
-fn of_engine(error: &storage::Error) -> i32 {
+fn exit_code_of(error: &storage::Error) -> i32 {
     match error.kind() {
         ErrorKind::TooLarge => exit_code::CONFIG,
         _ => exit_code::IO,
     }
 }
 
-impl Hands {
+impl FlushWorker {
     /// Does one job; `false` ends the worker.
     fn run(&mut self, job: Job) -> bool {
         match job {
             // It was due while the job before this one was under way, which has settled it: what has
             // come since waits for more.
-            Job::Some if !self.losable.is_due() => true,
-            Job::Some => match self.store_some(u64::MAX) {
+            Job::Flush if !self.unsynced.is_due() => true,
+            Job::Flush => match self.store_some(u64::MAX) {
                 // A batch may have a little less.
-                Ok(_) if self.losable.stored() >= SYNCED_CHANGES / 2 => self.sync(None),
+                Ok(_) if self.unsynced.stored() >= SYNC_THRESHOLD / 2 => self.sync(None),
                 Ok(_) => true,
-                Err(error) => self.fail(of_engine(&error), &format!("engine: {error}")),
+                Err(error) => self.fail(exit_code_of(&error), &format!("engine: {error}")),
             },
-            Job::All { done } => {
+            Job::FlushAll { done } => {
                 let all = self.store_all().map_err(Failure::Engine);
                 match all.and_then(|()| self.sweep()) {
                     Ok(more) => {
@@ -358,7 +257,7 @@ impl Hands {
                     }
                     Err(error) => {
                         let code = match &error {
-                            Failure::Engine(error) => of_engine(error),
+                            Failure::Engine(error) => exit_code_of(error),
                             _ => exit_code::IO,
                         };
                         self.fail(code, &format!("engine: {error}"))
@@ -368,7 +267,7 @@ impl Hands {
             Job::Sync { done } => match self.store_all() {
                 Ok(()) => self.sync(Some(done)),
                 Err(error) => {
-                    self.fail(of_engine(&error), &format!("engine: {error}"));
+                    self.fail(exit_code_of(&error), &format!("engine: {error}"));
                     drop(done.send(Err(io::Error::other(error.to_string()))));
                     false
                 }
@@ -380,7 +279,7 @@ impl Hands {
                         if let Some(position) = &installed {
                             tracing::info!(index = position.index(), "a snapshot was installed");
                             self.durable(position);
-                            self.losable.settle();
+                            self.unsynced.mark_synced();
                             self.room.send_replace(false);
                         }
                         drop(done.send(Ok(installed.is_some())));
@@ -408,16 +307,16 @@ impl Hands {
 
     /// Makes durable what the engine has got, and tells who asked for it.
     fn sync(&self, done: Option<oneshot::Sender<io::Result<Position>>>) -> bool {
-        let (position, goes_on) = match self.sync_stored() {
+        let (position, alive) = match self.sync_stored() {
             Ok(position) => (position, true),
             Err(error) => {
-                self.fail(of_engine(&error), &format!("engine sync: {error}"));
+                self.fail(exit_code_of(&error), &format!("engine sync: {error}"));
                 (Err(io::Error::other(error.to_string())), false)
             }
         };
         // Who asked may have gone.
         drop(done.map(|done| done.send(position)));
-        goes_on
+        alive
     }
 
     /// Stops the node.
@@ -432,7 +331,7 @@ impl Hands {
         let bytes = self.store.store_some(wanted)?;
         if bytes > 0 {
             self.log.phases().engine.note(began.elapsed());
-            self.pace.stored(bytes);
+            self.throttle.stored(bytes);
             self.room.send_replace(false);
         }
         Ok(bytes > 0)
@@ -446,7 +345,7 @@ impl Hands {
 
     fn sync_stored(&self) -> storage::Result<io::Result<Position>> {
         let mark = self.store.sync_stored()?;
-        self.losable.settle();
+        self.unsynced.mark_synced();
         self.room.send_replace(false);
         let position = Position::from_mark(&mark).map_err(io::Error::other);
         if let Ok(position) = &position {

@@ -9,12 +9,12 @@ use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::{EntryResponder, RaftStateMachine as _};
 use tokio::time::Instant;
 
+use super::backlog::{UNFLUSHED_MAX, pressure_of};
 use super::executor::Executor;
-use super::flusher::{WAITING_MAX, full_of};
 use super::replay::replay;
 use super::state_machine::{Observer, StateMachine};
 use super::suite_tests::{Unseen, log_of_everything, machine_of, machine_over};
-use super::throttle::Pace;
+use super::throttle::Throttle;
 use crate::env::Threads;
 use crate::exit_code;
 use crate::keyspace::{Limits, View};
@@ -165,11 +165,11 @@ async fn beyond_the_bound_nothing_is_applied_until_the_engine_gets_on() {
     drop(observer.store.set(machine.store().clone()));
     let value = "x".repeat(1 << 20);
     let mut index = 0;
-    while machine.store().waiting().bytes < WAITING_MAX.bytes {
+    while machine.store().waiting().bytes < UNFLUSHED_MAX.bytes {
         index += 1;
         apply(&mut machine, set(index, &format!("key:{index}"), &value)).await;
     }
-    assert!(machine.store().waiting().bytes < WAITING_MAX.bytes + (2 << 20));
+    assert!(machine.store().waiting().bytes < UNFLUSHED_MAX.bytes + (2 << 20));
     tokio::task::block_in_place(|| barrier.wait_for_one());
     let mut applying = Box::pin(apply(&mut machine, set(index + 1, "last", "1")));
     for _ in 0..1000 {
@@ -180,7 +180,7 @@ async fn beyond_the_bound_nothing_is_applied_until_the_engine_gets_on() {
     applying.await;
     let seen = observer.waiting.lock().unwrap().clone();
     assert_eq!(seen.len() as u64, index + 1);
-    assert!(seen[seen.len() - 1] < WAITING_MAX.bytes);
+    assert!(seen[seen.len() - 1] < UNFLUSHED_MAX.bytes);
     machine.close().await.unwrap();
 }
 
@@ -290,7 +290,7 @@ async fn what_a_start_carries_out_again_waits_for_no_engine() {
     let barrier = Arc::new(Barrier::default());
     let engine = engine_behind(&barrier);
     let value = "x".repeat(1 << 20);
-    let committed = (WAITING_MAX.bytes >> 20) as u64 + 6;
+    let committed = (UNFLUSHED_MAX.bytes >> 20) as u64 + 6;
     let mut journal = MemoryJournal::open(MemoryDisk::default());
     for index in 0..=committed + 1 {
         let entry = set(index, &format!("key:{index}"), &value);
@@ -307,7 +307,7 @@ async fn what_a_start_carries_out_again_waits_for_no_engine() {
     );
     assert_eq!(replay(&log, &mut executor, &Threads).await.unwrap(), 0);
     assert_eq!(store.mark().unwrap().index, committed);
-    assert!(store.waiting().bytes > WAITING_MAX.bytes && engine.memory.is_empty());
+    assert!(store.waiting().bytes > UNFLUSHED_MAX.bytes && engine.memory.is_empty());
     let mut machine = machine_of(executor, log, temp.path(), Arc::new(Unseen));
     let last = committed + 1;
     apply(&mut machine, set(last, "last", "1")).await;
@@ -333,8 +333,8 @@ async fn what_raft_still_brings_after_its_end_is_no_failure() {
 #[test]
 fn what_came_since_the_start_is_not_taken_for_what_the_start_has_left() {
     let (new, left) = (300_000, 100_000);
-    assert_eq!(full_of(new, new).left, 0.0);
-    assert!(full_of(left + new, new).left > 0.5);
+    assert_eq!(pressure_of(new, new).replayed, 0.0);
+    assert!(pressure_of(left + new, new).replayed > 0.5);
 }
 
 /// It is killed every three seconds, always before its engine was synced, and clients write as fast as
@@ -347,14 +347,14 @@ fn a_node_that_is_killed_again_and_again_carries_out_little_more_each_time() {
     let now = Instant::now();
     for _ in 0..10 {
         let (before, mut new, mut time) = (left[left.len() - 1], 0, 0.0);
-        let pace = Pace::default();
-        pace.begins(now);
+        let throttle = Throttle::default();
+        throttle.flush_started(now);
         while time < 3.0 {
             let at = now + Duration::from_secs_f64(time);
-            if let Some(pause) = pace.pause(full_of(before + new, new), 0, at) {
+            if let Some(pause) = throttle.pause(pressure_of(before + new, new), 0, at) {
                 time += pause.as_secs_f64();
             }
-            pace.applied(AT_ONCE as usize * 240);
+            throttle.applied(AT_ONCE as usize * 240);
             new += AT_ONCE;
             time += AT_ONCE as f64 / 200_000.0;
         }

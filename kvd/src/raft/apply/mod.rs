@@ -1,9 +1,13 @@
 //! The apply path: committed entries become memtables, and the flusher writes those to the engine.
 
+mod backlog;
 mod digests;
 pub mod executor;
 mod flusher;
+mod jobs;
 pub mod position;
+mod progress;
+mod recovery;
 pub mod replay;
 pub mod speculation;
 pub mod state_machine;

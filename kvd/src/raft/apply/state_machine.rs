@@ -7,7 +7,6 @@
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
 use openraft::storage::{EntryResponder, RaftStateMachine};
@@ -17,17 +16,19 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::digests::Digests;
-use super::executor::{Executor, Stop};
-use super::flusher::Storing;
+use super::executor::Executor;
+use super::flusher::Flusher;
+use super::jobs::{Job, SnapshotJob, run, spool};
 use super::position::Position;
+use super::progress::Shared;
+pub use super::progress::{Observer, Progress};
+pub use super::recovery::recover;
 use crate::env::{BoxFuture, Env, Worker};
-use crate::exit_code;
 use crate::raft::log::{Hold, LogStore};
 use crate::raft::snapshot::spool::{SnapshotData, SnapshotMeta, SnapshotSource, Spool};
-use crate::raft::snapshot::{self, SnapshotDir, meta_of};
+use crate::raft::snapshot::{SnapshotDir, meta_of};
 use crate::raft::types::{LogId, NodeId, StoredMembership, TypeConfig};
-use crate::resp::Reply;
-use crate::storage::{self, Caps, ReadView, Store};
+use crate::storage::{Caps, Store};
 
 /// Most entries that are carried out as one batch.
 pub const ENTRIES_PER_BATCH_MAX: usize = 1024;
@@ -37,65 +38,6 @@ pub const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// A batch of at most so many bytes may be carried out by the thread that hands it over.
 const IN_PLACE_BYTES_MAX: usize = 16 << 10;
-
-/// How far the state machine has come.
-#[derive(Debug, Clone, Copy)]
-pub struct Progress {
-    /// Index of the last applied entry.
-    pub index: u64,
-    /// Its term.
-    pub term: u64,
-    /// Replicated time.
-    pub time_ms: u64,
-    /// Where the last snapshot ended that was installed since the start; 0 for none. What came
-    /// with it was not carried out here entry by entry.
-    pub installed: u64,
-    /// The last entry that carried a time; 0 while none was applied since the start.
-    pub stamped: u64,
-    /// When it was applied here.
-    pub at: Instant,
-    /// Keys that are due were left for the next entry.
-    pub due_left: bool,
-    /// Some keys may have an expiry.
-    pub expiring: bool,
-}
-
-/// What the state machine tells the node.
-pub trait Observer: Send + Sync {
-    /// A group that came from `origin` was carried out.
-    fn applied(&self, origin: u64, sequence: u64, index: u64, replies: &[Reply]);
-
-    /// The state machine has stopped for good; with the exit code that says how.
-    fn stopped(&self, code: i32, reason: &str);
-}
-
-enum Job {
-    Apply {
-        batch: Vec<EntryResponder<TypeConfig>>,
-        since: Instant,
-        done: oneshot::Sender<io::Result<()>>,
-    },
-    /// The contents were replaced.
-    Reload {
-        done: oneshot::Sender<io::Result<()>>,
-    },
-    Close {
-        done: oneshot::Sender<()>,
-    },
-}
-
-enum SnapshotJob {
-    Send {
-        done: oneshot::Sender<io::Result<(SnapshotMeta, Spool)>>,
-    },
-    Keep {
-        done: oneshot::Sender<io::Result<Position>>,
-    },
-    Digest {
-        position: Position,
-        view: Box<ReadView>,
-    },
-}
 
 /// The state machine's handle; cheap to clone.
 #[derive(Clone)]
@@ -107,73 +49,16 @@ struct Inner {
     store: Arc<Store>,
     log: LogStore,
     apply: Worker<Job>,
-    storing: Storing,
+    flusher: Flusher,
     snapshots: Worker<SnapshotJob>,
     dir: Arc<SnapshotDir>,
     shared: Arc<Shared>,
     /// Raft's own thread may carry out what is short.
     in_place: AtomicBool,
     /// The state was made durable since Raft has asked for a snapshot.
-    untold: AtomicBool,
+    durable_since_snapshot: AtomicBool,
     /// Raft has ended, and the engine is let go of.
     closed: AtomicBool,
-}
-
-/// What the workers update and everyone reads.
-pub(super) struct Shared {
-    position: Mutex<Position>,
-    /// What a restart can begin from: the purge floor.
-    durable: Mutex<Option<Position>>,
-    progress: watch::Sender<Progress>,
-    digests: Digests,
-    /// Snapshots that were installed since the start.
-    installations: AtomicU64,
-    /// Keys that were removed since the start because they were due.
-    expired: AtomicU64,
-}
-
-impl Shared {
-    /// A restart can begin from `position`: it never falls, for the log may be cut up to there.
-    pub(super) fn set_durable(&self, position: Position) {
-        let mut durable = self.durable.lock().expect("no panic while held");
-        let stands = durable.as_ref().and_then(|durable| durable.log_id);
-        if position.log_id >= stands {
-            *durable = Some(position);
-        }
-    }
-
-    /// Tells everyone where `executor` stands, and where a snapshot ended if one was installed.
-    fn publish(&self, executor: &Executor, installed: Option<u64>) {
-        let position = executor.position();
-        {
-            let mut shared = self.position.lock().expect("no panic while held");
-            if shared.membership.log_id() != position.membership.log_id() {
-                shared.membership = position.membership.clone();
-            }
-            (shared.log_id, shared.time_ms, shared.level) =
-                (position.log_id, position.time_ms, position.level);
-        }
-        let (before, now) = (*self.progress.borrow(), Instant::now());
-        // Where no leader has said what time it is, it has gone on from when one did.
-        let told = installed.is_none() && executor.stamped() != before.stamped;
-        let gone_on = before.time_ms + now.duration_since(before.at).as_millis() as u64;
-        let behind = Duration::from_millis(gone_on.saturating_sub(position.time_ms));
-        let at = match told || before.time_ms == 0 {
-            true => now,
-            false => now.checked_sub(behind).unwrap_or(now),
-        };
-        let installed = installed.unwrap_or(before.installed);
-        self.progress.send_replace(Progress {
-            index: position.index(),
-            term: position.log_id.map_or(0, |id| id.leader_id.term),
-            time_ms: position.time_ms,
-            installed,
-            stamped: executor.stamped(),
-            at,
-            due_left: executor.due_left(),
-            expiring: executor.expiring(),
-        });
-    }
 }
 
 impl StateMachine {
@@ -227,14 +112,14 @@ impl StateMachine {
             }
             Ok(())
         }));
-        let storing = Storing::start(
+        let flusher = Flusher::start(
             env,
             store.clone(),
             shared.clone(),
             log.clone(),
             observer.clone(),
         );
-        let (state, phases, later) = (shared.clone(), log.clone(), storing.clone());
+        let (state, phases, later) = (shared.clone(), log.clone(), flusher.clone());
         let apply = Worker::start(&*env.workers, "kvd-apply", move |jobs| {
             for job in jobs {
                 if !run(job, &mut executor, &state, &phases, &later, &*observer) {
@@ -248,12 +133,12 @@ impl StateMachine {
                 store,
                 log,
                 apply,
-                storing,
+                flusher,
                 snapshots,
                 dir,
                 shared,
                 in_place: AtomicBool::new(false),
-                untold: AtomicBool::new(false),
+                durable_since_snapshot: AtomicBool::new(false),
                 closed: AtomicBool::new(false),
             }),
         }
@@ -317,10 +202,12 @@ impl StateMachine {
     /// The engine or the disk failed; the node stops then.
     pub async fn make_durable(&self) -> io::Result<Position> {
         let position = match self.inner.store.engine().caps().contains(Caps::DURABLE) {
-            true => self.inner.storing.sync().await?,
+            true => self.inner.flusher.sync().await?,
             false => self.keep_snapshot().await?,
         };
-        self.inner.untold.store(true, Ordering::Relaxed);
+        self.inner
+            .durable_since_snapshot
+            .store(true, Ordering::Relaxed);
         Ok(position)
     }
 
@@ -346,7 +233,7 @@ impl StateMachine {
     /// Gives the engine all that is applied, and removes a little of what FLUSHALL left behind;
     /// returns whether more of that is left.
     pub async fn store_all(&self) -> bool {
-        self.inner.storing.store_all().await
+        self.inner.flusher.store_all().await
     }
 
     /// Removes received snapshot files that the log has moved past.
@@ -380,7 +267,7 @@ impl StateMachine {
     /// this itself.
     pub fn abandon(&self) {
         self.inner.apply.clear();
-        self.inner.storing.clear();
+        self.inner.flusher.clear();
         self.inner.snapshots.clear();
     }
 
@@ -394,7 +281,7 @@ impl StateMachine {
         let (done, wait) = oneshot::channel();
         self.inner.apply.submit(Job::Close { done });
         wait.await.map_err(|_| ended())?;
-        self.inner.storing.close().await
+        self.inner.flusher.close().await
     }
 
     /// Carries out committed entries, in batches.
@@ -425,7 +312,7 @@ impl StateMachine {
             let last = batch.last().map_or(0, |(entry, _)| entry.log_id.index);
             self.inner.log.wait_flushed(last).await?;
             self.inner.log.phases().committed(last);
-            self.inner.storing.room().await?;
+            self.inner.flusher.room().await?;
             let (done, wait) = oneshot::channel();
             let since = Instant::now();
             let job = Job::Apply { batch, since, done };
@@ -449,146 +336,6 @@ impl StateMachine {
 
 fn ended() -> io::Error {
     io::Error::other("the apply worker has ended")
-}
-
-/// Opens the state: drops half-done files, and installs a complete snapshot file that is newer
-/// than the engine, as after a crash in the middle of an installation.
-///
-/// Returns what a restart can begin from.
-///
-/// # Errors
-///
-/// The engine or the disk failed, or the file is damaged.
-pub fn recover(store: &Store, dir: &SnapshotDir) -> io::Result<Option<Position>> {
-    let mark = store.mark().map_err(io::Error::other)?;
-    if let Some((index, path)) = dir.complete()?.pop()
-        && (index > mark.index || mark.data.is_empty())
-    {
-        tracing::info!(file = %path.display(), "installing a snapshot that is newer than the engine");
-        crash_point!("recover_install_before");
-        let installed = snapshot::install(&path, store);
-        if let Err(error) = &installed
-            && is_full(error)
-            && !mark.data.is_empty()
-            && store.engine().caps().contains(Caps::DURABLE)
-            // Where the engine has lost what it had, the file is all that is left.
-            && store.engine().mark().is_ok_and(|now| now == mark)
-        {
-            // The log still goes on from what the engine has: it is cut after an installation only.
-            tracing::warn!(file = %path.display(), "there is no room to install it: it is removed");
-            std::fs::remove_file(&path)?;
-        }
-        crash_point!("recover_install_after");
-        return installed.map(Some);
-    }
-    let durable = store.sync().map_err(io::Error::other)?;
-    let position = Position::from_mark(&durable).map_err(io::Error::other)?;
-    Ok(position.log_id.is_some().then_some(position))
-}
-
-/// Whether there was no room on the disk, for whoever it was.
-fn is_full(error: &io::Error) -> bool {
-    let inner = error.get_ref();
-    let engine = inner.and_then(|error| error.downcast_ref::<storage::Error>());
-    error.kind() == io::ErrorKind::StorageFull
-        || engine.is_some_and(|error| error.kind() == storage::ErrorKind::NoSpace)
-}
-
-/// Does one job; `false` ends the worker.
-fn run(
-    job: Job,
-    executor: &mut Executor,
-    shared: &Shared,
-    log: &LogStore,
-    storing: &Storing,
-    observer: &dyn Observer,
-) -> bool {
-    let fail = |error: String, done: oneshot::Sender<io::Result<()>>| {
-        observer.stopped(exit_code::IO, &error);
-        // The receiver may be gone already, with the Raft task that waited.
-        drop(done.send(Err(io::Error::other(error))));
-        false
-    };
-    match job {
-        Job::Apply { batch, since, done } => match apply(batch, executor, shared, observer) {
-            Ok(()) => {
-                log.phases().apply.note(since.elapsed());
-                drop(done.send(Ok(())));
-                // Now that everyone has their answers.
-                storing.applied(executor.take_applied_bytes());
-                executor.store().tidy();
-                true
-            }
-            Err(stop) => fail(stop.to_string(), done),
-        },
-        Job::Reload { done } => match executor.reload() {
-            Ok(()) => {
-                let position = executor.position();
-                let installed = Some(position.index());
-                shared.installations.fetch_add(1, Ordering::Relaxed);
-                shared.publish(executor, installed);
-                crash_point!("install_after");
-                drop(done.send(Ok(())));
-                true
-            }
-            Err(error) => fail(format!("snapshot installation: {error}"), done),
-        },
-        Job::Close { done } => {
-            let _ = done.send(());
-            false
-        }
-    }
-}
-
-fn apply(
-    batch: Vec<EntryResponder<TypeConfig>>,
-    executor: &mut Executor,
-    shared: &Shared,
-    observer: &dyn Observer,
-) -> Result<(), Stop> {
-    crash_point!("apply_before");
-    let outcomes = executor.apply(batch.iter().map(|(entry, _)| entry))?;
-    let expired: usize = outcomes.iter().map(|outcome| outcome.expired).sum();
-    shared.expired.fetch_add(expired as u64, Ordering::Relaxed);
-    for ((entry, _), outcome) in batch.iter().zip(&outcomes) {
-        for ((origin, sequence), replies) in outcome.origins.iter().zip(&outcome.applied.groups) {
-            if *origin != 0 {
-                observer.applied(*origin, *sequence, entry.log_id.index, replies);
-            }
-        }
-    }
-    // First visible, then acknowledged.
-    shared.publish(executor, None);
-    crash_point!("apply_visible");
-    for ((_, responder), outcome) in batch.into_iter().zip(outcomes) {
-        if let Some(responder) = responder {
-            responder.send(outcome.applied);
-        }
-    }
-    crash_point!("apply_after");
-    Ok(())
-}
-
-fn spool(job: SnapshotJob, store: &Store, dir: &SnapshotDir, digests: &Digests) {
-    match job {
-        SnapshotJob::Send { done } => {
-            let spooled = store
-                .read_at_length()
-                .map_err(io::Error::other)
-                .and_then(|view| dir.spool_out(view))
-                .map(|(position, spool)| (meta_of(&position), spool));
-            drop(done.send(spooled));
-        }
-        SnapshotJob::Keep { done } => {
-            let kept = store
-                .read()
-                .map_err(io::Error::other)
-                .and_then(|view| dir.spool_out(view))
-                .and_then(|(position, spool)| dir.keep(&position, spool).map(|()| position));
-            drop(done.send(kept));
-        }
-        SnapshotJob::Digest { position, view } => digests.compute(&position, &view),
-    }
 }
 
 impl SnapshotSource for StateMachine {
@@ -642,7 +389,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         };
         // A state only goes on: what it holds beyond the snapshot was acknowledged.
         let own = self.position().log_id;
-        if !self.inner.storing.install(spool, own).await? {
+        if !self.inner.flusher.install(spool, own).await? {
             tracing::warn!(?own, "a snapshot of an earlier state was not installed");
             return Ok(());
         }
@@ -665,10 +412,12 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
         crash_point!("snapshot_build_before");
         // The log is cut after the state was made durable: to do so again is to write an engine that
         // keeps nothing out twice.
-        if !self.inner.untold.load(Ordering::Relaxed) {
+        if !self.inner.durable_since_snapshot.load(Ordering::Relaxed) {
             self.make_durable().await?;
         }
-        self.inner.untold.store(false, Ordering::Relaxed);
+        self.inner
+            .durable_since_snapshot
+            .store(false, Ordering::Relaxed);
         crash_point!("snapshot_build_after");
         let durable = self.durable().ok_or_else(ended)?;
         Ok(self.snapshot_of(&durable))

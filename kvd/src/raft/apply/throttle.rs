@@ -8,15 +8,15 @@ use tokio::time::Instant;
 
 /// The room should be as full as this when the engine is done: nearly another batch waits then. The
 /// rest is for batches that take longer than those before.
-const AIM: f64 = 0.45;
+const TARGET_PRESSURE: f64 = 0.45;
 
 /// Of what is left of the room beyond that, or where it takes longer, so much is given away until the
 /// engine might be done.
-const LEFT_GIVEN: f64 = 0.25;
+const REMAINDER_SHARE: f64 = 0.25;
 
 /// What a start has left holds an entry for so many times as long as the engine takes for it, where
 /// there is as much again as may be lost of what is new.
-const LEFT_SLOWS: f64 = 4.0;
+const REPLAY_PENALTY: f64 = 4.0;
 
 /// Shorter pauses than a timer can tell are saved up.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
@@ -25,29 +25,29 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// What is owed beyond this is forgotten.
-const OWED_MAX: Duration = Duration::from_secs(1);
+const DEBT_MAX: Duration = Duration::from_secs(1);
 
 /// Entries that came later than they might have are made up for up to here.
-const AHEAD_MAX: Duration = Duration::from_millis(5);
+const CREDIT_MAX: Duration = Duration::from_millis(5);
 
-/// Less than this tells nothing of the engine's pace: there it takes as long for anything at all.
-const TELLING_BYTES: usize = 8 << 20;
+/// Less than this tells nothing of the engine's throttle: there it takes as long for anything at all.
+const SAMPLE_BYTES_MIN: usize = 8 << 20;
 
 /// What the engine takes for a byte, in seconds, until it is known.
 const BYTE_FIRST_S: f64 = 1.0 / (8 << 20) as f64;
 
 /// How much of the room for what waits is taken.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Full {
+pub(super) struct Pressure {
     /// By what came since the start, from 0 to 1.
     pub(super) new: f64,
     /// By what the start has left; this may be more than there is, and never stops anybody.
-    pub(super) left: f64,
+    pub(super) replayed: f64,
 }
 
 /// The paces of the engine and of what is applied.
 #[derive(Debug, Default)]
-pub(super) struct Pace(Mutex<State>);
+pub(super) struct Throttle(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -59,7 +59,7 @@ struct State {
     /// When that was, and how full it was.
     asked: Option<(Instant, f64)>,
     /// So much later the next entry should come; less than none where they come late anyway.
-    owed_s: f64,
+    debt_s: f64,
 }
 
 /// The engine is at work.
@@ -72,13 +72,13 @@ struct Busy {
     storing: usize,
 }
 
-impl Pace {
+impl Throttle {
     fn lock(&self) -> std::sync::MutexGuard<'_, State> {
         self.0.lock().expect("no panic while held")
     }
 
     /// The engine is at work from `now` on.
-    pub(super) fn begins(&self, now: Instant) {
+    pub(super) fn flush_started(&self, now: Instant) {
         self.lock().busy = Some(Busy {
             from: now,
             stored: 0,
@@ -94,10 +94,10 @@ impl Pace {
     }
 
     /// The engine is done.
-    pub(super) fn rests(&self, now: Instant) {
+    pub(super) fn flush_ended(&self, now: Instant) {
         let mut state = self.lock();
         if let Some(busy) = state.busy.take()
-            && busy.stored >= TELLING_BYTES
+            && busy.stored >= SAMPLE_BYTES_MIN
         {
             let byte_s = now.duration_since(busy.from).as_secs_f64() / busy.stored as f64;
             let before = state.byte_s.unwrap_or(byte_s);
@@ -111,13 +111,13 @@ impl Pace {
     }
 
     /// How long to wait before more is applied, where the engine is getting `storing` bytes, or none.
-    pub(super) fn pause(&self, full: Full, storing: usize, now: Instant) -> Option<Duration> {
+    pub(super) fn pause(&self, full: Pressure, storing: usize, now: Instant) -> Option<Duration> {
         let mut state = self.lock();
         let applied = std::mem::take(&mut state.applied_bytes);
         let (asked, was_full) = state.asked.replace((now, full.new)).unwrap_or((now, 0.0));
         let byte_s = state.byte_s.unwrap_or(BYTE_FIRST_S);
         let Some(busy) = &mut state.busy else {
-            state.owed_s = 0.0;
+            state.debt_s = 0.0;
             return None;
         };
         busy.storing = storing.max(busy.storing);
@@ -126,14 +126,14 @@ impl Pace {
         // It may take many times as long as ever before, where its pages have left memory: then it is
         // taken to be late by as much again as it is already.
         let needed_s = (expected_s - busy_s).abs().max(expected_s / 8.0);
-        let room = (AIM - full.new).max((1.0 - full.new) * LEFT_GIVEN);
+        let room = (TARGET_PRESSURE - full.new).max((1.0 - full.new) * REMAINDER_SHARE);
         let new_s = (full.new - was_full).max(0.0) * needed_s / room;
-        let left_s = applied * byte_s * full.left * LEFT_SLOWS;
+        let left_s = applied * byte_s * full.replayed * REPLAY_PENALTY;
         let passed_s = now.duration_since(asked).as_secs_f64();
-        let owed_s = state.owed_s + new_s.max(left_s) - passed_s;
-        state.owed_s = owed_s.clamp(-AHEAD_MAX.as_secs_f64(), OWED_MAX.as_secs_f64());
-        (state.owed_s >= PAUSE_MIN.as_secs_f64())
-            .then(|| Duration::from_secs_f64(state.owed_s).min(PAUSE_MAX))
+        let debt_s = state.debt_s + new_s.max(left_s) - passed_s;
+        state.debt_s = debt_s.clamp(-CREDIT_MAX.as_secs_f64(), DEBT_MAX.as_secs_f64());
+        (state.debt_s >= PAUSE_MIN.as_secs_f64())
+            .then(|| Duration::from_secs_f64(state.debt_s).min(PAUSE_MAX))
     }
 }
 
@@ -163,12 +163,12 @@ mod tests {
     /// The engine takes `batches` seconds for one batch after the other. Without pauses an entry comes
     /// every `entry_s` seconds.
     fn outcome(batches: &[f64], entry_s: f64) -> Outcome {
-        let (pace, mut now) = (Pace::default(), Instant::now());
+        let (throttle, mut now) = (Throttle::default(), Instant::now());
         // A little was written before, and synced.
-        pace.begins(now);
-        pace.stored(CHANGE_BYTES);
+        throttle.flush_started(now);
+        throttle.stored(CHANGE_BYTES);
         now += Duration::from_millis(50);
-        pace.rests(now);
+        throttle.flush_ended(now);
         let (mut longest, mut busy, mut idle): (f64, f64, f64) = (0.0, 0.0, 0.0);
         let (mut entries, mut late) = (0_u32, 0_u32);
         // Those that are not durable, and when the engine is done with its batch.
@@ -178,8 +178,8 @@ mod tests {
             if let Some(at) = done
                 && at <= now
             {
-                pace.stored(BATCH * CHANGE_BYTES);
-                pace.rests(now);
+                throttle.stored(BATCH * CHANGE_BYTES);
+                throttle.flush_ended(now);
                 (new, done) = (new - BATCH, None);
             }
             if done.is_none() && new >= BATCH {
@@ -191,7 +191,7 @@ mod tests {
                         late: f64::from(late) / f64::from(entries),
                     };
                 };
-                pace.begins(now);
+                throttle.flush_started(now);
                 done = Some(now + Duration::from_secs_f64(*took));
                 busy += took;
             }
@@ -203,10 +203,10 @@ mod tests {
                 Some(at) if full >= 1.0 => at - now,
                 _ => {
                     let storing = done.map_or(0, |_| BATCH * CHANGE_BYTES);
-                    let pause = pace.pause(
-                        Full {
+                    let pause = throttle.pause(
+                        Pressure {
                             new: full,
-                            left: 0.0,
+                            replayed: 0.0,
                         },
                         storing,
                         now,
@@ -220,7 +220,7 @@ mod tests {
             late += u32::from(waited > Duration::from_millis(45));
             now += waited + Duration::from_secs_f64(entry_s);
             new += ENTRY;
-            pace.applied(ENTRY * CHANGE_BYTES);
+            throttle.applied(ENTRY * CHANGE_BYTES);
         }
     }
 

@@ -23,9 +23,9 @@ use super::chunk::{
     check_vote, checkpoint_of, damaged, is_begun, purge, refused,
 };
 use super::journal::{Flushed, Journal, JournalState, SyncJob, Visit};
-use super::preallocation::Ahead;
+use super::preallocation::Preallocation;
 use super::record::{Body, Id, LogTypes, StoredVote};
-use super::removal::{Leaving, Remover};
+use super::removal::{PurgedFile, Remover};
 use super::scan::chunks;
 use crate::fs::sync_dir;
 use crate::raft::types::{LogId, Vote};
@@ -55,7 +55,7 @@ pub struct FileJournal {
     closed: VecDeque<Chunk>,
     open: Chunk,
     /// What stands in its file behind the records.
-    ahead: Ahead,
+    preallocation: Preallocation,
     /// Records at the end of the open chunk that its file does not have yet.
     pending: Vec<u8>,
     /// One of them is long.
@@ -63,7 +63,7 @@ pub struct FileJournal {
     /// The bytes that the file got last, if one of those was.
     flushed_long: u64,
     /// Files that go once what purged them is durable.
-    removable: Vec<Leaving>,
+    removable: Vec<PurgedFile>,
     disk: Arc<Disk>,
     flusher: Flusher,
     remover: Remover,
@@ -175,7 +175,7 @@ impl FileJournal {
                 (Chunk::create(dir, start)?, true)
             }
         };
-        let ahead = Ahead::new(open.file.metadata()?.len());
+        let preallocation = Preallocation::new(open.file.metadata()?.len());
         let mut journal = FileJournal {
             dir: dir.to_owned(),
             state,
@@ -183,7 +183,7 @@ impl FileJournal {
             cache: Cache::default(),
             closed,
             open,
-            ahead,
+            preallocation,
             pending: Vec::new(),
             has_long: false,
             flushed_long: 0,
@@ -243,12 +243,12 @@ impl FileJournal {
         }
         // A chunk whose predecessor is not whole would be taken for damage.
         self.write()?;
-        self.ahead
+        self.preallocation
             .cut(&self.open.file, self.open.end - self.open.start)?;
         self.disk.sync(&self.open.file)?;
         let next = Chunk::create(&self.dir, self.open.end)?;
         let mut full = std::mem::replace(&mut self.open, next);
-        self.ahead.restart();
+        self.preallocation.restart();
         full.last = self.state.last;
         self.closed.push_back(full);
         self.checkpoint()?;
@@ -263,7 +263,8 @@ impl FileJournal {
             return Ok(());
         }
         let at = self.written() - self.open.start;
-        self.ahead.write(&self.open.file, &self.pending, at)?;
+        self.preallocation
+            .write(&self.open.file, &self.pending, at)?;
         self.flushed_long = match std::mem::take(&mut self.has_long) {
             true => self.pending.len() as u64,
             false => 0,
@@ -300,7 +301,7 @@ impl FileJournal {
         while purged.is_some()
             && let Some(chunk) = self.closed.pop_front_if(|chunk| chunk.last <= purged)
         {
-            self.removable.push(Leaving {
+            self.removable.push(PurgedFile {
                 path: chunk.path,
                 file: chunk.file,
             });
@@ -336,7 +337,7 @@ impl Drop for FileJournal {
     fn drop(&mut self) {
         let end = self.written() - self.open.start;
         // Whoever reads the file finds its end either way.
-        drop(self.ahead.cut(&self.open.file, end));
+        drop(self.preallocation.cut(&self.open.file, end));
     }
 }
 

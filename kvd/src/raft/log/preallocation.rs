@@ -30,17 +30,17 @@ const CALM: u32 = 64;
 const SECTOR: usize = 512;
 
 /// What is known of the end of a file that is written to.
-pub(super) struct Ahead {
+pub(super) struct Preallocation {
     /// The length of the file, with its zeros.
     len: u64,
     /// Short flushes since the last long one.
     short: u32,
 }
 
-impl Ahead {
+impl Preallocation {
     /// Of a file of that length.
     pub(super) fn new(len: u64) -> Self {
-        Ahead { len, short: CALM }
+        Preallocation { len, short: CALM }
     }
 
     /// The same for the next file, which is empty.

@@ -17,7 +17,7 @@ use crate::raft::slow_delete::shrink;
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A file that is to go. It is open, so that its contents outlive its name.
-pub(super) struct Leaving {
+pub(super) struct PurgedFile {
     pub(super) path: PathBuf,
     pub(super) file: Arc<File>,
 }
@@ -34,7 +34,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Table {
-    files: VecDeque<Leaving>,
+    files: VecDeque<PurgedFile>,
     /// Nothing more is removed.
     ended: bool,
 }
@@ -52,7 +52,7 @@ impl Removals {
 
     /// Removes `files` soon, in this order. Those that come too late stay until the log is opened
     /// again.
-    pub(super) fn add(&self, files: Vec<Leaving>) {
+    pub(super) fn add(&self, files: Vec<PurgedFile>) {
         let mut table = self.lock();
         if !table.ended {
             table.files.extend(files);
@@ -61,7 +61,7 @@ impl Removals {
     }
 
     /// What waits, once there is something; nothing when that is all.
-    fn next(&self) -> Vec<Leaving> {
+    fn next(&self) -> Vec<PurgedFile> {
         let idle = |table: &mut Table| table.files.is_empty() && !table.ended;
         let waited = self.0.changed.wait_while(self.lock(), idle);
         let mut table = waited.expect("no panic while held");
@@ -98,12 +98,12 @@ impl Removals {
         }
     }
 
-    fn remove(&self, files: Vec<Leaving>) -> io::Result<()> {
-        for Leaving { path, .. } in &files {
+    fn remove(&self, files: Vec<PurgedFile>) -> io::Result<()> {
+        for PurgedFile { path, .. } in &files {
             fs::remove_file(path)?;
             path.parent().map_or(Ok(()), sync_dir)?;
         }
-        for Leaving { file, .. } in files {
+        for PurgedFile { file, .. } in files {
             shrink(&file, || self.pause())?;
         }
         Ok(())
@@ -148,11 +148,11 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn leaving(dir: &tempfile::TempDir, name: &str, bytes: u64) -> Leaving {
+    fn purged(dir: &tempfile::TempDir, name: &str, bytes: u64) -> PurgedFile {
         let path = dir.path().join(name);
         let file = File::create(&path).unwrap();
         file.set_len(bytes).unwrap();
-        Leaving {
+        PurgedFile {
             path,
             file: Arc::new(file),
         }
@@ -162,8 +162,8 @@ mod tests {
     fn files_lose_name_and_contents_and_an_end_waits_for_that() {
         let dir = tempfile::tempdir().unwrap();
         let files = [("a", 0), ("b", 10 * MIB + 1), ("c", 50 * MIB)];
-        let files = files.map(|(name, bytes)| leaving(&dir, name, bytes));
-        let contents = files.each_ref().map(|leaving| leaving.file.clone());
+        let files = files.map(|(name, bytes)| purged(&dir, name, bytes));
+        let contents = files.each_ref().map(|purged| purged.file.clone());
         let remover = Remover::start().unwrap();
         remover.removals().add(files.into());
         let late = remover.removals().clone();
@@ -172,14 +172,14 @@ mod tests {
         for file in contents {
             assert_eq!(file.metadata().unwrap().len(), 0);
         }
-        late.add(vec![leaving(&dir, "late", 1)]);
+        late.add(vec![purged(&dir, "late", 1)]);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
     #[test]
     fn behind_a_file_that_cannot_be_removed_all_stay() {
         let dir = tempfile::tempdir().unwrap();
-        let (gone, next) = (leaving(&dir, "gone", 1), leaving(&dir, "next", 1));
+        let (gone, next) = (purged(&dir, "gone", 1), purged(&dir, "next", 1));
         fs::remove_file(&gone.path).unwrap();
         let remover = Remover::start().unwrap();
         remover.removals().add(vec![gone, next]);

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kvd_plugin_api::write_out;
 
 use self::spool::{SnapshotMeta, SnapshotSink, Spool, SpoolWriter};
-use self::writeback::Steady;
+use self::writeback::WritebackFile;
 use super::types::LogId;
 use crate::fs::sync_dir;
 use crate::keyspace::stream;
@@ -167,7 +167,7 @@ fn named(path: &Path, error: &io::Error) -> io::Error {
 
 /// Writes what `view` sees to a new file, which goes when it is dropped.
 fn write(view: ReadView, path: &Path) -> io::Result<(Position, Spool)> {
-    let mut out = BufWriter::with_capacity(BUFFER, Steady::new(create(path)?));
+    let mut out = BufWriter::with_capacity(BUFFER, WritebackFile::new(create(path)?));
     // From here on the file goes when anything fails.
     let mut spool = Spool::temporary(path.to_owned(), 0);
     crash_point!("spool_created");

@@ -13,19 +13,19 @@ use kvd_plugin_api::{begin_write_out, write_out_pieces};
 const PIECE: u64 = 1 << 20;
 
 /// So much may be on its way there.
-const UNDER_WAY: u64 = 16 * PIECE;
+const IN_FLIGHT_MAX: u64 = 16 * PIECE;
 
 /// A new file that is written from its beginning to its end. Nothing is durable before a sync.
-pub(super) struct Steady {
+pub(super) struct WritebackFile {
     file: File,
     len: u64,
     /// So much of it was given to the disk.
     out: u64,
 }
 
-impl Steady {
+impl WritebackFile {
     pub(super) fn new(file: File) -> Self {
-        Steady {
+        WritebackFile {
             file,
             len: 0,
             out: 0,
@@ -38,13 +38,13 @@ impl Steady {
     }
 }
 
-impl Write for Steady {
+impl Write for WritebackFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.len += written as u64;
         if self.len - self.out >= PIECE {
             begin_write_out(&self.file, self.out..self.len)?;
-            let [from, to] = [self.out, self.len].map(|at| at.saturating_sub(UNDER_WAY));
+            let [from, to] = [self.out, self.len].map(|at| at.saturating_sub(IN_FLIGHT_MAX));
             write_out_pieces(&self.file, iter::once(from..to), 0.0)?;
             self.out = self.len;
         }
@@ -66,13 +66,15 @@ mod tests {
     fn what_is_written_is_there_whatever_its_pieces() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("file");
-        let bytes: Vec<u8> = (0..UNDER_WAY + 3 * PIECE + 5).map(|n| n as u8).collect();
-        let mut steady = Steady::new(File::create(&path).unwrap());
+        let bytes: Vec<u8> = (0..IN_FLIGHT_MAX + 3 * PIECE + 5)
+            .map(|n| n as u8)
+            .collect();
+        let mut file = WritebackFile::new(File::create(&path).unwrap());
         for piece in bytes.chunks(300_000) {
-            steady.write_all(piece).unwrap();
+            file.write_all(piece).unwrap();
         }
-        assert_eq!(steady.len(), bytes.len() as u64);
-        assert!(steady.len() - steady.out < PIECE);
+        assert_eq!(file.len(), bytes.len() as u64);
+        assert!(file.len() - file.out < PIECE);
         assert!(fs::read(&path).unwrap() == bytes);
     }
 }

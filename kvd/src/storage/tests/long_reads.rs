@@ -3,7 +3,7 @@
 use std::sync::mpsc;
 
 use super::*;
-use crate::storage::before::{SHORT_GETS, TURN_BYTES, TURN_ENTRIES};
+use crate::storage::before_images::{SHORT_GETS, TURN_BYTES, TURN_ENTRIES};
 
 /// Entries that take several turns.
 const ENTRIES: u64 = 5 * TURN_ENTRIES as u64;
@@ -114,7 +114,7 @@ fn nothing_is_swept_under_a_long_read_for_which_nothing_more_is_kept() {
     assert!(store.store_unseen(&sweep).unwrap());
 }
 
-/// A turn that ends at an entry which the reader does not see shows what the reader's own steps have
+/// A turn that ends at an entry which the reader does not see shows what the reader's own memtables have
 /// before it.
 #[test]
 fn a_turn_may_end_at_what_is_hidden() {

@@ -7,7 +7,7 @@
 //! [`TURN_ENTRIES`] or [`TURN_BYTES`] at a time, whoever stores for one batch.
 //!
 //! ```text
-//! the steps that the reader knows      newest
+//! the memtables that the reader knows      newest
 //! what the engine had before           from here on as it was when the reader came
 //! the engine, which changes            oldest
 //! ```
@@ -18,7 +18,7 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 
-use super::{Engine, Flow, Layer, LayerKey, Op, Range, Read, Result, Stack};
+use super::{Engine, Flow, LayerKey, Memtable, Op, Range, Read, Result, Stack};
 
 /// A reader lets the engine change after so many entries of a scan.
 pub(super) const TURN_ENTRIES: usize = 1024;
@@ -36,17 +36,17 @@ pub const KEPT_BYTES_MAX: usize = 256 << 20;
 /// What one kept key takes in memory beside its bytes, about.
 const KEPT_OVERHEAD: usize = 96;
 
-/// What the engine had, for all readers that know the same steps.
+/// What the engine had, for all readers that know the same memtables.
 #[derive(Default)]
-pub(super) struct Before {
+pub(super) struct BeforeImages {
     /// What each key had that was changed since. Locked for reading while a reader has its turn.
-    kept: RwLock<Layer>,
+    kept: RwLock<Memtable>,
     bytes: AtomicUsize,
     /// Nothing more is kept.
     full: AtomicBool,
 }
 
-impl Before {
+impl BeforeImages {
     /// What is kept takes this much, about.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
@@ -59,7 +59,7 @@ impl Before {
 
     /// Keeps nothing more; where nobody needs what is kept, drops it when the turn has ended that
     /// somebody may have.
-    pub(super) fn keep_no_more(&self, needed: bool) {
+    pub(super) fn stop_capturing(&self, needed: bool) {
         self.full.store(true, Ordering::Relaxed);
         if !needed {
             let kept = std::mem::take(&mut *self.lock());
@@ -69,11 +69,11 @@ impl Before {
     }
 
     /// While it is locked the engine stays as it is.
-    fn locked(&self) -> RwLockReadGuard<'_, Layer> {
+    fn locked(&self) -> RwLockReadGuard<'_, Memtable> {
         self.kept.read().expect("no panic while held")
     }
 
-    fn lock(&self) -> RwLockWriteGuard<'_, Layer> {
+    fn lock(&self) -> RwLockWriteGuard<'_, Memtable> {
         self.kept.write().expect("no panic while held")
     }
 
@@ -112,7 +112,7 @@ impl Before {
         Ok(found)
     }
 
-    fn keep(&self, kept: &mut Layer, found: Vec<Kept>) {
+    fn keep(&self, kept: &mut Memtable, found: Vec<Kept>) {
         let mut bytes = 0;
         for (key, value) in found {
             bytes += KEPT_OVERHEAD + key.len() + value.as_ref().map_or(0, Bytes::len);
@@ -128,7 +128,7 @@ type Kept = (LayerKey, Option<Bytes>);
 /// Lets `write` change `engine` by `batch`, between the turns of these readers, after what they
 /// still need is kept. For the one thread that stores.
 pub(super) fn write_under<T>(
-    readers: &[Arc<Before>],
+    readers: &[Arc<BeforeImages>],
     engine: &dyn Engine,
     batch: &[Op<'_>],
     write: impl FnOnce() -> Result<T>,
@@ -146,7 +146,7 @@ pub(super) fn write_under<T>(
 /// The engine under what is kept of it, in one turn of one reader.
 pub(super) struct Turn<'a> {
     engine: &'a dyn Engine,
-    kept: RwLockReadGuard<'a, Layer>,
+    kept: RwLockReadGuard<'a, Memtable>,
     /// Of the engine's entries and bytes, and of those that were shown.
     had: Cell<(usize, usize)>,
     shown: Cell<(usize, usize)>,
@@ -156,7 +156,7 @@ pub(super) struct Turn<'a> {
 
 impl<'a> Turn<'a> {
     /// Begins a turn: the engine stays as it is until the turn goes.
-    pub(super) fn begin(engine: &'a dyn Engine, before: &'a Before) -> Self {
+    pub(super) fn begin(engine: &'a dyn Engine, before: &'a BeforeImages) -> Self {
         Turn {
             engine,
             kept: before.locked(),
@@ -179,15 +179,15 @@ impl<'a> Turn<'a> {
         value: &[u8],
         out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
     ) -> Flow {
-        // What the layers have behind the edge may have more between it and the edge. What they have
+        // What the memtables have behind the edge may have more between it and the edge. What they have
         // before it is shown now or never: what the engine had there may be hidden.
-        let is_behind = { self.edge.borrow() }
+        let is_past_edge = { self.edge.borrow() }
             .as_deref()
             .is_some_and(|edge| match is_reverse {
                 false => key > edge,
                 true => key < edge,
             });
-        if is_behind || out(key, value) == Flow::Stop {
+        if is_past_edge || out(key, value) == Flow::Stop {
             return Flow::Stop;
         }
         self.count(&self.shown, key, value)

@@ -9,11 +9,11 @@ const BITS_PER_KEY: usize = 16;
 
 /// A Bloom filter whose bits for one key are all in one word.
 #[derive(Debug, Clone)]
-pub(super) struct Filter {
+pub(super) struct BloomFilter {
     words: Box<[u64]>,
 }
 
-impl Filter {
+impl BloomFilter {
     /// Of all these keys; none where a filter gains nothing.
     pub(super) fn new<'k>(keys: impl ExactSizeIterator<Item = &'k [u8]>) -> Option<Self> {
         if keys.len() < KEYS_MIN {
@@ -25,7 +25,7 @@ impl Filter {
             let hash = hash(key);
             words[place(hash, words.len())] |= bits(hash);
         }
-        Some(Filter { words })
+        Some(BloomFilter { words })
     }
 
     /// Whether the set may hold a key of this hash; `false` is certain.
@@ -80,7 +80,7 @@ mod tests {
     fn what_a_set_holds_is_never_denied_and_of_the_rest_nearly_all() {
         for count in [8, 100, 5000] {
             let held = keys(0, count);
-            let filter = Filter::new(held.iter().map(Vec::as_slice)).unwrap();
+            let filter = BloomFilter::new(held.iter().map(Vec::as_slice)).unwrap();
             assert!(held.iter().all(|key| filter.may_hold(hash(key))));
             let others = keys(1_000_000, 1_010_000);
             let mistaken = others.iter().filter(|key| filter.may_hold(hash(key)));

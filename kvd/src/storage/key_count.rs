@@ -3,12 +3,12 @@
 //! Whether a write adds a key is told by what was there before, which many writes have no other use
 //! for. So it is found out when the engine gets the changes: many at once, each key once, and in the
 //! engine's order. The number lies in the engine and changes in the same batch. Of what waits, only
-//! who asks for the number looks at each key, and each layer remembers what it was told.
+//! who asks for the number looks at each key, and each memtable remembers what it was told.
 
 use bytes::Bytes;
 
 use super::present::Present;
-use super::{Layer, Op, Read, Result, Stack};
+use super::{Memtable, Op, Read, Result, Stack};
 
 /// So many loads from memory a processor has under way, about.
 const LOADED_AT_ONCE: usize = 16;
@@ -17,17 +17,17 @@ const LOADED_AT_ONCE: usize = 16;
 ///
 /// Removed ranges do not count: they are for what nobody sees any more.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Tally {
+pub struct KeyCount {
     /// What the counted keys begin with.
     pub prefix: Bytes,
     /// The key of their number, an `i64`, little-endian; none is 0.
     pub number: Bytes,
 }
 
-impl Tally {
-    /// The number behind these layers, which `engine` is about to get as `batch`. `present` is of the
+impl KeyCount {
+    /// The number behind these memtables, which `engine` is about to get as `batch`. `present` is of the
     /// same engine and has heard of all that it was given.
-    pub(super) fn behind<L: AsRef<Layer>>(
+    pub(super) fn after<L: AsRef<Memtable>>(
         &self,
         engine: &dyn Read,
         layers: &[L],

@@ -40,7 +40,7 @@ impl LayerKey {
     }
 
     /// How it stands to a key that is looked up.
-    pub(super) fn cmp_to(&self, sought: &Sought<'_>) -> Ordering {
+    pub(super) fn cmp_to(&self, sought: &SearchKey<'_>) -> Ordering {
         compare(self.parts(), sought.parts())
     }
 }
@@ -54,14 +54,14 @@ impl Deref for LayerKey {
 }
 
 /// A key that is looked up: a [`LayerKey`] without a copy.
-pub(super) struct Sought<'a> {
+pub(super) struct SearchKey<'a> {
     head: Head,
     bytes: &'a [u8],
 }
 
-impl<'a> Sought<'a> {
+impl<'a> SearchKey<'a> {
     pub(super) fn new(bytes: &'a [u8]) -> Self {
-        Sought {
+        SearchKey {
             head: head_of(bytes),
             bytes,
         }
@@ -72,9 +72,9 @@ impl<'a> Sought<'a> {
     }
 }
 
-impl<'a> From<&'a LayerKey> for Sought<'a> {
+impl<'a> From<&'a LayerKey> for SearchKey<'a> {
     fn from(key: &'a LayerKey) -> Self {
-        Sought {
+        SearchKey {
             head: key.head,
             bytes: key,
         }
@@ -92,7 +92,7 @@ impl Key for LayerKey {
     }
 }
 
-impl Key for Sought<'_> {
+impl Key for SearchKey<'_> {
     fn parts(&self) -> (&Head, &[u8]) {
         (&self.head, self.bytes)
     }
@@ -163,7 +163,7 @@ mod tests {
         ) {
             let keys = [&a, &b].map(|bytes| LayerKey::from(&bytes[..]));
             prop_assert_eq!(keys[0].cmp(&keys[1]), a.cmp(&b));
-            let sought: &dyn Key = &Sought::new(&a);
+            let sought: &dyn Key = &SearchKey::new(&a);
             prop_assert_eq!(sought.cmp(keys[1].borrow()), a.cmp(&b));
         }
     }

@@ -1,0 +1,145 @@
+//! The blocking jobs of the apply worker and of the snapshot worker.
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use openraft::storage::EntryResponder;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::digests::Digests;
+use super::executor::{Executor, Stop};
+use super::flusher::Flusher;
+use super::position::Position;
+use super::progress::{Observer, Shared};
+use crate::exit_code;
+use crate::raft::log::LogStore;
+use crate::raft::snapshot::spool::{SnapshotMeta, Spool};
+use crate::raft::snapshot::{SnapshotDir, meta_of};
+use crate::raft::types::TypeConfig;
+use crate::storage::{ReadView, Store};
+
+pub(super) enum Job {
+    Apply {
+        batch: Vec<EntryResponder<TypeConfig>>,
+        since: Instant,
+        done: oneshot::Sender<io::Result<()>>,
+    },
+    /// The contents were replaced.
+    Reload {
+        done: oneshot::Sender<io::Result<()>>,
+    },
+    Close {
+        done: oneshot::Sender<()>,
+    },
+}
+
+pub(super) enum SnapshotJob {
+    Send {
+        done: oneshot::Sender<io::Result<(SnapshotMeta, Spool)>>,
+    },
+    Keep {
+        done: oneshot::Sender<io::Result<Position>>,
+    },
+    Digest {
+        position: Position,
+        view: Box<ReadView>,
+    },
+}
+
+/// Does one job; `false` ends the worker.
+pub(super) fn run(
+    job: Job,
+    executor: &mut Executor,
+    shared: &Shared,
+    log: &LogStore,
+    flusher: &Flusher,
+    observer: &dyn Observer,
+) -> bool {
+    let fail = |error: String, done: oneshot::Sender<io::Result<()>>| {
+        observer.stopped(exit_code::IO, &error);
+        // The receiver may be gone already, with the Raft task that waited.
+        drop(done.send(Err(io::Error::other(error))));
+        false
+    };
+    match job {
+        Job::Apply { batch, since, done } => match apply(batch, executor, shared, observer) {
+            Ok(()) => {
+                log.phases().apply.note(since.elapsed());
+                drop(done.send(Ok(())));
+                // Now that everyone has their answers.
+                flusher.applied(executor.take_applied_bytes());
+                executor.store().tidy();
+                true
+            }
+            Err(stop) => fail(stop.to_string(), done),
+        },
+        Job::Reload { done } => match executor.reload() {
+            Ok(()) => {
+                let position = executor.position();
+                let installed = Some(position.index());
+                shared.installations.fetch_add(1, Ordering::Relaxed);
+                shared.publish(executor, installed);
+                crash_point!("install_after");
+                drop(done.send(Ok(())));
+                true
+            }
+            Err(error) => fail(format!("snapshot installation: {error}"), done),
+        },
+        Job::Close { done } => {
+            let _ = done.send(());
+            false
+        }
+    }
+}
+
+fn apply(
+    batch: Vec<EntryResponder<TypeConfig>>,
+    executor: &mut Executor,
+    shared: &Shared,
+    observer: &dyn Observer,
+) -> Result<(), Stop> {
+    crash_point!("apply_before");
+    let outcomes = executor.apply(batch.iter().map(|(entry, _)| entry))?;
+    let expired: usize = outcomes.iter().map(|outcome| outcome.expired).sum();
+    shared.expired.fetch_add(expired as u64, Ordering::Relaxed);
+    for ((entry, _), outcome) in batch.iter().zip(&outcomes) {
+        for ((origin, sequence), replies) in outcome.origins.iter().zip(&outcome.applied.groups) {
+            if *origin != 0 {
+                observer.applied(*origin, *sequence, entry.log_id.index, replies);
+            }
+        }
+    }
+    // First visible, then acknowledged.
+    shared.publish(executor, None);
+    crash_point!("apply_visible");
+    for ((_, responder), outcome) in batch.into_iter().zip(outcomes) {
+        if let Some(responder) = responder {
+            responder.send(outcome.applied);
+        }
+    }
+    crash_point!("apply_after");
+    Ok(())
+}
+
+pub(super) fn spool(job: SnapshotJob, store: &Store, dir: &SnapshotDir, digests: &Digests) {
+    match job {
+        SnapshotJob::Send { done } => {
+            let spooled = store
+                .read_at_length()
+                .map_err(io::Error::other)
+                .and_then(|view| dir.spool_out(view))
+                .map(|(position, spool)| (meta_of(&position), spool));
+            drop(done.send(spooled));
+        }
+        SnapshotJob::Keep { done } => {
+            let kept = store
+                .read()
+                .map_err(io::Error::other)
+                .and_then(|view| dir.spool_out(view))
+                .and_then(|(position, spool)| dir.keep(&position, spool).map(|()| position));
+            drop(done.send(kept));
+        }
+        SnapshotJob::Digest { position, view } => digests.compute(&position, &view),
+    }
+}

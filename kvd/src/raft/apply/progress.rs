@@ -1,0 +1,101 @@
+//! The state machine's progress, published by its workers and read by the rest of the node.
+
+use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::digests::Digests;
+use super::executor::Executor;
+use super::position::Position;
+use crate::resp::Reply;
+
+/// How far the state machine has come.
+#[derive(Debug, Clone, Copy)]
+pub struct Progress {
+    /// Index of the last applied entry.
+    pub index: u64,
+    /// Its term.
+    pub term: u64,
+    /// Replicated time.
+    pub time_ms: u64,
+    /// Where the last snapshot ended that was installed since the start; 0 for none. What came
+    /// with it was not carried out here entry by entry.
+    pub installed: u64,
+    /// The last entry that carried a time; 0 while none was applied since the start.
+    pub stamped: u64,
+    /// When it was applied here.
+    pub at: Instant,
+    /// Keys that are due were left for the next entry.
+    pub due_left: bool,
+    /// Some keys may have an expiry.
+    pub expiring: bool,
+}
+
+/// What the state machine tells the node.
+pub trait Observer: Send + Sync {
+    /// A group that came from `origin` was carried out.
+    fn applied(&self, origin: u64, sequence: u64, index: u64, replies: &[Reply]);
+
+    /// The state machine has stopped for good; with the exit code that says how.
+    fn stopped(&self, code: i32, reason: &str);
+}
+
+/// What the workers update and everyone reads.
+pub(super) struct Shared {
+    pub(super) position: Mutex<Position>,
+    /// What a restart can begin from: the purge floor.
+    pub(super) durable: Mutex<Option<Position>>,
+    pub(super) progress: watch::Sender<Progress>,
+    pub(super) digests: Digests,
+    /// Snapshots that were installed since the start.
+    pub(super) installations: AtomicU64,
+    /// Keys that were removed since the start because they were due.
+    pub(super) expired: AtomicU64,
+}
+
+impl Shared {
+    /// A restart can begin from `position`: it never falls, for the log may be cut up to there.
+    pub(super) fn set_durable(&self, position: Position) {
+        let mut durable = self.durable.lock().expect("no panic while held");
+        let stands = durable.as_ref().and_then(|durable| durable.log_id);
+        if position.log_id >= stands {
+            *durable = Some(position);
+        }
+    }
+
+    /// Tells everyone where `executor` stands, and where a snapshot ended if one was installed.
+    pub(super) fn publish(&self, executor: &Executor, installed: Option<u64>) {
+        let position = executor.position();
+        {
+            let mut shared = self.position.lock().expect("no panic while held");
+            if shared.membership.log_id() != position.membership.log_id() {
+                shared.membership = position.membership.clone();
+            }
+            (shared.log_id, shared.time_ms, shared.level) =
+                (position.log_id, position.time_ms, position.level);
+        }
+        let (before, now) = (*self.progress.borrow(), Instant::now());
+        // Where no leader has said what time it is, it has gone on from when one did.
+        let told = installed.is_none() && executor.stamped() != before.stamped;
+        let gone_on = before.time_ms + now.duration_since(before.at).as_millis() as u64;
+        let behind = Duration::from_millis(gone_on.saturating_sub(position.time_ms));
+        let at = match told || before.time_ms == 0 {
+            true => now,
+            false => now.checked_sub(behind).unwrap_or(now),
+        };
+        let installed = installed.unwrap_or(before.installed);
+        self.progress.send_replace(Progress {
+            index: position.index(),
+            term: position.log_id.map_or(0, |id| id.leader_id.term),
+            time_ms: position.time_ms,
+            installed,
+            stamped: executor.stamped(),
+            at,
+            due_left: executor.due_left(),
+            expiring: executor.expiring(),
+        });
+    }
+}

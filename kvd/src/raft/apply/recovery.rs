@@ -1,0 +1,50 @@
+//! Recovery of the engine at startup, before the log is replayed.
+
+use std::io;
+
+use super::position::Position;
+use crate::raft::snapshot::{self, SnapshotDir};
+use crate::storage::{self, Caps, Store};
+
+/// Opens the state: drops half-done files, and installs a complete snapshot file that is newer
+/// than the engine, as after a crash in the middle of an installation.
+///
+/// Returns what a restart can begin from.
+///
+/// # Errors
+///
+/// The engine or the disk failed, or the file is damaged.
+pub fn recover(store: &Store, dir: &SnapshotDir) -> io::Result<Option<Position>> {
+    let mark = store.mark().map_err(io::Error::other)?;
+    if let Some((index, path)) = dir.complete()?.pop()
+        && (index > mark.index || mark.data.is_empty())
+    {
+        tracing::info!(file = %path.display(), "installing a snapshot that is newer than the engine");
+        crash_point!("recover_install_before");
+        let installed = snapshot::install(&path, store);
+        if let Err(error) = &installed
+            && is_full(error)
+            && !mark.data.is_empty()
+            && store.engine().caps().contains(Caps::DURABLE)
+            // Where the engine has lost what it had, the file is all that is left.
+            && store.engine().mark().is_ok_and(|now| now == mark)
+        {
+            // The log still goes on from what the engine has: it is cut after an installation only.
+            tracing::warn!(file = %path.display(), "there is no room to install it: it is removed");
+            std::fs::remove_file(&path)?;
+        }
+        crash_point!("recover_install_after");
+        return installed.map(Some);
+    }
+    let durable = store.sync().map_err(io::Error::other)?;
+    let position = Position::from_mark(&durable).map_err(io::Error::other)?;
+    Ok(position.log_id.is_some().then_some(position))
+}
+
+/// Whether there was no room on the disk, for whoever it was.
+fn is_full(error: &io::Error) -> bool {
+    let inner = error.get_ref();
+    let engine = inner.and_then(|error| error.downcast_ref::<storage::Error>());
+    error.kind() == io::ErrorKind::StorageFull
+        || engine.is_some_and(|error| error.kind() == storage::ErrorKind::NoSpace)
+}

@@ -1,0 +1,175 @@
+//! Group commit: one flush runs at a time, and covers every change made before it began.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+
+use tokio::time::Instant;
+
+use super::{Inner, SYNCED_IN_PLACE_WITHIN, Waiter, Waiting, next_index};
+use crate::raft::log::Journal;
+
+impl Inner {
+    pub(super) fn check(&self) -> io::Result<()> {
+        match self.failed.get() {
+            None => Ok(()),
+            Some(reason) => Err(io::Error::other(reason.clone())),
+        }
+    }
+
+    /// Makes a change, and lets `waiter` wait for the flush that covers it.
+    pub(super) fn submit(
+        self: &Arc<Self>,
+        waiter: Waiter,
+        change: impl FnOnce(&mut dyn Journal) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut journal = self.journal.write().expect("no panic while held");
+        self.check()?;
+        if let Err(error) = change(&mut **journal) {
+            drop(journal);
+            self.fail(&error, [waiter]);
+            return Err(error);
+        }
+        let mut waiting = self.waiting.lock().expect("no panic while held");
+        waiting.waiters.push_back(waiter);
+        if waiting.flushing {
+            return Ok(());
+        }
+        let in_place_max = self.in_place_max.load(Ordering::Relaxed);
+        if in_place_max == 0 || self.slow.load(Ordering::Relaxed) {
+            self.begin(&mut **journal, &mut waiting);
+            return Ok(());
+        }
+        let Some((covered, waiters)) = self.gather(&mut **journal, &mut waiting) else {
+            return Ok(());
+        };
+        let began = Instant::now();
+        let job = match journal.write_out(in_place_max) {
+            Ok(Some(job)) => job,
+            Ok(None) => {
+                self.flush(&mut **journal, covered, waiters);
+                return Ok(());
+            }
+            Err(error) => {
+                drop(waiting);
+                drop(journal);
+                self.fail(&error, waiters);
+                return Ok(());
+            }
+        };
+        drop(waiting);
+        drop(journal);
+        let result = match job() {
+            Ok(()) => {
+                self.end(covered, began);
+                Ok(())
+            }
+            Err(error) => Err(self.fail(&error, [])),
+        };
+        for waiter in waiters {
+            waiter.complete(&result);
+        }
+        Ok(())
+    }
+
+    /// Begins a flush for everyone who waits.
+    pub(super) fn begin(self: &Arc<Self>, journal: &mut dyn Journal, waiting: &mut Waiting) {
+        if let Some((covered, waiters)) = self.gather(journal, waiting) {
+            self.flush(journal, covered, waiters);
+        }
+    }
+
+    /// What a flush that begins now covers, and for whom; none when the log has failed.
+    fn gather(
+        self: &Arc<Self>,
+        journal: &mut dyn Journal,
+        waiting: &mut Waiting,
+    ) -> Option<(u64, VecDeque<Waiter>)> {
+        if let Some(committed) = waiting.committed.take()
+            && journal.state().last >= Some(committed)
+            && let Err(error) = journal.save_committed(committed)
+        {
+            self.fail(&error, waiting.waiters.drain(..));
+            return None;
+        }
+        let state = journal.state();
+        let covered = next_index(state.last.max(state.purged));
+        waiting.flushing = true;
+        Some((covered, std::mem::take(&mut waiting.waiters)))
+    }
+
+    /// Lets the journal flush in its own time.
+    fn flush(self: &Arc<Self>, journal: &mut dyn Journal, covered: u64, waiters: VecDeque<Waiter>) {
+        let (inner, began) = (self.clone(), Instant::now());
+        // The waiters are shared, so that they can be told when the flush cannot even begin.
+        let shared = Arc::new(Mutex::new(Some(waiters)));
+        let own = shared.clone();
+        let begun = journal.flush(Box::new(move |result| {
+            let waiters = own.lock().expect("no panic while held").take();
+            let waiters = waiters.unwrap_or_default();
+            let result = match result {
+                Ok(()) => {
+                    inner.end(covered, began);
+                    Ok(())
+                }
+                Err(error) => Err(inner.fail(&error, [])),
+            };
+            // Whoever is told may drop the last other handle, and open the files again: by then
+            // this thread, which cannot close them itself, must not have one.
+            drop(inner);
+            for waiter in waiters {
+                waiter.complete(&result);
+            }
+        }));
+        if let Err(error) = begun {
+            let waiters = shared.lock().expect("no panic while held").take();
+            self.fail(&error, waiters.unwrap_or_default());
+        }
+    }
+
+    /// Ends a flush, and begins the next where someone waits.
+    fn end(self: &Arc<Self>, covered: u64, began: Instant) {
+        let took = began.elapsed();
+        self.phases.fsync.note(took);
+        self.slow
+            .store(took > SYNCED_IN_PLACE_WITHIN, Ordering::Relaxed);
+        // The next flush begins before anyone is told of this one: the disk need not wait.
+        let mut journal = self.journal.write().expect("no panic while held");
+        let mut waiting = self.waiting.lock().expect("no panic while held");
+        // A truncation since then has already lowered what counts.
+        let state = journal.state();
+        let covered = covered.min(next_index(state.last.max(state.purged)));
+        self.flushed.send_replace(covered);
+        waiting.flushing = false;
+        if !waiting.waiters.is_empty() {
+            self.begin(&mut **journal, &mut waiting);
+        }
+    }
+
+    /// Stops the log for good; returns why.
+    pub(super) fn fail(
+        &self,
+        error: &io::Error,
+        waiters: impl IntoIterator<Item = Waiter>,
+    ) -> String {
+        let reason = format!("the Raft log could not be written: {error}");
+        if self.failed.set(reason.clone()).is_ok() {
+            // Before anyone else is told: whoever finds Raft stopped would give another reason.
+            (self.on_fatal)(&reason);
+        }
+        // Wakes those who wait for a flush; they look at `failed` first.
+        self.flushed.send_modify(|_| {});
+        for waiter in waiters {
+            waiter.complete(&Err(reason.clone()));
+        }
+        let left = match self.waiting.try_lock() {
+            Ok(mut waiting) => std::mem::take(&mut waiting.waiters),
+            Err(_) => VecDeque::new(),
+        };
+        for waiter in left {
+            waiter.complete(&Err(reason.clone()));
+        }
+        reason
+    }
+}

@@ -1,0 +1,372 @@
+//! Changes on top of a read: one [`Memtable`] holds them, a [`Stack`] reads through several.
+
+use std::collections::{BTreeMap, btree_map};
+use std::ops::Bound;
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+
+use super::bloom::BloomFilter;
+use super::memtable_key::{Key, LayerKey, SearchKey};
+use super::present::Present;
+use super::{Engine, KeyCount, Mark, Op, Range, Read, Result};
+
+/// An ordered set of changes: a value or a removal for single keys, and ranges that are removed.
+///
+/// A later change wins over an earlier one, as in a batch.
+#[derive(Debug, Clone, Default)]
+pub struct Memtable {
+    /// What each key became; `None` is a removal.
+    points: Points,
+    /// Removed ranges, from inclusive to exclusive; they neither overlap nor touch. A point within
+    /// one is later than it.
+    ranges: BTreeMap<LayerKey, LayerKey>,
+    /// The keys and values of `points`.
+    bytes: usize,
+    /// Its keys that are counted, if any are.
+    tally: Option<KeyCount>,
+    /// What is known of it once it stays as it is.
+    sealed: Option<Sealed>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Sealed {
+    /// Of the keys of `points`, once somebody has looked for one.
+    filter: OnceLock<Option<BloomFilter>>,
+    /// How many of the counted keys it adds to what was before it, once somebody has asked.
+    added: OnceLock<i64>,
+}
+
+impl AsRef<Memtable> for Memtable {
+    fn as_ref(&self) -> &Memtable {
+        self
+    }
+}
+
+impl Memtable {
+    /// No changes.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Adds one change after all earlier ones.
+    pub fn apply(&mut self, op: Op<'_>) {
+        match op {
+            Op::Put(key, value) => {
+                self.set(key.into(), Some(Bytes::copy_from_slice(value)));
+            }
+            Op::Delete(key) => {
+                self.set(key.into(), None);
+            }
+            Op::DeleteRange(from, to) => self.delete_range(from, to),
+        }
+    }
+
+    /// Sets what `key` becomes and returns what this memtable said of it as a point before.
+    pub(crate) fn set(&mut self, key: LayerKey, value: Option<Bytes>) -> Option<Option<Bytes>> {
+        let key_bytes = key.len();
+        self.sealed = None;
+        self.bytes += key_bytes + value.as_ref().map_or(0, Bytes::len);
+        let old = self.points.insert(key, value);
+        if let Some(old) = &old {
+            self.bytes -= key_bytes + old.as_ref().map_or(0, Bytes::len);
+        }
+        old
+    }
+
+    /// Takes back a [`Self::set`] by what it returned.
+    pub(crate) fn restore(&mut self, key: LayerKey, old: Option<Option<Bytes>>) {
+        match old {
+            Some(old) => {
+                self.set(key, old);
+            }
+            None => {
+                if let Some(value) = self.points.remove(&key) {
+                    self.bytes -= key.len() + value.map_or(0, |value| value.len());
+                }
+            }
+        }
+    }
+
+    fn delete_range(&mut self, from: &[u8], to: &[u8]) {
+        if from >= to {
+            return;
+        }
+        let hidden = between(&self.points, from, Some(to));
+        let hidden: Vec<LayerKey> = hidden.map(|(key, _)| key.clone()).collect();
+        for key in hidden {
+            self.restore(key, None);
+        }
+        let mut from: LayerKey = from.into();
+        let mut to: LayerKey = to.into();
+        // The one range that begins before this one and reaches it, then those that begin in it.
+        if let Some((start, end)) = self.ranges.range(..=from.clone()).next_back()
+            && **end >= *from
+        {
+            let start = start.clone();
+            to = to.max(end.clone());
+            self.ranges.remove(&start);
+            from = start;
+        }
+        while let Some((start, end)) = self.ranges.range(from.clone()..=to.clone()).next() {
+            let start = start.clone();
+            to = to.max(end.clone());
+            self.ranges.remove(&start);
+        }
+        self.ranges.insert(from, to);
+    }
+
+    /// Adds all changes of a later memtable.
+    pub fn absorb(&mut self, mut later: Memtable) {
+        for (from, to) in &later.ranges {
+            self.delete_range(from, to);
+        }
+        self.sealed = None;
+        self.tally = later.tally.take().or(self.tally.take());
+        // A tree is joined with one of its own size in one pass, and takes a few keys one by one.
+        if later.points.len() < self.points.len() / 16 {
+            for (key, value) in later.points {
+                self.set(key, value);
+            }
+            return;
+        }
+        self.points.append(&mut later.points);
+        self.bytes = bytes_of(&self.points);
+    }
+
+    /// The changes of all these memtables, of which the last is the newest.
+    pub fn joined<L: AsRef<Memtable>>(layers: &[L]) -> Memtable {
+        if layers.iter().any(|layer| layer.as_ref().removes_ranges()) {
+            let mut joined = Memtable::new();
+            for layer in layers {
+                joined.absorb(layer.as_ref().clone());
+            }
+            return joined;
+        }
+        let points = layers.iter().flat_map(|layer| &layer.as_ref().points);
+        // Of equal keys the last one stays.
+        let points: Points = points.map(|(k, v)| (k.clone(), v.clone())).collect();
+        let bytes = bytes_of(&points);
+        Memtable {
+            points,
+            bytes,
+            tally: tally_of(layers).cloned(),
+            ..Memtable::default()
+        }
+    }
+
+    /// Has the keys counted that `tally` names, in the place of those before.
+    pub fn count(&mut self, tally: KeyCount) {
+        self.tally = Some(tally);
+        self.sealed = None;
+    }
+
+    /// Its keys that are counted, if any are.
+    pub(super) fn tally(&self) -> Option<&KeyCount> {
+        self.tally.as_ref()
+    }
+
+    /// How many keys of `tally` it adds to those of `before`, which has all that is older.
+    pub(super) fn added(&self, tally: &KeyCount, before: &dyn Read) -> Result<i64> {
+        let known = match &self.sealed {
+            Some(sealed) if self.tally.as_ref() == Some(tally) => Some(&sealed.added),
+            _ => None,
+        };
+        if let Some(added) = known.and_then(OnceLock::get) {
+            return Ok(*added);
+        }
+        let mut added = 0;
+        let points = between(&self.points, &tally.prefix, None);
+        for (key, value) in points.take_while(|(key, _)| key.starts_with(&tally.prefix)) {
+            let was_there = before.get(key, &mut |_| {})?;
+            added += i64::from(value.is_some()) - i64::from(was_there);
+        }
+        Ok(known.map_or(added, |known| *known.get_or_init(|| added)))
+    }
+
+    /// Makes the keys that it says nothing of cheap to tell; for a memtable that stays as it is.
+    pub fn seal(&mut self) {
+        self.sealed = Some(Sealed::default());
+    }
+
+    /// What this memtable says of `key`: nothing, that it is removed, or its value.
+    pub fn get(&self, key: &[u8]) -> Option<Option<&Bytes>> {
+        match self.points.get::<dyn Key>(&SearchKey::new(key)) {
+            Some(value) => Some(value.as_ref()),
+            None => self.covering(key).map(|_| None),
+        }
+    }
+
+    /// The same, by a key whose hash is known.
+    pub(super) fn get_hashed(&self, key: &[u8], hash: u64) -> Option<Option<&Bytes>> {
+        match self.filter() {
+            Some(filter) if !filter.may_hold(hash) => self.covering(key).map(|_| None),
+            _ => self.get(key),
+        }
+    }
+
+    fn filter(&self) -> Option<&BloomFilter> {
+        let filter = &self.sealed.as_ref()?.filter;
+        let made = || BloomFilter::new(self.points.keys().map(|key| &**key));
+        filter.get_or_init(made).as_ref()
+    }
+
+    /// The removed range that holds `key`.
+    pub(super) fn covering(&self, key: &[u8]) -> Option<(&[u8], &[u8])> {
+        if self.ranges.is_empty() {
+            return None;
+        }
+        let up_to: (Bound<&dyn Key>, Bound<&dyn Key>) =
+            (Bound::Unbounded, Bound::Included(&SearchKey::new(key)));
+        let (from, to) = self.ranges.range::<dyn Key, _>(up_to).next_back()?;
+        (key < &**to).then_some((&**from, &**to))
+    }
+
+    /// The single keys of the memtable in ascending order, with `None` for a removal; `rev` gives
+    /// them in descending order.
+    pub fn points(&self) -> impl DoubleEndedIterator<Item = (&[u8], Option<&Bytes>)> {
+        self.points
+            .iter()
+            .map(|(key, value)| (&**key, value.as_ref()))
+    }
+
+    /// The removed ranges in ascending order, from inclusive to exclusive.
+    pub fn ranges(&self) -> impl DoubleEndedIterator<Item = (&[u8], &[u8])> {
+        self.ranges.iter().map(|(from, to)| (&**from, &**to))
+    }
+
+    /// The same changes as one batch.
+    pub fn ops(&self) -> Vec<Op<'_>> {
+        let mut ops = Vec::with_capacity(self.ranges.len() + self.points.len());
+        ops.extend(self.ranges().map(|(from, to)| Op::DeleteRange(from, to)));
+        ops.extend(self.points().map(|(key, value)| match value {
+            Some(value) => Op::Put(key, value),
+            None => Op::Delete(key),
+        }));
+        ops
+    }
+
+    /// Gives `engine` all of it as one batch, together with `mark`.
+    ///
+    /// # Errors
+    ///
+    /// The engine's own failure.
+    pub fn write_to(&self, engine: &dyn Engine, mark: &Mark) -> Result<()> {
+        let mut present = Present::default();
+        with_batch(engine, &[self], &mut present, |batch| {
+            engine.write(batch, mark)
+        })
+    }
+
+    /// Whether ranges are removed.
+    pub(super) fn removes_ranges(&self) -> bool {
+        !self.ranges.is_empty()
+    }
+
+    /// Whether there is no change.
+    pub fn is_empty(&self) -> bool {
+        self.points.is_empty() && self.ranges.is_empty()
+    }
+
+    /// The number of single keys and ranges.
+    pub fn len(&self) -> usize {
+        self.points.len() + self.ranges.len()
+    }
+
+    /// The keys and values of single keys, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn in_range(
+        &self,
+        range: Range<'_>,
+    ) -> btree_map::Range<'_, LayerKey, Option<Bytes>> {
+        between(&self.points, range.from, range.to)
+    }
+}
+
+/// What is counted behind these memtables, of which the last is the newest.
+pub(super) fn tally_of<L: AsRef<Memtable>>(layers: &[L]) -> Option<&KeyCount> {
+    let newest = layers.iter().rev();
+    newest.filter_map(|layer| layer.as_ref().tally()).next()
+}
+
+/// Calls `write` with the changes of these memtables as one batch for `engine`, which has none of them,
+/// and with the number of keys behind them, where they are counted.
+pub(super) fn with_batch<L: AsRef<Memtable>, T>(
+    engine: &dyn Read,
+    layers: &[L],
+    present: &mut Present,
+    write: impl FnOnce(&[Op<'_>]) -> Result<T>,
+) -> Result<T> {
+    let mut keys = Vec::new();
+    let mut batch = batch_of(layers, &mut keys);
+    let Some(tally) = tally_of(layers) else {
+        return write(&batch);
+    };
+    let number = tally.after(engine, layers, &batch, present)?.to_le_bytes();
+    batch.push(Op::Put(&tally.number, &number));
+    write(&batch)
+}
+
+/// The changes of these memtables as one batch; of each key only the newest, where no ranges are
+/// removed. Its keys are put in `keys`, beside each other: who works on the batch goes through them
+/// several times, and those of the memtables are spread over memory.
+pub(super) fn batch_of<'a, L: AsRef<Memtable>>(
+    layers: &'a [L],
+    keys: &'a mut Vec<u8>,
+) -> Vec<Op<'a>> {
+    let layers = || layers.iter().map(AsRef::as_ref);
+    if layers().any(Memtable::removes_ranges) {
+        return layers().flat_map(Memtable::ops).collect();
+    }
+    let mut points = Vec::with_capacity(layers().map(Memtable::len).sum());
+    let of_all = layers().flat_map(|layer| &layer.points);
+    // With their beginnings, which order nearly all of them without a look elsewhere.
+    points.extend(of_all.map(|(key, value)| (key.head(), &**key, value)));
+    // Stable, and quick with what is in order for long stretches.
+    points.sort_by(|a, b| a.0.cmp(&b.0).then_with(|| a.1.cmp(b.1)));
+    points.dedup_by(|later, earlier| {
+        let same = later.0 == earlier.0 && later.1 == earlier.1;
+        if same {
+            *earlier = *later;
+        }
+        same
+    });
+    keys.resize(points.iter().map(|(_, key, _)| key.len()).sum(), 0);
+    let mut room = &mut keys[..];
+    let ops = points.into_iter().map(|(_, key, value)| {
+        let own = room
+            .split_off_mut(..key.len())
+            .expect("there is room for all");
+        own.copy_from_slice(key);
+        match value {
+            Some(value) => Op::Put(own, value),
+            None => Op::Delete(own),
+        }
+    });
+    ops.collect()
+}
+
+fn bytes_of(points: &Points) -> usize {
+    let bytes = |(key, value): (&LayerKey, &Option<Bytes>)| {
+        key.len() + value.as_ref().map_or(0, Bytes::len)
+    };
+    points.iter().map(bytes).sum()
+}
+
+type Points = BTreeMap<LayerKey, Option<Bytes>>;
+
+fn between<'p>(
+    points: &'p Points,
+    from: &[u8],
+    to: Option<&[u8]>,
+) -> btree_map::Range<'p, LayerKey, Option<Bytes>> {
+    let (from, to) = (SearchKey::new(from), to.map(SearchKey::new));
+    let end = match &to {
+        Some(to) => Bound::Excluded(to as &dyn Key),
+        None => Bound::Unbounded,
+    };
+    points.range::<dyn Key, _>((Bound::Included(&from as &dyn Key), end))
+}

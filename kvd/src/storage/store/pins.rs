@@ -1,0 +1,144 @@
+//! Tracks the readers of an engine without views, so that a flush never changes what they see.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use super::{Shared, State};
+use crate::storage::before_images::{BeforeImages, KEPT_BYTES_MAX, Turn};
+use crate::storage::{Engine, Error, ErrorKind, Result};
+
+/// Readers that know the same memtables.
+#[derive(Default)]
+pub(super) struct Readers {
+    /// Those that are waited for: they will have gone soon.
+    pub(super) short: usize,
+    /// Those for which is kept what the engine had.
+    pub(super) long: usize,
+    /// The same, but they may fail.
+    pub(super) optional: usize,
+    pub(super) before: Arc<BeforeImages>,
+}
+
+impl Readers {
+    pub(super) fn of(&mut self, kind: Kind) -> &mut usize {
+        match kind {
+            Kind::Short => &mut self.short,
+            Kind::Long => &mut self.long,
+            Kind::Optional => &mut self.optional,
+        }
+    }
+}
+
+/// How a reader of an engine without views is treated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Short,
+    Long,
+    Optional,
+}
+
+impl State {
+    /// The number of the newest memtable that the engine may get, for all that readers know.
+    pub(super) fn known(&self) -> u64 {
+        let mut waited_for = self.readers.iter().filter(|(_, readers)| {
+            readers.short > 0 || readers.long > 0 && readers.before.is_full()
+        });
+        waited_for.next().map_or(u64::MAX, |(number, _)| *number)
+    }
+
+    /// Those that do not know memtable `number` and for whom is kept what the engine had.
+    pub(super) fn kept_for(&self, number: u64) -> Vec<Arc<BeforeImages>> {
+        let readers = self.readers.range(..number);
+        let kept = readers.filter(|(_, readers)| {
+            readers.long + readers.optional > 0 && !readers.before.is_full()
+        });
+        kept.map(|(_, readers)| readers.before.clone()).collect()
+    }
+
+    pub(super) fn kept_bytes(&self) -> usize {
+        let kept = self.readers.values().map(|readers| readers.before.bytes());
+        kept.sum()
+    }
+
+    /// Those for whom nothing more should be kept, since too much is, and whether some of them
+    /// need what there is.
+    pub(super) fn over_budget(&self, bytes_max: usize) -> Option<(Arc<BeforeImages>, bool)> {
+        let kept = || {
+            self.readers
+                .values()
+                .filter(|readers| readers.before.bytes() > 0)
+        };
+        if self.kept_bytes() < bytes_max || kept().any(|readers| readers.before.is_full()) {
+            return None;
+        }
+        let most = kept().max_by_key(|readers| readers.before.bytes())?;
+        Some((most.before.clone(), most.long > 0))
+    }
+}
+
+/// One reader of an engine without views.
+pub(super) struct Pin {
+    pub(super) shared: Arc<Shared>,
+    pub(super) number: u64,
+    pub(super) before: Arc<BeforeImages>,
+    pub(super) optional: bool,
+    pub(super) long: AtomicBool,
+    pub(super) gets: AtomicUsize,
+}
+
+impl Pin {
+    pub(super) fn kind(&self) -> Kind {
+        match (self.optional, self.long.load(Ordering::Relaxed)) {
+            (true, _) => Kind::Optional,
+            (false, true) => Kind::Long,
+            (false, false) => Kind::Short,
+        }
+    }
+
+    /// Nobody waits for this reader any more, if anybody did.
+    pub(super) fn become_long(&self) {
+        if self.optional || self.long.load(Ordering::Relaxed) {
+            return;
+        }
+        let mut state = self.shared.lock();
+        // Several threads may read.
+        if self.long.swap(true, Ordering::Relaxed) {
+            return;
+        }
+        let readers = state.readers.get_mut(&self.number);
+        let readers = readers.expect("this one is among them");
+        readers.short -= 1;
+        readers.long += 1;
+        self.shared.changed.notify_all();
+    }
+
+    /// Begins a turn, in which `engine` is read as it was when the reader came.
+    pub(super) fn turn<'a>(&'a self, engine: &'a dyn Engine) -> Result<Turn<'a>> {
+        let turn = Turn::begin(engine, &self.before);
+        if self.optional && self.before.is_full() {
+            let mib = KEPT_BYTES_MAX >> 20;
+            return Err(Error::new(
+                ErrorKind::Other,
+                format!("more than {mib} MiB were changed while it was read: begin anew"),
+            ));
+        }
+        Ok(turn)
+    }
+}
+
+impl Drop for Pin {
+    fn drop(&mut self) {
+        let mut state = self.shared.lock();
+        let readers = state.readers.get_mut(&self.number);
+        let readers = readers.expect("this one is among them");
+        *readers.of(self.kind()) -= 1;
+        let mut gone = None;
+        if readers.short + readers.long + readers.optional == 0 {
+            gone = state.readers.remove(&self.number);
+        }
+        self.shared.changed.notify_all();
+        drop(state);
+        // Much may be kept for it: not under the lock.
+        drop(gone);
+    }
+}

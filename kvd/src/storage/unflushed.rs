@@ -1,0 +1,231 @@
+//! Changes that are applied and visible, and that the engine does not have yet.
+//!
+//! ```text
+//! oldest                                                        newest
+//! [ being stored ............ ][ merged ][ merged ][ one ][ one ][ one ]
+//!   stay as they are, until      eight of about one size become one,
+//!   the engine has them          so that a read looks through few
+//! ```
+
+use std::sync::Arc;
+
+use super::{Mark, Memtable};
+
+/// What one change takes in memory beside its key and value, about.
+const CHANGE_OVERHEAD: usize = 96;
+
+/// What a memtable takes beside its changes, about.
+const MEMTABLE_OVERHEAD: usize = 512;
+
+/// So many memtables of about one size become one.
+const FAN_IN: usize = 8;
+
+/// Memtables are not joined to more changes than these: whoever joins them is on the way of writes.
+const MERGED_CHANGES_MAX: usize = 8192;
+
+/// While nobody reads, memtables of so many changes are not joined any more.
+const UNREAD_CHANGES_MAX: usize = 512;
+
+/// Most changes of several memtables that the engine gets at once; one memtable may be larger.
+const FLUSH_CHANGES_MAX: usize = 1 << 17;
+
+/// Most bytes of several memtables that the engine gets at once; one memtable may be larger.
+const FLUSH_BYTES_MAX: usize = 64 << 20;
+
+/// The changes from one mark to the next.
+pub(super) struct Frozen {
+    pub(super) layer: Memtable,
+    /// Of the state behind them.
+    pub(super) mark: Mark,
+    /// Grows from memtable to memtable.
+    pub(super) number: u64,
+    /// Of the oldest memtable that this one was made of.
+    pub(super) first: u64,
+    /// So many changes were ever applied with it.
+    pub(super) changes: u64,
+    /// Memory, about; never 0.
+    pub(super) bytes: usize,
+}
+
+impl Frozen {
+    /// Its numbers are given to it where it comes to the others.
+    pub(super) fn new(mut layer: Memtable, mark: Mark) -> Self {
+        layer.seal();
+        Frozen {
+            first: 0,
+            number: 0,
+            changes: 0,
+            bytes: MEMTABLE_OVERHEAD + layer.bytes() + layer.len() * CHANGE_OVERHEAD,
+            layer,
+            mark,
+        }
+    }
+
+    /// Whether an engine that stands at `mark` has these changes.
+    pub(super) fn is_in(&self, mark: &Mark) -> bool {
+        // The first mark there is has the index of no mark at all.
+        mark.index > self.mark.index || *mark == self.mark
+    }
+}
+
+impl AsRef<Memtable> for Arc<Frozen> {
+    fn as_ref(&self) -> &Memtable {
+        &self.layer
+    }
+}
+
+/// Memtables from the oldest to the newest, shared with readers.
+pub(super) type FrozenList = Arc<Vec<Arc<Frozen>>>;
+
+/// How much waits for the engine.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Amount {
+    /// Memory, about.
+    pub bytes: usize,
+    /// Changes of single keys and ranges.
+    pub changes: usize,
+    /// What a read looks through.
+    pub layers: usize,
+}
+
+/// All memtables that wait.
+#[derive(Default)]
+pub(super) struct Unflushed {
+    memtables: FrozenList,
+    /// So many of the oldest are being stored, and stay as they are.
+    taken: usize,
+    taken_bytes: usize,
+    bytes: usize,
+    changes: usize,
+    /// Of the newest memtable there ever was.
+    number: u64,
+}
+
+/// Some memtables that become one.
+pub(super) struct MergeInput(Vec<Arc<Frozen>>);
+
+impl Unflushed {
+    pub(super) fn memtables(&self) -> &FrozenList {
+        &self.memtables
+    }
+
+    /// The number of the newest memtable, whether or not it still waits.
+    pub(super) fn number(&self) -> u64 {
+        self.number
+    }
+
+    pub(super) fn amount(&self) -> Amount {
+        Amount {
+            bytes: self.bytes,
+            changes: self.changes,
+            layers: self.memtables.len(),
+        }
+    }
+
+    /// The memory of the memtables that are being stored, about.
+    pub(super) fn taken_bytes(&self) -> usize {
+        self.taken_bytes
+    }
+
+    fn count(&mut self) {
+        self.bytes = self.memtables.iter().map(|frozen| frozen.bytes).sum();
+        self.changes = self.memtables.iter().map(|frozen| frozen.layer.len()).sum();
+    }
+
+    /// Adds the newest changes; returns how many bytes more wait.
+    pub(super) fn push(&mut self, mut frozen: Frozen) -> usize {
+        self.number += 1;
+        (frozen.first, frozen.number) = (self.number, self.number);
+        let bytes = frozen.bytes;
+        self.bytes += bytes;
+        self.changes += frozen.layer.len();
+        Arc::make_mut(&mut self.memtables).push(Arc::new(frozen));
+        bytes
+    }
+
+    /// The newest memtables that should become one, if there are any; fewer where nobody reads.
+    pub(super) fn to_merge(&self, read: bool) -> Option<MergeInput> {
+        let free = &self.memtables[self.taken..];
+        let size = |frozen: &Arc<Frozen>| frozen.layer.len().max(1).ilog(FAN_IN);
+        let newest = free.last()?;
+        if !read && newest.layer.len() >= UNREAD_CHANGES_MAX {
+            return None;
+        }
+        let newest = size(newest);
+        let mut changes = 0;
+        let joined = free.iter().rev().take_while(|frozen| {
+            changes += frozen.layer.len();
+            size(frozen) <= newest && changes <= MERGED_CHANGES_MAX
+        });
+        let joined = joined.count();
+        (joined >= FAN_IN).then(|| MergeInput(free[free.len() - joined..].to_vec()))
+    }
+
+    /// Puts a joined memtable in the place of those that it was made of, unless they were taken.
+    pub(super) fn joined(&mut self, joined: Frozen, of: &MergeInput) {
+        let first = of.0[0].number;
+        let place = self
+            .memtables
+            .partition_point(|frozen| frozen.number < first);
+        if place < self.taken
+            || self
+                .memtables
+                .get(place)
+                .is_none_or(|frozen| frozen.number != first)
+        {
+            return;
+        }
+        let memtables = Arc::make_mut(&mut self.memtables);
+        drop(memtables.splice(place..place + of.0.len(), [Arc::new(joined)]));
+        self.count();
+    }
+
+    /// Takes the oldest memtables for the engine, as many as it should get at once: those that hold
+    /// anything of memtables up to `wanted`, and nothing beyond `known`. They wait until they are
+    /// [`stored`](Self::stored).
+    pub(super) fn take(&mut self, wanted: u64, known: u64) -> Vec<Arc<Frozen>> {
+        let (mut changes, mut bytes) = (0, 0);
+        let taken = self.memtables.iter().enumerate().take_while(|(n, frozen)| {
+            changes += frozen.layer.len();
+            bytes += frozen.bytes;
+            frozen.first <= wanted
+                && frozen.number <= known
+                && (*n == 0 || changes <= FLUSH_CHANGES_MAX && bytes <= FLUSH_BYTES_MAX)
+        });
+        let taken: Vec<Arc<Frozen>> = taken.map(|(_, frozen)| frozen.clone()).collect();
+        self.taken = taken.len();
+        self.taken_bytes = taken.iter().map(|frozen| frozen.bytes).sum();
+        taken
+    }
+
+    /// What was taken is in the engine.
+    pub(super) fn stored(&mut self) -> FrozenList {
+        let left = self.memtables[self.taken..].to_vec();
+        (self.taken, self.taken_bytes) = (0, 0);
+        let before = std::mem::replace(&mut self.memtables, Arc::new(left));
+        self.count();
+        before
+    }
+
+    /// Forgets all memtables.
+    pub(super) fn clear(&mut self) -> FrozenList {
+        (self.taken, self.taken_bytes) = (0, 0);
+        let before = std::mem::take(&mut self.memtables);
+        self.count();
+        before
+    }
+}
+
+impl MergeInput {
+    /// Makes one memtable of them.
+    pub(super) fn join(&self) -> Frozen {
+        let newest = self.0.last().expect("there are some");
+        let layer = Memtable::joined(&self.0);
+        Frozen {
+            first: self.0[0].first,
+            number: newest.number,
+            changes: newest.changes,
+            ..Frozen::new(layer, newest.mark.clone())
+        }
+    }
+}
