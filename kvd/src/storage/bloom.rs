@@ -47,12 +47,7 @@ const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// A hash for filters. Whoever finds keys of the same hash gains that a filter is asked in vain.
 pub(super) fn hash(key: &[u8]) -> u64 {
-    hash_from(ODD, key)
-}
-
-/// The same from another beginning: who does not know that cannot tell which keys have one hash.
-pub(super) fn hash_from(begin: u64, key: &[u8]) -> u64 {
-    let mut hash = begin ^ key.len() as u64;
+    let mut hash = ODD ^ key.len() as u64;
     let mut mix = |word: u64| {
         let wide = u128::from(hash ^ word) * u128::from(ODD);
         hash = (wide >> 64) as u64 ^ wide as u64;

@@ -7,11 +7,7 @@
 
 use bytes::Bytes;
 
-use super::present::Present;
 use super::{Memtable, Op, Read, Result, Stack};
-
-/// So many loads from memory a processor has under way, about.
-const LOADED_AT_ONCE: usize = 16;
 
 /// Keys that are counted, and where their number is.
 ///
@@ -32,32 +28,17 @@ impl KeyCount {
         engine: &dyn Read,
         layers: &[L],
         batch: &[Op<'_>],
-        present: &mut Present,
     ) -> Result<i64> {
         if layers.iter().any(|layer| layer.as_ref().removes_ranges()) {
             // Then a batch is not in order, and may have a key more than once.
-            *present = Present::default();
             return Stack::new(engine, layers).count(self);
         }
         let begin = batch.partition_point(|op| point(op).0 < &*self.prefix);
         let batch = &batch[begin..];
         let end = batch.partition_point(|op| point(op).0.starts_with(&self.prefix));
         let mut number = engine.count(self)?;
-        present.fit(number + end as i64);
-        let mut hashes = [0; LOADED_AT_ONCE];
-        for some in batch[..end].chunks(LOADED_AT_ONCE) {
-            for (hash, op) in hashes.iter_mut().zip(some) {
-                *hash = present.hash(point(op).0);
-            }
-            present.load(&hashes[..some.len()]);
-            for ((key, is_there), hash) in some.iter().map(point).zip(hashes) {
-                let was_there = match is_there {
-                    true => present.put(hash),
-                    false => present.remove(hash),
-                };
-                let was_there = was_there || engine.get(key, &mut |_| {})?;
-                number += i64::from(is_there) - i64::from(was_there);
-            }
+        for (key, exists) in batch[..end].iter().map(point) {
+            number += i64::from(exists) - i64::from(engine.get(key, &mut |_| {})?);
         }
         Ok(number)
     }

@@ -8,7 +8,6 @@ use bytes::Bytes;
 
 use super::bloom::BloomFilter;
 use super::memtable_key::{Key, LayerKey, SearchKey};
-use super::present::Present;
 use super::{Engine, KeyCount, Mark, Op, Range, Read, Result};
 
 /// An ordered set of changes: a value or a removal for single keys, and ranges that are removed.
@@ -252,10 +251,7 @@ impl Memtable {
     ///
     /// The engine's own failure.
     pub fn write_to(&self, engine: &dyn Engine, mark: &Mark) -> Result<()> {
-        let mut present = Present::default();
-        with_batch(engine, &[self], &mut present, |batch| {
-            engine.write(batch, mark)
-        })
+        with_batch(engine, &[self], |batch| engine.write(batch, mark))
     }
 
     /// Whether ranges are removed.
@@ -297,7 +293,6 @@ pub(super) fn tally_of<L: AsRef<Memtable>>(layers: &[L]) -> Option<&KeyCount> {
 pub(super) fn with_batch<L: AsRef<Memtable>, T>(
     engine: &dyn Read,
     layers: &[L],
-    present: &mut Present,
     write: impl FnOnce(&[Op<'_>]) -> Result<T>,
 ) -> Result<T> {
     let mut keys = Vec::new();
@@ -305,7 +300,7 @@ pub(super) fn with_batch<L: AsRef<Memtable>, T>(
     let Some(tally) = tally_of(layers) else {
         return write(&batch);
     };
-    let number = tally.after(engine, layers, &batch, present)?.to_le_bytes();
+    let number = tally.after(engine, layers, &batch)?.to_le_bytes();
     batch.push(Op::Put(&tally.number, &number));
     write(&batch)
 }

@@ -13,7 +13,6 @@ mod memory;
 mod memtable;
 mod memtable_key;
 mod plugin;
-mod present;
 mod stack;
 mod store;
 #[cfg(test)]

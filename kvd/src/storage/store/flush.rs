@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use super::Store;
 use crate::storage::before_images::{self, BeforeImages};
-use crate::storage::present::Present;
 use crate::storage::unflushed::{Frozen, FrozenList};
 use crate::storage::{Error, ErrorKind, Feed, Mark, Memtable, Op, Result, memtable};
 
@@ -42,13 +41,10 @@ impl Store {
             return Ok(0);
         };
         crash_point!("store_taken");
-        let generation = {
-            let mut present = self.present.lock().expect("no panic while held");
-            memtable::with_batch(&*self.engine, &memtables, &mut present, |batch| {
-                self.write_under(&readers, batch, &newest.mark)?;
-                Ok(self.renew_cache(batch))
-            })?
-        };
+        let generation = memtable::with_batch(&*self.engine, &memtables, |batch| {
+            self.write_under(&readers, batch, &newest.mark)?;
+            Ok(self.renew_cache(batch))
+        })?;
         let before = {
             let mut state = self.shared.lock();
             state.generation = generation;
@@ -195,7 +191,6 @@ impl Store {
             cache.clear();
             generation
         });
-        *self.present.lock().expect("no panic while held") = Present::default();
         crash_point!("engine_replace_before");
         let replaced = self.engine.replace(feed, mark);
         crash_point!("engine_replace_after");

@@ -17,7 +17,6 @@ use self::pins::Readers;
 pub use self::read::{Latest, ReadView};
 use super::before_images::KEPT_BYTES_MAX;
 use super::cache::{Cache, CacheCounts};
-use super::present::Present;
 use super::unflushed::{Amount, Frozen, Unflushed};
 use super::{Caps, Engine, KeyCount, Mark, Memtable, Result};
 
@@ -32,8 +31,6 @@ pub struct Store {
     /// What was stored, and may be looked at by readers: it is let go by who stores, and not by a
     /// reader, who would take long over it.
     stored: Mutex<Vec<Arc<Frozen>>>,
-    /// For the thread that stores.
-    present: Mutex<Present>,
 }
 
 #[derive(Default)]
@@ -84,7 +81,6 @@ impl Store {
             cache: None,
             kept_bytes_max: KEPT_BYTES_MAX,
             stored: Mutex::default(),
-            present: Mutex::default(),
         }
     }
 
