@@ -8,6 +8,7 @@
 
 pub mod encoding;
 mod limits;
+mod live_size;
 mod record;
 pub mod stream;
 mod sweep;
@@ -18,7 +19,9 @@ mod view;
 
 pub use encoding::{hash48, slot};
 pub use limits::{KEY_BYTES_MAX, Limits, Misfit};
+pub(crate) use live_size::{estimate_live_bytes, measure_live_bytes};
 pub use record::{Kind, RecordMeta, State, Version};
+pub(crate) use sweep::Sweeper;
 pub use sweep::{Leftovers, sweep};
 pub use txn::{Changes, Expire, Savepoint, Txn};
 pub use view::{Lookups, View};

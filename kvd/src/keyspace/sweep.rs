@@ -5,8 +5,47 @@
 
 use bytes::Bytes;
 
-use super::{Failure, encoding};
-use crate::storage::{Flow, Op, Range, Read};
+use super::{Failure, State, encoding};
+use crate::storage::{Flow, Op, Range, Read, Store};
+
+/// Entries deleted by one step of a [`Sweeper`].
+const STEP_ENTRIES: usize = 1024;
+
+/// Deletes the entries of earlier epochs from an engine, one bounded step at a time.
+#[derive(Default)]
+pub(crate) struct Sweeper {
+    /// The engine's epoch when the current pass began.
+    epoch: u32,
+    /// The key at which the pass continues; `None` once it is complete.
+    resume_at: Option<Vec<u8>>,
+}
+
+impl Sweeper {
+    /// Runs one step and returns whether another should follow. Only the flusher may call this.
+    pub(crate) fn step(&mut self, store: &Store) -> Result<bool, Failure> {
+        // The memtables are of the engine's epoch or a later one, so they need not be consulted.
+        let engine = &**store.engine();
+        let epoch = State::read(engine)?.epoch;
+        if epoch != self.epoch {
+            (self.epoch, self.resume_at) = (epoch, Some(Vec::new()));
+        }
+        let Some(from) = &self.resume_at else {
+            return Ok(false);
+        };
+        let leftovers = sweep(engine, epoch, from, STEP_ENTRIES)?;
+        if leftovers.entries > 0 {
+            crash_point!("sweep_before");
+            if !store.store_unseen(&leftovers.ops())? {
+                // A long reader still needs them.
+                return Ok(false);
+            }
+            crash_point!("sweep_after");
+        }
+        let more = leftovers.entries == STEP_ENTRIES;
+        self.resume_at = leftovers.end().filter(|_| more).map(<[u8]>::to_vec);
+        Ok(more)
+    }
+}
 
 /// One step of removal.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -1,5 +1,7 @@
 //! What INFO says of the engine.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::Node;
 use crate::storage::{Call, Caps, Cost, Costs, Engine, Origin};
 
@@ -29,6 +31,23 @@ impl Node {
         line("backend_waiting_bytes", waiting.bytes.to_string());
         line("backend_waiting_changes", waiting.changes.to_string());
         line("backend_waiting_layers", waiting.layers.to_string());
+        let (disk, compaction) = (core.disk.budget(), &core.compaction);
+        for (name, value) in [
+            ("backend_disk_bytes", disk.engine),
+            ("backend_live_bytes", compaction.live_bytes.load(Relaxed)),
+            ("backend_disk_reserve_bytes", disk.reserve),
+            (
+                "backend_disk_available_bytes",
+                disk.available(0).saturating_sub(disk.floor),
+            ),
+            (
+                "backend_compacting",
+                compaction.running.load(Relaxed).into(),
+            ),
+            ("backend_compactions", compaction.completed.load(Relaxed)),
+        ] {
+            line(name, value.to_string());
+        }
         let kept = core.machine.store().kept_bytes();
         line("backend_kept_bytes", kept.to_string());
         let cache = core.machine.store().cache_counts();

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::announce::Moved;
+use super::compaction::Compaction;
 use super::disk::DiskGuard;
 use super::leader_time::LeaderTime;
 use super::peer::{Request, Response};
@@ -91,6 +92,7 @@ pub(super) struct Core {
     /// The state is no older than of this moment.
     pub(super) fresh_at: Mutex<Option<Instant>>,
     pub(super) disk: Arc<DiskGuard>,
+    pub(super) compaction: Compaction,
     /// Ends the process.
     pub(super) fatal: OnFatal,
     pub(super) moved: Arc<Moved>,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
@@ -24,8 +25,8 @@ pub(super) const TICK_INTERVAL: Duration = Duration::from_millis(100);
 /// last entry, and may lead next.
 const TOLD_AGAIN: Duration = Duration::from_secs(60);
 
-/// So many steps of what FLUSHALL left are removed between two looks at everything else.
-const SWEEPS_MAX: usize = 64;
+/// A trickle of writes is flushed after this long, so that the engine sees deletes and FLUSHALL.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How soon the engine is made durable once nothing more is applied, and how often while it is: what
 /// a restart has to carry out again, and how long an engine keeps pages that it has freed. Each time
@@ -36,10 +37,10 @@ const SYNC_INTERVAL_BUSY: Duration = Duration::from_secs(60);
 
 /// How long Raft may take to learn of a snapshot that is there already; the log is cut as far as
 /// the one before then.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(10);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// After how long a file of the state is tried again that could not be written.
-const KEEP_AGAIN: Duration = Duration::from_secs(5);
+const SNAPSHOT_RETRY: Duration = Duration::from_secs(5);
 
 /// After so many bytes of the log it is made durable at once.
 const SYNCED_BYTES: u64 = 64 << 20;
@@ -95,12 +96,13 @@ impl Core {
         let log_bytes_max = self.settings.log_bytes_max;
         // What an earlier run left counts as well.
         let stats = self.log.stats();
-        let (mut kept, mut cut_at) = (stats.bytes, stats.appended_bytes);
+        let (mut kept, mut purged_at) = (stats.bytes, stats.appended_bytes);
         let mut synced = Instant::now();
         let (mut synced_bytes, mut applied_before) = (stats.appended_bytes, 0);
-        let mut stored = Instant::now();
+        let mut flushed = (0, Instant::now());
+        let (mut compactions, mut purge_again) = (0, false);
         // Since when, in bytes that were appended, cuts have been held back.
-        let (mut last_cut, mut held_back) = (0, None::<u64>);
+        let (mut last_purge, mut held_back) = (0, None::<u64>);
         loop {
             every.tick().await;
             let applied = self.machine.progress().borrow().index;
@@ -110,10 +112,21 @@ impl Core {
                 .map_or(0, |position| position.index());
             let appended = self.log.stats().appended_bytes;
             // Where space is short, the log gives back what it can.
-            let short = self.disk.is_below() && kept + (appended - cut_at) > 0;
+            let short = self.disk.is_below() && kept + (appended - purged_at) > 0;
             // A cut that a snapshot on its way has held back is made up for when it has arrived.
-            let let_go = held_back.is_some() && self.held_from().is_none();
-            let too_long = short || let_go || kept + (appended - cut_at) > log_bytes_max;
+            let hold_released = held_back.is_some() && self.held_from().is_none();
+            let disk = self.disk.budget();
+            let bytes_max = match disk.is_low() {
+                true => log_bytes_max.min(disk.floor / 8),
+                false => log_bytes_max,
+            };
+            // A compaction returns the log's space too. Under load that takes two purges, as the
+            // first only closes the open chunk.
+            let completed = self.compaction.completed.load(Ordering::Relaxed);
+            let compacted = std::mem::replace(&mut compactions, completed) != completed;
+            let reclaim = std::mem::replace(&mut purge_again, compacted) || compacted;
+            let purge_due =
+                short || hold_released || reclaim || kept + (appended - purged_at) > bytes_max;
             let idle = applied == applied_before;
             applied_before = applied;
             let interval = match idle {
@@ -123,46 +136,52 @@ impl Core {
             let sync_due = durable_engine
                 && (synced.elapsed() >= interval
                     || appended - synced_bytes >= SYNCED_BYTES
-                    || self.disk.is_tight());
-            if applied > durable && (sync_due || too_long) {
+                    || disk.needs_sync());
+            if applied > durable && (sync_due || purge_due) {
                 self.disk.sync_begins();
                 let kept = self.machine.make_durable().await;
-                let guard = self.disk.clone();
-                env::blocking(&*self.env.workers, move || guard.sync_ended()).await;
+                self.sync_ended().await;
                 if let Err(error) = kept {
                     if durable_engine {
                         return;
                     }
                     // The log has all of it, and stays until a file of the state could be written.
                     tracing::warn!(%error, "the state could not be kept in a file; it is tried again");
-                    sleep(KEEP_AGAIN).await;
+                    sleep(SNAPSHOT_RETRY).await;
                     continue;
                 }
                 (synced, synced_bytes) = (Instant::now(), appended);
-            } else if applied <= durable && synced.elapsed() >= SYNC_INTERVAL_IDLE {
+            } else if applied <= durable && (sync_due || synced.elapsed() >= SYNC_INTERVAL_IDLE) {
                 // Entries that a leader sends again and again must not count for ever.
-                let guard = self.disk.clone();
-                env::blocking(&*self.env.workers, move || guard.nothing_to_write()).await;
+                self.disk.sync_begins();
+                self.sync_ended().await;
                 synced = Instant::now();
             }
-            if too_long {
+            if purge_due {
                 let held = held_back.map_or(0, |since| appended - since);
                 if short || held > HELD_LOGS_MAX.saturating_mul(log_bytes_max) {
                     self.log.give_up_holds();
                 }
                 held_back = self.held_from().map(|_| held_back.unwrap_or(appended));
-                match self.shorten_log(last_cut).await {
-                    Some(cut) => last_cut = cut,
+                // A compaction alone is no reason to make a lagging follower take a snapshot.
+                let at_least = if reclaim && !disk.is_low() {
+                    0
+                } else {
+                    last_purge
+                };
+                match self.purge_log(at_least).await {
+                    Some(cut) => last_purge = cut,
                     None => return,
                 }
-                (kept, cut_at) = (0, appended);
+                (kept, purged_at) = (0, appended);
             }
-            // While more comes, the engine gets it in large batches; but what FLUSHALL left goes here.
-            if idle || stored.elapsed() >= SYNC_INTERVAL_BUSY {
-                // The log must not wait for all that a large FLUSHALL left.
-                let mut steps = 0..SWEEPS_MAX;
-                while self.machine.store_all().await && steps.next().is_some() {}
-                stored = Instant::now();
+            let flushed_changes = self.machine.store().stored_changes();
+            if flushed_changes != flushed.0 {
+                flushed = (flushed_changes, Instant::now());
+            }
+            if idle || flushed.1.elapsed() >= FLUSH_INTERVAL {
+                self.machine.store_all().await;
+                flushed.1 = Instant::now();
             }
             if let Err(error) = self.machine.retire_spools().await {
                 tracing::warn!(%error, "received snapshot files could not be removed");
@@ -190,7 +209,7 @@ impl Core {
     /// after this one, so a member that is away costs at most as much log again; then it gets a
     /// snapshot, and what is behind that stays until the member is level. Returns where this cut
     /// was due; none when Raft has ended.
-    async fn shorten_log(&self, last_cut: u64) -> Option<u64> {
+    async fn purge_log(&self, last_purge: u64) -> Option<u64> {
         let durable = self
             .machine
             .durable()
@@ -204,13 +223,13 @@ impl Core {
             }
             Some(())
         };
-        if let Ok(known) = timeout(SNAPSHOT_PATIENCE, known).await {
+        if let Ok(known) = timeout(SNAPSHOT_TIMEOUT, known).await {
             known?;
         }
         let slowest = self
             .matched()
             .and_then(|matched| matched.into_values().min());
-        let upto = slowest.unwrap_or(durable).max(last_cut).min(durable);
+        let upto = slowest.unwrap_or(durable).max(last_purge).min(durable);
         let upto = self.held_from().map_or(upto, |held| upto.min(held));
         if upto > 0 {
             self.raft.trigger().purge_log(upto).await.ok()?;

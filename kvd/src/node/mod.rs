@@ -4,6 +4,7 @@
 
 mod announce;
 mod backend;
+mod compaction;
 mod compare;
 mod core;
 mod disk;
@@ -235,7 +236,11 @@ impl Node {
         tuning: Tuning,
         listener: Box<dyn crate::env::Listener>,
     ) -> Result<Self, StartError> {
-        let disk = DiskGuard::new(parts.dir.path(), parts.settings.free_bytes_min)?;
+        let disk = DiskGuard::new(
+            parts.dir.path(),
+            parts.dir.engine(),
+            parts.settings.free_bytes_min,
+        );
         let shared = Arc::new(Shared {
             tuning,
             settings: parts.settings,
@@ -874,6 +879,7 @@ impl Shared {
             news: raft.server_metrics(),
             fresh_at: Mutex::new(None),
             disk: self.disk.clone(),
+            compaction: Default::default(),
             fatal: self.fatal.clone(),
             moved: self.moved.clone(),
             began_behind,
@@ -892,6 +898,7 @@ impl Shared {
             self.spawn(self.clone().greet(core.clone())),
             self.spawn(core.clone().run_freshness()),
             self.spawn(core.clone().run_disk_guard()),
+            self.spawn(core.clone().run_compaction(self.tuning.auto_compact)),
         ];
         // What clients tell each other must not keep Raft's thread busy.
         let publishing = core.clone().run_publishing();

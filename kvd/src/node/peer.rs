@@ -35,6 +35,8 @@ pub(super) enum Request {
     Adopt { cluster: u128, name: String },
     /// Say what your engine stores at most.
     Limits,
+    /// Asks whether the member is compacting its engine; the reply is 1 or 0.
+    Compacting,
     /// You were taken out.
     Removed,
     /// Wait until so many members besides the leader hold an entry.
@@ -113,6 +115,7 @@ const STAND: u8 = 12;
 const ABSENT: u8 = 13;
 const LIMITS: u8 = 14;
 const PUBLISH: u8 = 15;
+const COMPACTING: u8 = 20;
 
 const DONE: u8 = 1;
 const REFUSED: u8 = 2;
@@ -178,6 +181,7 @@ impl Request {
                     codec::put_blob(&mut out, &message.payload);
                 }
             }
+            Request::Compacting => out.push(COMPACTING),
             Request::Removed => out.push(REMOVED),
             Request::Absent => out.push(ABSENT),
             Request::Greet { member } => out.extend_from_slice(&[GREET, u8::from(*member)]),
@@ -258,6 +262,7 @@ impl Request {
                 }
                 Request::Publish { messages }
             }
+            COMPACTING => Request::Compacting,
             REMOVED => Request::Removed,
             ABSENT => Request::Absent,
             GREET => Request::Greet {
@@ -482,6 +487,7 @@ mod tests {
                 name: "node1".to_owned(),
             },
             Request::Limits,
+            Request::Compacting,
             Request::Removed,
             Request::Absent,
             Request::Greet { member: true },

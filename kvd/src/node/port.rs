@@ -487,6 +487,9 @@ async fn answer(core: &Arc<Core>, asker: NodeId, request: Request) -> Response {
                 None => Response::Refused,
             }
         }
+        Request::Compacting => Response::Reply(Reply::Int(
+            core.compaction.claimed.load(Ordering::SeqCst).into(),
+        )),
         Request::Digest { index } => core.digest_here(index).await,
         Request::Limits => Response::Limits(core.machine.store().engine().limits()),
         Request::Transfer { to } if leads => {

@@ -22,12 +22,15 @@ pub(super) const UNFLUSHED_MAX: Amount = Amount {
 };
 
 /// After so many changes a durable engine is synced without being asked.
-pub(super) const SYNC_THRESHOLD: u64 = 1 << 17;
+const SYNC_THRESHOLD: u64 = 1 << 17;
 
 /// So many changes may be applied that a durable engine could lose: a start carries them out again,
 /// before it answers anybody, and takes some microseconds for each. They are two thirds of this where
 /// the engine takes as long as it usually does.
-pub(super) const UNSYNCED_MAX: u64 = 3 * SYNC_THRESHOLD;
+const UNSYNCED_MAX: u64 = 3 * SYNC_THRESHOLD;
+
+/// The lowest limit that a full disk may impose, so that deletes still make progress.
+const UNSYNCED_MIN: u64 = 256;
 
 /// What a start has left counts from here on.
 const REPLAYED_THRESHOLD: u64 = 2 * SYNC_THRESHOLD;
@@ -42,6 +45,8 @@ pub(super) struct Unsynced {
     left: u64,
     /// A volatile engine loses all of them whatever is done.
     counts: bool,
+    /// [`UNSYNCED_MAX`], or less while disk space is short.
+    limit: Arc<AtomicU64>,
 }
 
 impl Unsynced {
@@ -49,6 +54,7 @@ impl Unsynced {
         Unsynced {
             store: store.clone(),
             durable: Arc::default(),
+            limit: Arc::new(UNSYNCED_MAX.into()),
             left: store.changes(),
             counts: store.engine().caps().contains(Caps::DURABLE),
         }
@@ -66,7 +72,30 @@ impl Unsynced {
 
     /// Whether the engine should get something without being asked.
     pub(super) fn is_due(&self) -> bool {
-        reached(self.store.waiting(), FLUSH_THRESHOLD) || self.changes() >= SYNC_THRESHOLD
+        reached(self.store.waiting(), FLUSH_THRESHOLD) || self.changes() >= self.threshold()
+    }
+
+    /// Whether a sync should follow a flush, which may fall somewhat short of the threshold.
+    pub(super) fn is_sync_due(&self) -> bool {
+        self.stored() >= self.threshold() / 2
+    }
+
+    fn threshold(&self) -> u64 {
+        SYNC_THRESHOLD.min(self.limit())
+    }
+
+    pub(super) fn limit(&self) -> u64 {
+        self.limit.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_limited(&self) -> bool {
+        self.counts && self.limit() < SYNC_THRESHOLD
+    }
+
+    /// Returns whether the limit changed.
+    pub(super) fn set_limit(&self, changes: u64) -> bool {
+        let limit = changes.clamp(UNSYNCED_MIN, UNSYNCED_MAX);
+        self.limit.swap(limit, Ordering::Relaxed) != limit
     }
 
     /// Those of them that came since the start.
@@ -76,7 +105,7 @@ impl Unsynced {
     }
 
     /// Those of them that the engine has got.
-    pub(super) fn stored(&self) -> u64 {
+    fn stored(&self) -> u64 {
         self.since_durable(self.store.stored_changes())
     }
 

@@ -12,29 +12,32 @@ use std::sync::{Arc, Mutex};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
-use super::backlog::{
-    FLUSH_THRESHOLD, SYNC_THRESHOLD, UNFLUSHED_MAX, UNSYNCED_MAX, Unsynced, fraction, pressure_of,
-    reached,
-};
+use super::backlog::{FLUSH_THRESHOLD, UNFLUSHED_MAX, Unsynced, fraction, pressure_of, reached};
 use super::position::Position;
 use super::progress::{Observer, Shared};
 use super::throttle::Throttle;
 use crate::env::{Env, Worker};
 use crate::exit_code;
-use crate::keyspace::{Failure, State, sweep};
+use crate::keyspace::{Failure, Sweeper};
 use crate::raft::log::LogStore;
 use crate::raft::snapshot;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::types::LogId;
 use crate::storage::{self, Amount, ErrorKind, Store};
 
-/// How many leftovers of earlier epochs are removed at once.
-const SWEPT_AT_ONCE_MAX: usize = 1024;
+/// Sweep steps per job; flushes get their turn between jobs.
+const SWEEP_STEPS: usize = 16;
 
 enum Job {
     Flush,
     FlushAll {
         done: oneshot::Sender<bool>,
+    },
+    Sweep {
+        done: oneshot::Sender<bool>,
+    },
+    Compact {
+        done: oneshot::Sender<io::Result<()>>,
     },
     Sync {
         done: oneshot::Sender<io::Result<Position>>,
@@ -74,10 +77,7 @@ struct FlushWorker {
     throttle: Arc<Throttle>,
     room: Room,
     unsynced: Unsynced,
-    /// Nothing is left of epochs before this one.
-    swept: u32,
-    /// Of those before this one nothing is left up to this key.
-    sweeping: (u32, Vec<u8>),
+    sweeper: Sweeper,
 }
 
 impl Flusher {
@@ -101,8 +101,7 @@ impl Flusher {
             throttle: throttle.clone(),
             room: room.clone(),
             unsynced: unsynced.clone(),
-            swept: 0,
-            sweeping: (0, Vec::new()),
+            sweeper: Sweeper::default(),
         };
         let again = asked.clone();
         let worker = Worker::start(&*env.workers, "kvd-store", move |jobs| {
@@ -170,7 +169,7 @@ impl Flusher {
                 return Err(ended());
             }
             let (waiting, new) = (self.waiting(), self.unsynced.new_changes());
-            if !reached(waiting, UNFLUSHED_MAX) && new < UNSYNCED_MAX {
+            if !reached(waiting, UNFLUSHED_MAX) && new < self.unsynced.limit() {
                 let mut full = pressure_of(self.unsynced.changes(), new);
                 let [taken, from, max] =
                     [waiting, FLUSH_THRESHOLD, UNFLUSHED_MAX].map(|of| of.bytes as u64);
@@ -193,6 +192,32 @@ impl Flusher {
         let (done, wait) = oneshot::channel();
         self.worker.submit(Job::FlushAll { done });
         wait.await.unwrap_or(false)
+    }
+
+    /// Deletes some entries of earlier epochs; returns whether more are left.
+    pub(super) async fn sweep(&self) -> bool {
+        let (done, wait) = oneshot::channel();
+        self.worker.submit(Job::Sweep { done });
+        wait.await.unwrap_or(false)
+    }
+
+    /// Compacts the engine. Changes accumulate in memtables meanwhile.
+    pub(super) async fn compact(&self) -> io::Result<()> {
+        let (done, wait) = oneshot::channel();
+        self.worker.submit(Job::Compact { done });
+        wait.await.map_err(|_| ended())?
+    }
+
+    /// Sets how many changes may be applied between two syncs.
+    pub(super) fn limit_unsynced(&self, changes: u64) {
+        if self.unsynced.set_limit(changes) {
+            self.room.send_modify(|_| {});
+        }
+    }
+
+    /// Whether a shortage of disk space forces small batches.
+    pub(super) fn is_limited(&self) -> bool {
+        self.unsynced.is_limited()
     }
 
     /// Makes all that is applied durable.
@@ -243,31 +268,20 @@ impl FlushWorker {
             // come since waits for more.
             Job::Flush if !self.unsynced.is_due() => true,
             Job::Flush => match self.store_some(u64::MAX) {
-                // A batch may have a little less.
-                Ok(_) if self.unsynced.stored() >= SYNC_THRESHOLD / 2 => self.sync(None),
+                Ok(_) if self.unsynced.is_sync_due() => self.sync(None),
                 Ok(_) => true,
-                Err(error) => self.fail(exit_code_of(&error), &format!("engine: {error}")),
+                Err(error) => self.engine_failed(&error),
             },
-            Job::FlushAll { done } => {
-                let all = self.store_all().map_err(Failure::Engine);
-                match all.and_then(|()| self.sweep()) {
-                    Ok(more) => {
-                        let _ = done.send(more);
-                        true
-                    }
-                    Err(error) => {
-                        let code = match &error {
-                            Failure::Engine(error) => exit_code_of(error),
-                            _ => exit_code::IO,
-                        };
-                        self.fail(code, &format!("engine: {error}"))
-                    }
-                }
-            }
+            Job::FlushAll { done } => match self.store_all() {
+                Ok(()) => self.sweep(1, done),
+                Err(error) => self.engine_failed(&error),
+            },
+            Job::Sweep { done } => self.sweep(SWEEP_STEPS, done),
+            Job::Compact { done } => self.compact(done),
             Job::Sync { done } => match self.store_all() {
                 Ok(()) => self.sync(Some(done)),
                 Err(error) => {
-                    self.fail(exit_code_of(&error), &format!("engine: {error}"));
+                    self.engine_failed(&error);
                     drop(done.send(Err(io::Error::other(error.to_string()))));
                     false
                 }
@@ -359,33 +373,46 @@ impl FlushWorker {
         self.shared.set_durable(position.clone());
     }
 
-    /// Removes a little of what earlier epochs left behind; returns whether more is left.
-    ///
-    /// No reader, digest or snapshot sees it, so every node does it in its own time, and the
-    /// engine alone tells what is left: what waits is of its epoch or later.
-    fn sweep(&mut self) -> Result<bool, Failure> {
-        let engine = self.store.engine();
-        let epoch = State::read(&**engine)?.epoch;
-        if epoch == self.swept {
-            return Ok(false);
-        }
-        if self.sweeping.0 != epoch {
-            self.sweeping = (epoch, Vec::new());
-        }
-        let leftovers = sweep(&**engine, epoch, &self.sweeping.1, SWEPT_AT_ONCE_MAX)?;
-        if leftovers.entries > 0 {
-            crash_point!("sweep_before");
-            if !self.store.store_unseen(&leftovers.ops())? {
-                // Not now: the next round tries again.
-                return Ok(false);
+    /// Deletes some entries of earlier epochs, and reports whether more are left.
+    fn sweep(&mut self, steps: usize, done: oneshot::Sender<bool>) -> bool {
+        let mut more = false;
+        for _ in 0..steps {
+            let continued = more;
+            more = match self.sweeper.step(&self.store) {
+                Ok(more) => more,
+                Err(Failure::Engine(error)) => return self.engine_failed(&error),
+                Err(error) => return self.fail(exit_code::IO, &format!("engine: {error}")),
+            };
+            // Freed pages become reusable only after a sync.
+            if (more || continued) && self.unsynced.is_limited() && !self.sync(None) {
+                return false;
             }
-            crash_point!("sweep_after");
-            self.sweeping.1 = leftovers.end().unwrap_or_default().to_vec();
+            if !more {
+                break;
+            }
         }
-        if leftovers.entries < SWEPT_AT_ONCE_MAX {
-            self.swept = epoch;
-            return Ok(false);
+        let _ = done.send(more);
+        true
+    }
+
+    fn compact(&self, done: oneshot::Sender<io::Result<()>>) -> bool {
+        if !self.sync(None) {
+            return false;
         }
-        Ok(true)
+        let result = self.store.engine().compact();
+        let alive = match &result {
+            // A copy that did not fit has left the old files as they were.
+            Err(error) if matches!(error.kind(), ErrorKind::NoSpace | ErrorKind::Unsupported) => {
+                true
+            }
+            Err(error) => self.engine_failed(error),
+            Ok(()) => true,
+        };
+        drop(done.send(result.map_err(io::Error::other)));
+        alive
+    }
+
+    fn engine_failed(&self, error: &storage::Error) -> bool {
+        self.fail(exit_code_of(error), &format!("engine: {error}"))
     }
 }

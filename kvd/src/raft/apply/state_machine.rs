@@ -36,6 +36,9 @@ pub const ENTRIES_PER_BATCH_MAX: usize = 1024;
 /// A batch is not grown beyond this many bytes of entries; a single entry may be larger.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
 
+/// The limit while disk space is short: a batch is flushed as a whole.
+const LIMITED_BATCH_BYTES_MAX: usize = 8 << 10;
+
 /// A batch of at most so many bytes may be carried out by the thread that hands it over.
 const IN_PLACE_BYTES_MAX: usize = 16 << 10;
 
@@ -236,6 +239,24 @@ impl StateMachine {
         self.inner.flusher.store_all().await
     }
 
+    /// Deletes the entries that a flushed FLUSHALL has left in the engine.
+    pub(crate) async fn sweep(&self) {
+        while self.inner.flusher.sweep().await {}
+    }
+
+    /// Returns dead space to the file system. For a volatile engine that means a new snapshot file.
+    pub(crate) async fn compact(&self) -> io::Result<()> {
+        match self.inner.store.engine().caps().contains(Caps::DURABLE) {
+            true => self.inner.flusher.compact().await,
+            false => self.make_durable().await.map(drop),
+        }
+    }
+
+    /// Sets how many changes may be applied between two syncs of the engine.
+    pub(crate) fn limit_unsynced(&self, changes: u64) {
+        self.inner.flusher.limit_unsynced(changes);
+    }
+
     /// Removes received snapshot files that the log has moved past.
     ///
     /// # Errors
@@ -293,7 +314,11 @@ impl StateMachine {
         while more && let Some(first) = entries.try_next().await? {
             let mut bytes = size(&first);
             let mut batch = vec![first];
-            while batch.len() < ENTRIES_PER_BATCH_MAX && bytes < BATCH_BYTES_MAX {
+            let bytes_max = match self.inner.flusher.is_limited() {
+                true => LIMITED_BATCH_BYTES_MAX,
+                false => BATCH_BYTES_MAX,
+            };
+            while batch.len() < ENTRIES_PER_BATCH_MAX && bytes < bytes_max {
                 match entries.next().now_or_never() {
                     Some(Some(next)) => {
                         let next = next?;

@@ -41,6 +41,9 @@ const SYNCED_HERE_MAX: usize = 8 << 20;
 /// A chunk that could not be closed for that reason is not grown beyond this.
 const CHUNK_BYTES_MAX: u64 = 8 * CHUNK_BYTES;
 
+/// A chunk with this many purged bytes is closed early, so that its space can be returned.
+const PURGED_BYTES_MAX: u64 = 2 << 20;
+
 /// Room for records that is kept from one flush to the next.
 const PENDING_BYTES_KEPT: usize = 1 << 20;
 
@@ -227,8 +230,12 @@ impl FileJournal {
 
     /// Goes on with a new chunk when this one is full.
     fn rotate(&mut self) -> io::Result<()> {
+        self.rotate_at(CHUNK_BYTES)
+    }
+
+    fn rotate_at(&mut self, bytes_min: u64) -> io::Result<()> {
         let bytes = self.open.end - self.open.start;
-        if bytes < CHUNK_BYTES {
+        if bytes < bytes_min {
             return Ok(());
         }
         // What takes long to be synced is left to a flush, and the chunk to a later record.
@@ -396,7 +403,11 @@ impl Journal for FileJournal {
         self.cache.drop_first(&mut self.entries, gone);
         purge(&mut self.state, upto);
         self.retire();
-        self.rotate()
+        let purged_end = self.entries.front().map_or(self.open.end, |slot| slot.at);
+        match purged_end >= self.open.start + PURGED_BYTES_MAX {
+            true => self.rotate_at(0),
+            false => self.rotate(),
+        }
     }
 
     fn save_vote(&mut self, vote: Vote) -> io::Result<()> {

@@ -1,0 +1,157 @@
+//! The disk guard's arithmetic: how much space is left once everything admitted is written.
+
+/// The disk space that an admitted byte may take in the engine: itself, and padding or the old copy.
+const ENGINE_AMPLIFICATION: u64 = 2;
+
+/// The space that one change may take until the next sync: a copy-on-write tree copies a leaf and
+/// possibly its sibling, however small the change.
+const BYTES_PER_CHANGE: u64 = 8 << 10;
+
+/// Measurements and commitments, all in bytes.
+#[derive(Debug, Clone, Copy, Default)]
+pub(in crate::node) struct Budget {
+    /// The free space below which the data may not grow.
+    pub(in crate::node) floor: u64,
+    /// Free space on the volume.
+    pub(in crate::node) free: u64,
+    /// The size of the engine's files.
+    pub(in crate::node) engine: u64,
+    /// Free space that the engine needs for its own work.
+    pub(in crate::node) reserve: u64,
+    /// Dead space in the engine's files that it will reuse.
+    pub(super) reusable: u64,
+    /// The expected peak of `engine` during a running compaction; otherwise 0.
+    pub(super) compaction_peak: u64,
+    /// Entries admitted since the last engine sync began.
+    pub(super) admitted: u64,
+    /// Entries covered by a running sync.
+    pub(super) syncing: u64,
+    /// The memtables, which exceed the entries when short commands create long values.
+    pub(super) unflushed: u64,
+}
+
+impl Budget {
+    /// The space left, beyond the engine's reserve, once `extra` more bytes of entries are written.
+    pub(in crate::node) fn available(&self, extra: u64) -> u64 {
+        self.left(extra, self.reserve, self.floor / 2)
+    }
+
+    /// A follower may use the reserve, or it would not receive the deletes that free space.
+    pub(super) fn available_to_follower(&self, extra: u64) -> u64 {
+        self.left(extra, 0, self.floor / 4)
+    }
+
+    /// Reusable space cannot hold the log, so only `credit_max` of it counts as free.
+    fn left(&self, extra: u64, reserve: u64, credit_max: u64) -> u64 {
+        let pending = self.admitted + self.syncing;
+        let engine = ENGINE_AMPLIFICATION * (pending.max(self.unflushed) + extra);
+        let copy = self.compaction_peak.saturating_sub(self.engine);
+        let needed = engine.saturating_add(reserve.saturating_sub(copy));
+        let reused = self.reusable.min(needed.saturating_add(credit_max));
+        self.free
+            .saturating_add(reused)
+            .saturating_sub(needed)
+            .saturating_sub(copy + pending + extra)
+    }
+
+    /// The available space without the estimates for work in progress.
+    fn settled(&self) -> u64 {
+        Budget {
+            admitted: 0,
+            syncing: 0,
+            unflushed: 0,
+            compaction_peak: 0,
+            ..*self
+        }
+        .available(0)
+    }
+
+    pub(super) fn is_below(&self) -> bool {
+        self.settled() < self.floor
+    }
+
+    /// Whether writes are refused or soon will be.
+    pub(in crate::node) fn is_low(&self) -> bool {
+        self.settled() / 2 < self.floor
+    }
+
+    /// Whether a sync should replace the estimates by a measurement before they refuse a write.
+    pub(in crate::node) fn needs_sync(&self) -> bool {
+        let available = self.available(0);
+        available / 2 < self.floor || available < self.settled() / 3 * 2
+    }
+
+    /// How many changes the engine can take between two syncs without going below the floor.
+    pub(super) fn unsynced_changes_max(&self) -> u64 {
+        let room = self
+            .free
+            .saturating_add(self.reusable)
+            .saturating_sub(self.floor);
+        match room / 4 > self.engine {
+            // Copying every page fits several times.
+            true => u64::MAX,
+            false => room / BYTES_PER_CHANGE,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn budget() -> Budget {
+        Budget {
+            floor: 1000,
+            free: 5000,
+            engine: 9000,
+            ..Budget::default()
+        }
+    }
+
+    #[test]
+    fn admitted_entries_count_until_the_engine_has_written_them() {
+        let budget = Budget {
+            admitted: 600,
+            syncing: 400,
+            ..budget()
+        };
+        assert_eq!((budget.available(0), budget.available(100)), (2000, 1700));
+        assert!(budget.needs_sync() && !budget.is_low());
+        assert_eq!(
+            Budget {
+                unflushed: 2000,
+                ..budget
+            }
+            .available(0),
+            0
+        );
+    }
+
+    #[test]
+    fn the_reserve_stops_a_leader_and_not_a_follower() {
+        let budget = Budget {
+            reserve: 4500,
+            ..budget()
+        };
+        assert!(budget.is_below());
+        assert_eq!(budget.available_to_follower(0), 5000);
+    }
+
+    #[test]
+    fn reusable_space_admits_writes_while_the_log_has_room() {
+        let budget = Budget {
+            free: 900,
+            reserve: 2000,
+            reusable: 8000,
+            ..budget()
+        };
+        assert_eq!(budget.available(100), 1300);
+        assert!(
+            Budget {
+                free: 400,
+                ..budget
+            }
+            .is_below()
+        );
+    }
+}
