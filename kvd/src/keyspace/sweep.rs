@@ -1,7 +1,7 @@
-//! What earlier epochs left behind, removed in small steps.
+//! Garbage collection after FLUSHALL: deletes the entries of earlier epochs in small steps.
 //!
-//! No reader, digest or snapshot sees these entries, so a node removes them when it likes, with a
-//! write of an unchanged mark.
+//! No reader, digest or snapshot sees them, so each node deletes them in its own time, without
+//! changing the engine's mark.
 
 use bytes::Bytes;
 
@@ -71,8 +71,8 @@ impl Leftovers {
     }
 }
 
-/// Finds up to `max` entries of epochs before `epoch`, which must be the one of the state in `read`,
-/// behind the key `after`: an engine may step over each entry that was removed before.
+/// Finds up to `max` entries of epochs before `epoch`, the epoch of `read`. Starting at `after`
+/// saves an LSM tree from skipping the tombstones of earlier steps.
 ///
 /// # Errors
 ///

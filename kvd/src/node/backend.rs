@@ -1,4 +1,4 @@
-//! What INFO says of the engine.
+//! The `# Backend` section of INFO.
 
 use std::sync::atomic::Ordering::Relaxed;
 

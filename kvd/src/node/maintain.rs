@@ -1,5 +1,4 @@
-//! What a node does without being asked: ticks for what expires, changes stored and durable, a short
-//! log.
+//! Background upkeep: flushes and syncs the engine, and purges the log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,10 +27,8 @@ const TOLD_AGAIN: Duration = Duration::from_secs(60);
 /// A trickle of writes is flushed after this long, so that the engine sees deletes and FLUSHALL.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(15);
 
-/// How soon the engine is made durable once nothing more is applied, and how often while it is: what
-/// a restart has to carry out again, and how long an engine keeps pages that it has freed. Each time
-/// an engine writes every page that has changed, and the more keys a page has changed in, the less a
-/// key costs. After many changes it is synced in between.
+/// The engine's sync interval when idle and under load. It bounds the replay after a crash and how
+/// long freed pages stay unusable; longer intervals write each page less often.
 const SYNC_INTERVAL_IDLE: Duration = Duration::from_secs(2);
 const SYNC_INTERVAL_BUSY: Duration = Duration::from_secs(60);
 
@@ -39,10 +36,10 @@ const SYNC_INTERVAL_BUSY: Duration = Duration::from_secs(60);
 /// the one before then.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// After how long a file of the state is tried again that could not be written.
+/// The delay before a failed snapshot of a volatile engine is retried.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(5);
 
-/// After so many bytes of the log it is made durable at once.
+/// Log growth that triggers an engine sync.
 const SYNCED_BYTES: u64 = 64 << 20;
 
 impl Core {
@@ -101,7 +98,7 @@ impl Core {
         let (mut synced_bytes, mut applied_before) = (stats.appended_bytes, 0);
         let mut flushed = (0, Instant::now());
         let (mut compactions, mut purge_again) = (0, false);
-        // Since when, in bytes that were appended, cuts have been held back.
+        // `held_back` is the log offset since which snapshot transfers have blocked purges.
         let (mut last_purge, mut held_back) = (0, None::<u64>);
         loop {
             every.tick().await;
@@ -113,7 +110,7 @@ impl Core {
             let appended = self.log.stats().appended_bytes;
             // Where space is short, the log gives back what it can.
             let short = self.disk.is_below() && kept + (appended - purged_at) > 0;
-            // A cut that a snapshot on its way has held back is made up for when it has arrived.
+            // A purge that a snapshot transfer blocked is repeated when the transfer ends.
             let hold_released = held_back.is_some() && self.held_from().is_none();
             let disk = self.disk.budget();
             let bytes_max = match disk.is_low() {
@@ -146,7 +143,7 @@ impl Core {
                         return;
                     }
                     // The log has all of it, and stays until a file of the state could be written.
-                    tracing::warn!(%error, "the state could not be kept in a file; it is tried again");
+                    tracing::warn!(%error, "cannot write a snapshot file; retrying");
                     sleep(SNAPSHOT_RETRY).await;
                     continue;
                 }
@@ -189,8 +186,7 @@ impl Core {
         }
     }
 
-    /// Up to which entry each other member is known to have the log; none where this node does not
-    /// lead.
+    /// Each follower's match index; `None` unless this node leads.
     fn matched(&self) -> Option<BTreeMap<NodeId, u64>> {
         let metrics = self.raft.data_metrics();
         let metrics = metrics.borrow_watched();
@@ -199,16 +195,15 @@ impl Core {
         Some(replication.iter().map(|(n, id)| (*n, index(id))).collect())
     }
 
-    /// The last entry that snapshots on their way allow to be cut, where there are any.
+    /// The last entry that running snapshot transfers allow to be purged, if there are any.
     fn held_from(&self) -> Option<u64> {
         let matched = self.matched().unwrap_or_default();
         self.log.held_from(&matched, LEVEL_ENTRIES)
     }
 
-    /// Drops what the newest durable state covers. What a follower still needs stays until the cut
-    /// after this one, so a member that is away costs at most as much log again; then it gets a
-    /// snapshot, and what is behind that stays until the member is level. Returns where this cut
-    /// was due; none when Raft has ended.
+    /// Purges the log up to the durable state. Entries after `last_purge` that a follower still
+    /// needs are kept, so an absent member at most doubles the log before it needs a snapshot.
+    /// Returns the durable index; `None` once Raft has stopped.
     async fn purge_log(&self, last_purge: u64) -> Option<u64> {
         let durable = self
             .machine

@@ -1,9 +1,7 @@
-//! Large files that go without keeping the disk from others.
+//! Rate-limited deletion of large files.
 //!
-//! Some file systems tell the disk at once what is free (ext4 and XFS mounted with `discard`), and the
-//! disk answers nobody else meanwhile: some 30 ms for 64 MiB, and 0.1 to 0.2 s again and again while a
-//! GiB goes. So a file loses its name first and then its contents bit by bit; RocksDB does the same with
-//! its tables.
+//! On ext4 or XFS mounted with `discard`, freeing a large file blocks other I/O. So a file is
+//! unlinked first and then truncated in steps, as RocksDB does with its tables.
 
 use std::fs::{self, File};
 use std::io;
@@ -12,7 +10,7 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-/// So much goes at a time: half a millisecond of a disk.
+/// Bytes truncated per step.
 const STEP: u64 = 1 << 20;
 
 /// A shorter file goes at once.

@@ -1,10 +1,8 @@
-//! Long reads of an engine without views: what the engine had before it was changed under them.
+//! Before-images, which give long reads a consistent state on an engine without views.
 //!
-//! A reader of such an engine keeps the engine as it is by being there; whoever stores waits until
-//! it has gone. That is right for reads of microseconds. A read that turns out to be long lets the
-//! engine change: whoever stores first looks up what each key had, keeps it here, and only then
-//! writes; the reader reads the engine under what is kept. Both go in turn, the reader for
-//! [`TURN_ENTRIES`] or [`TURN_BYTES`] at a time, whoever stores for one batch.
+//! A short read simply blocks flushes. For a long one the flusher saves the old value of each key
+//! before writing it, and the reader sees those values over the engine. They alternate: the reader
+//! for [`TURN_ENTRIES`] or [`TURN_BYTES`], the flusher for one batch.
 //!
 //! ```text
 //! the memtables that the reader knows      newest
@@ -20,26 +18,26 @@ use bytes::Bytes;
 
 use super::{Engine, Flow, LayerKey, Memtable, Op, Range, Read, Result, Stack};
 
-/// A reader lets the engine change after so many entries of a scan.
+/// A reader lets the engine change after this many entries of a scan.
 pub(super) const TURN_ENTRIES: usize = 1024;
 
-/// Or after so many bytes; one entry may be larger.
+/// Or after this many bytes; one entry may be larger.
 pub(super) const TURN_BYTES: usize = 1 << 20;
 
-/// So many point reads make a read a long one, as more entries than those of one turn do.
+/// This many point reads make a read a long one, as more entries than those of one turn do.
 pub(super) const SHORT_GETS: usize = 1024;
 
-/// What may be kept for all readers together. Beyond it, those for whom most is kept are in the
-/// way again: a read that may be begun anew fails, and any other is waited for.
+/// The memory limit of all before-images. Beyond it, the reader with the most fails if it is
+/// retryable, and otherwise blocks flushes.
 pub const KEPT_BYTES_MAX: usize = 256 << 20;
 
-/// What one kept key takes in memory beside its bytes, about.
+/// The approximate memory per before-image, besides its key and value.
 const KEPT_OVERHEAD: usize = 96;
 
-/// What the engine had, for all readers that know the same memtables.
+/// The before-images of all readers that hold the same memtables.
 #[derive(Default)]
 pub(super) struct BeforeImages {
-    /// What each key had that was changed since. Locked for reading while a reader has its turn.
+    /// The old values. Read-locked during a reader's turn.
     kept: RwLock<Memtable>,
     bytes: AtomicUsize,
     /// Nothing more is kept.
@@ -47,7 +45,7 @@ pub(super) struct BeforeImages {
 }
 
 impl BeforeImages {
-    /// What is kept takes this much, about.
+    /// The approximate memory used.
     pub(super) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
@@ -57,8 +55,7 @@ impl BeforeImages {
         self.full.load(Ordering::Relaxed)
     }
 
-    /// Keeps nothing more; where nobody needs what is kept, drops it when the turn has ended that
-    /// somebody may have.
+    /// Stops saving old values, and frees the saved ones unless they are `needed`.
     pub(super) fn stop_capturing(&self, needed: bool) {
         self.full.store(true, Ordering::Relaxed);
         if !needed {
@@ -77,8 +74,7 @@ impl BeforeImages {
         self.kept.write().expect("no panic while held")
     }
 
-    /// What `engine` has of what a batch changes and is not kept yet: the keys, each with its value
-    /// if it has one.
+    /// The old values of the keys in `batch` that are not saved yet.
     fn look_up(&self, engine: &dyn Engine, batch: &[Op<'_>]) -> Result<Vec<Kept>> {
         // Only one thread stores, so nothing is added in between.
         let kept = self.locked();
@@ -125,8 +121,7 @@ impl BeforeImages {
 /// A key, and what it had.
 type Kept = (LayerKey, Option<Bytes>);
 
-/// Lets `write` change `engine` by `batch`, between the turns of these readers, after what they
-/// still need is kept. For the one thread that stores.
+/// Saves the readers' before-images, then runs `write` between their turns.
 pub(super) fn write_under<T>(
     readers: &[Arc<BeforeImages>],
     engine: &dyn Engine,
@@ -143,7 +138,7 @@ pub(super) fn write_under<T>(
     write()
 }
 
-/// The engine under what is kept of it, in one turn of one reader.
+/// The engine overlaid with before-images, for one turn of one reader.
 pub(super) struct Turn<'a> {
     engine: &'a dyn Engine,
     kept: RwLockReadGuard<'a, Memtable>,
@@ -179,8 +174,8 @@ impl<'a> Turn<'a> {
         value: &[u8],
         out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
     ) -> Flow {
-        // What the memtables have behind the edge may have more between it and the edge. What they have
-        // before it is shown now or never: what the engine had there may be hidden.
+        // Memtable entries past the edge wait for the next turn, since unread engine entries may
+        // precede them. Those before it must be emitted now.
         let is_past_edge = { self.edge.borrow() }
             .as_deref()
             .is_some_and(|edge| match is_reverse {

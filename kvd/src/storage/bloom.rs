@@ -1,6 +1,6 @@
-//! Which keys a set surely does not hold, told by one word of memory.
+//! A register-blocked Bloom filter.
 
-/// Of so many keys the set itself is as quick to ask.
+/// Smaller sets are as fast to search directly.
 const KEYS_MIN: usize = 8;
 
 /// Bits of the filter for each key; with three of them set, 1 to 2 of 100 absent keys are taken
@@ -14,7 +14,7 @@ pub(super) struct BloomFilter {
 }
 
 impl BloomFilter {
-    /// Of all these keys; none where a filter gains nothing.
+    /// A filter over `keys`; `None` if there are too few.
     pub(super) fn new<'k>(keys: impl ExactSizeIterator<Item = &'k [u8]>) -> Option<Self> {
         if keys.len() < KEYS_MIN {
             return None;
@@ -45,7 +45,7 @@ fn bits(hash: u64) -> u64 {
 
 const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// A hash for filters. Whoever finds keys of the same hash gains that a filter is asked in vain.
+/// An unkeyed hash: a collision costs only a false positive.
 pub(super) fn hash(key: &[u8]) -> u64 {
     let mut hash = ODD ^ key.len() as u64;
     let mut mix = |word: u64| {

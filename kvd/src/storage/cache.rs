@@ -1,20 +1,17 @@
-//! Values that were read lately, over any engine: what takes a tree a microsecond is one look into
-//! a table here, under a lock that is held for as long as a value is copied.
+//! A sharded, set-associative read cache over any engine.
 //!
-//! An entry says what the engine holds for a key, and since which *generation*: how often the engine
-//! had been written to. It is put aside or renewed with each write of its key, so whatever is here
-//! holds from its generation until now, and for a reader of any generation between. A reader whose
-//! generation is over adds nothing.
+//! Each flush starts a *generation* and updates or evicts the cached entries of its keys. An entry
+//! is therefore valid from its own generation onwards. Readers of an older generation insert
+//! nothing.
 //!
 //! ```text
 //! shard:   sets of 8 slots             ring of entries, the oldest goes first
 //!          tag u32 | place u32  ---->  length u32 | key length u16 | kind u16 | since u64 | key | value
 //! ```
 //!
-//! All memory is bounded by the budget, and taken only as entries come. Once the ring has been full, one
-//! of eight reads that find nothing here adds what they got: of keys that are read evenly, and are more
-//! than there is room for, as many are found, and far fewer are copied. A hash for which somebody
-//! finds many keys spoils one set of eight.
+//! Memory is allocated on demand, up to the budget. Once the ring is full only one miss in eight is
+//! inserted, which keeps the hit rate of uniform reads and saves most copies. Colliding hashes
+//! affect one set only.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -27,14 +24,13 @@ const SHARDS: usize = 64;
 /// Slots that one key may be in.
 const WAYS: usize = 8;
 
-/// Of the budget, one part of so many is for slots: an entry of 56 bytes then has one.
+/// Slots get the budget divided by this: one slot per entry of 56 bytes.
 const SLOTS_PART: usize = 8;
 
-/// What is longer is worth reading from the engine.
+/// Larger entries are not cached.
 const ENTRY_BYTES_MAX: usize = 4 << 10;
 
-/// Where an entry has to go for it, one offer of so many is taken: most of what is read once is not
-/// read again soon, and a table that is renewed with each read helps nobody.
+/// In a full cache one miss in this many is inserted.
 const TAKEN_OF: u32 = 8;
 
 const HEAD_BYTES: usize = 16;
@@ -42,10 +38,10 @@ const HEAD_BYTES: usize = 16;
 const ABSENT: u16 = 0;
 const VALUE: u16 = 1;
 
-/// The newest generation and more: what is here holds for whoever knows all changes anyway.
+/// The generation of a reader that holds all memtables, for which every entry is valid.
 pub(super) const ALWAYS: u64 = u64::MAX;
 
-/// What the cache has done so far.
+/// The cache's statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CacheCounts {
     /// Memory that is in use.
@@ -88,7 +84,7 @@ struct Shard {
 }
 
 impl Cache {
-    /// Of at most so many bytes; none where that is too little to be of use.
+    /// A cache of at most `bytes_max`; `None` if that is too small to be useful.
     pub(super) fn new(bytes_max: usize) -> Option<Self> {
         let bytes = bytes_max / SHARDS;
         let slots_max = bytes / SLOTS_PART / size_of::<u64>() / WAYS * WAYS;
@@ -116,8 +112,7 @@ impl Cache {
         &self.shards[hash as usize % SHARDS]
     }
 
-    /// What the engine holds for `key` at `generation`: handed to `out`, or surely nothing; none
-    /// where that is not known.
+    /// Looks `key` up as of `generation`: whether it exists, or `None` on a cache miss.
     pub(super) fn get(
         &self,
         hash: u64,
@@ -139,7 +134,7 @@ impl Cache {
         Some(entry.kind == VALUE)
     }
 
-    /// What `base`, the engine as it is at `generation`, is read through.
+    /// A read-through wrapper for `base`, the engine at `generation`.
     pub(super) fn over<'a>(&'a self, generation: u64, base: &'a dyn Read) -> Cached<'a> {
         Cached {
             cache: self,
@@ -231,7 +226,7 @@ impl Read for Cached<'_> {
             self.cache.offer(hash, key, Some(value), generation);
             out(value);
         })?;
-        // Whoever applies meets keys that are about to be there.
+        // A key that the apply thread misses is usually about to be written.
         if !found && generation != ALWAYS {
             self.cache.offer(hash, key, None, generation);
         }

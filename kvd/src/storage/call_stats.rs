@@ -1,20 +1,19 @@
-//! What an engine's calls cost: how many there were of each kind, and how long they took.
+//! Call counts and latencies of an engine.
 //!
-//! Reads come hundreds of thousands of times a second, from several threads. Threads count in
-//! lines of memory of their own, and of each thread's reads of a kind one in [`READS_PER_SAMPLE`]
-//! is timed; other calls are all timed.
+//! Each thread counts in its own cache line. One read in [`READS_PER_SAMPLE`] is timed, and every
+//! other call.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Of so many reads of one kind by one thread the first is timed.
+/// Of this many reads of one kind by one thread the first is timed.
 pub const READS_PER_SAMPLE: u64 = 64;
 
 /// Threads beyond this many share lines of memory.
 const SHARDS: usize = 16;
 
-/// What is called.
+/// The kind of an engine call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Call {
     /// A point read, of the engine or of a view.
@@ -91,7 +90,7 @@ struct Times {
     ns_max: AtomicU64,
 }
 
-/// What calls of one kind have cost.
+/// The statistics of one kind of call.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Cost {
     /// How many there were.

@@ -1,17 +1,16 @@
-//! How many keys there are, without a look at each key that is written.
+//! The key count, maintained without a lookup on the apply path.
 //!
-//! Whether a write adds a key is told by what was there before, which many writes have no other use
-//! for. So it is found out when the engine gets the changes: many at once, each key once, and in the
-//! engine's order. The number lies in the engine and changes in the same batch. Of what waits, only
-//! who asks for the number looks at each key, and each memtable remembers what it was told.
+//! Whether a write adds a key is determined at flush time, once per key and in key order. The count
+//! is stored in the same batch. Unflushed keys are looked up only when the count is read, and each
+//! memtable caches its delta.
 
 use bytes::Bytes;
 
 use super::{Memtable, Op, Read, Result, Stack};
 
-/// Keys that are counted, and where their number is.
+/// A counted key range and the key that stores its count.
 ///
-/// Removed ranges do not count: they are for what nobody sees any more.
+/// Range deletes are not counted: they remove only invisible entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyCount {
     /// What the counted keys begin with.
@@ -21,8 +20,7 @@ pub struct KeyCount {
 }
 
 impl KeyCount {
-    /// The number behind these memtables, which `engine` is about to get as `batch`. `present` is of the
-    /// same engine and has heard of all that it was given.
+    /// The count after these memtables, which are about to be written to `engine` as `batch`.
     pub(super) fn after<L: AsRef<Memtable>>(
         &self,
         engine: &dyn Read,

@@ -1,4 +1,4 @@
-//! Changes on top of a read: one [`Memtable`] holds them, a [`Stack`] reads through several.
+//! A memtable: an ordered set of puts, tombstones and range tombstones.
 
 use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
@@ -24,15 +24,15 @@ pub struct Memtable {
     bytes: usize,
     /// Its keys that are counted, if any are.
     tally: Option<KeyCount>,
-    /// What is known of it once it stays as it is.
+    /// Caches that are valid once it is immutable.
     sealed: Option<Sealed>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Sealed {
-    /// Of the keys of `points`, once somebody has looked for one.
+    /// A filter over `points`, built at the first lookup.
     filter: OnceLock<Option<BloomFilter>>,
-    /// How many of the counted keys it adds to what was before it, once somebody has asked.
+    /// Its key count delta, computed on first use.
     added: OnceLock<i64>,
 }
 
@@ -61,7 +61,7 @@ impl Memtable {
         }
     }
 
-    /// Sets what `key` becomes and returns what this memtable said of it as a point before.
+    /// Sets a value or tombstone and returns the previous point entry.
     pub(crate) fn set(&mut self, key: LayerKey, value: Option<Bytes>) -> Option<Option<Bytes>> {
         let key_bytes = key.len();
         self.sealed = None;
@@ -183,12 +183,12 @@ impl Memtable {
         Ok(known.map_or(added, |known| *known.get_or_init(|| added)))
     }
 
-    /// Makes the keys that it says nothing of cheap to tell; for a memtable that stays as it is.
+    /// Marks the memtable as immutable, which enables its Bloom filter.
     pub fn seal(&mut self) {
         self.sealed = Some(Sealed::default());
     }
 
-    /// What this memtable says of `key`: nothing, that it is removed, or its value.
+    /// The entry for `key`: none, a tombstone or a value.
     pub fn get(&self, key: &[u8]) -> Option<Option<&Bytes>> {
         match self.points.get::<dyn Key>(&SearchKey::new(key)) {
             Some(value) => Some(value.as_ref()),
@@ -282,14 +282,13 @@ impl Memtable {
     }
 }
 
-/// What is counted behind these memtables, of which the last is the newest.
+/// The key count used by the newest of these memtables that has one.
 pub(super) fn tally_of<L: AsRef<Memtable>>(layers: &[L]) -> Option<&KeyCount> {
     let newest = layers.iter().rev();
     newest.filter_map(|layer| layer.as_ref().tally()).next()
 }
 
-/// Calls `write` with the changes of these memtables as one batch for `engine`, which has none of them,
-/// and with the number of keys behind them, where they are counted.
+/// Calls `write` with these memtables as one batch, including the updated key count.
 pub(super) fn with_batch<L: AsRef<Memtable>, T>(
     engine: &dyn Read,
     layers: &[L],
@@ -305,9 +304,8 @@ pub(super) fn with_batch<L: AsRef<Memtable>, T>(
     write(&batch)
 }
 
-/// The changes of these memtables as one batch; of each key only the newest, where no ranges are
-/// removed. Its keys are put in `keys`, beside each other: who works on the batch goes through them
-/// several times, and those of the memtables are spread over memory.
+/// Merges memtables into one batch, deduplicated unless there are range tombstones. Keys are copied
+/// into `keys` for cache locality.
 pub(super) fn batch_of<'a, L: AsRef<Memtable>>(
     layers: &'a [L],
     keys: &'a mut Vec<u8>,

@@ -1,4 +1,4 @@
-//! The key of a change, which is compared without a look at its bytes most of the time.
+//! Memtable keys with an inline prefix, which decides most comparisons without a pointer chase.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;

@@ -1,8 +1,8 @@
-//! Where bytes live: the host's [`Engine`] and its views, change memtables, and the [`Store`] that
-//! gives readers one consistent read whatever the engine can do.
+//! The storage layer: memtables and a read cache over an [`Engine`]. A [`Store`] gives consistent
+//! reads whether or not the engine has views.
 //!
-//! Everything here blocks, and knows no command, clock, task or socket. One thread applies and one
-//! stores; many read.
+//! Everything here blocks and knows no command, clock, task or socket. One thread applies, one
+//! flushes, and many read.
 
 mod before_images;
 mod bloom;
@@ -65,8 +65,8 @@ pub trait Read {
         self.count_while(tally, &mut || true)
     }
 
-    /// The same, or what it was a moment ago: where each key of many changes has to be looked at, that
-    /// ends once `goes_on` says no.
+    /// Like [`count`](Self::count), but stops looking up unflushed keys once `keep_going` returns
+    /// false, and then returns a slightly older count.
     ///
     /// # Errors
     ///
@@ -76,7 +76,7 @@ pub trait Read {
         self.get(&tally.number, &mut |bytes| {
             number = bytes.try_into().ok().map(i64::from_le_bytes);
         })?;
-        number.ok_or_else(|| Error::new(ErrorKind::Corruption, "a number of keys is not readable"))
+        number.ok_or_else(|| Error::new(ErrorKind::Corruption, "the key count is corrupt"))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The engine of a plugin, behind the host's own trait, with what its calls cost.
+//! Adapts a plugin's engine to the [`Engine`] trait, and measures its calls.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -59,8 +59,7 @@ impl PluginEngine {
     }
 }
 
-/// The call that an engine is in, of those that come one at a time: for whoever wonders why nothing
-/// happens.
+/// The mutating call in progress, for the watchdog that reports a hung engine.
 #[derive(Default)]
 pub struct Calls(Mutex<Now>);
 

@@ -111,7 +111,7 @@ impl<L: AsRef<Memtable>> Read for Stack<'_, L> {
     }
 }
 
-/// What the memtables together say of one key.
+/// The combined entry of all memtables for one key.
 enum Lookup<'a> {
     Nothing,
     Removed,
@@ -230,7 +230,7 @@ impl<'a> Merge<'a> {
         Flow::Continue
     }
 
-    /// What the memtables say of `key`, and goes on behind it.
+    /// Returns the entry for `key` and advances past it.
     fn take(&mut self, key: &SearchKey<'_>) -> Lookup<'a> {
         let mut newest = None;
         while let Some(mut next) = self.next.peek_mut()

@@ -1,4 +1,4 @@
-//! An engine in memory whose writes a test does in its own way.
+//! A memory engine with hooks for tests.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};

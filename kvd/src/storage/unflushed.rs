@@ -1,8 +1,8 @@
-//! Changes that are applied and visible, and that the engine does not have yet.
+//! The list of frozen memtables: changes that are applied and visible, but not yet flushed.
 //!
 //! ```text
 //! oldest                                                        newest
-//! [ being stored ............ ][ merged ][ merged ][ one ][ one ][ one ]
+//! [ being flushed ............ ][ merged ][ merged ][ one ][ one ][ one ]
 //!   stay as they are, until      eight of about one size become one,
 //!   the engine has them          so that a read looks through few
 //! ```
@@ -11,19 +11,19 @@ use std::sync::Arc;
 
 use super::{Mark, Memtable};
 
-/// What one change takes in memory beside its key and value, about.
+/// The approximate memory per change, besides its key and value.
 const CHANGE_OVERHEAD: usize = 96;
 
-/// What a memtable takes beside its changes, about.
+/// The approximate memory of an empty memtable.
 const MEMTABLE_OVERHEAD: usize = 512;
 
-/// So many memtables of about one size become one.
+/// This many memtables of similar size are merged.
 const FAN_IN: usize = 8;
 
-/// Memtables are not joined to more changes than these: whoever joins them is on the way of writes.
+/// The largest result of a merge, which runs on the write path.
 const MERGED_CHANGES_MAX: usize = 8192;
 
-/// While nobody reads, memtables of so many changes are not joined any more.
+/// Without readers, memtables of this size are not merged further.
 const UNREAD_CHANGES_MAX: usize = 512;
 
 /// Most changes of several memtables that the engine gets at once; one memtable may be larger.
@@ -32,23 +32,23 @@ const FLUSH_CHANGES_MAX: usize = 1 << 17;
 /// Most bytes of several memtables that the engine gets at once; one memtable may be larger.
 const FLUSH_BYTES_MAX: usize = 64 << 20;
 
-/// The changes from one mark to the next.
+/// An immutable memtable: the changes from one mark to the next.
 pub(super) struct Frozen {
     pub(super) layer: Memtable,
-    /// Of the state behind them.
+    /// The mark after these changes.
     pub(super) mark: Mark,
     /// Grows from memtable to memtable.
     pub(super) number: u64,
-    /// Of the oldest memtable that this one was made of.
+    /// The number of the oldest memtable merged into this one.
     pub(super) first: u64,
-    /// So many changes were ever applied with it.
+    /// The total number of changes applied up to this memtable.
     pub(super) changes: u64,
     /// Memory, about; never 0.
     pub(super) bytes: usize,
 }
 
 impl Frozen {
-    /// Its numbers are given to it where it comes to the others.
+    /// Freezes a memtable; it is numbered when it joins the list.
     pub(super) fn new(mut layer: Memtable, mark: Mark) -> Self {
         layer.seal();
         Frozen {
@@ -77,22 +77,22 @@ impl AsRef<Memtable> for Arc<Frozen> {
 /// Memtables from the oldest to the newest, shared with readers.
 pub(super) type FrozenList = Arc<Vec<Arc<Frozen>>>;
 
-/// How much waits for the engine.
+/// The size of the unflushed changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Amount {
     /// Memory, about.
     pub bytes: usize,
     /// Changes of single keys and ranges.
     pub changes: usize,
-    /// What a read looks through.
+    /// The number of memtables.
     pub layers: usize,
 }
 
-/// All memtables that wait.
+/// All unflushed memtables.
 #[derive(Default)]
 pub(super) struct Unflushed {
     memtables: FrozenList,
-    /// So many of the oldest are being stored, and stay as they are.
+    /// The number of oldest memtables that are being flushed and must not be merged.
     taken: usize,
     taken_bytes: usize,
     bytes: usize,
@@ -122,7 +122,7 @@ impl Unflushed {
         }
     }
 
-    /// The memory of the memtables that are being stored, about.
+    /// The memory of the memtables that are being flushed, about.
     pub(super) fn taken_bytes(&self) -> usize {
         self.taken_bytes
     }
@@ -180,9 +180,8 @@ impl Unflushed {
         self.count();
     }
 
-    /// Takes the oldest memtables for the engine, as many as it should get at once: those that hold
-    /// anything of memtables up to `wanted`, and nothing beyond `known`. They wait until they are
-    /// [`stored`](Self::stored).
+    /// Selects the next flush: the oldest memtables that begin at or before `wanted` and end at or
+    /// before `known`. They stay readable until [`stored`](Self::stored).
     pub(super) fn take(&mut self, wanted: u64, known: u64) -> Vec<Arc<Frozen>> {
         let (mut changes, mut bytes) = (0, 0);
         let taken = self.memtables.iter().enumerate().take_while(|(n, frozen)| {
@@ -198,7 +197,7 @@ impl Unflushed {
         taken
     }
 
-    /// What was taken is in the engine.
+    /// Drops the memtables of the completed flush.
     pub(super) fn stored(&mut self) -> FrozenList {
         let left = self.memtables[self.taken..].to_vec();
         (self.taken, self.taken_bytes) = (0, 0);

@@ -6,42 +6,39 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::throttle::Pressure;
 use crate::storage::{Amount, Caps, Store};
 
-/// From here on the engine gets something without being asked: the more changes a page of its tree
-/// gets at once, the less each of them costs.
+/// The backlog that triggers a flush. The more changes a page gets at once, the less each costs.
 pub(super) const FLUSH_THRESHOLD: Amount = Amount {
     bytes: 40 << 20,
     changes: SYNC_THRESHOLD as usize,
     layers: 640,
 };
 
-/// What may wait for the engine. A batch of entries that begins below it may end above it.
+/// The limit on unflushed changes. One batch of entries may overshoot it.
 pub(super) const UNFLUSHED_MAX: Amount = Amount {
     bytes: 160 << 20,
     changes: 1 << 20,
     layers: 2560,
 };
 
-/// After so many changes a durable engine is synced without being asked.
+/// The number of changes that triggers a sync.
 const SYNC_THRESHOLD: u64 = 1 << 17;
 
-/// So many changes may be applied that a durable engine could lose: a start carries them out again,
-/// before it answers anybody, and takes some microseconds for each. They are two thirds of this where
-/// the engine takes as long as it usually does.
+/// The limit on unsynced changes, which bounds the log replay after a crash.
 const UNSYNCED_MAX: u64 = 3 * SYNC_THRESHOLD;
 
 /// The lowest limit that a full disk may impose, so that deletes still make progress.
 const UNSYNCED_MIN: u64 = 256;
 
-/// What a start has left counts from here on.
+/// Replayed changes cause throttling above this many unsynced changes.
 const REPLAYED_THRESHOLD: u64 = 2 * SYNC_THRESHOLD;
 
-/// Changes that were applied and that the engine could lose.
+/// Counts the changes that a crash would lose from the engine.
 #[derive(Clone)]
 pub(super) struct Unsynced {
     store: Arc<Store>,
-    /// So many of all changes it could not.
+    /// The total number of synced changes.
     durable: Arc<AtomicU64>,
-    /// The first so many a start has carried out again.
+    /// The number of changes replayed at startup.
     left: u64,
     /// A volatile engine loses all of them whatever is done.
     counts: bool,
@@ -60,7 +57,7 @@ impl Unsynced {
         }
     }
 
-    /// What the engine has got until now is on disk.
+    /// Records that everything flushed is now durable.
     pub(super) fn mark_synced(&self) {
         let stored = self.store.stored_changes();
         self.durable.fetch_max(stored, Ordering::Relaxed);
@@ -70,7 +67,7 @@ impl Unsynced {
         self.since_durable(self.store.changes())
     }
 
-    /// Whether the engine should get something without being asked.
+    /// Whether a flush is due.
     pub(super) fn is_due(&self) -> bool {
         reached(self.store.waiting(), FLUSH_THRESHOLD) || self.changes() >= self.threshold()
     }
@@ -98,13 +95,13 @@ impl Unsynced {
         self.limit.swap(limit, Ordering::Relaxed) != limit
     }
 
-    /// Those of them that came since the start.
+    /// Unsynced changes that were not replayed.
     pub(super) fn new_changes(&self) -> u64 {
         let came = self.store.changes().saturating_sub(self.left);
         came.min(self.changes())
     }
 
-    /// Those of them that the engine has got.
+    /// Unsynced changes that are flushed.
     fn stored(&self) -> u64 {
         self.since_durable(self.store.stored_changes())
     }
@@ -117,11 +114,10 @@ impl Unsynced {
     }
 }
 
-/// How full it is where so many changes could be lost, `new` of them since the start.
+/// The pressure for `unsynced` changes, of which `new` were not replayed.
 ///
-/// What a start has left counts from [`REPLAYED_THRESHOLD`] on: a node that is killed again before its engine
-/// was synced would have more to carry out each time. That slows changes down and does not stop them:
-/// whoever reads waits for them.
+/// Replayed changes count too, or repeated crashes would lengthen the replay each time. They slow
+/// writes but never stop them, because reads wait for writes.
 pub(super) fn pressure_of(unsynced: u64, new: u64) -> Pressure {
     let left = unsynced.saturating_sub(new);
     Pressure {
@@ -134,8 +130,7 @@ pub(super) fn pressure_of(unsynced: u64, new: u64) -> Pressure {
     }
 }
 
-/// How much of the room between these bounds is taken. Below the first the engine has nothing to do,
-/// and nobody waits for it.
+/// The position of `taken` between the two bounds; 0 at or below `from`.
 pub(super) fn fraction(taken: u64, from: u64, max: u64) -> f64 {
     taken.saturating_sub(from) as f64 / (max - from) as f64
 }

@@ -1,4 +1,4 @@
-//! The digests of this node's contents behind the entries that asked for them.
+//! Digests of this node's contents, taken at the entries that request them.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -9,11 +9,10 @@ use super::position::Position;
 use crate::keyspace::View;
 use crate::storage::ReadView;
 
-/// So many are remembered.
+/// This many are remembered.
 const KEPT_MAX: usize = 16;
 
-/// So many are computed or wait for it: each has a view of the state, which keeps the engine from
-/// giving space back.
+/// The limit on pending digests; each holds a view, which pins disk space.
 const PENDING_MAX: usize = 4;
 
 /// The last digests.
@@ -33,7 +32,7 @@ impl Default for Digests {
 }
 
 impl Digests {
-    /// One is going to be computed, of the state behind the entry at `index`; `false` where there
+    /// One is going to be computed, of the state after the entry at `index`; `false` where there
     /// are too many already.
     pub(super) fn begin(&self, index: u64) -> bool {
         let mut kept = self.kept.lock().expect("no panic while held");
@@ -62,7 +61,7 @@ impl Digests {
         self.changed.send_replace(());
     }
 
-    /// Waits for the digest behind an entry that this node has applied. None means that there is
+    /// Waits for the digest after an entry that this node has applied. None means that there is
     /// none: the state came past it as a snapshot, there were too many, or it is forgotten.
     pub(super) async fn wait(&self, index: u64) -> Option<Result<String, String>> {
         let mut changes = self.changed.subscribe();

@@ -1,9 +1,7 @@
-//! The worker that gives the engine what is applied, so that no client waits for the engine.
+//! The flusher: a worker that writes memtables to the engine, and syncs and compacts it.
 //!
-//! It is lazy: the more waits, the less a change costs the engine, and what a key was in between
-//! never gets there. What waits is bounded; beyond the bound nothing more is applied. So while the
-//! engine gets a batch, entries are applied no faster than the room for them lasts, and nobody stands
-//! still.
+//! It flushes late, since large batches are cheaper per change and skip overwritten values. The
+//! backlog is bounded: applying is throttled as it grows, and stops at the limit.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -61,14 +59,14 @@ pub(super) struct Flusher {
     throttle: Arc<Throttle>,
     room: Room,
     unsynced: Unsynced,
-    /// What a start has left waiting, and still does: it has room of its own.
+    /// The unflushed changes from log replay, which do not count against the limit.
     left: Arc<Mutex<Amount>>,
 }
 
-/// Changes whenever something was stored; true once nothing more will be.
+/// Notified when the backlog shrinks; true once the flusher has stopped.
 type Room = watch::Sender<bool>;
 
-/// What the worker does its jobs with.
+/// The worker's state.
 struct FlushWorker {
     store: Arc<Store>,
     shared: Arc<Shared>,
@@ -127,25 +125,25 @@ impl Flusher {
             unsynced,
             left,
         };
-        // What the start has left.
+        // Log replay may have left a backlog.
         flusher.wake();
         flusher
     }
 
-    /// So many bytes more wait. Never blocks.
+    /// Reports newly applied bytes. Never blocks.
     pub(super) fn applied(&self, bytes: usize) {
         self.throttle.applied(bytes);
         self.wake();
     }
 
-    /// Has the engine get something, if much waits.
+    /// Schedules a flush if one is due.
     fn wake(&self) {
         if self.unsynced.is_due() && !self.asked.swap(true, Ordering::AcqRel) {
             self.worker.submit(Job::Flush);
         }
     }
 
-    /// How much waits beside what a start has left.
+    /// The unflushed changes, without those from log replay.
     fn waiting(&self) -> Amount {
         let now = self.store.waiting();
         let mut left = self.left.lock().expect("no panic while held");
@@ -161,7 +159,7 @@ impl Flusher {
         }
     }
 
-    /// Waits while too much waits, and a little where much does.
+    /// Applies backpressure: blocks at the backlog's limit, and throttles below it.
     pub(super) async fn room(&self) -> io::Result<()> {
         let mut changes = self.room.subscribe();
         loop {
@@ -186,8 +184,7 @@ impl Flusher {
         }
     }
 
-    /// Gives the engine all that is applied, and removes a little of what FLUSHALL left behind;
-    /// returns whether more is left.
+    /// Flushes everything and runs one sweep step; returns whether more is left to sweep.
     pub(super) async fn store_all(&self) -> bool {
         let (done, wait) = oneshot::channel();
         self.worker.submit(Job::FlushAll { done });
@@ -227,15 +224,15 @@ impl Flusher {
         wait.await.map_err(|_| ended())?
     }
 
-    /// Replaces the contents, and forgets what waits, unless the state, which ends at `own`, goes as
-    /// far already; returns whether it did. Nothing may be applied meanwhile.
+    /// Installs a snapshot unless the state, which ends at `own`, is as new; returns whether it
+    /// did. Nothing may be applied meanwhile.
     pub(super) async fn install(&self, spool: Spool, own: Option<LogId>) -> io::Result<bool> {
         let (done, wait) = oneshot::channel();
         self.worker.submit(Job::Install { spool, own, done });
         wait.await.map_err(|_| ended())?
     }
 
-    /// Gives the engine all that is applied, makes it durable, and lets go of the engine's files.
+    /// Flushes everything and closes the engine.
     pub(super) async fn close(&self) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
         self.worker.submit(Job::Close { done });
@@ -249,10 +246,10 @@ impl Flusher {
 }
 
 fn ended() -> io::Error {
-    io::Error::other("nothing more is stored")
+    io::Error::other("the flusher has stopped")
 }
 
-/// What a batch that its engine does not take is written again by each start.
+/// A rejected batch would be rejected again after a restart, so it is a configuration error.
 fn exit_code_of(error: &storage::Error) -> i32 {
     match error.kind() {
         ErrorKind::TooLarge => exit_code::CONFIG,
@@ -264,8 +261,7 @@ impl FlushWorker {
     /// Does one job; `false` ends the worker.
     fn run(&mut self, job: Job) -> bool {
         match job {
-            // It was due while the job before this one was under way, which has settled it: what has
-            // come since waits for more.
+            // The previous job has flushed these changes already.
             Job::Flush if !self.unsynced.is_due() => true,
             Job::Flush => match self.store_some(u64::MAX) {
                 Ok(_) if self.unsynced.is_sync_due() => self.sync(None),
@@ -319,7 +315,7 @@ impl FlushWorker {
         }
     }
 
-    /// Makes durable what the engine has got, and tells who asked for it.
+    /// Syncs the engine and reports the result to `done`.
     fn sync(&self, done: Option<oneshot::Sender<io::Result<Position>>>) -> bool {
         let (position, alive) = match self.sync_stored() {
             Ok(position) => (position, true),
@@ -328,7 +324,7 @@ impl FlushWorker {
                 (Err(io::Error::other(error.to_string())), false)
             }
         };
-        // Who asked may have gone.
+        // The receiver may be gone.
         drop(done.map(|done| done.send(position)));
         alive
     }

@@ -22,7 +22,7 @@ pub struct Progress {
     /// Replicated time.
     pub time_ms: u64,
     /// Where the last snapshot ended that was installed since the start; 0 for none. What came
-    /// with it was not carried out here entry by entry.
+    /// with it was not applied here entry by entry.
     pub installed: u64,
     /// The last entry that carried a time; 0 while none was applied since the start.
     pub stamped: u64,
@@ -34,19 +34,19 @@ pub struct Progress {
     pub expiring: bool,
 }
 
-/// What the state machine tells the node.
+/// The state machine's notifications to the node.
 pub trait Observer: Send + Sync {
-    /// A group that came from `origin` was carried out.
+    /// A group that came from `origin` was applied.
     fn applied(&self, origin: u64, sequence: u64, index: u64, replies: &[Reply]);
 
     /// The state machine has stopped for good; with the exit code that says how.
     fn stopped(&self, code: i32, reason: &str);
 }
 
-/// What the workers update and everyone reads.
+/// The state shared between the workers and the handle.
 pub(super) struct Shared {
     pub(super) position: Mutex<Position>,
-    /// What a restart can begin from: the purge floor.
+    /// The newest durable position: the purge floor.
     pub(super) durable: Mutex<Option<Position>>,
     pub(super) progress: watch::Sender<Progress>,
     pub(super) digests: Digests,
@@ -57,7 +57,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// A restart can begin from `position`: it never falls, for the log may be cut up to there.
+    /// Raises the durable position. It never falls, as the log may be purged up to it.
     pub(super) fn set_durable(&self, position: Position) {
         let mut durable = self.durable.lock().expect("no panic while held");
         let stands = durable.as_ref().and_then(|durable| durable.log_id);
@@ -66,7 +66,7 @@ impl Shared {
         }
     }
 
-    /// Tells everyone where `executor` stands, and where a snapshot ended if one was installed.
+    /// Publishes the executor's position, and the index of a snapshot just installed.
     pub(super) fn publish(&self, executor: &Executor, installed: Option<u64>) {
         let position = executor.position();
         {

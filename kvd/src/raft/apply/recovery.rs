@@ -30,7 +30,7 @@ pub fn recover(store: &Store, dir: &SnapshotDir) -> io::Result<Option<Position>>
             && store.engine().mark().is_ok_and(|now| now == mark)
         {
             // The log still goes on from what the engine has: it is cut after an installation only.
-            tracing::warn!(file = %path.display(), "there is no room to install it: it is removed");
+            tracing::warn!(file = %path.display(), "no space to install the snapshot; deleting it");
             std::fs::remove_file(&path)?;
         }
         crash_point!("recover_install_after");

@@ -1,8 +1,7 @@
-//! The state machine as openraft sees it: everything that may block is done by workers.
+//! openraft's state machine. Blocking work runs on workers.
 //!
-//! openraft's task hands over groups of committed entries and goes on with its own work; the apply
-//! worker carries them out, makes them visible, and gives the replies out itself. The engine gets
-//! them later, by another worker.
+//! openraft hands over committed entries; the apply worker executes them, publishes the changes and
+//! sends the replies. The flusher writes the changes to the engine later.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,7 +29,7 @@ use crate::raft::snapshot::{SnapshotDir, meta_of};
 use crate::raft::types::{LogId, NodeId, StoredMembership, TypeConfig};
 use crate::storage::{Caps, Store};
 
-/// Most entries that are carried out as one batch.
+/// Most entries that are applied as one batch.
 pub const ENTRIES_PER_BATCH_MAX: usize = 1024;
 
 /// A batch is not grown beyond this many bytes of entries; a single entry may be larger.
@@ -39,7 +38,7 @@ pub const BATCH_BYTES_MAX: usize = 4 << 20;
 /// The limit while disk space is short: a batch is flushed as a whole.
 const LIMITED_BATCH_BYTES_MAX: usize = 8 << 10;
 
-/// A batch of at most so many bytes may be carried out by the thread that hands it over.
+/// A batch of at most this many bytes may be applied by the thread that hands it over.
 const IN_PLACE_BYTES_MAX: usize = 16 << 10;
 
 /// The state machine's handle; cheap to clone.
@@ -56,7 +55,7 @@ struct Inner {
     snapshots: Worker<SnapshotJob>,
     dir: Arc<SnapshotDir>,
     shared: Arc<Shared>,
-    /// Raft's own thread may carry out what is short.
+    /// Small batches may be applied on Raft's thread.
     in_place: AtomicBool,
     /// The state was made durable since Raft has asked for a snapshot.
     durable_since_snapshot: AtomicBool,
@@ -152,8 +151,7 @@ impl StateMachine {
         &self.inner.store
     }
 
-    /// Says whether Raft's thread has nothing better to do until a short batch is carried out: it
-    /// then does so by itself, which spares the wake-up of another.
+    /// Allows small batches to be applied on Raft's thread, which saves a wake-up.
     pub fn apply_in_place(&self, allowed: bool) {
         self.inner.in_place.store(allowed, Ordering::Relaxed);
     }
@@ -178,7 +176,7 @@ impl StateMachine {
             .clone()
     }
 
-    /// What a restart can begin from.
+    /// The newest durable position.
     pub fn durable(&self) -> Option<Position> {
         self.inner
             .shared
@@ -214,7 +212,7 @@ impl StateMachine {
         Ok(position)
     }
 
-    /// Makes a file of the whole state, for an engine that keeps nothing.
+    /// Writes a snapshot file for a volatile engine.
     async fn keep_snapshot(&self) -> io::Result<Position> {
         let (done, wait) = oneshot::channel();
         self.inner.snapshots.submit(SnapshotJob::Keep { done });
@@ -224,8 +222,8 @@ impl StateMachine {
         Ok(position)
     }
 
-    /// Waits for the digest of the contents behind an entry that asked for it. None means that
-    /// this node has none: its state came past the entry as a snapshot, or it is forgotten.
+    /// Waits for the digest requested by entry `index`; `None` if a snapshot skipped the entry or
+    /// the digest has been evicted.
     pub async fn digest_at(&self, index: u64) -> Option<Result<String, String>> {
         let mut progress = self.progress();
         // The sender lives as long as this does.
@@ -233,8 +231,7 @@ impl StateMachine {
         self.inner.shared.digests.wait(index).await
     }
 
-    /// Gives the engine all that is applied, and removes a little of what FLUSHALL left behind;
-    /// returns whether more of that is left.
+    /// Flushes everything and runs one sweep step; returns whether more is left to sweep.
     pub async fn store_all(&self) -> bool {
         self.inner.flusher.store_all().await
     }
@@ -274,7 +271,7 @@ impl StateMachine {
         if old.is_empty() {
             return Ok(());
         }
-        // Over a loss of power the file alone proves that the state may be ahead of the log.
+        // Over a power loss the file alone proves that the state may be ahead of the log.
         self.inner.log.sync().await?;
         for (_, path) in old {
             crash_point!("retire_before");
@@ -284,8 +281,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Drops what waits for the workers, after they have ended: whoever is to be answered may hold
-    /// this itself.
+    /// Drops the queued jobs of stopped workers, which breaks reference cycles.
     pub fn abandon(&self) {
         self.inner.apply.clear();
         self.inner.flusher.clear();
@@ -305,7 +301,7 @@ impl StateMachine {
         self.inner.flusher.close().await
     }
 
-    /// Carries out committed entries, in batches.
+    /// Applies committed entries, in batches.
     async fn apply_all<S>(&self, mut entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
@@ -391,7 +387,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         S: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
         match self.apply_all(entries).await {
-            // Raft's worker outlives it for a moment. The next start carries out what it brings.
+            // Raft's worker outlives it for a moment. The next start applies what it brings.
             Err(_) if self.inner.closed.load(Ordering::Acquire) => Ok(()),
             done => done,
         }
@@ -435,8 +431,8 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, SnapshotData>> {
         crash_point!("snapshot_build_before");
-        // The log is cut after the state was made durable: to do so again is to write an engine that
-        // keeps nothing out twice.
+        // Upkeep makes the state durable just before it purges; a volatile engine would be written
+        // out twice.
         if !self.inner.durable_since_snapshot.load(Ordering::Relaxed) {
             self.make_durable().await?;
         }

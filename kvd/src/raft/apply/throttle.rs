@@ -1,21 +1,18 @@
-//! How fast entries are applied where the engine does not keep up: so that the room for what waits is
-//! nearly full when the engine has what it is getting, and nobody stands still before that.
+//! The write throttle: slows applying while the engine is behind, so that the backlog does not hit
+//! its limit and stall clients before the running flush ends.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The room should be as full as this when the engine is done: nearly another batch waits then. The
-/// rest is for batches that take longer than those before.
+/// The target pressure at the end of a flush. The rest is headroom for slow flushes.
 const TARGET_PRESSURE: f64 = 0.45;
 
-/// Of what is left of the room beyond that, or where it takes longer, so much is given away until the
-/// engine might be done.
+/// Beyond the target, the share of the remaining headroom to use until the flush should end.
 const REMAINDER_SHARE: f64 = 0.25;
 
-/// What a start has left holds an entry for so many times as long as the engine takes for it, where
-/// there is as much again as may be lost of what is new.
+/// The delay per entry at a replay pressure of 1, in multiples of the engine's time for it.
 const REPLAY_PENALTY: f64 = 4.0;
 
 /// Shorter pauses than a timer can tell are saved up.
@@ -24,41 +21,41 @@ const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// No pause is longer: the engine may have got on by then. The rest is paused for later.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// What is owed beyond this is forgotten.
+/// The limit on accumulated delay.
 const DEBT_MAX: Duration = Duration::from_secs(1);
 
-/// Entries that came later than they might have are made up for up to here.
+/// The limit on the credit that slow arrivals earn.
 const CREDIT_MAX: Duration = Duration::from_millis(5);
 
-/// Less than this tells nothing of the engine's throttle: there it takes as long for anything at all.
+/// Smaller flushes are dominated by fixed costs and say nothing about throughput.
 const SAMPLE_BYTES_MIN: usize = 8 << 20;
 
-/// What the engine takes for a byte, in seconds, until it is known.
+/// The assumed seconds per byte until the first measurement.
 const BYTE_FIRST_S: f64 = 1.0 / (8 << 20) as f64;
 
-/// How much of the room for what waits is taken.
+/// The backlog as a fraction of its limit.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Pressure {
-    /// By what came since the start, from 0 to 1.
+    /// From changes since startup: 0 to 1.
     pub(super) new: f64,
-    /// By what the start has left; this may be more than there is, and never stops anybody.
+    /// From replayed changes; it may exceed 1 and never stops writes.
     pub(super) replayed: f64,
 }
 
-/// The paces of the engine and of what is applied.
+/// Tracks the flush rate and the apply rate.
 #[derive(Debug, Default)]
 pub(super) struct Throttle(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// What the engine took for a byte lately, in seconds.
+    /// The moving average of seconds per flushed byte.
     byte_s: Option<f64>,
     busy: Option<Busy>,
-    /// Was applied since it was asked for a pause.
+    /// Bytes applied since the last call of `pause`.
     applied_bytes: f64,
     /// When that was, and how full it was.
     asked: Option<(Instant, f64)>,
-    /// So much later the next entry should come; less than none where they come late anyway.
+    /// The delay owed before the next entry; negative for a credit.
     debt_s: f64,
 }
 
@@ -66,9 +63,9 @@ struct State {
 #[derive(Debug)]
 struct Busy {
     from: Instant,
-    /// It has got so many bytes since then.
+    /// Bytes flushed since then.
     stored: usize,
-    /// It gets as many at once.
+    /// The size of the running batch.
     storing: usize,
 }
 
@@ -105,7 +102,7 @@ impl Throttle {
         }
     }
 
-    /// So much was applied.
+    /// This much was applied.
     pub(super) fn applied(&self, bytes: usize) {
         self.lock().applied_bytes += bytes as f64;
     }
@@ -123,8 +120,8 @@ impl Throttle {
         busy.storing = storing.max(busy.storing);
         let expected_s = byte_s * busy.storing as f64;
         let busy_s = now.duration_since(busy.from).as_secs_f64();
-        // It may take many times as long as ever before, where its pages have left memory: then it is
-        // taken to be late by as much again as it is already.
+        // An overdue flush, as with a cold cache, is assumed to need as long again as it is
+        // overdue.
         let needed_s = (expected_s - busy_s).abs().max(expected_s / 8.0);
         let room = (TARGET_PRESSURE - full.new).max((1.0 - full.new) * REMAINDER_SHARE);
         let new_s = (full.new - was_full).max(0.0) * needed_s / room;
@@ -141,7 +138,7 @@ impl Throttle {
 mod tests {
     use super::*;
 
-    /// So many changes the engine gets at once, and as many may come meanwhile.
+    /// This many changes the engine gets at once, and as many may come meanwhile.
     const BATCH: usize = 1 << 17;
 
     const CHANGE_BYTES: usize = 240;
@@ -156,7 +153,7 @@ mod tests {
         longest: f64,
         busy: f64,
         idle: f64,
-        /// So many of all entries waited for more than 45 ms.
+        /// This many of all entries waited for more than 45 ms.
         late: f64,
     }
 

@@ -1,4 +1,4 @@
-//! The files of a log, and what is known of them in memory.
+//! The log's chunk files, with their index and entry cache in memory.
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
@@ -184,7 +184,7 @@ impl Reader {
         Ok((chunk, whole))
     }
 
-    /// Carries out one record.
+    /// Applies one record.
     fn take(&mut self, record: Outline, at: u64, end: u64) -> Result<(), String> {
         match record {
             Outline::Action(RaftLogAction::SaveVote(StoredVote(vote))) => {
@@ -256,7 +256,7 @@ pub(super) fn is_begun(path: &Path) -> io::Result<bool> {
 struct Stop {
     error: io::Error,
     end: FileEnd,
-    /// So many there are from there on, without the zeros at the end.
+    /// This many there are from there on, without the zeros at the end.
     bytes: usize,
 }
 
@@ -304,10 +304,10 @@ pub(super) fn check_append(state: &JournalState, id: LogId) -> Result<(), String
 
 pub(super) fn check_commit(state: &JournalState, id: LogId) -> Result<(), String> {
     match (state.committed, state.last) {
-        (Some(committed), _) if id < committed => {
-            Err(format!("what is committed falls from {committed} to {id}"))
-        }
-        (_, last) if last < Some(id) => Err(format!("entry {id} is committed, but is not there")),
+        (Some(committed), _) if id < committed => Err(format!(
+            "the commit index decreases from {committed} to {id}"
+        )),
+        (_, last) if last < Some(id) => Err(format!("entry {id} is committed but missing")),
         _ => Ok(()),
     }
 }
@@ -315,7 +315,7 @@ pub(super) fn check_commit(state: &JournalState, id: LogId) -> Result<(), String
 pub(super) fn check_truncate(state: &JournalState, last: Option<LogId>) -> Result<(), String> {
     match state.committed {
         Some(committed) if last < Some(committed) => Err(format!(
-            "entries are dropped that are committed up to {committed}"
+            "truncation drops entries committed up to {committed}"
         )),
         _ => Ok(()),
     }
@@ -323,7 +323,9 @@ pub(super) fn check_truncate(state: &JournalState, last: Option<LogId>) -> Resul
 
 pub(super) fn check_vote(state: &JournalState, vote: Vote) -> Result<(), String> {
     match state.vote {
-        Some(earlier) if vote < earlier => Err(format!("the vote falls from {earlier} to {vote}")),
+        Some(earlier) if vote < earlier => {
+            Err(format!("the vote decreases from {earlier} to {vote}"))
+        }
         _ => Ok(()),
     }
 }

@@ -1,9 +1,8 @@
-//! A journal in files, in the format of the crate `raft-log` (docs/log-format.md).
+//! A journal in files, in the format of the `raft-log` crate (docs/log-format.md).
 //!
-//! Records gather in memory until they are to become durable. Then they go to the file in one
-//! write, by whoever asks for it; the sync may be done by the same thread or by one that does
-//! nothing else. The crate hands every write to a thread of its own, and on an idle machine the two
-//! wake-ups cost more than half of what a sync does.
+//! Records are buffered until a flush, which writes them on the caller's thread. The sync runs
+//! there or on a dedicated thread. The crate's own writer is not used, since its two thread
+//! wake-ups cost more than half a sync.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -34,8 +33,7 @@ use crate::raft::types::{LogId, Vote};
 /// log; each one costs a file descriptor.
 pub(super) const CHUNK_BYTES: u64 = 16 << 20;
 
-/// Whoever appends does not wait for a sync of a record that is longer than this: it is Raft's own
-/// thread, and members that hear nothing of a leader meanwhile elect another one.
+/// Longer records are never synced on Raft's thread, where that would delay heartbeats.
 const SYNCED_HERE_MAX: usize = 8 << 20;
 
 /// A chunk that could not be closed for that reason is not grown beyond this.
@@ -51,13 +49,13 @@ const PENDING_BYTES_KEPT: usize = 1 << 20;
 pub struct FileJournal {
     dir: PathBuf,
     state: JournalState,
-    /// What is in force, in order of the index and without a gap.
+    /// The live entries, contiguous and in index order.
     entries: VecDeque<Slot>,
     cache: Cache,
     /// Chunks that take no more records, oldest first.
     closed: VecDeque<Chunk>,
     open: Chunk,
-    /// What stands in its file behind the records.
+    /// The zeros after the open chunk's records.
     preallocation: Preallocation,
     /// Records at the end of the open chunk that its file does not have yet.
     pending: Vec<u8>,
@@ -65,7 +63,7 @@ pub struct FileJournal {
     has_long: bool,
     /// The bytes that the file got last, if one of those was.
     flushed_long: u64,
-    /// Files that go once what purged them is durable.
+    /// Chunks to delete once their purge record is durable.
     removable: Vec<PurgedFile>,
     disk: Arc<Disk>,
     flusher: Flusher,
@@ -155,7 +153,7 @@ impl FileJournal {
         while let Some((_, path)) = files.last()
             && !is_begun(path)?
         {
-            tracing::warn!(file = %path.display(), "a chunk that was not begun yet is removed");
+            tracing::warn!(file = %path.display(), "deleting a log chunk without a header");
             fs::remove_file(path)?;
             sync_dir(dir)?;
             files.pop();
@@ -199,7 +197,7 @@ impl FileJournal {
         if fresh {
             journal.checkpoint()?;
         } else {
-            // What was read may be in the system's memory only, and is going to be carried out.
+            // What was read may be in the system's memory only, and is going to be applied.
             journal.disk.sync(&journal.open.file)?;
         }
         journal.retire();
@@ -244,7 +242,7 @@ impl FileJournal {
             return Ok(());
         }
         if !self.pending.is_empty() {
-            // A flush may be under way: were a part of it missing, what is written behind it now would
+            // A flush may be under way: were a part of it missing, what is written after it now would
             // make that look like damage.
             self.disk.sync(&self.open.file)?;
         }
@@ -333,7 +331,7 @@ impl FileJournal {
         match Record::decode(&bytes[..])? {
             Record::Action(Action::Append(id, body)) if id.0 == slot.id => Ok(body),
             _ => Err(damaged(format!(
-                "entry {} is not where it was",
+                "entry {} is not at its recorded offset",
                 slot.id.index
             ))),
         }
@@ -351,7 +349,7 @@ impl Drop for FileJournal {
 impl Journal for FileJournal {
     fn append(&mut self, id: LogId, body: Body) -> io::Result<()> {
         check_append(&self.state, id).map_err(refused)?;
-        // Where all records are long, none of them closes the chunk behind itself.
+        // Where all records are long, none of them closes the chunk after itself.
         self.rotate()?;
         let record = Record::Action(Action::Append(Id(id), body));
         let (at, len) = self.put(&record)?;

@@ -1,10 +1,9 @@
-//! What of the log must stay for a member that a snapshot is on its way to: everything behind the
-//! snapshot. Were it cut meanwhile, the snapshot would be stale on arrival, and so would the next.
+//! Log retention during snapshot transfers. If the entries after a snapshot were purged meanwhile,
+//! it would be stale on arrival, and so would the next.
 //!
-//! A hold begins when the sending does. It ends when the sending fails; or, after it has succeeded,
-//! when the member is level: it has all that the log held when the snapshot was seen to have arrived,
-//! and is not far behind what came since. It is also bounded in time, and by how long the log has
-//! become.
+//! A hold starts with the transfer. It ends when the transfer fails or the member has caught up: it
+//! has everything the log held on arrival, and lags little. Holds are also bounded in time and log
+//! size.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -23,7 +22,7 @@ pub const HELD_TIME_MAX: Duration = Duration::from_secs(600);
 pub const HELD_LOGS_MAX: u64 = 16;
 
 struct Held {
-    /// Entries behind this one stay.
+    /// Entries after this one stay.
     from: u64,
     since: Instant,
     /// Tells a later sending to the same member from this one.
@@ -34,7 +33,7 @@ struct Held {
 enum Sending {
     /// The snapshot is on its way.
     Lasts,
-    /// It has arrived, and the member catches up behind it.
+    /// It has arrived, and the member catches up after it.
     Arrived,
     /// The same, and this was the log's last entry then. A few large entries are a long way: to be
     /// not many entries behind is not enough.
@@ -52,7 +51,7 @@ struct Table {
 pub(super) struct Holds(Arc<Mutex<Table>>);
 
 impl Holds {
-    /// Entries behind `from` stay for `member`, to which a snapshot that ends there begins to be sent.
+    /// Entries after `from` stay for `member`, to which a snapshot that ends there begins to be sent.
     pub(super) fn begin(&self, member: NodeId, from: u64) -> Hold {
         let mut table = self.0.lock().expect("no panic while held");
         table.begun += 1;
@@ -69,9 +68,9 @@ impl Holds {
         }
     }
 
-    /// The last entry that may be cut, where something is held. `matched` says up to which entry a
+    /// The last entry that may be purged, where something is held. `matched` says up to which entry a
     /// member is known to have the log, whose last one is `last`; one that is more than `far` entries
-    /// behind is not level.
+    /// behind has not caught up.
     pub(super) fn limit(
         &self,
         matched: &BTreeMap<NodeId, u64>,
@@ -97,7 +96,7 @@ impl Holds {
         table.members.values().map(|held| held.from).min()
     }
 
-    /// Whoever is still waited for gets another snapshot.
+    /// Drops all holds; the members will need another snapshot.
     pub(super) fn give_up(&self) {
         self.0.lock().expect("no panic while held").members.clear();
     }
@@ -123,8 +122,8 @@ impl Holds {
     }
 }
 
-/// The log behind a snapshot stays while this is there, and longer where the snapshot has arrived.
-#[must_use = "what is held is let go when this is dropped"]
+/// The log after a snapshot stays while this is there, and longer where the snapshot has arrived.
+#[must_use = "the hold is released when dropped"]
 pub struct Hold {
     of: Option<(Holds, NodeId, u64)>,
 }
@@ -135,7 +134,7 @@ impl Hold {
         Hold { of: None }
     }
 
-    /// The snapshot has arrived: what is behind it stays until the member has caught up.
+    /// The snapshot has arrived: what is after it stays until the member has caught up.
     pub fn arrived(mut self) {
         if let Some((holds, member, number)) = self.of.take() {
             holds.arrived(member, number);

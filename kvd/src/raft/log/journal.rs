@@ -1,5 +1,5 @@
-//! What a log needs of the place where its records go, and one in memory that forgets what was not
-//! flushed.
+//! The [`Journal`] trait that stores the log's records, and a memory implementation that loses
+//! unflushed records in a simulated crash.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use super::record::Body;
 use crate::raft::types::{LogId, Vote};
 
-/// What a log remembers beside its entries.
+/// The log's vote, commit and purge state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct JournalState {
     /// The last vote.
@@ -33,14 +33,14 @@ pub type Visit<'a> = &'a mut dyn FnMut(LogId, &Body) -> ControlFlow<()>;
 
 /// A sequence of records. Changes are visible at once, and durable when a later flush has ended.
 pub trait Journal: Send + Sync {
-    /// Adds an entry behind the last one.
+    /// Adds an entry after the last one.
     ///
     /// # Errors
     ///
     /// Writing failed.
     fn append(&mut self, id: LogId, body: Body) -> io::Result<()>;
 
-    /// Drops the entries behind `last`.
+    /// Drops the entries after `last`.
     ///
     /// # Errors
     ///
@@ -95,7 +95,7 @@ pub trait Journal: Send + Sync {
     /// Reading failed.
     fn read(&self, from: u64, to: u64, visit: Visit<'_>) -> io::Result<()>;
 
-    /// What the log remembers beside its entries.
+    /// The log's vote, commit and purge state.
     fn state(&self) -> JournalState;
 
     /// How many bytes the log takes.

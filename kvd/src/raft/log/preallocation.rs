@@ -1,15 +1,13 @@
-//! Zeros that stand in a chunk's file behind its records.
+//! Preallocation of the open chunk with zeros.
 //!
-//! A sync of a file that has grown waits for the file system's journal as well, which takes as long
-//! again as the disk does. So a file is longer than its records: what is written replaces zeros,
-//! and the length changes once for many flushes. Who reads a file takes zeros up to its end for its
-//! end ([`end_of`]).
+//! Syncing a file that has grown also commits the file system's journal, which doubles the latency.
+//! So records overwrite zeros, and the length changes rarely. Trailing zeros mark the end of the
+//! log ([`end_of`]).
 //!
-//! The price is a property of files that only grow: after a loss of power a flush may be there in
-//! part in any order, and not only with its end missing. So only what is short is written over
-//! zeros, and a record that cannot be read is taken for one of an unfinished flush where its end or
-//! a whole sector of it is still zero, and where no other record is farther behind than such a flush
-//! reaches. etcd tells the two apart by zero sectors as well.
+//! In return a power loss may persist any subset of a flush's sectors. So only short flushes
+//! overwrite zeros, and an unreadable record counts as a torn write only if its end or one of its
+//! sectors is zero and no record lies beyond the reach of such a flush. etcd also detects torn
+//! writes by zero sectors.
 
 use std::fs::File;
 use std::io;
@@ -23,7 +21,7 @@ const STEP: u64 = 256 << 10;
 /// What is longer than this is not written over zeros.
 const SHORT_MAX: usize = 16 << 10;
 
-/// So many short flushes come before zeros are written again, where one was long.
+/// This many short flushes come before zeros are written again, where one was long.
 const CALM: u32 = 64;
 
 /// What a disk writes as a whole.
@@ -95,14 +93,13 @@ impl Preallocation {
 pub(super) enum FileEnd {
     /// Nothing but zeros follows.
     Zeros,
-    /// A flush that nobody was told of is there in part.
+    /// A torn, unacknowledged flush.
     Unfinished,
     /// Something was there and is not any more.
     Damaged,
 }
 
-/// What is to be made of `bytes`, the last file of a log, where the record at `at` cannot be read:
-/// `read` is where the attempt ended, and `error` what came of it.
+/// Classifies the last chunk, `bytes`, whose record at `at` failed with `error` at offset `read`.
 pub(super) fn end_of(bytes: &[u8], at: usize, read: usize, error: &io::Error) -> FileEnd {
     let follow = without_zeros(&bytes[at..]).len();
     if follow == 0 {
@@ -111,14 +108,14 @@ pub(super) fn end_of(bytes: &[u8], at: usize, read: usize, error: &io::Error) ->
     if error.kind() == io::ErrorKind::UnexpectedEof {
         return FileEnd::Unfinished;
     }
-    // Nothing stands behind it, and its own end is missing.
+    // Nothing stands after it, and its own end is missing.
     if at + follow < read {
         return FileEnd::Unfinished;
     }
     if follow > SHORT_MAX && holds_a_record(&bytes[at + 1..]) {
         return FileEnd::Damaged;
     }
-    // What is missing of a sector reaches to its end: nothing was ever behind it.
+    // What is missing of a sector reaches to its end: nothing was ever after it.
     let mut from = at;
     while from < read.max(at + 1) {
         let to = ((from / SECTOR + 1) * SECTOR).min(bytes.len());

@@ -1,4 +1,4 @@
-//! Makes the files of a log anew: for a stopped node.
+//! Rewrites the log of a stopped node.
 
 use std::fs;
 use std::io;
@@ -19,7 +19,7 @@ use crate::raft::types::LogId;
 pub struct Contents<'a> {
     /// What it remembers beside its entries; `last` follows from them.
     pub state: JournalState,
-    /// Its entries in order, the first behind the purged one.
+    /// Its entries in order, the first after the purged one.
     pub entries: &'a mut dyn Iterator<Item = (LogId, Body)>,
 }
 

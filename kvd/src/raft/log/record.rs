@@ -1,9 +1,8 @@
-//! What the log's files hold, and how.
+//! The encoding of log records.
 //!
-//! The code of `raft-log` frames each record and guards it with a checksum, but its length fields are
-//! guarded only by what follows them: a damaged length that points past the end of the file looks
-//! like a torn tail, and everything after it would be cut off in silence. So an entry begins with
-//! a checksum of its length:
+//! `raft-log` checksums each record, but a corrupt length that points past the end of the file
+//! would look like a torn tail and silently truncate the log. So an entry begins with a checksum of
+//! its length:
 //!
 //! ```text
 //! entry payload = length u32 | crc32 of the length u32 | version u8 | payload (see raft::codec)

@@ -1,6 +1,4 @@
-//! Files that go while nobody waits for it.
-//!
-//! Each loses its name at once and its contents bit by bit, so that the disk has time for others.
+//! Background deletion of purged chunks: each is unlinked, then truncated in steps.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -91,7 +89,7 @@ impl Removals {
             }
             if let Err(error) = self.remove(files) {
                 // With a gap the rest would be taken for a damaged log.
-                tracing::warn!(%error, "purged files of the log stay until the next start");
+                tracing::warn!(%error, "cannot delete purged log chunks until the next start");
                 self.end();
                 return;
             }

@@ -1,5 +1,5 @@
-//! Whether log and state fit together at a start. Raft itself accepts some of these states
-//! silently, and panics on others later.
+//! Startup checks that the log and the state are consistent. openraft accepts some inconsistencies
+//! silently and panics on others.
 
 use crate::raft::types::{LogId, Vote};
 
@@ -33,7 +33,7 @@ pub enum RestartError {
     Lost,
     /// Entries between state and log are missing.
     #[error(
-        "the state ends at entry {applied} but the log begins behind {purged}: entries are \
+        "the state ends at entry {applied} but the log begins after {purged}: entries are \
          missing; wipe this node's data directory and join it again as a new member"
     )]
     Gap {

@@ -1,7 +1,5 @@
-//! Reads the files of a log record by record without changing anything: for a stopped node.
-//!
-//! Opening a log cuts an unfinished record off its end. What looks at a log that may be damaged
-//! must not, so this reads the files itself, with the decoders that opening uses.
+//! A read-only scan of a stopped node's log. Unlike opening the log, it does not truncate a torn
+//! tail.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -36,11 +34,11 @@ pub struct Record {
 pub enum Change {
     /// The node voted.
     Vote(Vote),
-    /// An entry was added behind the last one.
+    /// An entry was added after the last one.
     Append(LogId, Body),
     /// Entries up to here are known to be committed.
     Commit(LogId),
-    /// The entries behind this one were dropped.
+    /// The entries after this one were dropped.
     Truncate(Option<LogId>),
     /// The entries up to here were purged.
     Purge(LogId),
@@ -79,15 +77,15 @@ pub enum End {
 pub struct Scan {
     /// The number of files.
     pub files: usize,
-    /// Their length together, without the zeros behind the last record.
+    /// Their length together, without the zeros after the last record.
     pub bytes: u64,
     /// The number of records that could be read, in order, before any damage.
     pub records: u64,
-    /// What the log remembers beside its entries, after those records.
+    /// The log's vote, commit and purge state, after those records.
     pub state: JournalState,
-    /// The entries that are in force, by index.
+    /// The entries that are live, by index.
     pub entries: BTreeMap<u64, (LogId, Body)>,
-    /// The highest vote of any record that can be read, also behind a damage.
+    /// The highest vote of any record that can be read, also after a damage.
     pub highest_vote: Option<Vote>,
     /// How it ends.
     pub end: End,
@@ -210,14 +208,17 @@ impl Scan {
         rest
     }
 
-    /// Carries out one record, as opening the log does, and checks that it may stand there.
+    /// Applies one record, as opening the log does, and checks that it may stand there.
     fn take(&mut self, record: &Record) -> Result<(), String> {
         let state = &mut self.state;
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
         match &record.change {
             Change::Vote(vote) => {
                 if state.vote.is_some_and(|earlier| *vote < earlier) {
-                    return Err(format!("the vote of term {} falls", vote.leader_id.term));
+                    return Err(format!(
+                        "the vote of term {} decreases",
+                        vote.leader_id.term
+                    ));
                 }
                 state.vote = Some(*vote);
                 self.voted(*vote);
@@ -228,7 +229,7 @@ impl Scan {
                     return Err(format!("entry {} follows entry {}", id.index, index(last)));
                 }
                 if last.is_some_and(|last| id.leader_id < last.leader_id) {
-                    return Err(format!("the term of entry {} falls", id.index));
+                    return Err(format!("the term of entry {} decreases", id.index));
                 }
                 let payload = body
                     .payload()
@@ -242,14 +243,14 @@ impl Scan {
             }
             Change::Commit(id) => {
                 if index(state.last.max(state.purged)) < id.index {
-                    return Err(format!("entry {} is committed, but is not there", id.index));
+                    return Err(format!("entry {} is committed but missing", id.index));
                 }
                 state.committed = Some(*id);
             }
             Change::Truncate(last) => {
                 if state.committed > *last {
                     return Err(format!(
-                        "entries behind {} are dropped, up to {} they are committed",
+                        "truncation after {} drops entries committed up to {}",
                         index(*last),
                         index(state.committed)
                     ));
@@ -284,7 +285,7 @@ impl Scan {
         }
     }
 
-    /// Looks for votes behind a damage: a node must not forget one.
+    /// Looks for votes after a damage: a node must not forget one.
     fn look_for_votes(&mut self, bytes: &[u8]) {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -460,7 +461,7 @@ mod tests {
         let mut flipped = first.clone();
         flipped[first.len() / 2] ^= 1;
         damaged(&files[0], &flipped);
-        // Votes behind a damage still count.
+        // Votes after a damage still count.
         let scan = scan(temp.path(), &mut |_| {}).unwrap();
         assert_eq!(scan.highest_vote, Some(Vote::new(3, 8)));
         assert_eq!(scan.state.vote, Some(Vote::new(2, 7)));

@@ -55,7 +55,7 @@ struct Inner {
     flushed: watch::Sender<u64>,
     floor: AtomicU64,
     holds: Holds,
-    /// Whoever appends may wait for the sync of so many bytes itself.
+    /// The appending thread may wait for the sync of this many bytes itself.
     in_place_max: AtomicUsize,
     /// The last sync took long.
     slow: AtomicBool,
@@ -92,7 +92,7 @@ impl Waiter {
                 crash_point!("log_append_after");
                 flushed.io_completed(result);
             }
-            // Who waited may have gone.
+            // The receiver may be gone.
             Waiter::Done(done) => drop(done.send(result)),
             Waiter::Nobody => {
                 crash_point!("log_purge_after");
@@ -136,7 +136,7 @@ impl LogStore {
             source,
         };
         std::fs::create_dir_all(&chunks).map_err(io_error)?;
-        // A synced record is worth nothing in a folder whose own name a loss of power takes away.
+        // A synced record is worth nothing in a folder whose own name a power loss takes away.
         sync_dir(dir).map_err(io_error)?;
         let journal = FileJournal::open(&chunks).map_err(|error| OpenError::of(dir, error))?;
         Ok(Self::over(Box::new(journal), on_fatal))
@@ -228,15 +228,15 @@ impl LogStore {
         self.inner.floor.fetch_max(index, Ordering::AcqRel);
     }
 
-    /// A snapshot that ends at the entry `from` begins to be sent to `member`: what is behind it
+    /// A snapshot that ends at the entry `from` begins to be sent to `member`: what is after it
     /// stays, see [`Hold`].
     pub fn hold(&self, member: NodeId, from: u64) -> Hold {
         self.inner.holds.begin(member, from)
     }
 
-    /// The last entry that a leader may cut because of snapshots on their way, where there are any.
+    /// The last entry that a leader may purge because of snapshots on their way, where there are any.
     /// `matched` says up to which entry each other member is known to have the log; one that is more
-    /// than `far` entries behind is not level.
+    /// than `far` entries behind has not caught up.
     pub fn held_from(&self, matched: &BTreeMap<NodeId, u64>, far: u64) -> Option<u64> {
         let last = self.stats().last_index;
         self.inner.holds.limit(matched, last, far)

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A complete file that came from a leader stays until the log has moved past it: until then it is
-//! the only proof that a state beyond the log is legitimate. With an engine that keeps nothing the
+//! the only proof that a state beyond the log is legitimate. With a volatile engine the
 //! newest complete file is what a restart begins from.
 
 pub mod spool;
@@ -151,7 +151,7 @@ impl SnapshotDir {
     }
 }
 
-/// So much is written at a time, in bytes.
+/// This much is written at a time, in bytes.
 const BUFFER: usize = 256 << 10;
 
 fn create(path: &Path) -> io::Result<File> {

@@ -1,4 +1,4 @@
-//! Snapshots as openraft and the transport pass them round: a source, a sink, and files between.
+//! The snapshot types shared by openraft and the transport: a source, a sink and spool files.
 
 use std::io;
 use std::path::PathBuf;
@@ -27,14 +27,13 @@ pub trait SnapshotSource: Send + Sync {
     /// Opens a view now and writes it to a file; its meta may be newer than what Raft knew.
     fn spool(&self) -> BoxFuture<'_, io::Result<(SnapshotMeta, Spool)>>;
 
-    /// Keeps the log behind the entry `from` for a member, to which a snapshot that ends there, or
-    /// later, begins to be sent.
+    /// Retains the log after entry `from` while a snapshot is sent to `member`.
     fn hold_log(&self, member: NodeId, from: u64) -> Hold;
 }
 
 /// Where a snapshot that a leader sends goes.
 pub trait SnapshotSink: Send + Sync {
-    /// Begins a file for the snapshot with this meta, of so many bytes.
+    /// Begins a file for the snapshot with this meta, of this many bytes.
     ///
     /// # Errors
     ///

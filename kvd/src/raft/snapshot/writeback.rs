@@ -1,7 +1,4 @@
-//! A file that goes to the disk while it is written.
-//!
-//! Otherwise the system would have all of it to write at some moment, and the log's syncs, which clients
-//! wait for, would take a second then.
+//! A file with continuous writeback. One large writeback at the end would delay the log's syncs.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -9,17 +6,17 @@ use std::iter;
 
 use kvd_plugin_api::{begin_write_out, write_out_pieces};
 
-/// So much goes to the disk at a time, in bytes.
+/// Bytes per writeback request.
 const PIECE: u64 = 1 << 20;
 
-/// So much may be on its way there.
+/// The limit on bytes under writeback.
 const IN_FLIGHT_MAX: u64 = 16 * PIECE;
 
 /// A new file that is written from its beginning to its end. Nothing is durable before a sync.
 pub(super) struct WritebackFile {
     file: File,
     len: u64,
-    /// So much of it was given to the disk.
+    /// The offset up to which writeback has started.
     out: u64,
 }
 
@@ -32,7 +29,7 @@ impl WritebackFile {
         }
     }
 
-    /// So many bytes were written.
+    /// This many bytes were written.
     pub(super) fn len(&self) -> u64 {
         self.len
     }

@@ -10,9 +10,8 @@ use crate::storage::unflushed::{Frozen, FrozenList};
 use crate::storage::{Error, ErrorKind, Feed, Mark, Memtable, Op, Result, memtable};
 
 impl Store {
-    /// Gives the engine some of what waits, as one batch, if anything of the memtables up to number
-    /// `wanted` is among it; returns how many bytes fewer wait, 0 if it was not. For the one thread
-    /// that stores.
+    /// Flushes the oldest memtables up to number `wanted` as one bounded batch. Returns their size
+    /// in bytes; 0 if there were none.
     ///
     /// # Errors
     ///
@@ -58,7 +57,7 @@ impl Store {
         Ok(bytes)
     }
 
-    /// Tells the cache what the engine has got; the generation that begins with it.
+    /// Updates the cache with a flushed batch and returns the new generation.
     fn renew_cache(&self, batch: &[Op<'_>]) -> u64 {
         let Some(cache) = &self.cache else { return 0 };
         let generation = cache.begin();
@@ -72,7 +71,7 @@ impl Store {
         generation
     }
 
-    /// Forgets what was stored, but for what readers look at.
+    /// Frees the flushed memtables that no reader holds.
     fn retire(&self, memtables: Vec<Arc<Frozen>>) {
         let mut stored = self.stored.lock().expect("no panic while held");
         stored.extend(memtables);
@@ -101,7 +100,7 @@ impl Store {
         })
     }
 
-    /// Gives the engine all that has been applied until now. For the one thread that stores.
+    /// Flushes everything applied so far.
     ///
     /// # Errors
     ///
@@ -112,10 +111,9 @@ impl Store {
         Ok(())
     }
 
-    /// Gives the engine changes that no reader of the newest state sees or ever will, with the mark
-    /// that the engine has: what the cache knows of them is what earlier readers may see. Says whether
-    /// it has them: it gets none while there is a long reader for whom nothing more is kept. For the
-    /// one thread that stores.
+    /// Writes changes that no reader of the newest state can see, keeping the engine's mark and
+    /// bypassing the cache. Returns `false`, without writing, while a long reader's before-images
+    /// are at their limit.
     ///
     /// # Errors
     ///
@@ -135,8 +133,7 @@ impl Store {
         Ok(true)
     }
 
-    /// Applies changes and stores them, for whoever is alone with the store; see
-    /// [`Engine::write`].
+    /// Applies and flushes a memtable, for a caller with exclusive use of the store.
     ///
     /// # Errors
     ///
@@ -146,8 +143,7 @@ impl Store {
         self.store_all()
     }
 
-    /// Makes all that has been applied until now durable, and returns the durable mark; see
-    /// [`Engine::sync`]. For the one thread that stores.
+    /// Flushes everything, syncs the engine and returns the durable mark.
     ///
     /// # Errors
     ///
@@ -157,8 +153,7 @@ impl Store {
         self.sync_stored()
     }
 
-    /// Makes durable what the engine has got, and returns the durable mark. For the one thread that
-    /// stores.
+    /// Syncs the engine without flushing, and returns the durable mark.
     ///
     /// # Errors
     ///
@@ -170,8 +165,7 @@ impl Store {
         durable
     }
 
-    /// Replaces the whole contents, and forgets what waits; see [`Engine::replace`]. For the one
-    /// thread that stores, while nothing is applied.
+    /// Replaces the engine's contents and drops all memtables. Nothing may be applied meanwhile.
     ///
     /// # Errors
     ///
@@ -197,7 +191,7 @@ impl Store {
         let mut state = self.shared.lock();
         let mut before = FrozenList::default();
         if replaced.is_ok() {
-            // Not before: until then whoever reads would go back to what the engine had.
+            // Clearing them earlier would show readers an older state.
             before = state.waiting.clear();
             state.generation = generation;
             state.stored_changes = state.changes;
@@ -212,7 +206,7 @@ impl Store {
     }
 }
 
-/// What an engine says of a batch that is within its limits.
+/// The error for a batch that the engine rejected although it is within its limits.
 fn refused(batch: &[Op<'_>], error: &Error) -> Error {
     let bytes = |op: &Op<'_>| match op {
         Op::Put(a, b) | Op::DeleteRange(a, b) => a.len() + b.len(),

@@ -1,9 +1,8 @@
-//! One engine under the changes that it does not have yet, and consistent reads of both whether or
-//! not the engine has views.
+//! An engine and its unflushed changes.
 //!
-//! Changes are visible as soon as they are [applied](Store::apply); the engine gets them
-//! [later](Store::store_some), many at once, so nobody waits for it. Two threads change a store:
-//! one applies, one stores. They may be the same.
+//! Changes are visible once [applied](Store::apply) and are [flushed](Store::store_some) later in
+//! large batches, so clients never wait for the engine. One thread applies and one flushes; they
+//! may be the same.
 
 mod flush;
 mod pins;
@@ -24,12 +23,11 @@ use super::{Caps, Engine, KeyCount, Mark, Memtable, Result};
 pub struct Store {
     engine: Arc<dyn Engine>,
     shared: Arc<Shared>,
-    /// What was read lately, where anything is kept of that.
+    /// The read cache, if enabled.
     cache: Option<Arc<Cache>>,
-    /// What may be kept for long reads of an engine without views.
+    /// The memory limit of before-images.
     kept_bytes_max: usize,
-    /// What was stored, and may be looked at by readers: it is let go by who stores, and not by a
-    /// reader, who would take long over it.
+    /// Flushed memtables that readers still hold. The flusher frees them, since that is slow.
     stored: Mutex<Vec<Arc<Frozen>>>,
 }
 
@@ -38,7 +36,7 @@ struct Shared {
     state: Mutex<State>,
     /// Readers of an engine without views have gone.
     changed: Condvar,
-    /// Somebody has read since memtables were joined last.
+    /// There was a read since the last memtable merge.
     read: AtomicBool,
 }
 
@@ -48,15 +46,14 @@ struct State {
     /// How many changes were ever applied, and how many of them the engine has got.
     changes: u64,
     stored_changes: u64,
-    /// Of the newest state, applied or stored; none until it is known.
+    /// The mark of the newest state; `None` until first needed.
     mark: Option<Arc<Mark>>,
-    /// How many keys the newest state has, over an engine without views; none while it is what the
-    /// engine has.
+    /// The newest key count, for an engine without views; `None` while it equals the engine's.
     counted: Option<Arc<(KeyCount, i64)>>,
-    /// The cache's, once it knows of all that the engine was given.
+    /// The cache generation that includes every completed flush.
     generation: u64,
-    /// The readers of an engine without views, by the number of the newest memtable that they know.
-    /// What they do not know must not get into the engine under them unseen.
+    /// Readers of an engine without views, by the newest memtable they hold. Later memtables may be
+    /// flushed only with before-images.
     readers: BTreeMap<u64, Readers>,
     /// The engine's contents are being replaced: an engine without views has no readers meanwhile.
     replacing: bool,
@@ -84,8 +81,7 @@ impl Store {
         }
     }
 
-    /// Keeps values that are read, in so many bytes of memory at most; 0 keeps none. Nor is
-    /// anything kept of an engine that is not durable: it has all in memory itself.
+    /// Enables a read cache of at most `bytes_max`; 0 disables it. A volatile engine gets none.
     #[must_use]
     pub fn with_cache(mut self, bytes_max: usize) -> Self {
         if self.engine.caps().contains(Caps::DURABLE) {
@@ -94,7 +90,7 @@ impl Store {
         self
     }
 
-    /// What the cache of values has done.
+    /// The read cache's statistics.
     pub fn cache_counts(&self) -> CacheCounts {
         let cache = self.cache.as_ref();
         cache.map_or(CacheCounts::default(), |cache| cache.counts())
@@ -110,22 +106,22 @@ impl Store {
         &self.engine
     }
 
-    /// Whether a [`ReadView`] holds back what is stored, while it is short.
+    /// Whether a short [`ReadView`] blocks flushes.
     pub fn views_block_stores(&self) -> bool {
         !self.engine.caps().contains(Caps::VIEW)
     }
 
-    /// What is kept for long reads of an engine without views takes this much, about.
+    /// The approximate memory used by before-images.
     pub fn kept_bytes(&self) -> usize {
         self.shared.lock().kept_bytes()
     }
 
-    /// How much waits for the engine.
+    /// The size of the unflushed changes.
     pub fn waiting(&self) -> Amount {
         self.shared.lock().waiting.amount()
     }
 
-    /// So many bytes of it the engine is getting now.
+    /// The size of the running flush, in bytes.
     pub fn being_stored(&self) -> usize {
         self.shared.lock().waiting.taken_bytes()
     }
@@ -135,7 +131,7 @@ impl Store {
         self.shared.lock().changes
     }
 
-    /// How many of these changes the engine has got.
+    /// How many of those changes have been flushed.
     pub fn stored_changes(&self) -> u64 {
         self.shared.lock().stored_changes
     }
@@ -160,8 +156,8 @@ impl Store {
         }
     }
 
-    /// Makes changes visible, and the mark of the state behind them; the engine gets them later.
-    /// Returns how many bytes more wait for it. For the one thread that applies.
+    /// Makes a memtable and its mark visible, and returns its size in bytes. Only the apply thread
+    /// may call this.
     ///
     /// # Errors
     ///
@@ -178,8 +174,8 @@ impl Store {
         Ok(state.waiting.push(frozen))
     }
 
-    /// Without views nobody can tell later which of the memtables the engine had, so that their keys are
-    /// counted as they are applied.
+    /// Without views a reader cannot tell which memtables are flushed, so keys are counted at apply
+    /// time.
     fn count_after(&self, layer: &Memtable) -> Result<Option<Arc<(KeyCount, i64)>>> {
         if !self.views_block_stores() {
             return Ok(None);
@@ -197,8 +193,8 @@ impl Store {
         Ok(Some(Arc::new((tally.clone(), before + added))))
     }
 
-    /// Makes one memtable of many small ones, so that reads look through few. For the one thread that
-    /// applies, when nobody waits for it.
+    /// Merges small memtables, so that reads search few. The apply thread calls this after
+    /// replying.
     pub fn tidy(&self) {
         let read = self.shared.read.swap(false, Ordering::Relaxed);
         loop {

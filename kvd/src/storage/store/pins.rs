@@ -10,11 +10,11 @@ use crate::storage::{Engine, Error, ErrorKind, Result};
 /// Readers that know the same memtables.
 #[derive(Default)]
 pub(super) struct Readers {
-    /// Those that are waited for: they will have gone soon.
+    /// Short reads, which a flush waits for.
     pub(super) short: usize,
-    /// Those for which is kept what the engine had.
+    /// Long reads, which get before-images.
     pub(super) long: usize,
-    /// The same, but they may fail.
+    /// Long reads that fail when their before-images exceed the limit.
     pub(super) optional: usize,
     pub(super) before: Arc<BeforeImages>,
 }
@@ -38,7 +38,7 @@ pub(super) enum Kind {
 }
 
 impl State {
-    /// The number of the newest memtable that the engine may get, for all that readers know.
+    /// The newest memtable that the readers allow to be flushed.
     pub(super) fn known(&self) -> u64 {
         let mut waited_for = self.readers.iter().filter(|(_, readers)| {
             readers.short > 0 || readers.long > 0 && readers.before.is_full()
@@ -46,7 +46,7 @@ impl State {
         waited_for.next().map_or(u64::MAX, |(number, _)| *number)
     }
 
-    /// Those that do not know memtable `number` and for whom is kept what the engine had.
+    /// The before-images to extend when memtable `number` is flushed.
     pub(super) fn kept_for(&self, number: u64) -> Vec<Arc<BeforeImages>> {
         let readers = self.readers.range(..number);
         let kept = readers.filter(|(_, readers)| {
@@ -60,8 +60,7 @@ impl State {
         kept.sum()
     }
 
-    /// Those for whom nothing more should be kept, since too much is, and whether some of them
-    /// need what there is.
+    /// If before-images exceed the limit: the largest set, and whether a reader still needs it.
     pub(super) fn over_budget(&self, bytes_max: usize) -> Option<(Arc<BeforeImages>, bool)> {
         let kept = || {
             self.readers
@@ -95,7 +94,7 @@ impl Pin {
         }
     }
 
-    /// Nobody waits for this reader any more, if anybody did.
+    /// Stops blocking flushes, and relies on before-images from now on.
     pub(super) fn become_long(&self) {
         if self.optional || self.long.load(Ordering::Relaxed) {
             return;
@@ -119,7 +118,7 @@ impl Pin {
             let mib = KEPT_BYTES_MAX >> 20;
             return Err(Error::new(
                 ErrorKind::Other,
-                format!("more than {mib} MiB were changed while it was read: begin anew"),
+                format!("more than {mib} MiB changed during the read: try again"),
             ));
         }
         Ok(turn)
@@ -138,7 +137,7 @@ impl Drop for Pin {
         }
         self.shared.changed.notify_all();
         drop(state);
-        // Much may be kept for it: not under the lock.
+        // Freeing before-images is slow, so it happens outside the lock.
         drop(gone);
     }
 }

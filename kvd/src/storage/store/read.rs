@@ -13,9 +13,8 @@ use crate::storage::{Engine, EngineView, Flow, KeyCount, Mark, Range, Read, Resu
 impl Store {
     /// A consistent read of the newest state.
     ///
-    /// With an engine without views it holds back what is stored later, until it has read more
-    /// than a little: then what the engine had is kept for it. So never wait for anything to be
-    /// stored while it lives.
+    /// On an engine without views it blocks flushes until it has read enough to get before-images.
+    /// Never wait for a flush while holding it.
     ///
     /// # Errors
     ///
@@ -25,8 +24,7 @@ impl Store {
         if self.views_block_stores() {
             return self.read_pinned(Kind::Short);
         }
-        // First the memtables, then the engine: it may have some of them by then, and none beyond them
-        // unless it has them all.
+        // Memtables first, then the view: the view holds a prefix of them, or is newer than all.
         let (memtables, newest, generation) = {
             let mut state = self.shared.lock();
             let newest = self.newest_mark(&mut state)?;
@@ -38,7 +36,7 @@ impl Store {
             .take_while(|frozen| frozen.is_in(view.mark()));
         let stored = stored.count();
         if stored == memtables.len() && *view.mark() != *newest {
-            // It has got more since, which neither the memtables nor the cache of their time know of.
+            // The view is newer than these memtables and their cache generation.
             return Ok(ReadView {
                 stored: 0,
                 memtables: FrozenList::default(),
@@ -58,8 +56,8 @@ impl Store {
         Some((self.cache.clone()?, generation))
     }
 
-    /// The same for what takes its time and may be begun anew, as a snapshot: nothing waits for it
-    /// at all. It fails where more than [`KEPT_BYTES_MAX`] would have to be kept for it.
+    /// A view for long, retryable work such as a snapshot. It never blocks flushes, and fails if
+    /// its before-images exceed [`KEPT_BYTES_MAX`](crate::storage::KEPT_BYTES_MAX).
     ///
     /// # Errors
     ///
@@ -150,7 +148,7 @@ impl Read for Latest<'_> {
 pub struct ReadView {
     source: Source,
     memtables: FrozenList,
-    /// So many of the oldest memtables are in the source.
+    /// The number of memtables that the source already includes.
     stored: usize,
     /// The cache, and the generation to which the memtables belong.
     cache: Option<(Arc<Cache>, u64)>,
@@ -185,7 +183,7 @@ impl ReadView {
         let Some((cache, generation)) = &self.cache else {
             return self.over(base).get(key, out);
         };
-        // All memtables: what the source has got of them by now, the cache of its generation has not.
+        // All memtables, because this cache generation predates their flush.
         Stack::new(&cache.over(*generation, base), &self.memtables).get(key, out)
     }
 }
@@ -228,7 +226,7 @@ impl Read for ReadView {
                 return Ok(());
             };
             if !range.reverse {
-                // The first key behind it.
+                // The first key after it.
                 last.push(0);
             }
             edge = Some(last);

@@ -25,7 +25,7 @@ fn without_views() -> MemoryEngine {
     MemoryEngine::with_caps(Caps::DURABLE)
 }
 
-/// Changes of every kind, some in front of a scan and some behind it.
+/// Changes of every kind, some in front of a scan and some after it.
 fn change_much(store: &Store, index: u64) {
     let (changed, removed, new) = (
         key_of(index * 7 % ENTRIES),

@@ -1,7 +1,7 @@
-//! `kvd plugin check`: whether an engine keeps the contract, as a library that was built.
+//! `kvd plugin check`: runs the conformance suite and the crash tests on a built library.
 //!
-//! Each clause is tried in a process of its own, with a limit of time: an engine that blocks,
-//! aborts or crashes fails that clause, and the others are tried all the same.
+//! Each clause runs in its own process with a time limit, so an engine that hangs or crashes fails
+//! only that clause.
 
 #![expect(
     clippy::disallowed_methods,
@@ -31,7 +31,7 @@ use crate::output::{self, say};
 /// How often a process is looked at.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// So many rounds find what was planted, see the guide.
+/// The number of rounds that reliably finds injected recovery bugs.
 const ROUNDS_ENOUGH: u32 = 100;
 
 /// The signal of `kill -9`.
@@ -146,7 +146,7 @@ fn begin(name: &str) {
     }
 }
 
-/// What the verdict rests upon.
+/// The evidence for the verdict.
 fn as_far_as(crashed: &[String], rounds: u32) -> String {
     let few = match rounds {
         0..ROUNDS_ENOUGH => format!(": few, --crash {ROUNDS_ENOUGH} shows more"),
