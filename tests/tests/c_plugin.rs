@@ -15,7 +15,7 @@ use kvd_tests::{Node, alone, built, kvd, refused, repository, shared};
 use serde_json::Value;
 
 /// Compiles a library into the folder of what was built, with every warning an error.
-fn compiled(source: &str, name: &str, more: &[&str]) -> PathBuf {
+pub(crate) fn compiled(source: &str, name: &str, more: &[&str]) -> PathBuf {
     let library = built().join(format!("lib{name}.so"));
     let mut cc = Command::new("cc");
     cc.current_dir(repository())
