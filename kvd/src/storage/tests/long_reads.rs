@@ -245,7 +245,7 @@ fn what_is_kept_is_bounded() {
     overwrite_all();
     for view in [&idle, &reading] {
         let error = view.get(b"k", &mut |_| {}).unwrap_err();
-        assert!(error.to_string().contains("begin anew"), "{error}");
+        assert!(error.to_string().contains("try again"), "{error}");
         assert!(view.scan(ALL, &mut |_, _| Flow::Continue).is_err());
     }
     assert_eq!(store.kept_bytes(), 0);
