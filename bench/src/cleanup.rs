@@ -1,5 +1,4 @@
-//! What must not outlive the run: processes and directories. They go when their owner is dropped,
-//! and all at once when a signal ends the run.
+//! Removes the run's processes and directories, on drop or when a signal ends the run.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -75,7 +74,7 @@ pub(crate) fn on_signals() -> Result<()> {
                 // What cannot be removed is nothing that can be helped now.
                 let _ = std::fs::remove_dir_all(directory);
             }
-            eprintln!("\nended by a signal; all servers are ended, all data is removed");
+            eprintln!("\ninterrupted; the servers are stopped and their data is removed");
             std::process::exit(INTERRUPTED);
         })?;
     Ok(())
@@ -199,7 +198,7 @@ pub(crate) fn run(command: &mut Command, dir: &Path, patience: Duration) -> Resu
     };
     if !status.success() {
         let said = String::from_utf8_lossy(&output.stderr);
-        bail!("{name} ended with {status}: {}", said.trim());
+        bail!("{name} exited with {status}: {}", said.trim());
     }
     Ok(output)
 }

@@ -1,4 +1,4 @@
-//! Our own closed loop of clients, on one thread: for etcd, and where each latency counts.
+//! A single-threaded closed-loop load generator, for etcd and for tail latencies.
 
 use std::cell::RefCell;
 use std::future::Future;
@@ -11,9 +11,9 @@ use tokio::net::TcpStream;
 use tokio::task::LocalSet;
 
 use crate::histogram::Histogram;
-use crate::moments::Moments;
 use crate::resp;
 use crate::sample::Load;
+use crate::stalls::Moments;
 
 /// No single answer may take longer: a server that hangs ends the run.
 const PATIENCE: Duration = Duration::from_secs(120);

@@ -1,4 +1,4 @@
-//! How much of what its engine can write kvd writes.
+//! kvd's write throughput as a fraction of its bare engine's.
 
 use std::process::Command;
 use std::time::Duration;
@@ -6,11 +6,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result};
 
 use crate::cleanup;
-use crate::host::Host;
 use crate::outcome::Outcome;
 use crate::rows::Row;
 use crate::run::Sizes;
 use crate::sample::Sample;
+use crate::steal::Host;
 use crate::systems::{Kind, Setup, System};
 use crate::table::grouped;
 use crate::work::Work;

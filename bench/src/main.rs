@@ -1,15 +1,13 @@
-//! Measures kvd beside redis-server and etcd on this machine, and prints the ratios.
+//! Benchmarks kvd against redis-server and etcd on this machine, and prints the ratios.
 //!
-//! `docs/benchmarks.md` has the rows, what is wanted of each, and the last run.
+//! `docs/benchmarks.md` has the method, the targets and the current result.
 
 mod cleanup;
 mod closed_loop;
 mod engine_share;
 mod histogram;
-mod host;
 mod many_keys;
 mod memory;
-mod moments;
 mod outcome;
 mod plot;
 mod programs;
@@ -19,6 +17,8 @@ mod resp;
 mod rows;
 mod run;
 mod sample;
+mod stalls;
+mod steal;
 mod systems;
 mod table;
 mod tail;
@@ -39,43 +39,43 @@ use self::rows::{ROWS, Row};
 use self::run::{Run, Sizes};
 use self::systems::Setup;
 
-/// Measures kvd beside redis-server and etcd on this machine, and prints the ratios
+/// Benchmarks kvd against redis-server and etcd on this machine, and prints the ratios
 #[derive(Debug, Parser)]
 struct Args {
     /// Rows and sets of rows: table, more, tails (half an hour), scale, all
     #[arg(long, value_delimiter = ',', default_values = ["table", "more"])]
     rows: Vec<String>,
-    /// Print the names of all rows and end
+    /// Print the names of all rows and exit
     #[arg(long)]
     list: bool,
-    /// How often each figure is measured, in turns with what it is compared with
+    /// Rounds per row, alternating between kvd and the baseline
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Seconds of a measurement
+    /// Duration of a measurement, in seconds
     #[arg(long, default_value_t = 3.0, value_parser = seconds)]
     seconds: f64,
-    /// Seconds of the measurements that last a minute
+    /// Duration of a sustained-write measurement, in seconds
     #[arg(long, default_value_t = 60.0, value_parser = seconds)]
     long: f64,
-    /// Seconds of the measurement that lasts ten minutes
+    /// Duration of a tail-latency measurement, in seconds
     #[arg(long, default_value_t = 600.0, value_parser = seconds)]
     tail: f64,
-    /// Keys of the rows with ten million
+    /// Number of keys in the tail and scale rows
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..=1 << 32))]
     keys: u64,
-    /// One round of fractions of a second over few keys: whether all works, not how fast it is
+    /// Smoke test: one short round with few keys
     #[arg(long)]
     quick: bool,
-    /// Where data goes, on the disk that shall be measured [default: beside the build]
+    /// Data directory, on the disk to measure [default: in the target folder]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// A folder with kvd and its plugins, instead of building them
     #[arg(long, value_name = "DIR")]
     built: Option<PathBuf>,
-    /// Write what was found as JSON
+    /// Write the results as JSON
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Show an earlier run's JSON too, where this one has no such row
+    /// Add the rows of an earlier run's JSON that this run lacks
     #[arg(long, value_name = "FILE")]
     merge: Option<PathBuf>,
     /// Measure throughput against latency, and draw it as SVG
@@ -222,7 +222,7 @@ fn can_be_measured(row: &Row, built: &std::path::Path) -> bool {
     let engine = row.method.engine();
     let can = programs::has_engine(built, engine);
     if !can {
-        eprintln!("{} is left out: there is no plugin for {engine}", row.id);
+        eprintln!("{} is skipped: there is no plugin for {engine}", row.id);
     }
     can
 }

@@ -1,4 +1,4 @@
-//! What many keys cost, against few: filling, rates, memory, disk, restarts.
+//! A large data set against a small one: load time, throughput, memory, disk use and restart time.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -60,7 +60,7 @@ pub(crate) fn measure(row: &Row, setup: &Setup, sizes: &Sizes) -> Result<Outcome
     for (n, work) in WORKS.iter().enumerate() {
         let [few, many] = [&few, &many].map(|rates| median(&rates[n]));
         notes.push(format!(
-            "{work}: {}/s, with few {}/s",
+            "{work}: {}/s, with few keys {}/s",
             grouped(many),
             grouped(few)
         ));
@@ -80,7 +80,7 @@ pub(crate) fn measure(row: &Row, setup: &Setup, sizes: &Sizes) -> Result<Outcome
     })?;
     let stopped = began.elapsed().as_secs_f64();
     notes.push(format!(
-        "all three stopped in order in {stopped:.2} s, {}",
+        "all three shut down in {stopped:.2} s, {}",
         restart(&mut kvd)?
     ));
     for node in kvd.nodes() {
@@ -124,7 +124,7 @@ fn restart(kvd: &mut Kvd) -> Result<String> {
     let answered = began.elapsed().as_secs_f64();
     kvd.drain()?;
     Ok(format!(
-        "started again: the first answer after {answered:.2} s, all level after {:.2} s",
+        "restarted: first reply after {answered:.2} s, all caught up after {:.2} s",
         began.elapsed().as_secs_f64()
     ))
 }

@@ -1,4 +1,4 @@
-//! Resident memory over many keys, beside redis's.
+//! Resident memory with many keys, compared with Redis.
 
 use anyhow::Result;
 
@@ -49,7 +49,7 @@ pub(crate) fn measure(row: &Row, setup: &Setup, sizes: &Sizes) -> Result<Outcome
     let figures = ours.iter().zip(&theirs).map(ratio).collect();
     let sides = vec![
         (
-            format!("kvd, redb, {CACHE}: GET c=50 P=16 behind it"),
+            format!("kvd, redb, {CACHE}: GET c=50 P=16 after loading"),
             Sample::median_of(&ours),
         ),
         (

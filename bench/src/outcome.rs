@@ -1,4 +1,4 @@
-//! What a run has found, as it is written to a file and shown.
+//! The results of a run, as saved to JSON.
 
 use serde::{Deserialize, Serialize};
 

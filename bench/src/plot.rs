@@ -1,4 +1,4 @@
-//! Throughput against latency, as a drawing in SVG. Both axes are logarithmic.
+//! An SVG plot of throughput against latency. Both axes are logarithmic.
 
 use std::fmt::Write as _;
 
@@ -60,7 +60,7 @@ pub(crate) fn svg(curves: &[Curve]) -> String {
     let y = |ms: f64| HEIGHT - BOTTOM - up.at(ms);
     let mut out = String::new();
     let mut add = |text: String| {
-        writeln!(out, "{text}").expect("a string takes everything");
+        writeln!(out, "{text}").expect("writing to a string cannot fail");
     };
     add(format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" \

@@ -1,4 +1,4 @@
-//! The programs that are measured: kvd is built, its peers are installed where they are missing.
+//! Builds kvd, and installs redis-server and etcd if they are missing.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -89,7 +89,7 @@ pub(crate) fn install(etcd: bool) -> Result<()> {
             .stdout(Stdio::null())
             .status()
             .with_context(|| format!("install {}: there is no apt-get here", missing.join(", ")))?;
-        ensure!(status.success(), "apt-get {} ended with {status}", args[0]);
+        ensure!(status.success(), "apt-get {} exited with {status}", args[0]);
     }
     Ok(())
 }

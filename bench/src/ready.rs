@@ -1,4 +1,4 @@
-//! How soon a node that was killed while it wrote answers again.
+//! Restart time of a node that was killed under write load.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -60,7 +60,7 @@ pub(crate) fn measure(row: &Row, setup: &Setup, sizes: &Sizes) -> Result<Outcome
         .fold(0.0_f64, |longest, took| longest.max(*took));
     let note = format!(
         "redb, {} keys of {VALUE_BYTES} bytes, the longest {longest:.3} s; entries of up to 1000 \
-         commands that the engine had not on disk shortly before: {behind:?}",
+         commands not yet durable in the engine before the kill: {behind:?}",
         setup.keys
     );
     Ok(Outcome::new(row, figures, Vec::new()).with_note(note))

@@ -1,4 +1,4 @@
-//! redis-benchmark: the load on what speaks RESP.
+//! Runs redis-benchmark as the load generator for RESP servers.
 
 use std::path::Path;
 use std::process::Command;
@@ -46,7 +46,7 @@ pub(crate) fn warm_up(target: &Target<'_>, work: &Work, time: Duration) -> Resul
 ///
 /// # Errors
 ///
-/// redis-benchmark fails: it ends at the first error that a server answers.
+/// redis-benchmark fails: it crashes at the first error that a server answers.
 pub(crate) fn load(
     target: &Target<'_>,
     work: &Work,

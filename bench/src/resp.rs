@@ -1,4 +1,4 @@
-//! As much of RESP2 as it takes to ask a server something and to fill it.
+//! A minimal RESP2 client, for queries and for loading data.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 
-/// How long an answer may take: JOIN waits until the new member is level.
+/// How long an answer may take: JOIN waits until the new member is caught up.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// Keys that are set between two looks at the replies.
@@ -85,14 +85,14 @@ impl Client {
             "$" => {
                 let bytes: usize = text.parse()?;
                 if bytes > BULK_BYTES_MAX {
-                    bail!("an answer of {bytes} bytes");
+                    bail!("a reply of {bytes} bytes");
                 }
                 let mut bulk = vec![0; bytes + 2];
                 self.stream.read_exact(&mut bulk)?;
                 bulk.truncate(bytes);
                 Ok(Some(String::from_utf8(bulk)?))
             }
-            _ => bail!("an answer of another kind: {line}"),
+            _ => bail!("unexpected reply type: {line}"),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What is measured, against what, and what is wanted of it.
+//! The benchmark rows: workload, baseline and target.
 
 use serde::{Deserialize, Serialize};
 
@@ -113,7 +113,7 @@ pub(crate) enum Method {
         /// A minute each, until everything is in the engine, on disk.
         long: bool,
     },
-    /// kvd's rate of writes, over a minute and drained, as a share of what its engine does alone.
+    /// kvd's rate of writes, over sustained, as a share of what its engine does alone.
     EngineShare(&'static str),
     /// The longest writes in ten minutes over many keys, which an engine has.
     Tail(&'static str),
@@ -273,7 +273,7 @@ pub(crate) const ROWS: &[Row] = &[
     ),
     table(
         "set-p16",
-        "SET, 1 node, c=50 P=16, a minute and drained",
+        "SET, 1 node, c=50 P=16, sustained",
         "redis, always",
         Goal::at_least(0.25, 0.6),
         long(KVD1, Work::set(50, 16), REDIS, Work::set(50, 16)),
@@ -334,7 +334,7 @@ pub(crate) const ROWS: &[Row] = &[
     ),
     table(
         "set3-p16",
-        "SET, 3 nodes, c=50 P=16, a minute and drained",
+        "SET, 3 nodes, c=50 P=16, sustained",
         "etcd, 3 nodes, put, best c",
         Goal::at_least(5.0, 15.0),
         long(KVD3, Work::set(50, 16), ETCD3, Work::set(0, 1)),
@@ -410,7 +410,7 @@ pub(crate) const ROWS: &[Row] = &[
     ),
     table(
         "ready",
-        "seconds to the first answer after `kill -9`, 1 million keys",
+        "seconds to the first reply after `kill -9`, 1 million keys",
         "-",
         Goal::at_most(1.0, 0.3),
         Method::Ready,
@@ -427,7 +427,7 @@ pub(crate) const ROWS: &[Row] = &[
     more(
         "set-nolog",
         "SET, 1 node, c=50",
-        "redis without a log",
+        "redis without AOF",
         KVD1,
         50,
         1,

@@ -1,13 +1,13 @@
-//! Measures rows: those that share systems follow each other, and rounds take turns.
+//! Runs the rows. Rows that share servers are grouped, and the systems alternate in each round.
 
 use std::time::Duration;
 
 use anyhow::Result;
 
-use crate::host::Host;
 use crate::outcome::{Curve, Outcome};
 use crate::rows::{Method, Row, Side};
 use crate::sample::Sample;
+use crate::steal::Host;
 use crate::systems::{Kind, Setup, System};
 use crate::table::grouped;
 use crate::work::Work;

@@ -1,4 +1,4 @@
-//! One measured stretch of work on one system, and what it cost the servers.
+//! One measurement of one system, with the servers' resource use.
 
 use serde::{Deserialize, Serialize};
 

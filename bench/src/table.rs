@@ -30,7 +30,11 @@ pub(crate) fn text(report: &Report) -> String {
         .any(|outcome| !outcome.sides.is_empty())
     {
         line(String::new());
-        line("Medians of the rounds; latencies in ms, processor time of all servers in us and bytes to the disk for one command, resident memory of all servers in MiB:".to_owned());
+        line(
+            "Medians of the rounds; latencies in ms, CPU time of all servers in us and \
+             bytes written per command, resident memory of all servers in MiB:"
+                .to_owned(),
+        );
         line(String::new());
         line("| row | system | /s | p50 | p99 | max | us | bytes | MiB | commands/entry | entries/sync |".to_owned());
         line("| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |".to_owned());
@@ -100,7 +104,7 @@ pub(crate) fn judged(outcome: &Outcome) -> String {
         goal(|goal| goal.floor),
         goal(|goal| goal.stretch)
     )
-    .expect("a string takes everything");
+    .expect("writing to a string cannot fail");
     text
 }
 

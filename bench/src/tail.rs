@@ -1,4 +1,4 @@
-//! The longest writes of many minutes, beside the longest syncs of a file.
+//! Tail latency of writes over several minutes, compared with the disk's own sync latency.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -12,11 +12,11 @@ use anyhow::{Context as _, Result};
 
 use crate::closed_loop::{self, LONG, RespSetter, Seen};
 use crate::histogram::Histogram;
-use crate::moments::Moments;
 use crate::outcome::Outcome;
 use crate::rows::Row;
 use crate::run::Sizes;
 use crate::sample::Sample;
+use crate::stalls::Moments;
 use crate::systems::{Kvd, Setup};
 use crate::usage::{self, Usage};
 
@@ -91,9 +91,9 @@ pub(crate) fn measure(
     kvd.drain()?;
     idle(&setup.dir, idle_time, &mut alone)?;
     let measured = format!(
-        "{} keys, {:.0} s, {} SETs: {}; a file of its own on the same disk, 4 KiB more and \
-         fdatasync every {} ms: {}; the disk before and after, with nothing else to do, {} times \
-         4 KiB over what was there, and fdatasync: {}",
+        "{} keys, {:.0} s, {} SETs: {}; a probe file on the same disk, 4 KiB append and \
+             fdatasync every {} ms: {}; the idle disk before and after, \
+             {} overwrites of 4 KiB with fdatasync: {}",
         sizes.many,
         seen.seconds,
         seen.latencies.count(),
@@ -104,10 +104,10 @@ pub(crate) fn measure(
         shares(&alone.latencies)
     );
     let moments = format!(
-        "SETs took {} ms or longer in {} moments, during {} of which a sync of that file took {} ms \
-         or longer; one SET in ten thousand is {} such moments of all clients; with nothing else to \
-         do, syncs of {0} ms or longer came in {} moments of {:.0} s, and as many clients that wait \
-         for nothing but such a sync would have a p99.99 of {:.2} ms",
+        "SETs took {} ms or longer in {} stalls, {} of them during a probe sync of {} ms or \
+             longer; p99.99 allows {} stalls of all clients; the idle disk stalled for {0} ms or \
+             longer {} times in {:.0} s, and as many clients waiting only for its syncs \
+             would have a p99.99 of {:.2} ms",
         LONG.as_millis(),
         seen.long.count(),
         seen.long.shared_with(&syncs.long),

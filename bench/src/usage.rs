@@ -1,4 +1,4 @@
-//! What processes have used, from Linux's `/proc`; see proc(5).
+//! CPU, memory and disk use of processes, from Linux's `/proc`; see proc(5).
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
@@ -22,7 +22,7 @@ impl Usage {
     /// It does not run, or its files are not readable.
     pub(crate) fn of(process: u32) -> Result<Self> {
         Self::parse(&read(process, "stat")?, &read(process, "io")?)
-            .with_context(|| format!("/proc/{process} has another form"))
+            .with_context(|| format!("/proc/{process} has an unexpected format"))
     }
 
     fn parse(stat: &str, io: &str) -> Option<Self> {

@@ -1,4 +1,4 @@
-//! What the clients of a measurement do.
+//! Workload definitions.
 
 use std::fmt;
 

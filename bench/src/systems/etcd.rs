@@ -1,4 +1,4 @@
-//! etcd, which is asked over gRPC.
+//! etcd and its gRPC client.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ const CONNECTIONS: usize = 10;
 /// Clients that are tried where it shall have as many as suit it best.
 const CLIENTS_TRIED: [u32; 4] = [50, 100, 200, 500];
 
-/// How long an orderly stop may take.
+/// How long an clean shutdown may take.
 const STOP_TIME: Duration = Duration::from_secs(30);
 
 /// Clients that fill it.

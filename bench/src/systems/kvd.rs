@@ -15,7 +15,7 @@ use crate::resp::Client;
 use crate::sample::LogCounters;
 use crate::usage::field;
 
-/// How long an orderly stop may take.
+/// How long an clean shutdown may take.
 const STOP_TIME: Duration = Duration::from_secs(30);
 
 /// Between two looks at a node that works.
@@ -41,7 +41,7 @@ impl Kvd {
     ///
     /// # Errors
     ///
-    /// One does not answer, or is not taken in.
+    /// One does not answer, or is not added.
     pub(crate) fn start(setup: &Setup, nodes: u8, engine: &str, flags: &[&str]) -> Result<Self> {
         let nodes = (0..nodes)
             .map(|n| Node::new(setup, format!("node{n}"), engine, flags))
@@ -55,7 +55,7 @@ impl Kvd {
         for node in others {
             let addr = format!("127.0.0.1:{}", node.raft_port);
             // The first may not lead yet.
-            until("a node is taken in", LOOK, || {
+            until("a node has joined", LOOK, || {
                 first.client()?.call(&["JOIN", &node.name, &addr])
             })?;
         }
@@ -111,7 +111,7 @@ impl Kvd {
         self.drain()
     }
 
-    /// Waits until what was acknowledged is carried out on all nodes, and on disk in engines that
+    /// Waits until what was acknowledged is executed on all nodes, and on disk in engines that
     /// can be.
     ///
     /// # Errors
@@ -120,7 +120,7 @@ impl Kvd {
     pub(crate) fn drain(&self) -> Result<()> {
         let last = self.leader()?.info()?.number("raft_last_log_index")?;
         for node in &self.nodes {
-            until("a node has stored everything", LOOK, || {
+            until("a node has flushed all writes", LOOK, || {
                 let info = node.info()?;
                 let durable = match info.text("backend_capabilities") {
                     Some(caps) if caps.split(',').any(|cap| cap == "durable") => {
@@ -227,7 +227,7 @@ impl Node {
             None => Ok(()),
             Some(status) => {
                 let log = fs::read_to_string(self.log()).unwrap_or_default();
-                bail!("kvd ended with {status}: {}", log.trim())
+                bail!("kvd exited with {status}: {}", log.trim())
             }
         }
     }
@@ -237,7 +237,7 @@ impl Node {
         self.process = None;
     }
 
-    /// An orderly stop.
+    /// An clean shutdown.
     ///
     /// # Errors
     ///

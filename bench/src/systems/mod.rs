@@ -42,7 +42,7 @@ impl fmt::Display for Kind {
         match self {
             Kind::Kvd(1, engine) => write!(f, "kvd, {engine}"),
             Kind::Kvd(nodes, engine) => write!(f, "kvd, {engine}, {nodes} nodes"),
-            Kind::Redis(NO_LOG) => write!(f, "redis without a log"),
+            Kind::Redis(NO_LOG) => write!(f, "redis without AOF"),
             Kind::Redis(fsync) => write!(f, "redis, {fsync}"),
             Kind::Etcd(1) => write!(f, "etcd"),
             Kind::Etcd(nodes) => write!(f, "etcd, {nodes} nodes"),
@@ -223,7 +223,7 @@ impl System {
     fn drain(&self) -> Result<()> {
         match self {
             System::Kvd(kvd) => kvd.drain(),
-            // Redis's log is its storage, and etcd's log is cut by snapshots of its storage alone.
+            // Redis's log is its storage, and etcd's log is purged by snapshots of its storage alone.
             System::Redis(_) | System::Etcd(_) => Ok(()),
         }
     }
@@ -266,8 +266,8 @@ pub(crate) fn until<T>(
         }
         if Instant::now() > deadline {
             return match last {
-                Err(error) => Err(error.context(format!("waited in vain: {what}"))),
-                Ok(_) => bail!("waited in vain: {what}"),
+                Err(error) => Err(error.context(format!("timed out waiting until {what}"))),
+                Ok(_) => bail!("timed out waiting until {what}"),
             };
         }
         thread::sleep(pause);

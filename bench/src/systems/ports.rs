@@ -1,4 +1,4 @@
-//! Ports that nobody uses.
+//! Finds free ports.
 
 use std::io;
 use std::net::TcpListener;
@@ -9,7 +9,7 @@ use anyhow::{Result, bail};
 /// Below it are the ports of well-known services.
 const FIRST: u16 = 10_000;
 
-/// Behind the last one that outgoing connections are not given, where Linux is as it comes.
+/// After the last one that outgoing connections are not given, where Linux is as it comes.
 const END: u16 = 32_768;
 
 /// A port that nobody uses, and that no outgoing connection will be given.

@@ -46,7 +46,7 @@ impl Redis {
         };
         until("redis answers", Duration::from_millis(5), || {
             if let Some(status) = redis.process.ended()? {
-                bail!("redis-server ended with {status}");
+                bail!("redis-server exited with {status}");
             }
             Client::connect(port)?.call(&["PING"])
         })?;

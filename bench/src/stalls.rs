@@ -1,4 +1,4 @@
-//! When something took long, and whether two things did at the same time.
+//! Stalls: intervals in which an operation was slow, and their overlap.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};

@@ -1,5 +1,4 @@
-//! What the host of a virtual machine keeps back: processor time that others get. A measurement that
-//! it took much of says nothing, and is made again.
+//! CPU steal time on a virtual machine. A measurement with much of it is repeated.
 
 use std::thread;
 use std::time::Duration;
@@ -24,7 +23,7 @@ struct Times {
 impl Times {
     fn now() -> Result<Self> {
         let text = std::fs::read_to_string("/proc/stat").context("/proc/stat")?;
-        Self::parse(&text).context("/proc/stat has another form")
+        Self::parse(&text).context("/proc/stat has an unexpected format")
     }
 
     /// Of Linux's `/proc/stat`; see proc(5).
@@ -96,11 +95,11 @@ impl Host {
             left = left.saturating_sub(1);
             if left == 0 {
                 self.accepted += 1;
-                eprintln!("  the host kept {share:.0} % of the processor time back, and it counts");
+                eprintln!("  {share:.0} % CPU steal time; keeping the measurement");
                 return Ok(found);
             }
             self.repeated += 1;
-            eprintln!("  the host kept {share:.0} % of the processor time back: measured again");
+            eprintln!("  {share:.0} % CPU steal time; repeating the measurement");
             thread::sleep(self.pause);
         }
     }
@@ -113,8 +112,7 @@ impl Host {
             return outcome;
         }
         outcome.with_note(format!(
-            "the host kept more than a tenth of the processor time back: {repeated} measurements \
-             were made again for it, and {accepted} count as they were"
+            "CPU steal time above 10 %: {repeated} measurements repeated, {accepted} kept"
         ))
     }
 }
