@@ -1,4 +1,4 @@
-//! Any bytes as an entry of the log: what is understood is written as the same bytes.
+//! A log entry that decodes must encode to the same bytes.
 
 #![no_main]
 

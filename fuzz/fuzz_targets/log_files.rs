@@ -1,4 +1,4 @@
-//! Any bytes as a file of the log: each is read, torn or damaged at one place, and nothing behind it is believed.
+//! A log file is read up to its first torn or corrupt record, and no further.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any bytes on the Raft port behind a handshake: no panic.
+//! Frames on the Raft port, after the handshake, must not cause a panic.
 
 #![no_main]
 

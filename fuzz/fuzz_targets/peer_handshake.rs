@@ -1,4 +1,4 @@
-//! Any bytes as a peer's part of a handshake: it ends, and nobody is let in without the secret.
+//! The handshake must terminate, and must reject a peer without the secret.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any bytes as a request between nodes, or its answer: what is understood reads the same when it is written.
+//! A peer request or response that decodes must survive a round trip.
 
 #![no_main]
 

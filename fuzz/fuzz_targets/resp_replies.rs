@@ -1,5 +1,4 @@
-//! Any bytes from a server: no panic, the same replies whatever the pieces they come in, and what
-//! was read is written as something that reads the same.
+//! Replies must decode the same however the input is split, and survive a round trip.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any bytes from a client: no panic, and the same requests whatever the pieces they come in.
+//! Requests must parse the same however the input is split.
 
 #![no_main]
 

@@ -1,4 +1,4 @@
-//! Any bytes as a snapshot: what is verified is read to its end.
+//! A snapshot that passes verification must be readable to its end.
 
 #![no_main]
 
