@@ -1,5 +1,5 @@
 /*
- * Tables that no host should call: what is wrong is said when this is compiled, by -DBAD_...
+ * Invalid function tables. Select the defect at compile time with -DBAD_...
  */
 
 #include "kvd_plugin.h"

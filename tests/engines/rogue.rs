@@ -1,7 +1,6 @@
-//! An engine that is right as it stands, durable by writing everything anew in each sync, and
-//! misbehaves as its option says: `panic in write`, `abort in sync`, `block in get`, `lie in
-//! sync`, `delay in sync`, `refuse in write`, `stand still in write`; the last two where a value is
-//! large.
+//! A correct engine that rewrites all its data on each sync, and misbehaves on request: `panic in
+//! write`, `abort in sync`, `block in get`, `lie in sync`, `delay in sync`, and for large values
+//! `refuse in write` and `stand still in write`.
 
 use std::fs;
 use std::io::Write as _;

@@ -1,8 +1,8 @@
-//! Random requests to kvd and to redis-server 7: the replies are the same, to the error's text.
+//! Differential tests: random requests get the same replies from kvd and redis-server 7.
 //!
-//! What differs by design is left out: the 512 MiB that Redis lets SETRANGE create, databases other
-//! than the first, cursors that no server gave, more than a million arguments, inline requests with
-//! a zero byte (Redis waits for their end for ever), and what kvd does not have.
+//! Intended differences are left out: SETRANGE up to 512 MiB, databases other than 0, invented
+//! cursors, more than a million arguments, inline requests with a zero byte (Redis never finishes
+//! reading them), and commands that kvd lacks.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpStream};

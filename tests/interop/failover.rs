@@ -1,5 +1,5 @@
-//! Unmodified clients in a loop of SET and GET, through a handover of leadership, the leader's
-//! `kill -9` and a rolling restart.
+//! Unmodified clients run SET and GET through leadership transfers, a leader crash and a rolling
+//! restart.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Command, Stdio};

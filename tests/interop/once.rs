@@ -1,5 +1,5 @@
-//! Clients that send a command again after its reply was lost: they count twice, and once with a
-//! token.
+//! Clients that retry after a lost reply: INCR counts twice without a ONCE token, and once with
+//! one.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};

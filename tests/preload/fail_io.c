@@ -1,5 +1,5 @@
 /*
- * Fails or delays what a node does with its files, as a disk with a bad place or a slow one does.
+ * Fails or delays a node's file I/O, like a faulty or slow disk.
  *
  *   KVD_FAIL_DIR   the directory whose files are watched
  *   KVD_FAIL_ARMED a file; while it is there, what it names happens: one line with the name of the

@@ -1,11 +1,11 @@
 /*
- * Notes what a loss of power would leave of the files under one directory.
+ * Records which data under one directory would survive a power loss.
  *
  *   KVD_POWER_DIR   the directory that is watched
  *   KVD_POWER_NOTES a file that gets one line for each event:
  *                     S LENGTH USED PATH
  *                                     the file was synced when it had this length, and nothing but
- *                                     zeros behind the first USED bytes
+ *                                     zeros after the first USED bytes
  *                     N PATH          this name was there when its directory was synced
  *   KVD_POWER_LIE   if set, a sync reports success, is not carried out and is not noted
  *

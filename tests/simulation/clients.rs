@@ -1,4 +1,4 @@
-//! Clients: calls on a few keys through any node, with what they were told.
+//! Simulated clients, which call any node and record a history.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! Disks that take time, and lose at a crash what was not synced; and workers that take time.
+//! Simulated disks, which have latency and lose unsynced data in a crash, and simulated workers.
 
 use std::io;
 use std::ops::ControlFlow;
@@ -15,7 +15,7 @@ use kvd::raft::{LogId, Vote};
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-use crate::plant::{Plant, planted};
+use crate::bugs::{Plant, planted};
 
 enum Record {
     Append(LogId, Body),
@@ -66,7 +66,7 @@ impl LogDisk {
                 Record::Vote(vote) => self.durable.save_vote(vote),
                 Record::Commit(committed) => self.durable.save_committed(committed),
             };
-            done.expect("memory takes it");
+            done.expect("a write to memory cannot fail");
         }
     }
 
@@ -82,7 +82,7 @@ impl LogDisk {
             show(id, &body.0);
             ControlFlow::Continue(())
         });
-        read.expect("memory is read");
+        read.expect("a read from memory cannot fail");
     }
 
     /// The power goes: of what was not synced the first records may have reached the disk.
@@ -107,19 +107,21 @@ impl SimJournal {
             let disk = disk.lock().unwrap();
             let state = disk.durable.state();
             if let Some(purged) = state.purged {
-                now.purge(purged).expect("memory takes it");
+                now.purge(purged).expect("a write to memory cannot fail");
             }
             disk.durable
                 .read(0, u64::MAX, &mut |id, body| {
-                    now.append(id, body.clone()).expect("memory takes it");
+                    now.append(id, body.clone())
+                        .expect("a write to memory cannot fail");
                     ControlFlow::Continue(())
                 })
-                .expect("memory is read");
+                .expect("a read from memory cannot fail");
             if let Some(vote) = state.vote {
-                now.save_vote(vote).expect("memory takes it");
+                now.save_vote(vote).expect("a write to memory cannot fail");
             }
             if let Some(committed) = state.committed {
-                now.save_committed(committed).expect("memory takes it");
+                now.save_committed(committed)
+                    .expect("a write to memory cannot fail");
             }
         }
         SimJournal { now, disk, random }
@@ -213,7 +215,7 @@ impl Journal for SimJournal {
     }
 }
 
-/// How long before its time a planted bug reports something: crashes must meet that moment.
+/// How long before its time An injected bug reports something: crashes must meet that moment.
 const EARLY_TIME: Duration = Duration::from_millis(700);
 
 /// How long a sync or another job of a worker takes.

@@ -1,5 +1,4 @@
-//! The engines of the members, what a loss of power leaves of them, and bugs that sit between kvd
-//! and its engine.
+//! Simulated engines: their state after a power loss, and the bugs injected into them.
 
 use std::sync::Arc;
 
@@ -9,7 +8,7 @@ use kvd::storage::{
     Caps, Engine, EngineView, Feed, Flow, Limits, Mark, MemoryEngine, Op, Range, Read, Result,
 };
 
-use crate::plant::{Plant, planted};
+use crate::bugs::{Plant, planted};
 use crate::world::MEMBERS;
 
 /// One member's engine keeps nothing itself, so its snapshots and its log must. All have views: a
@@ -45,15 +44,17 @@ pub(crate) fn crash(engine: &MemoryEngine) {
             kept.push((key.to_vec(), value.to_vec()));
             Flow::Continue
         });
-        read.expect("memory is read");
+        read.expect("a read from memory cannot fail");
     }
     engine.crash();
     let batch: Vec<Op<'_>> = kept
         .iter()
         .map(|(key, value)| Op::Put(key, value))
         .collect();
-    let mark = engine.mark().expect("memory is read");
-    engine.write(&batch, &mark).expect("memory takes it");
+    let mark = engine.mark().expect("a read from memory cannot fail");
+    engine
+        .write(&batch, &mark)
+        .expect("a write to memory cannot fail");
 }
 
 /// The planted bug that a record is gone as soon as the node's own clock says so.

@@ -1,30 +1,29 @@
-//! A cluster in one process on simulated time: network, disks, clocks and chance come from one
-//! number, so a run that fails is run again bit for bit.
+//! Deterministic simulation of a cluster in one process. Network, disks, clocks and randomness
+//! derive from one seed, so a failing run can be repeated exactly.
 //!
 //! ```text
 //! cargo test --workspace --test simulation                  a few seeds
-//! KVD_SEEDS=1000 cargo test --workspace --test simulation    more of them, from KVD_SEED on (1)
-//! cargo test --workspace --test simulation -- --seed 42      one of them, with all its events
-//! KVD_PLANT=early-sync cargo test ... -- --seed 42            the same with a planted bug
+//! KVD_SEEDS=1000 cargo test --workspace --test simulation   more, starting at KVD_SEED
+//! cargo test --workspace --test simulation -- --seed 42     one seed, with its events
+//! KVD_PLANT=early-sync cargo test ... -- --seed 42          the same with an injected bug
 //! ```
 //!
-//! Without `--seed` it also runs each of the planted bugs (see [`plant`]) until one of the seeds shows
-//! it: a simulation that does not find those finds nothing.
+//! Without `--seed` it also checks that it detects the injected [`bugs`].
 //!
-//! Each seed runs in a process of its own: tokio's own choices (which task a `watch` wakes first)
-//! hang on a counter of the process and on the operating system's randomness, so both must be the
-//! same. [`getrandom`] gives that randomness here.
+//! Each seed runs in its own process, because tokio's scheduling (which task a `watch` wakes first)
+//! depends on a process-wide counter and on the system's randomness. [`getrandom`] supplies the
+//! latter.
 
 #![allow(
     clippy::disallowed_methods,
     reason = "the simulated world stands where the operating system does"
 )]
 
+mod bugs;
 mod clients;
 mod disk;
 mod engine;
 mod net;
-mod plant;
 mod run;
 mod world;
 
@@ -36,7 +35,7 @@ use std::time::{Duration, Instant};
 
 use kvd_tests::{is_soak, repetitions, told};
 
-/// Seeds of which one must show a planted bug.
+/// Seeds of which one must show an injected bug.
 const PLANTED_SEEDS: u64 = 200;
 
 /// A run takes seconds; one that takes this long hangs.
@@ -113,7 +112,7 @@ fn one(seed: u64) -> ExitCode {
             std::process::exit(1);
         }
     }));
-    plant::sow();
+    bugs::sow();
     let run = std::thread::spawn(move || run::run(seed));
     match run.join() {
         Ok(Ok(report)) => {
@@ -168,7 +167,7 @@ fn all() -> ExitCode {
                     if let [Ok(once), Ok(again)] = &reports[..]
                         && once != again
                     {
-                        let said = format!("it is not the same again: {once} and {again}");
+                        let said = format!("the run is not deterministic: {once} and {again}");
                         fail(&failed, seed, said);
                     }
                 }
@@ -185,7 +184,7 @@ fn all() -> ExitCode {
         failed.len()
     );
     for name in &missed {
-        println!("the planted bug {name} was not found");
+        println!("the injected bug {name} was not detected");
     }
     if failed.is_empty() && missed.is_empty() {
         ExitCode::SUCCESS
@@ -197,7 +196,7 @@ fn all() -> ExitCode {
 /// Says at once what failed: a long run may be looked at before its end.
 fn fail(failed: &Mutex<Vec<u64>>, seed: u64, said: String) {
     println!("seed {seed}: {said}");
-    println!("again: cargo test --workspace --test simulation -- --seed {seed}");
+    println!("to repeat: cargo test --workspace --test simulation -- --seed {seed}");
     failed.lock().unwrap().push(seed);
 }
 
@@ -209,9 +208,9 @@ fn find_planted(threads: usize) -> Vec<&'static str> {
         for _ in 0..threads {
             scope.spawn(|| {
                 while let Some((name, _, rarity)) =
-                    plant::ALL.get(next.fetch_add(1, Ordering::Relaxed))
+                    bugs::ALL.get(next.fetch_add(1, Ordering::Relaxed))
                 {
-                    if *rarity == plant::Rarity::Rare && !is_soak() {
+                    if *rarity == bugs::Rarity::Rare && !is_soak() {
                         continue;
                     }
                     let shown = (1..=PLANTED_SEEDS)
@@ -221,7 +220,7 @@ fn find_planted(threads: usize) -> Vec<&'static str> {
                         Some((seed, said)) => {
                             let line = said.lines().next().unwrap_or("it fails");
                             let line: String = line.chars().take(120).collect();
-                            println!("planted {name}: shown by seed {seed}: {line}");
+                            println!("injected bug {name}: detected by seed {seed}: {line}");
                         }
                     }
                 }
@@ -235,7 +234,7 @@ fn find_planted(threads: usize) -> Vec<&'static str> {
 fn child(seed: u64, plant: Option<&str>) -> Result<String, String> {
     let mut child = Command::new(std::env::current_exe().expect("this program"))
         .args(["--seed", &seed.to_string()])
-        .envs(plant.map(|plant| (plant::VARIABLE, plant)))
+        .envs(plant.map(|plant| (bugs::VARIABLE, plant)))
         .env("KVD_SIMULATION_QUIET", "1")
         .stdin(Stdio::null())
         .stdout(Stdio::piped())

@@ -1,4 +1,4 @@
-//! The network: streams between named places that delay, hold and cut what goes through them.
+//! The simulated network: streams that can be delayed, partitioned and reset.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

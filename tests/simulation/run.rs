@@ -1,4 +1,4 @@
-//! One run: clients and an administrator at work while things go wrong, and the judgement at the end.
+//! One run: client and administrator workloads under faults, then the final checks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -58,7 +58,7 @@ async fn administer(
         }
         if random.next().is_multiple_of(3) {
             let to = name(random.next() as usize % MEMBERS);
-            say!("leadership is to move to {to}");
+            say!("transferring leadership to {to}");
             let outside = world.lock().await.outside;
             drop(command(&wires, &random, outside, &["RAFT.TRANSFER_LEADER", &to]).await);
             continue;
@@ -94,7 +94,7 @@ async fn administer(
     }
 }
 
-/// Waits until all members are level and alike.
+/// Waits until all members are caught up and alike.
 async fn level(world: &Shared, wires: &Arc<Wires>, random: &Random) -> Result<(), String> {
     let deadline = Instant::now() + HEAL_TIME;
     let mut last = None;
@@ -116,7 +116,9 @@ async fn level(world: &Shared, wires: &Arc<Wires>, random: &Random) -> Result<()
         sleep(Duration::from_millis(200)).await;
     }
     let statuses = world.lock().await.statuses();
-    Err(format!("it does not heal: {statuses}; last: {last:?}"))
+    Err(format!(
+        "the cluster did not recover: {statuses}; last: {last:?}"
+    ))
 }
 
 async fn live(seed: u64) -> Result<String, String> {
@@ -196,7 +198,7 @@ async fn live(seed: u64) -> Result<String, String> {
         }
         timeout(2 * HEAL_TIME, admin)
             .await
-            .map_err(|_| "a change of members does not end".to_owned())?
+            .map_err(|_| "a membership change did not finish".to_owned())?
             .map_err(|error| error.to_string())??;
         level(&world, &wires, &calm).await?;
         for n in 0..MEMBERS {

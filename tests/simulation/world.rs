@@ -1,5 +1,4 @@
-//! The world of one run: members with their disks and clocks, what goes wrong with them, and what
-//! must hold at all times.
+//! The simulated cluster: members, disks, clocks, fault injection and invariants.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -19,10 +18,10 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::bugs::{Plant, planted};
 use crate::disk::{LogDisk, SimJournal, Tasks, wipe};
 use crate::engine;
 use crate::net::Wires;
-use crate::plant::{Plant, planted};
 
 /// Members that there may be; the last one is outside at first.
 pub(crate) const MEMBERS: usize = 4;
@@ -149,7 +148,7 @@ impl World {
     }
 
     async fn start(&mut self, n: usize) -> Result<(), String> {
-        // Whoever begins anew waits to be taken in: clients would take it for the cluster.
+        // Whoever restarts with an empty disk waits to be added: clients would take it for the cluster.
         let founds = n == 0 && self.cluster.is_none();
         let random = Random::from_seed(self.random.next());
         let scope = NodeScope::new(random.clone(), true);
@@ -249,7 +248,7 @@ impl World {
     async fn crash(&mut self, n: usize) {
         let member = &mut self.members[n];
         if let Some(running) = member.running.take() {
-            say!("{} loses its power", name(n));
+            say!("{} loses power", name(n));
             running.scope.crash().await;
             running.node.abandon();
             drop(running);
@@ -262,7 +261,7 @@ impl World {
     async fn stop(&mut self, n: usize) {
         let member = &mut self.members[n];
         if let Some(running) = member.running.take() {
-            say!("{} stops in order", name(n));
+            say!("{} shuts down", name(n));
             running.node.step_down().await;
             running.server.stop();
             let stopped = timeout(Duration::from_secs(30), running.node.stop()).await;
@@ -279,7 +278,7 @@ impl World {
         }
     }
 
-    /// A member that was taken out begins anew with an empty disk.
+    /// A member that was removed restarts with an empty disk with an empty disk.
     pub(crate) async fn renew(&mut self, n: usize) -> Result<(), String> {
         self.crash(n).await;
         let member = &mut self.members[n];
@@ -348,12 +347,12 @@ impl World {
             4 => self.stop(n).await,
             5 | 6 => self.start_all().await?,
             7 => {
-                say!("{} is cut off", name(n));
+                say!("{} is partitioned", name(n));
                 self.cut_off(n);
             }
             8 => {
                 let to = self.below(MEMBERS);
-                say!("nothing gets from {} to {}", name(n), name(to));
+                say!("one-way partition from {} to {}", name(n), name(to));
                 self.wires.cut(n, to);
             }
             9 => {
@@ -378,7 +377,7 @@ impl World {
                     0 => self.below(4000) as u64,
                     _ => 0,
                 };
-                say!("the engine of {} gets on by jobs of {ms} ms", name(n));
+                say!("the engine of {} takes {ms} ms per job", name(n));
                 self.members[n].slow_store_ms.store(ms, Ordering::Relaxed);
             }
             12 | 13 => {
@@ -391,13 +390,13 @@ impl World {
                 let Some(n) = self.members.iter().position(leads) else {
                     return Ok(());
                 };
-                say!("{}, which leads, is cut off for a moment", name(n));
+                say!("leader {} is partitioned briefly", name(n));
                 self.cut_off(n);
                 let back = self.back.clone();
                 let (wires, ms) = (self.wires.clone(), 800 + self.below(1200) as u64);
                 tokio::spawn(async move {
                     sleep(Duration::from_millis(ms)).await;
-                    say!("{} is heard again", name(n));
+                    say!("{} is reconnected", name(n));
                     wires.heal_at(n);
                     back.send_replace(n);
                 });
@@ -408,12 +407,12 @@ impl World {
                     return Ok(());
                 };
                 let (scope, ms) = (running.scope.clone(), 50 + self.below(3000) as u64);
-                say!("{} does nothing for {ms} ms", name(n));
+                say!("{} is paused for {ms} ms", name(n));
                 scope.pause();
                 let back = self.back.clone();
                 tokio::spawn(async move {
                     sleep(Duration::from_millis(ms)).await;
-                    say!("{} goes on", name(n));
+                    say!("{} resumes", name(n));
                     scope.resume();
                     back.send_replace(n);
                 });
@@ -475,7 +474,7 @@ impl World {
             });
             if let Some((index, before, term)) = broken {
                 return Err(format!(
-                    "the log of {} has at {index}, behind term {before}, what term {term} has not",
+                    "the log of {} has a wrong entry of term {term} at {index}, after term {before}",
                     name(n)
                 ));
             }
@@ -489,7 +488,7 @@ impl World {
                 Some(index) => {
                     let since = *member.differs.get_or_insert_with(Instant::now);
                     if since.elapsed() > CUT_TIME {
-                        return Err(format!("{} applied another entry {index}", name(n)));
+                        return Err(format!("{} applied a different entry {index}", name(n)));
                     }
                 }
             }

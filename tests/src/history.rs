@@ -1,15 +1,13 @@
-//! Histories of calls on one key, and whether they are linearizable.
+//! A linearizability checker for the history of one key.
 //!
-//! The search is that of Wing and Gong with Lowe's memory of configurations already tried ("Testing
-//! for linearizability", 2017): calls take effect one after another, each at some moment between
-//! its beginning and its end, and with the reply that it got. A call whose outcome is unknown may
-//! take effect at any moment after its beginning, or never.
+//! The search is Wing and Gong's, with Lowe's memoization ("Testing for linearizability", 2017). It
+//! looks for an order in which each call takes effect between its invocation and its response, and
+//! returns the observed reply. A call with an unknown outcome may take effect at any time after its
+//! invocation, or never.
 //!
-//! Calls of unknown outcome are what makes it long: any set of them may have taken effect, in any
-//! order. Two rules cut that short and lose no order that explains the calls. Of counting up, the
-//! one that began first goes first: each does the same, and it may go wherever a later one may.
-//! And where text is only ever added to, it is at all times a beginning of the longest that was
-//! read, or goes on from it if an answer tells of a longer one.
+//! Unknown outcomes make the search exponential. Two pruning rules lose no valid order. Increments
+//! are interchangeable, so the earliest goes first. An append-only value must be a prefix of the
+//! longest value that was read, or extend it if a reply reports a greater length.
 
 use std::collections::HashSet;
 

@@ -1,4 +1,4 @@
-//! Keys that expire, each set by one client alone.
+//! Checks that an expired key never reappears. Each key has a single writer.
 
 use std::collections::BTreeSet;
 

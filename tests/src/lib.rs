@@ -29,7 +29,7 @@ pub use self::client::{Client, PROTOCOL, request};
 use self::patience::Patience;
 pub use self::schedule::{Permit, alone, shared};
 
-/// How long anything may take that should take moments; only a hang meets it.
+/// The timeout of every wait. Only a hang should reach it.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The folder with the `kvd` binary and the plugins: the one that `KVD_BUILT` names, or built when
@@ -62,11 +62,11 @@ pub fn built() -> &'static Path {
     })
 }
 
-/// The number that a variable of the environment tells this run, if it is set.
+/// The number in an environment variable, if it is set.
 ///
 /// # Panics
 ///
-/// It is no number.
+/// The value is not a number.
 pub fn told(variable: &str) -> Option<u64> {
     let told = std::env::var(variable).ok();
     told.map(|told| told.parse().expect("a number"))
@@ -152,7 +152,7 @@ fn is_taken(host: IpAddr, port: u16) -> bool {
     bound == Err(rustix::io::Errno::ADDRINUSE)
 }
 
-/// The room on the file system of `path`.
+/// The free space on the file system of `path`.
 ///
 /// # Panics
 ///
@@ -175,7 +175,7 @@ pub fn until(what: &str, mut done: impl FnMut() -> bool) {
     let mut patience = Patience::new(PATIENCE);
     while !done() {
         let over = patience.is_over();
-        assert!(!over, "waited in vain for {}: {what}", patience.spent());
+        assert!(!over, "timed out after {}: {what}", patience.spent());
         std::thread::park_timeout(Duration::from_millis(20));
     }
 }
@@ -236,7 +236,7 @@ impl Node {
         self
     }
 
-    /// Puts what it says on its standard error into another directory.
+    /// Writes its log file to another directory.
     #[must_use]
     pub fn log_in(mut self, dir: &Path) -> Self {
         self.log = dir.join(self.log.file_name().expect("a node has a name"));
@@ -349,7 +349,7 @@ impl Node {
     pub fn terminate(&mut self) -> Option<i32> {
         self.process.as_ref()?;
         self.signal(rustix::process::Signal::TERM);
-        until("the node ends after SIGTERM", || self.exited().is_some());
+        until("the node exits after SIGTERM", || self.exited().is_some());
         let mut child = self.process.take()?;
         patience::ended(child.id());
         let status = child.wait().expect("the process can be waited for");
@@ -434,7 +434,7 @@ impl Drop for Node {
     }
 }
 
-/// Runs kvd until it ends by itself.
+/// Runs kvd until it exits by itself.
 ///
 /// # Panics
 ///
@@ -490,11 +490,11 @@ pub fn refused(args: &[&str], code: i32, part: &str) {
     );
 }
 
-/// Founds a cluster of the given backends; the first node leads at first.
+/// Bootstraps a cluster of the given backends; the first node leads at first.
 ///
 /// # Panics
 ///
-/// A node does not start or is not taken in.
+/// A node does not start or is not added.
 pub fn cluster(root: &Path, backends: &[&str]) -> Vec<Node> {
     let mut nodes: Vec<Node> = backends
         .iter()
@@ -505,11 +505,11 @@ pub fn cluster(root: &Path, backends: &[&str]) -> Vec<Node> {
     nodes
 }
 
-/// Starts nodes that are called `node0` and so on, and takes all into the cluster of the first.
+/// Starts nodes that are called `node0` and so on, and adds them to the cluster of the first.
 ///
 /// # Panics
 ///
-/// A node does not start or is not taken in.
+/// A node does not start or is not added.
 pub fn join(nodes: &mut [Node]) {
     for node in &mut *nodes {
         node.start();
@@ -517,8 +517,8 @@ pub fn join(nodes: &mut [Node]) {
     for (n, node) in nodes.iter().enumerate().skip(1) {
         let (name, addr) = (format!("node{n}"), node.raft_addr());
         let mut reply = Reply::Null;
-        // A node that holds commands for no time may refuse while it is still finding its feet.
-        until("the node is taken in", || {
+        // With a short `--hold`, a node refuses commands until it is elected.
+        until("the node is added", || {
             reply = nodes[0].client().call(&["JOIN", &name, &addr]);
             reply.error_prefix() != Some("CLUSTERDOWN")
         });
@@ -530,15 +530,18 @@ pub fn join(nodes: &mut [Node]) {
 ///
 /// # Panics
 ///
-/// They do not come level.
+/// They do not catch up.
 pub fn level_digests(nodes: &[Node]) -> Vec<String> {
     let mut digests = Vec::new();
-    until("all nodes are level with equal positions", || {
+    until("all nodes have applied the same entry", || {
         let applied = |node: &Node| node.info_number("raft_applied_index");
         let before: Vec<u64> = nodes.iter().map(applied).collect();
+        if before.iter().any(|index| *index != before[0]) {
+            return false;
+        }
         digests = nodes.iter().map(Node::digest).collect();
         let after: Vec<u64> = nodes.iter().map(applied).collect();
-        before == after && before.iter().all(|index| *index == before[0])
+        before == after
     });
     digests
 }

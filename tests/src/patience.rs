@@ -1,8 +1,7 @@
-//! Waiting that tells a hang from a machine that has other things to do.
+//! Timeouts that distinguish a hang from an overloaded machine.
 //!
-//! A process that waits for a CPU has not hung. So time counts by the share that this process and
-//! the nodes it has started were given of the CPU time that they asked for, which the kernel says
-//! for each thread: on a machine that gives them a fifth, a minute lasts five.
+//! Elapsed time is scaled by the share of requested CPU time that this process and its nodes
+//! received, from the kernel's scheduler statistics. With a fifth of it, a minute lasts five.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -128,7 +127,7 @@ impl Patience {
     /// How long it has been, and how much of it counted.
     pub fn spent(&self) -> String {
         let (whole, counted) = (self.began.elapsed().as_secs(), self.counted.as_secs());
-        format!("{whole} s, of which {counted} s with the CPU that was asked for")
+        format!("{whole} s ({counted} s adjusted for CPU contention)")
     }
 }
 

@@ -1,4 +1,4 @@
-//! What INFO shows of the storage engine.
+//! The storage engine's fields in INFO.
 
 use kvd::resp::Reply;
 use kvd_tests::{Node, shared, until};

@@ -1,5 +1,5 @@
-//! Engines in C: the example is compiled as its first lines say, keeps the contract and serves; bad
-//! tables are refused, and what an engine in C does wrong is contained where it can be seen.
+//! C plugins: the example conforms and serves, invalid function tables are refused, and contract
+//! violations are contained and reported.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -102,7 +102,7 @@ fn the_example_in_c_refuses_damage_and_cuts_a_torn_end_off() {
     drop(engine);
     let whole = fs::read(&file).unwrap();
     assert!(whole.starts_with(&synced) && whole.len() > synced.len());
-    // Behind the name of the format.
+    // After the name of the format.
     for at in 16..whole.len() {
         let mut flipped = whole.clone();
         flipped[at] ^= 1;
@@ -386,7 +386,7 @@ fn a_node_hears_an_engine_in_c_and_ends_in_order_when_it_lies() {
     let fault = ["--backend-opt=fault=value of absurd length"];
     let mut node = Node::new(temp.path(), "bad", library).with(&fault);
     node.spawn();
-    kvd_tests::until("the node ends", || node.exited().is_some());
+    kvd_tests::until("the node exits", || node.exited().is_some());
     assert_eq!(
         node.exited().unwrap().code(),
         Some(exit::IO),

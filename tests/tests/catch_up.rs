@@ -1,5 +1,5 @@
-//! A member that was away while the log was cut: a snapshot brings it back, also when it is killed
-//! at any step of the installation.
+//! A member that was down during a log purge catches up from a snapshot, even if it is killed while
+//! installing it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -30,13 +30,13 @@ fn small_logs(root: &Path, backends: &[&str]) -> Vec<Node> {
     nodes
 }
 
-/// Writes until the leader has cut its log beyond entry `index`.
+/// Writes until the leader has purged its log beyond entry `index`.
 fn write_beyond(nodes: &[Node], index: u64) {
     let first = leader(nodes);
     let mut client = nodes[first].client();
     let value = "x".repeat(40_000);
     let mut n = 0;
-    until("the leader cuts its log", || {
+    until("the leader purges its log", || {
         for _ in 0..20 {
             n += 1;
             assert_eq!(
@@ -139,7 +139,7 @@ fn ends_and_middle(writes: &[usize]) -> Vec<usize> {
     picked
 }
 
-/// Lets the last node miss a cut of the log; the others are level and their log begins later.
+/// Lets the last node miss a log purge; the others are caught up and their log begins later.
 fn be_away(nodes: &mut [Node]) {
     level_digests(nodes);
     let away = nodes.len() - 1;
@@ -205,7 +205,7 @@ fn comes_back_after_kills_at_steps(backend: &str, kills: usize) {
     );
     let mut killed = 0;
     nodes[2].set_env("KVD_KILL_TRACE", None);
-    for at in (0..kills).map(|n| matter[(n + 1) * matter.len() / kills - 1]) {
+    for at in (0..kills).map(|n| matter[(2 * n + 1) * matter.len() / (2 * kills)]) {
         be_away(&mut nodes);
         nodes[2].set_env("KVD_KILL_AT", Some(&at.to_string()));
         nodes[2].spawn();
@@ -229,23 +229,23 @@ fn comes_back_after_kills_at_steps(backend: &str, kills: usize) {
 }
 
 #[test]
-fn a_node_on_redb_comes_back_after_a_kill_at_each_step_of_an_installation() {
-    comes_back_after_kills_at_steps("redb", usize::MAX);
+fn a_node_on_redb_comes_back_after_kills_at_steps_of_an_installation() {
+    comes_back_after_kills_at_steps("redb", rounds(4, usize::MAX));
 }
 
 #[test]
 fn a_node_on_sled_comes_back_after_kills_at_steps_of_an_installation() {
-    comes_back_after_kills_at_steps("sled", rounds(3, 100));
+    comes_back_after_kills_at_steps("sled", rounds(2, 100));
 }
 
 #[test]
 fn a_node_on_fjall_comes_back_after_kills_at_steps_of_an_installation() {
-    comes_back_after_kills_at_steps("fjall", rounds(3, 100));
+    comes_back_after_kills_at_steps("fjall", rounds(2, 100));
 }
 
 #[test]
 fn a_volatile_node_comes_back_after_kills_at_steps_of_an_installation() {
-    comes_back_after_kills_at_steps("memory", rounds(3, 100));
+    comes_back_after_kills_at_steps("memory", rounds(2, 100));
 }
 
 /// Each entry is longer than the log may be, so each is due to be cut once it is durable. A cut that

@@ -1,5 +1,4 @@
-//! redis-benchmark and redis-rs with their defaults; the clients of other languages are in
-//! `tests/clients/run`.
+//! redis-rs with its default settings. The other clients are tested in `tests/interop`.
 
 use kvd_tests::{Node, shared};
 use redis::Commands as _;

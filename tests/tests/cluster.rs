@@ -1,4 +1,4 @@
-//! Three members: birth, JOIN, reads and writes everywhere, the loss of members.
+//! Clusters: bootstrap, JOIN, reads and writes on every node, and member failures.
 
 use kvd::resp::Reply;
 use kvd_tests::{Client, Node, cluster, join, leader, level_digests, rounds, shared, until};
@@ -123,7 +123,7 @@ fn a_member_that_is_gone_is_shown_as_failed_by_every_other_one() {
     nodes[gone].kill();
     for node in [first, other] {
         let mut client = nodes[node].client();
-        until("it is missed", || {
+        until("the member is shown as failed", || {
             let lines = member_lines(&mut client);
             let failed =
                 |line: &&String| line.contains("slave,fail") && line.contains(" disconnected");
@@ -151,7 +151,7 @@ fn a_leader_that_is_gone_is_named_to_nobody() {
     assert_eq!(moved.error_prefix(), Some("MOVED"));
     nodes[gone].kill();
     nodes[first].kill();
-    until("the leader is missed", || {
+    until("the leader is shown as down", || {
         nodes[left].info("master_link_status").as_deref() == Some("down")
     });
     let Reply::Bulk(info) = client.call(&["CLUSTER", "INFO"]) else {
@@ -293,7 +293,7 @@ fn local_reads_go_on_without_a_leader_unless_their_age_is_limited() {
     // Node 1 without a limit, node 2 with one; neither has a majority.
     nodes[0].kill();
     nodes[1].pause();
-    until("node 2 is too old to tell", || {
+    until("node 2 is too stale to serve reads", || {
         local[2].call(&["GET", "a"]).error_prefix() == Some("MASTERDOWN")
     });
     nodes[1].resume();
@@ -391,7 +391,7 @@ fn nodes_that_are_told_to_join_are_taken_in_without_a_command() {
     }
     let mut nodes = [first, second];
     nodes[0].start();
-    until("the node is taken in", || {
+    until("the node is added", || {
         nodes[0].info("raft_members").as_deref() == Some("2")
     });
     until("it serves", || {
@@ -455,7 +455,7 @@ fn a_member_that_comes_back_at_other_addresses_is_found_there() {
         let raft = format!("raft={}", nodes[n].raft_addr());
         let client = format!("client={}", nodes[n].addr());
         for node in &nodes {
-            until("all know where it is", || {
+            until("all members know the new address", || {
                 (0..3).any(|m| {
                     node.info(&format!("raft_member{m}"))
                         .is_some_and(|line| line.contains(&raft) && line.contains(&client))
@@ -493,7 +493,7 @@ fn members_find_each_other_where_most_or_all_have_moved_at_once() {
             node.set_env("KVD_JOIN", all.then_some(&*hint));
             node.spawn();
         }
-        until("they lead and follow", || {
+        until("every node knows the leader", || {
             nodes.iter().all(|node| {
                 let master = node.info("raft_leader");
                 master.is_some_and(|leader| !leader.is_empty())
@@ -502,7 +502,7 @@ fn members_find_each_other_where_most_or_all_have_moved_at_once() {
         let written = nodes[2].client().call(&["INCR", "a"]);
         assert!(matches!(written, Reply::Int(_)), "{written:?}");
         for node in &nodes {
-            until("all know where all are", || {
+            until("all members know all addresses", || {
                 nodes.iter().all(|moved| {
                     let raft = format!("raft={}", moved.raft_addr());
                     (0..3).any(|m| {

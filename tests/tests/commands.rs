@@ -1,5 +1,4 @@
-//! Every command's script against a live kvd and, where there is one, against redis-server 7: the
-//! replies are those of the script, which are Redis's own.
+//! Runs every command's script against a live node.
 
 use std::time::{Duration, Instant};
 

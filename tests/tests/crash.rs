@@ -1,4 +1,4 @@
-//! Crashes of real processes: what was acknowledged is there afterwards, on every node.
+//! Acknowledged writes survive `kill -9`, on every node.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;

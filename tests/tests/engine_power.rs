@@ -1,5 +1,4 @@
-//! Losses of power under engines, as `kvd plugin check` and the engines' own tests try them
-//! (`kvd_plugin_api::testkit::power`): the trial itself can fail.
+//! The power-loss check of `kvd_plugin_api::testkit::power` detects a disk that ignores syncs.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! How long writes wait for a new leader, and that redis-benchmark does not notice.
+//! Writes wait for a new leader instead of failing. The tests print how long that takes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -61,7 +61,7 @@ fn a_write_waits_for_the_next_leader_after_a_kill_or_a_handover() {
     report("handover of leadership", handed);
 }
 
-/// Checkpoints and cuts of the log, a few each second: the time to the next leader must not hang on
+/// Checkpoints and log purges, a few each second: the time to the next leader must not hang on
 /// them.
 #[test]
 fn a_write_waits_no_longer_for_the_next_leader_while_logs_are_cut() {
@@ -101,7 +101,7 @@ fn a_write_waits_no_longer_for_the_next_leader_while_logs_are_cut() {
             let first = leader(&nodes);
             let survivor = other_than(&nodes, first);
             let cut = survivor.info_number("raft_purged_index");
-            until("the log is cut", || {
+            until("the log is purged", || {
                 survivor.info_number("raft_purged_index") > cut
             });
             let mut client = survivor.client();

@@ -1,6 +1,4 @@
-//! Plugins of the interface's first release, built with the sources of that time (see
-//! `tests/first-release`), under today's kvd: what the interface was given since is not in their
-//! way, and plugins of today have it.
+//! Plugins built against plugin API 1.0.0 (`tests/first-release`) work with the current kvd.
 
 use std::fs;
 use std::path::{Path, PathBuf};

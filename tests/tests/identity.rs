@@ -1,4 +1,4 @@
-//! Data directories that are not what the cluster knows: wiped, restored, exchanged.
+//! Members whose data directory was wiped, restored from a copy, or swapped with another's.
 
 use std::path::Path;
 
@@ -66,7 +66,7 @@ fn a_member_with_the_directory_of_another_is_refused() {
     nodes[1].start();
     leader(&nodes[..2]);
     nodes[2].start();
-    until("the double is told why it is refused", || {
+    until("the duplicate logs why it is refused", || {
         nodes[2].log().contains("this node serves no more")
     });
     assert!(nodes[2].log().contains("is in use twice"));

@@ -1,5 +1,5 @@
-//! A disk that fails: the node stops with its exit code and one line, the others go on, and
-//! nothing that was acknowledged is lost.
+//! After an I/O error a node exits with one error line, the other members continue, and no
+//! acknowledged write is lost.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ fn fallible(root: &Path, name: &str, backend: &str) -> Node {
     let dir = node.dir.clone();
     node.set_env("KVD_FAIL_DIR", dir.to_str());
     node.set_env("KVD_FAIL_ARMED", armed(&node).to_str());
-    // While clients write, the engine is synced to cut the log, or a minute later.
+    // While clients write, the engine is synced to purge the log, or a minute later.
     node.set_env("KVD_MAX_LOG_BYTES", Some("262144"));
     node
 }

@@ -1,4 +1,4 @@
-//! Members that are taken out.
+//! Removing members with LEAVE.
 
 use kvd::resp::Reply;
 use kvd_tests::{Node, cluster, leader, shared, until};
@@ -53,7 +53,7 @@ fn a_member_leaves_although_the_leader_loses_its_majority_for_a_moment() {
             let mut client = started;
             client.call(&["LEAVE", &name])
         });
-        until("the leader has not heard of the others for long", || {
+        until("the leader has lost contact with the others", || {
             let lines = (0..3).filter_map(|n| nodes[first].info(&format!("raft_member{n}")));
             let silent = lines.filter(|line| {
                 let heard = line
@@ -103,7 +103,7 @@ fn a_leave_that_was_cut_short_does_not_take_out_the_next_member_of_that_name() {
     }
     let mut client = nodes[first].client();
     client.send(&["LEAVE", &name(out)]).unwrap();
-    until("the leader has not heard of the others for long", || {
+    until("the leader has lost contact with the others", || {
         let lines = (0..4).filter_map(|n| nodes[first].info(&format!("raft_member{n}")));
         let silent = lines.filter(|line| {
             let heard = line
@@ -145,11 +145,11 @@ fn a_member_that_was_taken_out_while_it_was_down_is_told_when_it_comes_back() {
     nodes[2].kill();
     assert_eq!(nodes[0].client().call(&["LEAVE", "node2"]), Reply::Ok);
     nodes[2].start();
-    until("the member is told that it is none", || {
+    until("the member learns of its removal", || {
         says_removed(&nodes[2])
     });
     assert!(nodes[2].log().contains("was removed from its cluster"));
-    // Also after another start, and it is not taken in again with what it holds.
+    // Also after another start, and it is not added again with what it holds.
     nodes[2].kill();
     nodes[2].start();
     assert!(says_removed(&nodes[2]));
@@ -174,7 +174,7 @@ fn a_member_that_was_taken_out_while_it_was_cut_off_is_told_when_it_is_back() {
     nodes[2].pause();
     assert_eq!(nodes[0].client().call(&["LEAVE", "node2"]), Reply::Ok);
     nodes[2].resume();
-    until("the member is told that it is none", || {
+    until("the member learns of its removal", || {
         says_removed(&nodes[2])
     });
 }

@@ -1,4 +1,4 @@
-//! Sizes and numbers at their limits, at the default settings.
+//! Sizes and counts at their limits, and the peak memory that they cost.
 
 use kvd::resp::Reply;
 use kvd_tests::{Client, Node, alone, cluster, join, leader, level_digests, request, shared};

@@ -1,4 +1,4 @@
-//! Tests of kvd as a whole, one binary for all.
+//! The process tests, in one binary.
 
 #![allow(
     clippy::disallowed_methods,

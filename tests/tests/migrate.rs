@@ -1,4 +1,4 @@
-//! Members change their engine, by `kvd backend migrate` and by leaving and joining anew.
+//! Changing a member's engine, with `kvd backend migrate` or with LEAVE and JOIN.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ fn migrate(node: &mut Node, backend: &str) -> String {
     said
 }
 
-/// The line behind a name in what the command prints.
+/// The line after a name in what the command prints.
 fn value<'a>(printed: &'a str, name: &str) -> &'a str {
     let line = printed.lines().find_map(|line| line.strip_prefix(name));
     line.unwrap_or_else(|| panic!("no {name} in {printed}"))
@@ -208,7 +208,7 @@ fn of_a_nodes_old_and_new_directory_only_the_one_that_ran_first_is_let_in() {
 /// Waits until a member has what was committed when it was asked.
 fn come_level(nodes: &[Node], n: usize) {
     let committed = nodes[leader(nodes)].info_number("raft_commit_index");
-    until("the member is level", || {
+    until("the member is caught up", || {
         let applied = nodes[n].info("raft_applied_index");
         applied.is_some_and(|index| index.parse::<u64>().unwrap() >= committed)
     });

@@ -1,4 +1,4 @@
-//! Backups, recovery and repair: what an operator does beside running nodes.
+//! Backup, restore, disaster recovery and log repair.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
@@ -11,7 +11,7 @@ use kvd_tests::{
     Node, built, cluster, done, kvd, level_digests, refused, shared, text, until, variants,
 };
 
-/// The value behind a name in what `kvd data verify` and its like print.
+/// The value after a name in what `kvd data verify` and its like print.
 fn value(printed: &str, name: &str) -> String {
     let line = printed.lines().find_map(|line| line.strip_prefix(name));
     line.unwrap_or_else(|| panic!("no {name} in {printed}"))

@@ -1,5 +1,5 @@
-//! `kvd plugin`, and engines that others write: built outside of the tree from what the package of
-//! the interface holds, tried, loaded, and contained when they are bad.
+//! The `kvd plugin` commands and third-party engines: built out of tree against the packaged API,
+//! checked, loaded, and contained when they misbehave.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -307,7 +307,7 @@ fn an_engine_that_misbehaves_fails_the_clause_and_not_the_run() {
     // A destructor's panic is caught, and breaks no clause.
     let (code, said) = check(rogue(), &["--backend-opt=fault=panic in drop"]);
     assert_eq!(code, Some(exit::OK), "{said}");
-    // Where an orderly end hides it, killing does not, nor does a loss of power.
+    // Where an orderly end hides it, killing does not, nor does a power loss.
     let (code, said) = check(rogue(), &["--backend-opt=fault=delay in sync", "--crash=5"]);
     assert_eq!(code, Some(exit::CONFIG), "{said}");
     let failed: Vec<&str> = said.split("FAILED   ").skip(1).collect();
@@ -341,7 +341,7 @@ fn a_panic_of_the_engine_ends_its_node_in_order_and_is_named() {
         let temp = tempfile::tempdir().unwrap();
         let mut node = node_with(fault, temp.path());
         node.spawn();
-        until("the node ends", || node.exited().is_some());
+        until("the node exits", || node.exited().is_some());
         let status = node.exited().unwrap();
         assert_eq!(status.code(), Some(code), "{fault}: {}", node.log());
         let last = node.log().lines().last().unwrap_or_default().to_owned();
@@ -362,7 +362,7 @@ fn an_engine_that_refuses_what_its_limits_allow_is_named_when_its_node_ends() {
     let value = "v".repeat(100_000);
     assert_eq!(node.client().call(&["SET", "a", &value]), Reply::Ok);
     for _ in 0..2 {
-        until("the node ends", || node.exited().is_some());
+        until("the node exits", || node.exited().is_some());
         let status = node.exited().unwrap();
         assert_eq!(status.code(), Some(exit::CONFIG), "{}", node.log());
         let last = node.log().lines().last().unwrap_or_default().to_owned();
@@ -453,7 +453,7 @@ fn a_member_whose_engine_stands_still_keeps_no_writes_from_the_leader() {
     let mut client = nodes[0].client();
     let value = "v".repeat(1 << 20);
     let mut large = 0;
-    until("there is no room for more", || {
+    until("the memtables are full", || {
         large += 1;
         let set = ["SET", &format!("large:{large}"), &value];
         assert_eq!(client.call(&set), Reply::Ok);
@@ -489,7 +489,7 @@ fn an_engine_that_lied_about_its_mark_is_found_out_by_the_next_start() {
     let mut node = node_with("lie in sync", temp.path());
     node.start();
     let value = "v".repeat(4096);
-    until("the log is cut behind the mark", || {
+    until("the log is purged past the mark", || {
         for key in 0..50 {
             let key = format!("key:{key}");
             assert_eq!(node.client().call(&["SET", &key, &value]), Reply::Ok);
@@ -498,7 +498,7 @@ fn an_engine_that_lied_about_its_mark_is_found_out_by_the_next_start() {
     });
     node.kill();
     node.spawn();
-    until("the node ends", || node.exited().is_some());
+    until("the node exits", || node.exited().is_some());
     assert_eq!(node.exited().unwrap().code(), Some(exit::CONFIG));
     let last = node.log().lines().last().unwrap_or_default().to_owned();
     assert!(

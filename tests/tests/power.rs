@@ -1,14 +1,13 @@
-//! Losses of power: a node is killed, and its files are cut back to what it had synced.
+//! Simulated power loss: a node is killed, and its files are rolled back to their last sync.
 //!
-//! A preloaded library notes each completed sync (see `preload/lose_unsynced.c`). What is simulated
-//! exactly are the files of the log, the node's identity and the snapshots, which are appended to,
-//! written over zeros, or replaced as a whole: each file keeps the length of its last completed
-//! sync; of what was written over zeros since then sectors are lost by chance; a file that was never
-//! synced is removed, and so is a file or folder that is new since the last sync of the one above
-//! it. What is not simulated: removals and renames are not undone, and bytes before those zeros are
-//! what was last written there. The engine's own files are overwritten in place, so lengths say
-//! nothing of them: they stay as the kill left them. The volatile engine has none, so there the log
-//! and the snapshots alone bring the data back.
+//! `preload/lose_unsynced.c` records each completed sync. The log, the identity file and the
+//! snapshots are truncated to their synced length, and unsynced writes into preallocated space lose
+//! random sectors. A file that was never synced is removed, as is any directory entry created after
+//! its parent's last sync.
+//!
+//! Removals, renames and other overwrites are not undone. Engines overwrite their files in place,
+//! so those stay as the kill left them. The memory engine has no files, which shows that the log
+//! and the snapshots suffice.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::{self, File};
@@ -39,7 +38,7 @@ pub(crate) struct Disk {
 #[derive(Clone, Copy)]
 struct Synced {
     length: usize,
-    /// Behind this there were zeros only.
+    /// After this there were zeros only.
     used: usize,
 }
 
@@ -80,7 +79,7 @@ impl Disk {
         disk
     }
 
-    /// Notes that everything under `dir` is on the disk, as after a loss of power.
+    /// Notes that everything under `dir` is on the disk, as after a power loss.
     pub(crate) fn note_all(notes: &Path, dir: &Path) {
         let (mut lines, mut dirs) = (String::new(), vec![dir.to_owned()]);
         while let Some(dir) = dirs.pop() {

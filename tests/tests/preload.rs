@@ -1,4 +1,4 @@
-//! Libraries that are preloaded into nodes, to see and to disturb what they do with their files.
+//! Compiles the `LD_PRELOAD` libraries that trace a node's I/O and inject faults.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Messages of channels and changes of cached keys, on real nodes.
+//! Pub/Sub and client tracking across the nodes of a cluster.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Whether members are alike is seen while they serve.
+//! RAFT.COMPARE detects diverged replicas in a running cluster.
 
 use std::path::Path;
 use std::sync::Arc;

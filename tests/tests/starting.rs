@@ -1,4 +1,4 @@
-//! Starting and stopping: what works, and what a wrong start says.
+//! Startup, shutdown and startup errors.
 
 use std::path::Path;
 

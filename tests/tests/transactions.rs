@@ -1,4 +1,4 @@
-//! Transactions and membership changes that a failover meets in the middle.
+//! Transactions and membership changes that are interrupted by a failover.
 
 use std::time::Duration;
 
@@ -91,7 +91,7 @@ fn a_join_whose_leader_dies_is_finished_by_the_next_one() {
         Reply::Error(text) => assert!(text.starts_with("UNKNOWN"), "{text}"),
         other => panic!("{other:?}"),
     }
-    until("the node is taken in", || {
+    until("the node is added", || {
         nodes[other].info("raft_num_voting_nodes").as_deref() == Some("4")
     });
     nodes[first].start();

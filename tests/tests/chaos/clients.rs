@@ -1,4 +1,4 @@
-//! Clients: calls of all kinds through any node, with what they were told.
+//! The client workload, which calls any node and records a history.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -312,14 +312,14 @@ impl<'a> Worker<'a> {
         reply.map(drop).ok_or(Away)
     }
 
-    /// When all is well again: what is open is answered, the counter shows what was counted, and
+    /// When all is well again: the pending ONCE call is answered, the counter shows what was counted, and
     /// what expires is gone.
     ///
     /// # Errors
     ///
     /// The counter shows something else.
     pub(super) fn settle(&mut self, client: &mut Client) -> Result<(), String> {
-        kvd_tests::until("what is open is answered", || {
+        kvd_tests::until("the pending ONCE call is answered", || {
             assert!(
                 !self.counter.open || self.count(client).is_ok(),
                 "the node answers"
@@ -347,7 +347,7 @@ impl<'a> Worker<'a> {
                  more"
             ));
         }
-        kvd_tests::until("what was set to expire is gone", || {
+        kvd_tests::until("the expiring key is gone", || {
             client.call(&["GET", self.lease.key()]) == Reply::Null
         });
         Ok(())

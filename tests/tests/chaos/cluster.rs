@@ -40,7 +40,7 @@ pub(super) const SHORTLY: Duration = Duration::from_secs(1);
 /// How long commands wait for a leader.
 const HOLD_MS: &str = "2000";
 
-/// Entries between two cuts of the log are few, so that members catch up by snapshots as well.
+/// Entries between two log purges are few, so that members catch up by snapshots as well.
 const LOG_BYTES: &str = "100000";
 
 /// Nodes of one cluster, and all that can go wrong with them.
@@ -74,7 +74,7 @@ impl<'a> Cluster<'a> {
         for n in 1..cluster.nodes.len() {
             cluster.join(n);
         }
-        // Whoever begins anew waits to be taken in; none founds a cluster of its own.
+        // Whoever restarts with an empty disk waits to be added; none bootstraps a cluster of its own.
         cluster.nodes[0].set_env("KVD_NO_BOOTSTRAP", Some("true"));
         cluster
     }
@@ -120,7 +120,7 @@ impl<'a> Cluster<'a> {
         *self.states[n].id.lock().unwrap()
     }
 
-    /// A node that begins anew has a new identity.
+    /// A node that restarts with an empty disk has a new identity.
     pub(super) fn learn_id(&self, n: usize) {
         let text = self.nodes[n].info("raft_node_id").unwrap();
         *self.states[n].id.lock().unwrap() = Id::from_str_radix(&text, 16).unwrap();
@@ -140,7 +140,7 @@ impl<'a> Cluster<'a> {
         self.nodes[n].pid().is_some() && !self.states[n].paused
     }
 
-    /// A member ends by itself only where its disk gave it reason to, and says so.
+    /// A member exits by itself only where its disk gave it reason to, and says so.
     pub(super) fn look_after(&mut self, n: usize) {
         let Some(status) = self.nodes[n].exited() else {
             return;
@@ -157,7 +157,7 @@ impl<'a> Cluster<'a> {
         assert!(allowed, "node{n} ended with {status}: {last}");
         self.nodes[n].kill();
         self.forget_what_fired(n);
-        self.happened("ended by their disk");
+        self.happened("exits after a disk error");
     }
 
     /// Looks after all. A supervisor starts some of those that have ended again, whatever their
@@ -169,7 +169,7 @@ impl<'a> Cluster<'a> {
             let down = self.nodes[n].pid().is_none() && !state.damaged;
             if down && random.next_u64().is_multiple_of(3) {
                 self.nodes[n].spawn();
-                self.happened("started again while things go wrong");
+                self.happened("restarts during faults");
             }
         }
     }
@@ -198,7 +198,7 @@ impl<'a> Cluster<'a> {
     pub(super) fn hand_over(&self, from: usize, to: usize) {
         let call = ["RAFT.TRANSFER_LEADER", &format!("node{to}")];
         if self.ask(from, &call, SHORTLY) == Some(Reply::Ok) {
-            self.happened("leadership handed over");
+            self.happened("leadership transfers");
         }
     }
 
@@ -302,7 +302,7 @@ impl<'a> Cluster<'a> {
                 for (words, what) in [
                     ("this node leads", "leaders elected"),
                     ("a snapshot was installed", "snapshots installed"),
-                    ("an unfinished write at the end", "torn tails cut off"),
+                    ("an unfinished write at the end", "torn tails truncated"),
                     (
                         "entries that a snapshot replaced",
                         "logs that a snapshot replaced",

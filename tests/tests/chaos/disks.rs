@@ -1,4 +1,4 @@
-//! What goes wrong with a member's disk: errors, no room, losses of power, damage.
+//! Disk faults: I/O errors, full disks, power loss and corruption.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -118,7 +118,7 @@ impl Cluster<'_> {
         let lost = Disk::read(&notes).lose(dir, &dir.join("groups/0/engine"));
         Disk::note_all(&notes, dir);
         let mut report = self.report.lock().unwrap();
-        report.happened("bytes lost with the power", lost);
+        report.happened("bytes lost in power losses", lost);
     }
 
     /// The files of a member's log, in order.

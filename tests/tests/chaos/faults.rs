@@ -1,4 +1,4 @@
-//! What goes wrong.
+//! The kinds of fault, and the order in which they are injected.
 
 use std::time::Duration;
 

@@ -1,8 +1,7 @@
-//! Members that are replaced while other things go wrong: LEAVE, a wiped disk, JOIN.
+//! Replaces members while other faults are active: LEAVE, wipe the disk, JOIN.
 //!
-//! The administrator asks one node after another, goes on with other things until it is answered,
-//! and asks again where the connection ends: the step may have been done all the same. A call is
-//! never given up otherwise, for a LEAVE that begins late may mean another member of that name.
+//! A request is retried only after its connection closes, and may have succeeded by then. It is
+//! never abandoned on a timeout, because a delayed LEAVE could remove the next member of that name.
 
 use std::fs;
 use std::io;
@@ -105,7 +104,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// A member that has left is wiped, and starts as a node that waits to be taken in.
+    /// A member that has left is wiped, and starts as a node that waits to be added.
     fn begin_anew(&mut self, n: usize) {
         self.kill(n);
         self.mend_disk(n);
@@ -146,7 +145,7 @@ impl Cluster<'_> {
     pub(super) fn join(&self, n: usize) {
         let by = if n == 0 { 1 } else { 0 };
         let call = ["JOIN", &format!("node{n}"), &self.states[n].addr];
-        until("a node is taken in", || {
+        until("a node is added", || {
             self.ask(by, &call, PATIENCE) == Some(Reply::Ok)
         });
     }

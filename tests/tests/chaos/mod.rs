@@ -1,17 +1,13 @@
-//! Real processes to which everything happens that may, while clients work, and whose histories are
-//! then judged. Some seconds in which each kind of fault has its turn here, minutes and hours on
-//! demand:
+//! Injects random faults into real processes under load, then checks the clients' histories.
 //!
-//! ```text
-//! KVD_CHAOS_SECONDS=600 cargo test -p kvd-tests --test main -- --nocapture --test-threads 1 chaos::histories
-//! ```
+//! By default each kind of fault is injected once. `tests/soak chaos` runs for ten minutes.
 
+mod bugs;
 mod clients;
 mod cluster;
 mod disks;
 mod faults;
 mod membership;
-mod plants;
 mod report;
 
 use std::any::Any;
@@ -61,7 +57,7 @@ fn faults() -> Vec<&'static str> {
         let mut all = FAULTS.to_vec();
         // A node needs a disk of its own for it.
         if !Mount::is_possible() {
-            println!("no disk can be full: this user may not mount any");
+            println!("disk-full is left out: this user cannot mount a tmpfs");
             all.retain(|name| *name != "disk-full");
         }
         return all;
@@ -188,7 +184,7 @@ impl Stretch<'_> {
 fn text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-    text.unwrap_or_else(|| "a panic without words".to_owned())
+    text.unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
 /// Clients work while `meanwhile` runs.
@@ -280,7 +276,7 @@ fn histories_of_real_processes_under_faults_are_linearizable() {
     );
     std::fs::write(&file, format!("{:#}\n", report.json())).unwrap();
     println!("the same as JSON: {}", file.display());
-    assert!(report.is_clean(), "a promise was broken");
+    assert!(report.is_clean(), "a consistency check failed");
     let never: Vec<&&str> = { faults.iter() }
         .filter(|name| report.injected(name) == 0)
         .collect();
@@ -313,7 +309,7 @@ fn a_forwarded_write_that_a_snapshot_hides_is_unknown_and_not_done_twice() {
         });
         let entry = cluster.nodes[0].info_number("raft_last_log_index");
         for n in [0, 1] {
-            until("the log is cut behind it", || {
+            until("the log is purged past it", || {
                 let key = format!("load:{}", n % 50);
                 assert_eq!(client.call(&["SET", &key, &value]), Reply::Ok);
                 cluster.nodes[n].info_number("raft_purged_index") > entry

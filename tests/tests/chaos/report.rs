@@ -1,4 +1,4 @@
-//! What a run did, and what it met: for people, and as JSON for others.
+//! The report of a chaos run, as text and as JSON.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -145,11 +145,11 @@ impl fmt::Display for Report {
         for (what, text) in &self.run {
             writeln!(f, "{what}: {text}")?;
         }
-        writeln!(f, "\n{:<32} stretches  seconds", "engines")?;
+        writeln!(f, "\n{:<32}    rounds  seconds", "engines")?;
         for (engines, (count, seconds)) in &self.stretches {
             writeln!(f, "  {engines:<30} {count:>9} {seconds:>8}")?;
         }
-        writeln!(f, "\n{:<32}  injected  passed over", "faults")?;
+        writeln!(f, "\n{:<32}  injected      skipped", "faults")?;
         for (name, faults) in &self.faults {
             let Faults {
                 injected,
@@ -166,15 +166,15 @@ impl fmt::Display for Report {
             } = calls;
             writeln!(f, "  {kind:<30} {answered:>9} {refused:>15} {unknown:>8}")?;
         }
-        writeln!(f, "\nwhat happened")?;
+        writeln!(f, "\nevents")?;
         for (what, count) in &self.events {
             writeln!(f, "  {what:<40} {count:>9}")?;
         }
         let longest = self.longest.as_secs_f64();
         writeln!(f, "  longest without an acknowledged write: {longest:.1} s")?;
         match &self.found[..] {
-            [] => writeln!(f, "\nfound: nothing"),
-            found => writeln!(f, "\nfound:\n{}", found.join("\n")),
+            [] => writeln!(f, "\nviolations: none"),
+            found => writeln!(f, "\nviolations:\n{}", found.join("\n")),
         }
     }
 }

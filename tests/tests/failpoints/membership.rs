@@ -1,5 +1,4 @@
-//! Nodes end at each step of JOIN and LEAVE: the leader, whose successor finishes what it began,
-//! and the node that is taken in or out.
+//! Crashes the leader, or the node being added or removed, at each step of JOIN and LEAVE.
 
 use std::path::Path;
 
@@ -8,7 +7,7 @@ use kvd_tests::{Client, Node, free_port, shared, until};
 
 use super::{Cluster, Point, arm, ends_at};
 
-/// Steps of the leader that takes a node in.
+/// Steps of the leader that adds a node.
 pub(super) const JOINING: &[Point] = &[
     ("join_before", 0),
     ("join_intended", 0),
@@ -26,7 +25,7 @@ pub(super) const JOINING: &[Point] = &[
 /// The step between a member that lost its disk and the one in its place.
 pub(super) const REPLACING: &[Point] = &[("join_replaced", 0)];
 
-/// Steps of the node that is taken in.
+/// Steps of the node that is added.
 pub(super) const JOINED: &[Point] = &[
     ("adopt_before", 0),
     ("adopt_given_up", 0),
@@ -44,7 +43,7 @@ pub(super) const JOINED: &[Point] = &[
     ("member_noted", 0),
 ];
 
-/// Steps of the leader that takes a member out.
+/// Steps of the leader that removes a member.
 pub(super) const LEAVING: &[Point] = &[
     ("leave_before", 0),
     ("leave_no_voter", 0),
@@ -55,7 +54,7 @@ pub(super) const LEAVING: &[Point] = &[
     ("apply_membership", 1),
 ];
 
-/// Steps of the member that is taken out.
+/// Steps of the member that is removed.
 pub(super) const LEFT: &[Point] = &[
     ("removed_before", 0),
     ("removed_noted", 0),
@@ -105,7 +104,7 @@ impl Cluster {
         reply
     }
 
-    /// A member that follows leads now, and ends at `point` while another node asks for `command`.
+    /// A member that follows leads now, and crashes at `point` while another node asks for `command`.
     fn leader_ends(&mut self, point: Point, command: &[&str]) -> usize {
         let n = self.follower();
         self.restart_armed(n, point);
@@ -115,7 +114,7 @@ impl Cluster {
         n
     }
 
-    /// The newcomer, which was the fourth, is taken out; what it becomes is seen to by others.
+    /// The newcomer, which was the fourth, is removed; what it becomes is seen to by others.
     fn newcomer_is_out(&mut self) -> Node {
         until("three are left", || self.has_members(3));
         self.nodes.pop().expect("it was the fourth")
@@ -171,7 +170,7 @@ fn a_node_ends_at_each_step_of_being_taken_in_and_out() {
     for (n, point) in JOINED.iter().enumerate() {
         let mut newcomer = Cluster::newcomer(temp.path(), n);
         if point.0.starts_with("member_") {
-            // A node that founds a cluster passes there, too.
+            // A node that bootstraps a cluster passes there, too.
             newcomer = newcomer.with(&["--no-bootstrap"]);
         }
         arm(&mut newcomer, *point);
@@ -199,7 +198,7 @@ fn a_node_ends_at_each_step_of_being_taken_in_and_out() {
         if let Some(left) = left {
             ends_at(&mut newcomer, *left, || {});
             newcomer.start();
-            until("it has learned that it was taken out", || {
+            until("it has learned that it was removed", || {
                 let reply = newcomer.client().call(&["GET", "a"]);
                 reply.error_prefix() == Some("NOCLUSTER")
             });

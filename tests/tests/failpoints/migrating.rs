@@ -1,4 +1,4 @@
-//! A copy to another engine ends at each of its steps.
+//! Crashes `kvd backend migrate` at each of its steps.
 
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
@@ -23,7 +23,7 @@ pub(super) const MIGRATING: &[Point] = &[
     ("migrate_after", 0),
 ];
 
-/// Behind these the copy is whole.
+/// After these the copy is whole.
 const DONE: [(&str, usize); 2] = [("file_renamed", 1), ("migrate_after", 0)];
 
 /// Before these the new directory says nothing yet.

@@ -1,8 +1,7 @@
-//! kvd ends at each of its own failpoints, as by `kill -9`, and is started again: what was
-//! acknowledged is there, the members hold the same, and what was cut off is finished or was never
-//! begun.
+//! Crashes kvd at each failpoint and restarts it. Acknowledged writes must survive, the replicas
+//! must be equal, and the interrupted operation must be complete or have no effect.
 
-mod birth;
+mod first_start;
 mod membership;
 mod migrating;
 mod random;
@@ -21,7 +20,7 @@ use kvd_tests::{Client, Node, join, repository, until};
 /// A point, and how often it is passed before the process ends there.
 type Point = (&'static str, usize);
 
-/// The next start of the node ends there.
+/// The next start of the node exits there.
 fn arm(node: &mut Node, (name, passed): Point) {
     node.set_env("FAILPOINTS", Some(&format!("{name}={passed}*off->return")));
 }
@@ -39,7 +38,7 @@ fn end_of(node: &mut Node) -> Option<String> {
 /// Lets `go_on` happen until the node has ended there, and nowhere else; its next start knows
 /// nothing of it.
 fn ends_at(node: &mut Node, (name, _): Point, mut go_on: impl FnMut()) {
-    until(&format!("a node ends at {name}"), || {
+    until(&format!("a node crashes at {name}"), || {
         let ended = node.exited().is_some();
         if !ended {
             go_on();
@@ -200,7 +199,7 @@ impl Cluster {
 #[test]
 fn every_point_has_a_test_that_ends_there() {
     let tables = [
-        birth::BEING_BORN,
+        first_start::BEING_BORN,
         writing::FOLLOWING,
         writing::STORING,
         writing::SYNCING,

@@ -1,9 +1,4 @@
-//! Any member ends at any point, time and again, while clients write. A few rounds here, many on
-//! demand:
-//!
-//! ```text
-//! KVD_ROUNDS=500 KVD_SEED=7 cargo test -p kvd-tests --test main -- --nocapture failpoints::random
-//! ```
+//! Crashes random members at random failpoints under write load. Takes `KVD_ROUNDS` and `KVD_SEED`.
 
 use std::time::{Duration, Instant};
 
@@ -11,11 +6,11 @@ use kvd_tests::{Client, Node, rounds, shared, told, until};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::{Cluster, Point, arm, birth, end_of, snapshots, writing};
+use super::{Cluster, Point, arm, end_of, first_start, snapshots, writing};
 
 /// What members come to that nobody takes in or out.
 const TABLES: &[&[Point]] = &[
-    birth::BEING_BORN,
+    first_start::BEING_BORN,
     writing::FOLLOWING,
     writing::STORING,
     writing::SYNCING,

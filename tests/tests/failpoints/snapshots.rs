@@ -1,5 +1,5 @@
-//! Members end at each step of cutting their logs, and of sending, receiving, installing and
-//! keeping snapshots.
+//! Crashes members at each step of purging the log and of saving, sending, receiving and installing
+//! a snapshot.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use kvd_tests::{Client, Node, shared, until};
 
 use super::{Cluster, Point, arm, ends_at};
 
-/// Steps of a member that cuts its log.
+/// Steps of a member that purges its log.
 pub(super) const CUTTING: &[Point] = &[
     ("snapshot_build_before", 0),
     ("snapshot_build_after", 0),
@@ -16,7 +16,7 @@ pub(super) const CUTTING: &[Point] = &[
     ("log_purge_after", 0),
 ];
 
-/// Steps of a volatile engine's member that cuts its log.
+/// Steps of a volatile engine's member that purges its log.
 pub(super) const KEEPING: &[Point] = &[
     ("spool_created", 1),
     ("spool_written", 1),
@@ -84,7 +84,7 @@ fn fill(addr: &str) {
 }
 
 impl Cluster {
-    /// A member misses a cut of the log.
+    /// A member misses a log purge.
     fn be_away(&mut self, n: usize) {
         self.nodes[n].kill();
         let addr = self.beside(n);

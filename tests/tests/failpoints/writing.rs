@@ -1,4 +1,4 @@
-//! A member ends at each step of a write, of an election and of an orderly stop.
+//! Crashes a member at each step of a write, an election and a clean shutdown.
 
 use kvd::resp::Reply;
 use kvd_tests::{Client, info_of, shared, until};
@@ -49,7 +49,7 @@ pub(super) const TRUNCATING: &[Point] = &[
     ("log_truncate_after", 0),
 ];
 
-/// Steps of the leader's orderly stop.
+/// Steps of the leader's clean shutdown.
 pub(super) const STOPPING: &[Point] = &[
     ("stop_begun", 0),
     ("stop_stepped_down", 0),

@@ -1,7 +1,6 @@
-//! What went wrong elsewhere, and must not here: `docs/hazards.md` has a row for each, and the
-//! names of the tests that would fail.
+//! Regression tests for known bugs of other Raft systems, listed in `docs/hazards.md`.
 
 mod openraft;
 mod page;
+mod proxied;
 mod redisraft;
-mod wired;

@@ -1,4 +1,4 @@
-//! What openraft leaves to its user, and what it was seen to do: docs/hazards.md has the list.
+//! Pitfalls that openraft leaves to its user, listed in `docs/hazards.md`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use kvd_tests::history;
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{Client, Node, alone, level_digests, rounds, shared, until};
 
-use super::wired::{SMALL_LOG, Wired, members_are, name, write_beyond};
+use super::proxied::{SMALL_LOG, Wired, members_are, name, write_beyond};
 
 /// A wire over which the snapshots of these tests take some seconds.
 const SLOW: Trouble = Trouble::Slow(Duration::from_millis(100));
@@ -58,14 +58,16 @@ fn a_member_catches_up_by_one_snapshot_although_logs_are_cut_meanwhile() {
             }
         });
         let applied = |node: &Node| node.info_number("raft_applied_index");
-        until("it is level while writes go on", || {
+        until("it is caught up while writes go on", || {
             applied(&away) + 20 >= applied(first)
         });
         stop.store(true, Ordering::Relaxed);
     });
     assert_eq!(away.info_number("raft_snapshots_installed"), 1);
-    // And what was held back is cut by itself, once the member is level.
-    until("the log is cut behind the snapshot", || cut() > before + 20);
+    // And what was held back is cut by itself, once the member is caught up.
+    until("the log is purged past the snapshot", || {
+        cut() > before + 20
+    });
     wired.wires.heal();
     wired.nodes.push(away);
     same(&level_digests(&wired.nodes));
@@ -97,7 +99,7 @@ fn a_member_that_was_away_for_one_cut_needs_no_snapshot() {
         assert_eq!(client.call(&["SET", &format!("k{n}"), &value]), Reply::Ok);
     }
     let last = wired.nodes[0].info_number("raft_last_log_index");
-    until("a cut is due", || {
+    until("a purge is due", || {
         wired.nodes[0].info_number("raft_snapshot_index") >= last
     });
     wired.nodes[2].start();
@@ -338,7 +340,7 @@ fn members_come_and_go_while_leadership_moves() {
             while !stop.load(Ordering::Relaxed) {
                 let mut client = Client::connect(&addrs[moves % 3]).unwrap();
                 let to = name((moves + 1) % 3);
-                // One that is not level, or not the leader any more, is refused.
+                // One that is not caught up, or not the leader any more, is refused.
                 drop(client.call(&["RAFT.TRANSFER_LEADER", &to]));
                 moves += 1;
                 // A change takes several round trips under one leader. How long that is depends on
@@ -358,8 +360,8 @@ fn members_come_and_go_while_leadership_moves() {
             written
         });
         for round in 0..rounds(2, 12) {
-            until("it is taken in", || wired.join(round % 3, 3) == Reply::Ok);
-            until("it is taken out", || {
+            until("it is added", || wired.join(round % 3, 3) == Reply::Ok);
+            until("it is removed", || {
                 let reply = wired.nodes[(round + 1) % 3]
                     .client()
                     .call(&["LEAVE", "node3"]);

@@ -1,4 +1,4 @@
-//! The page is true: each row names tests, and there are such tests.
+//! Every row of `docs/hazards.md` names tests that exist.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use kvd_tests::repository;
 
-/// The names of all functions that are tests, and of all planted bugs and fuzz targets.
+/// The names of all functions that are tests, and of all injected bugs and fuzz targets.
 fn tests() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for folder in [
@@ -48,9 +48,9 @@ fn gather(path: &Path, found: &mut BTreeSet<String>) {
     }
 }
 
-/// Names of planted bugs, as `simulation:NAME`.
+/// Names of injected bugs, as `simulation:NAME`.
 fn plants() -> BTreeSet<String> {
-    let text = fs::read_to_string(repository().join("tests/simulation/plant.rs")).unwrap();
+    let text = fs::read_to_string(repository().join("tests/simulation/bugs.rs")).unwrap();
     let all = text.split_once("pub(crate) const ALL").unwrap().1;
     let all = all.split_once("];").unwrap().0;
     let names = all.split('"').skip(1).step_by(2);
@@ -71,16 +71,12 @@ fn each_hazard_names_tests_that_there_are() {
     let rows = page
         .lines()
         .filter(|line| line.starts_with("| "))
-        .filter(|line| !line.starts_with("| what ") && !line.starts_with("| ---"));
+        .filter(|line| !line.starts_with("| hazard ") && !line.starts_with("| ---"));
     let mut count = 0;
     for row in rows {
         count += 1;
         let cells: Vec<&str> = row.trim_matches('|').split(" | ").collect();
-        assert_eq!(
-            cells.len(),
-            3,
-            "what went wrong, what kvd does, tests: {row}"
-        );
+        assert_eq!(cells.len(), 3, "expected three columns: {row}");
         let named = quoted(cells[2]);
         assert!(!named.is_empty(), "no test is named: {row}");
         for name in named {

@@ -1,4 +1,4 @@
-//! What Jepsen found in RedisRaft, scenario by scenario: docs/hazards.md has the list.
+//! The bugs that Jepsen found in RedisRaft, listed in `docs/hazards.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{Client, Node, alone, cluster, level_digests, repository, rounds, shared, until};
 
-use super::wired::{SMALL_LOG, Wired, members_are, name, write_beyond};
+use super::proxied::{SMALL_LOG, Wired, members_are, name, write_beyond};
 
 fn same(digests: &[String]) {
     assert!(
@@ -66,7 +66,7 @@ fn two_changes_of_members_at_once_are_carried_out_one_after_the_other() {
     assert_eq!(wired.nodes[4].client().call(&["SET", "a", "2"]), Reply::Ok);
 }
 
-/// There reads were answered before the log was carried out again.
+/// There reads were answered before the log was executed again.
 #[test]
 fn after_a_restart_of_all_no_read_is_answered_from_before() {
     let _shared = shared();

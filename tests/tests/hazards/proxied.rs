@@ -1,4 +1,4 @@
-//! Members that reach each other through wires with which something can be wrong.
+//! A cluster whose members are connected through fault-injecting proxies.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex};
@@ -54,7 +54,7 @@ impl Wired {
         *self.ids[n].lock().unwrap() = Id::from_str_radix(&text, 16).unwrap();
     }
 
-    /// `n` begins anew with an empty disk.
+    /// `n` restarts with an empty disk with an empty disk.
     pub(super) fn renew(&mut self, n: usize) {
         self.nodes[n].kill();
         std::fs::remove_dir_all(&self.nodes[n].dir).unwrap();
@@ -97,7 +97,7 @@ impl Wired {
     /// Has `n` lead.
     pub(super) fn lead(&self, n: usize) {
         until("leadership has moved", || {
-            // One that is not level yet is refused.
+            // One that is not caught up yet is refused.
             let mut client = self.nodes[n].client();
             drop(client.call(&["RAFT.TRANSFER_LEADER", &name(n)]));
             leader(&self.nodes) == n
@@ -109,12 +109,12 @@ impl Wired {
     }
 }
 
-/// Writes through a node until its log is cut beyond entry `index`.
+/// Writes through a node until its log is purged beyond entry `index`.
 pub(super) fn write_beyond(node: &Node, index: u64) {
     let mut client = node.client();
     let value = "x".repeat(40_000);
     let mut n = 0;
-    until("the log is cut", || {
+    until("the log is purged", || {
         for _ in 0..10 {
             n += 1;
             let key = format!("large:{}", n % 50);

@@ -1,10 +1,9 @@
-//! Bugs that are planted, each of them one that a server like this could have: a run with one must
-//! fail. They are planted in the environment, so that kvd itself holds no such code; those for which no door
-//! will do are in kvd's test builds alone (`kvd::failpoints::PLANTS`).
+//! Injected bugs, which the simulation must detect. Most are injected into the environment. The
+//! rest exist only in kvd's test builds (`kvd::failpoints::PLANTS`).
 
 use std::sync::OnceLock;
 
-/// A planted bug.
+/// An injected bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Plant {
     /// The log says that it is synced, and is not: acknowledged before a majority has it.
@@ -15,7 +14,7 @@ pub(crate) enum Plant {
     ForgottenVote,
     /// A truncation is reported before it reaches the disk, and so is what was written behind it.
     EarlyTruncation,
-    /// The log is cut up to what is committed, not only up to what the engine has kept.
+    /// The log is purged up to what is committed, not only up to what the engine has kept.
     EagerPurge,
     /// Expiry is judged by each node's own clock.
     LocalExpiry,
@@ -82,7 +81,7 @@ pub(crate) fn sow() {
     if let Some(Plant::Within(name)) = told {
         kvd::failpoints::plant(name);
     }
-    TOLD.set(told).expect("a run is sown once");
+    TOLD.set(told).expect("a bug is injected once");
 }
 
 /// Whether this run has this bug.

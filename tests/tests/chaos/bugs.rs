@@ -1,4 +1,4 @@
-//! The run can fail: rules are broken on purpose, and each must be found.
+//! Injected bugs, which the chaos test's checks must detect.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -46,7 +46,7 @@ fn writes_that_are_sent_again_without_a_token_are_found() {
     let report = Mutex::new(Report::new());
     let mut cluster = Cluster::start(temp.path(), &ENGINES, &report);
     let shared = Shared::new(addrs(&cluster), &report).with(Plant::SentAgain);
-    until("a write is carried out twice", || {
+    until("a write is executed twice", || {
         let workers = work(&shared, 1, || {
             for n in 0..3 {
                 std::thread::park_timeout(Duration::from_millis(300));

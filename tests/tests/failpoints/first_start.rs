@@ -1,4 +1,4 @@
-//! A node ends at each step of its first start.
+//! Crashes a node at each step of its bootstrap.
 
 use kvd::resp::Reply;
 use kvd_tests::{Node, shared, until};
@@ -59,7 +59,7 @@ fn a_node_ends_at_each_step_of_its_birth() {
         node.start();
         let mut client = node.client();
         let mut reply = Reply::Null;
-        until("a node that was born serves", || {
+        until("the new node serves", || {
             reply = client.call(&["SET", "a", name]);
             reply.error_prefix() != Some("CLUSTERDOWN")
         });
