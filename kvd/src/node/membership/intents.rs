@@ -1,0 +1,179 @@
+//! Replicated JOIN intents, by which a new leader finishes its predecessor's membership changes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::{CHANGE_TIMEOUT, JOIN_INTENTS, Undone};
+use crate::env;
+use crate::node::core::{Core, Leadership};
+use crate::node::{JoinRequest, Reading};
+use crate::raft::entry::GroupBuilder;
+use crate::raft::executor::META_DELETE;
+use crate::resp::Reply;
+
+/// How often a leader goes on with the JOINs that are not at their end.
+const GO_ON_AFTER: Duration = Duration::from_secs(2);
+
+/// What the intent to take in a member without a vote ends with.
+const NONVOTER: &str = " NONVOTER";
+
+/// The value of an intent.
+pub(super) fn intended(raft_addr: &str, voter: bool) -> String {
+    let suffix = if voter { "" } else { NONVOTER };
+    format!("{raft_addr}{suffix}")
+}
+
+impl Core {
+    /// Finishes, as the leader, what an earlier one began, and what takes longer than anybody waits.
+    pub(in crate::node) async fn run_intents(self: Arc<Self>) {
+        let mut changes = self.leadership_changes();
+        let mut told = BTreeSet::new();
+        loop {
+            let leads = matches!(*changes.borrow_and_update(), Leadership::Mine { .. });
+            if leads {
+                self.finish_change_of_voters().await;
+                self.go_on_with_all(&mut told).await;
+            }
+            tokio::select! {
+                biased;
+                changed = changes.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    // Another leader may have begun some.
+                    *self.change.lock().await = true;
+                }
+                () = sleep(GO_ON_AFTER), if leads => {}
+            }
+        }
+    }
+
+    /// Goes on with each JOIN that is not at its end; `told` are the names of those that the log
+    /// speaks of already.
+    async fn go_on_with_all(&self, told: &mut BTreeSet<String>) {
+        let mut open = self.change.lock().await;
+        if !*open {
+            return;
+        }
+        let last = self.log.stats().last_index;
+        let Ok(intents) = self.intents().await else {
+            return;
+        };
+        // One may be in the log that is not committed yet.
+        *open = !intents.is_empty() || self.machine.progress().borrow().index < last;
+        drop(open);
+        told.retain(|name| intents.iter().any(|request| request.name == *name));
+        for request in &intents {
+            let name = &request.name;
+            match timeout(CHANGE_TIMEOUT, self.go_on(request)).await {
+                // Where this node leads no more, the next leader goes on.
+                Ok(Ok(true) | Err(Undone::NotLeader)) => {}
+                Ok(Ok(false) | Err(Undone::Away(_) | Undone::Adrift)) | Err(_) => {
+                    if told.insert(name.clone()) {
+                        tracing::info!(member = %name, "its JOIN goes on until it has caught up");
+                    }
+                }
+                Ok(Err(Undone::Refused(reply))) => {
+                    let reason = match &reply {
+                        Reply::Error(text) => text,
+                        _ => "refused",
+                    };
+                    tracing::warn!(member = %name, %reason, "an interrupted JOIN was given up");
+                }
+            }
+        }
+    }
+
+    /// Ends a change of the voters that an earlier leader left half done: until then majorities of
+    /// both the old and the new voters are needed for everything.
+    async fn finish_change_of_voters(&self) {
+        if self.configurations() <= 1 {
+            return;
+        }
+        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let finish = async {
+            let _one = self.change.lock().await;
+            self.settled().await?;
+            if self.configurations() <= 1 {
+                return Ok(());
+            }
+            // To the voters that were meant; who is none of them any more is no member either.
+            let nobody_else = ChangeMembers::AddVoterIds(BTreeSet::new());
+            self.change_until_uniform(nobody_else, false).await?;
+            tracing::info!("an interrupted change of the voters is finished");
+            Ok::<(), Undone>(())
+        };
+        match timeout_at(deadline, finish).await {
+            // Where this node leads no more, the next leader goes on.
+            Ok(Ok(()) | Err(Undone::NotLeader | Undone::Adrift)) => {}
+            Ok(Err(Undone::Refused(reason) | Undone::Away(reason))) => {
+                tracing::warn!(?reason, "an interrupted change of the voters is still open");
+            }
+            Err(_) => tracing::warn!("an interrupted change of the voters is still open"),
+        }
+    }
+
+    /// The JOINs that were begun and are not at their end; on the leader.
+    pub(super) async fn intents(&self) -> Result<Vec<JoinRequest>, Undone> {
+        let index = self.settled().await?;
+        let mut progress = self.machine.progress();
+        let applied = progress.wait_for(|progress| progress.index >= index);
+        applied.await.map_err(|_| Undone::NotLeader)?;
+        self.applied_intents().await
+    }
+
+    /// Whether a JOIN of this name is known here that is not at its end.
+    pub(super) async fn is_awaited(&self, name: &str) -> bool {
+        let intents = self.applied_intents().await.unwrap_or_default();
+        intents.iter().any(|request| request.name == name)
+    }
+
+    async fn applied_intents(&self) -> Result<Vec<JoinRequest>, Undone> {
+        let store = self.machine.store().clone();
+        let found = env::blocking(&*self.env.workers, move || {
+            // Times matter to keys alone.
+            let reading = Reading::new(store.read()?, 0, 0);
+            reading.view()?.systems(JOIN_INTENTS)
+        });
+        // A node whose engine fails does not lead for long.
+        let found = found.await.ok_or(Undone::NotLeader)?.map_err(|error| {
+            tracing::error!(%error, "the cluster's bookkeeping could not be read");
+            Undone::NotLeader
+        })?;
+        let requests = found.into_iter().map(|(name, intended)| {
+            let intended = String::from_utf8_lossy(&intended).into_owned();
+            let name = name.strip_prefix(JOIN_INTENTS).unwrap_or(&name).to_owned();
+            match intended.strip_suffix(NONVOTER) {
+                Some(addr) => JoinRequest {
+                    name,
+                    raft_addr: addr.to_owned(),
+                    voter: false,
+                },
+                None => JoinRequest {
+                    name,
+                    raft_addr: intended,
+                    voter: true,
+                },
+            }
+        });
+        Ok(requests.collect())
+    }
+
+    /// Where that finds no majority, whoever leads next is to do it.
+    pub(super) async fn forget_intent(&self, name: &str) -> Result<(), Undone> {
+        let mut group = GroupBuilder::internal();
+        group.command(&[META_DELETE, format!("{JOIN_INTENTS}{name}").as_bytes()]);
+        self.bookkeep(group).await.map_err(|_| Undone::NotLeader)
+    }
+
+    pub(super) async fn bookkeep(&self, group: GroupBuilder) -> Result<(), Undone> {
+        self.propose(group.finish())
+            .await
+            .map_err(Undone::Refused)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,409 @@
+//! JOIN on the leader: adopt the node, add it as a learner, and promote it once it has caught up.
+
+use std::collections::BTreeSet;
+use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
+
+use openraft::type_config::async_runtime::watch::WatchReceiver as _;
+use openraft::{ChangeMembers, RaftMetrics};
+
+use super::intents::intended;
+use super::{CHANGE_TIMEOUT, JOIN_INTENTS, LEVEL_ENTRIES, Undone, taken_out};
+use crate::config::{is_loopback, is_wildcard, reachable};
+use crate::env;
+use crate::node::JoinRequest;
+use crate::node::core::{AskError, Core};
+use crate::node::peer::{Request, Response};
+use crate::raft::entry::GroupBuilder;
+use crate::raft::executor::META_SET;
+use crate::raft::transport::{CallError, RefusalCode};
+use crate::raft::{Member, NodeId, TypeConfig};
+use crate::resp::Reply;
+
+impl Core {
+    /// Takes a node in; on the leader. Others may change the membership while it catches up.
+    pub(super) async fn join_here(
+        &self,
+        request: &JoinRequest,
+        begun: &mut bool,
+    ) -> Result<(), Undone> {
+        let JoinRequest {
+            name,
+            raft_addr,
+            voter,
+        } = request;
+        let mut open = self.change.lock().await;
+        // Whoever asked for the same before may have been told that it goes on.
+        let intents = self.intents().await?;
+        let stood = intents.contains(request);
+        if !stood && intents.iter().any(|other| other.name == *name) {
+            return Err(Undone::because(format_args!(
+                "'{name}' is being taken in otherwise; LEAVE {name} calls that off"
+            )));
+        }
+        match self.has_joined(request).await {
+            Ok(true) => return self.forget_intent(name).await,
+            Ok(false) => {}
+            Err(Undone::Away(_)) if stood || *begun => return Err(Undone::Adrift),
+            Err(undone) => return Err(undone),
+        }
+        self.can_be_reached_from(raft_addr).await?;
+        // From here on this cluster is not blank, so no other one will take this node over.
+        let mut intent = GroupBuilder::internal();
+        intent.command(&[
+            META_SET,
+            format!("{JOIN_INTENTS}{name}").as_bytes(),
+            intended(raft_addr, *voter).as_bytes(),
+        ]);
+        crash_point!("join_before");
+        *open = true;
+        self.bookkeep(intent).await?;
+        *begun = true;
+        crash_point!("join_intended");
+        let taken_in = match self.take_in(name, raft_addr).await {
+            Err(Undone::Away(_)) if stood => Err(Undone::Adrift),
+            // Nobody was told that it goes on.
+            Err(Undone::Away(reply)) => Err(Undone::Refused(reply)),
+            taken_in => taken_in,
+        };
+        let (id, added) = self.forget_refused(name, taken_in).await?;
+        drop(open);
+        self.level(id, added).await?;
+        crash_point!("join_level");
+        let _one = self.change.lock().await;
+        let intents = self.intents().await?;
+        // By now every change is applied here that was answered.
+        if !self.machine.position().has_member(id) {
+            return Err(Undone::because(format_args!(
+                "'{name}' was taken out while it caught up"
+            )));
+        }
+        if !intents.contains(request) {
+            // `run_intents` was quicker.
+            return Ok(());
+        }
+        let ended = self.end_join(id, request).await;
+        self.forget_refused(name, ended).await
+    }
+
+    /// Goes on with a JOIN that was begun, as far as that can be done now; whether that is its end.
+    pub(super) async fn go_on(&self, request: &JoinRequest) -> Result<bool, Undone> {
+        let _one = self.change.lock().await;
+        if !self.intents().await?.contains(request) {
+            // Whoever waits for it has ended it, or a LEAVE has.
+            return Ok(true);
+        }
+        let gone_on = self.next_step(request).await;
+        self.forget_refused(&request.name, gone_on).await
+    }
+
+    async fn next_step(&self, request: &JoinRequest) -> Result<bool, Undone> {
+        let known = self.find(&request.name).map(|(id, _)| id);
+        let Some(learner) = known.filter(|id| *id != self.id && !self.is_voter(*id)) else {
+            if self.has_joined(request).await? {
+                self.forget_intent(&request.name).await?;
+                return Ok(true);
+            }
+            self.take_in(&request.name, &request.raft_addr).await?;
+            return Ok(false);
+        };
+        // One that is away is not asked for: it may take its time.
+        let added = self.changed_at();
+        let is_level = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            is_level(&metrics, learner, added)?
+        };
+        if is_level {
+            self.end_join(learner, request).await?;
+        }
+        Ok(is_level)
+    }
+
+    /// Gives a member that has caught up its vote, if it shall have one.
+    async fn end_join(&self, id: NodeId, request: &JoinRequest) -> Result<(), Undone> {
+        let JoinRequest {
+            name,
+            raft_addr,
+            voter,
+        } = request;
+        if *voter {
+            self.change_until_uniform(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
+                .await?;
+        }
+        crash_point!("join_voter");
+        tracing::info!(member = %name, address = %raft_addr, voter, "member joined");
+        self.forget_intent(name).await?;
+        crash_point!("join_forgotten");
+        Ok(())
+    }
+
+    /// Passes on what a step of a JOIN has led to. A leader's refusal is final: nobody goes on with the
+    /// JOIN then. Where this node leads no more, the next leader finds the intent.
+    async fn forget_refused<T>(&self, name: &str, step: Result<T, Undone>) -> Result<T, Undone> {
+        if matches!(step, Err(Undone::Refused(_))) {
+            self.settled().await?;
+            self.forget_intent(name).await?;
+        }
+        step
+    }
+
+    /// Whether a node is a member already, as it is asked for.
+    async fn has_joined(&self, request: &JoinRequest) -> Result<bool, Undone> {
+        let JoinRequest {
+            name,
+            raft_addr,
+            voter,
+        } = request;
+        let Some((id, member)) = self.find(name) else {
+            let mut members = self.members().into_iter();
+            return match members.find(|(_, member)| member.raft_addr == *raft_addr) {
+                Some((_, member)) => Err(Undone::because(format_args!(
+                    "{raft_addr} is the member '{}' already",
+                    member.name
+                ))),
+                None => Ok(false),
+            };
+        };
+        if member.raft_addr != *raft_addr {
+            return Err(Undone::because(format_args!(
+                "'{name}' is a member already, at {}; LEAVE it first",
+                member.raft_addr
+            )));
+        }
+        if (self.is_voter(id) || id == self.id) && !voter {
+            return Err(Undone::because(format_args!(
+                "'{name}' is a voter already; LEAVE it first"
+            )));
+        }
+        if id == self.id {
+            // It leads, so it has long come; an earlier leader died before the change of voters was at
+            // its end.
+            self.change_until_uniform(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
+                .await?;
+            return Ok(true);
+        }
+        if self.is_voter(id) != *voter || !self.is_itself(id, name, raft_addr).await? {
+            return Ok(false);
+        }
+        // Nothing is changed, so nothing else tells whether it still holds by now.
+        self.settled().await?;
+        match self.find(name) {
+            Some((now, _)) if now == id => Ok(true),
+            _ => Err(Undone::NotLeader),
+        }
+    }
+
+    /// Whether a member is still the node that was taken in: one that lost its disk is another node at
+    /// the same address.
+    async fn is_itself(&self, id: NodeId, name: &str, raft_addr: &str) -> Result<bool, Undone> {
+        match self.adopt(name, raft_addr).await {
+            Ok(Response::Adopted { id: now, .. }) => Ok(now == id),
+            Ok(Response::Reply(reply @ Reply::Error(_))) => Err(Undone::Refused(reply)),
+            Err(refused @ Undone::Refused(_)) => Err(refused),
+            Ok(_) | Err(_) => Err(Undone::away(raft_addr)),
+        }
+    }
+
+    /// Refuses to take in a node on another machine while a member is known by an address that is of
+    /// no use there: with that one as the leader it would hear of none.
+    async fn can_be_reached_from(&self, raft_addr: &str) -> Result<(), Undone> {
+        let members = self.members().into_iter().map(|(_, member)| member);
+        let mut hidden = members
+            .filter(|member| is_loopback(&member.raft_addr) || is_wildcard(&member.raft_addr));
+        let Some(Member {
+            name,
+            raft_addr: known,
+            ..
+        }) = hidden.next()
+        else {
+            return Ok(());
+        };
+        let target = raft_addr.to_owned();
+        let here = env::blocking(&*self.env.workers, move || is_here(&target));
+        if here.await.unwrap_or(true) {
+            return Ok(());
+        }
+        Err(Undone::because(format_args!(
+            "{raft_addr} is on another machine, where {known} does not lead to '{name}': start that \
+             one with --announce-raft-addr HOST:PORT"
+        )))
+    }
+
+    /// The answer, or why there is none.
+    async fn adopt(&self, name: &str, raft_addr: &str) -> Result<Response, Undone> {
+        let request = Request::Adopt {
+            cluster: self.cluster,
+            name: name.to_owned(),
+        };
+        // The node may have to wipe what it founded.
+        let patience = CHANGE_TIMEOUT / 2;
+        let answer = self
+            .peers
+            .call(0, raft_addr, request.encode(), patience)
+            .await;
+        if let Err(CallError::Refused(refusal)) = &answer {
+            let hint = match refusal.code {
+                RefusalCode::Auth => "; do both have the same --cluster-secret-file?",
+                RefusalCode::Target => {
+                    "; a node that others do not find where it listens needs --announce-raft-addr"
+                }
+                _ => "",
+            };
+            let text = &refusal.text;
+            return Err(Undone::because(format_args!(
+                "the node at {raft_addr} is not taken in: {text}{hint}"
+            )));
+        }
+        self.understand(answer).map_err(|error| match error {
+            AskError::NotSent => Undone::away(raft_addr),
+            // It may have given up what it was.
+            AskError::Lost => Undone::Adrift,
+        })
+    }
+
+    /// Refuses a node whose engine stores less than this cluster takes: the first longer value would
+    /// end it, and again at each start.
+    async fn can_hold_all(&self, name: &str, raft_addr: &str) -> Result<(), Undone> {
+        let (request, patience) = (Request::Limits.encode(), CHANGE_TIMEOUT / 2);
+        let answer = self.peers.call(0, raft_addr, request, patience).await;
+        let engine = match self.understand(answer) {
+            Ok(Response::Limits(engine)) => engine,
+            // An earlier version, which does not know the question.
+            Ok(_) => return Ok(()),
+            Err(_) => return Err(Undone::Adrift),
+        };
+        let limits = self.settings.limits.keyspace();
+        limits.fit(&engine).map_err(|misfit| {
+            Undone::because(format_args!(
+                "the engine of '{name}' {misfit}, by this cluster's --max-entry-bytes"
+            ))
+        })
+    }
+
+    /// Makes a node a member without a vote; its identity, and the entry that did so.
+    async fn take_in(&self, name: &str, raft_addr: &str) -> Result<(NodeId, u64), Undone> {
+        let (id, mut member, level, was_member) = match self.adopt(name, raft_addr).await? {
+            Response::Adopted {
+                id,
+                member,
+                level,
+                was_member,
+            } => (id, member, level, was_member),
+            Response::Reply(reply @ Reply::Error(_)) => return Err(Undone::Refused(reply)),
+            _ => return Err(Undone::away(raft_addr)),
+        };
+        crash_point!("join_adopted");
+        if id == self.id {
+            return Err(Undone::because(format_args!(
+                "{raft_addr} is this node itself"
+            )));
+        }
+        if level < crate::raft::entry::FEATURE_LEVEL {
+            return Err(Undone::because(format_args!(
+                "'{name}' runs an older version than the cluster has agreed on"
+            )));
+        }
+        self.can_hold_all(name, raft_addr).await?;
+        let mut members = self.members().into_iter();
+        if let Some((_, known)) = members.find(|(known, _)| *known == id)
+            && known.name != name
+        {
+            return Err(Undone::because(format_args!(
+                "the node at {raft_addr} is the member '{}' already",
+                known.name
+            )));
+        }
+        let is_member = || self.members().iter().any(|(known, _)| *known == id);
+        if was_member && !is_member() {
+            // It may have been taken in by a later leader.
+            self.settled().await?;
+            if !is_member() {
+                return Err(Undone::Refused(taken_out(name)));
+            }
+        }
+        // The old one goes first: two members of one name and address would be hard to tell apart.
+        if let Some((old, _)) = self.find(name)
+            && old != id
+        {
+            tracing::warn!(member = %name, "replaced by a node with an empty data directory");
+            self.take_out(old).await?;
+            crash_point!("join_replaced");
+        }
+        (member.name, member.raft_addr) = (name.to_owned(), raft_addr.to_owned());
+        member.client_addr = reachable(&member.client_addr, raft_addr);
+        let learner = self.raft.add_learner(id, member, false).await?;
+        crash_point!("join_learner");
+        Ok((id, learner.log_id.index))
+    }
+
+    /// Waits until the member that was added by the entry `added` is level, or is none any more.
+    async fn level(&self, id: NodeId, added: u64) -> Result<(), Undone> {
+        let mut metrics = self.raft.metrics();
+        loop {
+            if is_level(&metrics.borrow_watched(), id, added)? {
+                return Ok(());
+            }
+            // Where this node stops, another one leads.
+            metrics.changed().await.map_err(|_| Undone::NotLeader)?;
+        }
+    }
+}
+
+/// Whether a member holds nearly all of the log, and with it the entry `added` that made it one. One
+/// that is none any more has nothing to catch up with.
+fn is_level(metrics: &RaftMetrics<TypeConfig>, id: NodeId, added: u64) -> Result<bool, Undone> {
+    let Some(replication) = &metrics.replication else {
+        return Err(Undone::NotLeader);
+    };
+    let membership = &metrics.membership_config;
+    let changed = membership.log_id().as_ref().map_or(0, |id| id.index);
+    if changed < added {
+        // Raft has not told of it yet.
+        return Ok(false);
+    }
+    if membership.get_node(&id).is_none() {
+        return Ok(true);
+    }
+    let matched = replication
+        .get(&id)
+        .and_then(|id| id.as_ref())
+        .map_or(0, |id| id.index);
+    let last = metrics.last_log_index.unwrap_or(0);
+    Ok(matched >= changed && matched + LEVEL_ENTRIES >= last)
+}
+
+/// Whether an address is one of this machine's, or cannot be found.
+fn is_here(addr: &str) -> bool {
+    let found: Vec<SocketAddr> =
+        { addr.to_socket_addrs() }.map_or_else(|_| Vec::new(), Iterator::collect);
+    // Only a machine's own addresses can be bound.
+    found.is_empty() || { found.iter() }.any(|addr| UdpSocket::bind((addr.ip(), 0)).is_ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::raft::{StoredMembership, log_id};
+
+    #[test]
+    fn a_member_is_level_with_nearly_all_of_the_log_and_what_made_it_a_member() {
+        let level = |last: u64, matched: Option<u64>| {
+            let members = BTreeMap::from([(1, Member::default()), (2, Member::default())]);
+            let membership = StoredMembership::new(Some(log_id(1, 7)), members.into());
+            let mut metrics = RaftMetrics::<TypeConfig>::new_initial(1);
+            metrics.membership_config = Arc::new(membership);
+            metrics.last_log_index = Some(last);
+            let matched = matched.map(|index| log_id(1, index));
+            metrics.replication = Some(BTreeMap::from([(2, matched)]));
+            is_level(&metrics, 2, 7).ok()
+        };
+        assert_eq!(level(8, None), Some(false));
+        assert_eq!(level(8, Some(6)), Some(false));
+        assert_eq!(level(8, Some(7)), Some(true));
+        assert_eq!(level(7 + LEVEL_ENTRIES, Some(7)), Some(true));
+        assert_eq!(level(8 + LEVEL_ENTRIES, Some(7)), Some(false));
+    }
+}

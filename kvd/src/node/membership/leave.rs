@@ -1,0 +1,97 @@
+//! LEAVE on the leader: remove a member's vote, then the member, and notify it.
+
+use std::collections::BTreeSet;
+
+use openraft::ChangeMembers;
+use openraft::type_config::async_runtime::watch::WatchReceiver as _;
+use tokio::time::Instant;
+
+use super::{NOBODY, Undone};
+use crate::node::core::Core;
+use crate::node::peer::Request;
+use crate::raft::NodeId;
+
+impl Core {
+    /// Takes a member out; on the leader.
+    pub(super) async fn leave_here(
+        &self,
+        id: NodeId,
+        name: &str,
+        begun: &mut bool,
+    ) -> Result<(), Undone> {
+        let _one = self.change.lock().await;
+        self.settled().await?;
+        let id = match self.find(name) {
+            Some((now, _)) if id == NOBODY => now,
+            _ => id,
+        };
+        let mut members = self.members().into_iter();
+        let Some((_, member)) = members.find(|(known, _)| *known == id) else {
+            if id == NOBODY {
+                *begun = true;
+                self.forget_intent(name).await?;
+            }
+            // Or it was a member when this began.
+            return Ok(());
+        };
+        let voters: BTreeSet<NodeId> = self
+            .raft
+            .server_metrics()
+            .borrow_watched()
+            .membership_config
+            .voter_ids()
+            .collect();
+        if voters == BTreeSet::from([id]) {
+            return Err(Undone::because(format_args!(
+                "'{name}' is the last member and cannot leave"
+            )));
+        }
+        if id == self.id {
+            // The next leader takes this one out: it would not lead itself out of the cluster.
+            self.hand_over(None).await.map_err(Undone::because)?;
+            return Err(Undone::NotLeader);
+        }
+        // A JOIN of it that was not finished would take it in again.
+        *begun = true;
+        self.forget_intent(name).await?;
+        crash_point!("leave_before");
+        self.take_out(id).await?;
+        crash_point!("leave_taken_out");
+        tracing::info!(member = %name, "member left");
+        // Raft does not tell a removed node; one that cannot be reached asks when it is back.
+        let deadline = Instant::now() + self.settings.hold;
+        if self
+            .ask(id, &member, &Request::Removed, deadline)
+            .await
+            .is_err()
+        {
+            tracing::warn!(member = %name, "the removed member could not be told");
+        }
+        crash_point!("leave_told");
+        Ok(())
+    }
+
+    /// Takes a member's vote, then the member itself; one that is not there is out already.
+    pub(super) async fn take_out(&self, id: NodeId) -> Result<(), Undone> {
+        let known = |voters_only: bool| {
+            let metrics = self.raft.server_metrics();
+            let metrics = metrics.borrow_watched();
+            let membership = &metrics.membership_config;
+            match voters_only {
+                true => membership.voter_ids().any(|voter| voter == id),
+                false => membership.get_node(&id).is_some(),
+            }
+        };
+        let one = BTreeSet::from([id]);
+        if known(true) {
+            self.change_until_uniform(ChangeMembers::RemoveVoters(one.clone()), false)
+                .await?;
+            crash_point!("leave_no_voter");
+        }
+        if known(false) {
+            self.change_until_uniform(ChangeMembers::RemoveNodes(one), false)
+                .await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,96 @@
+//! Leadership transfer to a voter that has caught up.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{LEVEL_ENTRIES, RETRY_AFTER};
+use crate::node::core::{Core, Leadership};
+use crate::node::peer::Request;
+use crate::raft::NodeId;
+use crate::resp::Reply;
+
+/// How long a leader that hands over waits for a member that is level.
+const LEVEL_PATIENCE: Duration = Duration::from_secs(1);
+
+/// How long it waits for that member to lead, which takes milliseconds where it is there.
+const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
+
+impl Core {
+    /// Hands leadership to `to`, or to the member that is best placed; on any node.
+    pub(in crate::node) async fn transfer(&self, to: Option<NodeId>) -> Reply {
+        let request = Request::Transfer {
+            to: to.unwrap_or(0),
+        };
+        let deadline = Instant::now() + self.settings.hold;
+        match self.at_leader(&request, deadline).await {
+            Some(reply) => reply,
+            None => self.transfer_here(to).await,
+        }
+    }
+
+    pub(in crate::node) async fn transfer_here(&self, to: Option<NodeId>) -> Reply {
+        if let Some(to) = to {
+            if to == self.id {
+                return Reply::Ok;
+            }
+            if !self.is_voter(to) {
+                return Reply::error("ERR invalid target node id");
+            }
+        }
+        match self.hand_over(to).await {
+            Ok(()) => Reply::Ok,
+            Err(reason) => Reply::error(format!("ERR {reason}")),
+        }
+    }
+
+    /// Hands leadership to a member that holds nearly the whole log and was heard lately.
+    pub(in crate::node) async fn hand_over(&self, to: Option<NodeId>) -> Result<(), String> {
+        // A leader of some milliseconds does not know yet how far the others are.
+        let deadline = Instant::now() + LEVEL_PATIENCE;
+        let next = loop {
+            match self.successor(to) {
+                Some(next) => break next,
+                None if Instant::now() < deadline => sleep(RETRY_AFTER).await,
+                None => {
+                    return Err(match to {
+                        Some(_) => "the member is not level enough to lead".to_owned(),
+                        None => "no other member is level enough to lead".to_owned(),
+                    });
+                }
+            }
+        };
+        crash_point!("transfer_before");
+        self.raft
+            .trigger()
+            .transfer_leader(next)
+            .await
+            .map_err(|error| error.to_string())?;
+        crash_point!("transfer_after");
+        let mut changes = self.leadership_changes();
+        let moved = changes.wait_for(|now| matches!(now, Leadership::Other { .. }));
+        match timeout(self.settings.hold.min(TRANSFER_PATIENCE), moved).await {
+            Ok(Ok(now)) => match (&*now, to) {
+                (Leadership::Other { id, .. }, Some(to)) if *id != to => {
+                    Err("different node elected leader".to_owned())
+                }
+                _ => Ok(()),
+            },
+            _ => Err("transfer timed out".to_owned()),
+        }
+    }
+
+    /// The member that is best placed to lead next, or `to` if it could.
+    fn successor(&self, to: Option<NodeId>) -> Option<NodeId> {
+        let status = self.status();
+        let candidates = status
+            .members
+            .iter()
+            .filter(|member| member.voter && member.id != self.id)
+            .filter(|member| to.is_none_or(|to| to == member.id))
+            .filter(|member| member.heard_ms.is_some_and(|ms| ms < 1000))
+            .filter_map(|member| Some((member.matched?, member.id)))
+            .filter(|(matched, _)| matched + LEVEL_ENTRIES >= status.last_log);
+        candidates.max().map(|(_, id)| id)
+    }
+}

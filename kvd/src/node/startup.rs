@@ -1,0 +1,363 @@
+//! Opens the engine and the log, starts Raft and the background tasks over them, and stops them.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use openraft::type_config::async_runtime::watch::WatchReceiver as _;
+use openraft::{Config, ServerState, SnapshotPolicy};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::core::{Core, Leadership, Watcher};
+use super::port::PeerPort;
+use super::propose::Proposer;
+use super::publish::Published;
+use super::read::Barrier;
+use super::{ELECTION, HEARTBEAT, Node, Settings, Shared, StartError};
+use crate::data_dir::{Addresses, Identity, Stage};
+use crate::raft::executor::Executor;
+use crate::raft::replay::{ReplayError, replay};
+use crate::raft::snapshot::SnapshotDir;
+use crate::raft::state_machine::{self, StateMachine};
+use crate::raft::{Raft, log, transport};
+use crate::storage::{self, Store};
+
+/// How long a new cluster of one may take until it leads itself: some syncs of its disk.
+const FOUNDING_PATIENCE: Duration = Duration::from_secs(30);
+
+/// A core with its tasks.
+pub(super) struct Running {
+    pub(super) core: Arc<Core>,
+    tasks: Vec<tokio::task::AbortHandle>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        // Whoever is to be answered may hold the core.
+        self.core.machine.abandon();
+    }
+}
+
+impl Running {
+    /// Stops Raft and lets go of log and engine.
+    pub(super) async fn end(self) -> io::Result<()> {
+        for task in &self.tasks {
+            task.abort();
+        }
+        if let Err(error) = self.core.raft.shutdown().await {
+            tracing::warn!(%error, "raft did not end cleanly");
+        }
+        crash_point!("end_raft_after");
+        self.core.log.sync().await?;
+        crash_point!("end_log_after");
+        self.core.machine.close().await
+    }
+}
+
+/// So many times may entries be given to the state while it is busy with those before: for a minute and
+/// more where clients write as fast as they can.
+const APPLIES_WAITING_MAX: u64 = 1 << 18;
+
+fn raft_config() -> Config {
+    let config = Config {
+        cluster_name: "kvd".to_owned(),
+        heartbeat_interval: HEARTBEAT.as_millis() as u64,
+        election_timeout_min: ELECTION.0.as_millis() as u64,
+        election_timeout_max: ELECTION.1.as_millis() as u64,
+        enable_pre_vote: Some(true),
+        quorum_loss_probe_interval: Some(2 * ELECTION.1.as_millis() as u64),
+        // A leader that lost its unsynced tail must not go on in the same term.
+        enable_leader_restore: Some(planted!("leader_restored")),
+        max_payload_entries: 1024,
+        purge_batch_size: 1024,
+        // Raft stands still when it is full, and acknowledges nothing: a member whose engine takes a while
+        // would hold the leader's writes up.
+        state_machine_channel_size: Some(APPLIES_WAITING_MAX),
+        snapshot_policy: SnapshotPolicy::Never,
+        // Only `purge_log` cuts the log, and this node decides how far.
+        max_in_snapshot_log_to_keep: u64::MAX,
+        // Being level is this node's own decision.
+        replication_lag_threshold: u64::MAX,
+        ..Config::default()
+    };
+    config.validate().expect("the constants fit together")
+}
+
+impl Shared {
+    fn spawn(&self, future: impl Future<Output = ()> + Send + 'static) -> tokio::task::AbortHandle {
+        self.scope.spawn_on(&self.runtime, future).abort_handle()
+    }
+
+    pub(super) async fn open(self: &Arc<Self>, gate: Arc<PeerPort>) -> Result<Running, StartError> {
+        let (identity, log_dir, engine_dir, snapshot_dir) = {
+            let dir = self.dir.lock().expect("no panic while held");
+            (
+                dir.identity().clone(),
+                dir.log(),
+                dir.engine(),
+                dir.snapshots(),
+            )
+        };
+        let engine = (self.open_engine)(&engine_dir).map_err(StartError::Engine)?;
+        crash_point!("open_engine_after");
+        if let Err(misfit) = self.settings.limits.keyspace().fit(&engine.limits()) {
+            let message = format!("'{}' {misfit}", engine.name());
+            let error = storage::Error::new(storage::ErrorKind::TooLarge, message);
+            return Err(StartError::Engine(error));
+        }
+        let store = Arc::new(Store::new(engine).with_cache(self.settings.read_cache_bytes));
+        if store.views_block_stores() {
+            tracing::warn!(
+                backend = store.engine().name(),
+                "this engine has no views: what it had is kept in memory for long reads"
+            );
+        }
+        let snapshots = Arc::new(SnapshotDir::open(&snapshot_dir)?);
+        let durable = state_machine::recover(&store, &snapshots)?;
+        crash_point!("open_recovered");
+        let executor = Executor::new(store.clone()).map_err(StartError::State)?;
+        let mut executor = executor.with_audience(self.audience.clone());
+        let applied = executor.position().log_id;
+        let fatal = self.fatal.clone();
+        let log = (self.open_log)(
+            &log_dir,
+            log::Identity {
+                cluster: identity.cluster,
+                group: 0,
+                node: identity.node,
+            },
+            Arc::new(move |reason: &str| fatal(crate::exit_code::IO, reason)),
+        )?;
+        crash_point!("open_log_after");
+        let newest_spool = snapshots.complete()?.last().map(|(index, _)| *index);
+        if let Some(applied) = applied
+            && newest_spool == Some(applied.index)
+        {
+            log.drop_contradicted(applied).await?;
+        }
+        log.check_restart(applied, newest_spool, identity.stage == Stage::Founded)?;
+        let replayed = replay(&log, &mut executor, &*self.env.workers).await;
+        let replayed = replayed.map_err(|error| match error {
+            ReplayError::Stop(stop) => StartError::State(stop),
+            ReplayError::Log(error) => log::OpenError::of(&log_dir, error).into(),
+        })?;
+        if replayed > 0 {
+            tracing::info!(entries = replayed, "carried out again");
+        }
+        let proposer = Arc::new(Proposer::new(identity.incarnations.number()));
+        let watcher = Arc::new(Watcher {
+            id: identity.node,
+            proposer: proposer.clone(),
+            fatal: self.fatal.clone(),
+        });
+        let machine = StateMachine::start(
+            &self.env,
+            store,
+            log.clone(),
+            snapshots,
+            durable,
+            executor,
+            watcher,
+        );
+        let context = Arc::new(self.context(gate));
+        let peers = transport::Peers::new(context.clone(), log.standing().clone());
+        let requests = transport::RequestClient::new(context);
+        let recover_to = log.stats().committed_index;
+        let began_behind = log.stats().last_index;
+        let (id, config) = (identity.node, Arc::new(raft_config()));
+        let (network, storage, state) = (peers, log.clone(), machine.clone());
+        let started = self.scope.spawn_on(&self.runtime, async move {
+            Raft::new(id, config, network, storage, state).await
+        });
+        let raft = started
+            .await
+            .map_err(|error| StartError::Raft(error.to_string()))?
+            .map_err(|error| StartError::Raft(error.to_string()))?;
+        crash_point!("open_raft_after");
+        let core = Arc::new(Core {
+            id,
+            cluster: identity.cluster,
+            settings: Settings {
+                name: identity.name.clone(),
+                ..self.settings.clone()
+            },
+            env: self.env.clone(),
+            runtime: self.runtime.clone(),
+            raft: raft.clone(),
+            log,
+            machine,
+            peers: requests,
+            slot: self.slot.clone(),
+            proposer,
+            barrier: Barrier::new(),
+            published: Published::default(),
+            metrics: self.metrics.clone(),
+            time: Mutex::new(None),
+            recover_to: AtomicU64::new(recover_to),
+            recovered: AtomicBool::new(false),
+            change: tokio::sync::Mutex::new(true),
+            leadership: watch::Sender::new(Leadership::Nobody),
+            news: raft.server_metrics(),
+            fresh_at: Mutex::new(None),
+            disk: self.disk.clone(),
+            compaction: Default::default(),
+            fatal: self.fatal.clone(),
+            moved: self.moved.clone(),
+            began_behind,
+        });
+        self.slot.set(Some(Arc::new(raft)));
+        if identity.stage == Stage::Founding {
+            self.found(&core).await?;
+        }
+        let mut tasks = vec![
+            self.spawn(core.clone().run_leadership()),
+            self.spawn(core.clone().run_proposer()),
+            self.spawn(core.clone().run_barrier()),
+            self.spawn(core.clone().run_intents()),
+            self.spawn(core.clone().run_ticks()),
+            self.spawn(core.clone().run_upkeep()),
+            self.spawn(self.clone().greet(core.clone())),
+            self.spawn(core.clone().run_freshness()),
+            self.spawn(core.clone().run_disk_guard()),
+            self.spawn(core.clone().run_compaction(self.tuning.auto_compact)),
+        ];
+        // What clients tell each other must not keep Raft's thread busy.
+        let publishing = core.clone().run_publishing();
+        tasks.push(self.scope.spawn_on(&self.io, publishing).abort_handle());
+        tasks.push(self.spawn(self.clone().watch_raft(core.clone())));
+        tasks.push(self.spawn(self.clone().announce(core.clone())));
+        if !identity.member {
+            tasks.push(self.spawn(self.clone().become_member(core.clone())));
+        }
+        if identity.stage == Stage::Founding || core.status().members.len() == 1 {
+            // A cluster of one leads as soon as it is up; nobody should meet it before.
+            let mut changes = core.leadership_changes();
+            let leads = changes.wait_for(|now| matches!(now, Leadership::Mine { .. }));
+            if timeout(4 * ELECTION.1, leads).await.is_err() {
+                tracing::warn!("this node does not lead its cluster of one yet");
+            }
+        }
+        Ok(Running { core, tasks })
+    }
+
+    async fn found(&self, core: &Arc<Core>) -> Result<(), StartError> {
+        let raft_error = |error: String| StartError::Raft(error);
+        let initialized = core
+            .raft
+            .is_initialized()
+            .await
+            .map_err(|error| raft_error(error.to_string()))?;
+        if !initialized {
+            let member = core.settings.member();
+            core.raft
+                .initialize(BTreeMap::from([(core.id, member)]))
+                .await
+                .map_err(|error| raft_error(error.to_string()))?;
+            crash_point!("found_initialized");
+        }
+        core.raft
+            .wait(Some(FOUNDING_PATIENCE))
+            .state(ServerState::Leader, "founding")
+            .await
+            .map_err(|error| raft_error(error.to_string()))?;
+        crash_point!("found_leads");
+        self.dir
+            .lock()
+            .expect("no panic while held")
+            .update(|identity| identity.stage = Stage::Founded)?;
+        crash_point!("found_noted");
+        tracing::info!(cluster = %format!("{:032x}", core.cluster), "founded a cluster of one");
+        Ok(())
+    }
+
+    /// Remembers that the node has been taken in, as soon as it has applied something of its
+    /// cluster: long before it may vote. From then on it never starts with nothing again. Then,
+    /// that it has been a member.
+    async fn become_member(self: Arc<Self>, core: Arc<Core>) {
+        let mut progress = core.machine.progress();
+        if progress.wait_for(|now| now.index > 0).await.is_err() {
+            return;
+        }
+        crash_point!("member_before");
+        self.note(|identity| {
+            if identity.stage == Stage::Joining {
+                identity.stage = Stage::Founded;
+            }
+        });
+        crash_point!("member_after");
+        let is_member = |_: &state_machine::Progress| core.machine.position().has_member(core.id);
+        if progress.wait_for(is_member).await.is_ok() {
+            self.note(|identity| identity.member = true);
+            crash_point!("member_noted");
+        }
+    }
+
+    /// Changes what the `NODE` file says; a node that cannot does not go on.
+    fn note(&self, change: impl FnOnce(&mut Identity)) {
+        let noted = self.dir.lock().expect("no panic while held").update(change);
+        if let Err(error) = noted {
+            (self.fatal)(crate::exit_code::IO, &error.to_string());
+        }
+    }
+
+    /// Greets the other members, until one says that this node was taken out.
+    async fn greet(self: Arc<Self>, core: Arc<Core>) {
+        let was_member = || {
+            let dir = self.dir.lock().expect("no panic while held");
+            dir.identity().member
+        };
+        core.run_greetings(was_member).await;
+        let port = PeerPort {
+            node: Node {
+                shared: self.clone(),
+            },
+        };
+        // It ends this task too.
+        crate::env::spawn(async move { port.removed().await });
+    }
+
+    /// Tells the cluster when this node was told to be elsewhere than before.
+    async fn announce(self: Arc<Self>, core: Arc<Core>) {
+        let now = self.settings.addresses();
+        let before: Vec<Addresses> = {
+            let dir = self.dir.lock().expect("no panic while held");
+            let identity = dir.identity();
+            { identity.addresses.iter().chain(&identity.told) }
+                .cloned()
+                .collect()
+        };
+        if before.iter().all(|before| *before == now) {
+            return;
+        }
+        // The cluster may know it although this node does not hear so: others may not reach it there.
+        self.note(|identity| {
+            // Until the cluster has heard of this one, it may know the one before.
+            if identity.addresses.as_ref() != Some(&now) {
+                identity.told = Some(now.clone());
+            }
+        });
+        core.announce(&before).await;
+        self.note(|identity| (identity.addresses, identity.told) = (Some(now), None));
+    }
+
+    /// Ends the process when Raft has stopped by itself: a node without it must not look alive.
+    async fn watch_raft(self: Arc<Self>, core: Arc<Core>) {
+        // It says why among the news that come with every step, and lets go of those that come
+        // seldom when it ends.
+        let mut seldom = core.raft.server_metrics();
+        while seldom.changed().await.is_ok() {}
+        let state = core.raft.metrics().borrow_watched().running_state.clone();
+        if let Err(error) = state
+            && !*self.stopped.borrow()
+            && !*self.stopping.borrow()
+        {
+            (self.fatal)(
+                crate::exit_code::PANIC,
+                &format!("raft has stopped: {error}"),
+            );
+        }
+    }
+}
