@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, Condvar, Mutex};
-use std::time::Duration;
+use std::sync::{Arc, Condvar, Mutex, mpsc};
+use std::time::{Duration, Instant};
 
 /// A node's identity, as INFO shows it.
 pub type Id = u64;
@@ -28,12 +28,17 @@ pub enum Trouble {
     Cut,
     /// What is sent takes so long, and up to [`CHUNK_BYTES`] go at a time.
     Slow(Duration),
+    /// Everything arrives so much later, at full bandwidth.
+    Latency(Duration),
     /// One of so many chunks is lost, and the connection breaks with it.
     Lossy(u32),
 }
 
 /// What is passed on at a time.
 pub const CHUNK_BYTES: usize = 64 << 10;
+
+/// Chunks that a wire holds in each direction.
+const CHUNKS_IN_FLIGHT: usize = 32;
 
 /// All wires of a cluster.
 #[derive(Default)]
@@ -109,22 +114,39 @@ impl Wires {
         Ok(())
     }
 
-    fn carry(&self, mut source: TcpStream, mut sink: TcpStream, from: Id, to: Id) {
-        let mut buffer = vec![0; CHUNK_BYTES];
-        let mut chunks: u32 = 0;
-        while let Ok(count @ 1..) = source.read(&mut buffer) {
-            chunks = chunks.wrapping_add(1);
-            match self.wait(from, to) {
-                Some(Trouble::Slow(delay)) => std::thread::sleep(delay),
-                Some(Trouble::Lossy(of)) if chunks.is_multiple_of(of) => break,
-                _ => {}
+    fn carry(&self, source: TcpStream, mut sink: TcpStream, from: Id, to: Id) {
+        let (arrivals, arrived) = mpsc::sync_channel(CHUNKS_IN_FLIGHT);
+        std::thread::scope(|scope| {
+            let mut reader = &source;
+            scope.spawn(move || {
+                let mut buffer = vec![0; CHUNK_BYTES];
+                while let Ok(count @ 1..) = reader.read(&mut buffer) {
+                    // Waiting here, not after the queue, lets a slow wire fill whole chunks.
+                    let trouble = self.wait(from, to);
+                    if let Some(Trouble::Slow(delay)) = trouble {
+                        std::thread::sleep(delay);
+                    }
+                    let chunk = (trouble, Instant::now(), buffer[..count].to_vec());
+                    if arrivals.send(chunk).is_err() {
+                        break;
+                    }
+                }
+            });
+            for (number, (trouble, at, chunk)) in (1_u32..).zip(arrived) {
+                match trouble {
+                    Some(Trouble::Latency(delay)) => {
+                        std::thread::sleep(delay.saturating_sub(at.elapsed()))
+                    }
+                    Some(Trouble::Lossy(of)) if number.is_multiple_of(of) => break,
+                    _ => {}
+                }
+                if sink.write_all(&chunk).is_err() {
+                    break;
+                }
             }
-            if sink.write_all(&buffer[..count]).is_err() {
-                break;
-            }
-        }
-        // Either end may have gone already.
-        drop(sink.shutdown(Shutdown::Both));
-        drop(source.shutdown(Shutdown::Both));
+            // Either end may have gone already.
+            drop(sink.shutdown(Shutdown::Both));
+            drop(source.shutdown(Shutdown::Both));
+        });
     }
 }

@@ -27,11 +27,16 @@ pub struct Tuning {
     pub query_buffer_bytes_max: usize,
 }
 
+impl Tuning {
+    pub(crate) const HEARTBEAT: Duration = Duration::from_millis(75);
+    pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(250);
+}
+
 impl Default for Tuning {
     fn default() -> Self {
         Tuning {
-            heartbeat: Duration::from_millis(75),
-            election_timeout: Duration::from_millis(250),
+            heartbeat: Self::HEARTBEAT,
+            election_timeout: Self::ELECTION_TIMEOUT,
             feature_level_max: None,
             clock_step_max: None,
             bootstrap_peers: Vec::new(),

@@ -78,13 +78,15 @@ impl Core {
                 };
                 // Only the leader can note it; all are told until it has.
                 for (id, member) in members.iter().filter(|(id, _)| *id != self.id) {
-                    let deadline = Instant::now() + AGAIN_AFTER;
+                    let deadline = Instant::now() + self.peer_timeout();
                     let answer = self.ask(*id, member, &request, deadline).await;
                     self.learn(answer.ok());
                 }
                 // Where all have moved, an operator knows where to.
                 for addr in &self.settings.join {
-                    let answer = self.peers.call(0, addr, request.encode(), AGAIN_AFTER);
+                    let answer = self
+                        .peers
+                        .call(0, addr, request.encode(), self.peer_timeout());
                     let answer = self.understand(answer.await);
                     self.learn(answer.ok());
                 }

@@ -21,6 +21,7 @@ use super::propose::Proposer;
 use super::publish::Published;
 use super::read::Barrier;
 use super::{NodeMetrics, OnFatal, Settings};
+use crate::config::Tuning;
 use crate::env::Env;
 use crate::raft::log::LogStore;
 use crate::raft::state_machine::{Observer, StateMachine};
@@ -67,6 +68,7 @@ pub(super) struct Core {
     pub(super) id: NodeId,
     pub(super) cluster: u128,
     pub(super) settings: Settings,
+    pub(super) tuning: Tuning,
     pub(super) env: Env,
     /// Where Raft runs.
     pub(super) runtime: tokio::runtime::Handle,
@@ -155,10 +157,7 @@ impl Core {
         let mut metrics = self.raft.server_metrics();
         loop {
             // Without other members Raft's thread waits for this node and nothing else.
-            let alone = self.alone().is_some() && {
-                let news = metrics.borrow_watched();
-                news.membership_config.membership().nodes().count() == 1
-            };
+            let alone = self.alone().is_some() && !self.has_company();
             // A leader has entries to send meanwhile; who follows has to answer first of all that
             // it has them.
             let leads = metrics.borrow_watched().state == ServerState::Leader;

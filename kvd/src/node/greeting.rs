@@ -1,8 +1,8 @@
-//! Members greet each other: each learns of the others' starts, and how far their clocks differ.
+//! Members greet each other every few seconds, and warn of clock skew and slow links.
 //!
-//! A follower has no reason to talk to the other followers. But the more members have seen a start
-//! of a node, the fewer of them an old copy of its directory can deceive. And one that was taken out
-//! while it was away learns it here: nobody else talks to it any more.
+//! Raft gives followers no reason to talk to each other. But the more members have seen a node's
+//! latest start, the fewer an old copy of its directory can deceive. A node that was removed while it
+//! was down also learns that here, since no member contacts it any more.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,40 +14,48 @@ use super::peer::{Request, Response};
 use super::types::ReadLevel;
 use crate::raft::{Member, NodeId};
 
-/// A member that has not answered is greeted again after this time.
+/// A member that answered slowly or not at all is greeted again after this time.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
-/// One that has, after this.
+/// Any other member after this time.
 const GREET_AGAIN_AFTER: Duration = Duration::from_secs(5);
 
-/// Clocks that differ by more are worth a line: expiries jump by so much when the leader changes.
+/// Clocks that differ by more get a warning.
 const CLOCKS_DIFFER_MS: u64 = 1000;
 
-/// What came of greeting a member.
-enum Answer {
-    /// By how many milliseconds its clock is ahead of this one's at least.
-    Offset(i64),
-    TakenOut,
+/// So many slow greetings in a row get a warning. A single one may include a handshake or a stall.
+const SLOW_GREETINGS: u32 = 3;
+
+/// A member's answer to a greeting.
+pub(super) enum Answer {
+    Greeting {
+        /// The least by which its clock is ahead of this node's.
+        ahead_ms: i64,
+        round_trip: Duration,
+    },
+    /// This node was removed from the cluster.
+    Removed,
     Nothing,
 }
 
-/// What is known of a member from greeting it.
+/// The results of earlier greetings to one member.
+#[derive(Default)]
 struct Greeted {
-    next: Instant,
+    next: Option<Instant>,
     clocks_differ: bool,
+    slow_in_a_row: u32,
 }
 
 impl Core {
-    /// Greets the other members until one answers that this node was taken out. `was_member` tells
-    /// whether it has been a member.
+    /// Greets the other members until one answers that this node was removed.
     pub(super) async fn run_greetings(&self, was_member: impl Fn() -> bool) {
         let mut known: BTreeMap<NodeId, Greeted> = BTreeMap::new();
         loop {
             let members = self.members();
             known.retain(|id, _| members.iter().any(|(member, _)| member == id));
             let due = members.into_iter().filter(|(id, _)| {
-                let greeted = known.get(id);
-                *id != self.id && greeted.is_none_or(|greeted| greeted.next <= Instant::now())
+                let next = known.get(id).and_then(|greeted| greeted.next);
+                *id != self.id && next.is_none_or(|next| next <= Instant::now())
             });
             let answers = due.map(|(id, member)| {
                 let was_member = was_member();
@@ -57,43 +65,67 @@ impl Core {
                 }
             });
             for (id, member, answer) in futures_util::future::join_all(answers).await {
-                let greeted = known.entry(id).or_insert(Greeted {
-                    next: Instant::now(),
-                    clocks_differ: false,
-                });
-                let offset = match answer {
-                    Answer::Offset(offset) => offset,
-                    Answer::TakenOut => return,
-                    Answer::Nothing => {
-                        greeted.next = Instant::now() + RETRY_AFTER;
-                        continue;
+                match answer {
+                    Answer::Greeting {
+                        ahead_ms,
+                        round_trip,
+                    } => {
+                        let greeted = known.entry(id).or_default();
+                        self.review(greeted, &member, ahead_ms, round_trip);
                     }
-                };
-                greeted.next = Instant::now() + GREET_AGAIN_AFTER;
-                let differ = offset.unsigned_abs() > CLOCKS_DIFFER_MS;
-                if differ && !greeted.clocks_differ {
-                    tracing::warn!(
-                        member = %member.name,
-                        ahead_ms = offset,
-                        "the clocks of two members differ; keys may expire early or late by as much"
-                    );
+                    Answer::Removed => return,
+                    Answer::Nothing => {}
                 }
-                greeted.clocks_differ = differ;
             }
             sleep(RETRY_AFTER).await;
         }
     }
 
-    async fn greet(&self, id: NodeId, member: &Member, was_member: bool) -> Answer {
-        let deadline = Instant::now() + RETRY_AFTER;
-        let before = self.env.clock.wall_ms();
+    /// Warns once of a member's clock or link, and schedules its next greeting.
+    fn review(&self, greeted: &mut Greeted, member: &Member, ahead_ms: i64, round_trip: Duration) {
+        let differ = ahead_ms.unsigned_abs() > CLOCKS_DIFFER_MS;
+        if differ && !greeted.clocks_differ {
+            tracing::warn!(
+                member = %member.name,
+                ahead_ms,
+                "the clocks of two members differ; expiry follows the majority of the voters"
+            );
+        }
+        greeted.clocks_differ = differ;
+        if round_trip <= self.round_trip_max() {
+            greeted.slow_in_a_row = 0;
+            greeted.next = Some(Instant::now() + GREET_AGAIN_AFTER);
+            return;
+        }
+        greeted.slow_in_a_row = greeted.slow_in_a_row.saturating_add(1);
+        if greeted.slow_in_a_row == SLOW_GREETINGS {
+            tracing::warn!(
+                member = %member.name,
+                round_trip_ms = round_trip.as_millis(),
+                election_timeout_ms = self.tuning.election_timeout.as_millis(),
+                "the round trip to a member does not fit the election timeout; set \
+                 --election-timeout to at least twice the round trip on every member"
+            );
+        }
+    }
+
+    /// Greets one member. Only a node that says it `was_member` can be told of its removal.
+    pub(super) async fn greet(&self, id: NodeId, member: &Member, was_member: bool) -> Answer {
+        let sent = Instant::now();
+        let deadline = sent + 2 * self.peer_timeout();
         let request = Request::Greet { member: was_member };
-        let answer = self.ask(id, member, &request, deadline).await;
-        let after = self.env.clock.wall_ms();
-        match answer {
-            // It looked at its clock somewhere between the two.
-            Ok(Response::Greeting { wall_ms }) => Answer::Offset(outside(wall_ms, before, after)),
-            Ok(Response::TakenOut) => Answer::TakenOut,
+        match self.ask(id, member, &request, deadline).await {
+            Ok(Response::Greeting { wall_ms }) => {
+                // The member read its clock at some point during the round trip.
+                let (after, round_trip) = (self.env.clock.wall_ms(), sent.elapsed());
+                let before = after.saturating_sub(round_trip.as_millis() as u64 + 1);
+                let ahead_ms = outside(wall_ms, before, after);
+                Answer::Greeting {
+                    ahead_ms,
+                    round_trip,
+                }
+            }
+            Ok(Response::TakenOut) => Answer::Removed,
             _ => Answer::Nothing,
         }
     }

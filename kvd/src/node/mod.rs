@@ -24,6 +24,7 @@ mod read;
 mod replicas;
 mod startup;
 mod status;
+mod timeouts;
 mod types;
 
 use std::path::Path;
@@ -60,11 +61,14 @@ use crate::raft::{Member, NodeId};
 use crate::resp::Reply;
 use crate::storage::{self, Caps, Engine};
 
-/// Heartbeats of a leader.
-pub const HEARTBEAT: Duration = Duration::from_millis(75);
+/// The default interval between a leader's heartbeats.
+pub const HEARTBEAT: Duration = Tuning::HEARTBEAT;
 
-/// A follower that has not heard of its leader for a time between these two asks for votes.
-pub const ELECTION: (Duration, Duration) = (Duration::from_millis(250), Duration::from_millis(500));
+/// The default range of election timeouts.
+pub const ELECTION: (Duration, Duration) = (
+    Tuning::ELECTION_TIMEOUT,
+    Tuning::ELECTION_TIMEOUT.saturating_mul(2),
+);
 
 /// What a node is told from outside.
 #[derive(Debug, Clone)]
@@ -231,6 +235,7 @@ impl Node {
             parts.settings.free_bytes_min,
         );
         let shared = Arc::new(Shared {
+            wire: timeouts::transport_limits(&tuning),
             tuning,
             settings: parts.settings,
             env: parts.doors,
@@ -250,7 +255,6 @@ impl Node {
             running: RwLock::new(None),
             slot: transport::RaftSlot::default(),
             auth: parts.auth,
-            wire: transport::Limits::default(),
             used: AtomicBool::new(false),
             life: tokio::sync::Mutex::new(()),
             stopping: watch::Sender::new(false),

@@ -50,9 +50,6 @@ const STAND_SOON: Duration = Duration::from_millis(2);
 /// How long a refused round waits before the next try.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-/// How long members may take to answer before Raft is asked instead.
-const STAND_PATIENCE: Duration = Duration::from_millis(500);
-
 /// From which entry on a read is linearizable, and the leader's time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReadPoint {
@@ -381,7 +378,7 @@ impl Core {
         if is_majority(&stand) {
             return Some(point);
         }
-        let deadline = Instant::now() + STAND_PATIENCE;
+        let deadline = Instant::now() + self.peer_timeout();
         let request = &Request::Stand { term };
         let ask = |(voter, member): (NodeId, Member)| async move {
             (voter, self.ask(voter, &member, request, deadline).await)

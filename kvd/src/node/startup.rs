@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use openraft::ServerState;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
-use openraft::{Config, ServerState, SnapshotPolicy};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -16,7 +16,8 @@ use super::port::PeerPort;
 use super::propose::Proposer;
 use super::publish::Published;
 use super::read::Barrier;
-use super::{ELECTION, HEARTBEAT, Node, Settings, Shared, StartError};
+use super::timeouts::raft_config;
+use super::{Node, Settings, Shared, StartError};
 use crate::data_dir::{Addresses, Identity, Stage};
 use crate::raft::executor::Executor;
 use crate::raft::replay::{ReplayError, replay};
@@ -55,35 +56,6 @@ impl Running {
         crash_point!("end_log_after");
         self.core.machine.close().await
     }
-}
-
-/// So many times may entries be given to the state while it is busy with those before: for a minute and
-/// more where clients write as fast as they can.
-const APPLIES_WAITING_MAX: u64 = 1 << 18;
-
-fn raft_config() -> Config {
-    let config = Config {
-        cluster_name: "kvd".to_owned(),
-        heartbeat_interval: HEARTBEAT.as_millis() as u64,
-        election_timeout_min: ELECTION.0.as_millis() as u64,
-        election_timeout_max: ELECTION.1.as_millis() as u64,
-        enable_pre_vote: Some(true),
-        quorum_loss_probe_interval: Some(2 * ELECTION.1.as_millis() as u64),
-        // A leader that lost its unsynced tail must not go on in the same term.
-        enable_leader_restore: Some(planted!("leader_restored")),
-        max_payload_entries: 1024,
-        purge_batch_size: 1024,
-        // Raft stands still when it is full, and acknowledges nothing: a member whose engine takes a while
-        // would hold the leader's writes up.
-        state_machine_channel_size: Some(APPLIES_WAITING_MAX),
-        snapshot_policy: SnapshotPolicy::Never,
-        // Only `purge_log` cuts the log, and this node decides how far.
-        max_in_snapshot_log_to_keep: u64::MAX,
-        // Being level is this node's own decision.
-        replication_lag_threshold: u64::MAX,
-        ..Config::default()
-    };
-    config.validate().expect("the constants fit together")
 }
 
 impl Shared {
@@ -167,7 +139,7 @@ impl Shared {
         let requests = transport::RequestClient::new(context);
         let recover_to = log.stats().committed_index;
         let began_behind = log.stats().last_index;
-        let (id, config) = (identity.node, Arc::new(raft_config()));
+        let (id, config) = (identity.node, Arc::new(raft_config(&self.tuning)?));
         let (network, storage, state) = (peers, log.clone(), machine.clone());
         let started = self.scope.spawn_on(&self.runtime, async move {
             Raft::new(id, config, network, storage, state).await
@@ -184,6 +156,7 @@ impl Shared {
                 name: identity.name.clone(),
                 ..self.settings.clone()
             },
+            tuning: self.tuning.clone(),
             env: self.env.clone(),
             runtime: self.runtime.clone(),
             raft: raft.clone(),
@@ -211,9 +184,14 @@ impl Shared {
         self.slot.set(Some(Arc::new(raft)));
         if identity.stage == Stage::Founding {
             self.found(&core).await?;
+        } else if core.members().len() == 1 {
+            // The only member need not wait for openraft's first tick.
+            let elected = core.raft.trigger().elect(false).await;
+            elected.map_err(|error| StartError::Raft(error.to_string()))?;
         }
         let mut tasks = vec![
             self.spawn(core.clone().run_leadership()),
+            self.spawn(core.clone().run_heartbeats()),
             self.spawn(core.clone().run_proposer()),
             self.spawn(core.clone().run_barrier()),
             self.spawn(core.clone().run_intents()),
@@ -236,7 +214,7 @@ impl Shared {
             // A cluster of one leads as soon as it is up; nobody should meet it before.
             let mut changes = core.leadership_changes();
             let leads = changes.wait_for(|now| matches!(now, Leadership::Mine { .. }));
-            if timeout(4 * ELECTION.1, leads).await.is_err() {
+            if timeout(2 * core.peer_timeout(), leads).await.is_err() {
                 tracing::warn!("this node does not lead its cluster of one yet");
             }
         }

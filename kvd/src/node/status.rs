@@ -10,29 +10,19 @@ use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::time::{Instant, sleep};
 
-use super::ELECTION;
 use super::core::Core;
 use super::peer::{Request, Response};
 use super::types::{MemberStatus, Role, Status};
 use crate::raft::{NodeId, TypeConfig};
 
-/// A leader that was silent for longer counts as gone: its followers ask for votes by then.
-const LEADER_SILENT_MAX: Duration = ELECTION.1;
-
-/// The same for other members, whose absence nobody acts upon but clients.
-const MEMBER_SILENT_MAX: Duration = Duration::from_secs(2);
-
 /// How often a leader is looked for.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
-
-/// How long the leader may take to tell who is out of reach.
-const ASKED_FOR: Duration = Duration::from_millis(250);
 
 impl Core {
     /// Whether the leader of `term`, another node, has been heard lately.
     pub(super) fn hears_leader(&self, term: u64) -> bool {
         let heard = self.slot.heard(term);
-        heard.is_some_and(|at| at.elapsed() <= LEADER_SILENT_MAX)
+        heard.is_some_and(|at| at.elapsed() <= self.leader_lease())
     }
 
     /// The leader that Raft names, while it is heard; this node, while a majority answers it.
@@ -40,7 +30,7 @@ impl Core {
         let leader = metrics.current_leader?;
         let leads = if leader == self.id {
             let acked = metrics.last_quorum_acked.as_ref();
-            self.alone().is_some() || acked.is_some_and(|at| at.elapsed() <= LEADER_SILENT_MAX)
+            self.alone().is_some() || acked.is_some_and(|at| at.elapsed() <= self.leader_lease())
         } else {
             self.hears_leader(metrics.vote.leader_id.term)
         };
@@ -68,7 +58,7 @@ impl Core {
                     (true, _) => false,
                     // A new leader has heard of nobody yet.
                     (false, true) => {
-                        heard.map_or(connected.is_none(), |heard| heard > MEMBER_SILENT_MAX)
+                        heard.map_or(connected.is_none(), |heard| heard > 2 * self.peer_timeout())
                     }
                     (false, false) => metrics.current_leader == Some(*id) && leader.is_none(),
                 };
@@ -146,7 +136,7 @@ impl Core {
         let Some(leader) = leader.filter(|leader| leader.id != self.id) else {
             return;
         };
-        let patience = Instant::now() + ASKED_FOR;
+        let patience = Instant::now() + self.tuning.election_timeout;
         let asked = self.ask(leader.id, &leader.member, &Request::Absent, patience);
         if let Ok(Response::Absent(absent)) = asked.await {
             for member in &mut status.members {

@@ -4,3 +4,4 @@ mod openraft;
 mod page;
 mod proxied;
 mod redisraft;
+mod slow_links;

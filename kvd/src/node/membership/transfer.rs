@@ -1,7 +1,5 @@
 //! Leadership transfer to a voter that has caught up.
 
-use std::time::Duration;
-
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{LEVEL_ENTRIES, RETRY_AFTER};
@@ -9,12 +7,6 @@ use crate::node::core::{Core, Leadership};
 use crate::node::peer::Request;
 use crate::raft::NodeId;
 use crate::resp::Reply;
-
-/// How long a leader that hands over waits for a member that is level.
-const LEVEL_PATIENCE: Duration = Duration::from_secs(1);
-
-/// How long it waits for that member to lead, which takes milliseconds where it is there.
-const TRANSFER_PATIENCE: Duration = Duration::from_secs(2);
 
 impl Core {
     /// Hands leadership to `to`, or to the member that is best placed; on any node.
@@ -47,7 +39,7 @@ impl Core {
     /// Hands leadership to a member that holds nearly the whole log and was heard lately.
     pub(in crate::node) async fn hand_over(&self, to: Option<NodeId>) -> Result<(), String> {
         // A leader of some milliseconds does not know yet how far the others are.
-        let deadline = Instant::now() + LEVEL_PATIENCE;
+        let deadline = Instant::now() + self.peer_timeout();
         let next = loop {
             match self.successor(to) {
                 Some(next) => break next,
@@ -69,7 +61,7 @@ impl Core {
         crash_point!("transfer_after");
         let mut changes = self.leadership_changes();
         let moved = changes.wait_for(|now| matches!(now, Leadership::Other { .. }));
-        match timeout(self.settings.hold.min(TRANSFER_PATIENCE), moved).await {
+        match timeout(self.settings.hold.min(2 * self.peer_timeout()), moved).await {
             Ok(Ok(now)) => match (&*now, to) {
                 (Leadership::Other { id, .. }, Some(to)) if *id != to => {
                     Err("different node elected leader".to_owned())
@@ -83,12 +75,13 @@ impl Core {
     /// The member that is best placed to lead next, or `to` if it could.
     fn successor(&self, to: Option<NodeId>) -> Option<NodeId> {
         let status = self.status();
+        let recent_ms = self.peer_timeout().as_millis() as u64;
         let candidates = status
             .members
             .iter()
             .filter(|member| member.voter && member.id != self.id)
             .filter(|member| to.is_none_or(|to| to == member.id))
-            .filter(|member| member.heard_ms.is_some_and(|ms| ms < 1000))
+            .filter(|member| member.heard_ms.is_some_and(|ms| ms < recent_ms))
             .filter_map(|member| Some((member.matched?, member.id)))
             .filter(|(matched, _)| matched + LEVEL_ENTRIES >= status.last_log);
         candidates.max().map(|(_, id)| id)

@@ -167,7 +167,7 @@ impl PeerConn {
         action: RPCTypes,
         option: &RPCOption,
     ) -> RpcResult<Bytes> {
-        let limit = option.soft_ttl();
+        let limit = option.hard_ttl();
         match timeout(limit, self.control.exchange(message)).await {
             Ok(answer) => body_of(answer.map_err(rpc_error)?).map_err(unable),
             Err(_) => {

@@ -1,0 +1,91 @@
+//! Heartbeats, and the timeouts that follow from the election timeout.
+//!
+//! openraft drops a heartbeat's reply that takes longer than its heartbeat interval, so a short
+//! interval limits the round trip between members. kvd therefore gives openraft the longest interval
+//! that it accepts, as the deadline, and triggers heartbeats at the configured interval itself.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::{Config, SnapshotPolicy};
+use tokio::time::sleep;
+
+use super::StartError;
+use super::core::{Core, Leadership};
+use crate::config::Tuning;
+use crate::raft::transport;
+
+/// Apply calls that may queue while the state machine is busy: over a minute at full load.
+const APPLIES_WAITING_MAX: u64 = 1 << 18;
+
+/// openraft's configuration.
+pub(super) fn raft_config(tuning: &Tuning) -> Result<Config, StartError> {
+    let election_ms = tuning.election_timeout.as_millis() as u64;
+    let config = Config {
+        cluster_name: "kvd".to_owned(),
+        heartbeat_interval: election_ms.saturating_sub(1),
+        election_timeout_min: election_ms,
+        election_timeout_max: election_ms.saturating_mul(2),
+        enable_pre_vote: Some(true),
+        quorum_loss_probe_interval: Some(election_ms.saturating_mul(4)),
+        // A leader that lost its unsynced tail must not continue in the same term.
+        enable_leader_restore: Some(planted!("leader_restored")),
+        max_payload_entries: 1024,
+        purge_batch_size: 1024,
+        // Raft acknowledges nothing while this queue is full, so a follower with a slow engine would
+        // delay the leader's writes.
+        state_machine_channel_size: Some(APPLIES_WAITING_MAX),
+        snapshot_policy: SnapshotPolicy::Never,
+        // The node decides how far the log is purged, and when a learner has caught up.
+        max_in_snapshot_log_to_keep: u64::MAX,
+        replication_lag_threshold: u64::MAX,
+        ..Config::default()
+    };
+    config
+        .validate()
+        .map_err(|error| StartError::Raft(error.to_string()))
+}
+
+/// The transport's limits, stretched where a long election timeout indicates slow links.
+pub(super) fn transport_limits(tuning: &Tuning) -> transport::Limits {
+    let default = transport::Limits::default();
+    let patience = peer_timeout(tuning);
+    transport::Limits {
+        connect: default.connect.max(patience),
+        handshake: default.handshake.max(patience),
+        silence: default.silence.max(patience),
+        ..default
+    }
+}
+
+fn peer_timeout(tuning: &Tuning) -> Duration {
+    (4 * tuning.election_timeout).max(Duration::from_secs(1))
+}
+
+impl Core {
+    /// How long a member may take to answer a small request, connecting included.
+    pub(super) fn peer_timeout(&self) -> Duration {
+        peer_timeout(&self.tuning)
+    }
+
+    /// How long a leader counts as alive after its last contact.
+    pub(super) fn leader_lease(&self) -> Duration {
+        2 * self.tuning.election_timeout
+    }
+
+    /// The longest round trip that leaves a vote time for its fsync within the election timeout.
+    pub(super) fn round_trip_max(&self) -> Duration {
+        self.tuning.election_timeout * 3 / 4
+    }
+
+    /// Sends heartbeats while this node leads other members.
+    pub(super) async fn run_heartbeats(self: Arc<Self>) {
+        loop {
+            sleep(self.tuning.heartbeat).await;
+            let leads = matches!(self.leadership(), Leadership::Mine { .. });
+            if leads && self.has_company() && self.raft.trigger().heartbeat().await.is_err() {
+                return;
+            }
+        }
+    }
+}
