@@ -6,6 +6,7 @@
 )]
 
 mod backend_info;
+mod bootstrap;
 mod c_plugin;
 mod catch_up;
 mod chaos;

@@ -1,5 +1,4 @@
-//! A node that waits for a cluster: it asks the members that it was told of, at its start or by a
-//! client, or founds one when it is told to.
+//! How a node without a cluster gets one: it asks members to add it, or it bootstraps a new cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,6 +18,9 @@ use crate::resp::Reply;
 
 /// How often a node that was told to join asks the members it was told of.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+/// How often the other initial members are asked whether they have a cluster.
+const CONFIRM_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 impl Node {
     /// Founds a cluster of one on a node that waits for a cluster, and answers its identity.
@@ -86,6 +88,38 @@ impl Node {
             }
             sleep(ASK_AGAIN_AFTER).await;
         }
+    }
+
+    /// Bootstraps a cluster once all the other initial members confirm that they have none. If one
+    /// has a cluster, this node has lost its disk, and asks to join instead.
+    pub(super) async fn bootstrap_with(self, members: Vec<String>) {
+        let peers = self.peers_to_ask();
+        let mut logged = Vec::new();
+        while self.identity().cluster == 0 {
+            let asked = members.iter().map(|addr| peers.identify(0, addr));
+            let answers = futures_util::future::join_all(asked).await;
+            if let Some(peer) = answers.iter().flatten().find(|peer| peer.cluster != 0) {
+                tracing::warn!(member = %peer.name, "the cluster exists already; asking to join it");
+                break;
+            }
+            let silent: Vec<String> = std::iter::zip(&members, answers)
+                .filter_map(|(addr, answer)| Some(format!("{addr} ({})", answer.err()?)))
+                .collect();
+            if silent.is_empty() {
+                self.found_here().await;
+                return;
+            }
+            if silent != logged {
+                tracing::warn!(
+                    unreachable = %silent.join(", "),
+                    "waiting for every initial member to confirm that it has no cluster; \
+                     --force-bootstrap starts a new cluster without them"
+                );
+                logged = silent;
+            }
+            sleep(CONFIRM_AGAIN_AFTER).await;
+        }
+        self.ask_to_join(members).await;
     }
 
     fn peers_to_ask(&self) -> RequestClient {

@@ -10,6 +10,7 @@ mod compare;
 mod core;
 mod disk;
 pub(crate) mod error;
+mod fence;
 mod gather;
 mod greeting;
 mod info;
@@ -39,6 +40,7 @@ use self::announce::Moved;
 use self::core::{Core, Leadership};
 use self::disk::DiskGuard;
 pub use self::error::StartError;
+use self::fence::Fence;
 pub use self::membership::JOIN_INTENTS;
 #[doc(hidden)]
 pub use self::peer::fuzz_requests;
@@ -157,6 +159,7 @@ struct Shared {
     fatal: OnFatal,
     metrics: Arc<NodeMetrics>,
     dir: Mutex<DataDir>,
+    fence: Fence,
     disk: Arc<DiskGuard>,
     /// What the last snapshot that was refused for it needs on the disk, in bytes, and since when.
     lacking: Mutex<Option<(u64, Instant)>>,
@@ -246,6 +249,7 @@ impl Node {
             open_log: parts.open_log,
             fatal: parts.fatal,
             metrics: Arc::default(),
+            fence: Fence::load(parts.dir.path()),
             dir: Mutex::new(parts.dir),
             disk: Arc::new(disk),
             lacking: Mutex::default(),
@@ -272,7 +276,9 @@ impl Node {
         let identity = node.identity();
         crash_point!("addresses_noted");
         let member_of_one = identity.cluster != 0 && identity.stage != Stage::Removed;
-        if member_of_one {
+        if let Some(reason) = node.shared.fence.reason() {
+            tracing::error!("{reason}");
+        } else if member_of_one {
             node.open().await?;
         } else {
             let then = match identity.stage {
@@ -286,6 +292,10 @@ impl Node {
             let members = node.shared.settings.join.clone();
             let asking = node.clone().ask_to_join(members);
             node.shared.scope.spawn_on(&node.shared.io, asking);
+        } else if identity.stage == Stage::Joining && !node.tuning().bootstrap_peers.is_empty() {
+            let members = node.tuning().bootstrap_peers.clone();
+            let bootstrap = node.clone().bootstrap_with(members);
+            node.shared.scope.spawn_on(&node.shared.io, bootstrap);
         }
         Ok(node)
     }
@@ -556,6 +566,9 @@ impl Node {
 
     fn core(&self) -> Result<Arc<Core>, Reply> {
         self.shared.core().ok_or_else(|| {
+            if let Some(reason) = self.shared.fence.reason() {
+                return Reply::error(format!("NOCLUSTER {reason}"));
+            }
             let dir = self.shared.dir.lock().expect("no panic while held");
             match dir.identity().stage {
                 Stage::Removed => outcome::removed(),

@@ -146,42 +146,6 @@ impl transport::Gate for PeerPort {
 }
 
 impl PeerPort {
-    /// A member of another cluster looks here for one of its own. Where this node founded a
-    /// cluster that nobody has used, it did so in the place of a member whose disk was lost: it
-    /// must not serve as if there had never been any data.
-    fn suspect_loss(&self, hello: &Hello) {
-        let port = PeerPort {
-            node: self.node.clone(),
-        };
-        let (peer, target) = (hello.sender.name.clone(), hello.target);
-        crate::env::spawn(async move {
-            let shared = &port.node.shared;
-            // Who looks for a member dials again.
-            let Ok(_one) = shared.life.try_lock() else {
-                return;
-            };
-            let identity = port.node.identity();
-            let founded = matches!(identity.stage, Stage::Founding | Stage::Founded);
-            if !founded || port.give_up_own_cluster(&identity.name).await.is_err() {
-                return;
-            }
-            let waiting = shared.dir.lock().expect("no panic while held").adopt(
-                0,
-                &identity.name,
-                shared.settings.addresses(),
-            );
-            if let Err(error) = waiting {
-                (shared.fatal)(exit_code::IO, &error.to_string());
-                return;
-            }
-            tracing::error!(
-                %peer,
-                "a cluster expects its member {target:016x} here, but this node started with an \
-                 empty data directory: it serves nothing until that cluster takes it in by JOIN"
-            );
-        });
-    }
-
     /// Refuses a member that does not know of a start of its own that was seen here.
     fn note(&self, peer: &transport::Identity) -> Result<(), Refusal> {
         let mut dir = self.node.shared.dir.lock().expect("no panic while held");
@@ -359,7 +323,7 @@ impl PeerPort {
     }
 
     /// Stops the cluster of one that this node founded, if nothing was ever written to it.
-    async fn give_up_own_cluster(&self, name: &str) -> Result<(), String> {
+    pub(super) async fn give_up_own_cluster(&self, name: &str) -> Result<(), String> {
         let shared = &self.node.shared;
         let keeps = || {
             Err(format!(
@@ -417,7 +381,7 @@ impl PeerPort {
     }
 
     /// Takes this node out of service until its next start; whether it was in service.
-    async fn withdraw(&self) -> bool {
+    pub(super) async fn withdraw(&self) -> bool {
         let shared = &self.node.shared;
         let running = shared.running.write().expect("no panic while held").take();
         let Some(running) = running else { return false };

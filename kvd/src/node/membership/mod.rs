@@ -232,7 +232,7 @@ impl Core {
     }
 
     /// The entry that made the membership what it is.
-    fn changed_at(&self) -> u64 {
+    pub(super) fn changed_at(&self) -> u64 {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         let id = metrics.membership_config.log_id();
@@ -259,7 +259,7 @@ impl Core {
     }
 
     /// Two while a change of the voters is under way.
-    fn configurations(&self) -> usize {
+    pub(super) fn configurations(&self) -> usize {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.get_joint_config().len()

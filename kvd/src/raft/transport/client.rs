@@ -21,11 +21,11 @@ use openraft::{OptionalSend, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::link::{CallError, Exchange, Link, Live, body_of};
+use super::link::{CallError, Exchange, Link, Live, body_of, handshake};
 use super::message::{
     self, Message, entry_bytes, read_appended, read_transferred, read_vote_response,
 };
-use super::{ConnKind, Context, transfer};
+use super::{ConnKind, Context, Identity, transfer};
 use crate::env;
 use crate::raft::codec::Malformed;
 use crate::raft::spool::SnapshotData;
@@ -527,6 +527,12 @@ impl RequestClient {
             return Err(CallError::Lost("answer of another kind".to_owned()));
         }
         body_of(frame).map_err(CallError::Lost)
+    }
+
+    /// The present identity of `target` (0: any node) at `addr`, from a new handshake.
+    pub(crate) async fn identify(&self, target: NodeId, addr: &str) -> Result<Identity, CallError> {
+        let connected = handshake(&self.links.ctx, ConnKind::Request, target, addr);
+        Ok(connected.await?.1)
     }
 
     /// For how long there has been a connection to `target` at `addr`; none when there is none.

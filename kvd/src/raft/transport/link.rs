@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use super::frame::{Burst, FLAG_FAILED, FLAG_RESPONSE, Frame, WireError};
-use super::handshake::{Conn, HandshakeError, Refusal, dial};
+use super::handshake::{Conn, HandshakeError, Refusal, Welcome, dial};
 use super::message::{KEEPALIVE, Message};
 use super::{ConnKind, Context, Throttle};
 use crate::env;
@@ -340,6 +340,16 @@ pub(super) async fn connect(
     target: NodeId,
     addr: &str,
 ) -> Result<Conn, CallError> {
+    Ok(handshake(ctx, kind, target, addr).await?.0)
+}
+
+/// As [`connect`], with the identity that the peer gave.
+pub(super) async fn handshake(
+    ctx: &Context,
+    kind: ConnKind,
+    target: NodeId,
+    addr: &str,
+) -> Result<(Conn, Welcome), CallError> {
     let mut connecting = ctx.net.connect(addr);
     // A socket wakes the thread of the runtime in which it was made.
     let connecting = poll_fn(|cx| {
@@ -352,7 +362,7 @@ pub(super) async fn connect(
         Err(_) => return Err(CallError::NotSent("connecting took too long".to_owned())),
     };
     match timeout(ctx.limits.handshake, dial(ctx, stream, kind, target)).await {
-        Ok(Ok((conn, _))) => Ok(conn),
+        Ok(Ok(connected)) => Ok(connected),
         Ok(Err(HandshakeError::Refused(refusal))) => Err(CallError::Refused(refusal)),
         Ok(Err(HandshakeError::Wire(error))) => {
             Err(CallError::NotSent(format!("handshake: {error}")))
