@@ -103,6 +103,14 @@ pub(crate) fn leave_goes_on() -> Reply {
     Reply::error("TIMEOUT the membership change is not finished; repeat LEAVE to continue")
 }
 
+/// No majority confirmed a linearizable read within the hold time.
+pub(crate) fn no_read_quorum() -> Reply {
+    Reply::error(
+        "CLUSTERDOWN The cluster is down: no quorum; send READONLY to read this node's own, possibly \
+         stale, data",
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

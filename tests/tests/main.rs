@@ -38,6 +38,7 @@ mod preload;
 mod push;
 mod raft_suite;
 mod release;
+mod remedies;
 mod replicas;
 mod starting;
 mod transactions;

@@ -389,7 +389,13 @@ impl Node {
     ///
     /// `CLUSTERDOWN` when no leader confirms in time, `LOADING`, `NOCLUSTER`.
     pub async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {
-        self.core()?.read(level, after).await
+        let reading = self.core()?.read(level, after).await;
+        reading.map_err(|error| match level {
+            ReadLevel::Linearizable if error == outcome::cluster_down() => {
+                outcome::no_read_quorum()
+            }
+            _ => error,
+        })
     }
 
     /// Brings replicated time to the leader's.

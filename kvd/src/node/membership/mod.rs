@@ -66,7 +66,10 @@ impl Undone {
     }
 
     fn away(raft_addr: &str) -> Self {
-        let reply = Reply::error(format!("ERR no kvd node answers at {raft_addr}"));
+        let reply = Reply::error(format!(
+            "ERR no kvd node answers at {raft_addr}; check that the node runs, and that this is its \
+             Raft address (--raft-addr), not its client port"
+        ));
         Undone::Away(reply)
     }
 }
