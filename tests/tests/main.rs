@@ -21,6 +21,7 @@ mod engine_hosting;
 mod engine_power;
 mod failover;
 mod failpoints;
+mod feature_level;
 mod first_release;
 mod fuzz;
 mod hazards;

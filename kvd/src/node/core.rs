@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use super::announce::Moved;
 use super::compaction::Compaction;
 use super::disk::DiskGuard;
+use super::feature_level::Offers;
 use super::leader_time::LeaderTime;
 use super::peer::{Request, Response};
 use super::propose::Proposer;
@@ -97,6 +98,7 @@ pub(super) struct Core {
     pub(super) compaction: Compaction,
     /// Ends the process.
     pub(super) fatal: OnFatal,
+    pub(super) offers: Offers,
     pub(super) moved: Arc<Moved>,
     /// The last entry of the log when the node started: what it applies up to there is history.
     pub(super) began_behind: u64,

@@ -80,7 +80,10 @@ impl PeerPort {
         }
         // Only a cluster that still has its first membership can be an accident. One that an operator
         // has grown, recovered or restored must survive the members that it replaced.
-        if shared.core().is_some_and(|core| core.changed_at() == 0) {
+        if shared
+            .core()
+            .is_some_and(|core| core.changed_at() == 0 && identity.member)
+        {
             shared.fence.raise()?;
             tracing::error!(%peer, expected = %format!("{expected:016x}"), "{REASON}");
             self.withdraw().await;

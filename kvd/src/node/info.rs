@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::{Node, Role};
+use crate::raft::entry::FEATURE_LEVEL;
 
 impl Node {
     /// The lines of INFO's `# Raft`.
@@ -90,6 +91,18 @@ impl Node {
             ratio(commands, entries),
         );
         if let Ok(core) = self.core() {
+            line(
+                "raft_feature_level".to_owned(),
+                core.feature_level().to_string(),
+            );
+            line(
+                "raft_feature_level_supported".to_owned(),
+                FEATURE_LEVEL.to_string(),
+            );
+            line(
+                "raft_feature_level_held_by".to_owned(),
+                core.members_below(FEATURE_LEVEL).join(","),
+            );
             let installed = core.machine.installations();
             line("raft_snapshots_installed".to_owned(), installed.to_string());
             for (name, value) in core.log.info() {

@@ -10,6 +10,7 @@ mod compare;
 mod core;
 mod disk;
 pub(crate) mod error;
+mod feature_level;
 mod fence;
 mod gather;
 mod greeting;
@@ -378,6 +379,7 @@ impl Node {
         // Before the core is looked up: a node that is being taken over looks at this after it
         // has withdrawn the core.
         if !group.is_internal() {
+            self.core()?.check_commands(&group)?;
             self.shared.used.store(true, Ordering::SeqCst);
         }
         self.core()?.propose_early(group, early).await

@@ -40,7 +40,7 @@ impl transport::Gate for PeerPort {
             incarnations: identity.incarnations,
             name: identity.name,
             addr: shared.settings.raft_addr.clone(),
-            feature_level: u32::from(FEATURE_LEVEL),
+            feature_level: u32::from(super::feature_level::offered(&shared.tuning)),
         }
     }
 

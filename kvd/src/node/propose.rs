@@ -28,7 +28,7 @@ use super::peer::{Request, Response};
 use super::types::{Early, Written};
 use crate::env;
 use crate::outcome;
-use crate::raft::entry::{self, Group, Stamp};
+use crate::raft::entry::{self, Group, GroupBuilder, Stamp};
 use crate::raft::{Member, NodeId, Proposal, ReplySlot, TypeConfig};
 use crate::resp::Reply;
 
@@ -74,6 +74,8 @@ pub(super) struct Job {
     hold_until: Instant,
     /// Set when another node forwarded it: the term that this node must lead, and no holding.
     term: Option<u64>,
+    /// The feature level that its entry raises the cluster to.
+    raises: Option<u16>,
     early: Option<Early>,
     done: oneshot::Sender<Outcome>,
 }
@@ -279,6 +281,7 @@ impl Core {
             since: now,
             hold_until,
             term: None,
+            raises: None,
             early,
             done,
         });
@@ -291,24 +294,38 @@ impl Core {
         }
     }
 
+    /// Queues a batch that only this node may append, and only as the leader of `term`.
+    fn queue_for_term(
+        &self,
+        term: u64,
+        group: Group,
+        raises: Option<u16>,
+    ) -> oneshot::Receiver<Outcome> {
+        let now = Instant::now();
+        let (done, wait) = oneshot::channel();
+        self.proposer.push(Job {
+            group,
+            since: now,
+            hold_until: now,
+            term: Some(term),
+            raises,
+            early: None,
+            done,
+        });
+        wait
+    }
+
+    /// Appends the entry that raises the feature level, and returns whether it was applied. It has no
+    /// command, so a blank node stays blank.
+    pub(super) async fn propose_level(&self, term: u64, level: u16) -> bool {
+        let outcome = self.queue_for_term(term, GroupBuilder::internal().finish(), Some(level));
+        matches!(outcome.await, Ok(Outcome::Done(_)))
+    }
+
     /// Appends groups that another node forwards, if this node still leads `term`.
     pub(super) async fn append_forwarded(&self, term: u64, groups: Vec<Group>) -> Response {
-        let now = Instant::now();
-        let waits: Vec<_> = groups
-            .into_iter()
-            .map(|group| {
-                let (done, wait) = oneshot::channel();
-                self.proposer.push(Job {
-                    group,
-                    since: now,
-                    hold_until: now,
-                    term: Some(term),
-                    early: None,
-                    done,
-                });
-                wait
-            })
-            .collect();
+        let queue = |group| self.queue_for_term(term, group, None);
+        let waits: Vec<_> = groups.into_iter().map(queue).collect();
         let mut written = Vec::with_capacity(waits.len());
         let (mut refused, mut unknown) = (false, false);
         for wait in waits {
@@ -410,8 +427,9 @@ impl Core {
         let groups: Vec<Group> = jobs.iter().map(|job| job.group.clone()).collect();
         let commands: usize = groups.iter().map(Group::len).sum();
         self.metrics.entry(commands as u64);
+        let raises = jobs.iter().filter_map(|job| job.raises);
         let stamp = Stamp {
-            level: entry::FEATURE_LEVEL,
+            level: raises.fold(self.feature_level(), u16::max),
             time_ms: self.leader_time(term),
             seed: self.env.random.next(),
             limits: self.settings.limits.keyspace(),

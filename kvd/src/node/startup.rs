@@ -178,6 +178,7 @@ impl Shared {
             disk: self.disk.clone(),
             compaction: Default::default(),
             fatal: self.fatal.clone(),
+            offers: Mutex::default(),
             moved: self.moved.clone(),
             began_behind,
         });
@@ -213,11 +214,19 @@ impl Shared {
         if identity.stage == Stage::Founding || core.status().members.len() == 1 {
             // A cluster of one leads as soon as it is up; nobody should meet it before.
             let mut changes = core.leadership_changes();
-            let leads = changes.wait_for(|now| matches!(now, Leadership::Mine { .. }));
+            let leads = async {
+                drop(
+                    changes
+                        .wait_for(|now| matches!(now, Leadership::Mine { .. }))
+                        .await,
+                );
+                core.raise_feature_level().await;
+            };
             if timeout(2 * core.peer_timeout(), leads).await.is_err() {
                 tracing::warn!("this node does not lead its cluster of one yet");
             }
         }
+        tasks.push(self.spawn(core.clone().run_feature_level()));
         Ok(Running { core, tasks })
     }
 

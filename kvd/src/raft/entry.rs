@@ -25,8 +25,11 @@ pub const FORMAT: u8 = 2;
 /// What it writes while the limits are the default ones.
 const FORMAT_PLAIN: u8 = 1;
 
-/// The feature level that this version supports.
-pub const FEATURE_LEVEL: u16 = 1;
+/// The newest feature level that this version supports.
+pub const FEATURE_LEVEL: u16 = 2;
+
+/// The feature level of version 0.1.0, which every member supports.
+pub(crate) const FIRST_LEVEL: u16 = 1;
 
 /// Bytes of an entry before its first group.
 const HEADER_BYTES: usize = 1 + 2 + 8 + 8 + 16 + 4;
@@ -204,6 +207,9 @@ impl Group {
     pub fn decode(r: &mut Reader) -> Result<Self, Malformed> {
         let mut body = Reader::new(r.blob("group")?);
         let flags = body.u8("group")?;
+        if flags & !(FLAG_ALL | FLAG_INTERNAL) != 0 {
+            return Err(Malformed("command batch: unknown flag"));
+        }
         let (origin, sequence) = (body.u64("group")?, body.u64("group")?);
         let precondition_count = body.u32("group")?;
         let mut rest = Reader::new(body.rest());

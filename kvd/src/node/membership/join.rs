@@ -298,9 +298,11 @@ impl Core {
                 "{raft_addr} is this node itself"
             )));
         }
-        if level < crate::raft::entry::FEATURE_LEVEL {
+        let agreed = self.feature_level();
+        if level < agreed {
             return Err(Undone::because(format_args!(
-                "'{name}' runs an older version than the cluster has agreed on"
+                "'{name}' runs an older version than the cluster has agreed on: it supports feature \
+                 level {level}, the cluster is at {agreed}; upgrade it first"
             )));
         }
         self.can_hold_all(name, raft_addr).await?;

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use openraft::EntryPayload;
 
 use super::position::Position;
-use crate::command::{self, Call, Kind, REPLY_BYTES_MAX};
+use crate::command::{self, Call, Kind, REPLY_BYTES_MAX, Spec};
 use crate::keyspace::{Changes, Failure, State, Txn, encoding};
 use crate::push::Audience;
 use crate::raft::codec::Malformed;
@@ -21,6 +21,9 @@ use crate::storage::{self, Layer, Store};
 
 /// How many due keys one entry removes, so that a wave of expiries cannot make an entry long.
 pub const REMOVED_PER_ENTRY_MAX: usize = 256;
+
+/// The most bytes of an unknown command's name in an error.
+const NAME_BYTES_SHOWN: usize = 64;
 
 /// kvd's own command that sets a value of the cluster's bookkeeping: name, value.
 pub const META_SET: &[u8] = b"META.SET";
@@ -373,13 +376,11 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
             for (ordinal, group) in groups.iter().enumerate() {
                 // Each group has its own random numbers, whatever else shares the entry.
                 let seed = seed.wrapping_add((ordinal as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-                let replies =
-                    run_group(group, txn, seed, &mut outcome.asked).map_err(
-                        |error| match error {
-                            GroupError::Engine(error) => Stop::Engine(error),
-                            GroupError::Malformed(reason) => damaged(reason),
-                        },
-                    )?;
+                let replies = run_group(group, txn, position.level, seed, &mut outcome.asked)
+                    .map_err(|error| match error {
+                        GroupError::Engine(error) => Stop::Engine(error),
+                        GroupError::Malformed(reason) => damaged(reason),
+                    })?;
                 outcome.applied.groups.push(replies);
                 outcome.origins.push((group.origin, group.sequence));
             }
@@ -417,6 +418,7 @@ impl From<Failure> for GroupError {
 fn run_group(
     group: &Group,
     txn: &mut Txn<'_>,
+    level: u16,
     seed: u64,
     asked: &mut bool,
 ) -> Result<Vec<Reply>, GroupError> {
@@ -448,7 +450,7 @@ fn run_group(
                 seed,
                 room,
             };
-            run_command(&call, txn)?
+            run_command(&call, level, txn)?
         };
         room = room.saturating_sub(reply.bytes());
         let failed = reply.is_error();
@@ -461,19 +463,38 @@ fn run_group(
     Ok(replies)
 }
 
-fn run_command(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
-    // The proposer has validated all of this; a node that finds otherwise runs another version,
-    // and answers as every node of its kind does.
-    let spec = match command::lookup(call.args) {
-        Ok(spec) => spec,
-        Err(reply) => return Ok(reply),
-    };
-    match spec.kind {
-        Kind::Session(_) => Ok(Reply::error("ERR internal error")),
-        Kind::Read(_) | Kind::Write(_) => {
-            command::run_write(spec, call, txn).map_err(GroupError::Engine)
-        }
+/// The row of a command that may be in the log.
+pub(crate) fn logged_row(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
+    if args.is_empty() {
+        return Err(Reply::error("ERR empty command"));
     }
+    let spec = command::lookup(args)?;
+    match spec.kind {
+        Kind::Read(_) | Kind::Write(_) => Ok(spec),
+        Kind::Session(_) => Err(Reply::error(format!(
+            "ERR '{}' cannot be replicated",
+            spec.name
+        ))),
+    }
+}
+
+fn run_command(call: &Call<'_>, level: u16, txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
+    // The proposing node knew the command. Skipping it would make this replica diverge.
+    let spec = logged_row(call.args).map_err(|_| {
+        let name = call.args.first().copied().unwrap_or_default();
+        let name = name[..name.len().min(NAME_BYTES_SHOWN)].escape_ascii();
+        GroupError::Malformed(format!(
+            "this version of kvd cannot apply the command '{name}'; upgrade this node"
+        ))
+    })?;
+    // Older members fail such a command, so it fails here too, also when the log is replayed.
+    let required = command::required_level(spec, call.args);
+    if required > level.max(entry::FIRST_LEVEL) {
+        return Ok(Reply::error(format!(
+            "ERR this command needs feature level {required}"
+        )));
+    }
+    command::run_write(spec, call, txn).map_err(GroupError::Engine)
 }
 
 fn run_internal(args: &[&[u8]], txn: &mut Txn<'_>, asked: &mut bool) -> Result<Reply, GroupError> {

@@ -10,10 +10,15 @@
 use bytes::Bytes;
 
 use crate::raft::codec::{self, Malformed, Reader};
+use crate::raft::entry::{FEATURE_LEVEL, FIRST_LEVEL};
 use crate::raft::types::{LogId, NodeId, StoredMembership, log_id};
 use crate::storage::Mark;
 
-const FORMAT: u8 = 1;
+/// The two formats have the same fields. Version 0.1.0 ignores a mark's level but checks its format,
+/// so the second keeps it from opening data of a later level.
+fn format_of(level: u16) -> u8 {
+    if level <= FIRST_LEVEL { 1 } else { 2 }
+}
 
 /// Where a state stands.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -45,7 +50,7 @@ impl Position {
             return Mark::default();
         };
         let mut data = Vec::with_capacity(256);
-        data.push(FORMAT);
+        data.push(format_of(self.level));
         data.extend_from_slice(&self.time_ms.to_le_bytes());
         data.extend_from_slice(&self.level.to_le_bytes());
         data.extend_from_slice(&id.leader_id.term.to_le_bytes());
@@ -66,10 +71,13 @@ impl Position {
             return Ok(Position::default());
         }
         let mut r = Reader::new(Bytes::copy_from_slice(&mark.data));
-        if r.u8("mark")? != FORMAT {
-            return Err(Malformed("mark: unknown format"));
-        }
+        let format = r.u8("mark")?;
         let (time_ms, level, term) = (r.u64("mark")?, r.u16("mark")?, r.u64("mark")?);
+        if level > FEATURE_LEVEL || format != format_of(level) {
+            return Err(Malformed(
+                "mark: unknown format or feature level; a newer kvd wrote this data",
+            ));
+        }
         let membership = codec::read_stored_membership(&mut r)?;
         r.finish("mark")?;
         Ok(Position {
@@ -104,6 +112,22 @@ mod tests {
         assert_eq!(mark.index, 12);
         assert_eq!(Position::time_of(&mark), position.time_ms);
         assert_eq!(Position::from_mark(&mark), Ok(position));
+    }
+
+    #[test]
+    fn the_format_follows_the_level_and_a_newer_level_is_refused() {
+        let log_id = Some(log_id(1, 1));
+        let mark = |level| {
+            Position {
+                log_id,
+                level,
+                ..Position::default()
+            }
+            .to_mark()
+        };
+        assert_eq!((mark(1).data[0], mark(2).data[0]), (1, 2));
+        assert!(Position::from_mark(&mark(FEATURE_LEVEL)).is_ok());
+        assert!(Position::from_mark(&mark(FEATURE_LEVEL + 1)).is_err());
     }
 
     #[test]

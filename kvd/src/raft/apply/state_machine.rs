@@ -166,6 +166,12 @@ impl StateMachine {
         self.inner.shared.progress.subscribe()
     }
 
+    /// The feature level of the applied state; 0 before the first entry that carries one.
+    pub(crate) fn level(&self) -> u16 {
+        let position = self.inner.shared.position.lock();
+        position.expect("no panic while held").level
+    }
+
     /// Where the state stands.
     pub fn position(&self) -> Position {
         self.inner
