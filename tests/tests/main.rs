@@ -41,5 +41,6 @@ mod raft_suite;
 mod release;
 mod remedies;
 mod replicas;
+mod rewrites;
 mod starting;
 mod transactions;

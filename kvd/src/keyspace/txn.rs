@@ -366,6 +366,11 @@ impl<'a> Txn<'a> {
         self.state = savepoint.state;
     }
 
+    /// Frees the values that were kept for rollback. All savepoints are void afterwards.
+    pub(crate) fn release_savepoints(&mut self) {
+        self.undo.clear();
+    }
+
     /// All changes, as one.
     pub fn finish(mut self) -> Changes {
         if self.state != self.stored {

@@ -455,9 +455,13 @@ fn run_group(
         room = room.saturating_sub(reply.bytes());
         let failed = reply.is_error();
         replies.push(reply);
-        if failed && group.rule() == Rule::All {
-            txn.rollback(start);
-            break;
+        match group.rule() {
+            Rule::Each => txn.release_savepoints(),
+            Rule::All if failed => {
+                txn.rollback(start);
+                break;
+            }
+            Rule::All => {}
         }
     }
     Ok(replies)
