@@ -116,3 +116,24 @@ fn a_key_that_has_expired_can_be_watched() {
         assert_eq!(client.call(&["EXEC"]), Reply::Array(vec![Reply::Ok]));
     }
 }
+
+#[test]
+fn a_watched_absent_key_aborts_a_transaction_only_by_its_own_changes() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["redb", "memory"]);
+    let (mut other, mut watcher) = (nodes[0].client(), nodes[1].client());
+    for key in ["{a}:other", "{a}:lock"] {
+        for removal in [&["DEL", key][..], &["RENAME", key, "b"], &["FLUSHALL"]] {
+            for body in [["INCR", "n"], ["GET", "n"]] {
+                assert_eq!(watcher.call(&["WATCH", "{a}:lock"]), Reply::Ok);
+                assert_eq!(other.call(&["SET", key, "1"]), Reply::Ok);
+                assert!(!other.call(removal).is_error());
+                assert_eq!(watcher.call(&["MULTI"]), Reply::Ok);
+                assert_eq!(watcher.call(&body), Reply::queued());
+                let ran = matches!(watcher.call(&["EXEC"]), Reply::Array(_));
+                assert_eq!(ran, key == "{a}:other", "{key} {removal:?} {body:?}");
+            }
+        }
+    }
+}

@@ -7,10 +7,11 @@
 //! | --- | --- | --- |
 //! | `0x01` meta | `0x00` | the [`State`](super::State) of the keyspace |
 //! | `0x01` meta | `0x01`, name | an entry of the node's own (see [`View::system`](super::View::system)) |
+//! | `0x01` meta | `0x02`, then nothing or block u16 | the history of removals (see `watch`) |
 //! | `0x10` record | epoch u32, slot u16, hash 48 bits, key | header and payload (see `record`) |
 //! | `0x20` expiry | epoch u32, expires at ms u64, slot u16, hash 48 bits, key | empty |
 //! | `0x30` element | epoch u32, slot u16, hash 48 bits, key length u32, key, version (index u64, ordinal u32, zero u32), element | of the type |
-//! | `0x40` removal | epoch u32, slot u16 | index u64, little-endian: the last entry that removed a key of the slot |
+//! | `0x40` removal | epoch u32, slot u16 | u64, little-endian: the last removal in the slot (see `watch`) |
 //! | `0x50` count | epoch u32 | i64, little-endian: the records of the epoch, without those that the [`State`](super::State) counts |
 //!
 //! The slot is Redis Cluster's: CRC-16/XMODEM of the key, or of its hash tag, modulo 16384.
@@ -42,6 +43,9 @@ pub const STATE_KEY: &[u8] = &[META, 0x00];
 /// What the keys of the node's own entries begin with.
 pub const SYSTEM_PREFIX: &[u8] = &[META, 0x01];
 
+/// The head of the history of removals, and the prefix of its blocks.
+pub(super) const HISTORY_KEY: &[u8] = &[META, 0x02];
+
 /// The number of slots.
 pub const SLOTS: u16 = 16384;
 /// The bits of a hash.
@@ -58,7 +62,7 @@ pub const KEY_BYTES_ADDED: u64 = 1 + 4 + 8 + 8;
 
 /// Where a key is: its slot and hash in one number that orders as the engine keys do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place(u64);
+pub struct Place(pub(super) u64);
 
 impl Place {
     /// The place of `key`.

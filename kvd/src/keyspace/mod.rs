@@ -16,6 +16,7 @@ mod sweep;
 mod tests;
 mod txn;
 mod view;
+mod watch;
 
 pub use encoding::{hash48, slot};
 pub use limits::{KEY_BYTES_MAX, Limits, Misfit};

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::encoding::{self, KeyBuf, Place};
 use super::record::{self, Kind, RecordMeta, State, Version};
 use super::view::{Source, View};
+use super::watch::{self, History};
 use super::{Failure, Limits, What};
 use crate::storage::{Flow, Layer, LayerKey, Op, Read, Stack};
 
@@ -37,6 +38,8 @@ pub struct Txn<'a> {
     limits: Limits,
     /// What happened to keys, by the events' names in Redis; none while nobody wants to know.
     events: Option<Vec<(&'static str, Bytes)>>,
+    /// Removals that are not in the history yet; `None` while no history is kept.
+    removed: Option<Vec<Place>>,
 }
 
 struct Undo {
@@ -49,6 +52,7 @@ struct Undo {
 pub struct Savepoint {
     undo: usize,
     events: usize,
+    removed: usize,
     state: State,
     index: u64,
 }
@@ -92,6 +96,7 @@ impl<'a> Txn<'a> {
             seed: 0,
             limits: Limits::default(),
             events: None,
+            removed: None,
         }
     }
 
@@ -274,6 +279,10 @@ impl<'a> Txn<'a> {
     /// The engine's failure.
     pub fn flush_all(&mut self) -> Result<(), Failure> {
         if !self.view().is_bare()? {
+            if self.removed.is_some() {
+                let flushed = watch::flushed_places(&self.view())?;
+                self.removed.get_or_insert_default().extend(flushed);
+            }
             self.state.epoch += 1;
             self.state.keys = 0;
             self.state.expiring = 0;
@@ -345,6 +354,7 @@ impl<'a> Txn<'a> {
         Savepoint {
             undo: self.undo.len(),
             events: self.events.as_ref().map_or(0, Vec::len),
+            removed: self.removed.as_ref().map_or(0, Vec::len),
             state: self.state,
             index: self.version.index,
         }
@@ -363,7 +373,35 @@ impl<'a> Txn<'a> {
         if let Some(events) = &mut self.events {
             events.truncate(savepoint.events);
         }
+        if let Some(removed) = &mut self.removed {
+            removed.truncate(savepoint.removed);
+        }
         self.state = savepoint.state;
+    }
+
+    /// Creates the empty history of removals.
+    pub(crate) fn create_removal_history(&mut self) {
+        let epoch = self.state.epoch;
+        History::new(epoch).append(epoch, &[], &mut self.layer);
+    }
+
+    /// From here on removals are collected for [`Self::record_removals`].
+    pub(crate) fn collect_removals(&mut self) {
+        self.removed.get_or_insert_default();
+    }
+
+    /// Appends the collected removals to the history. All savepoints are void afterwards.
+    pub(crate) fn record_removals(&mut self) -> Result<(), Failure> {
+        let removed = self
+            .removed
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default();
+        if !removed.is_empty() {
+            History::expect(&self.view())?.append(self.state.epoch, &removed, &mut self.layer);
+        }
+        self.release_savepoints();
+        Ok(())
     }
 
     /// Frees the values that were kept for rollback. All savepoints are void afterwards.
@@ -465,6 +503,9 @@ impl<'a> Txn<'a> {
         }
         if old.is_some_and(|old| !old.live) {
             self.tell("expired", key);
+            if let Some(removed) = &mut self.removed {
+                removed.push(place);
+            }
         }
         let epoch = self.state.epoch;
         let old_expiry = old.and_then(|old| old.meta.expires_at_ms);
@@ -495,8 +536,12 @@ impl<'a> Txn<'a> {
         }
         let epoch = self.state.epoch;
         self.change(&encoding::record_key_at(epoch, place, key), None);
-        let index = Bytes::copy_from_slice(&self.version.index.to_le_bytes());
-        self.change(&encoding::removal_key(epoch, place), Some(index));
+        if let Some(removed) = &mut self.removed {
+            removed.push(place);
+        } else {
+            let index = Bytes::copy_from_slice(&self.version.index.to_le_bytes());
+            self.change(&encoding::removal_key(epoch, place), Some(index));
+        }
         if let Some(at) = old.meta.expires_at_ms {
             self.change(&encoding::expiry_key(epoch, at, place, key), None);
             self.state.expiring -= 1;

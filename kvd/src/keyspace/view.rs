@@ -314,7 +314,7 @@ impl<'a> View<'a> {
         let tally = encoding::tally(self.state.epoch);
         let counted = self.read().count_while(&tally, goes_on)?;
         let records = self.state.keys.checked_add_signed(counted);
-        records.ok_or_else(|| Failure::corrupt("there are fewer keys than none"))
+        records.ok_or_else(|| Failure::corrupt("key count is negative"))
     }
 
     /// Whether there is no record at all, due or not.
@@ -509,7 +509,7 @@ impl<'a> View<'a> {
         Ok(digest)
     }
 
-    fn read(&self) -> &dyn Read {
+    pub(super) fn read(&self) -> &dyn Read {
         self.source.read()
     }
 
@@ -567,7 +567,7 @@ impl<'a> View<'a> {
     }
 
     /// Visits the records from one place to before another, due ones too, with whether they live.
-    fn records(
+    pub(super) fn records(
         &self,
         from: Place,
         to: Option<Place>,

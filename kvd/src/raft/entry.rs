@@ -31,6 +31,9 @@ pub const FEATURE_LEVEL: u16 = 2;
 /// The feature level of version 0.1.0, which every member supports.
 pub(crate) const FIRST_LEVEL: u16 = 1;
 
+/// From this level on the keyspace keeps a history of removals, for WATCH.
+pub(crate) const REMOVAL_HISTORY_LEVEL: u16 = 2;
+
 /// Bytes of an entry before its first group.
 const HEADER_BYTES: usize = 1 + 2 + 8 + 8 + 16 + 4;
 

@@ -291,10 +291,9 @@ fn run_reads(
     together: bool,
 ) -> Result<Seen, storage::Error> {
     let view = reading.view().map_err(failed)?;
-    for (key, modified) in watched {
-        if view.modified(key).map_err(failed)? != *modified {
-            return Ok(Seen::new(vec![Reply::NullArray], &view));
-        }
+    let tokens = watched.iter().map(|(key, token)| (key, *token));
+    if !view.unchanged(tokens).map_err(failed)? {
+        return Ok(Seen::new(vec![Reply::NullArray], &view));
     }
     let (mut replies, mut bytes) = (Vec::with_capacity(requests.len()), 0);
     for (n, request) in requests.iter().enumerate() {
@@ -322,6 +321,6 @@ pub(super) fn modified(
     keys: &[Bytes],
 ) -> Result<(Vec<u64>, bool), keyspace::Failure> {
     let view = reading.view()?;
-    let seen: Result<_, _> = keys.iter().map(|key| view.modified(key)).collect();
+    let seen: Result<_, _> = keys.iter().map(|key| view.watch(key)).collect();
     Ok((seen?, view.met_due()))
 }

@@ -267,6 +267,18 @@ impl Executor {
 }
 
 impl Progress {
+    /// Nothing applied yet, in a cluster at this feature level.
+    pub(super) fn at_level(level: u16) -> Self {
+        let position = Position {
+            level,
+            ..Position::default()
+        };
+        Progress {
+            position,
+            ..Progress::default()
+        }
+    }
+
     /// Carries out `entries` up to one that asks for the state behind it; says whether one did.
     pub(super) fn carry_out<'e>(
         &mut self,
@@ -357,7 +369,16 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
             } = stamp;
             // A deposed leader's clock may have been ahead; time never falls.
             position.time_ms = position.time_ms.max(time_ms);
+            if position.level < entry::REMOVAL_HISTORY_LEVEL
+                && level >= entry::REMOVAL_HISTORY_LEVEL
+            {
+                txn.create_removal_history();
+            }
+            // A leader may stamp an entry before it has applied the raise.
             position.level = position.level.max(level);
+            if position.level >= entry::REMOVAL_HISTORY_LEVEL {
+                txn.collect_removals();
+            }
             txn.begin_entry(index, position.time_ms, seed);
             txn.obey(limits);
             // More than the entry may add, or much of what has expired would stay while much is written.
@@ -366,6 +387,7 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
             let removed;
             (removed, progress.expired_ms) =
                 txn.remove_due(progress.expired_ms, max).map_err(stop)?;
+            txn.record_removals().map_err(stop)?;
             progress.due_left = removed == max;
             let mut outcome = Outcome {
                 applied: Applied::default(),
@@ -422,13 +444,9 @@ fn run_group(
     seed: u64,
     asked: &mut bool,
 ) -> Result<Vec<Reply>, GroupError> {
-    let mut holds = Ok(true);
-    group.preconditions(|key, modified| {
-        if matches!(holds, Ok(true)) {
-            holds = txn.view().modified(key).map(|now| now == modified);
-        }
-    })?;
-    if !holds? {
+    let mut watched = Vec::new();
+    group.preconditions(|key, token| watched.push((key.to_vec(), token)))?;
+    if !watched.is_empty() && !txn.view().unchanged(watched)? {
         return Ok(vec![Reply::NullArray]);
     }
     if !group.is_empty() {
@@ -464,6 +482,7 @@ fn run_group(
             Rule::All => {}
         }
     }
+    txn.record_removals()?;
     Ok(replies)
 }
 

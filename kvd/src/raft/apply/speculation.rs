@@ -8,6 +8,7 @@
 use super::executor::{Executor, Progress, Stop};
 use crate::keyspace::{Changes, State, Txn};
 use crate::raft::types::Entry;
+use crate::raft::entry::{FIRST_LEVEL, decode};
 use crate::storage::{Error, ErrorKind, Flow, Range, Read, Result};
 
 /// Short commands may write long values: of more than this there is only one stretch in memory at a
@@ -23,6 +24,8 @@ pub struct Speculation {
     state: State,
     /// The first time that they carry, if they carry any.
     time_ms: Option<u64>,
+    /// The feature level that was assumed: the first that they carry.
+    level: Option<u16>,
 }
 
 impl Speculation {
@@ -31,7 +34,13 @@ impl Speculation {
     /// cannot be carried out.
     pub fn new(state: State, entries: &[Entry]) -> Option<Self> {
         let mut txn = Txn::with_state(&Unseen, state, 0, 0);
-        let (mut progress, mut time_ms) = (Progress::default(), None);
+        let level = entries.iter().find_map(|entry| match &entry.payload {
+            openraft::EntryPayload::Normal(proposal) => {
+                Some(decode(proposal.bytes.clone()).ok()?.0.level)
+            }
+            _ => None,
+        });
+        let (mut progress, mut time_ms) = (Progress::at_level(level.unwrap_or(0)), None);
         for entry in entries {
             // Nobody waits for the replies.
             let asked = progress.carry_out(&mut [entry].into_iter(), &mut txn, &mut Vec::new());
@@ -45,6 +54,7 @@ impl Speculation {
             progress,
             state,
             time_ms,
+            level,
         })
     }
 
@@ -56,7 +66,11 @@ impl Speculation {
     /// The engine's failure; nothing is visible then.
     pub fn adopt(self, executor: &mut Executor) -> std::result::Result<bool, Stop> {
         let now_ms = executor.position().time_ms;
-        if executor.state()? != self.state || self.time_ms.is_some_and(|first| first < now_ms) {
+        let level = executor.position().level.max(FIRST_LEVEL);
+        if executor.state()? != self.state
+            || self.level.is_some_and(|assumed| assumed != level)
+            || self.time_ms.is_some_and(|first| first < now_ms)
+        {
             return Ok(false);
         }
         executor.follow(self.changes, self.progress)?;
