@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, cluster, until};
+use kvd_tests::{Node, cluster, shared, until};
 
 /// The nodes z, m and a, each with the list of all three; not started.
 fn listed(root: &Path) -> [Node; 3] {
@@ -22,7 +22,7 @@ fn error(node: &Node, request: &[&str]) -> String {
 
 #[test]
 fn a_wiped_initial_member_waits_for_the_others_and_rejoins() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = listed(temp.path());
     nodes.iter_mut().for_each(Node::start);
@@ -48,7 +48,7 @@ fn a_wiped_initial_member_waits_for_the_others_and_rejoins() {
 
 #[test]
 fn a_flag_bootstraps_without_the_other_initial_members() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let [_, _, a] = listed(temp.path());
     let mut a = a.with(&["--force-bootstrap=yes"]);
@@ -58,7 +58,7 @@ fn a_flag_bootstraps_without_the_other_initial_members() {
 
 #[test]
 fn a_second_cluster_is_fenced_by_the_first_and_keeps_its_writes() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     nodes.iter_mut().for_each(Node::kill);

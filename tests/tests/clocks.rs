@@ -95,3 +95,97 @@ fn a_leaders_clock_that_jumps_neither_expires_the_world_nor_stops_time() {
         );
     }
 }
+
+const GAP: i64 = 5 * 24 * HOUR;
+
+/// Replicated time is `off_ms` from the real time, as an absolute expiry shows.
+#[track_caller]
+fn time_is(node: &Node, off_ms: i64) {
+    let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+    let at = (now_ms + off_ms + 60_000).to_string();
+    let mut client = node.client();
+    assert_eq!(client.call(&["SET", "probe", "1", "PXAT", &at]), Reply::Ok);
+    let left = ttl_ms(&mut client, "probe");
+    assert!((1..=60_400).contains(&left), "{left}");
+}
+
+fn set_for_an_hour(node: &Node) {
+    assert_eq!(
+        node.client().call(&["SET", "s", "x", "EX", "3600"]),
+        Reply::Ok
+    );
+}
+
+#[test]
+fn time_is_right_at_once_after_downtime_and_after_a_suspension() {
+    let _alone = alone();
+    for count in [1, 3] {
+        let temp = tempfile::tempdir().unwrap();
+        let mut nodes: Vec<Node> = (0..count).map(|n| node(temp.path(), n)).collect();
+        join(&mut nodes);
+        set_for_an_hour(&nodes[0]);
+        nodes.iter_mut().for_each(Node::kill);
+        // The last of three clocks is wrong.
+        let set_clocks = |nodes: &[Node], off_ms| {
+            for (node, off_ms) in nodes.iter().zip([off_ms, off_ms, 50 * off_ms]) {
+                set_clock(node, off_ms);
+            }
+        };
+        set_clocks(&nodes, GAP);
+        nodes.iter_mut().for_each(Node::start);
+        leader(&nodes);
+        assert_eq!(nodes[0].client().call(&["GET", "s"]), Reply::Null);
+        time_is(&nodes[0], GAP);
+        until("the step is logged", || {
+            nodes
+                .iter()
+                .any(|node| node.log().contains("stepped forward"))
+        });
+        set_for_an_hour(&nodes[0]);
+        nodes.iter().for_each(Node::pause);
+        set_clocks(&nodes, 2 * GAP);
+        nodes.iter().for_each(Node::resume);
+        assert_eq!(nodes[0].client().call(&["GET", "s"]), Reply::Null);
+        time_is(&nodes[0], 2 * GAP);
+    }
+}
+
+#[test]
+fn a_sole_voter_takes_a_step_above_its_cap_only_when_told_to() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let mut node = node(temp.path(), 0).with(&["--max-clock-step", "1h"]);
+    node.start();
+    set_for_an_hour(&node);
+    set_clock(&node, GAP);
+    assert_eq!(node.client().call(&["GET", "s"]), Reply::bulk("x"));
+    until("the gap is logged", || {
+        node.log().contains("--max-clock-step")
+    });
+    assert_eq!(node.client().call(&["RAFT.RESETTIME"]), Reply::Ok);
+    time_is(&node, GAP);
+}
+
+#[test]
+fn a_wrong_step_is_taken_back_for_good() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes: Vec<Node> = (0..2).map(|n| node(temp.path(), n)).collect();
+    nodes.iter().for_each(|node| set_clock(node, GAP));
+    join(&mut nodes);
+    time_is(&nodes[0], GAP);
+    nodes.iter().for_each(|node| set_clock(node, 0));
+    let mut client = nodes[1].client();
+    assert_eq!(client.call(&["RAFT.RESETTIME"]), Reply::Ok);
+    time_is(&nodes[0], 0);
+    assert_eq!(client.call(&["SET", "short", "1", "PX", "50"]), Reply::Ok);
+    until("expired keys are removed again", || {
+        nodes[1].info_number("expired_keys") == 1
+    });
+    assert_eq!(client.call(&["RAFT.TRANSFER_LEADER", "node1"]), Reply::Ok);
+    time_is(&nodes[1], 0);
+    nodes.iter_mut().for_each(Node::kill);
+    nodes.iter_mut().for_each(Node::start);
+    leader(&nodes);
+    time_is(&nodes[0], 0);
+}

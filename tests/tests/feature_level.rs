@@ -8,7 +8,7 @@ use kvd::raft::executor::Executor;
 use kvd::raft::{Entry, Proposal, log_id};
 use kvd::resp::Reply;
 use kvd::storage::{MemoryEngine, Store};
-use kvd_tests::{Node, alone, join, until};
+use kvd_tests::{Node, join, shared, until};
 use openraft::EntryPayload;
 
 const HOLD: &str = "KVD_MAX_FEATURE_LEVEL";
@@ -19,7 +19,7 @@ fn level(node: &Node) -> u16 {
 
 #[test]
 fn the_level_rises_once_every_member_offers_it_and_never_falls() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = ["node0", "node1", "node2"].map(|name| Node::new(temp.path(), name, "redb"));
     nodes[1].start();

@@ -1,7 +1,7 @@
 //! Many small commands that each rewrite a large value take bounded memory.
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, request};
+use kvd_tests::{Node, request, shared};
 
 fn peak_mib(node: &Node) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap())).unwrap();
@@ -19,7 +19,7 @@ fn peak_mib(node: &Node) -> u64 {
 
 #[test]
 fn a_thousand_rewrites_of_a_mebibyte_grow_a_node_by_less_than_100_mib() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();

@@ -119,7 +119,7 @@ fn a_key_that_has_expired_can_be_watched() {
 
 #[test]
 fn a_watched_absent_key_aborts_a_transaction_only_by_its_own_changes() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "memory"]);
     let (mut other, mut watcher) = (nodes[0].client(), nodes[1].client());

@@ -112,6 +112,11 @@ impl<'a> Txn<'a> {
         self.undo.clear();
     }
 
+    /// Lets the next entry begin at an earlier time than the last.
+    pub(crate) fn rewind_time(&mut self) {
+        self.replicated_ms = 0;
+    }
+
     /// From here on events are kept for who wants to hear of them.
     pub fn note_events(&mut self) {
         self.events = Some(Vec::new());

@@ -16,11 +16,11 @@ use super::announce::Moved;
 use super::compaction::Compaction;
 use super::disk::DiskGuard;
 use super::feature_level::Offers;
-use super::leader_time::LeaderTime;
 use super::peer::{Request, Response};
 use super::propose::Proposer;
 use super::publish::Published;
 use super::read::Barrier;
+use super::time::Timekeeper;
 use super::{NodeMetrics, OnFatal, Settings};
 use crate::config::Tuning;
 use crate::env::Env;
@@ -83,7 +83,7 @@ pub(super) struct Core {
     pub(super) barrier: Barrier,
     pub(super) published: Published,
     pub(super) metrics: Arc<NodeMetrics>,
-    pub(super) time: Mutex<Option<(u64, LeaderTime)>>,
+    pub(super) time: Timekeeper,
     /// Committed when the node started; local reads wait for it.
     pub(super) recover_to: AtomicU64,
     pub(super) recovered: AtomicBool,
@@ -198,23 +198,6 @@ impl Core {
             if metrics.changed().await.is_err() {
                 self.leadership.send_replace(Leadership::Nobody);
                 return;
-            }
-        }
-    }
-
-    /// The leader's time in `term`.
-    pub(super) fn leader_time(&self, term: u64) -> u64 {
-        let (now, wall) = (Instant::now(), self.env.clock.wall_ms());
-        let mut time = self.time.lock().expect("no panic while held");
-        match &mut *time {
-            Some((of, time)) if *of == term => time.now(now, wall),
-            other => {
-                let last = *self.machine.progress().borrow();
-                let live = last.stamped > self.began_behind;
-                let mut started = LeaderTime::start(last.time_ms, last.at, live, now, wall);
-                let ms = started.now(now, wall);
-                *other = Some((term, started));
-                ms
             }
         }
     }

@@ -29,6 +29,8 @@ const SLOW_GREETINGS: u32 = 3;
 /// A member's answer to a greeting.
 pub(super) enum Answer {
     Greeting {
+        /// Its wall clock, as of the arrival of the answer.
+        wall_ms: u64,
         /// The least by which its clock is ahead of this node's.
         ahead_ms: i64,
         round_trip: Duration,
@@ -69,6 +71,7 @@ impl Core {
                     Answer::Greeting {
                         ahead_ms,
                         round_trip,
+                        ..
                     } => {
                         let greeted = known.entry(id).or_default();
                         self.review(greeted, &member, ahead_ms, round_trip);
@@ -121,6 +124,7 @@ impl Core {
                 let before = after.saturating_sub(round_trip.as_millis() as u64 + 1);
                 let ahead_ms = outside(wall_ms, before, after);
                 Answer::Greeting {
+                    wall_ms: after.saturating_add_signed(ahead_ms),
                     ahead_ms,
                     round_trip,
                 }

@@ -1,70 +1,143 @@
-//! The time that a leader stamps entries with: it follows the wall clock, but not its jumps.
+//! The time that a leader stamps entries with, as a pure function of the voters' clocks.
+//!
+//! It runs on the leader's monotonic clock, slews towards the time of a majority of the voters, and
+//! steps forward to that time after a gap. A minority of wrong clocks cannot move it.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How fast the leader's time may gain on or lose against real time, in parts of a thousand.
-///
-/// A tenth corrects an hour in half a day, and no client's TTL is off by more than a tenth.
-pub(super) const SLEW_PER_MILLE: u64 = 100;
+/// Slewing changes the rate of time by at most one part in so many, and any TTL by as much.
+const SLEW_ONE_IN: u64 = 10;
 
-/// A leader that starts after the cluster was down takes a wall clock that is ahead by at most this.
-/// One that was up knows how much time has passed, and takes none.
-///
-/// It covers a week-end; a clock that was set wrong by more must be confirmed by an operator.
-pub(super) const STEP_MAX: Duration = Duration::from_secs(4 * 24 * 3600);
+/// Clocks within so many milliseconds count as equal, and a smaller gap is slewed, not stepped.
+pub(super) const TOLERANCE_MS: u64 = 250;
 
-/// A wall clock that is further ahead is told to the operator.
-const FAR_AHEAD: Duration = Duration::from_secs(1);
+/// The bounds that a majority of the voters' wall clocks put on the time at one moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Majority {
+    /// A majority of the clocks show at least this.
+    pub(super) earliest: u64,
+    /// A majority show at most this.
+    pub(super) latest: u64,
+    /// How far apart the clocks of the closest majority are.
+    pub(super) spread: u64,
+}
+
+impl Majority {
+    /// `None` unless `clocks` holds the readings of more than half of the `voters`.
+    pub(super) fn of(mut clocks: Vec<u64>, voters: usize) -> Option<Self> {
+        let quorum = voters / 2 + 1;
+        clocks.sort_unstable();
+        let spreads = clocks
+            .windows(quorum)
+            .map(|some| some[quorum - 1] - some[0]);
+        Some(Majority {
+            spread: spreads.min()?,
+            earliest: clocks[clocks.len() - quorum],
+            latest: clocks[quorum - 1],
+        })
+    }
+
+    /// The bounds that hold in both halves of a joint configuration.
+    pub(super) fn and(self, other: Self) -> Self {
+        Majority {
+            earliest: self.earliest.min(other.earliest),
+            latest: self.latest.max(other.latest),
+            spread: self.spread.max(other.spread),
+        }
+    }
+
+    /// The time within the bounds that is closest to `ms`.
+    pub(super) fn nearest(&self, ms: u64) -> u64 {
+        ms.clamp(self.earliest, self.latest)
+    }
+}
+
+/// The result of comparing the leader's time with the majority's. Gaps are in milliseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Correction {
+    Stepped(u64),
+    /// The leader's time is behind by so much, and slews.
+    Behind(u64),
+    /// It is ahead by so much, and slews.
+    Ahead(u64),
+}
 
 /// The clock of one leadership.
 #[derive(Debug)]
 pub(super) struct LeaderTime {
-    ms: u64,
+    /// When it was last corrected.
     at: Instant,
+    /// Its reading then.
+    ms: u64,
+    /// The reading that it should have had then.
+    target_ms: u64,
+    /// This node's wall clock then.
+    wall_ms: u64,
+    /// Whether it continues a time that this node saw running. Otherwise the downtime is unknown.
+    continuous: bool,
 }
 
 impl LeaderTime {
-    /// Starts a leadership: `last_ms` is the stamp of the last applied entry (0 for none), applied
-    /// here at `applied_at`; `live` says that it was made since then, and not only read from the
-    /// log; `wall_ms` is what the wall clock says.
-    pub(super) fn start(
-        last_ms: u64,
-        applied_at: Instant,
-        live: bool,
-        now: Instant,
-        wall_ms: u64,
-    ) -> Self {
-        let expected = last_ms + now.duration_since(applied_at).as_millis() as u64;
-        let ahead = wall_ms.saturating_sub(expected);
-        let step = !live && ahead > 0 && ahead <= STEP_MAX.as_millis() as u64;
-        let ms = if last_ms == 0 || step {
-            wall_ms.max(last_ms)
-        } else {
-            if ahead > FAR_AHEAD.as_millis() as u64 {
-                tracing::warn!(
-                    ahead_s = ahead / 1000,
-                    "the wall clock is far ahead of the cluster's time; following it slowly"
-                );
-            }
-            expected
-        };
-        LeaderTime { ms, at: now }
+    /// A clock that read `ms` at `at`. It must be corrected before use.
+    pub(super) fn new(ms: u64, at: Instant, continuous: bool) -> Self {
+        LeaderTime {
+            at,
+            ms,
+            target_ms: ms,
+            wall_ms: ms,
+            continuous,
+        }
     }
 
-    /// The leader's time now; never falls.
-    pub(super) fn now(&mut self, now: Instant, wall_ms: u64) -> u64 {
-        let elapsed = now.saturating_duration_since(self.at).as_millis() as u64;
-        if elapsed == 0 {
-            return self.ms;
+    /// The time at `now`; it never falls.
+    pub(super) fn now(&self, now: Instant) -> u64 {
+        let elapsed = self.elapsed_ms(now);
+        let slew = elapsed / SLEW_ONE_IN;
+        self.target_ms
+            .clamp(self.ms.saturating_sub(slew), self.ms + slew)
+            + elapsed
+    }
+
+    /// Whether this node's wall clock was set, or its machine suspended, since the last correction.
+    pub(super) fn wall_jumped(&self, now: Instant, wall_ms: u64) -> bool {
+        wall_ms.abs_diff(self.wall_ms + self.elapsed_ms(now)) > TOLERANCE_MS
+    }
+
+    /// Steps or slews towards the majority's time. A gap above `step_max` is not stepped.
+    pub(super) fn correct(
+        &mut self,
+        now: Instant,
+        wall_ms: u64,
+        majority: Majority,
+        step_max: Option<Duration>,
+    ) -> Correction {
+        let ms = self.now(now);
+        let target_ms = majority.nearest(ms);
+        let gap = target_ms.saturating_sub(ms);
+        // Against a time that is known to have run, clocks count only if they are closer to each
+        // other than to it: two clocks that are wrong in different ways confirm nothing.
+        let confirmed = !self.continuous || gap > TOLERANCE_MS.max(majority.spread);
+        let steps =
+            gap > 0 && confirmed && step_max.is_none_or(|max| Duration::from_millis(gap) <= max);
+        *self = LeaderTime {
+            at: now,
+            ms: if steps { target_ms } else { ms },
+            target_ms,
+            wall_ms,
+            continuous: true,
+        };
+        match gap {
+            0 => Correction::Ahead(ms - target_ms),
+            _ if steps => Correction::Stepped(gap),
+            _ => Correction::Behind(gap),
         }
-        let expected = self.ms + elapsed;
-        // Below ten milliseconds a tenth would round to nothing, and the clock could never slew.
-        let slew = (elapsed * SLEW_PER_MILLE / 1000).max(u64::from(elapsed >= 2));
-        self.ms = wall_ms.clamp(expected - slew, expected + slew);
-        self.at += Duration::from_millis(elapsed);
-        self.ms
+    }
+
+    fn elapsed_ms(&self, now: Instant) -> u64 {
+        // Rounded, so that corrections do not each lose half a millisecond.
+        (now.saturating_duration_since(self.at) + Duration::from_micros(500)).as_millis() as u64
     }
 }
 
@@ -72,56 +145,49 @@ impl LeaderTime {
 mod tests {
     use super::*;
 
-    const DAY: u64 = 24 * 3600 * 1000;
+    const DAY: i64 = 24 * 3600 * 1000;
+    const START: i64 = 20_000 * DAY;
 
-    fn secs(n: u64) -> Duration {
-        Duration::from_secs(n)
+    /// How far the time has moved, ten seconds after it met clocks that are ahead of it by `ahead`.
+    fn moved(ahead: &[i64], voters: usize, continuous: bool, cap: Option<Duration>) -> i64 {
+        let now = Instant::now();
+        let clocks: Vec<u64> = ahead.iter().map(|ms| (START + ms) as u64).collect();
+        let mut time = LeaderTime::new(START as u64, now, continuous);
+        time.correct(now, clocks[0], Majority::of(clocks, voters).unwrap(), cap);
+        time.now(now + Duration::from_secs(10)) as i64 - 10_000 - START
     }
 
     #[test]
-    fn time_follows_a_steady_clock() {
-        let t0 = Instant::now();
-        let mut time = LeaderTime::start(0, t0, false, t0, 5_000_000);
-        assert_eq!(time.now(t0 + secs(10), 5_010_000), 5_010_000);
+    fn a_minority_of_wrong_clocks_moves_nothing() {
+        for (wrong, continuous) in [(DAY, true), (DAY, false), (-DAY, true), (-DAY, false)] {
+            assert_eq!(moved(&[wrong, 0, 0], 3, continuous, None), 0);
+            assert_eq!(moved(&[wrong, 0], 3, continuous, None), 0);
+            assert_eq!(moved(&[wrong, 0], 2, continuous, None), 0);
+            assert_eq!(moved(&[wrong, wrong, 0], 5, continuous, None), 0);
+        }
+        assert_eq!(Majority::of(vec![1, 1], 4), None);
     }
 
     #[test]
-    fn a_clock_that_jumps_ahead_is_followed_slowly() {
-        let t0 = Instant::now();
-        let mut time = LeaderTime::start(0, t0, false, t0, 5_000_000);
-        assert_eq!(time.now(t0 + secs(10), 5_010_000 + 30 * DAY), 5_011_000);
+    fn a_gap_of_any_length_is_stepped() {
+        for (gap, continuous) in [(1000, true), (900 * DAY, true), (5 * DAY, false)] {
+            assert_eq!(moved(&[gap], 1, continuous, None), gap);
+            assert_eq!(moved(&[0, gap, gap], 3, continuous, None), gap);
+            assert_eq!(moved(&[9 * gap, gap, gap], 3, continuous, None), gap);
+        }
     }
 
     #[test]
-    fn a_clock_that_falls_back_neither_stops_nor_turns_time() {
-        let t0 = Instant::now();
-        let mut time = LeaderTime::start(0, t0, false, t0, 5_000_000);
-        assert_eq!(time.now(t0 + secs(10), 0), 5_009_000);
-        assert_eq!(time.now(t0 + secs(10), 0), 5_009_000);
+    fn clocks_that_disagree_are_stepped_to_after_downtime_only() {
+        assert_eq!(moved(&[900 * DAY, DAY], 3, false, None), DAY);
+        assert_eq!(moved(&[900 * DAY, DAY], 3, true, None), 1000);
     }
 
     #[test]
-    fn a_new_leader_goes_on_from_the_last_stamp() {
-        let t0 = Instant::now();
-        let behind =
-            LeaderTime::start(9_000_000, t0, false, t0 + secs(2), 1_000).now(t0 + secs(2), 1_000);
-        assert_eq!(behind, 9_002_000);
-    }
-
-    #[test]
-    fn downtime_counts_but_a_wild_clock_does_not() {
-        let t0 = Instant::now();
-        let mut after_a_day = LeaderTime::start(9_000_000, t0, false, t0, 9_000_000 + DAY);
-        assert_eq!(after_a_day.now(t0, 0), 9_000_000 + DAY);
-        let mut wild = LeaderTime::start(9_000_000, t0, false, t0, 9_000_000 + 900 * DAY);
-        assert_eq!(wild.now(t0, 0), 9_000_000);
-    }
-
-    #[test]
-    fn who_was_up_takes_no_step() {
-        let t0 = Instant::now();
-        let wall = 9_000_000 + DAY;
-        let mut time = LeaderTime::start(9_000_000, t0, true, t0 + secs(10), wall);
-        assert_eq!(time.now(t0 + secs(20), wall + 10_000), 9_021_000);
+    fn a_clock_that_falls_back_or_exceeds_the_cap_is_followed_by_slewing() {
+        let cap = Some(Duration::from_secs(60));
+        assert_eq!(moved(&[-DAY], 1, true, None), -1000);
+        assert_eq!(moved(&[DAY], 1, false, cap), 1000);
+        assert_eq!(moved(&[60_000], 1, false, cap), 60_000);
     }
 }

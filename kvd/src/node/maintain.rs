@@ -8,21 +8,11 @@ use std::time::Duration;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use super::core::{Core, Leadership};
+use super::core::Core;
 use super::membership::LEVEL_ENTRIES;
-use crate::env;
-use crate::keyspace::View;
 use crate::raft::log::HELD_LOGS_MAX;
-use crate::raft::state_machine::Progress;
 use crate::raft::{LogId, NodeId};
 use crate::storage::Caps;
-
-/// Most ticks a second that expiry asks for.
-pub(super) const TICK_INTERVAL: Duration = Duration::from_millis(100);
-
-/// After so long without a write the time is told all the same: a member that was away takes it from the
-/// last entry, and may lead next.
-const TOLD_AGAIN: Duration = Duration::from_secs(60);
 
 /// A trickle of writes is flushed after this long, so that the engine sees deletes and FLUSHALL.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(15);
@@ -43,48 +33,6 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(5);
 const SYNCED_BYTES: u64 = 64 << 20;
 
 impl Core {
-    /// Proposes a tick whenever an expiry is due and no write has carried the time there.
-    pub(super) async fn run_ticks(self: Arc<Self>) {
-        let mut every = interval(TICK_INTERVAL);
-        every.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            every.tick().await;
-            let Leadership::Mine { term } = self.leadership() else {
-                continue;
-            };
-            let progress = *self.machine.progress().borrow();
-            let due = progress.due_left
-                || progress.at.elapsed() >= TOLD_AGAIN
-                || progress.expiring && {
-                    let now = self.leader_time(term);
-                    self.next_expiry(&progress)
-                        .await
-                        .is_some_and(|at| at <= now)
-                };
-            // A tick that is refused comes again.
-            if due && let Err(reply) = self.tick().await {
-                tracing::debug!(?reply, "tick refused");
-            }
-        }
-    }
-
-    async fn next_expiry(self: &Arc<Self>, progress: &Progress) -> Option<u64> {
-        let core = self.clone();
-        // The first entry since the start has removed what was left before.
-        let from_ms = match progress.stamped {
-            0 => 0,
-            _ => progress.time_ms,
-        };
-        let look = env::blocking(&*self.env.workers, move || {
-            let view = core.machine.store().read().ok()?;
-            View::new(&view, 0, 0)
-                .and_then(|view| view.next_expiry(from_ms))
-                .ok()
-                .flatten()
-        });
-        look.await.flatten()
-    }
-
     /// Keeps the engine durable and the log short.
     pub(super) async fn run_upkeep(self: Arc<Self>) {
         let mut every = interval(Duration::from_millis(250));

@@ -26,6 +26,7 @@ mod read;
 mod replicas;
 mod startup;
 mod status;
+mod time;
 mod timeouts;
 mod types;
 
@@ -465,6 +466,12 @@ impl Node {
         if let Ok(core) = self.core() {
             core.engine_failed(error);
         }
+    }
+
+    /// Sets replicated time to the voters' wall clocks, even backwards.
+    pub(crate) async fn reset_time(&self) -> Reply {
+        let reset = async { self.core()?.reset_time().await };
+        reset.await.err().unwrap_or(Reply::Ok)
     }
 
     /// Takes a node in.

@@ -29,6 +29,7 @@ use super::types::{Early, Written};
 use crate::env;
 use crate::outcome;
 use crate::raft::entry::{self, Group, GroupBuilder, Stamp};
+use crate::raft::executor::resets_time;
 use crate::raft::{Member, NodeId, Proposal, ReplySlot, TypeConfig};
 use crate::resp::Reply;
 
@@ -417,6 +418,14 @@ impl Core {
             .into_iter()
             .partition(|job| job.term.is_some_and(|expected| expected != term));
         refuse(stale);
+        let resets = jobs.iter().any(|job| resets_time(&job.group));
+        let time_ms = match resets {
+            true => self.restart_time(term).await,
+            false => self.leader_time(term).await,
+        };
+        let Some(time_ms) = time_ms else {
+            return self.try_again(jobs);
+        };
         let (jobs, full): (Vec<_>, Vec<_>) = jobs
             .into_iter()
             .partition(|job| self.disk.spend(job.group.bytes()) || !grows(&job.group));
@@ -430,7 +439,7 @@ impl Core {
         let raises = jobs.iter().filter_map(|job| job.raises);
         let stamp = Stamp {
             level: raises.fold(self.feature_level(), u16::max),
-            time_ms: self.leader_time(term),
+            time_ms,
             seed: self.env.random.next(),
             limits: self.settings.limits.keyspace(),
         };
@@ -449,6 +458,9 @@ impl Core {
         let unanswered = Unanswered::new(&self.proposer.unanswered, jobs.len());
         let slot = ReplySlot::new(uncommitted, move |result: ClientWriteResult<TypeConfig>| {
             drop((entry, unanswered));
+            if resets && result.is_err() {
+                core.time.forget();
+            }
             match result {
                 Ok(response) => {
                     let index = response.log_id.index;

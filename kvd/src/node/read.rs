@@ -11,7 +11,9 @@
 //! so it had acknowledged nothing when the read began. Members answer this from what they note
 //! before they vote, without Raft's thread; a follower that asks says it of itself in the question,
 //! so that with three members it is the majority already. Asked are no more than are needed, unless
-//! they are late. What cannot be found out so, Raft itself is asked for.
+//! they are late.
+//!
+//! openraft's own ReadIndex is not used: it can credit a late acknowledgement to a later request.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,7 +22,6 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use openraft::raft::ReadPolicy;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -137,7 +138,7 @@ impl Core {
     }
 
     async fn read_linearizable(&self) -> Result<Reading, Reply> {
-        if let Some(point) = self.point_alone() {
+        if let Some(point) = self.point_alone().await {
             let deadline = Instant::now() + self.settings.hold;
             let applied = self.applied(point.index, deadline).await;
             applied.ok_or_else(outcome::cluster_down)?;
@@ -151,11 +152,11 @@ impl Core {
     }
 
     /// From where a read is linearizable while nobody else can lead or commit anything.
-    fn point_alone(&self) -> Option<ReadPoint> {
+    async fn point_alone(&self) -> Option<ReadPoint> {
         let term = self.alone()?;
-        // What is committed was flushed here before anyone could know of it.
+        let time_ms = self.leader_time(term).await?;
+        // Anything committed was flushed here before a client could know of it.
         let index = self.log.flushed().saturating_sub(1);
-        let time_ms = self.leader_time(term);
         Some(ReadPoint { index, time_ms })
     }
 
@@ -323,29 +324,14 @@ impl Core {
     /// Confirms this node's leadership with a majority. `asker` is a member that has just said that
     /// it has voted for no term behind this one.
     pub(super) async fn confirm(&self, asker: Option<(NodeId, u64)>) -> Option<ReadPoint> {
-        if let Some(point) = self.point_alone() {
+        if let Some(point) = self.point_alone().await {
             return Some(point);
         }
-        if let Some(point) = self.confirm_by_votes(asker).await {
-            return Some(point);
-        }
-        let linearizer = self
-            .raft
-            .get_read_linearizer(ReadPolicy::ReadIndex)
-            .await
-            .ok()?;
-        let id = *linearizer.read_log_id();
-        let time_ms = self.leader_time(id.committed_leader_id().term);
-        Some(ReadPoint {
-            index: id.index(),
-            time_ms,
-        })
-    }
-
-    async fn confirm_by_votes(&self, asker: Option<(NodeId, u64)>) -> Option<ReadPoint> {
         let Leadership::Mine { term } = self.leadership() else {
             return None;
         };
+        // A new leader waits here until it has committed an entry of its own term.
+        let time_ms = self.leader_time(term).await?;
         let standing = self.log.standing();
         // Before the votes are asked for: what is committed later no read of now needs to see.
         let index = standing.committed_in(term)?.index;
@@ -356,8 +342,6 @@ impl Core {
         if !standing.stands_by(term) {
             return None;
         }
-        // Not for a term that is over: the clock of the next one would begin anew.
-        let time_ms = self.leader_time(term);
         let point = ReadPoint { index, time_ms };
         let mut stand = BTreeSet::from([self.id]);
         if let Some((asker, voted)) = asker

@@ -16,6 +16,7 @@ use super::port::PeerPort;
 use super::propose::Proposer;
 use super::publish::Published;
 use super::read::Barrier;
+use super::time::Timekeeper;
 use super::timeouts::raft_config;
 use super::{Node, Settings, Shared, StartError};
 use crate::data_dir::{Addresses, Identity, Stage};
@@ -168,7 +169,7 @@ impl Shared {
             barrier: Barrier::new(),
             published: Published::default(),
             metrics: self.metrics.clone(),
-            time: Mutex::new(None),
+            time: Timekeeper::default(),
             recover_to: AtomicU64::new(recover_to),
             recovered: AtomicBool::new(false),
             change: tokio::sync::Mutex::new(true),
@@ -196,6 +197,7 @@ impl Shared {
             self.spawn(core.clone().run_proposer()),
             self.spawn(core.clone().run_barrier()),
             self.spawn(core.clone().run_intents()),
+            self.spawn(core.clone().run_clock()),
             self.spawn(core.clone().run_ticks()),
             self.spawn(core.clone().run_upkeep()),
             self.spawn(self.clone().greet(core.clone())),

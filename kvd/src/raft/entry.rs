@@ -34,6 +34,9 @@ pub(crate) const FIRST_LEVEL: u16 = 1;
 /// From this level on the keyspace keeps a history of removals, for WATCH.
 pub(crate) const REMOVAL_HISTORY_LEVEL: u16 = 2;
 
+/// From this level on an entry can set replicated time back.
+pub(crate) const RESET_TIME_LEVEL: u16 = 2;
+
 /// Bytes of an entry before its first group.
 const HEADER_BYTES: usize = 1 + 2 + 8 + 8 + 16 + 4;
 

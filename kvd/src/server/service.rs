@@ -76,6 +76,10 @@ impl Service for Node {
         Node::transfer(self, to).await
     }
 
+    async fn reset_time(&self) -> Reply {
+        Node::reset_time(self).await
+    }
+
     async fn compare(&self) -> Reply {
         Node::compare(self).await
     }

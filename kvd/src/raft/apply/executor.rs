@@ -34,6 +34,9 @@ pub const META_DELETE: &[u8] = b"META.DELETE";
 /// kvd's own command that asks each node for the digest of its contents behind this entry.
 pub const META_DIGEST: &[u8] = b"META.DIGEST";
 
+/// The internal command that makes its entry's stamp the replicated time, even an earlier one.
+pub(crate) const META_RESET_TIME: &[u8] = b"META.RESETTIME";
+
 /// Takes the state as it is behind an entry that asked for it.
 pub type OnAsked = Box<dyn FnMut(&Position, &Store) -> storage::Result<()> + Send>;
 
@@ -76,6 +79,8 @@ pub(super) struct Progress {
     expired_ms: u64,
     /// The last entry that carried a time; 0 before the first.
     stamped: u64,
+    /// An entry has reset replicated time.
+    pub(super) rewound: bool,
 }
 
 /// What one entry gave, and the groups it came from.
@@ -166,8 +171,7 @@ impl Executor {
         self.progress = Progress {
             stamped: position.index(),
             position,
-            due_left: false,
-            expired_ms: 0,
+            ..Progress::default()
         };
         self.state = None;
         self.audience.tracking.all_changed();
@@ -326,6 +330,7 @@ impl Progress {
             due_left,
             expired_ms: self.expired_ms.max(later.expired_ms),
             stamped,
+            rewound: self.rewound,
         }
     }
 }
@@ -367,7 +372,11 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
                 seed,
                 limits,
             } = stamp;
-            // A deposed leader's clock may have been ahead; time never falls.
+            if groups.iter().any(resets_time) {
+                txn.rewind_time();
+                (position.time_ms, progress.expired_ms, progress.rewound) = (0, 0, true);
+            }
+            // A deposed leader's clock may have been ahead; only a reset makes time fall.
             position.time_ms = position.time_ms.max(time_ms);
             if position.level < entry::REMOVAL_HISTORY_LEVEL
                 && level >= entry::REMOVAL_HISTORY_LEVEL
@@ -486,6 +495,14 @@ fn run_group(
     Ok(replies)
 }
 
+/// Whether `group` is the command that resets replicated time.
+pub(crate) fn resets_time(group: &Group) -> bool {
+    let mut args = Vec::new();
+    group.is_internal()
+        && group.commands().next_into(&mut args).is_ok()
+        && args == [META_RESET_TIME]
+}
+
 /// The row of a command that may be in the log.
 pub(crate) fn logged_row(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     if args.is_empty() {
@@ -525,6 +542,8 @@ fn run_internal(args: &[&[u8]], txn: &mut Txn<'_>, asked: &mut bool) -> Result<R
     match args {
         [command, key, value] if *command == META_SET => txn.set_system(&name(key), Some(value)),
         [command, key] if *command == META_DELETE => txn.set_system(&name(key), None),
+        // It has taken effect at the start of the entry.
+        [command] if *command == META_RESET_TIME => {}
         [command] if *command == META_DIGEST => *asked = true,
         _ => return Err(GroupError::Malformed("unknown internal command".to_owned())),
     }

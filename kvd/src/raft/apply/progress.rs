@@ -82,7 +82,7 @@ impl Shared {
         let told = installed.is_none() && executor.stamped() != before.stamped;
         let gone_on = before.time_ms + now.duration_since(before.at).as_millis() as u64;
         let behind = Duration::from_millis(gone_on.saturating_sub(position.time_ms));
-        let at = match told || before.time_ms == 0 {
+        let at = match told || before.time_ms == 0 || position.time_ms < before.time_ms {
             true => now,
             false => now.checked_sub(behind).unwrap_or(now),
         };

@@ -7,8 +7,8 @@
 
 use super::executor::{Executor, Progress, Stop};
 use crate::keyspace::{Changes, State, Txn};
-use crate::raft::types::Entry;
 use crate::raft::entry::{FIRST_LEVEL, decode};
+use crate::raft::types::Entry;
 use crate::storage::{Error, ErrorKind, Flow, Range, Read, Result};
 
 /// Short commands may write long values: of more than this there is only one stretch in memory at a
@@ -44,7 +44,7 @@ impl Speculation {
         for entry in entries {
             // Nobody waits for the replies.
             let asked = progress.carry_out(&mut [entry].into_iter(), &mut txn, &mut Vec::new());
-            if asked.ok()? || txn.bytes() > BYTES_MAX {
+            if asked.ok()? || progress.rewound || txn.bytes() > BYTES_MAX {
                 return None;
             }
             time_ms = time_ms.or(progress.time_ms());
