@@ -16,3 +16,5 @@ pub mod doors {
 pub mod net {
     pub use crate::env::Tcp;
 }
+
+pub mod speculation;

@@ -4,7 +4,7 @@ use std::io;
 
 use crate::data_dir::DataDirError;
 use crate::exit_code::{CONFIG, IO, PANIC, of_data_dir, of_engine};
-use crate::raft::executor::Stop;
+use crate::raft::apply::executor::Stop;
 use crate::raft::log::{self, OpenError};
 use crate::storage;
 

@@ -15,8 +15,8 @@ use super::core::{Core, Leadership};
 use crate::command;
 use crate::config::Tuning;
 use crate::raft::NodeId;
+use crate::raft::apply::batch::logged_row;
 use crate::raft::entry::{FEATURE_LEVEL, FIRST_LEVEL, Group};
-use crate::raft::executor::logged_row;
 use crate::resp::Reply;
 
 /// How often members are asked for their offers, while the level can still rise.

@@ -28,8 +28,8 @@ use super::peer::{Request, Response};
 use super::types::{Early, Written};
 use crate::env;
 use crate::outcome;
+use crate::raft::apply::batch::resets_time;
 use crate::raft::entry::{self, Group, GroupBuilder, Stamp};
-use crate::raft::executor::resets_time;
 use crate::raft::{Member, NodeId, Proposal, ReplySlot, TypeConfig};
 use crate::resp::Reply;
 

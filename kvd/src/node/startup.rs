@@ -20,10 +20,10 @@ use super::time::Timekeeper;
 use super::timeouts::raft_config;
 use super::{Node, Settings, Shared, StartError};
 use crate::data_dir::{Addresses, Identity, Stage};
-use crate::raft::executor::Executor;
-use crate::raft::replay::{ReplayError, replay};
+use crate::raft::apply::executor::Executor;
+use crate::raft::apply::replay::{ReplayError, replay};
+use crate::raft::apply::state_machine::{self, StateMachine};
 use crate::raft::snapshot::SnapshotDir;
-use crate::raft::state_machine::{self, StateMachine};
 use crate::raft::{Raft, log, transport};
 use crate::storage::{self, Store};
 

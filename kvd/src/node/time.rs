@@ -15,9 +15,9 @@ use super::leader_time::{Correction, LeaderTime, Majority, TOLERANCE_MS};
 use crate::env;
 use crate::keyspace::View;
 use crate::raft::NodeId;
+use crate::raft::apply::batch::META_RESET_TIME;
+use crate::raft::apply::state_machine::Progress;
 use crate::raft::entry::{GroupBuilder, RESET_TIME_LEVEL};
-use crate::raft::executor::META_RESET_TIME;
-use crate::raft::state_machine::Progress;
 use crate::resp::Reply;
 
 /// The shortest interval between ticks for expiry.

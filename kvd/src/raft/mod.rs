@@ -13,7 +13,9 @@ pub mod transport;
 pub mod types;
 
 #[doc(hidden)]
-pub use apply::{executor, position, replay, speculation, state_machine};
+pub use crate::compat::speculation;
+#[doc(hidden)]
+pub use apply::{executor, position, replay, state_machine};
 #[doc(hidden)]
 pub use snapshot::spool;
 pub use standing::Standing;

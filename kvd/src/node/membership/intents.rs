@@ -11,8 +11,8 @@ use super::{CHANGE_TIMEOUT, JOIN_INTENTS, Undone};
 use crate::env;
 use crate::node::core::{Core, Leadership};
 use crate::node::{JoinRequest, Reading};
+use crate::raft::apply::executor::META_DELETE;
 use crate::raft::entry::GroupBuilder;
-use crate::raft::executor::META_DELETE;
 use crate::resp::Reply;
 
 /// How often a leader goes on with the JOINs that are not at their end.

@@ -9,33 +9,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft::EntryPayload;
 
+use super::batch::{GroupError, resets_time, run_group};
+pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
 use super::position::Position;
-use crate::command::{self, Call, Kind, REPLY_BYTES_MAX, Spec};
 use crate::keyspace::{Changes, Failure, State, Txn, encoding};
 use crate::push::Audience;
-use crate::raft::codec::Malformed;
-use crate::raft::entry::{self, Group, Rule, Stamp};
+use crate::raft::entry::{self, Group, Stamp};
 use crate::raft::types::{Applied, Entry, StoredMembership};
-use crate::resp::Reply;
 use crate::storage::{self, Layer, Store};
 
 /// How many due keys one entry removes, so that a wave of expiries cannot make an entry long.
 pub const REMOVED_PER_ENTRY_MAX: usize = 256;
-
-/// The most bytes of an unknown command's name in an error.
-const NAME_BYTES_SHOWN: usize = 64;
-
-/// kvd's own command that sets a value of the cluster's bookkeeping: name, value.
-pub const META_SET: &[u8] = b"META.SET";
-
-/// kvd's own command that removes a value of the cluster's bookkeeping: name.
-pub const META_DELETE: &[u8] = b"META.DELETE";
-
-/// kvd's own command that asks each node for the digest of its contents behind this entry.
-pub const META_DIGEST: &[u8] = b"META.DIGEST";
-
-/// The internal command that makes its entry's stamp the replicated time, even an earlier one.
-pub(crate) const META_RESET_TIME: &[u8] = b"META.RESETTIME";
 
 /// Takes the state as it is behind an entry that asked for it.
 pub type OnAsked = Box<dyn FnMut(&Position, &Store) -> storage::Result<()> + Send>;
@@ -71,7 +55,7 @@ pub struct Executor {
 
 /// How far entries were carried out.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Progress {
+struct Progress {
     position: Position,
     /// The last group left keys behind that were due.
     due_left: bool,
@@ -79,8 +63,6 @@ pub(super) struct Progress {
     expired_ms: u64,
     /// The last entry that carried a time; 0 before the first.
     stamped: u64,
-    /// An entry has reset replicated time.
-    pub(super) rewound: bool,
 }
 
 /// What one entry gave, and the groups it came from.
@@ -238,16 +220,6 @@ impl Executor {
         Ok(state)
     }
 
-    /// Makes visible what the next entries change; `later` is how far they lead from the beginning.
-    ///
-    /// # Errors
-    ///
-    /// The engine's failure; nothing is visible then.
-    pub(super) fn follow(&mut self, changes: Changes, later: Progress) -> Result<(), Stop> {
-        let progress = self.progress.clone().followed_by(later);
-        self.show(changes, progress)
-    }
-
     fn show(&mut self, changes: Changes, progress: Progress) -> Result<(), Stop> {
         let mark = progress.position.to_mark();
         let epoch = self.state.map(|state| state.epoch);
@@ -271,20 +243,8 @@ impl Executor {
 }
 
 impl Progress {
-    /// Nothing applied yet, in a cluster at this feature level.
-    pub(super) fn at_level(level: u16) -> Self {
-        let position = Position {
-            level,
-            ..Position::default()
-        };
-        Progress {
-            position,
-            ..Progress::default()
-        }
-    }
-
     /// Carries out `entries` up to one that asks for the state behind it; says whether one did.
-    pub(super) fn carry_out<'e>(
+    fn carry_out<'e>(
         &mut self,
         entries: &mut impl Iterator<Item = &'e Entry>,
         txn: &mut Txn<'_>,
@@ -303,35 +263,6 @@ impl Progress {
             }
         }
         Ok(false)
-    }
-
-    /// The time that holds behind the last entry, if any carried one.
-    pub(super) fn time_ms(&self) -> Option<u64> {
-        (self.stamped > 0).then_some(self.position.time_ms)
-    }
-
-    /// This, and then entries that lead to `later` from the beginning.
-    fn followed_by(self, later: Progress) -> Progress {
-        let membership = match later.position.membership.log_id() {
-            Some(_) => later.position.membership,
-            None => self.position.membership,
-        };
-        let (stamped, due_left) = match later.stamped {
-            0 => (self.stamped, self.due_left),
-            stamped => (stamped, later.due_left),
-        };
-        Progress {
-            position: Position {
-                log_id: later.position.log_id.or(self.position.log_id),
-                membership,
-                time_ms: self.position.time_ms.max(later.position.time_ms),
-                level: self.position.level.max(later.position.level),
-            },
-            due_left,
-            expired_ms: self.expired_ms.max(later.expired_ms),
-            stamped,
-            rewound: self.rewound,
-        }
     }
 }
 
@@ -374,7 +305,7 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
             } = stamp;
             if groups.iter().any(resets_time) {
                 txn.rewind_time();
-                (position.time_ms, progress.expired_ms, progress.rewound) = (0, 0, true);
+                (position.time_ms, progress.expired_ms) = (0, 0);
             }
             // A deposed leader's clock may have been ahead; only a reset makes time fall.
             position.time_ms = position.time_ms.max(time_ms);
@@ -424,130 +355,6 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
         expired: 0,
         asked: false,
     })
-}
-
-enum GroupError {
-    Engine(storage::Error),
-    Malformed(String),
-}
-
-impl From<Malformed> for GroupError {
-    fn from(error: Malformed) -> Self {
-        GroupError::Malformed(error.to_string())
-    }
-}
-
-impl From<Failure> for GroupError {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::Engine(error) => GroupError::Engine(error),
-            other => GroupError::Malformed(other.to_string()),
-        }
-    }
-}
-
-fn run_group(
-    group: &Group,
-    txn: &mut Txn<'_>,
-    level: u16,
-    seed: u64,
-    asked: &mut bool,
-) -> Result<Vec<Reply>, GroupError> {
-    let mut watched = Vec::new();
-    group.preconditions(|key, token| watched.push((key.to_vec(), token)))?;
-    if !watched.is_empty() && !txn.view().unchanged(watched)? {
-        return Ok(vec![Reply::NullArray]);
-    }
-    if !group.is_empty() {
-        txn.set_used();
-    }
-    let start = txn.savepoint();
-    let mut replies = Vec::with_capacity(group.len());
-    let mut commands = group.commands();
-    let mut args = Vec::new();
-    let (mut ordinal, mut room) = (0u64, REPLY_BYTES_MAX);
-    while commands.next_into(&mut args)? {
-        let seed = seed ^ ordinal;
-        ordinal += 1;
-        let reply = if group.is_internal() {
-            run_internal(&args, txn, asked)?
-        } else {
-            let call = Call {
-                args: &args,
-                seed,
-                room,
-            };
-            run_command(&call, level, txn)?
-        };
-        room = room.saturating_sub(reply.bytes());
-        let failed = reply.is_error();
-        replies.push(reply);
-        match group.rule() {
-            Rule::Each => txn.release_savepoints(),
-            Rule::All if failed => {
-                txn.rollback(start);
-                break;
-            }
-            Rule::All => {}
-        }
-    }
-    txn.record_removals()?;
-    Ok(replies)
-}
-
-/// Whether `group` is the command that resets replicated time.
-pub(crate) fn resets_time(group: &Group) -> bool {
-    let mut args = Vec::new();
-    group.is_internal()
-        && group.commands().next_into(&mut args).is_ok()
-        && args == [META_RESET_TIME]
-}
-
-/// The row of a command that may be in the log.
-pub(crate) fn logged_row(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
-    if args.is_empty() {
-        return Err(Reply::error("ERR empty command"));
-    }
-    let spec = command::lookup(args)?;
-    match spec.kind {
-        Kind::Read(_) | Kind::Write(_) => Ok(spec),
-        Kind::Session(_) => Err(Reply::error(format!(
-            "ERR '{}' cannot be replicated",
-            spec.name
-        ))),
-    }
-}
-
-fn run_command(call: &Call<'_>, level: u16, txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
-    // The proposing node knew the command. Skipping it would make this replica diverge.
-    let spec = logged_row(call.args).map_err(|_| {
-        let name = call.args.first().copied().unwrap_or_default();
-        let name = name[..name.len().min(NAME_BYTES_SHOWN)].escape_ascii();
-        GroupError::Malformed(format!(
-            "this version of kvd cannot apply the command '{name}'; upgrade this node"
-        ))
-    })?;
-    // Older members fail such a command, so it fails here too, also when the log is replayed.
-    let required = command::required_level(spec, call.args);
-    if required > level.max(entry::FIRST_LEVEL) {
-        return Ok(Reply::error(format!(
-            "ERR this command needs feature level {required}"
-        )));
-    }
-    command::run_write(spec, call, txn).map_err(GroupError::Engine)
-}
-
-fn run_internal(args: &[&[u8]], txn: &mut Txn<'_>, asked: &mut bool) -> Result<Reply, GroupError> {
-    let name = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    match args {
-        [command, key, value] if *command == META_SET => txn.set_system(&name(key), Some(value)),
-        [command, key] if *command == META_DELETE => txn.set_system(&name(key), None),
-        // It has taken effect at the start of the entry.
-        [command] if *command == META_RESET_TIME => {}
-        [command] if *command == META_DIGEST => *asked = true,
-        _ => return Err(GroupError::Malformed("unknown internal command".to_owned())),
-    }
-    Ok(Reply::Ok)
 }
 
 fn stop(failure: Failure) -> Stop {

@@ -1,6 +1,7 @@
 //! The apply path: committed entries become memtables, and the flusher writes those to the engine.
 
 mod backlog;
+pub(crate) mod batch;
 mod digests;
 pub mod executor;
 mod flusher;
@@ -9,7 +10,6 @@ pub mod position;
 mod progress;
 mod recovery;
 pub mod replay;
-pub mod speculation;
 pub mod state_machine;
 mod throttle;
 

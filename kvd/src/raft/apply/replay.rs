@@ -1,11 +1,8 @@
-//! Carries out again, at a start, what the log knows to be committed and the engine does not have on
-//! its disk.
+//! Replays, at start-up, the committed entries that the engine does not have on disk.
 //!
-//! Raft would do so by itself, a few entries at a time, and no faster than the engine stores them.
-//! Here all of it waits in few layers, and the engine gets them when the node serves already.
-//! Meanwhile other threads carry out the entries behind, as far as these depend on nothing before
-//! them. Where they do, what takes long is to look keys up in an engine that has just been opened: the
-//! same threads do that, in the order of the engine's keys.
+//! openraft would do so a few entries at a time, and no faster than the engine stores them. Here they
+//! go into a few memtables, which are flushed while the node already serves. The slow part is reading
+//! from a cold engine, so workers prefetch the keys of the next entries, in the engine's order.
 
 use std::collections::VecDeque;
 use std::io;
@@ -15,7 +12,6 @@ use openraft::EntryPayload;
 use tokio::sync::oneshot;
 
 use super::executor::{Executor, Stop};
-use super::speculation::Speculation;
 use crate::command;
 use crate::env::Workers;
 use crate::keyspace::{View, encoding};
@@ -66,20 +62,15 @@ pub async fn replay(
         while next < end && ahead.len() <= AHEAD {
             let entries = Arc::new(log.read(next, end, LAYER_BYTES)?);
             next = check(&entries, next)?;
-            let found = work_beside(workers, executor, entries.clone())?;
-            ahead.push_back((entries, found));
+            let prefetched = prefetch(workers, store.clone(), entries.clone());
+            ahead.push_back((entries, prefetched));
         }
-        let Some((entries, found)) = ahead.pop_front() else {
+        let Some((entries, prefetched)) = ahead.pop_front() else {
             break;
         };
-        // A worker that is gone has found nothing.
-        let adopted = match found.await.ok().flatten() {
-            Some(found) => found.adopt(executor)?,
-            None => false,
-        };
-        if !adopted {
-            executor.apply(entries.iter())?;
-        }
+        // Without the worker this is only slower.
+        let _ = prefetched.await;
+        executor.apply(entries.iter())?;
         while store.waiting().bytes > WAITING_BYTES_MAX {
             store.store_some(u64::MAX).map_err(Stop::Engine)?;
         }
@@ -100,27 +91,22 @@ fn check(entries: &[Entry], first: u64) -> io::Result<u64> {
     }
 }
 
-/// Carries out `entries` ahead of their turn; where that cannot be, looks up what they name, so that it
-/// is in memory when they are carried out.
-fn work_beside(
+/// Reads the keys that `entries` name on a worker, so that they are cached when they are applied.
+fn prefetch(
     workers: &dyn Workers,
-    executor: &mut Executor,
+    store: Arc<Store>,
     entries: Arc<Vec<Entry>>,
-) -> Result<oneshot::Receiver<Option<Speculation>>, Stop> {
+) -> oneshot::Receiver<()> {
     let (done, wait) = oneshot::channel();
-    let state = executor.state()?;
-    let store = executor.store().clone();
     workers.run(Box::new(move || {
-        let found = Speculation::new(state, &entries);
-        // Without views a reader holds up who writes.
-        if found.is_none() && !store.views_block_stores() {
+        // Without views a reader delays the writer.
+        if !store.views_block_stores() {
             look_up(&store, &entries);
         }
-        drop(entries);
-        // Whoever waited may have gone.
-        drop(done.send(found));
+        // The replay may have failed meanwhile.
+        let _ = done.send(());
     }));
-    Ok(wait)
+    wait
 }
 
 /// Whether a command writes its keys without a look at what they have, as long as none expires.

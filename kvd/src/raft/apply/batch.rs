@@ -1,0 +1,147 @@
+//! Executes one command batch of an entry: its WATCH preconditions, then each command.
+
+use crate::command::{self, Call, Kind, REPLY_BYTES_MAX, Spec};
+use crate::keyspace::{Failure, Txn};
+use crate::raft::codec::Malformed;
+use crate::raft::entry::{self, Group, Rule};
+use crate::resp::Reply;
+use crate::storage;
+
+/// The most bytes of an unknown command's name in an error.
+const NAME_BYTES_SHOWN: usize = 64;
+
+/// kvd's own command that sets a value of the cluster's bookkeeping: name, value.
+pub const META_SET: &[u8] = b"META.SET";
+
+/// kvd's own command that removes a value of the cluster's bookkeeping: name.
+pub const META_DELETE: &[u8] = b"META.DELETE";
+
+/// kvd's own command that asks each node for the digest of its contents behind this entry.
+pub const META_DIGEST: &[u8] = b"META.DIGEST";
+
+/// The internal command that makes its entry's stamp the replicated time, even an earlier one.
+pub(crate) const META_RESET_TIME: &[u8] = b"META.RESETTIME";
+
+pub(super) enum GroupError {
+    Engine(storage::Error),
+    Malformed(String),
+}
+
+impl From<Malformed> for GroupError {
+    fn from(error: Malformed) -> Self {
+        GroupError::Malformed(error.to_string())
+    }
+}
+
+impl From<Failure> for GroupError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Engine(error) => GroupError::Engine(error),
+            other => GroupError::Malformed(other.to_string()),
+        }
+    }
+}
+
+pub(super) fn run_group(
+    group: &Group,
+    txn: &mut Txn<'_>,
+    level: u16,
+    seed: u64,
+    asked: &mut bool,
+) -> Result<Vec<Reply>, GroupError> {
+    let mut watched = Vec::new();
+    group.preconditions(|key, token| watched.push((key.to_vec(), token)))?;
+    if !watched.is_empty() && !txn.view().unchanged(watched)? {
+        return Ok(vec![Reply::NullArray]);
+    }
+    if !group.is_empty() {
+        txn.set_used();
+    }
+    let start = txn.savepoint();
+    let mut replies = Vec::with_capacity(group.len());
+    let mut commands = group.commands();
+    let mut args = Vec::new();
+    let (mut ordinal, mut room) = (0u64, REPLY_BYTES_MAX);
+    while commands.next_into(&mut args)? {
+        let seed = seed ^ ordinal;
+        ordinal += 1;
+        let reply = if group.is_internal() {
+            run_internal(&args, txn, asked)?
+        } else {
+            let call = Call {
+                args: &args,
+                seed,
+                room,
+            };
+            run_command(&call, level, txn)?
+        };
+        room = room.saturating_sub(reply.bytes());
+        let failed = reply.is_error();
+        replies.push(reply);
+        match group.rule() {
+            Rule::Each => txn.release_savepoints(),
+            Rule::All if failed => {
+                txn.rollback(start);
+                break;
+            }
+            Rule::All => {}
+        }
+    }
+    txn.record_removals()?;
+    Ok(replies)
+}
+
+/// Whether `group` is the command that resets replicated time.
+pub(crate) fn resets_time(group: &Group) -> bool {
+    let mut args = Vec::new();
+    group.is_internal()
+        && group.commands().next_into(&mut args).is_ok()
+        && args == [META_RESET_TIME]
+}
+
+/// The row of a command that may be in the log.
+pub(crate) fn logged_row(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
+    if args.is_empty() {
+        return Err(Reply::error("ERR empty command"));
+    }
+    let spec = command::lookup(args)?;
+    match spec.kind {
+        Kind::Read(_) | Kind::Write(_) => Ok(spec),
+        Kind::Session(_) => Err(Reply::error(format!(
+            "ERR '{}' cannot be replicated",
+            spec.name
+        ))),
+    }
+}
+
+fn run_command(call: &Call<'_>, level: u16, txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
+    // The proposing node knew the command. Skipping it would make this replica diverge.
+    let spec = logged_row(call.args).map_err(|_| {
+        let name = call.args.first().copied().unwrap_or_default();
+        let name = name[..name.len().min(NAME_BYTES_SHOWN)].escape_ascii();
+        GroupError::Malformed(format!(
+            "this version of kvd cannot apply the command '{name}'; upgrade this node"
+        ))
+    })?;
+    // Older members fail such a command, so it fails here too, also when the log is replayed.
+    let required = command::required_level(spec, call.args);
+    if required > level.max(entry::FIRST_LEVEL) {
+        return Ok(Reply::error(format!(
+            "ERR this command needs feature level {required}"
+        )));
+    }
+    command::run_write(spec, call, txn).map_err(GroupError::Engine)
+}
+
+fn run_internal(args: &[&[u8]], txn: &mut Txn<'_>, asked: &mut bool) -> Result<Reply, GroupError> {
+    let name = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    match args {
+        [command, key, value] if *command == META_SET => txn.set_system(&name(key), Some(value)),
+        [command, key] if *command == META_DELETE => txn.set_system(&name(key), None),
+        // It has taken effect at the start of the entry.
+        [command] if *command == META_RESET_TIME => {}
+        [command] if *command == META_DIGEST => *asked = true,
+        _ => return Err(GroupError::Malformed("unknown internal command".to_owned())),
+    }
+    Ok(Reply::Ok)
+}
