@@ -206,6 +206,7 @@ pub struct Node {
     /// Its Raft port.
     pub raft_port: u16,
     backend: String,
+    build: Option<PathBuf>,
     log: PathBuf,
     extra: Vec<String>,
     envs: Vec<(String, String)>,
@@ -222,6 +223,7 @@ impl Node {
             port: free_port(),
             raft_port: free_port(),
             backend: backend.to_owned(),
+            build: None,
             extra: Vec::new(),
             envs: Vec::new(),
             process: None,
@@ -258,6 +260,11 @@ impl Node {
         }
     }
 
+    /// Later starts use the kvd and the plugins in this folder.
+    pub fn run_from(&mut self, build: &Path) {
+        self.build = Some(build.to_owned());
+    }
+
     /// Its later starts are in this directory, on this engine.
     pub fn change_to(&mut self, dir: PathBuf, backend: &str) {
         self.dir = dir;
@@ -291,7 +298,8 @@ impl Node {
             .append(true)
             .open(&self.log)
             .expect("the log file opens");
-        let child = Command::new(built().join("kvd"))
+        let build = self.build.as_deref().unwrap_or(built());
+        let child = Command::new(build.join("kvd"))
             .args(["--addr", &self.addr(), "--raft-addr", &self.raft_addr()])
             .args(["--backend", &self.backend])
             .args(&self.extra)
