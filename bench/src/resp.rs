@@ -152,7 +152,7 @@ mod tests {
         }
         for (answer, why) in [
             ("-ERR no\r\n", "ERR no"),
-            ("*0\r\n", "another kind"),
+            ("*0\r\n", "unexpected reply type"),
             ("", "closed"),
         ] {
             let (mut client, _server) = answering(request.len(), answer);
