@@ -75,7 +75,7 @@ mod points {
         assert!(PLANTED.set(name).is_ok(), "one bug at a time");
     }
 
-    /// Whether this process was told to have this bug; see [`planted`](crate::planted).
+    /// Whether this process was told to have this bug; see `planted!`.
     pub fn has_plant(name: &str) -> bool {
         PLANTED.get().is_some_and(|planted| *planted == name)
     }
@@ -231,7 +231,7 @@ mod points {
         n == a.len() && n == b.len()
     }
 
-    /// Comes to a point: see [`crash_point`](crate::crash_point).
+    /// Comes to a point: see `crash_point!`.
     ///
     /// # Panics
     ///
