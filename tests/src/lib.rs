@@ -210,6 +210,7 @@ pub struct Node {
     log: PathBuf,
     extra: Vec<String>,
     envs: Vec<(String, String)>,
+    open_files_max: Option<u64>,
     process: Option<Child>,
 }
 
@@ -226,6 +227,7 @@ impl Node {
             build: None,
             extra: Vec::new(),
             envs: Vec::new(),
+            open_files_max: None,
             process: None,
         }
     }
@@ -242,6 +244,13 @@ impl Node {
     #[must_use]
     pub fn log_in(mut self, dir: &Path) -> Self {
         self.log = dir.join(self.log.file_name().expect("a node has a name"));
+        self
+    }
+
+    /// Sets its soft and hard limit on open files.
+    #[must_use]
+    pub fn open_files_max(mut self, limit: u64) -> Self {
+        self.open_files_max = Some(limit);
         self
     }
 
@@ -299,7 +308,13 @@ impl Node {
             .open(&self.log)
             .expect("the log file opens");
         let build = self.build.as_deref().unwrap_or(built());
-        let child = Command::new(build.join("kvd"))
+        let mut command = Command::new(build.join("kvd"));
+        if let Some(limit) = self.open_files_max {
+            let script = format!("ulimit -n {limit} && exec \"$0\" \"$@\"");
+            command = Command::new("sh");
+            command.args(["-c", &script]).arg(build.join("kvd"));
+        }
+        let child = command
             .args(["--addr", &self.addr(), "--raft-addr", &self.raft_addr()])
             .args(["--backend", &self.backend])
             .args(&self.extra)

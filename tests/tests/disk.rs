@@ -32,10 +32,7 @@ fn a_nearly_full_disk_refuses_what_grows_and_recovers_without_a_restart() {
     assert_eq!(client.call(&["MULTI"]), Reply::Ok);
     client.call(&["APPEND", "a", "2"]);
     client.call(&["DEL", "b"]);
-    let Reply::Array(replies) = client.call(&["EXEC"]) else {
-        panic!("the transaction is answered");
-    };
-    assert!(replies.iter().all(Reply::is_error), "{replies:?}");
+    assert_eq!(client.call(&["EXEC"]).error_prefix(), Some("MISCONF"));
     assert_eq!(client.call(&["GET", "a"]), Reply::bulk("1"));
     assert_eq!(client.call(&["DEL", "a"]), Reply::Int(1));
     assert_eq!(client.call(&["FLUSHALL"]), Reply::Ok);

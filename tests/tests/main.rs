@@ -15,6 +15,7 @@ mod clocks;
 mod cluster;
 mod commands;
 mod compaction;
+mod connections;
 mod crash;
 mod disk;
 mod engine_hosting;

@@ -4,6 +4,7 @@
 //! Monotonic time is `tokio::time::Instant`, which a paused runtime controls.
 
 mod clock;
+mod descriptors;
 mod net;
 
 use std::collections::VecDeque;
@@ -18,6 +19,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
 pub use self::clock::SystemClock;
+pub(crate) use self::descriptors::DescriptorBudget;
+pub use self::descriptors::raise_descriptor_limit;
 pub use self::net::Tcp;
 
 /// A boxed future, so that the traits stay object-safe.
@@ -25,25 +28,28 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Both directions of one connection.
 pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {
-    /// A way to write from another thread while the owner of the connection writes nothing, where
-    /// there is one.
+    /// Unused; kept for implementations written against release 0.1.0.
+    #[doc(hidden)]
     fn aside(&self) -> Option<Arc<dyn Aside>> {
         None
     }
 
-    /// Takes the connection off the runtime that it belongs to; what comes out puts it on the one
-    /// that calls it. Gives it back where that cannot be done.
+    /// Probes the peer after `idle` without traffic, if the transport can.
+    ///
+    /// # Errors
+    ///
+    /// The operating system refused the option.
+    fn enable_keepalive(&self, _idle: std::time::Duration) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Prepares a move to another runtime: the result registers the connection with the runtime
+    /// that calls it. Returns the connection as the error if it cannot move.
     fn detach(self: Box<Self>) -> Result<Detached, Stream>;
 }
 
 /// A connection on its way from one runtime to another.
 pub type Detached = Box<dyn FnOnce() -> io::Result<Stream> + Send>;
-
-impl Io for tokio::net::TcpStream {
-    fn detach(self: Box<Self>) -> Result<Detached, Stream> {
-        Err(self)
-    }
-}
 
 impl Io for tokio::io::DuplexStream {
     fn detach(self: Box<Self>) -> Result<Detached, Stream> {
@@ -61,7 +67,8 @@ where
     }
 }
 
-/// Writes beside the owner of a connection.
+/// Unused; kept for implementations written against release 0.1.0.
+#[doc(hidden)]
 pub trait Aside: Send + Sync {
     /// Writes what the connection takes at once; never waits.
     ///

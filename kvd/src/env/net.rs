@@ -1,30 +1,60 @@
 //! The real network: TCP of the operating system, through tokio.
 
-use std::io::{self, IoSlice};
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, TcpStream};
+use rustix::net::sockopt;
+use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 
-use crate::env::{Aside, BoxFuture, Detached, Io, Listener, Net, Stream};
+use crate::env::{BoxFuture, Detached, Io, Listener, Net, Stream};
 
-/// How long accepting rests after it failed for want of descriptors or memory.
-const ACCEPT_REST: Duration = Duration::from_millis(50);
+/// The pause after `accept` fails for lack of descriptors or memory.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Redis's default length of the accept queue.
+const BACKLOG: u32 = 511;
+
+/// Unanswered keepalive probes before a connection is dropped, as in Redis.
+const KEEPALIVE_PROBES: u32 = 3;
+
+/// The longest keepalive time that Linux accepts.
+const KEEPALIVE_MAX: Duration = Duration::from_secs(32_767);
 
 /// TCP without Nagle's delay.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Tcp;
 
+impl Tcp {
+    /// Listens on `addr` with an accept queue of `backlog` connections. Needs a tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// The address is in use or cannot be bound.
+    pub fn listen(addr: SocketAddr, backlog: u32) -> io::Result<Box<dyn Listener>> {
+        let socket = match addr {
+            SocketAddr::V4(_) => TcpSocket::new_v4(),
+            SocketAddr::V6(_) => TcpSocket::new_v6(),
+        }?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(addr)?;
+        let listener = socket.listen(backlog)?;
+        let local = listener.local_addr()?.to_string();
+        Ok(Box::new(Bound { listener, local }))
+    }
+}
+
 impl Net for Tcp {
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
-            let listener = TcpListener::bind(addr).await?;
-            let local = listener.local_addr()?.to_string();
-            Ok(Box::new(Bound { listener, local }) as Box<dyn Listener>)
+            let mut error = io::Error::new(io::ErrorKind::InvalidInput, "the name has no address");
+            for addr in lookup_host(addr).await? {
+                match Tcp::listen(addr, BACKLOG) {
+                    Ok(listener) => return Ok(listener),
+                    Err(failed) => error = failed,
+                }
+            }
+            Err(error)
         })
     }
 
@@ -42,7 +72,7 @@ struct Bound {
     local: String,
 }
 
-/// Whether a failed accept says something of one connection only, not of the listener.
+/// Whether a failed accept concerns one connection rather than the listener.
 fn is_of_one_connection(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -59,9 +89,8 @@ impl Listener for Bound {
             loop {
                 match self.listener.accept().await {
                     Ok((stream, peer)) => {
-                        // A connection that is gone already cannot take options: it is no news.
+                        // This fails only if the connection is already gone.
                         if stream.set_nodelay(true).is_ok() {
-                            let stream = Accepted::new(stream);
                             return Ok((Box::new(stream) as Stream, peer.to_string()));
                         }
                     }
@@ -69,7 +98,7 @@ impl Listener for Bound {
                     Err(error) => {
                         // The caller may try again at once: it must not spin until descriptors
                         // are free again.
-                        tokio::time::sleep(ACCEPT_REST).await;
+                        tokio::time::sleep(ACCEPT_PAUSE).await;
                         return Err(error);
                     }
                 }
@@ -82,106 +111,20 @@ impl Listener for Bound {
     }
 }
 
-/// A connection that was accepted, whose writing side others may hold too.
-struct Accepted {
-    read: OwnedReadHalf,
-    write: Arc<OwnedWriteHalf>,
-}
-
-impl Accepted {
-    fn new(stream: TcpStream) -> Self {
-        let (read, write) = stream.into_split();
-        let write = Arc::new(write);
-        Accepted { read, write }
-    }
-
-    fn poll_write_with(
-        &self,
-        cx: &mut Context<'_>,
-        write: impl Fn(&OwnedWriteHalf) -> io::Result<usize>,
-    ) -> Poll<io::Result<usize>> {
-        loop {
-            match write(&self.write) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                written => return Poll::Ready(written),
-            }
-            // Ready again, or with a waker for when it is.
-            std::task::ready!((*self.write).as_ref().poll_write_ready(cx))?;
-        }
-    }
-}
-
-impl AsyncRead for Accepted {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.read).poll_read(cx, buf)
-    }
-}
-
-impl AsyncWrite for Accepted {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        self.poll_write_with(cx, |write| write.try_write(buf))
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        self.poll_write_with(cx, |write| write.try_write_vectored(bufs))
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        true
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let stream: &TcpStream = (*self.write).as_ref();
-        Poll::Ready(
-            match rustix::net::shutdown(stream, rustix::net::Shutdown::Write) {
-                // The other side was first.
-                Ok(()) | Err(rustix::io::Errno::NOTCONN) => Ok(()),
-                Err(error) => Err(error.into()),
-            },
-        )
-    }
-}
-
-impl Io for Accepted {
-    fn aside(&self) -> Option<Arc<dyn Aside>> {
-        Some(Arc::new(Beside(self.write.clone())))
+impl Io for TcpStream {
+    fn enable_keepalive(&self, idle: Duration) -> io::Result<()> {
+        let second = Duration::from_secs(1);
+        let idle = idle.clamp(second, KEEPALIVE_MAX);
+        sockopt::set_tcp_keepidle(self, idle)?;
+        sockopt::set_tcp_keepintvl(self, (idle / KEEPALIVE_PROBES).max(second))?;
+        sockopt::set_tcp_keepcnt(self, KEEPALIVE_PROBES)?;
+        Ok(sockopt::set_socket_keepalive(self, true)?)
     }
 
     fn detach(self: Box<Self>) -> Result<Detached, Stream> {
-        let Accepted { read, write } = *self;
-        let write = match Arc::try_unwrap(write) {
-            Ok(write) => write,
-            Err(write) => return Err(Box::new(Accepted { read, write })),
-        };
-        let stream = read.reunite(write).expect("both are of one connection");
         Ok(Box::new(move || {
-            let stream = TcpStream::from_std(stream.into_std()?)?;
-            Ok(Box::new(Accepted::new(stream)) as Stream)
+            Ok(Box::new(TcpStream::from_std(self.into_std()?)?) as Stream)
         }))
-    }
-}
-
-struct Beside(Arc<OwnedWriteHalf>);
-
-impl Aside for Beside {
-    fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.try_write(bytes)
     }
 }
 

@@ -355,6 +355,12 @@ impl Node {
         &self.shared.tuning
     }
 
+    /// The most clients that leave enough file descriptors for the log, the engine and peers.
+    pub(crate) fn client_capacity(&self) -> usize {
+        let log_files = crate::raft::log::open_files_max(self.shared.settings.log_bytes_max);
+        crate::env::DescriptorBudget::current().clients(log_files)
+    }
+
     /// Who this node is.
     pub fn identity(&self) -> crate::data_dir::Identity {
         self.shared
@@ -383,7 +389,11 @@ impl Node {
             self.core()?.check_commands(&group)?;
             self.shared.used.store(true, Ordering::SeqCst);
         }
-        self.core()?.propose_early(group, early).await
+        let written = self.core()?.propose(group).await?;
+        if let Some(early) = early {
+            early(&written.replies);
+        }
+        Ok(written)
     }
 
     /// A consistent view that is as fresh as `level` says; a local one holds entry `after`.

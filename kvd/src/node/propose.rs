@@ -25,7 +25,7 @@ use super::core::{Core, Leadership};
 use super::disk::grows;
 use super::gather::Gathering;
 use super::peer::{Request, Response};
-use super::types::{Early, Written};
+use super::types::Written;
 use crate::env;
 use crate::outcome;
 use crate::raft::apply::batch::resets_time;
@@ -46,10 +46,6 @@ pub(super) const ENTRY_COMMANDS_MAX: usize = 8192;
 
 /// An entry is not grown beyond this many bytes; a single larger group gets one of its own.
 pub(super) const ENTRY_BYTES_MAX: usize = 1 << 20;
-
-/// Replies of an entry with more groups are not shown early: the threads that wait for them are
-/// more than this one, and writing to a socket takes some microseconds.
-const EARLY_GROUPS_MAX: usize = 2;
 
 /// Requests with forwarded groups that may be on their way at once.
 const FORWARDS_IN_FLIGHT_MAX: usize = 4;
@@ -77,7 +73,6 @@ pub(super) struct Job {
     term: Option<u64>,
     /// The feature level that its entry raises the cluster to.
     raises: Option<u16>,
-    early: Option<Early>,
     done: oneshot::Sender<Outcome>,
 }
 
@@ -265,15 +260,6 @@ fn drop_given_up(queue: &mut VecDeque<Job>) {
 impl Core {
     /// Proposes a client's group and waits for its outcome, until `deadline` at the longest.
     pub(super) async fn propose(&self, group: Group) -> Result<Written, Reply> {
-        self.propose_early(group, None).await
-    }
-
-    /// The same; `early` may be shown the replies before.
-    pub(super) async fn propose_early(
-        &self,
-        group: Group,
-        early: Option<Early>,
-    ) -> Result<Written, Reply> {
         let now = Instant::now();
         let (done, wait) = oneshot::channel();
         let hold_until = now + self.settings.hold;
@@ -283,7 +269,6 @@ impl Core {
             hold_until,
             term: None,
             raises: None,
-            early,
             done,
         });
         match timeout_at(hold_until + self.settings.write_timeout, wait).await {
@@ -310,7 +295,6 @@ impl Core {
             hold_until: now,
             term: Some(term),
             raises,
-            early: None,
             done,
         });
         wait
@@ -464,11 +448,7 @@ impl Core {
             match result {
                 Ok(response) => {
                     let index = response.log_id.index;
-                    let few = jobs.len() <= EARLY_GROUPS_MAX;
-                    for (mut job, replies) in jobs.into_iter().zip(response.data.groups) {
-                        if few && let Some(early) = job.early.take() {
-                            early(&replies);
-                        }
+                    for (job, replies) in jobs.into_iter().zip(response.data.groups) {
                         drop(job.done.send(Outcome::Done(Written { replies, index })));
                     }
                 }

@@ -148,6 +148,5 @@ pub struct JoinRequest {
     pub voter: bool,
 }
 
-/// Is shown the replies of a group by the thread that has them, ahead of the outcome; dropped
-/// uncalled where that would keep others waiting.
+/// A callback that sees the replies just before `propose` returns them. kvd itself passes none.
 pub type Early = Box<dyn FnOnce(&[Reply]) + Send>;

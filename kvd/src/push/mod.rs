@@ -7,6 +7,7 @@ mod inbox;
 mod topics;
 mod tracking;
 
+pub(crate) use self::tracking::probe::Probe;
 pub use events::Events;
 pub use inbox::{INBOX_BYTES_MAX, Inbox, Overflow, Push};
 pub use topics::{Family, Message, Topics};

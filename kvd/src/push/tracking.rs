@@ -4,6 +4,8 @@
 //! read the old value therefore always gets an invalidation, and gets it after the value. Only
 //! changes that this node has applied cause invalidations, so a partitioned node sends none.
 
+pub(super) mod probe;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -169,7 +171,7 @@ impl Tracking {
     pub fn noted(&self) -> Noted {
         let table = self.lock();
         Noted {
-            clients: table.readers.len(),
+            clients: table.readers.range(..probe::FIRST_ID).count(),
             keys: table.keys.len(),
             items: table.items,
             prefixes: table.prefixes.len(),

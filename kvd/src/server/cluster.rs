@@ -1,4 +1,5 @@
-//! What cluster clients and tools are told: one shard of all slots, its primary the leader.
+//! Presents the Raft group as a Redis Cluster: one shard with all slots, and the leader as its
+//! primary.
 
 use sha2::{Digest as _, Sha256};
 
@@ -7,7 +8,7 @@ use crate::hex;
 use crate::node::{MemberStatus, Role, Status};
 use crate::resp::Reply;
 
-/// The name of a node towards clients: 40 hex digits.
+/// The Redis Cluster node id: 40 hex digits.
 fn node_name(cluster: u128, node: u64) -> String {
     let mut digest = Sha256::new();
     digest.update(cluster.to_le_bytes());
@@ -15,16 +16,16 @@ fn node_name(cluster: u128, node: u64) -> String {
     hex::text(&digest.finalize()[..20])
 }
 
-/// The two parts of an address, `host:port`.
+/// Splits `host:port`, and removes the brackets of an IPv6 host.
 pub(super) fn host_port(addr: &str) -> (String, i64) {
     let (host, port) = addr.rsplit_once(':').unwrap_or((addr, "0"));
     let host = host.trim_start_matches('[').trim_end_matches(']');
     (host.to_owned(), port.parse().unwrap_or(0))
 }
 
-/// The members besides the leader that clients can reach. One that leads and has lost its majority
-/// is not named as the leader, and is no replica either.
-fn replicas_at_hand(status: &Status) -> impl Iterator<Item = &MemberStatus> {
+/// The reachable members other than the leader. A leader that has lost its quorum is listed in
+/// neither role.
+fn reachable_replicas(status: &Status) -> impl Iterator<Item = &MemberStatus> {
     let own = (status.role == Role::Leader).then_some(status.id);
     let members = status.members.iter();
     members.filter(move |member| !member.leader && !member.is_down && own != Some(member.id))
@@ -84,7 +85,7 @@ fn replicas(status: &Status, of: &str) -> Reply {
 
 fn slots(status: &Status) -> Reply {
     let leader = status.members.iter().filter(|member| member.leader);
-    let nodes = leader.chain(replicas_at_hand(status)).map(|member| {
+    let nodes = leader.chain(reachable_replicas(status)).map(|member| {
         let (host, port) = host_port(&member.member.client_addr);
         Reply::Array(vec![
             Reply::bulk(host),
@@ -182,7 +183,7 @@ fn info(status: &Status) -> String {
 pub(super) fn role(status: &Status) -> Reply {
     let text = |text: &str| Reply::bulk_from(text);
     if status.role == Role::Leader {
-        let others = replicas_at_hand(status).map(|member| {
+        let others = reachable_replicas(status).map(|member| {
             let (host, port) = host_port(&member.member.client_addr);
             let offset = member.matched.unwrap_or(0);
             Reply::Array(vec![
@@ -220,7 +221,7 @@ pub(super) fn replication(status: &Status) -> Vec<(String, String)> {
     let mut line = |name: &str, value: String| lines.push((name.to_owned(), value));
     if status.role == Role::Leader {
         line("role", "master".to_owned());
-        let others: Vec<_> = replicas_at_hand(status).collect();
+        let others: Vec<_> = reachable_replicas(status).collect();
         line("connected_slaves", others.len().to_string());
         for (n, member) in others.iter().enumerate() {
             let (host, port) = host_port(&member.member.client_addr);

@@ -1,23 +1,21 @@
 //! Accepts clients.
 
 use std::sync::Arc;
-use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use futures_util::task::AtomicWaker;
 use tokio::io::AsyncWriteExt as _;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
+use super::clients::ClientEntry;
 use super::connection::Connection;
-use super::{About, ClientEntry, Server, Service};
+use super::{Server, Service};
 use crate::env::{self, Listener, Stream};
-use crate::push::Inbox;
 
 /// How long accepting pauses after an error, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// How long a client that is refused has to take its answer.
+/// The time limit for sending a rejected client its error.
 const REFUSAL_TIME: Duration = Duration::from_secs(1);
 
 const DENIED: &[u8] = b"-DENIED Redis is running in protected mode because protected mode is \
@@ -43,77 +41,74 @@ pub async fn serve<S: Service>(server: Server<S>, mut listener: Box<dyn Listener
             _ = stopping.wait_for(|stop| *stop) => return,
         };
         match accepted {
-            Ok((stream, addr)) => begin(&server, stream, addr, &local_addr),
+            Ok((stream, addr)) => {
+                // Awaited here, so that rejected clients hold one descriptor at a time. The short
+                // error fits into the buffer of a new socket.
+                if let Some(rejected) = begin(&server, stream, addr, &local_addr) {
+                    rejected.close().await;
+                }
+            }
             Err(error) => {
-                tracing::warn!(%error, "a client could not be accepted");
+                tracing::warn!(%error, "failed to accept a client");
                 sleep(ACCEPT_PAUSE).await;
             }
         }
     }
 }
 
-/// Whether an address, `host:port`, is of this machine. What is no IP address comes from no
-/// network.
+/// Whether `host:port` is a loopback address. A non-IP address, as in a simulation, counts as one.
 pub(super) fn is_loopback(addr: &str) -> bool {
     addr.parse::<std::net::SocketAddr>()
         .map_or(true, |addr| addr.ip().to_canonical().is_loopback())
 }
 
+/// Starts serving a connection, or returns it as rejected.
 pub(super) fn begin<S: Service>(
     server: &Server<S>,
-    mut stream: Stream,
+    stream: Stream,
     addr: String,
     local_addr: &str,
-) {
+) -> Option<Rejected> {
     let shared = &server.shared;
     let settings = shared.settings();
-    let mut refusal: Option<&'static [u8]> = None;
-    let mut clients = shared.clients.lock().expect("no panic while held");
-    if clients.len() >= settings.clients_max {
-        refusal = Some(b"-ERR max number of clients reached\r\n");
-    } else if settings.protected_mode && settings.password.is_none() && !is_loopback(&addr) {
-        refusal = Some(DENIED);
-    }
-    if let Some(text) = refusal {
-        drop(clients);
+    let mut clients = shared.clients();
+    let error = if clients.len() >= settings.clients_max {
+        Some(&b"-ERR max number of clients reached\r\n"[..])
+    } else {
+        let protected = settings.protected_mode && settings.password.is_none();
+        (protected && !is_loopback(&addr)).then_some(DENIED)
+    };
+    if let Some(error) = error {
         shared.metrics.rejected.fetch_add(1, Relaxed);
-        env::spawn(async move {
-            let _ = timeout(REFUSAL_TIME, async {
-                stream.write_all(text).await?;
-                stream.shutdown().await
-            })
-            .await;
-        });
-        return;
+        return Some(Rejected { stream, error });
     }
     shared.metrics.connections.fetch_add(1, Relaxed);
-    let now = Instant::now();
-    let called = Arc::new(AtomicWaker::new());
-    let entry = Arc::new(ClientEntry {
-        id: shared.next_id.fetch_add(1, Relaxed),
-        addr,
-        local_addr: local_addr.to_owned(),
-        since: now,
-        about: Mutex::new(About {
-            name: String::new(),
-            library: String::new(),
-            library_version: String::new(),
-            last: now,
-            command: "NULL",
-            protocol: 2,
-            queued: None,
-            readonly: false,
-            listens: [0; 3],
-            caching: None,
-        }),
-        queued_bytes: AtomicUsize::new(0),
-        blocked: Mutex::default(),
-        killed: AtomicBool::new(false),
-        inbox: Arc::new(Inbox::new(called.clone())),
-        called,
-    });
-    clients.insert(entry.id, entry.clone());
+    let id = shared.next_id.fetch_add(1, Relaxed);
+    let entry = Arc::new(ClientEntry::new(id, addr, local_addr));
+    clients.insert(id, entry.clone());
     drop(clients);
-    let connection = Connection::new(shared.clone(), stream, entry);
-    env::spawn(connection.run());
+    if let Some(idle) = shared.tuning.tcp_keepalive
+        && let Err(error) = stream.enable_keepalive(idle)
+    {
+        tracing::debug!(client = %entry.addr, %error, "failed to enable TCP keepalive");
+    }
+    env::spawn(Connection::new(shared.clone(), stream, entry).run());
+    None
+}
+
+/// A connection that only gets an error.
+pub(super) struct Rejected {
+    stream: Stream,
+    error: &'static [u8],
+}
+
+impl Rejected {
+    pub(super) async fn close(mut self) {
+        let send = async {
+            self.stream.write_all(self.error).await?;
+            self.stream.shutdown().await
+        };
+        // The client may be gone already.
+        let _ = timeout(REFUSAL_TIME, send).await;
+    }
 }

@@ -1,22 +1,22 @@
-//! MONITOR: what clients ask for, as lines for those who watch.
+//! MONITOR: formats commands and broadcasts them to monitoring clients.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use tokio::sync::broadcast;
 
-/// Lines that may wait for a monitor; one that is further behind is closed.
+/// A monitor that lags by more lines is closed.
 const LINES_MAX: usize = 4096;
 
 /// Bytes of an argument that are shown.
 const ARG_BYTES_MAX: usize = 1024;
 
-/// No further argument is shown in a line of so many bytes.
+/// A line is truncated after the argument that reaches this length.
 const LINE_BYTES_MAX: usize = 8 << 10;
 
-/// Where lines come from.
+/// The broadcast channel to all monitors.
 pub(super) struct Monitors {
     lines: broadcast::Sender<String>,
-    /// Looked at for every command, so without a lock.
+    /// Checked for every command, so it avoids the channel's lock.
     count: AtomicUsize,
 }
 
@@ -45,7 +45,7 @@ impl Monitors {
     }
 
     pub(super) fn show(&self, at_us: u64, client: &str, args: &[&[u8]]) {
-        // Nobody may watch any more.
+        // The last monitor may have just left.
         let _ = self.lines.send(line(at_us, client, args));
     }
 }

@@ -1,4 +1,4 @@
-//! CLIENT PAUSE: commands that wait until a time, or until UNPAUSE.
+//! CLIENT PAUSE: holds commands until a deadline or CLIENT UNPAUSE.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,7 +16,7 @@ struct Held {
 #[derive(Debug)]
 pub(super) struct Pause {
     held: watch::Sender<Option<Held>>,
-    /// Looked at for every command, so without a lock.
+    /// Checked for every command, so it avoids the channel's lock.
     any: AtomicBool,
 }
 
@@ -30,8 +30,7 @@ impl Default for Pause {
 }
 
 impl Pause {
-    /// Holds what writes, or all, for a time. As in Redis a pause is never made shorter or weaker
-    /// by another one while it lasts.
+    /// Pauses writes, or all commands. As in Redis, this never shortens or weakens a running pause.
     pub(super) fn begin(&self, time: Duration, all: bool) {
         let now = Instant::now();
         self.any.store(true, Ordering::Relaxed);
@@ -50,7 +49,7 @@ impl Pause {
         self.any.store(false, Ordering::Relaxed);
     }
 
-    /// Whether there was a pause that nobody has ended.
+    /// Whether a pause may be in effect.
     pub(super) fn any(&self) -> bool {
         self.any.load(Ordering::Relaxed)
     }
@@ -62,14 +61,14 @@ impl Pause {
             .is_some_and(|held| (held.all || writes) && held.until > Instant::now())
     }
 
-    /// Waits until a command may go on.
+    /// Waits until a command may run.
     pub(super) async fn over(&self, writes: bool) {
         let mut changes = self.held.subscribe();
         loop {
             let held = *changes.borrow_and_update();
             match held {
                 Some(held) if (held.all || writes) && held.until > Instant::now() => {
-                    // Late or changed: it is looked at again.
+                    // Check again after the deadline or a change.
                     let _ = timeout_at(held.until, changes.changed()).await;
                 }
                 _ => return,

@@ -1,4 +1,4 @@
-//! A request as it waits to be carried out.
+//! A parsed request whose arguments share the connection's input buffer.
 
 use std::ops::{Index, Range};
 
@@ -7,29 +7,27 @@ use smallvec::SmallVec;
 
 use crate::command::Spec;
 
-/// Nothing is allocated for the list of so many arguments.
+/// Argument lists up to this length need no allocation.
 const FEW: usize = 4;
 
-/// Requests from this on, in bytes, are worth what they keep in memory beside them.
+/// Requests of this size fill most of their buffer, so copying them saves no memory.
 const LONG: usize = 64 << 10;
 
-/// Where arguments lie.
+/// The byte ranges of the arguments.
 pub(super) type Ranges = SmallVec<[Range<u32>; FEW]>;
 
-/// The arguments of a request, the command's name first, as slices of bytes that are shared once.
+/// The arguments of a request, starting with the command name.
 pub(super) struct Args {
     bytes: Bytes,
     ranges: Ranges,
 }
 
 impl Args {
-    /// Those that lie at these places of `bytes`.
     pub(super) fn new(bytes: Bytes, ranges: Ranges) -> Self {
         Args { bytes, ranges }
     }
 
-    /// The same in bytes of their own: for those that wait while more comes, which would keep all that
-    /// came with them in memory.
+    /// Copies a short request, so that queueing it does not keep a whole input buffer alive.
     pub(super) fn detached(self) -> Self {
         match self.bytes.len() < LONG {
             true => Args {
@@ -40,12 +38,11 @@ impl Args {
         }
     }
 
-    /// How many there are, the command's name included.
+    /// The number of arguments, including the command name.
     pub(super) fn len(&self) -> usize {
         self.ranges.len()
     }
 
-    /// All of them as a list.
     pub(super) fn slices(&self) -> SmallVec<[&[u8]; FEW]> {
         self.iter().collect()
     }
@@ -71,7 +68,7 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// What it takes in an entry.
+    /// Its size in a log entry.
     pub(super) fn bytes(&self) -> usize {
         self.args.iter().map(|arg| arg.len() + 8).sum::<usize>() + 8
     }

@@ -1,8 +1,8 @@
-//! The node, as connections meet it.
+//! The interface between the server and its node.
 
 use std::time::Duration;
 
-use super::Service;
+use crate::config::Tuning;
 use crate::node::{ConfigLimits, Early, JoinRequest, Node, ReadLevel, Reading, Status, Written};
 use crate::push::{Audience, Message};
 use crate::raft::entry::Group;
@@ -11,7 +11,98 @@ use crate::raft::{Member, NodeId};
 use crate::resp::Reply;
 use crate::storage;
 
+/// The operations that connections need from a node. An error applies to every command of a batch.
+pub trait Service: Clone + Send + Sync + 'static {
+    /// Proposes a command batch. It is held while there is no leader, and forwarded on a follower.
+    /// The server always passes `None` for `early`.
+    fn propose(
+        &self,
+        group: Group,
+        early: Option<Early>,
+    ) -> impl Future<Output = Result<Written, Reply>> + Send;
+    /// A consistent view as fresh as `level` says; a local one holds entry `after`.
+    fn read(
+        &self,
+        level: ReadLevel,
+        after: u64,
+    ) -> impl Future<Output = Result<Reading, Reply>> + Send;
+    /// Reports a failed engine read, which stops the node.
+    fn engine_failed(&self, error: &storage::Error);
+    /// Brings replicated time to now.
+    fn tick(&self) -> impl Future<Output = Result<(), Reply>> + Send;
+    /// The subscriptions and tracked keys of this node's clients.
+    fn audience(&self) -> &Audience;
+    /// Publishes a message on all nodes, and returns the number of local receivers.
+    fn publish(&self, message: Message) -> usize;
+    /// Whether point reads may run on a thread that serves sockets.
+    fn reads_are_fast(&self) -> bool;
+    /// The Raft runtime, while this node is the leader. A lone writer's connection moves there.
+    fn leading_runtime(&self) -> Option<tokio::runtime::Handle>;
+    /// The node's state.
+    fn status(&self) -> Status;
+    /// The leader, when that is known to be another node.
+    fn redirect(&self) -> Option<Member>;
+    /// Waits up to `patience` until `wanted` members besides the leader hold entry `index`, and
+    /// returns how many do.
+    fn replicas(
+        &self,
+        index: u64,
+        wanted: u64,
+        patience: Option<Duration>,
+    ) -> impl Future<Output = u64> + Send;
+    /// Adds a member.
+    fn join(&self, request: JoinRequest) -> impl Future<Output = Reply> + Send;
+    /// Bootstraps a cluster, if this node has none.
+    fn found(&self) -> impl Future<Output = Reply> + Send;
+    /// Joins the cluster of the members at these Raft addresses, if this node has none.
+    fn enter(&self, members: Vec<String>) -> impl Future<Output = Reply> + Send;
+    /// Removes a member.
+    fn leave(&self, name: String) -> impl Future<Output = Reply> + Send;
+    /// Hands leadership to a member, or to whichever is best placed.
+    fn transfer(&self, to: Option<NodeId>) -> impl Future<Output = Reply> + Send;
+    /// Compares all members' contents at one log index.
+    fn compare(&self) -> impl Future<Output = Reply> + Send;
+    /// Writes a snapshot that holds everything acknowledged so far; also the index where it ends.
+    fn backup(&self) -> impl Future<Output = Result<(u64, Spool), Reply>> + Send;
+    /// The node's status with the leader's view of the members. Waits up to `hold` for a leader.
+    fn topology(&self, hold: Duration) -> impl Future<Output = Result<Status, Reply>> + Send;
+    /// The lines of INFO's `# Backend`.
+    fn backend_info(&self) -> Vec<(String, String)>;
+    /// Sets an engine option, given as `name=value`.
+    fn set_backend_option(&self, option: &str) -> Result<(), String>;
+    /// The lines of INFO's `# Raft`.
+    fn raft_info(&self) -> Vec<(String, String)>;
+    /// Begins a graceful stop.
+    fn shutdown(&self);
+    /// Sizes that are checked before a command enters the log.
+    fn limits(&self) -> ConfigLimits;
+    /// Compacts this node's engine, and replies when it is done.
+    fn compact(&self) -> impl Future<Output = Reply> + Send {
+        async { Reply::error("ERR this service does not support COMPACT") }
+    }
+    /// Sets replicated time back to the leader's wall clock.
+    fn reset_time(&self) -> impl Future<Output = Reply> + Send {
+        async { Reply::error("ERR this service does not support RAFT.RESETTIME") }
+    }
+    /// The node's tuning, from which the server takes its connection limits.
+    fn tuning(&self) -> Tuning {
+        Tuning::default()
+    }
+    /// The most clients that leave the node enough file descriptors.
+    fn client_capacity(&self) -> usize {
+        usize::MAX
+    }
+}
+
 impl Service for Node {
+    fn tuning(&self) -> Tuning {
+        Node::tuning(self).clone()
+    }
+
+    fn client_capacity(&self) -> usize {
+        Node::client_capacity(self)
+    }
+
     async fn propose(&self, group: Group, early: Option<Early>) -> Result<Written, Reply> {
         Node::propose(self, group, early).await
     }

@@ -1,4 +1,4 @@
-//! What SLOWLOG and LATENCY remember: slow commands, and spikes.
+//! The slow log and the latency spike history.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
@@ -37,7 +37,7 @@ struct Slows {
 }
 
 impl SlowLog {
-    /// Notes a command, and drops the oldest ones beyond `len_max`.
+    /// Records a command, and drops the oldest entries beyond `len_max`.
     pub(super) fn note(
         &self,
         len_max: usize,
@@ -88,7 +88,7 @@ impl SlowLog {
     }
 }
 
-/// Puts Redis's word in the place of passwords.
+/// Redacts passwords.
 fn without_secrets<'a>(args: &[&'a [u8]]) -> Vec<&'a [u8]> {
     let mut shown = args.to_vec();
     let mut hide = |from: usize, count: usize| {
@@ -108,8 +108,7 @@ fn without_secrets<'a>(args: &[&'a [u8]]) -> Vec<&'a [u8]> {
     shown
 }
 
-/// A request, short enough to be kept; in Redis's words for what is left out. Copied, so that a
-/// kept argument does not hold the whole input it is a slice of.
+/// Truncates a request as Redis does. The copies do not keep the input buffer alive.
 fn abridged(args: &[&[u8]]) -> Vec<Bytes> {
     let kept = if args.len() > ARGS_MAX {
         ARGS_MAX - 1
@@ -133,14 +132,14 @@ fn abridged(args: &[&[u8]]) -> Vec<Bytes> {
     short
 }
 
-/// When commands took long, by event.
+/// Latency spikes by event name.
 #[derive(Default)]
 pub(super) struct Spikes(Mutex<BTreeMap<&'static str, Event>>);
 
 #[derive(Default)]
 struct Event {
     longest_ms: u64,
-    /// Second and milliseconds, one for each second at most.
+    /// Unix time and duration in milliseconds, at most one per second.
     spikes: VecDeque<(u64, u64)>,
 }
 
@@ -182,7 +181,7 @@ impl Spikes {
         Reply::Array(spikes.collect())
     }
 
-    /// Forgets these events, or all; tells how many there were.
+    /// Clears these events, or all, and returns their number.
     pub(super) fn reset(&self, names: &[String]) -> Reply {
         let mut events = self.0.lock().expect("no panic while held");
         let before = events.len();

@@ -43,8 +43,11 @@ const SEALED_MAX: usize = 3;
 /// A batch of this many changes is ingested as tables, bypassing the memtable.
 pub(crate) const TABLE_FROM: usize = if cfg!(test) { 64 } else { 1 << 14 };
 
-/// Files of tables that are kept open.
-const OPEN_FILES: usize = 512;
+/// Table files to keep open: the share of the process's limit that kvd reserves for an engine.
+fn open_files() -> usize {
+    let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
+    limit.map_or(512, |limit| (limit / 8).clamp(8, 512) as usize)
+}
 
 /// How much of a feed's long keys is held in memory.
 const LONG_BYTES: u64 = 16 << 20;
@@ -90,7 +93,7 @@ impl Store {
         // complete when a table comes into force meanwhile.
         let tree = Config::new(dir, seqno.clone(), SequenceNumberCounter::default())
             .use_cache(Arc::clone(&cache))
-            .use_descriptor_table(Some(Arc::new(DescriptorTable::new(OPEN_FILES))))
+            .use_descriptor_table(Some(Arc::new(DescriptorTable::new(open_files()))))
             .data_block_compression_policy(compression)
             .filter_policy(FilterPolicy::new([
                 bloom(BloomConstructionPolicy::FalsePositiveRate(0.0001)),

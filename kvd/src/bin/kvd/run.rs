@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kvd::config::NodeConfig;
 use kvd::data_dir::{Birth, DataDir, DataDirError};
-use kvd::env::{Env, Listener, Net as _, NodeScope, Random, SystemClock, Tcp, Threads};
+use kvd::env::{Env, Listener, NodeScope, Random, SystemClock, Tcp, Threads};
 use kvd::exit;
 use kvd::node::{Node, Parts, Settings, StartError};
 use kvd::raft::log::LogStore;
@@ -26,6 +26,9 @@ const DRAIN_TIME: Duration = Duration::from_secs(5);
 /// How long a proposed write may take before its outcome counts as unknown.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The length of the Raft port's accept queue.
+const RAFT_BACKLOG: u32 = 511;
+
 /// Runs a node.
 pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
     let config = &node_config.config;
@@ -33,7 +36,7 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
     for warning in &node_config.warnings {
         tracing::warn!("{warning}");
     }
-    raise_file_limit(config.maxclients);
+    kvd::env::raise_descriptor_limit();
     let auth = secret::peer_auth(config)?;
     let io_runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("kvd-io")
@@ -79,8 +82,9 @@ async fn serve(
         found: config.bootstrap,
     };
     // Addresses first: a second process on this machine is told of the port, not of the lock.
-    let clients = bind(&config.addr, "--addr or --port").await?;
-    let mut peers = bind(&config.raft_addr, "--raft-addr").await?;
+    let backlog = node_config.tuning.tcp_backlog;
+    let clients = bind(&config.addr, "--addr or --port", backlog)?;
+    let mut peers = bind(&config.raft_addr, "--raft-addr", RAFT_BACKLOG)?;
     let dir = DataDir::open(&config.directory, &birth, &env.random).map_err(data_dir_failed)?;
     let name = dir.identity().name.clone();
     if node_config.is_set("name") && name != config.name {
@@ -205,7 +209,7 @@ async fn until_told(node: &Node, mut stop: StopSignals, mut hangup: Signal) {
 }
 
 /// Binds every address of `addr`; a name may have several, and one is enough.
-async fn bind(addr: &str, flag: &str) -> Result<Vec<Box<dyn Listener>>, Failed> {
+fn bind(addr: &str, flag: &str, backlog: u32) -> Result<Vec<Box<dyn Listener>>, Failed> {
     let hint = format!("{flag} sets this address");
     let failed = |error: &dyn std::fmt::Display| {
         Failed::new(exit::ADDRESS, format!("{addr}: {error}")).with_hint(Some(&hint))
@@ -218,7 +222,7 @@ async fn bind(addr: &str, flag: &str) -> Result<Vec<Box<dyn Listener>>, Failed> 
     addresses.dedup();
     let (mut bound, mut last) = (Vec::new(), None);
     for (n, address) in addresses.iter().enumerate() {
-        match Tcp.bind(&address.to_string()).await {
+        match Tcp::listen(*address, backlog) {
             Ok(listener) => bound.push(listener),
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
                 return Err(failed(&format!("{address} is in use by another process")));
@@ -286,37 +290,5 @@ fn start_failed(error: StartError) -> Failed {
     match error {
         StartError::DataDir(error) => data_dir_failed(error),
         error => Failed::new(exit::of_start(&error), error),
-    }
-}
-
-/// Each client is a file to the operating system, whose usual limit is lower than ours.
-fn raise_file_limit(maxclients: usize) {
-    use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-    // Beside clients: peers, the log's chunks, the engine's files.
-    const OTHER_FILES: u64 = 1024;
-    let wanted = maxclients as u64 + OTHER_FILES;
-    let limit = getrlimit(Resource::Nofile);
-    let enough = |current: Option<u64>| current.is_none_or(|current| current >= wanted);
-    if enough(limit.current) {
-        return;
-    }
-    let raised = limit.maximum.map_or(wanted, |maximum| wanted.min(maximum));
-    let set = setrlimit(
-        Resource::Nofile,
-        Rlimit {
-            current: Some(raised),
-            maximum: limit.maximum,
-        },
-    );
-    if set.is_err() || raised < wanted {
-        tracing::warn!(
-            files = if set.is_err() {
-                limit.current
-            } else {
-                Some(raised)
-            },
-            wanted,
-            "the limit on open files is too low for maxclients"
-        );
     }
 }

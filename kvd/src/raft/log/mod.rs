@@ -36,6 +36,13 @@ pub use scan::fuzz_log;
 pub use scan::{Change, End, Record, Scan, scan};
 pub use store::{LogStats, LogStore, OnFatal};
 
+/// The most chunk files that a log with this purge threshold keeps open, while it is held for a
+/// lagging member.
+pub(crate) fn open_files_max(log_bytes_max: u64) -> usize {
+    let bytes = log_bytes_max.saturating_mul(HELD_LOGS_MAX + 1);
+    usize::try_from(bytes.div_ceil(files::CHUNK_BYTES)).unwrap_or(usize::MAX)
+}
+
 #[cfg(test)]
 pub(super) use store::tests::held;
 

@@ -597,3 +597,19 @@ pub fn fuzz_handshake(data: &[u8]) {
         assert!(dial(&context, peer(), ConnKind::Request, 2).await.is_err());
     });
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Test case 2 of RFC 4231.
+    #[test]
+    fn proofs_are_hmac_sha_256() {
+        let secret = Secret::new(b"Jefe", Random::from_seed(1));
+        let message = b"what do ya want for nothing?";
+        let proof = secret.prove(message);
+        let expected = "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843";
+        assert_eq!(crate::hex::text(&proof), expected);
+        assert!(secret.verify(message, &proof) && !secret.verify(message, &proof[..31]));
+    }
+}

@@ -259,7 +259,11 @@ pub async fn serve(
     mut listener: Box<dyn Listener>,
     stop: impl Future<Output = ()>,
 ) {
-    let room = Arc::new(Semaphore::new(service.ctx.limits.connections_max));
+    let descriptors = env::DescriptorBudget::current().inbound_peers();
+    let connections_max = service.ctx.limits.connections_max.min(descriptors);
+    let room = Arc::new(Semaphore::new(connections_max));
+    // Unfinished handshakes, oldest first. Dropping a sender ends its connection.
+    let mut handshakes = VecDeque::<oneshot::Sender<()>>::new();
     let mut stop = std::pin::pin!(stop);
     loop {
         let accepted = async {
@@ -273,11 +277,20 @@ pub async fn serve(
         };
         match accepted {
             Ok((stream, peer)) => {
+                // Keep a slot free, so that idle strangers cannot lock peers out.
+                handshakes.retain(|handshake| !handshake.is_closed());
+                if room.available_permits() == 0 {
+                    handshakes.pop_front();
+                }
+                let (keep, evicted) = oneshot::channel();
+                handshakes.push_back(keep);
                 let service = service.clone();
                 let generation = service.generation.subscribe();
                 let io = service.ctx.io.clone();
                 let _entered = io.enter();
-                env::spawn(connection(service, stream, peer, generation, permit));
+                env::spawn(connection(
+                    service, stream, peer, generation, permit, evicted,
+                ));
             }
             Err(error) => {
                 // The door has rested already; the next try may succeed.
@@ -289,7 +302,7 @@ pub async fn serve(
     }
     drop(listener);
     service.disconnect();
-    let all = u32::try_from(service.ctx.limits.connections_max).unwrap_or(u32::MAX);
+    let all = u32::try_from(connections_max).unwrap_or(u32::MAX);
     let _ = timeout(service.ctx.limits.silence, room.acquire_many(all)).await;
 }
 
@@ -299,11 +312,17 @@ async fn connection(
     peer: String,
     mut generation: watch::Receiver<u64>,
     permit: OwnedSemaphorePermit,
+    evicted: oneshot::Receiver<()>,
 ) {
     let (peer, permit) = (&*peer, Arc::new(permit));
     let serve = async {
         let limits = &service.ctx.limits;
-        let conn = match timeout(limits.handshake, accept(&service.ctx, stream)).await {
+        let accepted = tokio::select! {
+            biased;
+            accepted = timeout(limits.handshake, accept(&service.ctx, stream)) => accepted,
+            _ = evicted => return Err(WireError::Ended("evicted during the handshake").into()),
+        };
+        let conn = match accepted {
             Ok(conn) => conn?,
             Err(_) => return Err(WireError::Silent(limits.handshake).into()),
         };

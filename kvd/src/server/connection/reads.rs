@@ -1,36 +1,39 @@
-//! Reads of a connection: from one view each, on the socket's thread where they are quick.
+//! Executes read-only requests on a consistent view: inline if they are cheap, otherwise on a
+//! worker.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::Service;
-use super::connection::{Connection, internal};
-use super::request::Request;
+use super::batch::Batch;
+use super::socket::Disconnected;
 use crate::command::effect::ReplyMode;
 use crate::command::{self, Call, Flags, REPLY_BYTES_MAX};
 use crate::env;
 use crate::keyspace::{self, Lookups, View};
 use crate::node::{ReadLevel, Reading};
 use crate::resp::{self, Reply};
+use crate::server::Service;
+use crate::server::connection::{Connection, internal};
+use crate::server::request::Request;
 use crate::storage;
 
-/// Reads of a run go on in another step once their replies take so much.
+/// Once the replies reach this size, they are written before the rest of the batch executes.
 const READ_BYTES_MAX: usize = 16 << 20;
-/// Reads that may run on a socket's thread in one go.
+/// The most reads that execute at once on an I/O thread.
 const INLINE_READS_MAX: usize = 64;
-/// How often a read that meets due keys waits for a tick.
+/// How often a read that finds expired keys advances replicated time and retries.
 pub(super) const TICKS_MAX: usize = 4;
 
-/// How much of a run was answered.
-pub(super) struct Answered {
-    pub(super) requests: usize,
-    /// Of the run's answers, with those that stood beside the reads.
-    pub(super) order: usize,
+/// The part of a batch that has been answered.
+struct Answered {
+    requests: usize,
+    /// Reply slots, including those whose reply was already known.
+    order: usize,
 }
 
-/// What reads that went straight into the output came to.
+/// The statistics of reads that were encoded directly into the output.
 #[derive(Default)]
 struct Ran {
     requests: usize,
@@ -38,15 +41,51 @@ struct Ran {
     lookups: Lookups,
     /// One bit for each request.
     failed: u64,
-    /// First words of errors.
+    /// Error prefixes.
     errors: Vec<String>,
     met_due: bool,
 }
 
 impl<S: Service> Connection<S> {
-    /// Answers reads on this thread, where all of them are quick: a value is copied once, from the
-    /// engine's memory into the output. None where it cannot be; nothing has been done then.
-    pub(super) async fn answer_here(
+    pub(super) async fn execute_reads(&mut self, batch: Batch) -> Result<(), Disconnected> {
+        let (mut requests, order) = (batch.requests, batch.order);
+        let started = Instant::now();
+        let mut next = 0;
+        while !requests.is_empty() {
+            if let Some(answered) = self.read_inline(&requests, &order[next..], started).await {
+                next += answered.order;
+                requests.drain(..answered.requests);
+                self.socket.flush_if_large().await?;
+                continue;
+            }
+            let (mut left, replies) = self.read(requests, BTreeMap::new(), false).await;
+            let replies = replies.unwrap_or_else(|error| vec![error; left.len()]);
+            let done = replies.len();
+            self.count(&left[..done], &replies, started);
+            left.drain(..done);
+            for reply in replies {
+                // Known replies that precede this read.
+                while let Some(answer) = order.get(next) {
+                    next += 1;
+                    match answer {
+                        Some(answer) => self.put(answer),
+                        None => break,
+                    }
+                }
+                self.put(&reply);
+                self.socket.flush_if_large().await?;
+            }
+            requests = left;
+        }
+        for answer in order[next..].iter().flatten() {
+            self.put(answer);
+        }
+        self.socket.flush_if_large().await
+    }
+
+    /// Executes cheap reads on this thread, copying each value once, from the engine into the
+    /// output. Returns `None`, having done nothing, if the reads do not qualify.
+    async fn read_inline(
         &mut self,
         requests: &[Request],
         order: &[Option<Reply>],
@@ -68,14 +107,14 @@ impl<S: Service> Connection<S> {
                 Ok(reading) => reading,
                 Err(reply) => return Some(self.refuse(requests, order, &reply, started)),
             };
-            let mark = self.out.mark();
+            let mark = self.socket.out.mark();
             let ran = self.answer_from(&reading, requests, order);
             drop(reading);
             match ran {
                 Ok(ran)
                     if ran.met_due && level == ReadLevel::Linearizable && attempt < TICKS_MAX =>
                 {
-                    self.out.roll_back(&mark);
+                    self.socket.out.roll_back(&mark);
                     if let Err(reply) = Box::pin(self.shared.service.tick()).await {
                         return Some(self.refuse(requests, order, &reply, started));
                     }
@@ -83,7 +122,7 @@ impl<S: Service> Connection<S> {
                 Ok(ran) => return Some(self.note(requests, &ran, started)),
                 Err(error) => {
                     self.shared.service.engine_failed(&error);
-                    self.out.roll_back(&mark);
+                    self.socket.out.roll_back(&mark);
                     return Some(self.refuse(requests, order, &internal(), started));
                 }
             }
@@ -99,21 +138,21 @@ impl<S: Service> Connection<S> {
     ) -> Result<Ran, storage::Error> {
         let view = reading.view().map_err(failed)?;
         let mut ran = Ran::default();
-        let begin = self.out.len();
+        let begin = self.socket.out.len();
         let mut left = requests.iter();
         for answer in order {
-            if ran.requests > 0 && self.out.len() - begin >= READ_BYTES_MAX {
+            if ran.requests > 0 && self.socket.out.len() - begin >= READ_BYTES_MAX {
                 break;
             }
             ran.order += 1;
             if let Some(answer) = answer {
                 ran.errors.extend(answer.error_prefix().map(str::to_owned));
-                resp::write(answer, self.protocol, &mut self.out);
+                resp::write(answer, self.protocol, &mut self.socket.out);
                 continue;
             }
             let Some(request) = left.next() else { break };
             let reply = if request.spec.name == "get" {
-                let out = &mut self.out;
+                let out = &mut self.socket.out;
                 match command::run_get(request.spec, &request.args[1], &view, &mut |value| {
                     out.put_value(value);
                 })? {
@@ -137,7 +176,7 @@ impl<S: Service> Connection<S> {
                 ran.failed |= 1 << ran.requests;
             }
             ran.requests += 1;
-            resp::write(&reply, self.protocol, &mut self.out);
+            resp::write(&reply, self.protocol, &mut self.socket.out);
         }
         (ran.lookups, ran.met_due) = (view.lookups(), view.met_due());
         Ok(ran)
@@ -162,7 +201,7 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    /// Notes what was carried out together, with an equal share of the time for each.
+    /// Records the statistics of inline reads.
     fn note(&self, requests: &[Request], ran: &Ran, started: Instant) -> Answered {
         let done = &requests[..ran.requests];
         self.count_if(done, |n| ran.failed >> n & 1 == 1, started);
@@ -185,20 +224,16 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    /// Answers reads from one view: at least the first, and as many as fit a bound of bytes.
-    pub(super) async fn read(&mut self, requests: Vec<Request>) -> (Vec<Request>, Vec<Reply>) {
-        self.read_if(requests, BTreeMap::new(), false).await
-    }
-
-    /// As [`Self::read`], or all `together`; nothing but a null when a watched key has changed,
-    /// and one error at least where nothing could be read.
-    pub(super) async fn read_if(
+    /// Executes reads on one view: all of them if `together`, otherwise at least one and as many as
+    /// fit [`READ_BYTES_MAX`]. Returns the requests, and their replies or a single null array if a
+    /// watched key has changed. An error is the outcome of all of them.
+    pub(super) async fn read(
         &mut self,
         mut requests: Vec<Request>,
         mut watched: BTreeMap<Bytes, u64>,
         together: bool,
-    ) -> (Vec<Request>, Vec<Reply>) {
-        // One of several in a transaction must not make the others less than they are.
+    ) -> (Vec<Request>, Result<Vec<Reply>, Reply>) {
+        // A local read in a transaction must not weaken the consistency of the others.
         let mut specs = requests.iter().map(|request| request.spec);
         let local = !requests.is_empty() && specs.all(|spec| spec.has(Flags::LOCAL));
         let level = if local {
@@ -214,8 +249,7 @@ impl<S: Service> Connection<S> {
             let reading = match self.shared.service.read(level, self.last_write).await {
                 Ok(reading) => reading,
                 Err(reply) => {
-                    let replies = vec![reply; requests.len().max(1)];
-                    return (requests, replies);
+                    return (requests, Err(reply));
                 }
             };
             let seed = self.shared.env.random.next();
@@ -239,18 +273,16 @@ impl<S: Service> Connection<S> {
                     if seen.met_due && level == ReadLevel::Linearizable && attempt < TICKS_MAX =>
                 {
                     if let Err(reply) = Box::pin(self.shared.service.tick()).await {
-                        let replies = vec![reply; requests.len().max(1)];
-                        return (requests, replies);
+                        return (requests, Err(reply));
                     }
                 }
                 Ok(seen) => {
                     self.shared.metrics.looked_up(seen.lookups);
-                    return (requests, seen.replies);
+                    return (requests, Ok(seen.replies));
                 }
                 Err(error) => {
                     self.shared.service.engine_failed(&error);
-                    let replies = vec![internal(); requests.len().max(1)];
-                    return (requests, replies);
+                    return (requests, Err(internal()));
                 }
             }
         }
@@ -258,7 +290,7 @@ impl<S: Service> Connection<S> {
     }
 }
 
-/// A failure of a read that asks for no type and stores nothing is the engine's.
+/// An untyped read can fail only because of the engine.
 pub(super) fn failed(failure: keyspace::Failure) -> storage::Error {
     match failure {
         keyspace::Failure::Engine(error) => error,
@@ -266,7 +298,7 @@ pub(super) fn failed(failure: keyspace::Failure) -> storage::Error {
     }
 }
 
-/// What reads that were run from one view came to.
+/// The result of reads on one view.
 struct Seen {
     replies: Vec<Reply>,
     lookups: Lookups,

@@ -1,4 +1,4 @@
-//! What clients are told without asking.
+//! Pub/Sub and client tracking.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! BACKUP: a copy of all data for one connection, fetched in pieces.
+//! BACKUP: a snapshot file that one connection fetches in chunks.
 
 use std::fs::File;
 use std::io;
@@ -6,32 +6,32 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::Service;
-use super::connection::{Connection, internal};
 use crate::command::effect::Backup;
 use crate::env;
 use crate::raft::spool::Spool;
 use crate::resp::Reply;
+use crate::server::Service;
+use crate::server::connection::{Connection, internal};
 
-/// One answer holds at most so much of a copy.
+/// The size of one BACKUP READ reply.
 const PIECE_BYTES: usize = 1 << 20;
 
-/// The copy of one connection; its file goes with it.
-pub(super) struct Copy {
+/// A connection's backup. Dropping it deletes the file.
+pub(crate) struct OpenBackup {
     spool: Arc<Spool>,
-    _only: Only,
+    _lock: BackupLock,
 }
 
-/// There is one copy at a time: each takes as much of the disk as the data.
-struct Only(Arc<AtomicBool>);
+/// Allows one backup at a time, since each takes as much disk space as the data.
+struct BackupLock(Arc<AtomicBool>);
 
-impl Only {
+impl BackupLock {
     fn take(taken: &Arc<AtomicBool>) -> Option<Self> {
-        (!taken.swap(true, Ordering::AcqRel)).then(|| Only(taken.clone()))
+        (!taken.swap(true, Ordering::AcqRel)).then(|| BackupLock(taken.clone()))
     }
 }
 
-impl Drop for Only {
+impl Drop for BackupLock {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -40,18 +40,18 @@ impl Drop for Only {
 impl<S: Service> Connection<S> {
     pub(super) async fn backup(&mut self, what: Backup) -> Option<Reply> {
         match what {
-            Backup::Open => self.open_copy().await,
-            Backup::Read(offset) => Some(self.read_copy(offset).await),
+            Backup::Open => self.open_backup().await,
+            Backup::Read(offset) => Some(self.read_backup(offset).await),
             Backup::Close => {
-                self.copy = None;
+                self.backup = None;
                 Some(Reply::Ok)
             }
         }
     }
 
-    async fn open_copy(&mut self) -> Option<Reply> {
-        self.copy = None;
-        let Some(only) = Only::take(&self.shared.copying) else {
+    async fn open_backup(&mut self) -> Option<Reply> {
+        self.backup = None;
+        let Some(lock) = BackupLock::take(&self.shared.backup_open) else {
             return Some(Reply::error(
                 "ERR another connection has a backup open; there is one at a time",
             ));
@@ -62,9 +62,9 @@ impl<S: Service> Connection<S> {
             Err(reply) => return Some(reply),
         };
         let bytes = spool.bytes;
-        self.copy = Some(Copy {
+        self.backup = Some(OpenBackup {
             spool: Arc::new(spool),
-            _only: only,
+            _lock: lock,
         });
         Some(Reply::Array(vec![
             Reply::Int(index as i64),
@@ -72,8 +72,8 @@ impl<S: Service> Connection<S> {
         ]))
     }
 
-    async fn read_copy(&self, offset: u64) -> Reply {
-        let Some(copy) = &self.copy else {
+    async fn read_backup(&self, offset: u64) -> Reply {
+        let Some(copy) = &self.backup else {
             return Reply::error("ERR this connection has no backup open");
         };
         let spool = copy.spool.clone();
@@ -81,7 +81,7 @@ impl<S: Service> Connection<S> {
         match env::blocking(&*self.shared.env.workers, piece).await {
             Some(Ok(piece)) => Reply::bulk(piece),
             Some(Err(error)) => {
-                tracing::error!(%error, "a backup's file could not be read");
+                tracing::error!(%error, "failed to read the backup file");
                 internal()
             }
             None => internal(),

@@ -1,27 +1,27 @@
-//! What a client is told without asking: what it listens to, and how that is written.
+//! A connection's Pub/Sub subscriptions, and the encoding of push messages.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::Service;
-use super::connection::Connection;
-use super::request::Request;
 use crate::command::effect::{ReplyMode, Topics};
 use crate::push::{Family, Message, Overflow, Push};
 use crate::resp::{self, Protocol, Reply};
+use crate::server::Service;
+use crate::server::connection::Connection;
+use crate::server::request::Request;
 
-/// The names that one client listens to may take so much memory.
+/// The memory limit for one client's subscriptions.
 const NAMES_BYTES_MAX: usize = 64 << 20;
 
-/// What a name takes besides its bytes, here and where messages are given out.
+/// The memory overhead of a subscription, here and in the node's table.
 const NAME_BYTES: usize = 200;
 
-/// Where clients that speak RESP2 are told which keys have changed.
+/// The channel on which RESP2 clients receive invalidations.
 const INVALIDATIONS: &str = "__redis__:invalidate";
 
-/// What may be asked for by a client that listens, unless it speaks RESP3.
-const WHILE_LISTENING: [&str; 9] = [
+/// The commands that a subscribed RESP2 client may send.
+const SUBSCRIBER_COMMANDS: [&str; 9] = [
     "subscribe",
     "unsubscribe",
     "psubscribe",
@@ -33,16 +33,16 @@ const WHILE_LISTENING: [&str; 9] = [
     "reset",
 ];
 
-/// What a connection listens to.
+/// The names that a connection is subscribed to.
 #[derive(Default)]
-pub(super) struct Listening {
+pub(crate) struct Subscriptions {
     /// In the order of [`Family::ALL`].
     names: [BTreeSet<Bytes>; 3],
     bytes: usize,
 }
 
-impl Listening {
-    pub(super) fn any(&self) -> bool {
+impl Subscriptions {
+    pub(crate) fn any(&self) -> bool {
         self.names.iter().any(|names| !names.is_empty())
     }
 
@@ -50,7 +50,7 @@ impl Listening {
         &mut self.names[family as usize]
     }
 
-    /// The number that goes with an answer: channels and patterns are counted together.
+    /// The count in a confirmation. Channels and patterns are counted together.
     fn count(&self, family: Family) -> i64 {
         let [channels, patterns, shards] = &self.names;
         let count = match family {
@@ -60,12 +60,12 @@ impl Listening {
         count as i64
     }
 
-    pub(super) fn counts(&self) -> [usize; 3] {
+    pub(crate) fn counts(&self) -> [usize; 3] {
         [0, 1, 2].map(|family: usize| self.names[family].len())
     }
 }
 
-/// The first word of what a client hears about its subscriptions.
+/// The message type of a confirmation.
 fn word(family: Family, begins: bool) -> &'static str {
     match (family, begins) {
         (Family::Channel, true) => "subscribe",
@@ -78,14 +78,14 @@ fn word(family: Family, begins: bool) -> &'static str {
 }
 
 impl<S: Service> Connection<S> {
-    /// Whether the client may ask for nothing but to hear more or less.
-    pub(super) fn only_listens(&self) -> bool {
-        self.protocol == Protocol::Resp2 && self.listening.any()
+    /// Whether the client is limited to [`SUBSCRIBER_COMMANDS`].
+    pub(crate) fn in_subscriber_mode(&self) -> bool {
+        self.protocol == Protocol::Resp2 && self.subscriptions.any()
     }
 
-    /// The error for what a client that only listens may not ask for.
-    pub(super) fn refuse_while_listening(&self, name: &str) -> Result<(), Reply> {
-        if !self.only_listens() || WHILE_LISTENING.contains(&name) {
+    /// Rejects a command that subscriber mode does not allow.
+    pub(crate) fn check_subscriber_mode(&self, name: &str) -> Result<(), Reply> {
+        if !self.in_subscriber_mode() || SUBSCRIBER_COMMANDS.contains(&name) {
             return Ok(());
         }
         Err(Reply::error(format!(
@@ -94,36 +94,36 @@ impl<S: Service> Connection<S> {
         )))
     }
 
-    /// The answers, one for each name.
-    pub(super) fn subscribe(&mut self, family: Family, names: Vec<Bytes>) -> Vec<Reply> {
+    /// Returns one confirmation per name.
+    pub(crate) fn subscribe(&mut self, family: Family, names: Vec<Bytes>) -> Vec<Reply> {
         let mut replies = Vec::with_capacity(names.len());
         for name in names {
             let bytes = NAME_BYTES + name.len();
-            if !self.listening.of(family).contains(&name) {
-                if self.listening.bytes + bytes > NAMES_BYTES_MAX {
+            if !self.subscriptions.of(family).contains(&name) {
+                if self.subscriptions.bytes + bytes > NAMES_BYTES_MAX {
                     replies.push(Reply::error(format!(
                         "ERR the names of subscriptions are longer than {NAMES_BYTES_MAX} bytes"
                     )));
                     break;
                 }
-                self.listening.bytes += bytes;
-                self.listening.of(family).insert(name.clone());
+                self.subscriptions.bytes += bytes;
+                self.subscriptions.of(family).insert(name.clone());
                 let inbox = self.entry.inbox.clone();
                 let topics = &self.shared.service.audience().topics;
                 topics.subscribe(family, name.clone(), self.entry.id, inbox);
             }
-            let count = Reply::Int(self.listening.count(family));
+            let count = Reply::Int(self.subscriptions.count(family));
             let word = Reply::bulk(word(family, true));
             replies.push(Reply::Push(vec![word, Reply::Bulk(name), count]));
         }
-        self.note_listening();
+        self.update_subscription_counts();
         replies
     }
 
-    /// The answers: one for each name, and one in any case.
-    pub(super) fn unsubscribe(&mut self, family: Family, mut names: Vec<Bytes>) -> Vec<Reply> {
+    /// Returns one confirmation per name, and at least one.
+    pub(crate) fn unsubscribe(&mut self, family: Family, mut names: Vec<Bytes>) -> Vec<Reply> {
         if names.is_empty() {
-            names = self.listening.of(family).iter().cloned().collect();
+            names = self.subscriptions.of(family).iter().cloned().collect();
         }
         let mut replies = Vec::with_capacity(names.len());
         let answer = |name, count| {
@@ -134,43 +134,43 @@ impl<S: Service> Connection<S> {
             ])
         };
         if names.is_empty() {
-            replies.push(answer(Reply::Null, self.listening.count(family)));
+            replies.push(answer(Reply::Null, self.subscriptions.count(family)));
         }
         for name in names {
-            if self.listening.of(family).remove(&name) {
-                self.listening.bytes -= NAME_BYTES + name.len();
+            if self.subscriptions.of(family).remove(&name) {
+                self.subscriptions.bytes -= NAME_BYTES + name.len();
                 let topics = &self.shared.service.audience().topics;
                 topics.unsubscribe(family, &name, self.entry.id);
             }
-            replies.push(answer(Reply::Bulk(name), self.listening.count(family)));
+            replies.push(answer(Reply::Bulk(name), self.subscriptions.count(family)));
         }
-        self.note_listening();
+        self.update_subscription_counts();
         replies
     }
 
-    /// Ends all subscriptions, without a word.
-    pub(super) fn stop_listening(&mut self) {
-        if self.listening.any() {
+    /// Removes all subscriptions without confirmations.
+    pub(crate) fn unsubscribe_all(&mut self) {
+        if self.subscriptions.any() {
             for family in Family::ALL {
                 drop(self.unsubscribe(family, Vec::new()));
             }
         }
     }
 
-    /// Writes what SUBSCRIBE and its like answer, also to a client that wants no replies.
-    pub(super) fn put_subscriptions(&mut self, replies: &[Reply]) {
+    /// Encodes confirmations, which CLIENT REPLY does not suppress.
+    pub(crate) fn put_subscriptions(&mut self, replies: &[Reply]) {
         for reply in replies {
-            resp::write(reply, self.protocol, &mut self.out);
+            resp::write(reply, self.protocol, &mut self.socket.out);
         }
         if self.reply_mode == ReplyMode::Skip {
             self.reply_mode = ReplyMode::On;
         }
     }
 
-    /// The answer to PING where the client only listens.
-    pub(super) fn pong_while_listening(&self, request: &Request) -> Option<Reply> {
+    /// The reply to PING in subscriber mode.
+    pub(crate) fn subscriber_pong(&self, request: &Request) -> Option<Reply> {
         let args = request.args.slices();
-        if request.spec.name != "ping" || args.len() > 2 || !self.only_listens() {
+        if request.spec.name != "ping" || args.len() > 2 || !self.in_subscriber_mode() {
             return None;
         }
         let message = args.get(1).copied().unwrap_or_default();
@@ -180,32 +180,28 @@ impl<S: Service> Connection<S> {
         ]))
     }
 
-    fn note_listening(&self) {
-        let mut about = self.entry.about.lock().expect("no panic while held");
-        about.listens = self.listening.counts();
+    fn update_subscription_counts(&self) {
+        let mut info = self.entry.info();
+        info.subscriptions = self.subscriptions.counts();
     }
 
-    /// Writes what has come for this client behind the answers to what it has asked.
-    ///
-    /// # Errors
-    ///
-    /// It has not kept up, and some of it is lost.
-    pub(super) fn deliver(&mut self) -> Result<(), Overflow> {
+    /// Appends the pending push messages to the output. Fails if the inbox has overflowed.
+    pub(crate) fn deliver(&mut self) -> Result<(), Overflow> {
         if !self.entry.inbox.any() {
             return Ok(());
         }
         let pushes = self.entry.inbox.take().inspect_err(|_| {
-            tracing::warn!(client = %self.entry.addr, "a subscriber that does not keep up is closed");
+            tracing::warn!(client = %self.entry.addr, "closing a slow subscriber");
         })?;
         for push in pushes {
             if let Some(shown) = self.shown(push) {
-                resp::write(&shown, self.protocol, &mut self.out);
+                resp::write(&shown, self.protocol, &mut self.socket.out);
             }
         }
         Ok(())
     }
 
-    /// What a client is shown, if its protocol has a form for it.
+    /// A push message as a reply, if the client's protocol can express it.
     fn shown(&self, push: Push) -> Option<Reply> {
         let text = |text: &'static str| Reply::bulk(text);
         let is_resp3 = self.protocol == Protocol::Resp3;
@@ -231,7 +227,7 @@ impl<S: Service> Connection<S> {
                 };
                 match redirected {
                     _ if is_resp3 => vec![text("invalidate"), keys],
-                    true if self.listening.any() => {
+                    true if self.subscriptions.any() => {
                         vec![text("message"), text(INVALIDATIONS), keys]
                     }
                     _ => return None,
@@ -245,7 +241,7 @@ impl<S: Service> Connection<S> {
     }
 
     /// PUBSUB.
-    pub(super) fn about_topics(&self, what: Topics) -> Reply {
+    pub(crate) fn pubsub(&self, what: Topics) -> Reply {
         let topics = &self.shared.service.audience().topics;
         match what {
             Topics::Names { family, pattern } => {

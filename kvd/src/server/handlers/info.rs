@@ -1,4 +1,4 @@
-//! The text of INFO.
+//! INFO and its sections.
 
 use std::cell::LazyCell;
 use std::sync::atomic::Ordering::Relaxed;
@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::connection::Connection;
-use super::{Service, cluster};
 use crate::env;
 use crate::metrics::line;
 use crate::node::ReadLevel;
 use crate::push::Family;
 use crate::resp::Reply;
+use crate::server::connection::Connection;
+use crate::server::{Service, cluster};
 
 /// The Redis version whose behaviour clients may expect.
 pub(super) const REDIS_VERSION: &str = "7.0.15";
@@ -32,11 +32,11 @@ const DEFAULT: &[&str] = &[
     "errorstats",
 ];
 
-/// For how long INFO counts keys where much waits for the engine: then it shows how many there were a
-/// moment ago. DBSIZE counts to the end.
+/// The time that INFO spends counting unflushed keys before it falls back to a recent count. DBSIZE
+/// is always exact.
 const COUNTED_FOR: Duration = Duration::from_millis(500);
 
-/// What the system tells of this process, and of the machine; zeros where it does not.
+/// Memory and CPU use; zero where the operating system does not report it.
 #[derive(Default)]
 struct Usage {
     resident_bytes: u64,
@@ -148,7 +148,7 @@ impl<S: Service> Connection<S> {
         if wanted("clients") {
             begin(&mut out, "Clients");
             let (connected, blocked) = {
-                let clients = self.shared.clients.lock().expect("no panic while held");
+                let clients = self.shared.clients();
                 let blocked = clients.values().filter(|entry| entry.is_blocked());
                 (clients.len(), blocked.count())
             };
@@ -171,7 +171,7 @@ impl<S: Service> Connection<S> {
                 line(&mut out, &format!("{name}_human"), &human(bytes));
             }
             line(&mut out, "maxmemory_policy", "noeviction");
-            // What is used is what the system counts: there is no other number to divide it by.
+            // `used_memory` is the resident size, so the ratio is 1 by definition.
             line(&mut out, "mem_fragmentation_ratio", "1.00");
         }
         if wanted("persistence") {
@@ -290,7 +290,7 @@ impl<S: Service> Connection<S> {
         }
         if wanted("keyspace") {
             begin(&mut out, "Keyspace");
-            // What this node has applied: INFO answers without a leader too.
+            // A local read, so that INFO works without a leader.
             let counts = match service.read(ReadLevel::Local, 0).await {
                 Ok(reading) => {
                     let count = move || {

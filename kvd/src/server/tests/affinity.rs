@@ -1,4 +1,4 @@
-//! A client that is alone is served where Raft runs, over real sockets.
+//! Moving a lone writer's connection to the Raft runtime, over real sockets.
 
 use tokio::net::TcpStream;
 use tokio::runtime::Runtime;

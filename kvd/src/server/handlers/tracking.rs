@@ -1,38 +1,38 @@
-//! Clients that keep what they have read, and want to hear when it has changed.
+//! CLIENT TRACKING: a connection's options for client-side caching.
 
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use super::Service;
-use super::connection::Connection;
-use super::request::Request;
 use crate::command::effect::{self, TrackingOptions};
-use crate::push::{Inbox, Reader};
+use crate::push::{Inbox, Probe, Reader, Tracking};
 use crate::resp::Reply;
+use crate::server::Service;
+use crate::server::clients::TrackingInfo;
+use crate::server::connection::Connection;
+use crate::server::request::Request;
 
-/// One client may be told of so many prefixes: each changed key is looked up by every length that they
-/// have.
+/// The most prefixes per client, because a changed key is looked up once per prefix length.
 const PREFIXES_MAX: usize = 1024;
 
-/// They may be so long together.
+/// The limit on their total length.
 const PREFIX_BYTES_MAX: usize = 1 << 20;
 
-/// How one client is told of changes.
+/// The tracking options of one client.
 #[derive(Default)]
-pub(super) struct Caching {
-    /// The number and the inbox of the connection that is told in its place.
+pub(crate) struct TrackingState {
+    /// The client id and inbox of the REDIRECT target.
     instead: Option<(u64, Weak<Inbox>)>,
     broadcast: bool,
     prefixes: Vec<Bytes>,
     opt_in: bool,
     opt_out: bool,
     no_loop: bool,
-    /// CLIENT CACHING was said of what comes next.
-    said: bool,
+    /// CLIENT CACHING applies to the next command.
+    caching_flag: bool,
 }
 
-impl Caching {
+impl TrackingState {
     /// The number that CLIENT GETREDIR answers.
     fn redirection(&self) -> i64 {
         self.instead
@@ -40,13 +40,15 @@ impl Caching {
             .map_or(0, |(client, _)| *client as i64)
     }
 
-    /// Whether what the client reads now is to be told of.
-    fn notes(&self) -> bool {
-        !self.broadcast && (!self.opt_in || self.said) && (!self.opt_out || !self.said)
+    /// Whether the keys of the current command are tracked.
+    fn tracks_reads(&self) -> bool {
+        !self.broadcast
+            && (!self.opt_in || self.caching_flag)
+            && (!self.opt_out || !self.caching_flag)
     }
 
-    /// Whether these options go together, and with what holds already.
-    fn check(before: Option<&Caching>, options: &TrackingOptions) -> Result<(), Reply> {
+    /// Checks the options against each other and against the current ones.
+    fn check(before: Option<&TrackingState>, options: &TrackingOptions) -> Result<(), Reply> {
         let refuse = |text: &'static str| Err(Reply::error(text));
         if !options.broadcast && !options.prefixes.is_empty() {
             return refuse("ERR PREFIX option requires BCAST mode to be enabled");
@@ -63,8 +65,9 @@ impl Caching {
         if options.opt_in && options.opt_out {
             return refuse("ERR You can't specify both OPTIN mode and OPTOUT mode");
         }
-        let switches =
-            |before: &Caching| options.opt_in && before.opt_out || options.opt_out && before.opt_in;
+        let switches = |before: &TrackingState| {
+            options.opt_in && before.opt_out || options.opt_out && before.opt_in
+        };
         if before.is_some_and(switches) {
             return refuse(
                 "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, \
@@ -107,14 +110,14 @@ fn shown(prefix: &Bytes) -> String {
 }
 
 impl<S: Service> Connection<S> {
-    pub(super) fn change_caching(&mut self, what: effect::Caching) -> Reply {
+    pub(crate) fn client_tracking(&mut self, what: effect::Caching) -> Reply {
         match what {
             effect::Caching::Begin(options) => self.track(options),
             effect::Caching::End => {
                 self.untrack();
                 Reply::Ok
             }
-            effect::Caching::Next(wanted) => self.say_caching(wanted),
+            effect::Caching::Next(wanted) => self.set_caching_flag(wanted),
             effect::Caching::Redirection => self.redirection(),
             effect::Caching::Info => self.tracking_info(),
         }
@@ -124,7 +127,7 @@ impl<S: Service> Connection<S> {
     fn track(&mut self, mut options: TrackingOptions) -> Reply {
         let mut instead = None;
         if let Some(client) = options.redirect {
-            let clients = self.shared.clients.lock().expect("no panic while held");
+            let clients = self.shared.clients();
             let found = u64::try_from(client).ok();
             let found = found.and_then(|client| Some((client, clients.get(&client)?)));
             let Some((client, entry)) = found else {
@@ -132,9 +135,9 @@ impl<S: Service> Connection<S> {
             };
             instead = Some((client, Arc::downgrade(&entry.inbox)));
         }
-        let before = self.caching.take();
-        if let Err(reply) = Caching::check(before.as_deref(), &options) {
-            self.caching = before;
+        let before = self.tracking.take();
+        if let Err(reply) = TrackingState::check(before.as_deref(), &options) {
+            self.tracking = before;
             return reply;
         }
         if options.broadcast && options.prefixes.is_empty() {
@@ -147,84 +150,84 @@ impl<S: Service> Connection<S> {
             }
         }
         prefixes.sort_unstable();
-        let caching = Caching {
+        let tracking = TrackingState {
             instead,
             broadcast: options.broadcast,
             prefixes,
             opt_in: options.opt_in,
             opt_out: options.opt_out,
             no_loop: options.no_loop,
-            said: false,
+            caching_flag: false,
         };
         let reader = Reader {
             inbox: self.entry.inbox.clone(),
-            instead: caching.instead.clone(),
-            prefixes: caching.prefixes.clone(),
+            instead: tracking.instead.clone(),
+            prefixes: tracking.prefixes.clone(),
         };
         self.shared
             .service
             .audience()
             .tracking
             .begin(self.entry.id, reader);
-        self.caching = Some(Box::new(caching));
-        self.note_caching();
+        self.tracking = Some(Box::new(tracking));
+        self.update_tracking_info();
         Reply::Ok
     }
 
     /// CLIENT TRACKING OFF.
-    pub(super) fn untrack(&mut self) {
-        if self.caching.take().is_some() {
+    pub(crate) fn untrack(&mut self) {
+        if self.tracking.take().is_some() {
             self.shared.service.audience().tracking.end(self.entry.id);
-            self.note_caching();
+            self.update_tracking_info();
         }
     }
 
-    fn note_caching(&self) {
-        let mut about = self.entry.about.lock().expect("no panic while held");
-        about.caching = self.caching.as_ref().map(|caching| super::CachingAbout {
-            redirection: caching.redirection(),
-            broadcast: caching.broadcast,
+    fn update_tracking_info(&self) {
+        let mut info = self.entry.info();
+        info.tracking = self.tracking.as_ref().map(|tracking| TrackingInfo {
+            redirection: tracking.redirection(),
+            broadcast: tracking.broadcast,
         });
     }
 
     /// CLIENT CACHING.
-    fn say_caching(&mut self, wanted: Option<bool>) -> Reply {
-        let Some(caching) = &mut self.caching else {
+    fn set_caching_flag(&mut self, wanted: Option<bool>) -> Reply {
+        let Some(tracking) = &mut self.tracking else {
             return Reply::error(
                 "ERR CLIENT CACHING can be called only when the client is in tracking mode with \
                  OPTIN or OPTOUT mode enabled",
             );
         };
         match wanted {
-            Some(true) if !caching.opt_in => Reply::error(
+            Some(true) if !tracking.opt_in => Reply::error(
                 "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
             ),
-            Some(false) if !caching.opt_out => Reply::error(
+            Some(false) if !tracking.opt_out => Reply::error(
                 "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
             ),
             Some(_) => {
-                caching.said = true;
+                tracking.caching_flag = true;
                 Reply::Ok
             }
             None => Reply::error("ERR syntax error"),
         }
     }
 
-    /// What CLIENT CACHING said held for a command that is over, or for a transaction.
-    pub(super) fn end_caching(&mut self, name: &str) {
-        if let Some(caching) = &mut self.caching
-            && self.queue.is_none()
+    /// CLIENT CACHING lasts for one command or one transaction.
+    pub(crate) fn reset_caching_flag(&mut self, name: &str) {
+        if let Some(tracking) = &mut self.tracking
+            && self.transaction.is_none()
             && !name.starts_with("client|")
         {
-            caching.said = false;
+            tracking.caching_flag = false;
         }
     }
 
-    /// Notes the keys of what is about to be read, where the client may keep it.
-    pub(super) fn note_read(&self, request: &Request) {
-        if let Some(caching) = &self.caching
+    /// Registers the keys of a read that is about to execute, if they are tracked.
+    pub(crate) fn track_read(&self, request: &Request) {
+        if let Some(tracking) = &self.tracking
             && request.spec.is_read()
-            && caching.notes()
+            && tracking.tracks_reads()
         {
             let args = request.args.slices();
             let keys = request.spec.keys_of(&args);
@@ -236,9 +239,33 @@ impl<S: Service> Connection<S> {
         }
     }
 
+    /// Starts tracking the keys of a transaction that is about to execute.
+    ///
+    /// Keys must be registered before they are read, but a queued CLIENT TRACKING or CACHING takes
+    /// effect only after the transaction has succeeded. A [`Probe`] covers the gap in that case.
+    pub(crate) fn track_transaction<'t>(
+        &self,
+        table: &'t Tracking,
+        requests: &[Request],
+    ) -> Option<Probe<'t>> {
+        let mut names = requests.iter().map(|request| request.spec.name);
+        if !names.any(|name| matches!(name, "client|tracking" | "client|caching")) {
+            requests.iter().for_each(|request| self.track_read(request));
+            return None;
+        }
+        let keys = requests.iter().flat_map(|Request { spec, args }| {
+            let positions = spec.key_positions(args.len());
+            positions.map(|position| Bytes::copy_from_slice(&args[position]))
+        });
+        Some(Probe::start(table, self.entry.id, keys.collect()))
+    }
+
     /// CLIENT GETREDIR.
     fn redirection(&self) -> Reply {
-        let redirection = self.caching.as_ref().map(|caching| caching.redirection());
+        let redirection = self
+            .tracking
+            .as_ref()
+            .map(|tracking| tracking.redirection());
         Reply::Int(redirection.unwrap_or(-1))
     }
 
@@ -246,23 +273,23 @@ impl<S: Service> Connection<S> {
     fn tracking_info(&self) -> Reply {
         let mut flags = Vec::new();
         let mut prefixes = Vec::new();
-        match &self.caching {
+        match &self.tracking {
             None => flags.push("off"),
-            Some(caching) => {
-                let instead = caching.instead.as_ref();
+            Some(tracking) => {
+                let instead = tracking.instead.as_ref();
                 let is_broken = instead.is_some_and(|(_, inbox)| inbox.strong_count() == 0);
                 let all = [
                     (true, "on"),
-                    (caching.broadcast, "bcast"),
-                    (caching.opt_in, "optin"),
-                    (caching.opt_in && caching.said, "caching-yes"),
-                    (caching.opt_out, "optout"),
-                    (caching.opt_out && caching.said, "caching-no"),
-                    (caching.no_loop, "noloop"),
+                    (tracking.broadcast, "bcast"),
+                    (tracking.opt_in, "optin"),
+                    (tracking.opt_in && tracking.caching_flag, "caching-yes"),
+                    (tracking.opt_out, "optout"),
+                    (tracking.opt_out && tracking.caching_flag, "caching-no"),
+                    (tracking.no_loop, "noloop"),
                     (is_broken, "broken_redirect"),
                 ];
                 flags.extend(all.iter().filter(|(is, _)| *is).map(|(_, flag)| *flag));
-                prefixes.extend(caching.prefixes.iter().cloned().map(Reply::Bulk));
+                prefixes.extend(tracking.prefixes.iter().cloned().map(Reply::Bulk));
             }
         }
         Reply::Map(vec![

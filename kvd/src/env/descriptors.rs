@@ -1,0 +1,68 @@
+//! Divides the limit on open files between clients and the node's own needs.
+//!
+//! A log or an engine that cannot open a file stops the node. So every use that outsiders can
+//! drive up has a cap, and clients get only the descriptors that remain.
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+/// Standard streams, runtimes, listeners, locks, snapshot files and a client being rejected.
+const FIXED: usize = 40;
+
+/// Raises the process's soft limit on open files to its hard limit. Call it before starting a node.
+pub fn raise_descriptor_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    let current = limit.maximum;
+    if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current, ..limit }) {
+        tracing::warn!(%error, limit = limit.current, "failed to raise the limit on open files");
+    }
+}
+
+/// The shares of a limit on open files.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct DescriptorBudget {
+    limit: usize,
+}
+
+impl DescriptorBudget {
+    pub(crate) fn current() -> Self {
+        let limit = getrlimit(Resource::Nofile).current;
+        let limit = limit.and_then(|limit| usize::try_from(limit).ok());
+        DescriptorBudget {
+            limit: limit.unwrap_or(usize::MAX),
+        }
+    }
+
+    /// The most connections that the Raft port accepts. A peer needs up to four.
+    pub(crate) fn inbound_peers(self) -> usize {
+        (self.limit / 16).clamp(16, 512)
+    }
+
+    /// The most clients, given the most chunk files that the log keeps open. It is at least
+    /// one, so that an operator can connect.
+    pub(crate) fn clients(self, log_chunks: usize) -> usize {
+        let outbound_peers = self.inbound_peers().min(128);
+        // The fjall plugin sizes its cache of open tables by the same rule.
+        let engine = (self.limit / 8).min(512);
+        // Files that a compaction is writing, and purged files that are being deleted.
+        let slack = (self.limit / 32).min(256);
+        // Capped, so that a purge threshold meant as "never" does not lock clients out.
+        let log = log_chunks.min(self.limit / 4);
+        let reserved = FIXED + self.inbound_peers() + outbound_peers + engine + slack + log;
+        self.limit.saturating_sub(reserved).max(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_grows_with_the_limit_and_the_log() {
+        let clients = |limit, log_chunks| DescriptorBudget { limit }.clients(log_chunks);
+        assert_eq!(clients(32, 68), 1);
+        assert_eq!(clients(256, 68), 80);
+        assert_eq!(clients(1024, 68), 628);
+        assert_eq!(clients(1024, usize::MAX), 440);
+        assert_eq!(clients(11_516, 68), 10_000);
+    }
+}

@@ -1,0 +1,106 @@
+//! Decides whether a request may run: authentication, connection state and validation.
+
+use crate::command::{self, Flags, Spec};
+use crate::config::DebugCommand;
+use crate::resp::Reply;
+use crate::server::Service;
+use crate::server::connection::Connection;
+use crate::server::listener::is_loopback;
+use crate::server::request::{Args, Request};
+
+/// The query buffer limit before authentication, as in Redis.
+const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 1 << 20;
+
+impl<S: Service> Connection<S> {
+    /// Looks up and checks a request. A rejected one gets its error reply here.
+    pub(super) fn admit(&mut self, args: Args) -> Option<Request> {
+        let checked = self.check(&args.slices());
+        match checked {
+            Ok(spec) => Some(Request { spec, args }),
+            Err(reply) => {
+                self.reject(reply);
+                None
+            }
+        }
+    }
+
+    /// Replies with an error, and makes an open transaction fail at EXEC.
+    pub(super) fn reject(&mut self, reply: Reply) {
+        if let Some(transaction) = &mut self.transaction {
+            transaction.fail();
+        }
+        self.reset_caching_flag("");
+        self.batch.push_reply(reply);
+    }
+
+    fn check(&mut self, args: &[&[u8]]) -> Result<&'static Spec, Reply> {
+        let spec = command::lookup(args)?;
+        let Err(reply) = self.allow(spec, args) else {
+            return Ok(spec);
+        };
+        self.shared.metrics.refused(spec);
+        Err(match spec.name {
+            "exec" => self.abort_exec(&reply),
+            _ => reply,
+        })
+    }
+
+    /// Checks a request in the same order as Redis.
+    fn allow(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
+        // A wrong arity is reported, below, even before authentication.
+        if spec.accepts(args.len()) {
+            if spec.has(Flags::DEBUG) && !self.may_debug() {
+                return Err(Reply::error(
+                    "ERR DEBUG command not allowed. If the enable-debug-command option is set to \
+                     \"local\", you can run it from a local connection, otherwise you need to set \
+                     this option in the configuration file, and then restart the server.",
+                ));
+            }
+            if !self.is_authenticated() && !spec.has(Flags::NO_AUTH) {
+                return Err(Reply::error("NOAUTH Authentication required."));
+            }
+            self.check_subscriber_mode(spec.name)?;
+        }
+        let limits = self.shared.service.limits().keyspace();
+        let validate = match &self.transaction {
+            Some(_) => command::validate_queued,
+            None => command::validate,
+        };
+        validate(spec, args, &limits)?;
+        if self.transaction.is_some() && spec.has(Flags::NO_MULTI) {
+            return Err(Reply::error("ERR Command not allowed inside a transaction"));
+        }
+        let of_clusters = spec.name.starts_with("cluster|")
+            || ["readonly", "readwrite", "asking"].contains(&spec.name);
+        if of_clusters && !self.settings.cluster_enabled {
+            return Err(Reply::error(
+                "ERR This instance has cluster support disabled",
+            ));
+        }
+        Ok(())
+    }
+
+    fn may_debug(&self) -> bool {
+        match self.settings.debug_command {
+            DebugCommand::No => false,
+            DebugCommand::Yes => true,
+            DebugCommand::Local => is_loopback(&self.entry.addr),
+        }
+    }
+
+    /// Whether the client has given the password, or need not.
+    pub(crate) fn is_authenticated(&self) -> bool {
+        self.authenticated || self.settings.password.is_none()
+    }
+
+    /// Applies the input limits that match the authentication state.
+    pub(super) fn update_input_limits(&mut self) {
+        let authenticated = self.is_authenticated();
+        self.parser.set_authenticated(authenticated);
+        let limit = self.shared.tuning.query_buffer_bytes_max;
+        self.socket.query_bytes_max = match authenticated {
+            true => limit,
+            false => limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX),
+        };
+    }
+}

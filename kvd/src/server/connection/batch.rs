@@ -1,0 +1,82 @@
+//! The batching rules: which pipelined requests execute together.
+//!
+//! A batch with a write becomes one proposal, and its reads execute in order inside the entry. A
+//! batch of only reads shares one read barrier.
+
+use crate::command::Flags;
+use crate::resp::Reply;
+use crate::server::request::Request;
+
+/// The most requests in a batch, which bounds the memory that a pipeline holds.
+const COMMANDS_MAX: usize = 1024;
+/// A batch is full at this size, though a single request may be larger.
+const BYTES_MAX: usize = 1 << 20;
+/// The most reads in a batch with writes, because the apply worker holds all their replies at once.
+const READS_WITH_WRITES_MAX: usize = 128;
+
+/// Consecutive requests that have not been executed yet.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) requests: Vec<Request>,
+    /// One slot per reply, in order: a reply that is already known, or `None` for the next of
+    /// `requests`.
+    pub(super) order: Vec<Option<Reply>>,
+    bytes: usize,
+    reads: usize,
+    has_costly_read: bool,
+    has_local_read: bool,
+}
+
+impl Batch {
+    /// Whether `request`, of `bytes` bytes, may join. If not, the batch must be executed first.
+    pub(super) fn accepts(&self, request: &Request, bytes: usize, entry_bytes_max: usize) -> bool {
+        // A local read skips the read barrier, so it runs alone.
+        if request.spec.has(Flags::LOCAL) || self.bytes + bytes > entry_bytes_max {
+            return false;
+        }
+        if !self.has_writes() && !request.spec.is_write() {
+            return true;
+        }
+        // Every member executes the reads of an entry, so they must be few and cheap.
+        self.reads < READS_WITH_WRITES_MAX && !self.has_costly_read && !is_costly_read(request)
+    }
+
+    /// Whether the batch must be executed before anything else joins.
+    pub(super) fn is_full(&self) -> bool {
+        self.has_local_read || self.order.len() >= COMMANDS_MAX || self.bytes >= BYTES_MAX
+    }
+
+    pub(super) fn has_writes(&self) -> bool {
+        self.requests.len() > self.reads
+    }
+
+    pub(super) fn push(&mut self, request: Request, bytes: usize) {
+        self.bytes += bytes;
+        self.reads += usize::from(request.spec.is_read());
+        self.has_costly_read |= is_costly_read(&request);
+        self.has_local_read |= request.spec.has(Flags::LOCAL);
+        self.requests.push(request);
+        self.order.push(None);
+    }
+
+    /// Adds a reply that needs no execution but has to keep its place.
+    pub(super) fn push_reply(&mut self, reply: Reply) {
+        self.bytes += reply.bytes();
+        self.order.push(Some(reply));
+    }
+
+    /// Replaces each request for which `answer` has a reply by that reply.
+    pub(super) fn resolve(&mut self, answer: impl Fn(&Request) -> Option<Reply>) {
+        let mut slots = self.order.iter_mut().filter(|slot| slot.is_none());
+        self.requests.retain(|request| {
+            let slot = slots.next().expect("every request has a slot");
+            *slot = answer(request);
+            self.reads -= usize::from(slot.is_some() && request.spec.is_read());
+            slot.is_none()
+        });
+    }
+}
+
+fn is_costly_read(request: &Request) -> bool {
+    request.spec.is_read() && !request.spec.is_cheap(request.args.len())
+}

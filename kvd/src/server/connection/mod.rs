@@ -1,0 +1,325 @@
+//! One client connection: its state and its event loop.
+//!
+//! The loop reads input (`socket`), parses and checks requests (`pipeline`, `authorization`), collects
+//! them (`batch`, `transaction`), executes them (`reads`, `writes`, or the server's `handlers`) and
+//! writes the replies in request order.
+
+mod affinity;
+mod authorization;
+mod batch;
+mod pipeline;
+mod reads;
+mod redirect;
+mod socket;
+mod stats;
+mod transaction;
+mod writes;
+
+use std::collections::BTreeMap;
+use std::future::{Future, poll_fn};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::runtime::Handle;
+use tokio::sync::broadcast;
+
+use self::affinity::Affinity;
+pub(super) use self::affinity::LastClient;
+use self::batch::Batch;
+use self::socket::{Disconnected, Socket};
+use self::transaction::Transaction;
+use crate::command::effect::ReplyMode;
+use crate::env::{self, BoxFuture, Stream};
+use crate::resp::{self, Protocol, Reply, RequestParser};
+use crate::server::clients::ClientEntry;
+use crate::server::handlers::{OpenBackup, Subscriptions, TrackingState};
+use crate::server::{ServerSettings, Service, Shared};
+
+/// When the server stops, requests that are already on their way get this long to arrive.
+const STOP_GRACE: Duration = Duration::from_millis(100);
+
+/// A blocking command gets this long to finish after the client has closed its writing side. The
+/// server cannot tell a client that still waits for replies from one that is gone.
+const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
+
+pub(super) struct Connection<S: Service> {
+    pub(super) shared: Arc<Shared<S>>,
+    /// A copy of the settings, refreshed whenever input arrives.
+    pub(super) settings: Arc<ServerSettings>,
+    settings_changes: u64,
+    pub(super) entry: Arc<ClientEntry>,
+    pub(super) socket: Socket,
+    parser: RequestParser,
+    pub(super) protocol: Protocol,
+    pub(super) authenticated: bool,
+    /// The client has used a Redis Cluster command, so it understands MOVED.
+    pub(super) cluster_aware: bool,
+    pub(super) readonly: bool,
+    /// The client understands REDIRECT.
+    pub(super) redirectable: bool,
+    pub(super) monitor: Option<broadcast::Receiver<String>>,
+    pub(super) backup: Option<OpenBackup>,
+    pub(super) subscriptions: Subscriptions,
+    pub(super) tracking: Option<Box<TrackingState>>,
+    /// The log index of this connection's last write.
+    pub(super) last_write: u64,
+    pub(super) transaction: Option<Transaction>,
+    pub(super) reply_mode: ReplyMode,
+    /// Watched keys with the versions that WATCH saw.
+    pub(super) watched: BTreeMap<Bytes, u64>,
+    batch: Batch,
+    affinity: Affinity,
+    /// No further request is executed, and the connection closes after the pending replies.
+    pub(super) closing: bool,
+}
+
+/// The reason that an idle connection wakes up.
+enum Event {
+    Input,
+    MonitorLine(Result<String, broadcast::error::RecvError>),
+    Push,
+    Stop,
+}
+
+impl<S: Service> Connection<S> {
+    pub(super) fn new(shared: Arc<Shared<S>>, stream: Stream, entry: Arc<ClientEntry>) -> Self {
+        let settings_changes = shared.settings_changes.load(SeqCst);
+        let settings = shared.settings();
+        Connection {
+            socket: Socket::new(stream, entry.clone(), shared.metrics.clone()),
+            authenticated: settings.password.is_none(),
+            shared,
+            settings,
+            settings_changes,
+            entry,
+            parser: RequestParser::new(resp::Limits::default()),
+            protocol: Protocol::Resp2,
+            cluster_aware: false,
+            readonly: false,
+            redirectable: false,
+            monitor: None,
+            backup: None,
+            subscriptions: Subscriptions::default(),
+            tracking: None,
+            last_write: 0,
+            transaction: None,
+            reply_mode: ReplyMode::On,
+            watched: BTreeMap::new(),
+            batch: Batch::default(),
+            affinity: Affinity::home(),
+            closing: false,
+        }
+    }
+
+    pub(super) async fn run(mut self) {
+        match self.serve().await {
+            Ok(Some(runtime)) => self.move_to(&runtime),
+            Ok(None) | Err(Disconnected) => self.end(),
+        }
+    }
+
+    /// Returns the runtime to continue on, or `None` when the connection is closed.
+    async fn serve(&mut self) -> Result<Option<Handle>, Disconnected> {
+        loop {
+            let changes = self.shared.settings_changes.load(SeqCst);
+            if changes != self.settings_changes {
+                (self.settings, self.settings_changes) = (self.shared.settings(), changes);
+            }
+            self.update_input_limits();
+            let needed = self.process_input().await?;
+            if !self.closing {
+                self.deliver().map_err(|_| Disconnected)?;
+                self.socket.flush().await?;
+            }
+            // On a stop, close right after a reply, before the client sends its next request.
+            let is_idle = needed == 0 && !self.affinity.must_leave();
+            self.closing |= is_idle && self.shared.is_stopping();
+            if self.closing || self.socket.has_overflowed() {
+                return Box::pin(self.close()).await.map(|()| None);
+            }
+            // Push messages can be large and come at any time, so they stay off the Raft thread.
+            let gets_pushes = self.subscriptions.any() || self.tracking.is_some();
+            let raft = || self.shared.service.leading_runtime();
+            let next = self.affinity.next(|| raft().filter(|_| !gets_pushes));
+            if next.is_some() {
+                return Ok(next);
+            }
+            self.wait_for_input(needed).await?;
+            self.affinity
+                .record_input(&self.shared.last_client, self.entry.id);
+        }
+    }
+
+    /// Waits for more input, and writes push messages and MONITOR lines meanwhile.
+    async fn wait_for_input(&mut self, needed: usize) -> Result<(), Disconnected> {
+        while !self.socket.has_overflowed() {
+            if !self.entry.is_killed() && self.socket.fill_from_read_ahead() {
+                // A long queue must not starve the other connections of this thread.
+                tokio::task::yield_now().await;
+                break;
+            }
+            let idle = self.settings.idle_timeout;
+            let may_idle = self.monitor.is_some() || self.subscriptions.any();
+            let event = if idle.is_zero() || may_idle {
+                self.next_event(needed).await
+            } else {
+                let event = tokio::time::timeout(idle, self.next_event(needed));
+                event.await.map_err(|_| Disconnected)?
+            };
+            match event? {
+                Event::Input => break,
+                Event::Stop => {
+                    let fill = poll_fn(|cx| self.socket.poll_fill(cx, needed));
+                    let filled = tokio::time::timeout(STOP_GRACE, fill).await;
+                    return filled.map_err(|_| Disconnected)?;
+                }
+                Event::Push => self.deliver().map_err(|_| Disconnected)?,
+                Event::MonitorLine(Ok(line)) => {
+                    resp::write(&Reply::simple(line), self.protocol, &mut self.socket.out);
+                }
+                Event::MonitorLine(Err(_)) => {
+                    tracing::warn!(client = %self.entry.addr, "closing a slow MONITOR client");
+                    return Err(Disconnected);
+                }
+            }
+            self.socket.flush().await?;
+        }
+        Ok(())
+    }
+
+    async fn next_event(&mut self, needed: usize) -> Result<Event, Disconnected> {
+        let (shared, entry, socket) = (&self.shared, &self.entry, &mut self.socket);
+        let mut line = std::pin::pin!(self.monitor.as_mut().map(broadcast::Receiver::recv));
+        poll_fn(|cx| {
+            // Checked first, so that a client whose input never pauses can be killed too.
+            if entry.is_killed() {
+                return Poll::Ready(Err(Disconnected));
+            }
+            if socket.poll_fill(cx, needed)?.is_ready() {
+                return Poll::Ready(Ok(Event::Input));
+            }
+            if let Some(line) = line.as_mut().as_pin_mut()
+                && let Poll::Ready(line) = line.poll(cx)
+            {
+                return Poll::Ready(Ok(Event::MonitorLine(line)));
+            }
+            entry.waker.register(cx.waker());
+            if entry.is_killed() {
+                Poll::Ready(Err(Disconnected))
+            } else if shared.is_stopping() {
+                Poll::Ready(Ok(Event::Stop))
+            } else if entry.inbox.any() {
+                Poll::Ready(Ok(Event::Push))
+            } else {
+                Poll::Pending
+            }
+        })
+        .await
+    }
+
+    /// Waits for a blocking command. If the client goes or the server stops first, marks the
+    /// connection as closing and returns `None`.
+    pub(super) async fn while_connected<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
+        self.wait_with_grace(work, HALF_CLOSE_GRACE).await
+    }
+
+    async fn wait_with_grace<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+        grace: Duration,
+    ) -> Option<T> {
+        let mut stopping = self.shared.stopping.subscribe();
+        let gone = async {
+            if self.socket.pump_until_eof().await.is_ok() {
+                tokio::time::sleep(grace).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            done = work => return Some(done),
+            _ = stopping.wait_for(|stop| *stop) => {}
+            () = gone => {}
+        }
+        self.closing = true;
+        None
+    }
+
+    /// Encodes a reply, unless CLIENT REPLY suppresses it.
+    fn put(&mut self, reply: &Reply) {
+        match self.reply_mode {
+            ReplyMode::On => {}
+            ReplyMode::Off => return,
+            ReplyMode::Skip => {
+                self.reply_mode = ReplyMode::On;
+                return;
+            }
+        }
+        if let Some(prefix) = reply.error_prefix() {
+            self.shared.metrics.error(prefix);
+        }
+        resp::write(reply, self.protocol, &mut self.socket.out);
+    }
+
+    fn move_to(mut self, runtime: &Handle) {
+        match self.socket.take_stream().detach() {
+            Ok(attach) => env::spawn_on(runtime, async move {
+                match attach() {
+                    Ok(stream) => {
+                        self.affinity.moved();
+                        self.resume(stream).await;
+                    }
+                    Err(_) => self.end(),
+                }
+            }),
+            Err(stream) => {
+                self.affinity.stay();
+                env::spawn_on(&Handle::current(), self.resume(stream));
+            }
+        }
+    }
+
+    fn resume(mut self, stream: Stream) -> BoxFuture<'static, ()> {
+        self.socket.set_stream(stream);
+        Box::pin(self.run())
+    }
+
+    /// Keeps the socket open until the process exits: a client that sent SHUTDOWN takes the close
+    /// as the sign that the data directory is unlocked.
+    pub(super) async fn close_at_exit(&mut self) {
+        self.closing = true;
+        if self.socket.flush().await.is_ok() {
+            let waiters = self.shared.shutdown_waiters.lock();
+            waiters
+                .expect("no panic while held")
+                .push(self.socket.take_stream());
+        }
+    }
+
+    async fn close(&mut self) -> Result<(), Disconnected> {
+        if self.socket.has_overflowed() {
+            let limit = self.socket.query_bytes_max;
+            self.reply_mode = ReplyMode::On;
+            self.put(&Reply::error(format!(
+                "ERR client query buffer limit of {limit} bytes exceeded; send less before reading \
+                 replies, or raise client-query-buffer-limit"
+            )));
+        }
+        self.socket.close().await
+    }
+
+    fn end(&mut self) {
+        self.stop_monitoring();
+        self.unsubscribe_all();
+        self.untrack();
+        // Free the descriptor before the client's slot.
+        drop(self.socket.take_stream());
+        self.shared.clients().remove(&self.entry.id);
+    }
+}
+
+pub(super) fn internal() -> Reply {
+    Reply::error("ERR internal error")
+}

@@ -1,0 +1,210 @@
+//! Parses pipelined requests and routes each to the batch, the open transaction or a handler.
+
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use tokio::time::Instant;
+
+use super::socket::Disconnected;
+use super::transaction::Transaction;
+use crate::command::{self, Action, Effect, Spec};
+use crate::node::ReadLevel;
+use crate::resp::{Parsed, Reply};
+use crate::server::Service;
+use crate::server::connection::Connection;
+use crate::server::request::{Args, Ranges, Request};
+
+/// The item at the front of the input.
+enum Next {
+    Args(Args),
+    /// No request to process here. Holds the number of missing bytes, or 0 if none are expected.
+    Incomplete(usize),
+    Http,
+}
+
+impl<S: Service> Connection<S> {
+    /// Executes all complete requests in the input. Returns how many bytes the next one lacks.
+    pub(super) async fn process_input(&mut self) -> Result<usize, Disconnected> {
+        loop {
+            let args = match self.parse_next() {
+                Next::Args(args) => args,
+                Next::Incomplete(needed) => return self.execute_batch().await.map(|()| needed),
+                Next::Http => {
+                    tracing::warn!(client = %self.entry.addr, "HTTP request on the client port");
+                    self.execute_batch().await?;
+                    return Err(Disconnected);
+                }
+            };
+            if let Some(request) = self.admit(args) {
+                self.route(request).await?;
+            }
+            if self.batch.is_full() {
+                self.execute_batch().await?;
+            }
+        }
+    }
+
+    fn parse_next(&mut self) -> Next {
+        loop {
+            let input = &mut self.socket.input;
+            if self.closing || input.is_empty() {
+                return Next::Incomplete(0);
+            }
+            let (consumed, ranges, inline) = match self.parser.parse(input) {
+                Parsed::Incomplete { needed } => {
+                    if input.len() + needed > self.socket.query_bytes_max {
+                        self.socket.overflow();
+                        return Next::Incomplete(0);
+                    }
+                    let stays = self.affinity.admits(None, input.len(), 0);
+                    return Next::Incomplete(if stays { needed } else { 0 });
+                }
+                Parsed::Nothing { consumed } => {
+                    input.advance(consumed);
+                    continue;
+                }
+                Parsed::Error(error) => {
+                    self.batch.push_reply(error.to_reply());
+                    self.closing = true;
+                    return Next::Incomplete(0);
+                }
+                Parsed::Command { args, consumed } => {
+                    let inline = args.elsewhere().map(Bytes::copy_from_slice);
+                    (consumed, args.ranges().collect::<Ranges>(), inline)
+                }
+            };
+            let name = ranges[0].start as usize..ranges[0].end as usize;
+            let name = &inline.as_deref().unwrap_or(input)[name];
+            // Cross-protocol scripting: the body of a browser's request must not run as commands.
+            if name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:") {
+                return Next::Http;
+            }
+            if !self
+                .affinity
+                .admits(Some(name), consumed, self.batch.order.len())
+            {
+                return Next::Incomplete(0);
+            }
+            let taken = input.split_to(consumed).freeze();
+            return Next::Args(Args::new(inline.unwrap_or(taken), ranges));
+        }
+    }
+
+    /// The rare waits are boxed, because this future is created for every request.
+    async fn route(&mut self, request: Request) -> Result<(), Disconnected> {
+        let spec = request.spec;
+        if self.shared.pause.any() && !Box::pin(self.wait_for_pause(spec)).await? {
+            return Ok(());
+        }
+        let bytes = request.bytes();
+        let bytes_max = self.shared.service.limits().group_bytes_max;
+        if bytes > bytes_max {
+            let text = format!("ERR request is longer than {bytes_max} bytes");
+            self.reject(Reply::error(text));
+        } else if let Some(transaction) = &mut self.transaction
+            && Transaction::queues(spec)
+        {
+            self.batch.push_reply(transaction.push(request, bytes_max));
+            self.entry.info().queued = Some(transaction.len());
+        } else if spec.is_write() || spec.is_read() {
+            self.feed_monitors(&request);
+            if !self.batch.accepts(&request, bytes, bytes_max) {
+                Box::pin(self.execute_batch()).await?;
+            }
+            self.track_read(&request);
+            self.reset_caching_flag(spec.name);
+            self.batch.push(request, bytes);
+        } else {
+            Box::pin(self.execute_session(request)).await?;
+        }
+        Ok(())
+    }
+
+    /// Waits while CLIENT PAUSE holds this command. Returns false if the connection is to close.
+    async fn wait_for_pause(&mut self, spec: &'static Spec) -> Result<bool, Disconnected> {
+        let is_write =
+            |spec: &Spec| spec.is_write() || ["publish", "spublish"].contains(&spec.name);
+        let writes = match &self.transaction {
+            Some(transaction) if spec.name == "exec" => transaction.specs().any(is_write),
+            _ => is_write(spec),
+        };
+        // CLIENT is exempt, so that a pause can be ended.
+        if spec.name.starts_with("client|") || !self.shared.pause.holds(writes) {
+            return Ok(true);
+        }
+        self.execute_batch().await?;
+        let shared = self.shared.clone();
+        // No grace: the write of a client that gave up must not run when the pause ends.
+        let over = self.wait_with_grace(shared.pause.over(writes), Duration::ZERO);
+        Ok(over.await.is_some())
+    }
+
+    /// Executes a command about the connection, the node or the cluster.
+    async fn execute_session(&mut self, request: Request) -> Result<(), Disconnected> {
+        // Monitors see EXEC after the commands that it ran.
+        let is_exec = request.spec.name == "exec";
+        if !is_exec {
+            self.feed_monitors(&request);
+        }
+        let action = match self.action(&request) {
+            // A plain reply, such as that of PING, does not end the batch.
+            Action::Effect(Effect::Reply(reply)) => {
+                self.finish_session(&request, reply.is_error(), Duration::ZERO);
+                self.batch.push_reply(reply);
+                return Ok(());
+            }
+            action => action,
+        };
+        self.execute_batch().await?;
+        self.entry.info().command = request.spec.name;
+        let started = Instant::now();
+        let reply = Box::pin(self.perform(action)).await;
+        if is_exec {
+            self.feed_monitors(&request);
+        }
+        self.settings = self.shared.settings();
+        self.update_input_limits();
+        self.entry.info().queued = self.transaction.as_ref().map(Transaction::len);
+        let failed = reply.as_ref().is_some_and(Reply::is_error);
+        self.finish_session(&request, failed, started.elapsed());
+        if let Some(reply) = reply {
+            self.put(&reply);
+        }
+        self.socket.flush_if_large().await
+    }
+
+    fn finish_session(&mut self, request: &Request, failed: bool, took: Duration) {
+        let metrics = &self.shared.metrics;
+        metrics.ran(request.spec, 1, usize::from(failed), took);
+        self.record_slow(std::slice::from_ref(request), took);
+        self.reset_caching_flag(request.spec.name);
+    }
+
+    /// Parses a session command.
+    pub(super) fn action(&self, request: &Request) -> Action {
+        match self.subscriber_pong(request) {
+            Some(pong) => Action::Effect(Effect::Reply(pong)),
+            None => command::action(request.spec, &request.args.slices())
+                .expect("the caller passes only session commands"),
+        }
+    }
+
+    /// Executes the pending batch and encodes its replies.
+    async fn execute_batch(&mut self) -> Result<(), Disconnected> {
+        if self.batch.order.is_empty() {
+            return Ok(());
+        }
+        let mut batch = std::mem::take(&mut self.batch);
+        let needs_leader = batch.has_writes() || self.read_level() != ReadLevel::Local;
+        if needs_leader && let Some(leader) = self.redirect_target() {
+            batch.resolve(|request| self.redirected(request, &leader));
+        }
+        if let Some(last) = batch.requests.last() {
+            self.entry.info().command = last.spec.name;
+        }
+        match batch.has_writes() {
+            true => self.execute_writes(batch).await,
+            false => self.execute_reads(batch).await,
+        }
+    }
+}

@@ -1,0 +1,50 @@
+//! MOVED and REDIRECT: sends clients that understand them to the leader.
+
+use crate::keyspace;
+use crate::node::{ReadLevel, RedirectMode};
+use crate::resp::Reply;
+use crate::server::connection::Connection;
+use crate::server::request::Request;
+use crate::server::{Service, cluster};
+
+/// The target of a redirect.
+pub(super) struct Redirect {
+    addr: String,
+    /// REDIRECT the whole connection, rather than MOVED for one slot.
+    whole: bool,
+}
+
+impl<S: Service> Connection<S> {
+    /// The leader, if it is another node and this client is to be redirected.
+    pub(super) fn redirect_target(&self) -> Option<Redirect> {
+        let redirects = match self.settings.follower_writes {
+            RedirectMode::Auto => self.cluster_aware || self.redirectable,
+            RedirectMode::Forward => false,
+            RedirectMode::Redirect => true,
+        };
+        if !redirects {
+            return None;
+        }
+        let leader = self.shared.service.redirect()?;
+        // Clients split at the last colon and do not expect brackets around an IPv6 host.
+        let (host, port) = cluster::host_port(&leader.client_addr);
+        Some(Redirect {
+            addr: format!("{host}:{port}"),
+            whole: self.redirectable && !self.cluster_aware,
+        })
+    }
+
+    pub(super) fn redirected(&self, request: &Request, leader: &Redirect) -> Option<Reply> {
+        let Redirect { addr, whole } = leader;
+        let slices = request.args.slices();
+        let slot = request.spec.route_of(&slices).map(keyspace::slot);
+        let is_local = self.read_level() == ReadLevel::Local;
+        if !request.spec.is_write() && (is_local || slot.is_none()) {
+            return None;
+        }
+        Some(Reply::error(match whole {
+            true => format!("REDIRECT {addr}"),
+            false => format!("MOVED {} {addr}", slot.unwrap_or(0)),
+        }))
+    }
+}

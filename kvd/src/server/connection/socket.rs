@@ -1,0 +1,320 @@
+//! Buffered I/O on a client's socket.
+//!
+//! Many clients write a whole pipeline before they read any reply. A server that stopped reading
+//! while its writes block would deadlock with them. So a blocked write *reads ahead*: requests are
+//! queued unparsed, up to the query buffer limit, and execute once the client reads. Queueing
+//! requests rather than replies bounds memory by the bytes that the client actually sent.
+//!
+//! A full queue applies backpressure. If the client still does not read, the queue *overflows*:
+//! all input is discarded from then on, so that the client's write returns and it sees the error.
+
+use std::collections::VecDeque;
+use std::future::{Future, poll_fn};
+use std::io::IoSlice;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Buf as _, BytesMut};
+use futures_util::FutureExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::env::Stream;
+use crate::metrics::Metrics;
+use crate::resp::OutputBuffer;
+use crate::server::clients::ClientEntry;
+
+/// Input buffers grow in steps of this size, whatever length a request announces.
+const INPUT_STEP: usize = 64 << 10;
+/// An input buffer that grew beyond this is freed once it is empty.
+const INPUT_KEPT: usize = 1 << 20;
+/// Pending output of this size is written before more replies are encoded.
+const FLUSH_BYTES: usize = 256 << 10;
+/// The most slices in one vectored write.
+const WRITE_SLICES_MAX: usize = 64;
+/// Reading ahead starts after a write has blocked this long. A client that is reading its replies
+/// gets ordinary TCP backpressure instead.
+const READ_AHEAD_AFTER: Duration = Duration::from_millis(10);
+/// A full query buffer overflows when the client reads nothing for this long.
+const OVERFLOW_AFTER: Duration = Duration::from_secs(1);
+/// A client with pending replies is closed when it neither reads nor writes for this long.
+const STALL: Duration = Duration::from_secs(60);
+/// The time that a client which is being closed gets to finish writing.
+const LINGER: Duration = Duration::from_secs(5);
+/// Lingering ends early when the client is silent for this long.
+const LINGER_SILENCE: Duration = Duration::from_secs(1);
+
+/// The client has disconnected or is being dropped, so no further reply can be sent.
+pub(super) struct Disconnected;
+
+/// A client's stream with its input and output buffers.
+pub(crate) struct Socket {
+    stream: Stream,
+    entry: Arc<ClientEntry>,
+    metrics: Arc<Metrics>,
+    /// The bytes that the parser works on.
+    pub(super) input: BytesMut,
+    /// The most bytes that the current allocation of `input` has held.
+    input_peak: usize,
+    /// Bytes that follow `input`, in chunks that are freed as they are consumed.
+    read_ahead: VecDeque<BytesMut>,
+    read_ahead_bytes: usize,
+    /// The limit on `input` and `read_ahead` together.
+    pub(super) query_bytes_max: usize,
+    mode: InputMode,
+    /// The client has closed its writing side. It may still read.
+    eof: bool,
+    pub(crate) out: OutputBuffer,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum InputMode {
+    Keep,
+    /// Input is discarded because the connection is closing.
+    Closing,
+    /// Input is discarded because it exceeded the limit.
+    Overflowed,
+}
+
+enum Progress {
+    Sent,
+    Received,
+}
+
+impl Socket {
+    pub(super) fn new(stream: Stream, entry: Arc<ClientEntry>, metrics: Arc<Metrics>) -> Self {
+        Socket {
+            stream,
+            entry,
+            metrics,
+            input: BytesMut::new(),
+            input_peak: 0,
+            read_ahead: VecDeque::new(),
+            read_ahead_bytes: 0,
+            query_bytes_max: usize::MAX,
+            mode: InputMode::Keep,
+            eof: false,
+            out: OutputBuffer::new(),
+        }
+    }
+
+    /// Takes the stream and leaves a closed one.
+    pub(super) fn take_stream(&mut self) -> Stream {
+        std::mem::replace(&mut self.stream, Box::new(tokio::io::duplex(1).0))
+    }
+
+    pub(super) fn set_stream(&mut self, stream: Stream) {
+        self.stream = stream;
+    }
+
+    pub(super) fn has_overflowed(&self) -> bool {
+        self.mode == InputMode::Overflowed
+    }
+
+    /// Drops all unprocessed input, now and in future, because it exceeds the limit.
+    pub(super) fn overflow(&mut self) {
+        let (client, limit) = (&self.entry.addr, self.query_bytes_max);
+        tracing::warn!(%client, limit, "closing a client that exceeded the query buffer limit");
+        self.discard_input(InputMode::Overflowed);
+    }
+
+    fn discard_input(&mut self, mode: InputMode) {
+        self.mode = mode;
+        self.input = BytesMut::new();
+        self.read_ahead = VecDeque::new();
+        self.set_read_ahead_bytes(0);
+    }
+
+    fn set_read_ahead_bytes(&mut self, bytes: usize) {
+        self.read_ahead_bytes = bytes;
+        self.entry.query_bytes.store(bytes, Relaxed);
+    }
+
+    fn unprocessed_bytes(&self) -> usize {
+        self.input.len() + self.read_ahead_bytes
+    }
+
+    fn is_full(&self) -> bool {
+        !self.eof && self.unprocessed_bytes() > self.query_bytes_max
+    }
+
+    /// Moves one chunk that was read ahead to `input`. Returns false if there is none.
+    pub(super) fn fill_from_read_ahead(&mut self) -> bool {
+        let Some(chunk) = self.read_ahead.pop_front() else {
+            return false;
+        };
+        self.set_read_ahead_bytes(self.read_ahead_bytes - chunk.len());
+        self.input.unsplit(chunk);
+        self.input_peak = self.input_peak.max(self.input.len());
+        true
+    }
+
+    /// Reads from the stream into `input`, whose request lacks at least `needed` bytes.
+    pub(super) fn poll_fill(
+        &mut self,
+        cx: &mut Context<'_>,
+        needed: usize,
+    ) -> Poll<Result<(), Disconnected>> {
+        debug_assert!(self.read_ahead.is_empty(), "input would be reordered");
+        if self.input.is_empty() && self.input_peak > INPUT_KEPT {
+            (self.input, self.input_peak) = (BytesMut::new(), 0);
+        }
+        self.input.reserve(needed.clamp(INPUT_STEP / 4, INPUT_STEP));
+        let read = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx));
+        let Ok(count @ 1..) = read else {
+            return Poll::Ready(Err(Disconnected));
+        };
+        self.input_peak = self.input_peak.max(self.input.len());
+        self.metrics.input_bytes.fetch_add(count as u64, Relaxed);
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_read_ahead(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Disconnected>> {
+        let partial = self.read_ahead.pop_back_if(|last| last.len() < INPUT_STEP);
+        let mut chunk = partial.unwrap_or_else(|| BytesMut::with_capacity(INPUT_STEP));
+        let read = pin!(self.stream.read_buf(&mut chunk)).poll(cx);
+        let keep = self.mode == InputMode::Keep;
+        if keep && !chunk.is_empty() {
+            self.read_ahead.push_back(chunk);
+        }
+        let count = ready!(read).map_err(|_| Disconnected)?;
+        if keep {
+            self.set_read_ahead_bytes(self.read_ahead_bytes + count);
+        }
+        self.eof = count == 0;
+        self.metrics.input_bytes.fetch_add(count as u64, Relaxed);
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Disconnected>> {
+        let stream = Pin::new(&mut self.stream);
+        // Most output is one slice, and a plain write is cheaper than a vectored one.
+        let written = if self.out.is_one_piece() {
+            stream.poll_write(cx, self.out.chunk())
+        } else {
+            let mut slices = [IoSlice::new(&[]); WRITE_SLICES_MAX];
+            let count = self.out.chunks_vectored(&mut slices);
+            stream.poll_write_vectored(cx, &slices[..count])
+        };
+        let Ok(count @ 1..) = ready!(written) else {
+            return Poll::Ready(Err(Disconnected));
+        };
+        self.out.advance(count);
+        self.entry.output_bytes.store(self.out.len(), Relaxed);
+        self.metrics.output_bytes.fetch_add(count as u64, Relaxed);
+        Poll::Ready(Ok(()))
+    }
+
+    /// Waits for one write or, with `read_ahead`, one read. Fails when the client is killed.
+    async fn transfer(&mut self, read_ahead: bool) -> Result<Progress, Disconnected> {
+        poll_fn(|cx| {
+            self.entry.waker.register(cx.waker());
+            if self.entry.is_killed() {
+                return Poll::Ready(Err(Disconnected));
+            }
+            if !self.out.is_empty() && self.poll_send(cx)?.is_ready() {
+                return Poll::Ready(Ok(Progress::Sent));
+            }
+            if read_ahead && !self.eof {
+                return self.poll_read_ahead(cx).map_ok(|()| Progress::Received);
+            }
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Like [`Self::transfer`], reading ahead within the query buffer limit.
+    async fn transfer_within_limit(&mut self) -> Result<Progress, Disconnected> {
+        if !self.is_full() {
+            return self.transfer(true).await;
+        }
+        let sent = timeout(OVERFLOW_AFTER, self.transfer(false)).await;
+        sent.unwrap_or_else(|_| {
+            self.overflow();
+            Ok(Progress::Received)
+        })
+    }
+
+    /// Writes all pending output.
+    pub(super) async fn flush(&mut self) -> Result<(), Disconnected> {
+        // Most replies fit into the kernel's buffer and need no timer.
+        if !self.out.is_empty() {
+            poll_fn(|cx| self.poll_send(cx))
+                .now_or_never()
+                .transpose()?;
+        }
+        while !self.out.is_empty() {
+            Box::pin(self.send_blocked()).await?;
+        }
+        self.entry.info().last = Instant::now();
+        self.stream.flush().await.map_err(|_| Disconnected)
+    }
+
+    pub(super) async fn flush_if_large(&mut self) -> Result<(), Disconnected> {
+        if self.out.len() >= FLUSH_BYTES {
+            self.flush().await?;
+        }
+        Ok(())
+    }
+
+    /// Waits until some output is written, reading ahead meanwhile.
+    async fn send_blocked(&mut self) -> Result<(), Disconnected> {
+        self.entry.output_bytes.store(self.out.len(), Relaxed);
+        if let Ok(sent) = timeout(READ_AHEAD_AFTER, self.transfer(false)).await {
+            return sent.map(|_| ());
+        }
+        let mut deadline = self.stall_deadline();
+        while Instant::now() < deadline {
+            // Discarded input is no progress, or a client that only writes would never be closed.
+            let input_counts = self.mode == InputMode::Keep;
+            match timeout_at(deadline, self.transfer_within_limit()).await {
+                Ok(Ok(Progress::Sent)) => return Ok(()),
+                Ok(Ok(Progress::Received)) if input_counts => deadline = self.stall_deadline(),
+                Ok(Ok(Progress::Received)) | Err(_) => {}
+                Ok(Err(error)) => return Err(error),
+            }
+        }
+        tracing::warn!(client = %self.entry.addr, "closing a client that does not read its replies");
+        Err(Disconnected)
+    }
+
+    fn stall_deadline(&self) -> Instant {
+        Instant::now() + if self.has_overflowed() { LINGER } else { STALL }
+    }
+
+    /// Keeps data moving in both directions while a command blocks. Returns when the client has
+    /// closed its writing side, and fails when it is gone or its input has overflowed.
+    pub(super) async fn pump_until_eof(&mut self) -> Result<(), Disconnected> {
+        while !self.eof {
+            if self.has_overflowed() {
+                return Err(Disconnected);
+            }
+            self.transfer_within_limit().await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the remaining replies and shuts the stream down.
+    ///
+    /// Closing with unread input resets the connection, which destroys replies in flight. So the
+    /// input of a client that was still writing is drained first.
+    pub(super) async fn close(&mut self) -> Result<(), Disconnected> {
+        let was_writing = self.has_overflowed() || self.unprocessed_bytes() > 0;
+        if !self.has_overflowed() {
+            self.discard_input(InputMode::Closing);
+        }
+        self.flush().await?;
+        self.stream.shutdown().await.map_err(|_| Disconnected)?;
+        let deadline = Instant::now() + LINGER;
+        while was_writing && !self.eof && Instant::now() < deadline {
+            match timeout(LINGER_SILENCE, self.transfer(true)).await {
+                Ok(drained) => drained?,
+                Err(_) => break,
+            };
+        }
+        Ok(())
+    }
+}

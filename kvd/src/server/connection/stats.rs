@@ -1,0 +1,81 @@
+//! Reports executed commands to the metrics, the slow log and MONITOR clients.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::command::Flags;
+use crate::resp::Reply;
+use crate::server::Service;
+use crate::server::connection::Connection;
+use crate::server::request::Request;
+
+impl<S: Service> Connection<S> {
+    /// Records requests that executed together, each with an equal share of the time.
+    pub(super) fn count(&self, requests: &[Request], replies: &[Reply], started: Instant) {
+        let failed = |n: usize| replies.get(n).is_some_and(Reply::is_error);
+        self.count_if(requests, failed, started);
+    }
+
+    /// Like [`Self::count`]; `failed` reports by index which requests failed.
+    pub(super) fn count_if(
+        &self,
+        requests: &[Request],
+        failed: impl Fn(usize) -> bool,
+        started: Instant,
+    ) {
+        let each = started.elapsed() / requests.len().max(1) as u32;
+        let mut counted = 0;
+        for same in requests.chunk_by(|a, b| std::ptr::eq(a.spec, b.spec)) {
+            let end = counted + same.len();
+            let failures = (counted..end).filter(|n| failed(*n)).count();
+            let metrics = &self.shared.metrics;
+            metrics.ran(same[0].spec, same.len(), failures, each);
+            counted = end;
+        }
+        self.record_slow(requests, each);
+    }
+
+    /// Adds requests to the slow log and the latency history if `took` reaches their thresholds.
+    pub(super) fn record_slow(&self, requests: &[Request], took: Duration) {
+        let settings = &self.settings;
+        let slow = settings.slower_than.is_some_and(|limit| took >= limit);
+        let spike = !settings.spike.is_zero() && took >= settings.spike;
+        if !slow && !spike {
+            return;
+        }
+        let at_s = self.shared.env.clock.wall_ms() / 1000;
+        let name = {
+            let info = self.entry.info();
+            info.name.clone()
+        };
+        for request in requests {
+            if spike {
+                let event = match request.spec.has(Flags::FAST) {
+                    true => "fast-command",
+                    false => "command",
+                };
+                self.shared.spikes.note(event, at_s, took);
+            }
+            if slow && !request.spec.has(Flags::SKIP_SLOWLOG) {
+                self.shared.slow_log.note(
+                    settings.slow_log_max,
+                    at_s,
+                    took,
+                    &request.args.slices(),
+                    &self.entry.addr,
+                    &name,
+                );
+            }
+        }
+    }
+
+    /// Shows a request to MONITOR clients, unless it is administrative or may hold a password.
+    pub(super) fn feed_monitors(&self, request: &Request) {
+        let (monitors, spec) = (&self.shared.monitors, request.spec);
+        if monitors.any() && !spec.has(Flags::ADMIN) && !["auth", "hello"].contains(&spec.name) {
+            let at_us = self.shared.env.clock.wall_us();
+            monitors.show(at_us, &self.entry.addr, &request.args.slices());
+        }
+    }
+}

@@ -1,0 +1,251 @@
+//! MULTI, EXEC and WATCH.
+//!
+//! EXEC first runs the queued reads and writes atomically: as one command batch with the watched keys
+//! as preconditions, or on one view if nothing writes. Only if that succeeds does it perform the
+//! queued session commands, so an aborted or refused transaction has no effect.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::reads::{TICKS_MAX, failed, modified};
+use crate::command::{Action, Effect, Spec};
+use crate::env;
+use crate::keyspace::KEY_BYTES_MAX;
+use crate::node::ReadLevel;
+use crate::push::Family;
+use crate::resp::{Protocol, Reply};
+use crate::server::Service;
+use crate::server::connection::{Connection, internal};
+use crate::server::request::Request;
+
+/// The commands queued since MULTI.
+pub(crate) struct Transaction {
+    requests: Vec<Request>,
+    /// The size in a log entry, including the watched keys.
+    bytes: usize,
+    failed: bool,
+}
+
+impl Transaction {
+    /// Whether this command is queued after MULTI rather than executed at once.
+    pub(super) fn queues(spec: &Spec) -> bool {
+        !["exec", "discard", "multi", "watch", "quit", "reset"].contains(&spec.name)
+    }
+
+    /// Queues a request and returns the reply for it.
+    pub(super) fn push(&mut self, request: Request, bytes_max: usize) -> Reply {
+        self.bytes += request.bytes();
+        if self.bytes > bytes_max {
+            self.fail();
+            self.requests.clear();
+            return Reply::error("ERR transaction is too large");
+        }
+        let args = request.args.detached();
+        self.requests.push(Request { args, ..request });
+        Reply::queued()
+    }
+
+    pub(super) fn fail(&mut self) {
+        self.failed = true;
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    pub(super) fn specs(&self) -> impl Iterator<Item = &'static Spec> {
+        self.requests.iter().map(|request| request.spec)
+    }
+}
+
+impl<S: Service> Connection<S> {
+    pub(crate) fn multi(&mut self) -> Reply {
+        if self.transaction.is_some() {
+            return Reply::error("ERR MULTI calls can not be nested");
+        }
+        self.transaction = Some(Transaction {
+            requests: Vec::new(),
+            bytes: watched_bytes(self.watched.keys()),
+            failed: false,
+        });
+        Reply::Ok
+    }
+
+    pub(crate) fn discard(&mut self) -> Reply {
+        if self.transaction.take().is_none() {
+            return Reply::error("ERR DISCARD without MULTI");
+        }
+        self.watched.clear();
+        Reply::Ok
+    }
+
+    /// A rejected EXEC still ends the transaction.
+    pub(super) fn abort_exec(&mut self, cause: &Reply) -> Reply {
+        self.transaction = None;
+        self.watched.clear();
+        self.entry.info().queued = None;
+        let cause = match cause {
+            Reply::Error(text) => text.trim_start_matches("ERR "),
+            _ => "",
+        };
+        Reply::error(format!(
+            "EXECABORT Transaction discarded because of: {cause}"
+        ))
+    }
+
+    pub(crate) async fn watch(&mut self, mut keys: Vec<Bytes>) -> Reply {
+        if self.transaction.is_some() {
+            return Reply::error("ERR WATCH inside MULTI is not allowed");
+        }
+        let service = self.shared.service.clone();
+        let limits = service.limits();
+        // An over-long key can never exist, and a key that is already watched keeps its first
+        // version.
+        keys.retain(|key| key.len() <= KEY_BYTES_MAX && !self.watched.contains_key(key));
+        let bytes = watched_bytes(self.watched.keys().chain(&keys));
+        if bytes > limits.group_bytes_max {
+            let max = limits.group_bytes_max;
+            return Reply::error(format!("ERR watched keys are longer than {max} bytes"));
+        }
+        for attempt in 0.. {
+            let read = service.read(ReadLevel::Linearizable, self.last_write).await;
+            let reading = match read {
+                Ok(reading) => reading,
+                Err(reply) => return reply,
+            };
+            let workers = self.shared.env.workers.clone();
+            let seen = env::blocking(&*workers, move || {
+                let seen = modified(&reading, &keys);
+                (keys, seen)
+            });
+            let seen = seen.await;
+            match seen {
+                // Remove expired keys first, or the transaction's own entry would change them.
+                Some((back, Ok((_, true)))) if attempt < TICKS_MAX => {
+                    keys = back;
+                    if let Err(reply) = Box::pin(service.tick()).await {
+                        return reply;
+                    }
+                }
+                Some((keys, Ok((seen, _)))) => {
+                    self.watched.extend(keys.into_iter().zip(seen));
+                    return Reply::Ok;
+                }
+                Some((_, Err(error))) => {
+                    service.engine_failed(&failed(error));
+                    return internal();
+                }
+                None => return internal(),
+            }
+        }
+        unreachable!("the attempts are bounded")
+    }
+
+    pub(crate) async fn exec(&mut self) -> Reply {
+        let Some(transaction) = self.transaction.take() else {
+            return Reply::error("ERR EXEC without MULTI");
+        };
+        let watched = std::mem::take(&mut self.watched);
+        if transaction.failed {
+            return Reply::error("EXECABORT Transaction discarded because of previous errors.");
+        }
+        let requests = transaction.requests;
+        if let Some(leader) = self.redirect_target()
+            && let Some(moved) = requests.iter().find_map(|r| self.redirected(r, &leader))
+        {
+            return moved;
+        }
+        let shared = self.shared.clone();
+        let probe = self.track_transaction(&shared.service.audience().tracking, &requests);
+        let in_keyspace = |request: &Request| request.spec.is_write() || request.spec.is_read();
+        let order: Vec<bool> = requests.iter().map(in_keyspace).collect();
+        let (data, session): (Vec<_>, Vec<_>) = requests.into_iter().partition(in_keyspace);
+        let (data, replies) = match self.execute_atomically(data, watched).await {
+            Ok(executed) => executed,
+            Err(reply) => return reply,
+        };
+        let (mut data, mut session) = (data.iter().zip(replies), session.iter());
+        let mut all = Vec::with_capacity(order.len());
+        for is_data in order {
+            if is_data && let Some((request, reply)) = data.next() {
+                self.feed_monitors(request);
+                if probe.is_some() {
+                    self.track_read(request);
+                }
+                all.push(reply);
+            } else if !is_data && let Some(request) = session.next() {
+                self.feed_monitors(request);
+                self.perform_queued(request, &mut all).await;
+            } else {
+                all.push(internal());
+            }
+        }
+        if let Some(probe) = probe {
+            probe.commit();
+        }
+        Reply::Array(all)
+    }
+
+    /// Returns the requests with their replies, or the reply of an EXEC that did not succeed.
+    async fn execute_atomically(
+        &mut self,
+        requests: Vec<Request>,
+        watched: BTreeMap<Bytes, u64>,
+    ) -> Result<(Vec<Request>, Vec<Reply>), Reply> {
+        let (watches, started) = (!watched.is_empty(), Instant::now());
+        let (requests, replies) = if requests.iter().any(|request| request.spec.is_write()) {
+            let replies = self.propose(requests.iter(), &watched).await;
+            (requests, replies)
+        } else if watches || !requests.is_empty() {
+            self.read(requests, watched, true).await
+        } else {
+            (requests, Ok(Vec::new()))
+        };
+        let replies = replies?;
+        if watches && replies == [Reply::NullArray] {
+            return Err(Reply::NullArray);
+        }
+        self.count(&requests, &replies, started);
+        for prefix in replies.iter().filter_map(Reply::error_prefix) {
+            self.shared.metrics.error(prefix);
+        }
+        Ok((requests, replies))
+    }
+
+    /// Performs a queued session command and appends its replies.
+    async fn perform_queued(&mut self, request: &Request, replies: &mut Vec<Reply>) {
+        let mut action = self.action(request);
+        // As in Redis, WAIT does not block inside a transaction.
+        if let Action::Effect(Effect::Wait { timeout, .. }) = &mut action {
+            *timeout = Some(Duration::ZERO);
+        }
+        match action {
+            Action::Effect(Effect::Subscribe {
+                family: Family::Shard,
+                ..
+            }) => replies.push(Reply::error(
+                "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
+            )),
+            // One element per name. Redis counts only one, which desynchronizes its clients.
+            Action::Effect(Effect::Subscribe { family, names }) => {
+                replies.extend(self.subscribe(family, names));
+            }
+            Action::Effect(Effect::Unsubscribe { family, names }) => {
+                replies.extend(self.unsubscribe(family, names));
+                // Outside subscriber mode, a RESP2 client would take a late message for a reply.
+                if self.protocol == Protocol::Resp2 && !self.subscriptions.any() {
+                    self.closing |= self.entry.inbox.take().is_err();
+                }
+            }
+            action => replies.push(self.perform_single(action).await.unwrap_or(Reply::Ok)),
+        }
+    }
+}
+
+/// The size of these keys as preconditions in a log entry.
+fn watched_bytes<'k>(keys: impl Iterator<Item = &'k Bytes>) -> usize {
+    keys.map(|key| key.len() + 12).sum()
+}

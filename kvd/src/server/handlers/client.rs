@@ -1,0 +1,98 @@
+//! The CLIENT subcommands that name, list, pause and close connections.
+
+use crate::command::effect::{Client, LibraryInfo};
+use crate::resp::Reply;
+use crate::server::Service;
+use crate::server::clients::ClientEntry;
+use crate::server::connection::Connection;
+
+impl<S: Service> Connection<S> {
+    pub(super) fn client(&mut self, client: Client) -> Reply {
+        let mut info = self.entry.info();
+        match client {
+            Client::Id => Reply::Int(self.entry.id as i64),
+            Client::SetName(name) => {
+                info.name = String::from_utf8_lossy(&name).into_owned();
+                Reply::Ok
+            }
+            Client::GetName if info.name.is_empty() => Reply::Null,
+            Client::GetName => Reply::bulk(info.name.clone()),
+            Client::KillAddr(addr) => {
+                drop(info);
+                match self.kill(|entry| entry.addr == addr) {
+                    0 => Reply::error("ERR No such client"),
+                    _ => Reply::Ok,
+                }
+            }
+            Client::Kill(filter) => {
+                drop(info);
+                let me = self.entry.id;
+                let killed = self.kill(|entry| {
+                    filter.id.is_none_or(|id| entry.id == id)
+                        && filter.addr.as_ref().is_none_or(|addr| entry.addr == *addr)
+                        && filter
+                            .local_addr
+                            .as_ref()
+                            .is_none_or(|addr| entry.local_addr == *addr)
+                        && filter.kind.is_none_or(|kind| kind == entry.kind())
+                        && (entry.id != me || !filter.skip_me)
+                });
+                Reply::Int(killed)
+            }
+            Client::Unblock { id, with } => {
+                drop(info);
+                let clients = self.shared.clients();
+                let waited = clients.get(&id).is_some_and(|entry| entry.unblock(with));
+                Reply::Int(i64::from(waited))
+            }
+            Client::Redirectable => {
+                self.redirectable = true;
+                Reply::Ok
+            }
+            Client::Pause { time, all } => {
+                self.shared.pause.begin(time, all);
+                Reply::Ok
+            }
+            Client::Unpause => {
+                self.shared.pause.end();
+                Reply::Ok
+            }
+            Client::SetInfo(property, value) => {
+                let value = String::from_utf8_lossy(&value).into_owned();
+                match property {
+                    LibraryInfo::Name => info.library = value,
+                    LibraryInfo::Version => info.library_version = value,
+                }
+                Reply::Ok
+            }
+            Client::Info => {
+                drop(info);
+                Reply::text(self.entry.line() + "\n")
+            }
+            Client::List { ids, kind } => {
+                drop(info);
+                let clients = self.shared.clients();
+                let lines = clients.values().filter(|entry| {
+                    kind.is_none_or(|kind| kind == entry.kind())
+                        && ids.as_ref().is_none_or(|ids| ids.contains(&entry.id))
+                });
+                Reply::text(lines.map(|entry| entry.line() + "\n").collect::<String>())
+            }
+        }
+    }
+
+    /// Closes the matching connections and counts them. This one closes after its reply.
+    fn kill(&mut self, wanted: impl Fn(&ClientEntry) -> bool) -> i64 {
+        let clients = self.shared.clients();
+        let mut killed = 0;
+        for entry in clients.values().filter(|entry| wanted(entry)) {
+            killed += 1;
+            if entry.id == self.entry.id {
+                self.closing = true;
+            } else {
+                entry.kill();
+            }
+        }
+        killed
+    }
+}

@@ -1,0 +1,57 @@
+//! SLOWLOG, LATENCY and MONITOR.
+
+use crate::command::Spec;
+use crate::command::effect::{Latency, SlowLog};
+use crate::resp::Reply;
+use crate::server::Service;
+use crate::server::connection::Connection;
+
+impl<S: Service> Connection<S> {
+    pub(super) fn slow_log(&self, what: SlowLog) -> Reply {
+        let slow_log = &self.shared.slow_log;
+        match what {
+            SlowLog::Get(count) => slow_log.get(count),
+            SlowLog::Len => Reply::Int(slow_log.len() as i64),
+            SlowLog::Reset => {
+                slow_log.reset();
+                Reply::Ok
+            }
+        }
+    }
+
+    pub(super) fn latency(&self, what: Latency) -> Reply {
+        let spikes = &self.shared.spikes;
+        match what {
+            Latency::Latest => spikes.latest(),
+            Latency::History(event) => spikes.history(&event),
+            Latency::Reset(events) => spikes.reset(&events),
+            Latency::Histogram(names) => {
+                let wanted = |spec: &Spec| {
+                    let container = spec.name.split('|').next();
+                    names.is_empty()
+                        || names
+                            .iter()
+                            .any(|name| name == spec.name || Some(name.as_str()) == container)
+                };
+                let histograms = self.shared.metrics.histograms(wanted);
+                let commands = histograms.into_iter().map(|(name, calls, bounds)| {
+                    let bounds = bounds
+                        .into_iter()
+                        .map(|(us, count)| (Reply::Int(us as i64), Reply::Int(count as i64)));
+                    let fields = Reply::Map(vec![
+                        (Reply::bulk("calls"), Reply::Int(calls as i64)),
+                        (Reply::bulk("histogram_usec"), Reply::Map(bounds.collect())),
+                    ]);
+                    (Reply::bulk(name), fields)
+                });
+                Reply::Map(commands.collect())
+            }
+        }
+    }
+
+    pub(crate) fn stop_monitoring(&mut self) {
+        if self.monitor.take().is_some() {
+            self.shared.monitors.left();
+        }
+    }
+}

@@ -1,0 +1,154 @@
+//! Handlers for session commands: those about the connection, the node or the cluster.
+
+mod backup;
+mod client;
+mod config;
+mod diagnostics;
+mod handshake;
+mod info;
+mod replication;
+mod subscriptions;
+mod tracking;
+
+pub(super) use self::backup::OpenBackup;
+pub(super) use self::subscriptions::Subscriptions;
+pub(super) use self::tracking::TrackingState;
+use crate::command::effect::ReplyMode;
+use crate::command::{Action, Effect, NodeRequest};
+use crate::node::JoinRequest;
+use crate::resp::Reply;
+use crate::server::connection::{Connection, internal};
+use crate::server::{Service, cluster};
+
+impl<S: Service> Connection<S> {
+    /// Performs a session command and returns its reply, if it has one.
+    pub(super) async fn perform(&mut self, action: Action) -> Option<Reply> {
+        match action {
+            Action::Effect(Effect::Exec) => Some(self.exec().await),
+            other => self.perform_single(other).await,
+        }
+    }
+
+    /// Performs any command but EXEC, which calls this for its queued commands.
+    pub(super) async fn perform_single(&mut self, action: Action) -> Option<Reply> {
+        let service = self.shared.service.clone();
+        let effect = match action {
+            Action::Effect(effect) => effect,
+            Action::Node(request) => return Some(perform_on_node(&service, request).await),
+        };
+        Some(match effect {
+            Effect::Reply(reply) => reply,
+            Effect::Refuse { cluster, single } => {
+                let is_cluster = self.settings.cluster_enabled;
+                Reply::error(if is_cluster { cluster } else { single })
+            }
+            Effect::Multi => self.multi(),
+            Effect::Exec => internal(),
+            Effect::Discard => self.discard(),
+            Effect::Watch { keys } => self.watch(keys).await,
+            Effect::Subscribe { family, names } => {
+                let replies = self.subscribe(family, names);
+                self.put_subscriptions(&replies);
+                return None;
+            }
+            Effect::Unsubscribe { family, names } => {
+                let replies = self.unsubscribe(family, names);
+                // Deliver pending messages first: a RESP2 client would take a later one for the
+                // reply to its next request.
+                self.closing |= self.deliver().is_err();
+                self.put_subscriptions(&replies);
+                return None;
+            }
+            Effect::Publish(message) => Reply::Int(service.publish(message) as i64),
+            Effect::Topics(what) => self.pubsub(what),
+            Effect::Unwatch => {
+                self.watched.clear();
+                Reply::Ok
+            }
+            Effect::Quit => {
+                self.closing = true;
+                Reply::Ok
+            }
+            Effect::Hello(hello) => self.hello(hello),
+            Effect::Reset => self.reset(),
+            Effect::Auth(credentials) => self.auth(&credentials),
+            Effect::ReplyMode(mode) => {
+                // SKIP does not override OFF, and neither has a reply.
+                if self.reply_mode != ReplyMode::Off || mode == ReplyMode::On {
+                    self.reply_mode = mode;
+                }
+                if mode != ReplyMode::On {
+                    return None;
+                }
+                Reply::Ok
+            }
+            Effect::Client(client) => self.client(client),
+            Effect::Caching(what) => self.client_tracking(what),
+            Effect::Config(config) => self.config(config),
+            Effect::Info { sections } => self.info(&sections).await,
+            Effect::Time => {
+                let us = self.shared.env.clock.wall_us();
+                Reply::Array(vec![
+                    Reply::bulk((us / 1_000_000).to_string()),
+                    Reply::bulk((us % 1_000_000).to_string()),
+                ])
+            }
+            Effect::Role => cluster::role(&self.shown_status()),
+            Effect::LastSave => Reply::Int((self.shared.env.clock.wall_ms() / 1000) as i64),
+            Effect::SlowLog(what) => self.slow_log(what),
+            Effect::Latency(what) => self.latency(what),
+            Effect::Monitor => {
+                if self.monitor.is_none() {
+                    self.monitor = Some(self.shared.monitors.subscribe());
+                }
+                Reply::Ok
+            }
+            Effect::TransferLeader(to) => self.transfer_leader(to).await,
+            Effect::AddNode { addr } => self.add_node(addr).await,
+            Effect::RemoveNode(id) => self.remove_node(id).await,
+            Effect::Shutdown(shutdown) => {
+                if shutdown.abort {
+                    return Some(Reply::error("ERR No shutdown in progress."));
+                }
+                tracing::info!(client = %self.entry.addr, "shutdown requested");
+                service.shutdown();
+                self.close_at_exit().await;
+                return None;
+            }
+            Effect::Sleep(time) => {
+                self.while_connected(tokio::time::sleep(time)).await?;
+                Reply::Ok
+            }
+            Effect::Join { name, addr, voter } => {
+                service
+                    .join(JoinRequest {
+                        name,
+                        raft_addr: addr,
+                        voter,
+                    })
+                    .await
+            }
+            Effect::Found => service.found().await,
+            Effect::Enter { members } => self.while_connected(service.enter(members)).await?,
+            Effect::Compare => self.while_connected(service.compare()).await?,
+            Effect::Backup(what) => return self.backup(what).await,
+            Effect::Leave { name } => service.leave(name).await,
+            Effect::Cluster(what) => self.cluster(what).await,
+            Effect::ReadOnly => self.set_readonly(true),
+            Effect::ReadWrite => self.set_readonly(false),
+            Effect::Asking => {
+                self.cluster_aware = true;
+                Reply::Ok
+            }
+            Effect::Wait { replicas, timeout } => self.wait(replicas, timeout).await?,
+        })
+    }
+}
+
+/// These operations run to completion even if the client disconnects.
+async fn perform_on_node(service: &impl Service, request: NodeRequest) -> Reply {
+    match request {
+        NodeRequest::Compact => service.compact().await,
+        NodeRequest::ResetTime => service.reset_time().await,
+    }
+}

@@ -1,0 +1,129 @@
+//! Commands about replication: topology, membership, leadership and WAIT.
+
+use std::time::Duration;
+
+use crate::command::effect::{Cluster, Successor, Unblocked};
+use crate::node::{JoinRequest, Role, Status};
+use crate::resp::Reply;
+use crate::server::connection::{Connection, internal};
+use crate::server::{Service, cluster};
+
+impl<S: Service> Connection<S> {
+    pub(super) async fn cluster(&mut self, what: Cluster) -> Reply {
+        let service = &self.shared.service;
+        self.cluster_aware = true;
+        // The topology needs a leader. INFO and MYID are for diagnosis, so they do not wait for
+        // one.
+        let status = match what {
+            Cluster::Info | Cluster::MyId => Ok(service.status()),
+            _ => service.topology(self.shared.settings().hold).await,
+        };
+        let wall_ms = self.shared.env.clock.wall_ms();
+        match status {
+            Ok(status) => cluster::reply(&what, &status, wall_ms),
+            Err(reply) => reply,
+        }
+    }
+
+    /// The status that clients see. In standalone mode every node accepts writes, so each appears
+    /// as a primary.
+    pub(super) fn shown_status(&self) -> Status {
+        let mut status = self.shared.service.status();
+        if !self.settings.cluster_enabled {
+            status.role = Role::Leader;
+            status.members.clear();
+        }
+        status
+    }
+
+    pub(super) fn set_readonly(&mut self, on: bool) -> Reply {
+        (self.cluster_aware, self.readonly) = (true, on);
+        self.entry.info().readonly = on;
+        Reply::Ok
+    }
+
+    /// WAIT, which CLIENT UNBLOCK can end. `None` if the client disconnects.
+    pub(super) async fn wait(&mut self, replicas: u64, timeout: Option<Duration>) -> Option<Reply> {
+        let (service, last_write) = (self.shared.service.clone(), self.last_write);
+        let told = self.entry.block();
+        let wait = async {
+            tokio::select! {
+                biased;
+                Ok(with) = told => Err(with),
+                holders = service.replicas(last_write, replicas, timeout) => Ok(holders),
+            }
+        };
+        let holders = match self.while_connected(wait).await? {
+            Ok(holders) => holders,
+            Err(Unblocked::Timeout) => {
+                let now = service.replicas(last_write, replicas, Some(Duration::ZERO));
+                self.while_connected(now).await?
+            }
+            Err(Unblocked::Error) => {
+                return Some(Reply::error(
+                    "UNBLOCKED client unblocked via CLIENT UNBLOCK",
+                ));
+            }
+        };
+        Some(Reply::Int(holders as i64))
+    }
+
+    pub(super) async fn transfer_leader(&self, to: Successor) -> Reply {
+        let service = &self.shared.service;
+        let status = service.status();
+        let to = match to {
+            Successor::Any => None,
+            Successor::This if status.role == Role::Leader => {
+                return Reply::error("ERR You should send CLUSTER FAILOVER to a replica");
+            }
+            Successor::This => Some(status.id),
+            Successor::Named(name) => {
+                let named = status.members.iter().find(|member| {
+                    member.member.name == name || format!("{:016x}", member.id) == name
+                });
+                match named {
+                    Some(member) => Some(member.id),
+                    None => return Reply::error("ERR invalid target node id"),
+                }
+            }
+        };
+        service.transfer(to).await
+    }
+
+    /// RAFT.NODE ADD has no name argument, so the address is the name.
+    pub(super) async fn add_node(&self, addr: String) -> Reply {
+        let service = &self.shared.service;
+        let name = addr.clone();
+        let reply = service
+            .join(JoinRequest {
+                name: name.clone(),
+                raft_addr: addr,
+                voter: true,
+            })
+            .await;
+        if reply.is_error() {
+            return reply;
+        }
+        let status = service.status();
+        let added = status
+            .members
+            .iter()
+            .find(|member| member.member.name == name);
+        match added {
+            Some(member) => Reply::Array(vec![
+                Reply::bulk(format!("{:016x}", member.id)),
+                Reply::bulk(format!("{:032x}", status.cluster)),
+            ]),
+            None => internal(),
+        }
+    }
+
+    pub(super) async fn remove_node(&self, id: u64) -> Reply {
+        let service = &self.shared.service;
+        let members = service.status().members;
+        match members.into_iter().find(|member| member.id == id) {
+            Some(member) => service.leave(member.member.name).await,
+            None => Reply::error("ERR node id does not exist"),
+        }
+    }
+}

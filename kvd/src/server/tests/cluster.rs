@@ -1,0 +1,338 @@
+//! Redirects, topology, WAIT and commands that reach the node.
+
+use super::*;
+
+#[tokio::test]
+async fn only_clients_that_know_of_clusters_are_sent_elsewhere() {
+    let world = World::new();
+    world.fake.state().elsewhere = Some(Member {
+        client_addr: "other:7000".to_owned(),
+        ..Member::default()
+    });
+    let moved = "-MOVED 15495 other:7000\r\n";
+    let mut plain = world.client();
+    plain
+        .says("SET a 1\r\nGET a\r\n", "+OK\r\n$1\r\n1\r\n")
+        .await;
+    let mut aware = world.client();
+    aware
+        .says(
+            "ASKING\r\nSET a 2\r\nGET a\r\n",
+            &format!("+OK\r\n{moved}{moved}"),
+        )
+        .await;
+    // By the slot that the client itself takes it for, or it would not learn from the answer.
+    let once = format!("ONCE {:032} 1 INCR a\r\n", 0);
+    let moved_once = "-MOVED 15376 other:7000\r\n";
+    aware.says(&once, moved_once).await;
+    aware
+        .says(
+            "READONLY\r\nGET a\r\nSET a 2\r\nREADWRITE\r\nGET a\r\n",
+            &format!("+OK\r\n$1\r\n1\r\n{moved}+OK\r\n{moved}"),
+        )
+        .await;
+    aware
+        .says(
+            "MULTI\r\nSET a 2\r\nEXEC\r\n",
+            &format!("+OK\r\n+QUEUED\r\n{moved}"),
+        )
+        .await;
+    aware
+        .says("RESET\r\nGET a\r\n", "+RESET\r\n$1\r\n1\r\n")
+        .await;
+}
+
+/// Some clients ask every server for the nodes of its cluster, and refuse commands of several slots
+/// themselves once they have seen one.
+#[tokio::test]
+async fn a_cluster_can_be_shown_as_a_single_server() {
+    let world = World::with(ServerSettings {
+        cluster_enabled: false,
+        ..ServerSettings::default()
+    });
+    let mut client = world.client();
+    let disabled = "-ERR This instance has cluster support disabled\r\n";
+    client.says("CLUSTER NODES\r\n", disabled).await;
+    client.says("READONLY\r\n", disabled).await;
+    client
+        .says("SELECT 1\r\n", "-ERR DB index is out of range\r\n")
+        .await;
+    for request in ["REPLICAOF NO ONE\r\n", "FAILOVER\r\n"] {
+        client.send(request).await;
+        let refused = client.line().await;
+        let speaks_of_none = refused.starts_with("-ERR ") && !refused.contains("cluster");
+        assert!(speaks_of_none, "{refused}");
+    }
+    let info = client.text("INFO everything\r\n").await;
+    assert!(info.contains("redis_mode:standalone\r\n"), "{info}");
+    assert!(info.contains("cluster_enabled:0\r\n"), "{info}");
+    client.send("HELLO 3\r\n").await;
+    client.hears("%7\r\n").await;
+    let mut said = String::new();
+    while !said.ends_with("modules *0 ") {
+        said += &(client.line().await + " ");
+    }
+    assert!(said.contains("mode $10 standalone "), "{said}");
+}
+
+#[tokio::test]
+async fn who_this_node_is_and_how_it_does_is_told_without_a_leader() {
+    let world = World::new();
+    world.fake.state().leaderless = true;
+    let mut client = world.client();
+    let info = client.text("CLUSTER INFO\r\n").await;
+    assert!(info.contains("cluster_state:fail\r\n"), "{info}");
+    assert_eq!(client.text("CLUSTER MYID\r\n").await.len(), 40);
+    // Where the slots are is not known before there is a leader.
+    client.send("CLUSTER SLOTS\r\n").await;
+    tokio::task::yield_now().await;
+    world.fake.state().leaderless = false;
+    world.fake.0.led.notify_one();
+    client.hears("*1\r\n*2\r\n:0\r\n:16383\r\n").await;
+}
+
+#[tokio::test]
+async fn where_the_slots_are_is_refused_in_the_nodes_own_words() {
+    let world = World::new();
+    let mut client = world.client();
+    let refused = "NOCLUSTER No Raft Cluster";
+    world.fake.state().refusal = Some(Reply::error(refused));
+    for what in ["SLOTS", "SHARDS", "NODES"] {
+        client
+            .says(&format!("CLUSTER {what}\r\n"), &format!("-{refused}\r\n"))
+            .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_asks_for_the_connections_own_last_write() {
+    let world = World::new();
+    let mut client = world.client();
+    client
+        .says("SET a 1\r\nINCR a\r\nWAIT 2 100\r\n", "+OK\r\n:2\r\n:2\r\n")
+        .await;
+    let since = Instant::now();
+    client.says("WAIT 3 100\r\n", ":2\r\n").await;
+    assert_eq!(since.elapsed().as_millis(), 100);
+    client
+        .says(
+            "MULTI\r\nWAIT 3 0\r\nEXEC\r\n",
+            "+OK\r\n+QUEUED\r\n*1\r\n:2\r\n",
+        )
+        .await;
+    let patience = Duration::from_millis(100);
+    assert_eq!(
+        world.fake.state().waits,
+        [
+            (1, 2, Some(patience)),
+            (1, 3, Some(patience)),
+            (1, 3, Some(Duration::ZERO))
+        ]
+    );
+}
+
+#[tokio::test]
+async fn a_client_that_goes_while_it_waits_is_let_go() {
+    let world = World::new();
+    let mut client = world.client();
+    client.send("WAIT 3 0\r\nPING\r\n").await;
+    while world.fake.state().waits.is_empty() {
+        tokio::task::yield_now().await;
+    }
+    drop(client);
+    while world.server.connected() > 0 {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_wait_can_be_ended_by_another_client() {
+    let world = World::new();
+    let (mut client, mut operator) = (world.client(), world.client());
+    operator.says("CLIENT UNBLOCK 1\r\n", ":0\r\n").await;
+    let error = "-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
+    for (how, answer) in [("", ":2\r\n"), (" TIMEOUT", ":2\r\n"), (" ERROR", error)] {
+        client.send("WAIT 3 0\r\n").await;
+        let mut clients = String::new();
+        while !clients.contains("blocked_clients:1\r\n") {
+            clients = operator.text("INFO clients\r\n").await;
+        }
+        let line = operator.text("CLIENT LIST ID 1\r\n").await;
+        assert!(line.contains(" flags=b "), "{line}");
+        let unblock = format!("CLIENT UNBLOCK 1{how}\r\n");
+        operator.says(&unblock, ":1\r\n").await;
+        client.hears(answer).await;
+        operator.says(&unblock, ":0\r\n").await;
+    }
+    // Who is held by a pause waits for nothing of its own.
+    operator
+        .says("CLIENT PAUSE 100000 WRITE\r\n", "+OK\r\n")
+        .await;
+    client.says("GET a\r\nSET a 1\r\n", "$-1\r\n").await;
+    operator.says("CLIENT UNBLOCK 1\r\n", ":0\r\n").await;
+    operator.says("CLIENT UNPAUSE\r\n", "+OK\r\n").await;
+    client.hears("+OK\r\n").await;
+}
+
+#[tokio::test]
+async fn membership_and_shutdown_reach_the_node() {
+    let world = World::new();
+    let mut client = world.client();
+    client
+        .says(
+            "JOIN node1 localhost:19001\r\nLEAVE node1\r\n",
+            "$26\r\njoin node1 localhost:19001\r\n$11\r\nleave node1\r\n",
+        )
+        .await;
+    client
+        .says("PING\r\nSHUTDOWN NOSAVE\r\n", "+PONG\r\n")
+        .await;
+    while !world.fake.state().stopped {
+        tokio::task::yield_now().await;
+    }
+    // The connection goes with the server.
+    drop(world);
+    assert_eq!(client.rest().await, "");
+}
+
+#[tokio::test]
+async fn nobody_is_sent_elsewhere_for_a_read_where_reads_are_local() {
+    let world = World::with(ServerSettings {
+        read_level: ReadLevel::Local,
+        follower_writes: RedirectMode::Redirect,
+        ..ServerSettings::default()
+    });
+    world.fake.state().elsewhere = Some(Member {
+        client_addr: "other:7000".to_owned(),
+        ..Member::default()
+    });
+    let mut client = world.client();
+    client
+        .says("GET a\r\nSET a 1\r\n", "$-1\r\n-MOVED 15495 other:7000\r\n")
+        .await;
+}
+
+#[tokio::test]
+async fn a_client_that_can_be_redirected_is_sent_to_the_leader_as_a_whole() {
+    let world = World::new();
+    world.fake.state().elsewhere = Some(Member {
+        client_addr: "leader:6379".to_owned(),
+        ..Member::default()
+    });
+    let mut client = world.client();
+    client.says("SET a 1\r\n", "+OK\r\n").await;
+    client.says("CLIENT CAPA redirect\r\n", "+OK\r\n").await;
+    client
+        .says(
+            "SET a 2\r\nGET a\r\nPING\r\n",
+            "-REDIRECT leader:6379\r\n-REDIRECT leader:6379\r\n+PONG\r\n",
+        )
+        .await;
+    client.says("READONLY\r\n", "+OK\r\n").await;
+    // Who speaks of slots is told of slots.
+    client
+        .says(
+            "GET a\r\nSET a 2\r\n",
+            "$1\r\n1\r\n-MOVED 15495 leader:6379\r\n",
+        )
+        .await;
+    client
+        .says("RESET\r\nSET a 3\r\n", "+RESET\r\n+OK\r\n")
+        .await;
+}
+
+#[tokio::test]
+async fn a_backup_belongs_to_one_connection_and_goes_with_it() {
+    let world = World::new();
+    let (mut first, mut second) = (world.client(), world.client());
+    first.says("SET a 1\r\n", "+OK\r\n").await;
+    first
+        .says(
+            "BACKUP READ 0\r\n",
+            "-ERR this connection has no backup open\r\n",
+        )
+        .await;
+    first.send("BACKUP OPEN\r\n").await;
+    first.hears("*2\r\n:1\r\n:").await;
+    let bytes: usize = first.line().await.parse().unwrap();
+    first.send("BACKUP READ 0\r\n").await;
+    first.hears(&format!("${bytes}\r\nKVDSNAP1")).await;
+    first.send("BACKUP CLOSE\r\nBACKUP OPEN\r\n").await;
+    while first.line().await != "+OK" {}
+    first.hears("*2\r\n:1\r\n:").await;
+    first.line().await;
+    second
+        .says(
+            "BACKUP OPEN\r\n",
+            "-ERR another connection has a backup open; there is one at a time\r\n",
+        )
+        .await;
+    first
+        .says(&format!("BACKUP READ {bytes}\r\n"), "$0\r\n\r\n")
+        .await;
+    first.says("RESET\r\n", "+RESET\r\n").await;
+    second.send("BACKUP OPEN\r\n").await;
+    second.hears("*2\r\n:1\r\n:").await;
+    let files = std::fs::read_dir(world.fake.0.folder.path()).unwrap();
+    assert_eq!(files.count(), 1);
+}
+
+#[tokio::test]
+async fn redirects_have_no_brackets_around_an_ipv6_host() {
+    let world = World::new();
+    world.fake.state().elsewhere = Some(Member {
+        client_addr: "[::1]:7000".to_owned(),
+        ..Member::default()
+    });
+    let mut client = world.client();
+    client.says("CLIENT CAPA redirect\r\n", "+OK\r\n").await;
+    client.says("SET a 1\r\n", "-REDIRECT ::1:7000\r\n").await;
+    client.says("ASKING\r\n", "+OK\r\n").await;
+    client
+        .says("SET a 1\r\n", "-MOVED 15495 ::1:7000\r\n")
+        .await;
+}
+
+#[test]
+fn topology_replies_have_no_brackets_around_an_ipv6_host() {
+    use crate::command::effect::Cluster;
+    use crate::node::{MemberStatus, Role};
+    use crate::server::cluster::{replication, reply, role};
+
+    let mut status = Fake::new().status();
+    status.members.extend([1, 2].map(|id| MemberStatus {
+        id,
+        member: Member {
+            client_addr: "[::1]:7000".to_owned(),
+            raft_addr: "[::1]:17000".to_owned(),
+            ..Member::default()
+        },
+        voter: true,
+        leader: id == 1,
+        matched: None,
+        heard_ms: None,
+        connected_ms: None,
+        is_down: false,
+    }));
+    for own_role in [Role::Leader, Role::Follower] {
+        status.role = own_role;
+        for text in [
+            format!("{:?}", reply(&Cluster::Slots, &status, 0)),
+            format!("{:?}", reply(&Cluster::Shards, &status, 0)),
+            format!("{:?}", reply(&Cluster::Nodes, &status, 0)),
+            format!("{:?}", role(&status)),
+            format!("{:?}", replication(&status)),
+        ] {
+            assert!(text.contains("::1") && !text.contains("[::1"), "{text}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn maintenance_commands_are_refused_by_a_service_without_them() {
+    let mut client = World::new().client();
+    for name in ["COMPACT", "RAFT.RESETTIME"] {
+        let refused = format!("-ERR this service does not support {name}\r\n");
+        client.says(&format!("{name}\r\n"), &refused).await;
+    }
+}

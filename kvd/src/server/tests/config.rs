@@ -1,0 +1,76 @@
+//! CONFIG GET and SET.
+
+use super::*;
+
+#[tokio::test]
+async fn what_was_set_at_the_start_is_told_and_stays() {
+    let world = World::with(ServerSettings {
+        addr: "[::1]:7000".to_owned(),
+        directory: "/data".into(),
+        ..ServerSettings::default()
+    });
+    let mut client = world.client();
+    for (name, value) in [
+        ("appendfsync", "always"),
+        ("bind", "::1"),
+        ("dir", "/data"),
+        ("enable-debug-command", "local"),
+        ("port", "7000"),
+        ("tcp-keepalive", "0"),
+    ] {
+        let told = format!(
+            "*2\r\n${}\r\n{name}\r\n${}\r\n{value}\r\n",
+            name.len(),
+            value.len()
+        );
+        client.says(&format!("CONFIG GET {name}\r\n"), &told).await;
+        let refused = format!(
+            "-ERR CONFIG SET failed (possibly related to argument '{name}') - can't set immutable \
+             config\r\n"
+        );
+        client
+            .says(&format!("CONFIG SET {name} other\r\n"), &refused)
+            .await;
+    }
+}
+
+#[tokio::test]
+async fn config_set_looks_at_all_names_before_any_value() {
+    let world = World::new();
+    let mut client = world.client();
+    for (request, refused) in [
+        (
+            "timeout x nosuch 1",
+            "ERR Unknown option or number of arguments for CONFIG SET - 'nosuch'",
+        ),
+        (
+            "timeout x timeout 1",
+            "ERR CONFIG SET failed (possibly related to argument 'timeout') - duplicate parameter",
+        ),
+    ] {
+        let (request, refused) = (
+            format!("CONFIG SET {request}\r\n"),
+            format!("-{refused}\r\n"),
+        );
+        client.says(&request, &refused).await;
+    }
+}
+
+/// A setting that the engine refuses keeps the others of its command from changing.
+#[tokio::test]
+async fn an_option_of_the_engine_is_set_where_the_engine_takes_it() {
+    let world = World::new();
+    let mut client = world.client();
+    client
+        .says("CONFIG SET timeout 6 backend-opt size=1\r\n", "+OK\r\n")
+        .await;
+    let refused = "-ERR CONFIG SET failed (possibly related to argument 'backend-opt') - option \
+                   'size=2' is not known here\r\n";
+    client
+        .says("CONFIG SET timeout 5 backend-opt size=2\r\n", refused)
+        .await;
+    let timeout = "*2\r\n$7\r\ntimeout\r\n$1\r\n6\r\n";
+    client.says("CONFIG GET timeout\r\n", timeout).await;
+    let written = "*2\r\n$7\r\nTimeOut\r\n$1\r\n6\r\n";
+    client.says("CONFIG GET TimeOut\r\n", written).await;
+}

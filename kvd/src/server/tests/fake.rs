@@ -1,0 +1,274 @@
+//! A service that applies command batches directly to a store in memory.
+
+use tokio::sync::Notify;
+
+use super::*;
+use crate::command::{self, Call};
+use crate::keyspace::{Limits, Txn};
+use crate::node::{ConfigLimits, Early, JoinRequest, Reading, Role, Status, Written};
+use crate::push::Audience;
+use crate::raft::NodeId;
+use crate::raft::entry::Group;
+use crate::raft::snapshot::SnapshotDir;
+use crate::raft::spool::Spool;
+use crate::storage::{Mark, MemoryEngine, Store};
+
+const NOW_MS: u64 = 1_700_000_000_000;
+
+/// A node that is alone, unless a test says otherwise.
+#[derive(Clone)]
+pub(super) struct Fake(pub(super) Arc<Inner>);
+
+pub(super) struct Inner {
+    pub(super) store: Store,
+    pub(super) snapshots: SnapshotDir,
+    pub(super) folder: tempfile::TempDir,
+    pub(super) state: Mutex<State>,
+    /// A leader is known from here on.
+    pub(super) led: Notify,
+    pub(super) audience: Audience,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) index: u64,
+    pub(super) groups: Vec<usize>,
+    pub(super) refusal: Option<Reply>,
+    pub(super) elsewhere: Option<Member>,
+    pub(super) leaderless: bool,
+    /// What grows the data is refused.
+    pub(super) full: bool,
+    /// Reads may run on the socket's thread.
+    pub(super) fast: bool,
+    /// How far the clock is ahead of [`NOW_MS`], and how far it was at the last tick.
+    pub(super) clock_ms: u64,
+    pub(super) ticked_ms: u64,
+    /// Keys that were removed because they were due.
+    pub(super) expired: u64,
+    pub(super) waits: Vec<(u64, u64, Option<Duration>)>,
+    pub(super) stopped: bool,
+    pub(super) tuning: Tuning,
+    /// Keys that another client changes just after the next read has taken its view.
+    pub(super) racing_writes: Vec<&'static str>,
+    pub(super) raft: Option<tokio::runtime::Handle>,
+    /// The runtimes on which groups were proposed.
+    pub(super) proposed_on: Vec<tokio::runtime::Id>,
+}
+
+impl Fake {
+    pub(super) fn new() -> Self {
+        let folder = tempfile::tempdir().unwrap();
+        Fake(Arc::new(Inner {
+            store: Store::new(Arc::new(MemoryEngine::new())),
+            snapshots: SnapshotDir::open(folder.path()).unwrap(),
+            folder,
+            state: Mutex::default(),
+            led: Notify::new(),
+            audience: Audience::default(),
+        }))
+    }
+
+    pub(super) fn state(&self) -> std::sync::MutexGuard<'_, State> {
+        self.0.state.lock().unwrap()
+    }
+}
+
+impl Service for Fake {
+    fn tuning(&self) -> Tuning {
+        self.state().tuning.clone()
+    }
+
+    async fn propose(&self, group: Group, _: Option<Early>) -> Result<Written, Reply> {
+        let mut state = self.state();
+        if let Some(refusal) = &state.refusal {
+            return Err(refusal.clone());
+        }
+        let (mut args, mut commands, mut grows) = (Vec::new(), group.commands(), false);
+        while commands.next_into(&mut args).unwrap() {
+            grows |= args[0].eq_ignore_ascii_case(b"set");
+        }
+        if state.full && grows {
+            return Ok(Written {
+                replies: vec![crate::outcome::disk_full(); group.len()],
+                index: 0,
+            });
+        }
+        state.index += 1;
+        state.groups.push(group.len());
+        let runtime = tokio::runtime::Handle::current().id();
+        state.proposed_on.push(runtime);
+        let index = state.index;
+        let base = self.0.store.read().unwrap();
+        let mut txn = Txn::new(&base, index, NOW_MS, 1, Limits::default()).unwrap();
+        let mut holds = true;
+        group
+            .preconditions(|key, at| holds &= txn.view().modified(key).unwrap() == at)
+            .unwrap();
+        if !holds {
+            return Ok(Written {
+                replies: vec![Reply::NullArray],
+                index,
+            });
+        }
+        let (mut replies, mut args, mut commands) = (Vec::new(), Vec::new(), group.commands());
+        while commands.next_into(&mut args).unwrap() {
+            let spec = command::lookup(&args).unwrap();
+            let call = Call::new(&args, 1);
+            replies.push(command::run_write(spec, &call, &mut txn).unwrap());
+        }
+        let mark = Mark {
+            index,
+            data: Vec::new(),
+        };
+        let changes = txn.finish();
+        self.0.store.write(changes.layer, &mark).unwrap();
+        Ok(Written { replies, index })
+    }
+
+    async fn read(&self, _: ReadLevel, _: u64) -> Result<Reading, Reply> {
+        let state = self.state();
+        if let Some(refusal) = &state.refusal {
+            return Err(refusal.clone());
+        }
+        let view = self.0.store.read().unwrap();
+        let changed = state.racing_writes.iter().map(|key| key.as_bytes());
+        self.0.audience.tracking.changed(changed);
+        let (replicated_ms, now_ms) = (NOW_MS + state.ticked_ms, NOW_MS + state.clock_ms);
+        Ok(Reading::new(view, replicated_ms, now_ms))
+    }
+
+    fn engine_failed(&self, error: &crate::storage::Error) {
+        panic!("{error}");
+    }
+
+    async fn tick(&self) -> Result<(), Reply> {
+        let mut state = self.state();
+        state.ticked_ms = state.clock_ms;
+        Ok(())
+    }
+
+    fn audience(&self) -> &Audience {
+        &self.0.audience
+    }
+
+    fn publish(&self, message: Message) -> usize {
+        self.0.audience.topics.publish(&message)
+    }
+
+    fn reads_are_fast(&self) -> bool {
+        self.state().fast
+    }
+
+    fn leading_runtime(&self) -> Option<tokio::runtime::Handle> {
+        self.state().raft.clone()
+    }
+
+    fn status(&self) -> Status {
+        let state = self.state();
+        Status {
+            id: 1,
+            cluster: 1,
+            member: Member {
+                client_addr: "localhost:6379".to_owned(),
+                ..Member::default()
+            },
+            role: Role::Leader,
+            leader: (!state.leaderless).then_some(1),
+            term: 1,
+            members: Vec::new(),
+            last_log: 0,
+            committed: 0,
+            applied: 0,
+            snapshot: 0,
+            purged: 0,
+            loading: false,
+            disk_full: state.full,
+            expired: state.expired,
+        }
+    }
+
+    fn redirect(&self) -> Option<Member> {
+        self.state().elsewhere.clone()
+    }
+
+    async fn replicas(&self, index: u64, wanted: u64, patience: Option<Duration>) -> u64 {
+        self.state().waits.push((index, wanted, patience));
+        if wanted > 2 {
+            match patience {
+                Some(patience) => tokio::time::sleep(patience).await,
+                None => std::future::pending().await,
+            }
+        }
+        2
+    }
+
+    async fn join(&self, request: JoinRequest) -> Reply {
+        Reply::bulk(format!("join {} {}", request.name, request.raft_addr))
+    }
+
+    async fn found(&self) -> Reply {
+        Reply::bulk("found")
+    }
+
+    async fn enter(&self, members: Vec<String>) -> Reply {
+        Reply::bulk(format!("enter {}", members.join(" ")))
+    }
+
+    async fn leave(&self, name: String) -> Reply {
+        Reply::bulk(format!("leave {name}"))
+    }
+
+    async fn transfer(&self, _to: Option<NodeId>) -> Reply {
+        Reply::Ok
+    }
+
+    async fn compare(&self) -> Reply {
+        Reply::simple("compared")
+    }
+
+    async fn backup(&self) -> Result<(u64, Spool), Reply> {
+        let (_, spool) = self
+            .0
+            .snapshots
+            .spool_out(self.0.store.read().unwrap())
+            .unwrap();
+        Ok((self.state().index, spool))
+    }
+
+    async fn topology(&self, _: Duration) -> Result<Status, Reply> {
+        if let Some(refusal) = &self.state().refusal {
+            return Err(refusal.clone());
+        }
+        if self.state().leaderless {
+            self.0.led.notified().await;
+        }
+        Ok(self.status())
+    }
+
+    fn set_backend_option(&self, option: &str) -> Result<(), String> {
+        match option {
+            "size=1" => Ok(()),
+            other => Err(format!("option '{other}' is not known here")),
+        }
+    }
+
+    fn backend_info(&self) -> Vec<(String, String)> {
+        vec![("backend_name".to_owned(), "fake".to_owned())]
+    }
+
+    fn raft_info(&self) -> Vec<(String, String)> {
+        vec![("raft_role".to_owned(), "leader".to_owned())]
+    }
+
+    fn shutdown(&self) {
+        self.state().stopped = true;
+    }
+
+    fn limits(&self) -> ConfigLimits {
+        ConfigLimits {
+            key_bytes_max: 1 << 16,
+            value_bytes_max: 1 << 19,
+            group_bytes_max: 1 << 20,
+        }
+    }
+}
