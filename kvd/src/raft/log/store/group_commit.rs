@@ -129,7 +129,7 @@ impl Inner {
     }
 
     /// Ends a flush, and begins the next where someone waits.
-    fn end(self: &Arc<Self>, covered: u64, began: Instant) {
+    pub(super) fn end(self: &Arc<Self>, covered: u64, began: Instant) {
         let took = began.elapsed();
         self.phases.fsync.note(took);
         self.slow
