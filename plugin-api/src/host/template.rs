@@ -53,9 +53,35 @@ pub fn files(name: &str, plugin_api: &Path) -> Result<Vec<(&'static str, String)
         .collect())
 }
 
+/// The files of a standalone copy of `kvd-plugin-api`, with their paths in its folder.
+pub fn api_files() -> Vec<(&'static str, String)> {
+    let version = concat!('"', env!("CARGO_PKG_VERSION"), '"');
+    let manifest = include_str!("../../template/plugin-api.toml.in").replace(VERSION, version);
+    let sources = include!(concat!(env!("OUT_DIR"), "/sources.rs"));
+    let sources = sources
+        .into_iter()
+        .map(|(path, text)| (path, text.to_owned()));
+    sources.chain([("Cargo.toml", manifest)]).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_standalone_manifest_has_the_dependencies_of_the_workspace() {
+        let (_, standalone) = api_files().pop().unwrap();
+        let (_, own) = include_str!("../../Cargo.toml")
+            .split_once("[dependencies]")
+            .unwrap();
+        let workspace = std::fs::read_to_string("../Cargo.toml").unwrap();
+        for line in own.lines().filter(|line| line.contains("workspace")) {
+            let key = format!("\n{} = ", line.split(['.', ' ']).next().unwrap());
+            let [ours, theirs] =
+                [&standalone, &workspace].map(|text| text.split_once(&key)?.1.split('"').nth(1));
+            assert_eq!(ours, theirs, "{key}");
+        }
+    }
 
     #[test]
     fn every_place_is_filled_in() {

@@ -51,7 +51,9 @@ pub(crate) fn start(level: LogLevel) -> io::Result<()> {
 /// Keeps [`print()`] from blocking from now on.
 pub(crate) fn detach_stderr() -> io::Result<()> {
     let stat = rustix::fs::fstat(io::stderr());
-    if !stat.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile) {
+    if QUEUE.get().is_none()
+        && !stat.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::RegularFile)
+    {
         let queue = LineQueue::start(io::stderr(), count_dropped_log_line, dropped_notice)?;
         QUEUE.get_or_init(|| queue);
     }

@@ -66,6 +66,8 @@ fn main() {
     else {
         logging::exit_with(exit::OK, || {});
     };
+    // Without a writer thread the message is written directly.
+    let _ = logging::detach_stderr();
     let hint = hint.map_or(String::new(), |hint| format!("     hint: {hint}\n"));
     logging::exit_with(code, || logging::print(format!("kvd: {message}\n{hint}")));
 }

@@ -4,7 +4,9 @@ mod age;
 mod bench;
 pub(crate) mod built_in;
 mod check;
+mod compile;
 mod info;
+mod install;
 mod new;
 mod trial;
 
@@ -33,6 +35,8 @@ const LOOK: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum PluginCommand {
+    /// Install a plugin from a git repository, a crate folder or a library
+    Install(install::InstallFlags),
     /// List the plugins on the search path
     List {
         /// Print one JSON object per plugin
@@ -178,6 +182,7 @@ pub(crate) async fn watch(engine: String, calls: Arc<Calls>) {
 /// `kvd plugin`.
 pub(crate) fn command(command: PluginCommand) -> Result<(), Failed> {
     match command {
+        PluginCommand::Install(flags) => install::install(&flags),
         PluginCommand::List { json } => info::list(json),
         PluginCommand::Info { plugin, json } => info::info(&plugin, json),
         PluginCommand::Check(flags) => check::check(&flags),
@@ -185,6 +190,15 @@ pub(crate) fn command(command: PluginCommand) -> Result<(), Failed> {
         PluginCommand::New(flags) => new::new(&flags),
         PluginCommand::Trial(flags) => trial::run(&flags),
     }
+}
+
+/// The checkout that this executable was built from, if it still exists.
+fn checkout() -> Option<PathBuf> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()?
+        .canonicalize()
+        .ok()?;
+    root.join("plugin-api/Cargo.toml").is_file().then_some(root)
 }
 
 /// A directory for engines, which goes away with the value.

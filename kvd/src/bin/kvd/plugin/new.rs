@@ -1,7 +1,6 @@
 //! `kvd plugin new`: a crate to begin with.
 
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use kvd::config::PluginNewFlags;
@@ -16,8 +15,8 @@ const SHIPPED: [&str; 7] = [
     "files", "fjall", "journal", "lmdb", "memory", "redb", "sled",
 ];
 
-/// The folder of kvd-plugin-api in the checkout that this kvd was built from.
-const BUILT_WITH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../plugin-api");
+/// The folder inside a new crate for its own copy of the API crate.
+const API_COPY: &str = "kvd-plugin-api";
 
 /// `kvd plugin new`.
 pub(super) fn new(flags: &PluginNewFlags) -> Result<(), Failed> {
@@ -33,25 +32,20 @@ pub(super) fn new(flags: &PluginNewFlags) -> Result<(), Failed> {
         None => PathBuf::from(format!("kvd-{}", flags.name)),
     };
     let plugin_api = match &flags.plugin_api {
-        Some(given) => {
-            found(given).map_err(|why| usage(format!("plugin-api {}: {why}", given.display())))?
-        }
-        None => unless_given(Path::new(BUILT_WITH), &folder)?,
+        Some(given) => Some(
+            found(given).map_err(|why| usage(format!("plugin-api {}: {why}", given.display())))?,
+        ),
+        None => api_in_checkout(&folder),
     };
-    let files = template::files(&flags.name, &plugin_api).map_err(usage)?;
-    let failed = |path: &Path, error: io::Error| {
-        Failed::new(exit::IO, format!("{}: {error}", path.display()))
-    };
-    if fs::read_dir(&folder).is_ok_and(|mut entries| entries.next().is_some()) {
+    let dependency = plugin_api.as_deref().unwrap_or(Path::new(API_COPY));
+    let files = template::files(&flags.name, dependency).map_err(usage)?;
+    if matches!(kvd::data_dir::is_unused(&folder), Ok(false)) {
         let message = format!("{}: the folder is not empty", folder.display());
         return Err(Failed::new(exit::CONFIG, message));
     }
-    for (path, text) in files {
-        let path = folder.join(path);
-        if let Some(parent) = path.parent() {
-            fs::create_dir_all(parent).map_err(|error| failed(parent, error))?;
-        }
-        fs::write(&path, text).map_err(|error| failed(&path, error))?;
+    write_files(&folder, files)?;
+    if plugin_api.is_none() {
+        write_files(&folder.join(API_COPY), template::api_files())?;
     }
     let library = format!("libkvd_{}.so", flags.name.replace('-', "_"));
     say!("the engine '{}' is in {}", flags.name, folder.display());
@@ -70,16 +64,23 @@ fn found(folder: &Path) -> Result<PathBuf, String> {
     Ok(whole)
 }
 
-/// What the crate in `folder` depends on unless that is given: what this kvd was `built_with`.
-fn unless_given(built_with: &Path, folder: &Path) -> Result<PathBuf, Failed> {
-    let Ok(whole) = found(built_with) else {
-        let message = "kvd-plugin-api is not published, and the checkout that this kvd was built \
-                       from is not here";
-        let hint =
-            "--plugin-api DIR says where it is: the folder `plugin-api` of a checkout of kvd";
-        return Err(Failed::new(exit::USAGE, message).with_hint(Some(hint)));
-    };
-    Ok(seen_from(folder, &whole).unwrap_or(whole))
+fn write_files(folder: &Path, files: Vec<(&str, String)>) -> Result<(), Failed> {
+    for (path, text) in files {
+        let path = folder.join(path);
+        fs::create_dir_all(path.parent().unwrap_or(folder))
+            .and_then(|()| fs::write(&path, text))
+            .map_err(|error| Failed::io(&path, &error))?;
+    }
+    Ok(())
+}
+
+/// The checkout's API crate, if the new crate or this executable is near that checkout. The
+/// checkout of an installed kvd may be in cargo's cache, which is not permanent.
+fn api_in_checkout(folder: &Path) -> Option<PathBuf> {
+    let checkout = super::checkout()?;
+    let api = checkout.join("plugin-api");
+    let runs_in_checkout = std::env::current_exe().is_ok_and(|exe| exe.starts_with(&checkout));
+    seen_from(folder, &api).or(runs_in_checkout.then_some(api))
 }
 
 /// The way from a crate's folder to `plugin_api`, if the crate lies in the same checkout or beside
@@ -125,12 +126,5 @@ mod tests {
             let seen = seen_from(&root.join(folder), &plugin_api);
             assert_eq!(seen.as_deref(), way.map(Path::new), "{folder}");
         }
-    }
-
-    #[test]
-    fn without_its_checkout_kvd_says_which_flag_is_needed() {
-        let failed = unless_given(Path::new("/does/not/exist"), Path::new("mine")).unwrap_err();
-        assert_eq!(failed.code, exit::USAGE);
-        assert!(failed.hint.unwrap().starts_with("--plugin-api DIR "));
     }
 }
