@@ -138,7 +138,7 @@ fn a_copy_to_another_engine_is_refused_where_it_would_harm() {
     refused(
         &["data", "verify", text(&to)],
         exit::CONFIG,
-        "is half made: `kvd backend migrate` was cut off",
+        "is incomplete: `kvd backend migrate` was interrupted",
     );
     let old = ["--from-backend", "memory"];
     refused(
@@ -154,7 +154,7 @@ fn a_copy_to_another_engine_is_refused_where_it_would_harm() {
     refused(
         &[&of_nothing[..], &[text(&to), "--backend", "sled"]].concat(),
         exit::CONFIG,
-        "is no data directory",
+        "is not a kvd data directory",
     );
     // Too small for what the node may be given: sled's keys and values are.
     let large = [&args(text(&to))[..], &["--max-entry-bytes", "536870912"]].concat();

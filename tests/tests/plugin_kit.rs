@@ -149,7 +149,7 @@ fn a_crate_is_not_written_over_another_nor_under_a_wrong_name() {
     refused(
         &["plugin", "new", "Mine", "--path", path],
         exit::USAGE,
-        "'Mine' is no name",
+        "'Mine' is not a valid engine name",
     );
     let elsewhere = temp.path().to_str().unwrap();
     refused(

@@ -1,11 +1,11 @@
-//! The same node on another engine: a stopped node's log and contents in a new directory.
+//! Engine migration: copies a stopped node's log and data to a new directory.
 
 use std::io;
 use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
-use super::{Error, State, contents, engine_failed, fits, undamaged};
+use super::{Error, State, engine_failed, fits, undamaged, verify};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::keyspace::{Limits, View, stream};
 use crate::node::OpenEngine;
@@ -27,7 +27,7 @@ pub struct Migrated {
     pub digest: String,
 }
 
-/// A directory, and what opens its engine.
+/// A data directory and its engine.
 pub struct Place<'a> {
     /// The node's directory.
     pub path: &'a Path,
@@ -37,18 +37,16 @@ pub struct Place<'a> {
     pub open_engine: &'a OpenEngine,
 }
 
-/// Makes in `to` the same node as in `from`, on another engine: its identity, starts and life
-/// stage, its log byte for byte, and its contents entry by entry. What was written is opened again
-/// and compared before it counts.
+/// Copies the node in `from` to `to` on another engine: its identity, its log byte for byte, and
+/// its data key by key. The copy is reopened and verified before it is marked complete.
 ///
-/// `from` is only read, but for what a start would finish there first. Cut off in the middle it is
-/// given again; until then `to` cannot be used for anything else.
+/// `from` is only read, apart from normal crash recovery. An interrupted migration can be run
+/// again; until then `to` is unusable.
 ///
 /// # Errors
 ///
-/// One of the directories is in use, `from` is damaged or never held anything, `to` holds
-/// something: nothing is made. Or something could not be read or written, or what was written is
-/// not what was read.
+/// Before any change: a directory is in use, `from` is damaged or has no data, or `to` is not
+/// empty. Later: an I/O error, or a copy that fails verification.
 pub fn migrate(from: &Place<'_>, to: &Place<'_>, limits: Limits) -> Result<Migrated, Error> {
     let source = DataDir::open_stopped(from.path)?;
     if source.identity().backend != from.backend {
@@ -64,7 +62,7 @@ pub fn migrate(from: &Place<'_>, to: &Place<'_>, limits: Limits) -> Result<Migra
     }
     if !log::exists(&source.log()) {
         return Err(Error::Refused(format!(
-            "{} holds nothing yet: start the node on an empty directory instead",
+            "{} has no data yet: start the node on an empty directory instead",
             from.path.display()
         )));
     }
@@ -90,7 +88,7 @@ pub fn migrate(from: &Place<'_>, to: &Place<'_>, limits: Limits) -> Result<Migra
 
 /// Refuses a directory within the other.
 fn apart(from: &Path, to: &Path) -> Result<(), Error> {
-    // What is not there yet is where its nearest folder is.
+    // A path that does not exist yet is judged by its nearest existing ancestor.
     let to = to.ancestors().find_map(|part| {
         let part = match part.as_os_str().is_empty() {
             true => Path::new("."),
@@ -134,7 +132,7 @@ fn fill(
                 let replaced = state.store.replace(&mut feed, &mark);
                 replaced.map_err(Error::Engine)
             });
-        // Its end of the pipe is closed, so a sender that nobody hears ends.
+        // The read end is closed by now, so the sender cannot block.
         let sent = sent.join().expect("it does not panic");
         match (sent, replaced) {
             // A pipe without a reader says nothing of the source.
@@ -157,7 +155,7 @@ fn fill(
     Ok(sum)
 }
 
-/// Opens what was written as a start would, and compares all of it with what it was made from.
+/// Opens the copy as a start would, and compares it with the source.
 fn check(
     dir: &DataDir,
     open_engine: &OpenEngine,
@@ -167,7 +165,7 @@ fn check(
 ) -> Result<Migrated, Error> {
     let differs = |what: &str| {
         Error::Refused(format!(
-            "the copy is not used: its {what} not what was read"
+            "the copy failed verification: its {what} different from the source"
         ))
     };
     let copied = log::scan(&dir.log(), &mut |_| {})?;
@@ -179,7 +177,7 @@ fn check(
     if state.store.mark()? != source.store.mark()? {
         return Err(differs("position is"));
     }
-    let (keys, sum) = contents::verify_contents(&state.store)?;
+    let (keys, sum) = verify::verify_contents(&state.store)?;
     if sum != *read {
         return Err(differs("contents are"));
     }
@@ -204,7 +202,7 @@ fn check(
     Ok(migrated)
 }
 
-/// Passes bytes on and sums them up.
+/// A writer that hashes the bytes it forwards.
 pub(super) struct Summed<W> {
     out: W,
     sum: Sha256,
@@ -366,7 +364,7 @@ mod tests {
             log_id: log_id(0, 1),
             payload: EntryPayload::Normal(proposal),
         };
-        state.carry_out(&[entry]).unwrap();
+        state.apply(&[entry]).unwrap();
         let file = root.join("one.snap");
         snapshot::export(&state.store, &file).unwrap();
         let path = root.join("node0");
@@ -398,7 +396,7 @@ mod tests {
         let differs = copy(&careless).unwrap_err().to_string();
         assert_eq!(
             differs,
-            "the copy is not used: its contents are not what was read"
+            "the copy failed verification: its contents are different from the source"
         );
         let refused = DataDir::open_stopped(&to).unwrap_err();
         assert!(

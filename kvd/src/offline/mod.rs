@@ -1,21 +1,20 @@
-//! What is done to the data directory of a node that does not run: look at it, repair it, copy it
-//! to another engine, make a new cluster of it.
+//! Maintenance of a stopped node: verification, backup, restore, repair and engine migration.
 //!
-//! Each command locks the directory, so it refuses one that a node uses. Printing is the caller's.
+//! Each operation locks the data directory, so it fails while the node runs. None of them prints.
 
-mod contents;
 mod migrate;
-mod rebirth;
+mod new_cluster;
 mod repair;
+mod verify;
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-pub use self::contents::{DataReport, Saved, save_snapshot, verify_data};
 pub use self::migrate::{Migrated, Place, migrate};
-pub use self::rebirth::{Reborn, force_new_cluster, restore_snapshot};
+pub use self::new_cluster::{Reborn, force_new_cluster, restore_snapshot};
 pub use self::repair::{Repaired, drop_from, drop_tail};
+pub use self::verify::{DataReport, Saved, save_snapshot, verify_data};
 use crate::data_dir::{DataDir, DataDirError, Stage};
 use crate::keyspace::Failure;
 use crate::node::OpenEngine;
@@ -27,10 +26,10 @@ use crate::raft::snapshot::SnapshotDir;
 use crate::raft::state_machine;
 use crate::storage::{self, Caps, Store};
 
-/// Entries that are carried out as one batch.
+/// The number of entries applied in one batch.
 const ENTRIES_AT_ONCE: usize = 1024;
 
-/// Why a command on a stopped node's directory was not carried out.
+/// The failure of an offline operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The directory.
@@ -42,13 +41,13 @@ pub enum Error {
     /// The log.
     #[error(transparent)]
     Log(#[from] log::OpenError),
-    /// Log and state do not fit together.
+    /// The log and the state are inconsistent.
     #[error(transparent)]
     Restart(#[from] log::RestartError),
     /// A file.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// What the directory holds does not allow it.
+    /// The directory's contents do not allow the operation.
     #[error("{0}")]
     Refused(String),
 }
@@ -68,7 +67,7 @@ struct State {
 }
 
 impl State {
-    /// Opens engine and snapshots, and finishes an installation that was cut off.
+    /// Opens the engine and the snapshots, and finishes an interrupted snapshot installation.
     fn open(dir: &DataDir, open_engine: &OpenEngine) -> Result<Self, Error> {
         let engine = open_engine(&dir.engine())?;
         let store = Arc::new(Store::new(engine));
@@ -82,7 +81,7 @@ impl State {
         })
     }
 
-    /// Makes the present state what a restart begins from.
+    /// Persists the current state, in a snapshot if the engine is volatile.
     fn make_durable(&self) -> io::Result<()> {
         if self.store.engine().caps().contains(Caps::DURABLE) {
             self.store.sync().map_err(io::Error::other)?;
@@ -96,8 +95,7 @@ impl State {
         self.snapshots.keep(&position, spool)
     }
 
-    /// Carries out the entries of a log up to `end` that the state does not hold yet; returns how
-    /// many.
+    /// Applies the unapplied log entries up to `end`, and returns their number.
     fn catch_up(&mut self, log: &log::Scan, end: u64) -> Result<u64, Error> {
         let from = self.position().index() + 1;
         let entries = log.entries.range(from..).map(|(_, entry)| entry);
@@ -110,12 +108,12 @@ impl State {
                 })
             });
             let some: Vec<Entry> = some.collect::<Result<_, _>>()?;
-            self.carry_out(&some)?;
+            self.apply(&some)?;
         }
         Ok(entries.len() as u64)
     }
 
-    fn carry_out(&mut self, entries: &[Entry]) -> Result<(), Error> {
+    fn apply(&mut self, entries: &[Entry]) -> Result<(), Error> {
         let applied = self.executor.apply(entries.iter());
         applied.map_err(|stop| match stop {
             Stop::Engine(error) => Error::Engine(error),
@@ -133,11 +131,11 @@ impl State {
     }
 }
 
-/// Reads the log of a directory, shows each record to `visit`, and says how it ends.
+/// Scans a directory's log and passes each record to `visit`.
 ///
 /// # Errors
 ///
-/// The directory is none or in use, or a file could not be read.
+/// The path is not a data directory, the directory is in use, or a file could not be read.
 pub fn scan_log(
     path: &Path,
     visit: &mut dyn FnMut(&log::Record),
@@ -162,7 +160,7 @@ fn undamaged(log: &log::Scan) -> Result<(), Error> {
     }
 }
 
-/// Checks that log and state fit together as at a start.
+/// Runs the startup check that the log and the state are consistent.
 fn fits(dir: &DataDir, log: &log::Scan, state: &State) -> Result<(), Error> {
     log::check_restart(&log::RestartState {
         applied: state.position().log_id,

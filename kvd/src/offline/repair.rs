@@ -7,7 +7,7 @@ use super::{Error, scan_log};
 use crate::incarnation::Incarnations;
 use crate::raft::log::{self, Contents, End, JournalState};
 
-/// What a repair did.
+/// The result of a repair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repaired {
     /// A copy of the log, or the part of it that was changed, as it was.
@@ -18,8 +18,7 @@ pub struct Repaired {
     pub last: u64,
 }
 
-/// Cuts an unfinished record off the end of the log, which a start does by itself where it can
-/// tell for certain that it is one.
+/// Truncates an unfinished last record. A start does so itself when the case is unambiguous.
 ///
 /// # Errors
 ///
@@ -38,7 +37,7 @@ pub fn drop_tail(path: &Path) -> Result<Repaired, Error> {
             offset,
             reason,
         } => Err(Error::Refused(format!(
-            "{} is damaged at byte {offset}: {reason}; this is no unfinished write, and nothing \
+            "{} is damaged at byte {offset}: {reason}; this is not a torn write, and nothing \
              was changed",
             file.display()
         ))),
@@ -62,11 +61,10 @@ pub fn drop_tail(path: &Path) -> Result<Repaired, Error> {
     }
 }
 
-/// Drops all entries from `index` on, and with them whatever damage stands behind. What they said
-/// is lost, even if clients were told that it is safe.
+/// Drops all entries from `index` on, and any damage after them. Acknowledged writes may be lost.
 ///
-/// The node forgets its starts, so that a cluster that knew it takes it for a copy of an old
-/// directory and does not let it vote: its log is one.
+/// The node's incarnations are cleared, so its old cluster treats it as a stale copy and does not
+/// let it vote.
 ///
 /// # Errors
 ///

@@ -1,11 +1,11 @@
-//! From what an operator writes behind `--backend` to a file.
+//! Resolves the value of `--backend` to a library file.
 
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 use crate::manifest;
 
-/// Where libraries may be; parameters, so that tests can set them.
+/// The inputs of the plugin search path.
 #[derive(Debug, Clone, Default)]
 pub struct Places {
     /// The folder of the running executable.
@@ -41,7 +41,7 @@ impl Places {
         }
     }
 
-    /// The folders that bare names are looked for in, in order.
+    /// The search path for bare names, in order.
     fn folders(&self) -> Vec<PathBuf> {
         let mut folders = self.plugin_path.clone();
         if let Some(exe) = &self.exe_dir {
@@ -85,7 +85,7 @@ fn user_folder() -> Option<PathBuf> {
     Some(data.join("kvd/plugins"))
 }
 
-/// No library was found: one line, and perhaps what to do about it.
+/// A failed lookup: a one-line message and an optional hint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ResolveError {
@@ -100,7 +100,7 @@ impl ResolveError {
         self.is_not_found
     }
 
-    /// What the operator can do.
+    /// The suggested remedy.
     pub fn hint(&self) -> Option<&str> {
         self.hint.as_deref()
     }
@@ -108,13 +108,13 @@ impl ResolveError {
 
 /// Finds the library that `spec` names: a file, a folder with a library or a crate, or a name.
 ///
-/// What holds a `/` is a path first; if nothing is there, its last component is a name. Names are
-/// looked for in `places` and the system's folders: never in the current folder, where anyone may
-/// have put a file, nor in the linker's paths.
+/// A `spec` with a `/` is tried as a path first; if that does not exist, its last component is used
+/// as a name. Names are searched in `places` and the user's and system's plugin folders, never in
+/// the working directory, which may be untrusted, or on the linker's path.
 ///
 /// # Errors
 ///
-/// The message goes behind `backend 'X': `.
+/// The message is written to follow `backend 'X': `.
 pub fn resolve(spec: &str, places: &Places) -> Result<PathBuf, ResolveError> {
     let path = Path::new(spec);
     let looks_like_path = spec.contains('/');
@@ -194,7 +194,7 @@ fn in_folder(folder: &Path, places: &Places) -> Result<PathBuf, ResolveError> {
         std::env::consts::DLL_PREFIX,
         std::env::consts::DLL_SUFFIX
     );
-    // What was built together with this executable fits it best.
+    // Prefer the library that was built together with this executable.
     if let Some(built) = places.exe_dir.as_ref().map(|dir| dir.join(&file))
         && built.is_file()
     {
@@ -281,7 +281,7 @@ fn names_in(text: &str) -> Option<(String, String)> {
     Some((package, library))
 }
 
-/// A quoted text; what stands behind it, such as a comment, is not part of it.
+/// Parses a quoted string and ignores the rest of the line.
 fn text_of(value: &str) -> Option<String> {
     let value = value.trim();
     let quote = value
@@ -292,7 +292,7 @@ fn text_of(value: &str) -> Option<String> {
     Some(text.to_owned())
 }
 
-/// `path` is where it was looked for before.
+/// Searches for a name. `path` was tried before, and appears in the error.
 fn by_name(name: &str, path: Option<&Path>, places: &Places) -> Result<PathBuf, ResolveError> {
     let mut folders = places.folders();
     let mut seen = HashSet::new();
@@ -366,7 +366,7 @@ fn by_name(name: &str, path: Option<&Path>, places: &Places) -> Result<PathBuf, 
     })
 }
 
-/// A library in one of the folders where names are looked for.
+/// A library on the search path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
     /// The name in its file's name, by which it is found; with `_` where an engine's has `-`.
@@ -377,8 +377,8 @@ pub struct Found {
     pub hidden_by: Option<PathBuf>,
 }
 
-/// The libraries that names can find, in the order in which folders are looked at: those that are
-/// called as plugins are, and others with a manifest in them.
+/// Lists the plugins on the search path, in order: files named `libkvd_*`, and other libraries that
+/// contain a manifest.
 pub fn found(places: &Places) -> Vec<Found> {
     let (prefix, suffix) = (std::env::consts::DLL_PREFIX, std::env::consts::DLL_SUFFIX);
     let mut known: Vec<Found> = Vec::new();
@@ -387,7 +387,7 @@ pub fn found(places: &Places) -> Vec<Found> {
         let mut files: Vec<(String, usize, PathBuf)> = files
             .filter_map(|file| {
                 let file = file.ok()?;
-                // Of a link its own name is what counts.
+                // A symbolic link is found by its own name.
                 let name = file.file_name().into_string().ok()?;
                 let name = name.strip_suffix(suffix)?.to_owned();
                 let path = absolute(&file.path()).ok()?;

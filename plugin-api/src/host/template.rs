@@ -1,15 +1,14 @@
-//! A crate with an engine to begin with: it builds, keeps the contract, and asks its author what
-//! the contract asks of an engine.
+//! The crate template of `kvd plugin new`: a minimal engine that passes the conformance suite.
 
 use std::path::Path;
 
-/// Where the engine's name stands in the files.
+/// The placeholder for the engine's name.
 const NAME: &str = "engine-name";
 
-/// Where its name stands in identifiers and file names.
+/// The placeholder for the name in identifiers and file names.
 const PLAIN: &str = "engine_name";
 
-/// Where the dependency on this crate is described, in TOML.
+/// The placeholder for this crate's version, in TOML.
 const VERSION: &str = "\"KVD_PLUGIN_API\"";
 
 const FILES: &[(&str, &str)] = &[
@@ -29,12 +28,12 @@ const FILES: &[(&str, &str)] = &[
 ///
 /// # Errors
 ///
-/// Why this is no name for an engine, or no folder that can be written into TOML.
+/// The name is invalid, or the path cannot be written in TOML.
 pub fn files(name: &str, plugin_api: &Path) -> Result<Vec<(&'static str, String)>, String> {
     let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
     if !name.bytes().all(is_plain) || !name.starts_with(|first: char| first.is_ascii_lowercase()) {
         return Err(format!(
-            "'{name}' is no name for an engine: a-z, 0-9, - and _, beginning with a letter"
+            "'{name}' is not a valid engine name: a-z, 0-9, - and _, beginning with a letter"
         ));
     }
     let folder = plugin_api

@@ -74,10 +74,10 @@ fn a_copy_to_another_engine_ends_at_each_step_and_is_made_again() {
                     format!("--raft-addr={}", node.raft_addr()),
                 ];
                 let start = [&start[..], &[&ports[0], &ports[1]]].concat();
-                refused(&start, exit::CONFIG, "is half made");
-                refused(&looked, exit::CONFIG, "is half made");
+                refused(&start, exit::CONFIG, "is incomplete");
+                refused(&looked, exit::CONFIG, "is incomplete");
                 let recover = ["recover", "--force-new-cluster", to.to_str().unwrap()];
-                refused(&recover, exit::CONFIG, "is half made");
+                refused(&recover, exit::CONFIG, "is incomplete");
             }
             let again = kvd(&migrate);
             assert!(again.status.success(), "{name}: {again:?}");

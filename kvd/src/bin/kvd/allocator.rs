@@ -1,17 +1,16 @@
-//! The allocator of the process, and of the plugins in it: jemalloc, which takes the place of the C
-//! library's `malloc`.
+//! jemalloc, which replaces the C library's `malloc` for the process and its plugins.
 //!
-//! What many threads allocate and others free, as values and pages of a cache are, leaves the C
-//! library's heaps full of holes, and is slower there.
+//! Values and cache pages are allocated and freed on different threads, which fragments glibc's
+//! heaps and is slower there. The workspace's `Cargo.toml` explains the page size on arm64.
 
 use tikv_jemallocator::Jemalloc;
 
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-/// Pages that are free go back to the system within a second, by a thread of jemalloc's own. Whether
-/// they do at all must not depend on who allocates next. Two arenas, in place of four for each core:
-/// few threads allocate at a time, and each arena keeps pages of its own that are free in part.
+/// A background thread returns free pages to the system within a second, even when the node is
+/// idle. Two arenas replace four per core: few threads allocate at once, and each arena retains
+/// partly used pages.
 #[expect(
     unsafe_code,
     reason = "jemalloc reads its options from a symbol of this name, which nothing else has"

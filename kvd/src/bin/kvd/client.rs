@@ -1,4 +1,4 @@
-//! A client of a running node, for commands that talk to one.
+//! A blocking RESP client for the subcommands that talk to a running node.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
@@ -16,14 +16,14 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Connects; an answer may take `patience`.
-    pub(crate) fn connect(addr: &str, patience: Duration) -> io::Result<Self> {
+    /// Connects. `timeout` limits each read.
+    pub(crate) fn connect(addr: &str, timeout: Duration) -> io::Result<Self> {
         let mut last = None;
         for address in addr.to_socket_addrs()? {
             match TcpStream::connect_timeout(&address, CONNECT_TIME) {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
-                    stream.set_read_timeout(Some(patience))?;
+                    stream.set_read_timeout(Some(timeout))?;
                     return Ok(Client {
                         stream,
                         decoder: ReplyDecoder::new(),

@@ -1,5 +1,5 @@
-//! `kvd dev`: a cluster on this machine, for trying things out. One node may die without the
-//! others; each line of a node's log carries its name.
+//! `kvd dev`: a local cluster for development. Each node is a child process that may die on its
+//! own, and its log lines are prefixed with its name.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
@@ -22,10 +22,10 @@ use crate::{Failed, bare_words, logging};
 /// How long a node may take to answer for the first time.
 const START_TIME: Duration = Duration::from_secs(30);
 
-/// How long it may take to take a node in.
+/// The timeout of a JOIN.
 const ANSWER_TIME: Duration = Duration::from_secs(90);
 
-/// What the environment may say of a single node, and what would keep these from being one cluster.
+/// Variables that describe a single node, or that would keep the nodes from forming a cluster.
 const NOT_INHERITED: [&str; 10] = [
     "KVD_ANNOUNCE_ADDR",
     "KVD_ANNOUNCE_RAFT_ADDR",
@@ -102,7 +102,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     let pids = { nodes.iter() }
         .map(|node| children[&node.name].id())
         .collect();
-    let mut joined = join_beside(&nodes, pids);
+    let mut joined = join_in_background(&nodes, pids);
     let mut look = tokio::time::interval(Duration::from_millis(100));
     let failed = loop {
         tokio::select! {
@@ -120,7 +120,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
                     Some((name, child.try_wait().ok()??))
                 });
                 if let Some((name, status)) = ended.next() {
-                    // Of one that was killed, or told to end, no code says what went wrong.
+                    // A node that was killed or stopped has no error code to pass on.
                     let code = status.code().filter(|code| *code != exit::OK);
                     let message = format!("{name} ended with {status}");
                     break Some(Failed::new(code.unwrap_or(exit::ADDRESS), message));
@@ -150,7 +150,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
             _ = look.tick() => {
                 children.retain(|name, child| match child.try_wait() {
                     Ok(Some(status)) => {
-                        print_line!(out, "{name} | ended with {status}; the others go on");
+                        print_line!(out, "{name} | ended with {status}; the others keep running");
                         false
                     }
                     _ => true,
@@ -218,7 +218,7 @@ fn start(node: &Node, flags: &DevFlags, out: Arc<LineQueue>) -> Result<Child, Fa
 }
 
 /// As [`join`], on a thread of its own.
-fn join_beside(nodes: &[Node], pids: Vec<u32>) -> oneshot::Receiver<Result<(), Failed>> {
+fn join_in_background(nodes: &[Node], pids: Vec<u32>) -> oneshot::Receiver<Result<(), Failed>> {
     let (done, joined) = oneshot::channel();
     let nodes = nodes.to_vec();
     #[expect(
@@ -229,7 +229,7 @@ fn join_beside(nodes: &[Node], pids: Vec<u32>) -> oneshot::Receiver<Result<(), F
     joined
 }
 
-/// Joins the others to the first, once all answer: these processes, and not others on their ports.
+/// Joins the other nodes to the first. Process ids are checked, in case another server has a port.
 fn join(nodes: &[Node], pids: &[u32]) -> Result<(), Failed> {
     let began = Instant::now();
     for (node, pid) in nodes.iter().zip(pids) {
@@ -244,7 +244,7 @@ fn join(nodes: &[Node], pids: &[u32]) -> Result<(), Failed> {
                 let message = format!("{} does not answer on port {}", node.name, node.port);
                 return Err(Failed::new(exit::ADDRESS, message));
             }
-            #[expect(clippy::disallowed_methods, reason = "another process tells nobody")]
+            #[expect(clippy::disallowed_methods, reason = "polls another process")]
             std::thread::sleep(Duration::from_millis(50));
         }
     }
@@ -269,8 +269,8 @@ fn join(nodes: &[Node], pids: &[u32]) -> Result<(), Failed> {
 }
 
 /// One command to a node of this machine.
-fn call(port: u16, args: &[&str], patience: Duration) -> std::io::Result<Reply> {
-    Client::connect(&format!("127.0.0.1:{port}"), patience)?.call(args)
+fn call(port: u16, args: &[&str], timeout: Duration) -> std::io::Result<Reply> {
+    Client::connect(&format!("127.0.0.1:{port}"), timeout)?.call(args)
 }
 
 /// SIGTERM to all, then waits for them.

@@ -1,11 +1,11 @@
-//! What commands print: where nobody reads on, they end as quietly as other tools do.
+//! Standard output of subcommands. A closed pipe ends the process quietly, as SIGPIPE would.
 
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write as _};
 
 use kvd::exit;
 
-/// Prints a line, as `println!` does, which would panic when its reader has gone.
+/// Like `println!`, but does not panic on a closed pipe.
 macro_rules! say {
     ($($text:tt)*) => {
         $crate::output::write(format_args!("{}\n", format_args!($($text)*)))
@@ -13,7 +13,7 @@ macro_rules! say {
 }
 pub(crate) use say;
 
-/// Prints `text`. A command that cannot print has nothing left to do, and ends here.
+/// Prints `text`, and exits if that fails.
 pub(crate) fn write(text: Arguments<'_>) {
     let Err(error) = io::stdout().write_fmt(text) else {
         return;
@@ -21,6 +21,6 @@ pub(crate) fn write(text: Arguments<'_>) {
     if error.kind() == ErrorKind::BrokenPipe {
         std::process::exit(exit::UNREAD);
     }
-    eprintln!("kvd: standard output: {error}");
+    crate::logging::print(format!("kvd: standard output: {error}\n"));
     std::process::exit(exit::IO);
 }

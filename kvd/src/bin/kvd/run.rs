@@ -1,4 +1,4 @@
-//! Runs one node until it is told to stop.
+//! Starts a node and its server, and shuts them down on a signal or SHUTDOWN.
 
 use std::io;
 use std::net::ToSocketAddrs as _;
@@ -17,10 +17,10 @@ use kvd::storage::Calls;
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::time::Instant;
 
-use crate::signals::{StopSignals, heard};
+use crate::signals::{StopSignals, listen};
 use crate::{Failed, logging, plugin, secret};
 
-/// How long connections have to take their last answers when the node stops.
+/// The time that clients get to read their last replies at shutdown.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 
 /// How long a proposed write may take before its outcome counts as unknown.
@@ -50,7 +50,7 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
         io_runtime.handle().clone(),
         raft_runtime,
     ));
-    // All is closed by now; a read that is still under way is nobody's any more.
+    // Everything is closed, so reads that are still running can be abandoned.
     io_runtime.shutdown_background();
     served
 }
@@ -81,7 +81,7 @@ async fn serve(
         backend: description.name.clone(),
         found: config.bootstrap,
     };
-    // Addresses first: a second process on this machine is told of the port, not of the lock.
+    // Bind first, so that a second process reports the port conflict rather than the lock.
     let backlog = node_config.tuning.tcp_backlog;
     let clients = bind(&config.addr, "--addr or --port", backlog)?;
     let mut peers = bind(&config.raft_addr, "--raft-addr", RAFT_BACKLOG)?;
@@ -136,7 +136,7 @@ async fn serve(
                     tracing::error!(%reason, "kvd cannot go on, nor could it after a restart")
                 }
                 _ => {
-                    tracing::error!(%reason, "kvd cannot go on; a restart finds what reached the disk")
+                    tracing::error!(%reason, "kvd cannot go on; a restart recovers from disk")
                 }
             })
         }),
@@ -148,15 +148,15 @@ async fn serve(
     node_config.config.name = name;
     let settings = ServerSettings::from(&node_config);
     let server = Server::new(node.clone(), settings, env);
-    // Whoever has had a reply may stop the node.
-    let (stop, hangup) = (StopSignals::new()?, heard(SignalKind::hangup())?);
+    // Handle signals before the first client gets a reply.
+    let (stop, hangup) = (StopSignals::new()?, listen(SignalKind::hangup())?);
     for listener in clients {
         kvd::env::spawn(server::serve(server.clone(), listener));
     }
     tracing::info!("Ready to accept connections");
-    until_told(&node, stop, hangup).await;
-    // Leadership goes first, while peers are still heard, so that what is in flight and what comes
-    // in the meantime finds its new leader.
+    wait_for_stop(&node, stop, hangup).await;
+    // Transfer leadership while peers are still connected, so that requests in flight reach the new
+    // leader.
     kvd::crash_point!("stop_begun");
     node.step_down().await;
     kvd::crash_point!("stop_stepped_down");
@@ -167,23 +167,26 @@ async fn serve(
         }
     });
     if drained.await.is_err() {
-        tracing::warn!(connections = server.connected(), "connections were cut off");
+        tracing::warn!(
+            connections = server.connected(),
+            "closing connections that did not drain"
+        );
     }
     kvd::crash_point!("stop_drained");
     node.stop().await;
     kvd::crash_point!("stop_after");
     tracing::info!("bye");
-    // With the connections of those who wait for the end, which only the process's own end closes.
+    // Clients that sent SHUTDOWN must stay connected until the process exits.
     std::mem::forget(server);
     Ok(())
 }
 
-/// Signals within this time are one: a terminal sends Ctrl-C to a node and to whoever runs it, which
-/// passes it on.
-const ONE_SIGNAL: Duration = Duration::from_millis(500);
+/// Signals this close together count as one: Ctrl-C reaches both a node and its supervisor, which
+/// forwards it.
+const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// Waits for a signal or for SHUTDOWN. A second signal, a moment later, ends the process at once.
-async fn until_told(node: &Node, mut stop: StopSignals, mut hangup: Signal) {
+async fn wait_for_stop(node: &Node, mut stop: StopSignals, mut hangup: Signal) {
     let mut stopping = node.stopping();
     loop {
         tokio::select! {
@@ -199,7 +202,7 @@ async fn until_told(node: &Node, mut stop: StopSignals, mut hangup: Signal) {
     kvd::env::spawn(async move {
         loop {
             stop.recv().await;
-            if told.elapsed() >= ONE_SIGNAL {
+            if told.elapsed() >= SIGNAL_DEBOUNCE {
                 logging::exit_with(exit::OK, || {
                     logging::print("kvd: stopped immediately by a second signal\n")
                 });
@@ -255,8 +258,8 @@ fn raft_runtime() -> Result<tokio::runtime::Handle, Failed> {
     std::thread::Builder::new()
         .name("kvd-raft".to_owned())
         .spawn(move || {
-            // Raft counts in histograms, and the first of a process takes some 50 ms: it is made while
-            // the log is read.
+            // openraft's first histogram takes about 50 ms to set up. Overlap that with reading the
+            // log.
             drop(base2histogram::Histogram::<()>::new());
             runtime.block_on(std::future::pending::<()>());
         })
@@ -267,12 +270,12 @@ fn raft_runtime() -> Result<tokio::runtime::Handle, Failed> {
 pub(crate) fn data_dir_failed(error: DataDirError) -> Failed {
     let hint = match &error {
         DataDirError::HalfRebuilt(_) => Some(
-            "give `kvd recover` again; what `kvd snapshot restore` began is removed, and restored \
-             anew"
+            "run `kvd recover` again; after `kvd snapshot restore`, remove the directory and \
+             restore again"
                 .to_owned(),
         ),
         DataDirError::HalfMigrated(_) => {
-            Some("give `kvd backend migrate` again, or remove it".to_owned())
+            Some("run `kvd backend migrate` again, or remove it".to_owned())
         }
         DataDirError::Backend { found, .. } => Some(format!(
             "--backend {found}, another directory, or `kvd backend migrate`, which copies a \

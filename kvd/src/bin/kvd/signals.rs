@@ -1,29 +1,28 @@
-//! The signals that a process hears.
+//! Signal handlers.
 
 use kvd::exit;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use crate::Failed;
 
-/// A signal, heard from when this is called. Before, it ends the process at once, or does nothing
-/// where whoever started that ignores it, as a shell does for what runs in the background: so it is
-/// to be called before anybody can know that there is something to stop.
-pub(crate) fn heard(kind: SignalKind) -> Result<Signal, Failed> {
+/// Installs a handler. Until then the signal kills the process, or is lost if the parent ignores
+/// it, as a shell does for background jobs. Call this before serving the first client.
+pub(crate) fn listen(kind: SignalKind) -> Result<Signal, Failed> {
     signal(kind).map_err(|error| Failed::new(exit::PANIC, format!("signals: {error}")))
 }
 
-/// The signals that ask a process to stop: SIGTERM, and SIGINT as by Ctrl-C.
+/// Signal handlers.
 pub(crate) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl StopSignals {
-    /// See [`heard`].
+    /// See [`listen`].
     pub(crate) fn new() -> Result<Self, Failed> {
         Ok(StopSignals {
-            terminate: heard(SignalKind::terminate())?,
-            interrupt: heard(SignalKind::interrupt())?,
+            terminate: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
         })
     }
 

@@ -1,4 +1,4 @@
-//! `kvd backend`: another engine for a stopped node.
+//! `kvd backend migrate`: moves a stopped node to another engine.
 
 use kvd::config::{BackendCommand, MigrateFlags};
 use kvd::offline::{self, Place};
@@ -15,7 +15,7 @@ pub(crate) fn backend(command: BackendCommand) -> Result<(), Failed> {
 }
 
 fn migrate(flags: &MigrateFlags) -> Result<(), Failed> {
-    // Before anything is made or opened: what is wrong with the new engine.
+    // Check the new engine before anything is created or opened.
     let new = engine(&flags.new_engine(), None)?;
     let old = engine_of(&flags.old_engine(), "--from-backend", &flags.from)?;
     let from = Place {

@@ -70,14 +70,14 @@ pub(crate) fn log(command: LogCommand) -> Result<(), Failed> {
                 repaired.last
             );
             if let Some(kept) = repaired.kept {
-                say!("what was there is kept in {}", kept.display());
+                say!("the original is kept in {}", kept.display());
             }
             Ok(())
         }
     }
 }
 
-/// What a log holds, in a few lines.
+/// Prints a summary of a log.
 pub(super) fn summary(scan: &Scan) {
     let id = |id: Option<LogId>| match id {
         Some(id) => format!("{} of term {}", id.index, id.leader_id.term),
@@ -107,7 +107,7 @@ pub(super) fn summary(scan: &Scan) {
     }
 }
 
-/// How it ends, as an exit code.
+/// Turns a torn or damaged log into a failure with its exit code.
 pub(super) fn ended(end: &End) -> Result<(), Failed> {
     match end {
         End::Whole => Ok(()),
@@ -118,8 +118,8 @@ pub(super) fn ended(end: &End) -> Result<(), Failed> {
         } => Err(Failed::new(
             exit::TORN,
             format!(
-                "{} ends with an unfinished record of {bytes} bytes at byte {offset}; nobody was \
-                 promised anything of it",
+                "{} ends with an unfinished record of {bytes} bytes at byte {offset}; it was never \
+                 acknowledged",
                 file.display()
             ),
         )
@@ -202,7 +202,7 @@ fn describe(change: &Change) -> String {
         }
         Change::Commit(id) => format!("committed {}", id.index),
         Change::Truncate(last) => {
-            format!("dropped   behind {}", last.map_or(0, |id| id.index))
+            format!("dropped   after {}", last.map_or(0, |id| id.index))
         }
         Change::Purge(id) => format!("purged    up to {}", id.index),
         Change::State(state) => format!(

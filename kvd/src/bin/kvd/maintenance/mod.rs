@@ -1,5 +1,4 @@
-//! `kvd snapshot`, `kvd recover`, `kvd backend`, `kvd log` and `kvd data`: what an operator does
-//! beside running nodes.
+//! The maintenance subcommands: `snapshot`, `recover`, `backend`, `log` and `data`.
 
 mod backend;
 mod log;
@@ -46,7 +45,7 @@ fn failed(error: Error) -> Failed {
 /// The engine for a directory, and what it must be able to store.
 struct Engine {
     name: String,
-    /// How it was asked for, which may be a path.
+    /// The name or path given on the command line.
     spec: String,
     open: OpenEngine,
     limits: Limits,
@@ -63,7 +62,7 @@ fn engine(flags: &EngineFlags, written_by: Option<&str>) -> Result<Engine, Faile
         .map_err(|error| Failed::new(exit::USAGE, error))?;
     let limits = limits.keyspace();
     let plugin = match written_by {
-        // What is there was given to it by a node that it was large enough for.
+        // The node that wrote the data has already checked the engine's limits.
         Some(_) => plugin::load(&backend)?,
         None => plugin::load_for(&backend, &limits)?,
     };
@@ -137,7 +136,7 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
             let reborn =
                 offline::restore_snapshot(&file, &directory, &birth, &engine.open, &random)
                     .map_err(failed)?;
-            tell(&reborn, &directory, &engine.spec);
+            report_new_cluster(&reborn, &directory, &engine.spec);
             Ok(())
         }
         SnapshotCommand::Verify { file } => {
@@ -158,11 +157,11 @@ pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Failed> {
     let random = Random::from_os();
     let reborn =
         offline::force_new_cluster(&flags.directory, &engine.open, &random).map_err(failed)?;
-    tell(&reborn, &flags.directory, &engine.spec);
+    report_new_cluster(&reborn, &flags.directory, &engine.spec);
     Ok(())
 }
 
-fn tell(reborn: &Reborn, directory: &Path, backend: &str) {
+fn report_new_cluster(reborn: &Reborn, directory: &Path, backend: &str) {
     say!(
         "{} is the only member of the new cluster {:032x}, with all up to entry {}",
         reborn.name,
@@ -178,7 +177,7 @@ fn tell(reborn: &Reborn, directory: &Path, backend: &str) {
     );
 }
 
-/// Fetches a copy from a running node.
+/// Downloads a backup from a running node.
 fn fetch(file: &Path, addr: &str, password: Option<&str>) -> Result<(), Failed> {
     let at = |error: std::io::Error| Failed::new(exit::IO, format!("{addr}: {error}"));
     let in_file =
@@ -225,7 +224,10 @@ fn fetch(file: &Path, addr: &str, password: Option<&str>) -> Result<(), Failed> 
             return Err(refused(&piece));
         };
         if piece.is_empty() {
-            return Err(Failed::new(exit::IO, format!("{addr}: it ends too early")));
+            return Err(Failed::new(
+                exit::IO,
+                format!("{addr}: the backup is truncated"),
+            ));
         }
         out.write_all(&piece).map_err(in_file)?;
         got += piece.len() as u64;

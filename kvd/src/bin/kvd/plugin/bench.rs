@@ -1,4 +1,4 @@
-//! `kvd plugin bench`: the figures of an engine, and what the interface itself costs.
+//! `kvd plugin bench`: benchmarks an engine and the overhead of the plugin interface.
 
 #![expect(
     clippy::disallowed_methods,
@@ -25,10 +25,10 @@ const ALL: Range<'static> = Range {
     reverse: false,
 };
 
-/// Between two syncs, as a node under load has it.
+/// The interval between syncs, as on a node under load.
 const SYNC_EVERY: Duration = Duration::from_secs(1);
 
-/// Calls between two looks at the clock.
+/// The number of calls between clock reads.
 const CALLS: u64 = 64;
 
 /// `kvd plugin bench`.
@@ -136,7 +136,7 @@ fn repeat(
     Ok((done, start.elapsed()))
 }
 
-/// Writes the key of a number: spread over the order as hashed names are, and as long as `key`.
+/// Fills `key` for a number. Keys are scattered over the key order, like hashes.
 fn put_key(number: u64, key: &mut [u8]) {
     let spread = number.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     key.fill(b' ');
@@ -192,7 +192,7 @@ impl Bench {
         self.filled()?.measure(size)
     }
 
-    /// Writes all keys, and returns who did.
+    /// Writes all keys, and returns the writer.
     fn filled(&self) -> Result<Writer<'_>> {
         let mut writer = Writer {
             bench: self,
@@ -286,7 +286,7 @@ impl Writer<'_> {
     }
 }
 
-/// An engine that does nothing: what is left is the call.
+/// A no-op engine, to measure call overhead.
 struct Nothing;
 
 impl Backend for Nothing {
@@ -384,8 +384,7 @@ fn go_on(key: &[u8], value: &[u8]) -> Flow {
     Flow::Continue
 }
 
-/// The best of many short measurements: what else the machine does makes calls of nanoseconds slower,
-/// never faster.
+/// The minimum of many short measurements, since noise only ever adds time.
 fn nanoseconds(time: Duration, mut call: impl FnMut() -> Result<()>) -> Result<f64> {
     const PIECES: u32 = 50;
     let mut best = f64::INFINITY;

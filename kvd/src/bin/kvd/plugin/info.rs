@@ -1,4 +1,4 @@
-//! `kvd plugin list` and `kvd plugin info`: what libraries are and what they offer.
+//! `kvd plugin list` and `kvd plugin info`: manifests, capabilities and options of plugins.
 
 use std::path::Path;
 
@@ -27,11 +27,11 @@ pub(super) fn list(json: bool) -> Result<(), Failed> {
             Err(_) => host::peek_manifest(&found.path),
         };
         let warning = manifest.as_ref().ok().and_then(|manifest| {
-            // As it stands in the file's name.
+            // File names have `_` in place of `-`.
             (found.name != manifest.name.replace('-', "_")).then(|| {
                 format!(
-                    "--backend {} finds it, but its engine is '{}', and that is what its \
-                     directories are known by",
+                    "--backend {} finds it, but its engine is '{}', which is the name that data \
+                     directories record",
                     found.name, manifest.name
                 )
             })
@@ -152,7 +152,7 @@ fn limited(limit: u64) -> Option<u64> {
     (limit != u64::MAX).then_some(limit)
 }
 
-/// What is known of a library; without a manifest only why.
+/// A plugin's description, or the reason it cannot be loaded.
 fn as_json(path: &Path, manifest: Option<&Manifest>, loaded: Result<&Plugin, &LoadError>) -> Value {
     let mut value = json!({
         "file": path,

@@ -1,6 +1,5 @@
 //! Plugins: finding and loading them for a node, and `kvd plugin`.
 
-mod age;
 mod bench;
 pub(crate) mod built_in;
 mod check;
@@ -8,6 +7,7 @@ mod compile;
 mod info;
 mod install;
 mod new;
+mod staleness;
 mod trial;
 
 use std::path::{Path, PathBuf};
@@ -26,12 +26,11 @@ use tokio::time::Instant;
 
 use crate::Failed;
 
-/// How long a call of the engine may take before its node says so; each next time takes twice as
-/// long.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// An engine call is logged after this long, and again each time its duration doubles.
+const SLOW_CALL: Duration = Duration::from_secs(5);
 
-/// How often a node looks whether the engine is still in the same call.
-const LOOK: Duration = Duration::from_millis(500);
+/// The interval at which the current engine call is checked.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum PluginCommand {
@@ -92,22 +91,22 @@ fn load_file(library: &Path) -> Result<Plugin, LoadError> {
     }
 }
 
-/// Finds and loads it.
+/// Finds and loads a plugin.
 pub(crate) fn load(spec: &str) -> Result<Plugin, Failed> {
     let library = find(spec)?;
-    if let Some(source) = age::changed_since(&library) {
+    if let Some(source) = staleness::changed_since(&library) {
         let source = source.display();
         tracing::warn!(backend = spec, %source, "the plugin is older than its source: build it");
     }
     load_file(&library).map_err(|error| {
         if let Some(details) = error.details() {
-            tracing::debug!(backend = spec, details, "the plugin does not fit");
+            tracing::debug!(backend = spec, details, "the plugin is incompatible");
         }
         refused(spec, &error)
     })
 }
 
-/// Finds and loads it for a node with these limits, which it must be able to keep.
+/// Finds and loads a plugin, and checks that its engine supports these limits.
 pub(crate) fn load_for(spec: &str, limits: &Limits) -> Result<Plugin, Failed> {
     let plugin = load(spec)?;
     let engine = plugin.describe().limits;
@@ -124,8 +123,8 @@ pub(crate) fn load_for(spec: &str, limits: &Limits) -> Result<Plugin, Failed> {
     Err(Failed::new(exit::CONFIG, format!("backend '{spec}': {misfit}")).with_hint(hint.as_deref()))
 }
 
-/// The largest `--max-entry-bytes` that an engine of these limits is for, where a node with the
-/// default is not; a failure where it is for no node.
+/// The largest `--max-entry-bytes` that an engine supports, if that is below the default. Fails if
+/// it supports none.
 fn largest_entry(spec: &str, engine: &kvd_plugin_api::Limits) -> Result<Option<usize>, Failed> {
     let entry = entry_bytes_within(engine).map_err(|misfit| {
         let failed = Failed::new(exit::CONFIG, format!("backend '{spec}': {misfit}"));
@@ -134,7 +133,7 @@ fn largest_entry(spec: &str, engine: &kvd_plugin_api::Limits) -> Result<Option<u
     Ok(Limits::default().fit(engine).is_err().then_some(entry))
 }
 
-/// What the author of an engine that is too small for every node can do.
+/// Advice for the author of an engine whose limits are too low for any node.
 fn author_hint(misfit: Misfit) -> Option<String> {
     let hint =
         "no setting makes kvd's keys so short; LongKeys of kvd-plugin-api stores longer ones";
@@ -145,7 +144,7 @@ fn refused(spec: &str, error: &LoadError) -> Failed {
     Failed::new(exit::CONFIG, format!("backend '{spec}': {error}")).with_hint(error.hint())
 }
 
-/// Opens its engine, in whichever directory, with these options; `calls` shows what it is doing.
+/// Returns a function that opens the engine with these options. `calls` tracks its current call.
 pub(crate) fn opener(
     plugin: Plugin,
     options: Vec<(String, String)>,
@@ -158,23 +157,22 @@ pub(crate) fn opener(
     })
 }
 
-/// Says so where a call of the engine takes long: nothing can end it, but its node need not be
-/// silent about what it waits for.
+/// Logs slow engine calls, which cannot be cancelled.
 pub(crate) async fn watch(engine: String, calls: Arc<Calls>) {
-    let (mut seen, mut since, mut patience) = (None, Instant::now(), PATIENCE);
+    let (mut seen, mut since, mut threshold) = (None, Instant::now(), SLOW_CALL);
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let now = calls.now();
         if now != seen || now.is_none() {
-            (seen, since, patience) = (now, Instant::now(), PATIENCE);
+            (seen, since, threshold) = (now, Instant::now(), SLOW_CALL);
             continue;
         }
         if let Some((call, _)) = now
-            && since.elapsed() >= patience
+            && since.elapsed() >= threshold
         {
             let seconds = since.elapsed().as_secs();
             tracing::warn!("the engine '{engine}' has not returned from {call} for {seconds} s");
-            patience *= 2;
+            threshold *= 2;
         }
     }
 }
@@ -201,7 +199,7 @@ fn checkout() -> Option<PathBuf> {
     root.join("plugin-api/Cargo.toml").is_file().then_some(root)
 }
 
-/// A directory for engines, which goes away with the value.
+/// Creates a scratch directory that is removed on drop.
 fn workshop(within: Option<&Path>) -> Result<tempfile::TempDir, Failed> {
     let made = match within {
         Some(dir) => tempfile::tempdir_in(dir),

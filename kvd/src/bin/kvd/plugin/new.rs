@@ -1,4 +1,4 @@
-//! `kvd plugin new`: a crate to begin with.
+//! `kvd plugin new`: creates a plugin crate from the template.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,7 +23,7 @@ pub(super) fn new(flags: &PluginNewFlags) -> Result<(), Failed> {
     let usage = |message: String| Failed::new(exit::USAGE, message);
     if SHIPPED.contains(&flags.name.as_str()) {
         return Err(usage(format!(
-            "'{}' is an engine that comes with kvd: its directories and its library have this name",
+            "'{}' is an engine that comes with kvd; choose another name",
             flags.name
         )));
     }
@@ -83,8 +83,8 @@ fn api_in_checkout(folder: &Path) -> Option<PathBuf> {
     seen_from(folder, &api).or(runs_in_checkout.then_some(api))
 }
 
-/// The way from a crate's folder to `plugin_api`, if the crate lies in the same checkout or beside
-/// it: then both may be moved together.
+/// The relative path from a crate's folder to `plugin_api`, if the crate is in or next to the same
+/// checkout, so that both can be moved together.
 fn seen_from(folder: &Path, plugin_api: &Path) -> Option<PathBuf> {
     let folder = without_links(&std::path::absolute(folder).ok()?)?;
     let checkout = plugin_api.parent()?;
@@ -100,7 +100,7 @@ fn seen_from(folder: &Path, plugin_api: &Path) -> Option<PathBuf> {
     Some(up.collect::<PathBuf>().join(down))
 }
 
-/// Where a path leads whose last parts may not be there yet.
+/// Canonicalizes a path whose last components may not exist.
 fn without_links(path: &Path) -> Option<PathBuf> {
     match fs::canonicalize(path) {
         Ok(whole) => Some(whole),

@@ -1,4 +1,4 @@
-//! A new cluster from what is left of an old one: from a member's directory, or from a snapshot.
+//! Forces a new single-member cluster from a surviving member's directory or from a backup.
 
 use std::path::Path;
 
@@ -31,11 +31,11 @@ pub struct Reborn {
     pub applied: u64,
 }
 
-/// Makes the member in `path` the only member of a new cluster, with all that its log and state
-/// hold: also entries of which it did not know that they were committed, since clients may have
-/// been told that they were. What only members that are lost had is lost.
+/// Makes the member in `path` the only member of a new cluster. Its whole log is applied, including
+/// entries not known to be committed, since they may have been acknowledged. Entries that only the
+/// lost members had are lost.
 ///
-/// Cut off in the middle it is given again; the directory cannot be started until then.
+/// If it is interrupted, the node cannot start until it has been run again.
 ///
 /// # Errors
 ///
@@ -50,12 +50,12 @@ pub fn force_new_cluster(
     let identity = dir.identity().clone();
     if identity.stage != Stage::Founded {
         return Err(Error::Refused(format!(
-            "{} is not a member's: its stage is {:?}",
+            "{} does not belong to a cluster member: its stage is {:?}",
             path.display(),
             identity.stage
         )));
     }
-    // Where it was cut off the log may have gone already; its entries are in the state then.
+    // An interrupted run may have removed the log, after applying its entries.
     let log = match dir.log().exists() || !identity.rebuilding {
         true => Some(log::scan(&dir.log(), &mut |_| {})?),
         false => None,
@@ -66,7 +66,7 @@ pub fn force_new_cluster(
         && !identity.rebuilding
     {
         match fits(&dir, log, &state) {
-            // The state is what counts: what a log has lost is only missed where it is not in it.
+            // The state is authoritative here, so a log that lags it is acceptable.
             Err(Error::Restart(
                 RestartError::StateAhead { .. }
                 | RestartError::CommittedLost { .. }
@@ -85,8 +85,8 @@ pub fn force_new_cluster(
         .filter(|(id, _)| **id == identity.node)
         .map(|(_, member)| member.clone())
         .next();
-    let member = member.unwrap_or_else(|| nowhere(&identity.name));
-    found(dir, state, member, applied, random)
+    let member = member.unwrap_or_else(|| placeholder(&identity.name));
+    bootstrap(dir, state, member, applied, random)
 }
 
 /// Makes a directory, which must be absent or empty, for the only member of a new cluster with the
@@ -108,11 +108,11 @@ pub fn restore_snapshot(
     let mut state = State::open(&dir, open_engine)?;
     snapshot::install(file, &state.store)?;
     state.executor.reload().map_err(std::io::Error::other)?;
-    found(dir, state, nowhere(&birth.name), 0, random)
+    bootstrap(dir, state, placeholder(&birth.name), 0, random)
 }
 
-/// A member whose addresses are not known; its first start tells them.
-fn nowhere(name: &str) -> Member {
+/// A member with default addresses. Its first start announces the real ones.
+fn placeholder(name: &str) -> Member {
     Member {
         name: name.to_owned(),
         raft_addr: config::RAFT_ADDR.to_owned(),
@@ -120,9 +120,8 @@ fn nowhere(name: &str) -> Member {
     }
 }
 
-/// Ends the state with entries that make `member` the only one, and gives it a log that begins
-/// behind them.
-fn found(
+/// Applies entries that make `member` the only member, and creates a log that starts after them.
+fn bootstrap(
     mut dir: DataDir,
     mut state: State,
     member: Member,
@@ -147,7 +146,7 @@ fn found(
             payload: EntryPayload::Membership(membership),
         },
     ];
-    state.carry_out(&entries)?;
+    state.apply(&entries)?;
     state.make_durable()?;
     state.close()?;
     let end = log_id(term, last + 2);
@@ -183,7 +182,7 @@ fn found(
     })
 }
 
-/// The entry that drops what the old cluster meant to do about its members.
+/// The entry that deletes the old cluster's pending joins.
 fn forget_joins(state: &State) -> Result<bytes::Bytes, Error> {
     let position = state.position();
     let read = state.store.read()?;

@@ -1,18 +1,16 @@
-//! Whether a library is older than its source: an author who forgets to build runs what was there
-//! before.
+//! Detects a plugin library that is older than its source.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A source that was changed since cargo made the library of it.
+/// A source file that changed after cargo built the library.
 ///
-/// Cargo lists beside a library what is in it, and goes by the same times: what is not compiled,
-/// such as tests, does not count, and where this finds something there is something to build.
+/// This reads cargo's dep-info file, so files that are not compiled in, such as tests, are ignored.
 pub(super) fn changed_since(library: &Path) -> Option<PathBuf> {
     let made = fs::metadata(library).ok()?.modified().ok()?;
     let list = fs::read_to_string(library.with_extension("d")).ok()?;
     let (_, sources) = list.split_once(": ")?;
-    // A space within a name stands behind a backslash.
+    // Spaces in names are escaped with a backslash.
     let sources = sources.trim_end().replace("\\ ", "\0");
     let mut sources = { sources.split(' ') }.map(|source| PathBuf::from(source.replace('\0', " ")));
     sources.find(|source| {

@@ -1,4 +1,4 @@
-//! A node's data directory: who the node is, which life stage it is in, and the lock on it.
+//! A node's data directory: its layout, its lock and its identity file.
 //!
 //! ```text
 //! DIR/LOCK              held while a process uses the directory
@@ -8,112 +8,45 @@
 //! DIR/groups/0/snapshots
 //! ```
 
-use std::collections::BTreeMap;
+mod identity;
+#[cfg(test)]
+mod tests;
+
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
-
+pub use self::identity::{Addresses, Birth, Identity, Stage, new_ids};
+use self::identity::{new_identity, read_identity};
 use crate::env::Random;
 #[doc(hidden)]
 pub use crate::fs::{replace_file, sync_dir, unfinished};
 use crate::ids::NodeId;
 use crate::incarnation::{Incarnation, Incarnations};
 
-const MAGIC: &str = "kvd-node";
-const FORMAT: u32 = 1;
-
 const LOG: &str = "groups/0/log";
 const ENGINE: &str = "groups/0/engine";
 
-/// Peers whose incarnation is noted.
+/// The maximum number of peers whose incarnation is recorded.
 const PEERS_MAX: usize = 1024;
-
-/// How far a node has come in its life.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Stage {
-    /// Its cluster of one is being made; the only stage that may initialise Raft.
-    Founding,
-    /// It is a member, or was when it last ran.
-    Founded,
-    /// It waits for a cluster to take it in, or is being taken in.
-    Joining,
-    /// It was taken out, and serves no more.
-    Removed,
-}
-
-/// What the `NODE` file says.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
-    magic: String,
-    format: u32,
-    /// This node: random, never used again.
-    #[serde(with = "crate::hex::u64")]
-    pub node: NodeId,
-    /// The cluster; 0 while it belongs to none.
-    #[serde(with = "crate::hex::u128")]
-    pub cluster: u128,
-    /// The name that the cluster knows it by.
-    pub name: String,
-    /// Its starts: a new one each time, so that a directory restored from an old copy is found out.
-    pub incarnations: Incarnations,
-    /// How far it has come.
-    pub stage: Stage,
-    /// It has been a member of its cluster, as far as it has carried out the log: where it is none
-    /// any more it was taken out, and is not merely still to be taken in.
-    #[serde(default)]
-    pub member: bool,
-    /// The engine that wrote the directory.
-    pub backend: String,
-    /// The latest start that was seen of each other node of the cluster, by its identity in hex
-    /// digits.
-    #[serde(default)]
-    peers: BTreeMap<String, Incarnation>,
-    /// Where it was told to be when its cluster last knew where it is.
-    #[serde(default)]
-    pub addresses: Option<Addresses>,
-    /// Where it has since told its cluster to be, which may know it by now.
-    #[serde(default)]
-    pub told: Option<Addresses>,
-    /// An adoption has begun to wipe the directory and must finish before anything is read.
-    #[serde(default)]
-    pub wiping: bool,
-    /// A command that makes log and state anew has begun: only that command may go on.
-    #[serde(default)]
-    pub rebuilding: bool,
-    /// A copy of another directory's contents has begun here: only the same command may go on.
-    #[serde(default)]
-    pub migrating: bool,
-}
-
-/// Where a node was told to be.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Addresses {
-    /// Where peers reach it.
-    pub raft: String,
-    /// Where clients reach it.
-    pub client: String,
-}
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// Another process has it.
+    /// Another process holds its lock.
     #[error("data directory {} is in use by another process", .0.display())]
     Locked(PathBuf),
-    /// It is none.
-    #[error("{} is no data directory of kvd: it has no file NODE", .0.display())]
+    /// The path is not a data directory.
+    #[error("{} is not a kvd data directory: it has no NODE file", .0.display())]
     Absent(PathBuf),
-    /// A command that makes its log and state anew was cut off.
-    #[error("data directory {} is half rebuilt: a command on it was cut off", .0.display())]
+    /// A restore or recovery was interrupted.
+    #[error("data directory {} is half rebuilt: a restore or recovery was interrupted", .0.display())]
     HalfRebuilt(PathBuf),
-    /// A copy from another engine was cut off.
+    /// A migration was interrupted.
     #[error(
-        "data directory {} is half made: `kvd backend migrate` was cut off; the directory that it \
-         was made from is as it was",
+        "data directory {} is incomplete: `kvd backend migrate` was interrupted; the source \
+         directory is unchanged",
         .0.display()
     )]
     HalfMigrated(PathBuf),
@@ -156,17 +89,6 @@ pub struct DataDir {
     lock: File,
 }
 
-/// What a new directory is to become.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Birth {
-    /// The node's name.
-    pub name: String,
-    /// The engine's name.
-    pub backend: String,
-    /// Found a cluster of one at once; else wait to be taken in.
-    pub found: bool,
-}
-
 impl DataDir {
     /// Whether `path` is a node's data directory.
     pub fn exists(path: &Path) -> bool {
@@ -180,7 +102,7 @@ impl DataDir {
         Some(identity.backend)
     }
 
-    /// Locks the directory, creating it where it is absent, and notes the start durably.
+    /// Locks the directory, creating it if necessary, and durably records a new incarnation.
     ///
     /// # Errors
     ///
@@ -212,7 +134,7 @@ impl DataDir {
         if identity.rebuilding {
             return Err(DataDirError::HalfRebuilt(path.to_owned()));
         }
-        // Where the engine refused to be opened at first there is nothing that another cannot begin.
+        // If the first engine failed to open, there is no data that ties the directory to it.
         if identity.backend != birth.backend && is_bare(path) {
             identity.backend.clone_from(&birth.backend);
         }
@@ -237,12 +159,11 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Locks the directory of a stopped node, for a command that looks at it or repairs it. No
-    /// start is noted and nothing is changed.
+    /// Locks a stopped node's directory for inspection or repair, without changing it.
     ///
     /// # Errors
     ///
-    /// See [`DataDirError`]; also that an adoption was cut off, which the next start finishes.
+    /// See [`DataDirError`]. Also fails after an interrupted wipe, which the next start finishes.
     pub fn open_stopped(path: &Path) -> Result<Self, DataDirError> {
         let file = path.join("NODE");
         let bytes = match fs::read(&file) {
@@ -260,7 +181,7 @@ impl DataDir {
         if identity.wiping {
             return Err(DataDirError::Foreign {
                 path: file,
-                reason: "an adoption was cut off; start the node, which finishes it".to_owned(),
+                reason: "a JOIN was interrupted; start the node to finish it".to_owned(),
             });
         }
         Ok(DataDir {
@@ -279,7 +200,7 @@ impl DataDir {
     pub fn create(path: &Path, birth: &Birth, random: &Random) -> Result<Self, DataDirError> {
         make_named(path)?;
         let is_empty = is_unused(path).map_err(at(path))?;
-        // Or what an earlier attempt has left whose engine refused to be opened.
+        // The remains of an attempt whose engine failed to open are accepted too.
         let file = path.join("NODE");
         let begun = || fs::read(&file).is_ok_and(|bytes| is_rebuilding(&file, &bytes));
         if !(is_empty || is_bare(path) && begun()) {
@@ -301,9 +222,9 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Makes a directory for the same node on another engine. It must be absent, empty, or what
-    /// an earlier attempt with the same node left half made, which is dropped first. Nothing else
-    /// may use it until [`end_copy`](Self::end_copy) is called.
+    /// Creates a directory for the same node on another engine. It must be absent, empty, or an
+    /// unfinished copy of the same node, which is discarded. Nothing else may use it until
+    /// [`end_copy`](Self::end_copy) is called.
     ///
     /// # Errors
     ///
@@ -329,7 +250,7 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Says durably that a copy is whole: the directory is the node's from now on.
+    /// Durably marks the copy as complete.
     ///
     /// # Errors
     ///
@@ -361,9 +282,9 @@ impl DataDir {
         })
     }
 
-    /// Lets others use the directory from here on; nothing of this process does any more.
+    /// Releases the lock. This process must not use the directory afterwards.
     pub fn let_go(&self) {
-        // What cannot be unlocked is free when the process ends.
+        // If this fails, the lock is released when the process exits.
         let _ = self.lock.unlock();
     }
 
@@ -372,7 +293,7 @@ impl DataDir {
         &self.path
     }
 
-    /// Who the node is.
+    /// The node's identity.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -406,9 +327,8 @@ impl DataDir {
         self.save().inspect_err(|_| self.identity = before)
     }
 
-    /// Notes durably a peer's latest start. Where the start that was seen last is not among its
-    /// own, that one is the inner error: what the peer did then, votes too, is not in its
-    /// directory.
+    /// Durably records a peer's latest incarnation. If the peer lacks the one recorded before, that
+    /// one is the inner error: the peer's directory has lost state, possibly including votes.
     ///
     /// # Errors
     ///
@@ -425,7 +345,7 @@ impl DataDir {
         match self.identity.peers.get(&name) {
             Some(seen) if *seen == latest => return Ok(Ok(())),
             Some(seen) if starts.lack(*seen) => return Ok(Err(*seen)),
-            // Removed members stay in it; nobody has as many.
+            // Removed members are never forgotten, so the map needs a bound.
             None if self.identity.peers.len() >= PEERS_MAX => return Ok(Ok(())),
             _ => {}
         }
@@ -435,7 +355,7 @@ impl DataDir {
         Ok(Ok(()))
     }
 
-    /// Drops all contents and becomes a node at `addresses` that waits for `cluster` to take it in.
+    /// Wipes the directory and makes the node, at `addresses`, wait to be added to `cluster`.
     ///
     /// Each step is durable before the next, so a crash in the middle ends in the same state at
     /// the next start. The log, engine and snapshots must not be open.
@@ -465,8 +385,8 @@ impl DataDir {
         self.create_folders()
     }
 
-    /// Makes the folders of log, engine and snapshots, with durable names. An earlier start may
-    /// have been cut off between the two, so those that are there are synced as well.
+    /// Durably creates the log, engine and snapshot folders. Existing ones are synced too, since an
+    /// earlier start may have crashed before its sync.
     fn create_folders(&self) -> Result<(), DataDirError> {
         for sub in [self.log(), self.engine(), self.snapshots()] {
             make(&sub)?;
@@ -546,7 +466,7 @@ fn is_rebuilding(file: &Path, bytes: &[u8]) -> bool {
     read_identity(file, bytes).is_ok_and(|identity| identity.rebuilding)
 }
 
-/// Refuses a directory that holds anything but what an earlier copy of `node` left half made.
+/// Refuses a directory that holds anything but an unfinished copy of `node`.
 fn takes_copy_of(path: &Path, node: &Identity) -> Result<(), DataDirError> {
     let file = path.join("NODE");
     match fs::read(&file) {
@@ -569,22 +489,21 @@ fn takes_copy_of(path: &Path, node: &Identity) -> Result<(), DataDirError> {
     })
 }
 
-/// Says which file or directory it was.
+/// Adds the path to an I/O error.
 fn at(path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
     let path = path.to_owned();
     move |source| DataDirError::Io { path, source }
 }
 
-/// As [`make`], with durable names: records that are synced later are worth nothing in a folder that
-/// has none.
+/// Like [`make`], and syncs the parents: synced files are lost if their folder's entry is.
 fn make_named(path: &Path) -> Result<(), DataDirError> {
     let whole = std::path::absolute(path).map_err(at(path))?;
     let absent = whole.ancestors().take_while(|dir| !dir.exists()).count();
     make(path)?;
-    // Also that of a directory which was there: who made it may have been cut off.
+    // Also for an existing directory, whose creator may have crashed before syncing.
     for holder in whole.ancestors().skip(1).take(absent.max(1)) {
         match sync_dir(holder) {
-            // It was made by somebody who may: a service gets a folder within one that it cannot read.
+            // A service may be given a folder inside one that it cannot read.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             synced => synced.map_err(at(holder))?,
         }
@@ -592,7 +511,7 @@ fn make_named(path: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Makes a directory for its owner alone, with those above it, where it is absent.
+/// Creates a directory and its parents, accessible only to the owner.
 fn make(path: &Path) -> Result<(), DataDirError> {
     fs::DirBuilder::new()
         .recursive(true)
@@ -617,200 +536,5 @@ fn lock(path: &Path) -> Result<File, DataDirError> {
             path: lock_path,
             source,
         }),
-    }
-}
-
-/// A node's identity and a cluster's, both new. Zero means "unknown" on the wire.
-pub fn new_ids(random: &Random) -> (NodeId, u128) {
-    let nonzero = || random.next() | 1 << 63;
-    let cluster = u128::from(nonzero()) << 64 | u128::from(random.next());
-    (nonzero(), cluster)
-}
-
-fn read_identity(path: &Path, bytes: &[u8]) -> Result<Identity, DataDirError> {
-    let foreign = |reason: String| DataDirError::Foreign {
-        path: path.to_owned(),
-        reason,
-    };
-    let identity: Identity =
-        serde_json::from_slice(bytes).map_err(|error| foreign(error.to_string()))?;
-    if identity.magic != MAGIC {
-        return Err(foreign(format!("magic '{}'", identity.magic)));
-    }
-    if identity.format != FORMAT {
-        return Err(foreign(format!(
-            "format {} (this kvd reads {FORMAT})",
-            identity.format
-        )));
-    }
-    Ok(identity)
-}
-
-fn new_identity(birth: &Birth, random: &Random) -> Identity {
-    let (node, cluster) = new_ids(random);
-    Identity {
-        magic: MAGIC.to_owned(),
-        format: FORMAT,
-        node,
-        cluster: if birth.found { cluster } else { 0 },
-        name: birth.name.clone(),
-        incarnations: Incarnations::default(),
-        member: false,
-        stage: if birth.found {
-            Stage::Founding
-        } else {
-            Stage::Joining
-        },
-        backend: birth.backend.clone(),
-        peers: BTreeMap::new(),
-        addresses: None,
-        told: None,
-        wiping: false,
-        rebuilding: false,
-        migrating: false,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn birth() -> Birth {
-        Birth {
-            name: "node0".to_owned(),
-            backend: "redb".to_owned(),
-            found: true,
-        }
-    }
-
-    #[test]
-    fn a_peers_latest_start_is_remembered_until_the_node_is_adopted() {
-        let temp = tempfile::tempdir().unwrap();
-        let path = temp.path().join("node0");
-        let random = Random::from_seed(1);
-        let mut dir = DataDir::open(&path, &birth(), &random).unwrap();
-        let mut peer = Incarnations::default();
-        peer.begin(&random);
-        let copy = peer.clone();
-        assert_eq!(dir.note_peer(7, &peer).unwrap(), Ok(()));
-        assert_eq!(dir.note_peer(8, &copy).unwrap(), Ok(()));
-        peer.begin(&random);
-        assert_eq!(dir.note_peer(7, &peer).unwrap(), Ok(()));
-        drop(dir);
-        let mut dir = DataDir::open(&path, &birth(), &random).unwrap();
-        assert_eq!(dir.note_peer(7, &peer).unwrap(), Ok(()));
-        let seen = peer.latest().unwrap();
-        let mut copy = copy;
-        for _ in 0..3 {
-            assert_eq!(dir.note_peer(7, &copy).unwrap(), Err(seen));
-            copy.begin(&random);
-        }
-        assert_eq!(dir.note_peer(8, &copy).unwrap(), Ok(()));
-        let addresses = Addresses {
-            raft: "localhost:1".to_owned(),
-            client: "localhost:2".to_owned(),
-        };
-        dir.adopt(9, "node0", addresses).unwrap();
-        assert_eq!(dir.note_peer(7, &copy).unwrap(), Ok(()));
-    }
-
-    #[test]
-    fn identity_stays_and_each_start_is_noted() {
-        let temp = tempfile::tempdir().unwrap();
-        let path = temp.path().join("node0");
-        let random = Random::from_seed(1);
-        let first = DataDir::open(&path, &birth(), &random)
-            .unwrap()
-            .identity()
-            .clone();
-        let second = DataDir::open(&path, &birth(), &random)
-            .unwrap()
-            .identity()
-            .clone();
-        assert_eq!((first.node, first.cluster), (second.node, second.cluster));
-        let numbers = [&first, &second].map(|identity| identity.incarnations.number());
-        assert_eq!(numbers, [1, 2]);
-        assert_eq!(first.stage, Stage::Founding);
-    }
-
-    #[test]
-    fn a_second_process_is_refused() {
-        let temp = tempfile::tempdir().unwrap();
-        let random = Random::from_seed(1);
-        let _first = DataDir::open(temp.path(), &birth(), &random).unwrap();
-        let second = DataDir::open(temp.path(), &birth(), &random);
-        assert!(matches!(second, Err(DataDirError::Locked(_))));
-    }
-
-    #[test]
-    fn another_engine_is_refused_by_name() {
-        let temp = tempfile::tempdir().unwrap();
-        let random = Random::from_seed(1);
-        let dir = DataDir::open(temp.path(), &birth(), &random).unwrap();
-        fs::write(dir.engine().join("data"), b"").unwrap();
-        drop(dir);
-        let other = Birth {
-            backend: "sled".to_owned(),
-            ..birth()
-        };
-        let error = DataDir::open(temp.path(), &other, &random)
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.ends_with("was written by backend 'redb', not 'sled'"),
-            "{error}"
-        );
-    }
-
-    #[test]
-    fn an_engine_that_was_never_opened_binds_nobody() {
-        let temp = tempfile::tempdir().unwrap();
-        let random = Random::from_seed(1);
-        let other = Birth {
-            backend: "sled".to_owned(),
-            ..birth()
-        };
-        let path = temp.path().join("started");
-        drop(DataDir::open(&path, &birth(), &random).unwrap());
-        let dir = DataDir::open(&path, &other, &random).unwrap();
-        assert_eq!(dir.identity().backend, "sled");
-        let path = temp.path().join("restored");
-        drop(DataDir::create(&path, &birth(), &random).unwrap());
-        let dir = DataDir::create(&path, &other, &random).unwrap();
-        fs::write(dir.engine().join("data"), b"").unwrap();
-        drop(dir);
-        assert!(DataDir::create(&path, &other, &random).is_err());
-    }
-
-    #[test]
-    fn an_interrupted_adoption_is_finished_at_the_next_start() {
-        let temp = tempfile::tempdir().unwrap();
-        let random = Random::from_seed(1);
-        let mut dir = DataDir::open(temp.path(), &birth(), &random).unwrap();
-        fs::write(dir.log().join("chunk"), b"entries").unwrap();
-        dir.update(|identity| {
-            identity.stage = Stage::Joining;
-            identity.cluster = 7;
-            identity.wiping = true;
-        })
-        .unwrap();
-        drop(dir);
-        let dir = DataDir::open(temp.path(), &birth(), &random).unwrap();
-        assert!(!dir.log().join("chunk").exists());
-        assert!(!dir.identity().wiping);
-        assert_eq!(
-            (dir.identity().cluster, dir.identity().stage),
-            (7, Stage::Joining)
-        );
-    }
-
-    #[test]
-    fn a_damaged_node_file_is_named() {
-        let temp = tempfile::tempdir().unwrap();
-        fs::write(temp.path().join("NODE"), b"{").unwrap();
-        let error = DataDir::open(temp.path(), &birth(), &Random::from_seed(1))
-            .unwrap_err()
-            .to_string();
-        assert!(error.contains("NODE: not a kvd node file"), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! Looking at the state of a stopped node, and saving it.
+//! Verification and backup of a stopped node's data.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::raft::log::Scan;
 use crate::raft::snapshot;
 use crate::storage::Store;
 
-/// What was found of a stopped node's data.
+/// The result of [`verify_data`].
 #[derive(Debug, Clone)]
 pub struct DataReport {
     /// The engine's name and version.
@@ -28,13 +28,12 @@ pub struct DataReport {
     pub log: Scan,
 }
 
-/// Reads everything that a stopped node has, and checks whatever can be checked: the log's records
-/// and their order, the engine's own checks, that contents and counters fit, snapshot files, and
-/// that log and state fit together.
+/// Checks a stopped node: its log records, the engine's own integrity check, the key counters, the
+/// snapshot files, and that the log and the state are consistent.
 ///
 /// # Errors
 ///
-/// What is wrong, or could not be read.
+/// The first inconsistency or I/O error.
 pub fn verify_data(path: &Path, open_engine: &OpenEngine) -> Result<DataReport, Error> {
     let (dir, log) = scan_log(path, &mut |_| {})?;
     undamaged(&log)?;
@@ -98,8 +97,7 @@ pub(super) fn verify_contents(store: &Store) -> Result<(u64, [u8; 32]), Error> {
 pub struct Saved {
     /// The last entry that it holds.
     pub index: u64,
-    /// Entries behind it that are in the node's log, and of which it does not know whether they
-    /// are committed.
+    /// The number of later log entries, which the node does not know to be committed.
     pub behind: u64,
 }
 

@@ -1,0 +1,140 @@
+use super::*;
+
+fn birth() -> Birth {
+    Birth {
+        name: "node0".to_owned(),
+        backend: "redb".to_owned(),
+        found: true,
+    }
+}
+
+#[test]
+fn a_peers_latest_start_is_remembered_until_the_node_is_adopted() {
+    let temp = tempfile::tempdir().unwrap();
+    let path = temp.path().join("node0");
+    let random = Random::from_seed(1);
+    let mut dir = DataDir::open(&path, &birth(), &random).unwrap();
+    let mut peer = Incarnations::default();
+    peer.begin(&random);
+    let copy = peer.clone();
+    assert_eq!(dir.note_peer(7, &peer).unwrap(), Ok(()));
+    assert_eq!(dir.note_peer(8, &copy).unwrap(), Ok(()));
+    peer.begin(&random);
+    assert_eq!(dir.note_peer(7, &peer).unwrap(), Ok(()));
+    drop(dir);
+    let mut dir = DataDir::open(&path, &birth(), &random).unwrap();
+    assert_eq!(dir.note_peer(7, &peer).unwrap(), Ok(()));
+    let seen = peer.latest().unwrap();
+    let mut copy = copy;
+    for _ in 0..3 {
+        assert_eq!(dir.note_peer(7, &copy).unwrap(), Err(seen));
+        copy.begin(&random);
+    }
+    assert_eq!(dir.note_peer(8, &copy).unwrap(), Ok(()));
+    let addresses = Addresses {
+        raft: "localhost:1".to_owned(),
+        client: "localhost:2".to_owned(),
+    };
+    dir.adopt(9, "node0", addresses).unwrap();
+    assert_eq!(dir.note_peer(7, &copy).unwrap(), Ok(()));
+}
+
+#[test]
+fn identity_stays_and_each_start_is_noted() {
+    let temp = tempfile::tempdir().unwrap();
+    let path = temp.path().join("node0");
+    let random = Random::from_seed(1);
+    let first = DataDir::open(&path, &birth(), &random)
+        .unwrap()
+        .identity()
+        .clone();
+    let second = DataDir::open(&path, &birth(), &random)
+        .unwrap()
+        .identity()
+        .clone();
+    assert_eq!((first.node, first.cluster), (second.node, second.cluster));
+    let numbers = [&first, &second].map(|identity| identity.incarnations.number());
+    assert_eq!(numbers, [1, 2]);
+    assert_eq!(first.stage, Stage::Founding);
+}
+
+#[test]
+fn a_second_process_is_refused() {
+    let temp = tempfile::tempdir().unwrap();
+    let random = Random::from_seed(1);
+    let _first = DataDir::open(temp.path(), &birth(), &random).unwrap();
+    let second = DataDir::open(temp.path(), &birth(), &random);
+    assert!(matches!(second, Err(DataDirError::Locked(_))));
+}
+
+#[test]
+fn another_engine_is_refused_by_name() {
+    let temp = tempfile::tempdir().unwrap();
+    let random = Random::from_seed(1);
+    let dir = DataDir::open(temp.path(), &birth(), &random).unwrap();
+    fs::write(dir.engine().join("data"), b"").unwrap();
+    drop(dir);
+    let other = Birth {
+        backend: "sled".to_owned(),
+        ..birth()
+    };
+    let error = DataDir::open(temp.path(), &other, &random)
+        .unwrap_err()
+        .to_string();
+    assert!(
+        error.ends_with("was written by backend 'redb', not 'sled'"),
+        "{error}"
+    );
+}
+
+#[test]
+fn an_engine_that_was_never_opened_binds_nobody() {
+    let temp = tempfile::tempdir().unwrap();
+    let random = Random::from_seed(1);
+    let other = Birth {
+        backend: "sled".to_owned(),
+        ..birth()
+    };
+    let path = temp.path().join("started");
+    drop(DataDir::open(&path, &birth(), &random).unwrap());
+    let dir = DataDir::open(&path, &other, &random).unwrap();
+    assert_eq!(dir.identity().backend, "sled");
+    let path = temp.path().join("restored");
+    drop(DataDir::create(&path, &birth(), &random).unwrap());
+    let dir = DataDir::create(&path, &other, &random).unwrap();
+    fs::write(dir.engine().join("data"), b"").unwrap();
+    drop(dir);
+    assert!(DataDir::create(&path, &other, &random).is_err());
+}
+
+#[test]
+fn an_interrupted_adoption_is_finished_at_the_next_start() {
+    let temp = tempfile::tempdir().unwrap();
+    let random = Random::from_seed(1);
+    let mut dir = DataDir::open(temp.path(), &birth(), &random).unwrap();
+    fs::write(dir.log().join("chunk"), b"entries").unwrap();
+    dir.update(|identity| {
+        identity.stage = Stage::Joining;
+        identity.cluster = 7;
+        identity.wiping = true;
+    })
+    .unwrap();
+    drop(dir);
+    let dir = DataDir::open(temp.path(), &birth(), &random).unwrap();
+    assert!(!dir.log().join("chunk").exists());
+    assert!(!dir.identity().wiping);
+    assert_eq!(
+        (dir.identity().cluster, dir.identity().stage),
+        (7, Stage::Joining)
+    );
+}
+
+#[test]
+fn a_damaged_node_file_is_named() {
+    let temp = tempfile::tempdir().unwrap();
+    fs::write(temp.path().join("NODE"), b"{").unwrap();
+    let error = DataDir::open(temp.path(), &birth(), &Random::from_seed(1))
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains("NODE: not a kvd node file"), "{error}");
+}
