@@ -203,3 +203,161 @@ fn the_first_of_the_initial_members_founds_and_the_others_ask() {
     assert!(!joining.bootstrap);
     assert_eq!(joining.join, ["h1:1", "h2:1", "h3:1"]);
 }
+
+/// Loads a configuration as the binary does, from flags, `NAME=value` variables and a file.
+fn load(flags: &str, variables: &str, file: impl AsRef<[u8]>) -> Result<NodeConfig, String> {
+    let temp = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&temp, file).unwrap();
+    let args = rewrite_arguments(flags.split_whitespace().map(OsString::from));
+    let command = clap::Command::new("kvd")
+        .no_binary_name(true)
+        .args(node_flags());
+    let mut sources = Sources::default();
+    sources
+        .read_flags(&command.try_get_matches_from(args).unwrap())
+        .unwrap();
+    let variables = variables.split(' ').filter_map(|pair| pair.split_once('='));
+    sources.read_environment(variables.map(|(name, value)| (name.into(), value.into())));
+    sources.set_file(temp.path());
+    NodeConfig::load(sources).map_err(|error| error.0)
+}
+
+#[test]
+fn every_source_accepts_the_same_spellings() {
+    for (name, text, shown) in [
+        ("max-log-bytes", "1gib", "1073741824"),
+        ("hold", "250", "250"),
+        ("hold", "1.5S", "1500"),
+        ("timeout", "250ms", "1"),
+        ("timeout", "9999999999", "2147483647"),
+        ("max-clock-step", "2d", "172800"),
+        ("tcp-keepalive", "0s", "0"),
+        ("slowlog-log-slower-than", "-1", "-1"),
+        ("insecure-raft", "YES", "yes"),
+        ("protected-mode", "0", "no"),
+        ("enable-debug-command", "false", "no"),
+        ("log-level", "Warning", "warn"),
+        ("join", "a:1,b:2,", "a:1,b:2"),
+        ("port", "7000", "7000"),
+        ("bind", "::1", "::1"),
+        ("dir", "/data", "/data"),
+    ] {
+        let setting = Setting::find(name).unwrap();
+        for node in [
+            load(&format!("--{name}={text}"), "", ""),
+            load("", &format!("{}={text}", setting.variable()), ""),
+            load("", "", format!("{name} = \"{text}\"")),
+            load(
+                "",
+                "",
+                format!("{} = {text} # comment", name.to_uppercase()),
+            ),
+        ] {
+            assert_eq!(setting.show(&node.unwrap().values), shown, "{name} {text}");
+        }
+    }
+}
+
+#[test]
+fn shorthands_follow_the_precedence_of_their_source() {
+    let kubernetes =
+        "KVD_PORT=tcp://h:9 KVD_PORT_9_TCP_PORT=9 KVD_RAFT_SERVICE_HOST=h KVD_SERVICE_PORT=9";
+    for (flags, variables, file, addr, warnings) in [
+        ("--port 1", "KVD_BIND=::1", "addr = 'h:2'", "[::1]:1", 0),
+        ("--addr h:1", "KVD_PORT=junk", "port = 3", "h:1", 0),
+        ("", "KVD_ADDR=h:1 KVD_PORT=2", "", "h:1", 1),
+        ("", kubernetes, "port = 3", "localhost:3", 0),
+        ("", "KVD_PORT= KVD_ADR=h:1 KVD_PLUGIN_PATH=/", "", ADDR, 1),
+    ] {
+        let node = load(flags, variables, file).unwrap();
+        assert_eq!((&*node.config.addr, node.warnings.len()), (addr, warnings));
+    }
+    assert!(
+        load("--dir a b", "", "")
+            .unwrap_err()
+            .contains("contradicts")
+    );
+    assert!(
+        load("", "KVD_JOIN=", "")
+            .unwrap_err()
+            .starts_with("KVD_JOIN: ")
+    );
+}
+
+#[test]
+fn files_load_as_editors_save_them() {
+    let text = "\u{feff}hold = 1_000\r\n[backend-opt]\r\ncache_size = 1gb\r\n";
+    let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let latin1 = b"# caf\xe9\rhold = '1s'\rbackend_opt = ['cache_size=1gb']";
+    for file in [text.as_bytes(), &utf16, latin1] {
+        let config = load("", "", file).unwrap().config;
+        assert_eq!(config.hold, Duration::from_secs(1));
+        assert_eq!(
+            config.backend_options,
+            [("cache_size".into(), "1gb".into())]
+        );
+    }
+}
+
+#[test]
+fn file_errors_name_the_cause() {
+    for (file, cause) in [
+        (
+            "# Redis\nbind 127.0.0.1 -::1\n",
+            "line 2: this looks like a redis.conf",
+        ),
+        ("save \"\"", "redis.conf"),
+        ("appendonly = yes", "redis.conf"),
+        ("port: 1", "YAML"),
+        ("[kvd]\nport = 1", "top level"),
+        ("name = “a”", "typographic quotes"),
+        ("requirepass = 123#456", "in quotes"),
+        (
+            "log-level = 'info'\nloglevel = 'warn'",
+            "line 2: log-level is set twice",
+        ),
+        ("hold = 1.5", "hold '1.5' is not a duration"),
+        ("max-entry-bytes = '1gb'", "above the maximum of 512MiB"),
+        ("max-feature-level = 0", "below the minimum of 1"),
+    ] {
+        let error = load("", "", file).unwrap_err();
+        assert!(error.contains(cause), "{error}");
+    }
+}
+
+#[test]
+fn one_raft_timeout_scales_the_other() {
+    let timeouts = |flag: &str, time: Duration| {
+        let tuning = load(&format!("--{flag} {}", time.as_millis()), "", "")
+            .unwrap()
+            .tuning;
+        (tuning.heartbeat, tuning.election_timeout)
+    };
+    let defaults = load("", "", "").unwrap().tuning;
+    assert_eq!(defaults, Tuning::default());
+    let slow = (defaults.heartbeat * 4, defaults.election_timeout * 4);
+    assert_eq!(timeouts("heartbeat-interval", slow.0), slow);
+    assert_eq!(timeouts("election-timeout", slow.1), slow);
+    assert_eq!(
+        timeouts("heartbeat-interval", defaults.heartbeat / 2).1,
+        defaults.election_timeout
+    );
+    assert!(load("--heartbeat-interval 1s --election-timeout 1000", "", "").is_err());
+}
+
+#[test]
+fn the_first_initial_member_waits_for_confirmation_unless_forced() {
+    let members = "KVD_INITIAL_MEMBERS=z=h:3,m=h:2,a=h:1";
+    for (flags, bootstrap, peers, join) in [
+        ("--name a", false, "h:2,h:3", ""),
+        ("--name m", false, "", "h:1,h:3"),
+        ("--name m --force-bootstrap", true, "", ""),
+        ("--name a --initial-members a=h:1", true, "", ""),
+    ] {
+        let node = load(flags, members, "").unwrap();
+        assert_eq!(node.config.bootstrap, bootstrap, "{flags}");
+        assert_eq!(node.tuning.bootstrap_peers.join(","), peers);
+        assert_eq!(node.config.join.join(","), join);
+    }
+    assert!(load("--force-bootstrap --join h:1", "", "").is_err());
+}
