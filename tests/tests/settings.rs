@@ -185,6 +185,14 @@ fn config_get_and_set_cover_the_settings_of_every_source() {
     ] {
         node.assert_config(name, value);
     }
+    assert_eq!(
+        node.call("CONFIG SET loglevel notice tcp-keepalive 1m"),
+        Reply::Ok
+    );
+    node.assert_config("loglevel", "info");
+    node.assert_config("tcp-keepalive", "60");
+    assert_eq!(node.terminate(), Some(exit::OK));
+    assert!(log(dir).contains("bye") && !log(dir).contains("Ready to accept"));
 }
 
 #[test]

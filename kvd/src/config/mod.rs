@@ -11,7 +11,7 @@
 //! sources.set("port", "7000")?;
 //! sources.set("max-log-bytes", "16mb")?;
 //! let node = NodeConfig::load(sources)?;
-//! assert_eq!(node.config.addr, "localhost:7000");
+//! assert_eq!(node.config().addr, "localhost:7000");
 //! # Ok::<(), kvd::config::ConfigError>(())
 //! ```
 

@@ -14,10 +14,8 @@ use crate::push::Events;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct NodeConfig {
-    /// Addresses, storage, identity and client policy.
-    pub config: Config,
-    /// Timeouts, bootstrap and upgrade policy, and connection limits.
-    pub tuning: Tuning,
+    pub(crate) config: Config,
+    pub(crate) tuning: Tuning,
     /// Ignored input, for the caller to log.
     pub warnings: Vec<String>,
     pub(crate) values: Values,
@@ -120,6 +118,8 @@ impl NodeConfig {
             query_buffer_bytes_max: values.client_query_buffer_limit,
         };
         let config = Config::from_values(values.clone(), start.bootstrap, start.join);
+        // As in Redis, CONFIG GET reports an absolute path.
+        values.directory = std::path::absolute(&values.directory).unwrap_or(values.directory);
         Ok(NodeConfig {
             config,
             tuning,
@@ -129,9 +129,48 @@ impl NodeConfig {
         })
     }
 
+    /// Addresses, storage, identity and client policy.
+    pub fn config(&self) -> &Config {
+        &self.config
+    }
+
+    /// Timeouts, bootstrap and upgrade policy, and connection limits.
+    pub fn tuning(&self) -> &Tuning {
+        &self.tuning
+    }
+
+    /// Replaces the backend, for example with the one that the data directory records.
+    pub fn set_backend(&mut self, backend: String) {
+        self.values.backend.clone_from(&backend);
+        self.config.backend = backend;
+    }
+
+    /// Replaces the node's name with the one that the data directory records.
+    pub fn set_name(&mut self, name: String) {
+        self.values.name.clone_from(&name);
+        self.config.name = name;
+    }
+
     /// Whether a flag, a variable or the file set the setting with this canonical name.
     pub fn is_set(&self, name: &str) -> bool {
         self.given.contains(&name)
+    }
+}
+
+impl Values {
+    /// Copies in the tuning of a node that was configured without the table.
+    pub(crate) fn with_tuning(self, tuning: &Tuning) -> Self {
+        Values {
+            heartbeat_interval: tuning.heartbeat,
+            election_timeout: tuning.election_timeout,
+            max_feature_level: tuning.feature_level_max,
+            max_clock_step: tuning.clock_step_max,
+            auto_compact: tuning.auto_compact,
+            tcp_keepalive: tuning.tcp_keepalive,
+            tcp_backlog: tuning.tcp_backlog,
+            client_query_buffer_limit: tuning.query_buffer_bytes_max,
+            ..self
+        }
     }
 }
 

@@ -77,7 +77,7 @@ settings! {
         backend: String = BACKEND.to_owned(), Text("NAME_OR_PATH", non_empty),
             Defaults("the engine that wrote the data directory, or redb");
         /// Engine option; repeatable. `kvd plugin info NAME` lists an engine's options
-        backend_opt: Vec<String> = Vec::new(), List("KEY=VALUE", key_value);
+        backend_opt: Vec<String> = Vec::new(), List("KEY=VALUE", key_value), Live;
         /// Maximum size of a value; a whole command may be 1 MiB larger. Use the same on every
         /// member
         max_entry_bytes: usize = 64 << 20,
@@ -147,12 +147,12 @@ settings! {
         timeout: Duration = Duration::ZERO, Time(SECOND, 0..=I32_MAX), Live, Saturating;
         /// Idle time before TCP keepalive probes are sent to a client; 0 disables them
         tcp_keepalive: Option<Duration> = Tuning::default().tcp_keepalive,
-            OffAt("0", Time(SECOND, 0..=I32_MAX));
+            OffAt("0", Time(SECOND, 0..=I32_MAX)), Live;
         /// Length of the client port's accept queue
         tcp_backlog: u32 = Tuning::default().tcp_backlog, Integer(0..=I32_MAX);
         /// Maximum size of one client's buffered, unprocessed requests
         client_query_buffer_limit: usize = Tuning::default().query_buffer_bytes_max,
-            Size(1 << 20..=I64_MAX);
+            Size(1 << 20..=I64_MAX), Live;
         /// Appear to clients as a Redis Cluster with one shard instead of a standalone server
         cluster_enabled: bool = true, Bool;
         /// Allow the DEBUG command; local allows it on loopback connections only
@@ -162,7 +162,7 @@ settings! {
     }
     "Diagnostics" {
         /// Minimum severity of the lines logged to standard error
-        log_level: LogLevel = LogLevel::Info, LOG_LEVELS;
+        log_level: LogLevel = LogLevel::Info, LOG_LEVELS, Live;
         /// Record commands slower than this in SLOWLOG; -1 disables it
         slowlog_log_slower_than: Option<Duration> = Some(Duration::from_millis(10)),
             OffAt("-1", Time(MICROSECOND, -1..=I64_MAX)), Live;

@@ -87,7 +87,7 @@ pub(super) fn begin<S: Service>(
     let entry = Arc::new(ClientEntry::new(id, addr, local_addr));
     clients.insert(id, entry.clone());
     drop(clients);
-    if let Some(idle) = shared.tuning.tcp_keepalive
+    if let Some(idle) = shared.settings().values.tcp_keepalive
         && let Err(error) = stream.enable_keepalive(idle)
     {
         tracing::debug!(client = %entry.addr, %error, "failed to enable TCP keepalive");

@@ -29,9 +29,10 @@ pub use self::listener::serve;
 use self::monitor::Monitors;
 use self::pause::Pause;
 pub use self::service::Service;
+use self::settings::LiveSettings;
 pub use self::settings::ServerSettings;
 use self::slow_log::{SlowLog, Spikes};
-use crate::config::Tuning;
+use crate::config::{LogLevel, NodeConfig, Values};
 use crate::env::{Env, Stream};
 use crate::metrics::Metrics;
 
@@ -50,12 +51,12 @@ impl<S> Clone for Server<S> {
 
 struct Shared<S> {
     service: S,
-    settings: Mutex<Arc<ServerSettings>>,
+    settings: Mutex<Arc<LiveSettings>>,
     /// Serializes CONFIG SET.
     changing: Mutex<()>,
     /// A version counter; connections cache the settings until it changes.
     settings_changes: AtomicU64,
-    tuning: Tuning,
+    set_log_level: fn(LogLevel),
     metrics: Arc<Metrics>,
     env: Env,
     next_id: AtomicU64,
@@ -77,16 +78,34 @@ struct Shared<S> {
 
 impl<S: Service> Server<S> {
     /// A server without connections. `clients_max` is reduced to [`Service::client_capacity`].
-    pub fn new(service: S, mut settings: ServerSettings, env: Env) -> Self {
+    pub fn new(service: S, settings: ServerSettings, env: Env) -> Self {
+        let mut values = settings.into_values().with_tuning(&service.tuning());
+        values.max_entry_bytes = service.limits().value_bytes_max;
+        Self::with_values(service, values, env, |_| {})
+    }
+
+    /// Like [`new`](Self::new), with all of a node's settings for CONFIG GET to report.
+    /// `set_log_level` is called when CONFIG SET changes `log-level`.
+    pub fn with_config(
+        service: S,
+        config: &NodeConfig,
+        env: Env,
+        set_log_level: fn(LogLevel),
+    ) -> Self {
+        Self::with_values(service, config.values.clone(), env, set_log_level)
+    }
+
+    fn with_values(service: S, mut values: Values, env: Env, set_log_level: fn(LogLevel)) -> Self {
         let capacity = service.client_capacity();
-        if settings.clients_max > capacity {
+        if values.maxclients > capacity {
             tracing::warn!(
-                requested = settings.clients_max,
+                requested = values.maxclients,
                 maxclients = capacity,
                 "maxclients reduced to fit the limit on open files; raise it with `ulimit -n`"
             );
-            settings.clients_max = capacity;
+            values.maxclients = capacity;
         }
+        let settings = LiveSettings::from(values);
         let mut run_id = String::new();
         for _ in 0..3 {
             run_id += &format!("{:016x}", env.random.next());
@@ -95,7 +114,7 @@ impl<S: Service> Server<S> {
         service.audience().topics.tell_events(settings.events);
         Server {
             shared: Arc::new(Shared {
-                tuning: service.tuning(),
+                set_log_level,
                 service,
                 settings: Mutex::new(Arc::new(settings)),
                 changing: Mutex::default(),
@@ -152,7 +171,10 @@ impl<S: Service> Shared<S> {
         Ok(())
     }
 
-    fn change_settings(&self, changed: ServerSettings) {
+    fn change_settings(&self, changed: LiveSettings) {
+        if changed.values.log_level != self.settings().values.log_level {
+            (self.set_log_level)(changed.values.log_level);
+        }
         let topics = &self.service.audience().topics;
         topics.tell_events(changed.events);
         *self.settings.lock().expect("no panic while held") = changed.into();
@@ -169,7 +191,7 @@ impl<S> Shared<S> {
         self.stops.load(SeqCst)
     }
 
-    fn settings(&self) -> Arc<ServerSettings> {
+    fn settings(&self) -> Arc<LiveSettings> {
         self.settings.lock().expect("no panic while held").clone()
     }
 }

@@ -17,9 +17,12 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{Registry, reload};
 
 use crate::line_queue::LineQueue;
 use crate::plugin::built_in;
+
+static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
 
 static QUEUE: OnceLock<Arc<LineQueue>> = OnceLock::new();
 
@@ -29,23 +32,26 @@ static EXITING: OnceLock<ThreadId> = OnceLock::new();
 /// Installs the log subscriber and the panic hook.
 pub(crate) fn start(level: LogLevel) -> io::Result<()> {
     detach_stderr()?;
-    let level = match level {
-        LogLevel::Error => Level::ERROR,
-        LogLevel::Warn => Level::WARN,
-        LogLevel::Info => Level::INFO,
-        LogLevel::Debug => Level::DEBUG,
-        LogLevel::Trace => Level::TRACE,
-    };
+    let (filter, handle) = reload::Layer::new(targets(level));
+    FILTER.get_or_init(|| handle);
     let format = tracing_subscriber::fmt::layer()
         .with_writer(|| Stderr)
         .with_target(false)
         .with_ansi(io::stderr().is_terminal());
     tracing_subscriber::registry()
+        .with(filter)
         .with(format)
-        .with(targets(level))
         .init();
     exit_on_panic();
     Ok(())
+}
+
+/// Changes the log level. A plugin library never logs more than at the level it was opened with.
+pub(crate) fn set_level(level: LogLevel) {
+    if let Some(filter) = FILTER.get() {
+        // This fails only if the subscriber is gone.
+        let _ = filter.reload(targets(level));
+    }
 }
 
 /// Keeps [`print()`] from blocking from now on.
@@ -115,7 +121,14 @@ fn dropped_notice(lines: u64) -> String {
 }
 
 /// The log level of each library.
-fn targets(level: Level) -> Targets {
+fn targets(level: LogLevel) -> Targets {
+    let level = match level {
+        LogLevel::Error => Level::ERROR,
+        LogLevel::Warn => Level::WARN,
+        LogLevel::Info => Level::INFO,
+        LogLevel::Debug => Level::DEBUG,
+        LogLevel::Trace => Level::TRACE,
+    };
     let (libraries, engines) = match level {
         Level::DEBUG | Level::TRACE => (LevelFilter::from_level(level), level),
         _ => (LevelFilter::OFF, level.min(Level::WARN)),
@@ -151,14 +164,14 @@ fn exit_on_panic() {
 mod tests {
     use tracing::Level;
 
-    use super::targets;
+    use super::{LogLevel, targets};
 
     #[test]
     fn per_batch_engine_lines_need_the_debug_level() {
         let batch = "plugin::lsm_tree::tree::ingest";
-        assert!(!targets(Level::INFO).would_enable(batch, &Level::INFO));
-        assert!(targets(Level::INFO).would_enable(batch, &Level::WARN));
-        assert!(targets(Level::INFO).would_enable("plugin::mine", &Level::INFO));
-        assert!(targets(Level::DEBUG).would_enable(batch, &Level::DEBUG));
+        assert!(!targets(LogLevel::Info).would_enable(batch, &Level::INFO));
+        assert!(targets(LogLevel::Info).would_enable(batch, &Level::WARN));
+        assert!(targets(LogLevel::Info).would_enable("plugin::mine", &Level::INFO));
+        assert!(targets(LogLevel::Debug).would_enable(batch, &Level::DEBUG));
     }
 }

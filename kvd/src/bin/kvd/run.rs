@@ -12,7 +12,7 @@ use kvd::exit;
 use kvd::node::{Node, Parts, Settings, StartError};
 use kvd::raft::log::LogStore;
 use kvd::raft::transport::Auth;
-use kvd::server::{self, Server, ServerSettings};
+use kvd::server::{self, Server};
 use kvd::storage::Calls;
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::time::Instant;
@@ -31,7 +31,7 @@ const RAFT_BACKLOG: u32 = 511;
 
 /// Runs a node.
 pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
-    let config = &node_config.config;
+    let config = node_config.config();
     logging::start(config.log_level).map_err(Failed::no_thread)?;
     for warning in &node_config.warnings {
         tracing::warn!("{warning}");
@@ -68,12 +68,12 @@ async fn serve(
         random: Random::from_os(),
     };
     if !node_config.is_set("backend")
-        && let Some(backend) = DataDir::backend_of(&node_config.config.directory)
+        && let Some(backend) = DataDir::backend_of(&node_config.config().directory)
     {
         plugin::find_recorded(&backend, "--backend")?;
-        node_config.config.backend = backend;
+        node_config.set_backend(backend);
     }
-    let config = &node_config.config;
+    let config = node_config.config();
     let plugin = plugin::load_for(&config.backend, &config.limits.keyspace())?;
     let description = plugin.describe();
     let birth = Birth {
@@ -82,7 +82,7 @@ async fn serve(
         found: config.bootstrap,
     };
     // Bind first, so that a second process reports the port conflict rather than the lock.
-    let backlog = node_config.tuning.tcp_backlog;
+    let backlog = node_config.tuning().tcp_backlog;
     let clients = bind(&config.addr, "--addr or --port", backlog)?;
     let mut peers = bind(&config.raft_addr, "--raft-addr", RAFT_BACKLOG)?;
     let dir = DataDir::open(&config.directory, &birth, &env.random).map_err(data_dir_failed)?;
@@ -142,12 +142,11 @@ async fn serve(
         }),
     };
     // `localhost` may be two addresses; peers need only one of them.
-    let node = Node::start_tuned(parts, node_config.tuning.clone(), peers.remove(0))
+    let node = Node::start_tuned(parts, node_config.tuning().clone(), peers.remove(0))
         .await
         .map_err(start_failed)?;
-    node_config.config.name = name;
-    let settings = ServerSettings::from(&node_config);
-    let server = Server::new(node.clone(), settings, env);
+    node_config.set_name(name);
+    let server = Server::with_config(node.clone(), &node_config, env, logging::set_level);
     // Handle signals before the first client gets a reply.
     let (stop, hangup) = (StopSignals::new()?, listen(SignalKind::hangup())?);
     for listener in clients {

@@ -97,7 +97,7 @@ impl<S: Service> Connection<S> {
     pub(super) fn update_input_limits(&mut self) {
         let authenticated = self.is_authenticated();
         self.parser.set_authenticated(authenticated);
-        let limit = self.shared.tuning.query_buffer_bytes_max;
+        let limit = self.settings.values.client_query_buffer_limit;
         self.socket.query_bytes_max = match authenticated {
             true => limit,
             false => limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX),

@@ -36,7 +36,8 @@ use crate::env::{self, BoxFuture, Stream};
 use crate::resp::{self, Protocol, Reply, RequestParser};
 use crate::server::clients::ClientEntry;
 use crate::server::handlers::{OpenBackup, Subscriptions, TrackingState};
-use crate::server::{ServerSettings, Service, Shared};
+use crate::server::settings::LiveSettings;
+use crate::server::{Service, Shared};
 
 /// When the server stops, requests that are already on their way get this long to arrive.
 const STOP_GRACE: Duration = Duration::from_millis(100);
@@ -48,7 +49,7 @@ const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
 pub(super) struct Connection<S: Service> {
     pub(super) shared: Arc<Shared<S>>,
     /// A copy of the settings, refreshed whenever input arrives.
-    pub(super) settings: Arc<ServerSettings>,
+    pub(super) settings: Arc<LiveSettings>,
     settings_changes: u64,
     pub(super) entry: Arc<ClientEntry>,
     pub(super) socket: Socket,

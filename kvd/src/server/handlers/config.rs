@@ -1,65 +1,25 @@
-//! CONFIG GET, SET and RESETSTAT.
+//! CONFIG GET, SET and RESETSTAT, over the settings table and Redis's fixed parameters.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use crate::command::REPLY_BYTES_MAX;
 use crate::command::effect::Config;
+use crate::config::{Setting, Values};
+use crate::push::INBOX_BYTES_MAX;
 use crate::resp::{Reply, glob};
+use crate::server::Service;
 use crate::server::connection::Connection;
-use crate::server::{Service, settings};
+
+/// The setting that the engine applies, one `name=value` at a time. It may be repeated.
+const BACKEND_OPTION: &str = "backend-opt";
 
 impl<S: Service> Connection<S> {
     pub(super) fn config(&mut self, config: Config) -> Reply {
-        // Concurrent changes must not overwrite each other.
-        let _one = matches!(config, Config::Set(_))
-            .then(|| self.shared.changing.lock().expect("no panic while held"));
-        let settings = self.shared.settings();
         match config {
-            Config::Get(patterns) => {
-                let values = settings::shown(&settings);
-                // An exact name is echoed in the client's spelling.
-                let matching = values.into_iter().filter_map(|(name, value)| {
-                    let is = |pattern: &&Bytes| pattern.eq_ignore_ascii_case(name.as_bytes());
-                    let like = |pattern: &Bytes| glob::matches(pattern, name.as_bytes(), true);
-                    let written = patterns.iter().find(is).cloned();
-                    let like = patterns.iter().any(like).then(|| Bytes::from(name));
-                    Some((written.or(like)?, value))
-                });
-                Reply::Map(
-                    matching
-                        .map(|(name, value)| (Reply::Bulk(name), Reply::bulk(value)))
-                        .collect(),
-                )
-            }
-            Config::Set(pairs) => {
-                let names = pairs.iter().map(|(name, _)| name.as_str());
-                if let Err(reply) = settings::check_names(&settings, names) {
-                    return reply;
-                }
-                let (mut changed, mut backend) = ((*settings).clone(), Vec::new());
-                for (name, value) in pairs {
-                    let value = String::from_utf8_lossy(&value);
-                    if name == settings::BACKEND_OPTION {
-                        backend.push(value.into_owned());
-                        continue;
-                    }
-                    if let Err(reply) = settings::set(&mut changed, &name, &value) {
-                        return reply;
-                    }
-                }
-                if changed.clients_max != settings.clients_max
-                    && let Err(why) = self.shared.check_clients_max(changed.clients_max)
-                {
-                    return settings::set_failed("maxclients", &why);
-                }
-                // Last, because an engine option cannot be rolled back.
-                for option in backend {
-                    if let Err(why) = self.shared.service.set_backend_option(&option) {
-                        return settings::set_failed(settings::BACKEND_OPTION, &why);
-                    }
-                }
-                self.shared.change_settings(changed);
-                Reply::Ok
-            }
+            Config::Get(patterns) => get(&self.shared.settings().values, &patterns),
+            Config::Set(pairs) => self.config_set(&pairs).err().unwrap_or(Reply::Ok),
             Config::ResetStat => {
                 let expired = self.shared.service.status().expired;
                 self.shared.metrics.reset(expired);
@@ -68,4 +28,116 @@ impl<S: Service> Connection<S> {
             Config::Rewrite => Reply::error("ERR kvd never writes its configuration file"),
         }
     }
+
+    fn config_set(&self, pairs: &[(String, Bytes)]) -> Result<(), Reply> {
+        // Concurrent changes must not overwrite each other.
+        let _one = self.shared.changing.lock().expect("no panic while held");
+        let before = self.shared.settings();
+        let current = parameters(&before.values);
+        // Redis checks all names before any value.
+        let mut names = Vec::new();
+        for (given, _) in pairs {
+            let Some(&name) = current
+                .keys()
+                .find(|name| is_spelling(given.as_bytes(), name))
+            else {
+                return Err(Reply::error(format!(
+                    "ERR Unknown option or number of arguments for CONFIG SET - '{given}'"
+                )));
+            };
+            if name != BACKEND_OPTION && names.contains(&name) {
+                return Err(set_failed(given, "duplicate parameter"));
+            }
+            names.push(name);
+        }
+        let (mut values, mut options) = (before.values.clone(), Vec::new());
+        for (name, (given, value)) in names.into_iter().zip(pairs) {
+            let value = String::from_utf8_lossy(value);
+            match Setting::find(name) {
+                _ if name == BACKEND_OPTION => options.push(value),
+                Some(setting) => setting
+                    .change(&mut values, &value)
+                    .map_err(|reason| set_failed(given, &reason))?,
+                None if current[name].eq_ignore_ascii_case(&value) => {}
+                None => return Err(set_failed(given, "can't set immutable config")),
+            }
+        }
+        if values.maxclients != before.clients_max {
+            self.shared
+                .check_clients_max(values.maxclients)
+                .map_err(|reason| set_failed("maxclients", &reason))?;
+        }
+        // Last, because an engine option cannot be rolled back.
+        for option in options {
+            self.shared
+                .service
+                .set_backend_option(&option)
+                .map_err(|reason| set_failed(BACKEND_OPTION, &reason))?;
+            values
+                .backend_opt
+                .retain(|old| option_name(old) != option_name(&option));
+            values.backend_opt.push(option.into_owned());
+        }
+        self.shared.change_settings(values.into());
+        Ok(())
+    }
+}
+
+fn get(values: &Values, patterns: &[Bytes]) -> Reply {
+    let matching = parameters(values).into_iter().filter_map(|(name, value)| {
+        // An exact name is echoed in the client's spelling.
+        let exact = patterns
+            .iter()
+            .find(|pattern| is_spelling(pattern, name))
+            .cloned();
+        let matches = |pattern: &Bytes| glob::matches(pattern, name.as_bytes(), true);
+        let name = exact.or_else(|| patterns.iter().any(matches).then(|| name.into()))?;
+        Some((Reply::Bulk(name), Reply::bulk(value)))
+    });
+    Reply::Map(matching.collect())
+}
+
+/// Every setting, and the Redis parameters that clients ask for and that are fixed in kvd.
+fn parameters(values: &Values) -> BTreeMap<&'static str, String> {
+    let output_limits =
+        format!("normal {REPLY_BYTES_MAX} 0 0 slave 0 0 0 pubsub {INBOX_BYTES_MAX} 0 0");
+    let fixed = [
+        // A write is on the disks of a majority before its reply.
+        ("appendfsync", "always"),
+        ("appendonly", "yes"),
+        ("client-output-buffer-limit", output_limits.as_str()),
+        ("databases", "1"),
+        ("maxmemory", "0"),
+        ("maxmemory-policy", "noeviction"),
+        ("save", ""),
+    ];
+    Setting::all()
+        .iter()
+        .map(|setting| (setting.name.as_str(), setting.show(values)))
+        .chain(fixed.map(|(name, value)| (name, value.to_owned())))
+        .collect()
+}
+
+/// Whether `given` is `name` in any letter case, with its hyphens kept, left out or written as `_`.
+fn is_spelling(mut given: &[u8], name: &str) -> bool {
+    for letter in name.bytes() {
+        match (letter, given) {
+            (b'-', [b'-' | b'_', rest @ ..]) => given = rest,
+            (b'-', _) => {}
+            (_, [first, rest @ ..]) if first.eq_ignore_ascii_case(&letter) => given = rest,
+            _ => return false,
+        }
+    }
+    given.is_empty()
+}
+
+fn option_name(option: &str) -> String {
+    let name = option.split('=').next().unwrap_or(option);
+    name.trim().to_ascii_lowercase().replace('-', "_")
+}
+
+fn set_failed(name: &str, reason: &str) -> Reply {
+    Reply::error(format!(
+        "ERR CONFIG SET failed (possibly related to argument '{name}') - {reason}"
+    ))
 }

@@ -16,7 +16,7 @@ async fn what_was_set_at_the_start_is_told_and_stays() {
         ("dir", "/data"),
         ("enable-debug-command", "local"),
         ("port", "7000"),
-        ("tcp-keepalive", "0"),
+        ("tcp-backlog", "511"),
     ] {
         let told = format!(
             "*2\r\n${}\r\n{name}\r\n${}\r\n{value}\r\n",
