@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-/// Bytes that are not what they should be.
+/// A decoding error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("malformed {0}")]
 pub struct Malformed(pub &'static str);

@@ -6,7 +6,7 @@ use crate::storage::{self, ErrorKind};
 /// Done.
 pub const OK: i32 = 0;
 
-/// A log that ends with an unfinished record: `kvd log verify` and its like say so.
+/// `kvd log verify` or a similar command found a torn record at the end of the log.
 pub const TORN: i32 = 1;
 
 /// A wrong flag, key or subcommand.
@@ -27,10 +27,10 @@ pub const LOCKED: i32 = 75;
 /// The plugin or the data directory cannot be used as it is.
 pub const CONFIG: i32 = 78;
 
-/// Nobody read on what a command printed; a shell says the same of a tool that SIGPIPE ended.
+/// Standard output was closed early. Shells report the same code for SIGPIPE.
 pub const UNREAD: i32 = 141;
 
-/// For an engine that cannot be opened or read: a disk that fails says nothing of what is on it.
+/// The code for an engine error. An I/O error does not imply that the data is unusable.
 pub fn of_engine(error: &storage::Error) -> i32 {
     match error.kind() {
         ErrorKind::Io | ErrorKind::NoSpace => IO,

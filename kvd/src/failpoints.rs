@@ -1,12 +1,12 @@
-//! Steps of kvd's own at which a test build ends as by `kill -9`.
+//! Crash points, at which a test build dies as by `kill -9`.
 //!
-//! `FAILPOINTS` in the environment says where, in the words of the `fail` crate:
-//! `log_append_before=7*off->return` ends the process when it comes there for the eighth time.
-//! Only the cargo feature `failpoints` makes such a build; in any other the points are nothing.
+//! The variable `FAILPOINTS` selects them in the `fail` crate's syntax:
+//! `log_append_before=7*off->return` kills the process on the eighth pass. Without the cargo
+//! feature `failpoints` they compile to nothing.
 //!
-//! The same build can be told to have one of the bugs in `PLANTS`: the simulation must find it.
+//! The same build can inject one of the bugs in `PLANTS`, which the simulation must find.
 
-/// A step by name. A test build ends here if it was told to; any other has nothing here.
+/// A named crash point. The process dies here if `FAILPOINTS` selects it.
 #[cfg(feature = "failpoints")]
 #[macro_export]
 macro_rules! crash_point {
@@ -16,14 +16,14 @@ macro_rules! crash_point {
     }};
 }
 
-/// A step by name. A test build ends here if it was told to; any other has nothing here.
+/// A named crash point; a no-op in this build.
 #[cfg(not(feature = "failpoints"))]
 #[macro_export]
 macro_rules! crash_point {
     ($name:literal) => {};
 }
 
-/// Whether a test build was told to have this bug, see `PLANTS`; any other build never has it.
+/// Whether this bug of `PLANTS` is injected.
 #[cfg(feature = "failpoints")]
 #[macro_export]
 macro_rules! planted {
@@ -33,7 +33,7 @@ macro_rules! planted {
     }};
 }
 
-/// Whether a test build was told to have this bug; any other build, as this one, never has it.
+/// Whether this bug is injected; always false in this build.
 #[cfg(not(feature = "failpoints"))]
 #[macro_export]
 macro_rules! planted {
@@ -50,22 +50,22 @@ mod points {
     use std::io::Write as _;
     use std::sync::{Once, OnceLock};
 
-    /// Bugs that kvd itself must have for a test to look for them; most others are planted at its
-    /// env.
+    /// Bugs that are injected into kvd's own code. Most others are injected through its
+    /// environment.
     pub const PLANTS: &[&str] = &[
         // A write that may be in the log is answered as one that did not happen.
         "wrong_refusal",
         // A write that may be in the log is proposed again.
         "sent_again",
-        // A leader that was started again goes on in its term, without an election.
+        // A restarted leader resumes its term without an election.
         "leader_restored",
-        // A member says that it has voted for no later leader, whether or not it has.
+        // A member confirms a leader even if it has voted in a higher term.
         "unheld_barrier",
     ];
 
     static PLANTED: OnceLock<&'static str> = OnceLock::new();
 
-    /// Gives this process one of the bugs, for as long as it runs.
+    /// Injects a bug for the life of this process.
     ///
     /// # Panics
     ///
@@ -85,8 +85,7 @@ mod points {
         is_among(name, PLANTS)
     }
 
-    /// Every point, in the order of a node's life: a test that crashes at all of them knows by this
-    /// list that it does.
+    /// Every crash point, in lifecycle order. Tests check their coverage against this list.
     pub const POINTS: &[&str] = &[
         // A data directory, and the files in it that are replaced as a whole.
         "dir_made",
@@ -157,7 +156,7 @@ mod points {
         "install_after",
         "retire_before",
         "retire_after",
-        // JOIN on the leader, and on the node that is taken in.
+        // JOIN on the leader, and on the node that is added.
         "join_before",
         "join_intended",
         "join_adopted",
@@ -177,7 +176,7 @@ mod points {
         "member_before",
         "member_after",
         "member_noted",
-        // LEAVE on the leader, and on the node that is taken out.
+        // LEAVE on the leader, and on the node that is removed.
         "leave_before",
         "leave_no_voter",
         "leave_taken_out",
@@ -251,11 +250,11 @@ mod points {
         fail::fail_point!(name, |_| end(name));
     }
 
-    /// Ends the process as `kill -9` does: nothing is flushed, and nobody is told.
+    /// Kills the process without flushing or cleanup.
     fn end(name: &str) {
-        // Kept: nobody else gets a word in behind this one.
+        // Hold the lock, so that this line is the last.
         let mut last_word = std::io::stderr().lock();
-        // Where it is closed, nobody listens.
+        // Standard error may be closed.
         let _ = writeln!(last_word, "kvd: ends at the failpoint {name}");
         let killed =
             rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);

@@ -5,7 +5,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-/// What a crash may leave beside a file that was being replaced.
+/// The temporary file of a replacement, which a crash may leave.
 pub fn unfinished(path: &Path) -> PathBuf {
     path.with_extension("tmp")
 }

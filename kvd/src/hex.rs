@@ -1,4 +1,4 @@
-//! Hex digits: of bytes, and of numbers in files of JSON, where large ones would be rounded.
+//! Hex encoding of bytes, and of integers that JSON readers would round.
 
 use std::fmt::Write as _;
 

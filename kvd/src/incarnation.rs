@@ -1,16 +1,16 @@
-//! The starts of a node, so that a data directory that was restored from an old copy, or runs
-//! twice, is found out by its peers.
+//! Incarnations: a node's recent starts, by which peers detect a restored or duplicated data
+//! directory.
 //!
-//! Counting alone does not tell a copy from the original: both count on from the same number. So
-//! each start has a random id as well, a node shows the ids of its last starts, and a peer does not
-//! let it in if the start that the peer saw last is missing among them.
+//! A counter is not enough, since a copy and its original continue from the same number. Each start
+//! therefore has a random id too. A node presents its recent ids, and a peer refuses it if the one
+//! that the peer saw last is missing.
 
 use serde::{Deserialize, Serialize};
 
 use crate::codec::{Malformed, Reader};
 use crate::env::Random;
 
-/// Starts whose ids are kept. A peer that has missed more of them cannot tell any more.
+/// The number of incarnations kept. A peer that has missed more cannot detect a copy.
 const KEPT_MAX: usize = 256;
 
 /// One start of a node.
@@ -51,8 +51,7 @@ impl Incarnations {
         self.latest().map_or(0, |latest| latest.number)
     }
 
-    /// Whether a start that was seen is none of these, though they reach back to it. Where they do
-    /// not, nobody can tell.
+    /// Whether `seen` is missing from this history. False if it is older than all that are kept.
     pub fn lack(&self, seen: Incarnation) -> bool {
         let reach = self
             .0

@@ -1,6 +1,6 @@
 //! kvd: a distributed key-value server that speaks the Redis protocol, replicated by Raft.
 
-// First: its macro is known to what follows.
+// First, so that its macros are visible in the other modules.
 #[macro_use]
 pub mod failpoints;
 

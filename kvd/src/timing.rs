@@ -1,4 +1,4 @@
-//! How long something takes: a count, a sum, a maximum and a distribution, without a lock.
+//! A lock-free latency histogram with count, sum and maximum.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -17,12 +17,12 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// Notes one.
+    /// Records one duration.
     pub fn note(&self, took: Duration) {
         self.note_all(1, took);
     }
 
-    /// Notes several that took as long each.
+    /// Records `count` equal durations.
     pub fn note_all(&self, count: u64, took: Duration) {
         let us = took.as_micros() as u64;
         self.us.fetch_add(us.saturating_mul(count), Relaxed);
@@ -69,7 +69,7 @@ impl Timing {
     }
 }
 
-/// The upper bound in microseconds of what this share took, of the bounds of a [`Timing`].
+/// The upper bound, in microseconds, of the quantile `share` in the bounds of a [`Timing`].
 pub fn percentile(bounds: &[(u64, u64)], share: f64) -> u64 {
     let total = bounds.last().map_or(0, |(_, total)| *total);
     let rank = (total as f64 * share).ceil() as u64;

@@ -42,7 +42,11 @@ fn a_member_restored_from_an_old_copy_is_refused_however_often_it_starts() {
     for start in 1..=3 {
         nodes[2].start();
         until("the copy is told why it is refused", || {
-            nodes[2].log().matches("this node serves no more").count() >= start
+            nodes[2]
+                .log()
+                .matches("this node has stopped serving")
+                .count()
+                >= start
         });
         let mut client = nodes[2].client();
         assert_eq!(client.call(&["READONLY"]), Reply::Ok);
@@ -67,7 +71,7 @@ fn a_member_with_the_directory_of_another_is_refused() {
     leader(&nodes[..2]);
     nodes[2].start();
     until("the duplicate logs why it is refused", || {
-        nodes[2].log().contains("this node serves no more")
+        nodes[2].log().contains("this node has stopped serving")
     });
     assert!(nodes[2].log().contains("is in use twice"));
     assert!(nodes[2].client().call(&["GET", "a"]).is_error());
@@ -131,7 +135,7 @@ fn what_was_taken_out_of_service_is_not_wiped_by_another_cluster() {
     copy_folder(&copy, &nodes[2].dir);
     nodes[2].start();
     until("the copy is told why it is refused", || {
-        nodes[2].log().contains("this node serves no more")
+        nodes[2].log().contains("this node has stopped serving")
     });
     let mut other = Node::new(temp.path(), "other", "redb");
     other.start();

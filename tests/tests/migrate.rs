@@ -201,7 +201,7 @@ fn of_a_nodes_old_and_new_directory_only_the_one_that_ran_first_is_let_in() {
     nodes[2].change_to(old, "redb");
     nodes[2].spawn();
     until("the old directory is refused and says so", || {
-        nodes[2].log().contains("this node serves no more")
+        nodes[2].log().contains("this node has stopped serving")
     });
 }
 

@@ -346,7 +346,7 @@ fn a_member_whose_log_was_shortened_does_not_vote() {
     ]);
     nodes[2].spawn();
     until("it is refused and says so", || {
-        nodes[2].log().contains("this node serves no more")
+        nodes[2].log().contains("this node has stopped serving")
     });
     fill(&nodes[0], 100, 150);
 }

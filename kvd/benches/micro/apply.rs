@@ -1,4 +1,4 @@
-//! Entries, from their bytes to their replies: what a node does with what is committed.
+//! Applying committed entries, from decoding to replies.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ fn stamp() -> Stamp {
     }
 }
 
-/// Entries of one group of so many SETs.
+/// Entries of one batch of this many SETs.
 #[divan::bench(args = [1, 16, 1000])]
 fn apply_entries(bencher: Bencher<'_, '_>, commands: usize) {
     let store = Arc::new(Store::new(Arc::new(filled())));

@@ -14,7 +14,7 @@ fn read(bencher: Bencher<'_, '_>, name: &str) {
     bencher.bench_local(|| {
         let args = [
             name.as_bytes(),
-            turn.next().expect("it goes round").as_bytes(),
+            turn.next().expect("the iterator cycles").as_bytes(),
         ];
         let args = black_box(&args[..]);
         let spec = command::lookup(args).expect("a command");
@@ -28,7 +28,7 @@ fn write(bencher: Bencher<'_, '_>, words: &[&str]) {
     let mut txn = Txn::new(&engine, 2, 2, 0, Limits::default()).expect("memory");
     let mut turn = keys.iter().cycle();
     bencher.bench_local(|| {
-        let key = turn.next().expect("it goes round").as_bytes();
+        let key = turn.next().expect("the iterator cycles").as_bytes();
         let mut args = vec![words[0].as_bytes(), key];
         args.extend(words[1..].iter().map(|word| word.as_bytes()));
         let args = black_box(&args[..]);

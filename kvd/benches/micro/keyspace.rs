@@ -12,7 +12,7 @@ const KEYS: u64 = 100_000;
 
 /// Filled through the keyspace itself.
 pub(super) fn filled() -> MemoryEngine {
-    // One that keeps nothing to go back to: it would grow with each write.
+    // Without crash simulation, whose history would grow with each write.
     let caps = kvd::storage::Caps::VIEW.with(kvd::storage::Caps::FAST_READ);
     let engine = MemoryEngine::with_caps(caps);
     let mut txn = Txn::new(&engine, 1, 1, 0, Limits::default()).expect("an empty engine");
@@ -29,7 +29,7 @@ pub(super) fn filled() -> MemoryEngine {
     engine
 }
 
-/// Keys that are there, in no order.
+/// Existing keys, in scattered order.
 pub(super) fn some_keys() -> Vec<String> {
     (0..1000).map(|n| key(spread(n, KEYS))).collect()
 }
@@ -58,7 +58,7 @@ fn read_a_string(bencher: Bencher<'_, '_>) {
     let view = View::new(&engine, 2, 2).expect("memory");
     let mut turn = keys.iter().cycle();
     bencher.bench_local(|| {
-        let key = turn.next().expect("it goes round");
+        let key = turn.next().expect("the iterator cycles");
         view.modified(black_box(key.as_bytes())).expect("memory")
     });
 }
@@ -69,7 +69,7 @@ fn set_a_string(bencher: Bencher<'_, '_>) {
     let mut txn = Txn::new(&engine, 2, 2, 0, Limits::default()).expect("memory");
     let mut turn = keys.iter().cycle();
     bencher.bench_local(|| {
-        let key = turn.next().expect("it goes round").as_bytes();
+        let key = turn.next().expect("the iterator cycles").as_bytes();
         txn.set_string(black_box(key), b"value", Expire::Clear)
     });
 }

@@ -1,4 +1,4 @@
-//! The log's files, beside the build: on a disk rather than in memory.
+//! Log appends and syncs, in the build directory so that they reach a real disk.
 
 use std::sync::mpsc;
 
@@ -46,7 +46,7 @@ fn append(bencher: Bencher<'_, '_>) {
     bencher.bench_local(|| log.append());
 }
 
-/// So many appends share a sync.
+/// This many appends share a sync.
 #[divan::bench(args = [1, 16], sample_count = 100, sample_size = 1)]
 fn append_and_sync(bencher: Bencher<'_, '_>, appends: u32) {
     let mut log = Log::new();

@@ -1,4 +1,4 @@
-//! What the steps of a command cost, each alone and in one thread.
+//! Single-threaded microbenchmarks of each step of a command.
 //!
 //! ```sh
 //! cargo bench -p kvd --bench micro

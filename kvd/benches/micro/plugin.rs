@@ -107,7 +107,7 @@ fn get(bencher: Bencher<'_, '_>, how: &str) {
     let keys: Vec<String> = (0..1000).map(|n| key(spread(n, KEYS))).collect();
     let mut turn = keys.iter().cycle();
     bencher.bench_local(|| {
-        let key = turn.next().expect("it goes round");
+        let key = turn.next().expect("the iterator cycles");
         called.get(black_box(key.as_bytes()))
     });
 }

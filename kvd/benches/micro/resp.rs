@@ -7,7 +7,7 @@ use kvd::resp::{self, Limits, OutputBuffer, Parsed, Protocol, Reply, ReplyDecode
 
 use super::key;
 
-/// A pipeline of SETs with values of so many bytes.
+/// A pipeline of SETs with values of this many bytes.
 fn pipeline(requests: u64, value_bytes: usize) -> Vec<u8> {
     let value = "v".repeat(value_bytes);
     (0..requests)

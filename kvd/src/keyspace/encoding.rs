@@ -6,7 +6,7 @@
 //! | first byte | then | value |
 //! | --- | --- | --- |
 //! | `0x01` meta | `0x00` | the [`State`](super::State) of the keyspace |
-//! | `0x01` meta | `0x01`, name | an entry of the node's own (see [`View::system`](super::View::system)) |
+//! | `0x01` meta | `0x01`, name | cluster metadata (see [`View::system`](super::View::system)) |
 //! | `0x01` meta | `0x02`, then nothing or block u16 | the history of removals (see `watch`) |
 //! | `0x10` record | epoch u32, slot u16, hash 48 bits, key | header and payload (see `record`) |
 //! | `0x20` expiry | epoch u32, expires at ms u64, slot u16, hash 48 bits, key | empty |
@@ -33,14 +33,14 @@ pub const ELEMENT: u8 = 0x30;
 
 /// First byte of the slots' last removals.
 pub const REMOVAL: u8 = 0x40;
-/// First byte of the numbers of records.
+/// First byte of the key counts.
 pub const COUNT: u8 = 0x50;
-/// What belongs to an epoch, in order.
+/// The first bytes that are followed by an epoch, in order.
 pub const OF_EPOCHS: [u8; 5] = [RECORD, EXPIRY, ELEMENT, REMOVAL, COUNT];
 
 /// The key of the keyspace's state.
 pub const STATE_KEY: &[u8] = &[META, 0x00];
-/// What the keys of the node's own entries begin with.
+/// The prefix of cluster metadata.
 pub const SYSTEM_PREFIX: &[u8] = &[META, 0x01];
 
 /// The head of the history of removals, and the prefix of its blocks.
@@ -60,7 +60,7 @@ const PLACES_PER_CURSOR_BITS: u32 = SLOTS.ilog2() + HASH_BITS - CURSOR_BITS;
 /// The most that an engine key of ours adds to a Redis key: that of the expiry index.
 pub const KEY_BYTES_ADDED: u64 = 1 + 4 + 8 + 8;
 
-/// Where a key is: its slot and hash in one number that orders as the engine keys do.
+/// A key's slot and hash as one number, ordered like the engine keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place(pub(super) u64);
 
@@ -80,8 +80,8 @@ impl Place {
         (cursor < 1 << CURSOR_BITS).then_some(Place(cursor << PLACES_PER_CURSOR_BITS))
     }
 
-    /// The SCAN cursor that it belongs to. Places that are neighbours share one: JavaScript, Lua and
-    /// whatever else keeps numbers as doubles would round longer ones.
+    /// The SCAN cursor of this place. Adjacent places share one, because clients that store numbers
+    /// as doubles would round a longer cursor.
     pub fn cursor(self) -> u64 {
         self.0 >> PLACES_PER_CURSOR_BITS
     }
@@ -158,8 +158,8 @@ pub fn record_key_at(epoch: u32, place: Place, key: &[u8]) -> KeyBuf {
     KeyBuf::of([&[RECORD], &epoch.to_be_bytes(), &place.0.to_be_bytes(), key])
 }
 
-/// What the keys of all records at `place` and later are not less than. With the place after the
-/// last one it is the end of the epoch's records.
+/// The lower bound of the record keys from `place` on. For the place after the last, the end of the
+/// epoch's records.
 pub fn record_from(epoch: u32, place: Place) -> KeyBuf {
     record_key_at(epoch, place, b"")
 }
@@ -175,7 +175,7 @@ pub fn expiry_key(epoch: u32, expires_at_ms: u64, place: Place, key: &[u8]) -> K
     ])
 }
 
-/// What the index keys of `expires_at_ms` and later are not less than.
+/// The lower bound of the index keys from `expires_at_ms` on.
 pub fn expiry_at(epoch: u32, expires_at_ms: u64) -> KeyBuf {
     KeyBuf::of([
         &[EXPIRY],
@@ -192,7 +192,7 @@ pub fn epoch_from(first: u8, epoch: Option<u32>) -> KeyBuf {
     }
 }
 
-/// The records of an epoch, and the key of their number.
+/// The range of an epoch's records, and the key of their count.
 pub fn tally(epoch: u32) -> Tally {
     let of = |first| Bytes::copy_from_slice(epoch_from(first, Some(epoch)).as_slice());
     Tally {
@@ -201,7 +201,7 @@ pub fn tally(epoch: u32) -> Tally {
     }
 }
 
-/// The key of an entry of the node's own.
+/// The key of an item of cluster metadata.
 pub fn system_key(name: &str) -> KeyBuf {
     KeyBuf::of([SYSTEM_PREFIX, name.as_bytes()])
 }

@@ -1,4 +1,4 @@
-//! How large keys and values may be, and what an engine must therefore store.
+//! Size limits of keys and values, and the engine limits that they require.
 
 use super::{encoding, record};
 use crate::storage;
@@ -26,7 +26,7 @@ impl Default for Limits {
     }
 }
 
-/// An engine stores less than its node may be given.
+/// An engine limit that is too low for the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Misfit {
     /// Its keys are too short.
@@ -45,12 +45,11 @@ pub enum Misfit {
         /// The longest that kvd gives to an engine.
         needed: u64,
     },
-    /// Its batches have a limit. What entries of the log change goes into an engine together with
-    /// the mark of the last one, and nothing bounds it: a short command may make a long value, or
-    /// copy one, and a transaction holds many of them.
+    /// It limits the batch size. An entry's changes are written atomically with its mark and have
+    /// no bound: a short command can create or copy a long value, and a transaction holds many.
     #[error(
-        "takes batches of {found} bytes at most (batch_bytes_max), and kvd needs {} (no limit): \
-         what one transaction changes is one batch, however much it is",
+        "takes batches of {found} bytes at most (batch_bytes_max), and kvd needs {} (no \
+         limit): a transaction of any size is written as one batch",
         u64::MAX
     )]
     Batch {

@@ -1,10 +1,10 @@
-//! What keys and values mean over raw bytes: types, expiry, ordered encoding.
+//! The Redis data model over an ordered byte store: types, expiry and key encoding.
 //!
-//! A [`View`] reads at a replicated time; a [`Txn`] reads and writes, and ends as one batch of
-//! [`Changes`]. Both see the latest epoch only, and a key whose expiry is due is absent for both,
-//! whether or not its record is still there.
+//! A [`View`] reads at a replicated time. A [`Txn`] also writes, and ends as one batch of
+//! [`Changes`]. Both see only the latest epoch, and treat an expired key as absent even while its
+//! record is stored.
 //!
-//! The order of engine keys is laid down in [`encoding`].
+//! [`encoding`] defines the order of engine keys.
 
 pub mod encoding;
 mod limits;
@@ -29,7 +29,7 @@ pub use view::{Lookups, View};
 
 use crate::storage;
 
-/// What has a limit.
+/// The subject of a size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum What {
     /// A key.
@@ -41,10 +41,10 @@ pub enum What {
 /// Why a read or a write did not happen.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The key holds another type. An answer, the same on every node.
+    /// The key holds another type. A deterministic error reply.
     #[error("key holds another type")]
     WrongType,
-    /// The key or value is above its limit. An answer, the same on every node.
+    /// The key or value exceeds its limit. A deterministic error reply.
     #[error("{what:?} is longer than {limit} bytes")]
     TooLarge {
         /// What is too long.
@@ -52,7 +52,7 @@ pub enum Failure {
         /// Its limit in bytes.
         limit: u64,
     },
-    /// The engine failed or holds what cannot be. Never an answer: this node stops.
+    /// The engine failed or is corrupt. Never a reply: this node stops.
     #[error(transparent)]
     Engine(#[from] storage::Error),
 }

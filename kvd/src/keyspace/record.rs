@@ -30,7 +30,7 @@ impl Kind {
     }
 }
 
-/// Which write of which log entry: never the same for two writes.
+/// Identifies one write within one log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Version {
     /// The log index of the entry.
@@ -39,7 +39,7 @@ pub struct Version {
     pub ordinal: u32,
 }
 
-/// What a record says besides its value.
+/// A record's metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordMeta {
     /// The type.
@@ -101,7 +101,7 @@ pub(crate) fn encode(
     record
 }
 
-/// Reads a record: what it says, and its payload.
+/// Decodes a record into metadata and payload.
 pub(crate) fn decode(record: &[u8]) -> storage::Result<(RecordMeta, &[u8])> {
     decode_known(record).ok_or_else(|| corruption("a record has an unknown type, flag or length"))
 }
@@ -136,7 +136,7 @@ fn decode_known(record: &[u8]) -> Option<(RecordMeta, &[u8])> {
     Some((meta, rest))
 }
 
-/// What the keyspace keeps of itself.
+/// The keyspace's epoch and counters.
 ///
 /// Stored as `format u8 = 1 | flags u8 | epoch u32 | keys u64 | expiring u64`, little-endian; flag
 /// 1 is `used`.
@@ -147,7 +147,8 @@ pub struct State {
     /// The records of the epoch that were counted here, as earlier versions did; the others are in
     /// [`encoding::tally`](super::encoding::tally).
     pub keys: u64,
-    /// The records of the epoch that have an expiry, with those that are due and not removed yet.
+    /// The records of the epoch that have an expiry, with those that have expired and not removed
+    /// yet.
     pub expiring: u64,
     /// Whether a client's entry was ever applied: a node without is blank.
     pub used: bool,

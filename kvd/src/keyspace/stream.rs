@@ -1,4 +1,4 @@
-//! The keyspace as an engine-neutral stream: what a snapshot is made of.
+//! The snapshot format: the keyspace as an engine-neutral stream.
 //!
 //! Format 1, numbers little-endian:
 //!
@@ -32,14 +32,14 @@ const BLOCK_BYTES_MAX: u32 = 600 << 20;
 /// What an engine accepts as a mark's data.
 const MARK_BYTES_MAX: u32 = 64 << 10;
 
-/// What a verified stream is.
+/// The summary of a verified stream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Header {
     /// The mark of the state, for [`Engine::replace`](storage::Engine::replace).
     pub mark: Mark,
     /// The number of engine entries.
     pub entries: u64,
-    /// The number of keys, with those that are due and not removed yet.
+    /// The number of keys, with those that have expired and not removed yet.
     pub keys: u64,
     /// The length of the stream.
     pub bytes: u64,
@@ -98,7 +98,7 @@ pub fn write(read: &dyn Read, mark: &Mark, out: &mut dyn io::Write) -> Result<He
     let mut records = 0_u64;
     for first_byte in std::iter::once(encoding::META).chain(encoding::OF_EPOCHS) {
         if first_byte == encoding::COUNT {
-            // Who reads does not have to count what was counted here.
+            // Store the count, so that the receiver need not recount.
             let number = records as i64 - state.keys as i64;
             if number != 0 {
                 let key = encoding::tally(state.epoch).number;
@@ -148,7 +148,7 @@ pub fn write(read: &dyn Read, mark: &Mark, out: &mut dyn io::Write) -> Result<He
 struct Writer<'a> {
     out: &'a mut dyn io::Write,
     hash: Sha256,
-    /// The block that gathers: its first five bytes are its kind and length.
+    /// The open block. Its first five bytes are its kind and length.
     block: Vec<u8>,
     entries: u64,
     bytes: u64,
@@ -262,7 +262,7 @@ pub fn verify(input: &mut dyn io::Read) -> Result<Header, StreamError> {
     let header = blocks.header(counted.keys)?;
     let state = state.unwrap_or_default();
     let expected = Counted {
-        // Fewer than none are more than there can be.
+        // A negative count wraps to an impossible one.
         keys: state.keys.wrapping_add_signed(counted.number),
         number: counted.number,
         expiring: state.expiring,
@@ -271,17 +271,17 @@ pub fn verify(input: &mut dyn io::Read) -> Result<Header, StreamError> {
     if counted != expected {
         return Err(StreamError::Refused {
             offset: header.bytes,
-            reason: "the counters do not fit the entries",
+            reason: "the counters do not match the entries",
         });
     }
     Ok(header)
 }
 
-/// What a stream holds of the current epoch.
+/// Counts of a stream's entries in the current epoch.
 #[derive(Default, PartialEq, Eq)]
 struct Counted {
     keys: u64,
-    /// What the stream says of it, beside its state.
+    /// The key count stored in the stream, in addition to the state's.
     number: i64,
     expiring: u64,
     indexed: u64,
@@ -298,7 +298,7 @@ fn check_entry(
         Some(&encoding::RECORD) => {
             let (epoch, place, name) = encoding::split_record(key).ok_or("a key is too short")?;
             if place != encoding::Place::of(name) {
-                return Err("a key is in a wrong place");
+                return Err("a key has the wrong slot or hash");
             }
             let (meta, _) = record::decode(value).map_err(|_| "a record is not readable")?;
             counted.keys += 1;
@@ -321,7 +321,7 @@ fn check_entry(
         }
         Some(&encoding::COUNT) => {
             let number = value.try_into().map(i64::from_le_bytes);
-            counted.number = number.map_err(|_| "a number of keys is not readable")?;
+            counted.number = number.map_err(|_| "the key count is not readable")?;
             let epoch = key[1..].try_into().map(u32::from_be_bytes);
             epoch.map_err(|_| "a key is too short")?
         }
@@ -403,7 +403,7 @@ impl<R: io::Read> Blocks<R> {
         };
         let fixed: [u8; 24] = blocks.array()?;
         if fixed[..8] != MAGIC[..] {
-            return Err(blocks.refused("it does not begin as a snapshot does"));
+            return Err(blocks.refused("it has no snapshot header"));
         }
         if fixed[8..12] != FORMAT.to_le_bytes() {
             return Err(blocks.refused("it has a format that this version does not read"));
@@ -464,11 +464,11 @@ impl<R: io::Read> Blocks<R> {
                 let hash = std::mem::take(&mut self.hash).finalize();
                 let stored: [u8; 32] = self.array()?;
                 if stored[..] != hash[..] {
-                    return Err(self.refused("the checksum of the whole is wrong"));
+                    return Err(self.refused("the file checksum is wrong"));
                 }
                 let mut more = Vec::new();
                 if (&mut self.input).take(1).read_to_end(&mut more)? != 0 {
-                    return Err(self.refused("something follows its end"));
+                    return Err(self.refused("data follows the trailer"));
                 }
                 self.ended = true;
                 self.block.clear();
@@ -500,7 +500,7 @@ impl<R: io::Read> Blocks<R> {
         Ok(Some(self.block[start..self.at].split_at(key)))
     }
 
-    /// What the stream was; only after its end.
+    /// The stream's summary, once the trailer is read.
     fn header(self, keys: u64) -> Result<Header, StreamError> {
         debug_assert!(self.ended);
         Ok(Header {

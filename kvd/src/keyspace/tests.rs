@@ -558,7 +558,7 @@ fn earliest_expiries_are_removed_first() {
         let (removed, left_ms) = txn.remove_due(0, 4).unwrap();
         assert_eq!((removed, left_ms < 2000), (4, true));
         assert_eq!(txn.view().next_expiry(0).unwrap(), Some(1995));
-        // It goes on from there.
+        // It continues from there.
         assert_eq!(txn.remove_due(left_ms, 100).unwrap().0, 6);
         assert_eq!(txn.remove_due(0, 100).unwrap().0, 0);
     });

@@ -1,4 +1,4 @@
-//! Writes of the keyspace: the changes of one group of applied entries.
+//! Keyspace writes: a transaction over one batch of log entries.
 
 use bytes::Bytes;
 
@@ -28,7 +28,7 @@ pub enum Expire {
 pub struct Txn<'a> {
     base: &'a dyn Read,
     layer: Layer,
-    /// How to take back the changes of this entry.
+    /// The undo log.
     undo: Vec<Undo>,
     state: State,
     stored: State,
@@ -36,7 +36,7 @@ pub struct Txn<'a> {
     replicated_ms: u64,
     seed: u64,
     limits: Limits,
-    /// What happened to keys, by the events' names in Redis; none while nobody wants to know.
+    /// Keyspace events, by their Redis names; `None` while disabled.
     events: Option<Vec<(&'static str, Bytes)>>,
     /// Removals that are not in the history yet; `None` while no history is kept.
     removed: Option<Vec<Place>>,
@@ -57,7 +57,7 @@ pub struct Savepoint {
     index: u64,
 }
 
-/// What a record in the base or the layer says, due or not.
+/// The metadata of a stored record, expired or not.
 struct Old {
     meta: RecordMeta,
     live: bool,
@@ -69,7 +69,7 @@ impl<'a> Txn<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn new(
         base: &'a dyn Read,
         index: u64,
@@ -100,7 +100,7 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Goes on to the next entry. A stamp below the one before counts as that one. Savepoints of
+    /// Advances to the next entry. A stamp below the one before counts as that one. Savepoints of
     /// the entry before are void.
     pub fn begin_entry(&mut self, index: u64, replicated_ms: u64, seed: u64) {
         assert!(index >= self.version.index, "entries are applied in order");
@@ -117,12 +117,12 @@ impl<'a> Txn<'a> {
         self.replicated_ms = 0;
     }
 
-    /// From here on events are kept for who wants to hear of them.
+    /// Starts collecting keyspace events.
     pub fn note_events(&mut self) {
         self.events = Some(Vec::new());
     }
 
-    /// Notes what happened to a key, by the event's name in Redis.
+    /// Records a keyspace event, by its Redis name.
     pub fn tell(&mut self, event: &'static str, key: &[u8]) {
         if let Some(events) = &mut self.events {
             events.push((event, Bytes::copy_from_slice(key)));
@@ -178,7 +178,7 @@ impl<'a> Txn<'a> {
     ///
     /// # Errors
     ///
-    /// `TooLarge`, or the engine's failure.
+    /// `TooLarge`, or an engine error.
     pub fn set_string(&mut self, key: &[u8], value: &[u8], expire: Expire) -> Result<(), Failure> {
         self.check(What::Key, key.len(), self.limits.key_bytes_max)?;
         self.check(What::Value, value.len(), self.limits.value_bytes_max)?;
@@ -199,11 +199,11 @@ impl<'a> Txn<'a> {
         Ok(())
     }
 
-    /// Removes `key` and says whether it existed.
+    /// Removes `key` and returns whether it existed.
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn delete(&mut self, key: &[u8]) -> Result<bool, Failure> {
         let place = Place::of(key);
         let old = self.old(place, key)?;
@@ -211,12 +211,12 @@ impl<'a> Txn<'a> {
         Ok(old.is_some_and(|old| old.live))
     }
 
-    /// Changes when `key` expires, in milliseconds since the Unix epoch, `None` for never, and says
-    /// whether the key existed. A time that is due already removes it.
+    /// Changes when `key` expires, in milliseconds since the Unix epoch, `None` for never, and
+    /// returns whether the key existed. A time that is due already removes it.
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn set_expiry(&mut self, key: &[u8], at_ms: Option<u64>) -> Result<bool, Failure> {
         let Some((meta, payload)) = self.take(key)? else {
             return Ok(false);
@@ -228,11 +228,12 @@ impl<'a> Txn<'a> {
         Ok(true)
     }
 
-    /// Gives `to` the value and expiry of `from`, whatever it was, and says whether `from` existed.
+    /// Gives `to` the value and expiry of `from`, whatever it was, and returns whether `from`
+    /// existed.
     ///
     /// # Errors
     ///
-    /// `TooLarge`, or the engine's failure.
+    /// `TooLarge`, or an engine error.
     pub fn copy(&mut self, from: &[u8], to: &[u8]) -> Result<bool, Failure> {
         self.check(What::Key, to.len(), self.limits.key_bytes_max)?;
         let Some((meta, payload)) = self.take(from)? else {
@@ -247,12 +248,12 @@ impl<'a> Txn<'a> {
         Ok(true)
     }
 
-    /// Moves the value and expiry of `from` to `to`, which is replaced, and says whether `from`
+    /// Moves the value and expiry of `from` to `to`, which is replaced, and returns whether `from`
     /// existed. From a key to itself nothing changes.
     ///
     /// # Errors
     ///
-    /// `TooLarge`, or the engine's failure.
+    /// `TooLarge`, or an engine error.
     pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<bool, Failure> {
         self.check(What::Key, to.len(), self.limits.key_bytes_max)?;
         let Some((meta, payload)) = self.take(from)? else {
@@ -281,7 +282,7 @@ impl<'a> Txn<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn flush_all(&mut self) -> Result<(), Failure> {
         if !self.view().is_bare()? {
             if self.removed.is_some() {
@@ -295,12 +296,12 @@ impl<'a> Txn<'a> {
         Ok(())
     }
 
-    /// Removes up to `max` records whose expiry is due, the earliest first; says how many, and before
-    /// which time none expires any more. None may expire before `from_ms`.
+    /// Removes up to `max` expired records, earliest first. Returns their number and a lower bound
+    /// on the remaining expiries. `from_ms` must be such a bound.
     ///
     /// # Errors
     ///
-    /// The engine's failure; an index that does not fit the records is one.
+    /// An engine error; an index that does not fit the records is one.
     pub fn remove_due(&mut self, from_ms: u64, max: usize) -> Result<(usize, u64), Failure> {
         if max == 0 || self.state.expiring == 0 {
             // Nothing that is set later expires at a time that has passed.
@@ -341,12 +342,12 @@ impl<'a> Txn<'a> {
         Ok((due.len(), left_ms))
     }
 
-    /// Notes that a client's entry was applied: the node is not blank any more.
+    /// Records that a client's entry was applied: the node is not blank any more.
     pub fn set_used(&mut self) {
         self.state.used = true;
     }
 
-    /// Sets or removes an entry that the node keeps beside the keys; see [`View::system`].
+    /// Sets or removes cluster metadata; see [`View::system`].
     pub fn set_system(&mut self, name: &str, value: Option<&[u8]>) {
         self.change(
             &encoding::system_key(name),
@@ -365,7 +366,7 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Takes back all changes since `savepoint`, which stays valid.
+    /// Undoes all changes since `savepoint`, which stays valid.
     pub fn rollback(&mut self, savepoint: Savepoint) {
         assert!(
             savepoint.index == self.version.index && savepoint.undo <= self.undo.len(),
@@ -417,7 +418,7 @@ impl<'a> Txn<'a> {
     /// All changes, as one.
     pub fn finish(mut self) -> Changes {
         if self.state != self.stored {
-            // As absent means the default, the default is absent: equal states are equal bytes.
+            // The default state is stored as absent, so that equal states have equal bytes.
             if self.state == State::default() {
                 self.layer.apply(Op::Delete(encoding::STATE_KEY));
             } else {
@@ -448,7 +449,7 @@ impl<'a> Txn<'a> {
         self.undo.push(Undo { key, old });
     }
 
-    /// Calls `f` with the stored record of `key`, due or not.
+    /// Calls `f` with the stored record of `key`, expired or not.
     fn stored<T>(
         &self,
         place: Place,
@@ -468,8 +469,8 @@ impl<'a> Txn<'a> {
         Ok(result?)
     }
 
-    /// What a write of `key` replaces, as far as that matters: while no key expires there is nothing
-    /// to take back, and the keys are counted when the engine gets them.
+    /// The record that a write of `key` replaces. While no key has an expiry the lookup is skipped:
+    /// there is no index entry to remove, and the flusher counts the keys.
     fn replaced(&self, place: Place, key: &[u8]) -> Result<Option<Old>, Failure> {
         match self.state.expiring {
             0 => Ok(None),
@@ -557,11 +558,11 @@ impl<'a> Txn<'a> {
 /// The changes of a finished [`Txn`].
 #[derive(Debug, Clone)]
 pub struct Changes {
-    /// What changed.
+    /// The changes, as a memtable.
     pub layer: Layer,
     /// The keyspace's state after it.
     pub state: State,
-    /// What happened to keys, where somebody wants to know.
+    /// Keyspace events, if enabled.
     pub events: Vec<(&'static str, Bytes)>,
 }
 

@@ -11,9 +11,9 @@ use super::record::{self, Kind, RecordMeta, State, Version};
 use super::{Failure, KEY_BYTES_MAX, corruption};
 use crate::storage::{self, Flow, Layer, Range, Read, Stack};
 
-/// What [`View::modified`] gives for absent keys is not less than this; no index is as large.
+/// The lower bound of [`View::modified`] for absent keys, above any log index.
 pub(super) const ABSENT: u64 = 1 << 63;
-/// Where nothing of the slot was removed in an epoch, its number is above this.
+/// Combined with the epoch for a slot that has had no removal in it.
 const NEVER: u64 = 1 << 62;
 
 /// Lookups of single keys.
@@ -58,7 +58,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn new(read: &'a dyn Read, replicated_ms: u64, now_ms: u64) -> Result<Self, Failure> {
         let state = State::read(read)?;
         Ok(Self::with_state(read, state, replicated_ms, now_ms))
@@ -96,8 +96,7 @@ impl<'a> View<'a> {
         self.met_due.get()
     }
 
-    /// How often a key was looked up by its name for what it holds. Iterations do not count, nor do
-    /// [`Self::modified`] and [`Self::version`].
+    /// Counts of key lookups, excluding iteration, [`Self::modified`] and [`Self::version`].
     pub fn lookups(&self) -> Lookups {
         self.lookups.get()
     }
@@ -111,7 +110,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// `WrongType`, or the engine's failure.
+    /// `WrongType`, or an engine error.
     pub fn string(&self, key: &[u8], mut out: impl FnMut(&[u8])) -> Result<bool, Failure> {
         let found = self.record(key, &mut |meta, payload| {
             let right = meta.kind == Kind::String;
@@ -131,18 +130,18 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// `WrongType`, or the engine's failure.
+    /// `WrongType`, or an engine error.
     pub fn get_string(&self, key: &[u8]) -> Result<Option<Bytes>, Failure> {
         let mut value = None;
         self.string(key, |bytes| value = Some(Bytes::copy_from_slice(bytes)))?;
         Ok(value)
     }
 
-    /// What the record of `key` says, of whatever type.
+    /// The metadata of `key`, of any type.
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn meta(&self, key: &[u8]) -> Result<Option<RecordMeta>, Failure> {
         self.record(key, &mut |meta, _| *meta)
     }
@@ -151,7 +150,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn kind(&self, key: &[u8]) -> Result<Option<Kind>, Failure> {
         Ok(self.meta(key)?.map(|meta| meta.kind))
     }
@@ -160,21 +159,20 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn exists(&self, key: &[u8]) -> Result<bool, Failure> {
         Ok(self.meta(key)?.is_some())
     }
 
-    /// A number that is another one after `key` was changed, set, removed or flushed away: the log
-    /// index of the entry that changed it last, and while it is absent, one of 2^63 and above that
-    /// tells the last removal of any key in its slot. It may so become another one although this
-    /// key was not touched, but never stays the same when it was.
+    /// A token that changes whenever `key` is written, removed or flushed. For an existing key it
+    /// is the log index of the last write. For an absent key it is at least 2^63 and identifies the
+    /// last removal in its slot, so it may change spuriously, but never misses a change.
     ///
-    /// Where reads may run between two commands of one entry, compare [`Self::version`] instead.
+    /// If reads may run between two commands of one entry, compare [`Self::version`] instead.
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn modified(&self, key: &[u8]) -> Result<u64, Failure> {
         if let Some(meta) = self.peek(key, &mut |meta, _| *meta)? {
             return Ok(meta.modified);
@@ -195,7 +193,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn version(&self, key: &[u8]) -> Result<Version, Failure> {
         Ok(self
             .peek(key, &mut |meta, _| meta.version())?
@@ -205,12 +203,13 @@ impl<'a> View<'a> {
     /// One step of an iteration over all keys: visits keys from `cursor` on, 0 at first, and
     /// returns the cursor of the next step, 0 at the end.
     ///
-    /// `count` bounds the records that are looked at, due ones too, except that keys of one cursor
-    /// are always visited in one step. A key that exists throughout the iteration is visited.
+    /// `count` bounds the records that are looked at, expired ones too, except that keys of one
+    /// cursor are always visited in one step. A key that exists throughout the iteration is
+    /// visited.
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn scan(
         &self,
         cursor: u64,
@@ -243,7 +242,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn for_each(
         &self,
         mut out: impl FnMut(&[u8], &RecordMeta) -> ControlFlow<()>,
@@ -264,7 +263,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn random_key(&self, seed: u64) -> Result<Option<Bytes>, Failure> {
         let first = |from: Place, to: Option<Place>| {
             let mut found = None;
@@ -287,29 +286,29 @@ impl<'a> View<'a> {
         Ok(Some(within.map_or(fallback, |(_, key)| key)))
     }
 
-    /// The number of keys. Of changes that the engine does not have yet it looks at each key, once.
+    /// The number of keys. Looks up each unflushed key once.
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn len(&self) -> Result<u64, Failure> {
         Ok(self.records_len()?.saturating_sub(self.due()?))
     }
 
-    /// The same with the records that are due and not removed yet.
+    /// The same with the records that have expired and not removed yet.
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn records_len(&self) -> Result<u64, Failure> {
         self.records_len_while(&mut || true)
     }
 
-    /// The same, or what it was a moment ago: it looks at keys only while `goes_on` says yes.
+    /// The same, but falls back to a recent count once `goes_on` returns `false`.
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn records_len_while(&self, goes_on: &mut dyn FnMut() -> bool) -> Result<u64, Failure> {
         let tally = encoding::tally(self.state.epoch);
         let counted = self.read().count_while(&tally, goes_on)?;
@@ -317,7 +316,7 @@ impl<'a> View<'a> {
         records.ok_or_else(|| Failure::corrupt("key count is negative"))
     }
 
-    /// Whether there is no record at all, due or not.
+    /// Whether there is no record at all, expired or not.
     pub(super) fn is_bare(&self) -> Result<bool, Failure> {
         let mut bare = true;
         self.records(Place::first_of(0), None, &mut |_, _, _, _, _| {
@@ -331,7 +330,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn is_empty(&self) -> Result<bool, Failure> {
         Ok(self.len()? == 0)
     }
@@ -340,13 +339,13 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn expires_len(&self) -> Result<u64, Failure> {
         Ok(self.state.expiring.saturating_sub(self.due()?))
     }
 
-    /// The records that are due and not removed yet: few, as each entry removes some. Notes, as a
-    /// read of one key does, what a tick would remove.
+    /// The records that have expired and not removed yet: few, as each entry removes some. Records,
+    /// as a read of one key does, what a tick would remove.
     fn due(&self) -> Result<u64, Failure> {
         let mut due = 0;
         self.expiries(0, Some(self.now_ms), &mut |at, _| {
@@ -364,7 +363,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn count_keys_in_slot(&self, slot: u16) -> Result<u64, Failure> {
         let mut keys = 0;
         let (from, to) = (Place::first_of(slot), Place::first_of(slot + 1));
@@ -379,7 +378,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn keys_in_slot(
         &self,
         slot: u16,
@@ -399,7 +398,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn next_expiry(&self, from_ms: u64) -> Result<Option<u64>, Failure> {
         let mut first = None;
         self.expiries(from_ms, None, &mut |at, _| {
@@ -409,11 +408,11 @@ impl<'a> View<'a> {
         Ok(first)
     }
 
-    /// An entry that the node keeps under `name` beside the keys.
+    /// The cluster metadata stored under `name`.
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn system(&self, name: &str) -> Result<Option<Bytes>, Failure> {
         let mut value = None;
         self.read()
@@ -423,11 +422,11 @@ impl<'a> View<'a> {
         Ok(value)
     }
 
-    /// The bookkeeping values whose names begin with `prefix`, in the order of their names.
+    /// The metadata values whose names begin with `prefix`, in the order of their names.
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn systems(&self, prefix: &str) -> Result<Vec<(String, Bytes)>, Failure> {
         self.systems_at_most(prefix, usize::MAX)
     }
@@ -436,7 +435,7 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn systems_at_most(
         &self,
         prefix: &str,
@@ -477,14 +476,14 @@ impl<'a> View<'a> {
     }
 
     /// SHA-256, cut to 20 bytes, over all keys in stored order (key, type, expiry and value) and
-    /// the cluster's bookkeeping, such as the replies that are kept for ONCE.
+    /// the cluster's metadata, such as the replies that are kept for ONCE.
     ///
     /// Equal contents at one replicated time give equal digests, whichever way they came about and
     /// whichever engine holds them.
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn digest(&self) -> Result<[u8; 20], Failure> {
         let mut hash = Sha256::new();
         self.live_records(Place::first_of(0), None, &mut |_, key, meta, payload| {
@@ -524,7 +523,7 @@ impl<'a> View<'a> {
         true
     }
 
-    /// As [`Self::peek`], for a reader who asks for the key: it counts.
+    /// As [`Self::peek`], counted as a hit or miss.
     fn record<T>(
         &self,
         key: &[u8],
@@ -546,7 +545,7 @@ impl<'a> View<'a> {
         key: &[u8],
         f: &mut dyn FnMut(&RecordMeta, &[u8]) -> T,
     ) -> Result<Option<T>, Failure> {
-        // No engine is asked for what it could not hold.
+        // Such a key may exceed the engine's limit.
         if key.len() > KEY_BYTES_MAX {
             return Ok(None);
         }
@@ -566,7 +565,8 @@ impl<'a> View<'a> {
         Ok(result?)
     }
 
-    /// Visits the records from one place to before another, due ones too, with whether they live.
+    /// Visits the records in a half-open range of places, including expired ones, with their
+    /// liveness.
     pub(super) fn records(
         &self,
         from: Place,
@@ -614,8 +614,8 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Visits the expiry index from `from_ms` on, up to and with `until_ms`. Before a time up to which
-    /// all was removed there may be much that an engine steps over.
+    /// Visits the expiry index in `from_ms..=until_ms`. The lower bound spares the engine a scan
+    /// over tombstones.
     pub(super) fn expiries(
         &self,
         from_ms: u64,

@@ -1,8 +1,8 @@
-//! A member that comes back at other addresses tells the cluster.
+//! Announces a member's new addresses after a restart.
 //!
-//! The others cannot reach it, so it does not learn who leads; it tells every member it knows of.
-//! Who it is has been settled by the handshake. Each that is told dials it there from then on: so
-//! they can elect a leader, who changes the membership, also where most of them have moved.
+//! The others cannot reach the member, so it does not know the leader and notifies every member.
+//! The handshake proves its identity. Each member dials the new address from then on, so they can
+//! elect a leader to update the membership even if a majority has moved.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -17,24 +17,24 @@ use super::peer::{Request, Response};
 use crate::data_dir::Addresses;
 use crate::raft::NodeId;
 
-/// Where members said that they are, each with where the membership said that it is then: once the
-/// membership says something else, that counts.
+/// Announced addresses, each with the membership's address at that time. An override ends when the
+/// membership's address changes.
 #[derive(Default)]
 pub(super) struct Moved(Mutex<BTreeMap<NodeId, (String, String)>>);
 
 impl Moved {
-    /// A member of which the membership says `known` is at `now`.
+    /// Overrides the membership's address `known` with `now`.
     pub(super) fn note(&self, id: NodeId, known: &str, now: &str) {
         let mut moved = self.0.lock().expect("no panic while held");
         moved.insert(id, (known.to_owned(), now.to_owned()));
     }
 
-    /// A member has started: it will say where it is, if need be.
+    /// Drops the override of a restarted member, which announces itself again if needed.
     pub(super) fn forget(&self, id: NodeId) {
         self.0.lock().expect("no panic while held").remove(&id);
     }
 
-    /// Where a member is of which the membership says `known`.
+    /// The current address of a member whose address in the membership is `known`.
     pub(super) fn of(&self, id: NodeId, known: String) -> String {
         match self.0.lock().expect("no panic while held").get(&id) {
             Some((then, now)) if *then == known => now.clone(),
@@ -46,11 +46,11 @@ impl Moved {
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 impl Core {
-    /// Tells the cluster where this node is, if it was told to be elsewhere `before`; returns when the
-    /// cluster knows.
+    /// Announces this node's addresses if they differ from those `before`, and returns once the
+    /// cluster has recorded them.
     ///
-    /// What a JOIN called a node counts, and may differ from what the node calls itself: only what
-    /// has changed is told.
+    /// The address given to JOIN may differ from the configured one, so only changed addresses are
+    /// sent.
     pub(super) async fn announce(&self, before: &[Addresses]) {
         let here = self.settings.member();
         loop {
@@ -76,13 +76,13 @@ impl Core {
                     raft_addr,
                     client_addr,
                 };
-                // Only the leader can note it; all are told until it has.
+                // Only the leader can record the move. Notify every member until it has.
                 for (id, member) in members.iter().filter(|(id, _)| *id != self.id) {
                     let deadline = Instant::now() + self.peer_timeout();
                     let answer = self.ask(*id, member, &request, deadline).await;
                     self.learn(answer.ok());
                 }
-                // Where all have moved, an operator knows where to.
+                // If all members have moved, only `--join` has their addresses.
                 for addr in &self.settings.join {
                     let answer = self
                         .peers
@@ -95,7 +95,7 @@ impl Core {
         }
     }
 
-    /// A member has told where it is.
+    /// Handles a member's announcement.
     pub(super) async fn told(&self, id: NodeId, raft_addr: &str, client_addr: &str) -> Response {
         let members = self.members();
         let Some((_, member)) = members.iter().find(|(known, _)| *known == id) else {
@@ -111,7 +111,7 @@ impl Core {
         Response::Whereabouts(found.collect())
     }
 
-    /// Where a member that does not lead finds the others: they may have moved as well.
+    /// Learns other members' addresses from a follower: they may have moved too.
     fn learn(&self, answer: Option<Response>) {
         let Some(Response::Whereabouts(found)) = answer else {
             return;
@@ -128,7 +128,7 @@ impl Core {
         }
     }
 
-    /// Changes where a member is, as the leader.
+    /// Updates a member's addresses in the membership, on the leader.
     pub(super) async fn note_addresses(
         &self,
         id: NodeId,
@@ -157,7 +157,7 @@ impl Core {
                 Response::Reply(crate::resp::Reply::Ok)
             }
             Ok(Err(error)) => {
-                tracing::warn!(member = %member.name, %error, "a member's move was not noted");
+                tracing::warn!(member = %member.name, %error, "cannot record a member's new address");
                 Response::Refused
             }
             // It may be committed later, and is asked for again until then.

@@ -16,23 +16,23 @@ use crate::outcome::{self, Fate};
 use crate::raft::transport::{CallError, RequestClient};
 use crate::resp::Reply;
 
-/// How often a node that was told to join asks the members it was told of.
+/// The interval between a joining node's requests.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// How often the other initial members are asked whether they have a cluster.
 const CONFIRM_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
 impl Node {
-    /// Founds a cluster of one on a node that waits for a cluster, and answers its identity.
+    /// Bootstraps a cluster of one on a node that has no cluster, and replies with its id.
     pub async fn found(&self) -> Reply {
         let node = self.clone();
-        // What is begun goes on when the client is gone.
+        // Spawned, so that it finishes even if the client disconnects.
         let founded = crate::env::spawn(async move { node.found_here().await });
         founded.await.unwrap_or_else(|_| internal())
     }
 
-    /// Has the members at these Raft addresses take this node in, if it waits for a cluster. What the
-    /// first one answers that can decide it is the answer.
+    /// Asks the members at these Raft addresses to add this node, if it has no cluster. Returns the
+    /// first definite reply.
     pub async fn enter(&self, members: Vec<String>) -> Reply {
         // A leader may have adopted it and then refused it.
         if self.identity().stage != Stage::Joining {
@@ -52,11 +52,13 @@ impl Node {
                         last = refusal;
                     }
                     Ok(reply) => return reply,
-                    Err(error) => tracing::warn!(member = %addr, %error, "not taken in yet"),
+                    Err(error) => {
+                        tracing::warn!(member = %addr, %error, "not added to the cluster yet")
+                    }
                 }
             }
             if Instant::now() >= deadline {
-                // A leader that has adopted it goes on.
+                // A leader that has adopted the node continues the JOIN.
                 return match self.identity().cluster {
                     0 => last,
                     _ => outcome::join_goes_on(),
@@ -66,10 +68,10 @@ impl Node {
         }
     }
 
-    /// Asks the members at these addresses to take this node in, until one has.
+    /// Asks the members at these addresses to add this node, until one has.
     pub(super) async fn ask_to_join(self, members: Vec<String>) {
         let peers = self.peers_to_ask();
-        // What each of them said last: the log has it once.
+        // Each member's last refusal, so that it is logged once.
         let mut said = BTreeMap::new();
         loop {
             for addr in &members {
@@ -82,7 +84,7 @@ impl Node {
                     Err(error) => error.to_string(),
                 };
                 if said.get(addr) != Some(&refusal) {
-                    tracing::warn!(member = %addr, %refusal, "not taken in yet");
+                    tracing::warn!(member = %addr, %refusal, "not added to the cluster yet");
                     said.insert(addr, refusal);
                 }
             }
@@ -127,7 +129,7 @@ impl Node {
         RequestClient::new(Arc::new(self.shared.context(gate)))
     }
 
-    /// What a member answers to a JOIN of this node.
+    /// Sends a JOIN for this node to one member.
     async fn ask_for_entry(&self, peers: &RequestClient, addr: &str) -> Result<Reply, CallError> {
         let settings = &self.shared.settings;
         let request = Request::Join(JoinRequest {
@@ -140,7 +142,7 @@ impl Node {
             .await?;
         Ok(match Response::decode(answer) {
             Ok(Response::Reply(reply)) => reply,
-            // It belongs to no cluster itself, or does not know who leads.
+            // The peer has no cluster or no leader.
             _ => outcome::cluster_down(),
         })
     }

@@ -1,7 +1,7 @@
-//! Comparing the contents of all members while they serve.
+//! RAFT.COMPARE: compares the contents of all members while they serve.
 //!
-//! Members are never at the same entry at the same time, so an entry of its own says where: each
-//! member takes a view of its state when it applies it, and computes the digest beside its work.
+//! A dedicated log entry fixes the point of comparison. Each member takes a view when it applies
+//! that entry, and computes the digest in the background.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use crate::raft::executor::META_DIGEST;
 use crate::raft::{Member, NodeId};
 use crate::resp::Reply;
 
-/// A member that has not answered by then is given up: it may be away, or far behind.
+/// How long to wait for a member that is down or lagging.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// How long a member is asked at a time.
+/// The length of one poll of a member.
 const TURN: Duration = Duration::from_secs(2);
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 impl Core {
-    /// Compares all members' contents behind one entry: its index, the verdict, and a name with a
+    /// Compares all members' contents after one entry: its index, the verdict, and a name with a
     /// digest or an error for each member.
     pub(super) async fn compare(self: &Arc<Self>) -> Reply {
         let mut group = GroupBuilder::internal();
@@ -99,7 +99,7 @@ impl Core {
                 }
                 Response::Reply(Reply::Error(reason)) => return Err(reason.into_owned()),
                 _ if Instant::now() >= deadline => {
-                    return Err("no answer in time: the member is away or behind".to_owned());
+                    return Err("no answer in time: the member is down or lagging".to_owned());
                 }
                 _ => sleep(RETRY_AFTER).await,
             }
@@ -111,8 +111,7 @@ impl Core {
         match timeout(TURN, self.machine.digest_at(index)).await {
             Err(_) => Response::Refused,
             Ok(None) => Response::Reply(Reply::error(
-                "none is known: the state came past this entry as a snapshot, the node was started \
-                 since, or it has too many digests to compute",
+                "no digest: a snapshot skipped this entry, the node has restarted, or too many digests are pending",
             )),
             Ok(Some(Ok(digest))) => Response::Reply(Reply::bulk(digest)),
             Ok(Some(Err(reason))) => Response::Reply(Reply::error(reason)),

@@ -1,5 +1,5 @@
-//! One membership of a node: its Raft, its log and its state, from the opening of the data
-//! directory until the node stops or is taken over by another cluster.
+//! A node's Raft instance, log and state machine. They live from the opening of the data directory
+//! until the node stops or joins another cluster.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -30,15 +30,14 @@ use crate::raft::transport::{CallError, RaftSlot, RequestClient};
 use crate::raft::{Member, NodeId, Raft, TypeConfig};
 use crate::resp::Reply;
 
-/// What a node alone syncs in Raft's thread at most, in bytes: what is longer takes the disk so long
-/// that more can be gathered meanwhile.
+/// The most bytes that a sole member syncs inline on the Raft thread. A longer sync is better
+/// overlapped with the next batch.
 const ALONE_SYNCED_MAX: usize = 64 << 10;
 
-/// The same for a follower, which has the next entries to read meanwhile: with entries of 25 kB it
-/// was slower by a tenth than by the log's own thread.
+/// The same for a follower. It is lower because a follower has the next entries to read meanwhile.
 const FOLLOWER_SYNCED_MAX: usize = 4 << 10;
 
-/// Who leads, as far as this node knows.
+/// The leader, as far as this node knows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Leadership {
     /// This node, in this term.
@@ -49,7 +48,7 @@ pub(super) enum Leadership {
         id: NodeId,
         member: Member,
     },
-    /// Nobody that this node knows of.
+    /// No leader is known.
     Nobody,
 }
 
@@ -58,11 +57,11 @@ pub(super) enum Leadership {
 pub(super) enum AskError {
     /// It was never sent, or was refused unread: nothing came of it.
     NotSent,
-    /// It may have been carried out.
+    /// It may have been applied.
     Lost,
 }
 
-/// Raft's news of leader and membership.
+/// Raft's watch channel for leader and membership.
 pub(super) type ServerNews = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
 
 pub(super) struct Core {
@@ -90,9 +89,9 @@ pub(super) struct Core {
     /// One membership change at a time; whether a JOIN may have been begun that has not ended.
     pub(super) change: tokio::sync::Mutex<bool>,
     pub(super) leadership: watch::Sender<Leadership>,
-    /// What Raft itself says last of its leader and its membership.
+    /// Raft's latest report of leader and membership.
     pub(super) news: ServerNews,
-    /// The state is no older than of this moment.
+    /// The applied state was current at this time.
     pub(super) fresh_at: Mutex<Option<Instant>>,
     pub(super) disk: Arc<DiskGuard>,
     pub(super) compaction: Compaction,
@@ -100,11 +99,11 @@ pub(super) struct Core {
     pub(super) fatal: OnFatal,
     pub(super) offers: Offers,
     pub(super) moved: Arc<Moved>,
-    /// The last entry of the log when the node started: what it applies up to there is history.
+    /// The last log index at startup. Entries up to it are replayed, not new.
     pub(super) began_behind: u64,
 }
 
-/// Passes what the state machine tells on to the waiting proposals.
+/// Completes waiting proposals from the state machine's notifications.
 pub(super) struct Watcher {
     pub(super) id: NodeId,
     pub(super) proposer: Arc<Proposer>,
@@ -134,11 +133,10 @@ impl Core {
 
     /// The term that this node leads as the only voter, if it does.
     ///
-    /// Then no other node can be elected or commit anything without it. What Raft says here may be
-    /// older than what it has just done, but never by more than one change of the membership: it
-    /// says what it knows before it takes on the next message. The change that gives it company,
-    /// a joint one, still needs its vote for everything, and so does the membership of two behind
-    /// it; one with which others could do without it needs another change again.
+    /// No other node can then be elected or commit without it. Raft publishes its metrics before it
+    /// handles the next message, so they lag by at most one membership change. That is safe: the
+    /// joint configuration that adds a voter needs this node's vote, and so does the resulting one
+    /// of two voters.
     pub(super) fn alone(&self) -> Option<u64> {
         let news = self.news.borrow_watched();
         let leads = news.state == ServerState::Leader && news.current_leader == Some(self.id);
@@ -154,14 +152,13 @@ impl Core {
         news.membership_config.membership().nodes().count() > 1
     }
 
-    /// Follows Raft's own news until it stops.
+    /// Tracks leadership changes until Raft stops.
     pub(super) async fn run_leadership(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         loop {
             // Without other members Raft's thread waits for this node and nothing else.
             let alone = self.alone().is_some() && !self.has_company();
-            // A leader has entries to send meanwhile; who follows has to answer first of all that
-            // it has them.
+            // A leader has entries to send during a sync; a follower only has to acknowledge them.
             let leads = metrics.borrow_watched().state == ServerState::Leader;
             self.log.sync_in_place(match (alone, leads) {
                 (true, _) => ALONE_SYNCED_MAX,
@@ -224,7 +221,7 @@ impl Core {
     ) -> Result<Response, AskError> {
         match answer {
             Ok(bytes) => Response::decode(bytes).map_err(|error| {
-                tracing::warn!(%error, "a peer's answer is not understood");
+                tracing::warn!(%error, "cannot decode a peer's response");
                 AskError::Lost
             }),
             Err(CallError::Lost(_)) => Err(AskError::Lost),
@@ -232,7 +229,7 @@ impl Core {
         }
     }
 
-    /// Whether entries that were committed before the start are still being carried out.
+    /// Whether entries that were committed before the start are still being applied.
     pub(super) fn is_loading(&self) -> bool {
         if self.recovered.load(Ordering::Acquire) {
             return false;

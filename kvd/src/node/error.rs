@@ -34,7 +34,7 @@ pub enum StartError {
     Raft(String),
 }
 
-/// What to do about an engine's error, behind its message: engines know of no members.
+/// The remedy to append to an engine's error, since engines know nothing of clusters.
 fn remedy(error: &storage::Error) -> &'static str {
     match error.kind() {
         storage::ErrorKind::Corruption => {
@@ -52,7 +52,7 @@ pub fn of_log(error: &OpenError) -> i32 {
     }
 }
 
-/// For a node that does not start, or cannot go on as what it has become.
+/// The exit code for a node that cannot start or reopen.
 pub fn of_start(error: &StartError) -> i32 {
     match error {
         StartError::DataDir(error) => of_data_dir(error),

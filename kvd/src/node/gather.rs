@@ -1,11 +1,9 @@
-//! How many groups of commands are waited for before an entry is made of them.
+//! Adaptive linger: briefly delays an entry so that more command batches share it.
 //!
-//! Clients that wait for their answers would fall into two halves: while the entry of one is synced
-//! and replicated the other's gathers, and so on for ever, though each entry costs every member the
-//! same however few its commands are. So where more groups are known to be about than wait, the
-//! others are waited for a little: those of the entry before are on their way back, most likely.
-//! Where they are not, because clients take their time, waiting is given up for so many entries,
-//! and for twice as many each time.
+//! Closed-loop clients otherwise settle into two halves, one queueing while the other's entry
+//! commits, although an entry's fixed cost is the same at any size. If fewer batches are queued
+//! than were recently active, the proposer waits for the rest. If they do not arrive, it backs off
+//! for an exponentially growing number of entries.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -14,23 +12,23 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-/// With fewer groups than these nobody is waited for: a sync is as short as the way to a client.
+/// No linger below this many active batches: a sync is as short as a client's round trip.
 const GROUPS_MIN: usize = 4;
 
-/// The share of all groups that is enough.
+/// The share of all batches that is enough.
 const ENOUGH_PERCENT: usize = 80;
 
-/// Nobody is waited for longer than the entry before has taken, within these bounds. A timer tells
-/// no less than a millisecond.
+/// The linger is at most the previous entry's duration, within these bounds. Timers have a
+/// resolution of one millisecond.
 const PATIENCE_MIN: Duration = Duration::from_millis(1);
 const PATIENCE_MAX: Duration = Duration::from_millis(4);
 
-/// For so many entries waiting is given up at most.
+/// The longest backoff, in entries.
 const GIVEN_UP_MAX: u32 = 256;
 
-/// Tells who waits for groups when there are enough.
+/// Wakes the proposer once enough batches are queued.
 pub(super) struct Gathering {
-    /// So many are waited for; `usize::MAX` while nobody waits.
+    /// The target queue length; `usize::MAX` when not lingering.
     enough: AtomicUsize,
     reached: Notify,
     rhythm: Mutex<Rhythm>,
@@ -45,15 +43,14 @@ impl Gathering {
         }
     }
 
-    /// So many groups wait now.
+    /// Reports the queue length after a push.
     pub(super) fn pushed(&self, waiting: usize) {
         if waiting >= self.enough.load(Ordering::SeqCst) {
             self.reached.notify_one();
         }
     }
 
-    /// Waits for more groups, where `waiting` of them are few beside those that are `unanswered` in
-    /// earlier entries.
+    /// Lingers if few batches are `waiting` compared with those `unanswered` in earlier entries.
     pub(super) async fn wait(&self, waiting: impl Fn() -> usize, unanswered: usize) {
         let now = Instant::now();
         let Some((enough, patience)) = self.rhythm().wanted(waiting(), unanswered, now) else {
@@ -61,7 +58,7 @@ impl Gathering {
         };
         self.enough.store(enough, Ordering::SeqCst);
         let all = async {
-            // Looked at after those who push were told: none is missed.
+            // Checked after the target is published, so that no wake-up is lost.
             while waiting() < enough {
                 self.reached.notified().await;
             }
@@ -76,12 +73,12 @@ impl Gathering {
     }
 }
 
-/// What the entries before tell of those that come.
+/// An estimate of the load, from recent entries.
 struct Rhythm {
-    /// So many groups are about.
+    /// The estimated number of active batches.
     about: usize,
     taken_at: Instant,
-    /// For so many entries nobody is waited for, and for so many the next time.
+    /// The remaining backoff, and the next one, in entries.
     given_up: u32,
     give_up: u32,
 }
@@ -96,7 +93,7 @@ impl Rhythm {
         }
     }
 
-    /// How many groups to wait for, and how long; none to take those that wait.
+    /// How many batches to wait for, and how long; `None` to propose at once.
     fn wanted(
         &mut self,
         waiting: usize,
@@ -105,7 +102,7 @@ impl Rhythm {
     ) -> Option<(usize, Duration)> {
         let patience = (now - self.taken_at).clamp(PATIENCE_MIN, PATIENCE_MAX);
         self.taken_at = now;
-        // Who has gone is soon forgotten.
+        // The estimate decays as clients leave.
         let before = self.about - self.about.div_ceil(8);
         self.about = before.max(waiting + unanswered);
         let enough = (self.about * ENOUGH_PERCENT).div_ceil(100);
@@ -119,7 +116,7 @@ impl Rhythm {
         Some((enough, patience))
     }
 
-    /// They were waited for, and `came` or not.
+    /// Records whether a linger reached its target.
     fn waited(&mut self, came: bool, now: Instant) {
         self.taken_at = now;
         if came {

@@ -23,7 +23,8 @@ const GREET_AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// Clocks that differ by more get a warning.
 const CLOCKS_DIFFER_MS: u64 = 1000;
 
-/// So many slow greetings in a row get a warning. A single one may include a handshake or a stall.
+/// This many slow greetings in a row get a warning. A single one may include a handshake or a
+/// stall.
 const SLOW_GREETINGS: u32 = 3;
 
 /// A member's answer to a greeting.
@@ -138,8 +139,8 @@ impl Core {
     pub(super) async fn greeted(&self, from: NodeId, was_member: bool) -> Response {
         let wall_ms = self.env.clock.wall_ms();
         let unknown = self.members().iter().all(|(id, _)| *id != from);
-        // It may have come in under a leader that this node has not heard of; what is applied after
-        // a read's barrier holds every change that was answered by now.
+        // A newer leader may have added the node. After a read barrier, the applied state includes
+        // every acknowledged change.
         if unknown
             && was_member
             && self.read(ReadLevel::Linearizable, 0).await.is_ok()

@@ -1,6 +1,6 @@
-//! One running member: owns the components; proposes, reads, changes membership, shuts down.
+//! A running member: owns its components, and handles proposals, reads, membership and shutdown.
 //!
-//! This is all that `server` knows of agreement.
+//! This is the server's only interface to consensus.
 
 mod announce;
 mod backend;
@@ -74,7 +74,7 @@ pub const ELECTION: (Duration, Duration) = (
     Tuning::ELECTION_TIMEOUT.saturating_mul(2),
 );
 
-/// What a node is told from outside.
+/// A node's settings.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// Where clients reach this node, as it is announced.
@@ -89,15 +89,15 @@ pub struct Settings {
     pub write_timeout: Duration,
     /// Sizes that are refused before the log.
     pub limits: ConfigLimits,
-    /// The log is cut when this many bytes of entries have been appended since the last cut.
+    /// The bytes appended to the log that trigger a purge.
     pub log_bytes_max: u64,
-    /// Memory for values that were read lately, in bytes.
+    /// The size of the read cache, in bytes.
     pub read_cache_bytes: usize,
-    /// How old what a local read sees may be; none means that it may be of any age.
+    /// The staleness bound of local reads, if any.
     pub staleness_max: Option<Duration>,
     /// Free bytes of the disk below which data may not grow; none means a share of the disk.
     pub free_bytes_min: Option<u64>,
-    /// Raft addresses of members; a node that belongs to no cluster asks them to take it in.
+    /// The Raft addresses that a node without a cluster asks to join.
     pub join: Vec<String>,
 }
 
@@ -126,10 +126,10 @@ pub type OpenLog = Arc<
     dyn Fn(&Path, log::Identity, log::OnFatal) -> Result<LogStore, log::OpenError> + Send + Sync,
 >;
 
-/// Called once when the node cannot go on: an exit code and one line.
+/// Called once when the node cannot continue: an exit code and one line.
 pub type OnFatal = Arc<dyn Fn(i32, &str) + Send + Sync>;
 
-/// Numbers about proposals.
+/// Proposal counters.
 #[derive(Debug, Default)]
 pub struct NodeMetrics {
     entries: AtomicU64,
@@ -163,13 +163,13 @@ struct Shared {
     dir: Mutex<DataDir>,
     fence: Fence,
     disk: Arc<DiskGuard>,
-    /// What the last snapshot that was refused for it needs on the disk, in bytes, and since when.
+    /// The disk space needed by the last snapshot that did not fit, and when it was refused.
     lacking: Mutex<Option<(u64, Instant)>>,
-    /// Where members said that they are, while the membership is changed to say so too.
+    /// Announced addresses that the membership does not have yet.
     moved: Arc<Moved>,
-    /// The clients of this node who are told things.
+    /// This node's subscribers and tracking clients.
     audience: Arc<Audience>,
-    /// Held while a member's messages are given to them.
+    /// Held while a peer's Pub/Sub messages are delivered.
     publishing: Arc<tokio::sync::Mutex<()>>,
     /// Absent while the node belongs to no cluster or is being taken over.
     running: RwLock<Option<Running>>,
@@ -177,9 +177,9 @@ struct Shared {
     slot: transport::RaftSlot,
     auth: Arc<dyn transport::Auth>,
     wire: transport::Limits,
-    /// A client's group may have been proposed: the node cannot be taken over any more.
+    /// A client's batch may have been proposed: the node cannot be taken over any more.
     used: AtomicBool,
-    /// One change of the node's life at a time.
+    /// Serializes lifecycle changes.
     life: tokio::sync::Mutex<()>,
     stopping: watch::Sender<bool>,
     /// Raft has stopped, or is about to.
@@ -188,7 +188,7 @@ struct Shared {
 
 /// What a node is built from.
 pub struct Parts {
-    /// What it is told from outside.
+    /// Its settings.
     pub settings: Settings,
     /// Its locked data directory.
     pub dir: DataDir,
@@ -198,7 +198,7 @@ pub struct Parts {
     pub raft_runtime: tokio::runtime::Handle,
     /// Where everything else runs.
     pub io_runtime: tokio::runtime::Handle,
-    /// What its tasks have in common.
+    /// The state shared by its tasks.
     pub scope: Arc<NodeScope>,
     /// Opens its engine.
     pub open_engine: OpenEngine,
@@ -206,13 +206,13 @@ pub struct Parts {
     pub open_log: OpenLog,
     /// Proves and checks the cluster's secret.
     pub auth: Arc<dyn transport::Auth>,
-    /// Called when it cannot go on.
+    /// Called when it cannot continue.
     pub fatal: OnFatal,
 }
 
 impl Node {
-    /// Starts a node: recovers log and state, founds a cluster of one where the directory is new,
-    /// and serves peers on `listener`.
+    /// Starts a node: recovers the log and the state, bootstraps a cluster of one if the directory
+    /// is new, and serves peers on `listener`.
     ///
     /// # Errors
     ///
@@ -284,8 +284,8 @@ impl Node {
             node.open().await?;
         } else {
             let then = match identity.stage {
-                Stage::Removed => "it was taken out of its cluster; start it on an empty directory",
-                _ => "it serves nothing until one takes it in",
+                Stage::Removed => "it was removed from its cluster; start it on an empty directory",
+                _ => "it serves nothing until it joins one",
             };
             tracing::warn!("this node belongs to no cluster: {then}");
         }
@@ -312,7 +312,7 @@ impl Node {
         self.shared.stopping.subscribe()
     }
 
-    /// Hands leadership to another member, if this one leads and there is one.
+    /// Transfers leadership to another member, if this one leads and there is one.
     pub async fn step_down(&self) {
         let Ok(core) = self.core() else { return };
         if matches!(core.leadership(), Leadership::Mine { .. }) && core.status().members.len() > 1 {
@@ -323,7 +323,7 @@ impl Node {
         }
     }
 
-    /// Lets go of everything as it stands, after the tasks have ended: a simulated crash.
+    /// Simulates a crash: drops everything without syncing, after the tasks have ended.
     pub fn abandon(&self) {
         let running = self.shared.running.write();
         drop(running.expect("no panic while held").take());
@@ -342,9 +342,9 @@ impl Node {
         if let Some(running) = running
             && let Err(error) = running.end().await
         {
-            tracing::error!(%error, "the engine could not be made durable at the end");
+            tracing::error!(%error, "cannot sync the engine at shutdown");
         }
-        // Somebody may still change what this node is.
+        // A lifecycle change may still be running.
         if let Ok(_one) = self.shared.life.try_lock() {
             { self.shared.dir.lock().expect("no panic while held") }.let_go();
         }
@@ -361,7 +361,7 @@ impl Node {
         crate::env::DescriptorBudget::current().clients(log_files)
     }
 
-    /// Who this node is.
+    /// This node's identity.
     pub fn identity(&self) -> crate::data_dir::Identity {
         self.shared
             .dir
@@ -376,12 +376,12 @@ impl Node {
         self.shared.settings.limits
     }
 
-    /// Proposes a group: on a follower it is forwarded, without a leader it is held. `early` may be
+    /// Proposes a batch: on a follower it is forwarded, without a leader it is held. `early` may be
     /// shown the replies before this returns them, but not instead.
     ///
     /// # Errors
     ///
-    /// One error for every command of the group; its prefix says what became of them.
+    /// One error for every command of the batch; its prefix says their outcome.
     pub async fn propose(&self, group: Group, early: Option<Early>) -> Result<Written, Reply> {
         // Before the core is looked up: a node that is being taken over looks at this after it
         // has withdrawn the core.
@@ -420,13 +420,13 @@ impl Node {
         self.core()?.tick().await
     }
 
-    /// The clients of this node who are told things.
+    /// This node's subscribers and tracking clients.
     pub fn audience(&self) -> &Audience {
         &self.shared.audience
     }
 
-    /// Gives a message to the clients of all members who listen, and says how many of this node did;
-    /// the other members are not waited for.
+    /// Publishes a message on all members without waiting for them. Returns the number of local
+    /// receivers.
     pub fn publish(&self, message: Message) -> usize {
         let heard = self.shared.audience.topics.publish(&message);
         if let Ok(core) = self.core()
@@ -455,13 +455,13 @@ impl Node {
     pub fn redirect(&self) -> Option<Member> {
         let core = self.core().ok()?;
         match core.leadership() {
-            // One that is gone helps nobody; this node waits for the next.
+            // Do not redirect to a dead leader; wait for the next one.
             Leadership::Other { term, member, .. } if core.hears_leader(term) => Some(member),
             _ => None,
         }
     }
 
-    /// The node's state once a leader is heard, with what that one knows of the members.
+    /// The node's status, with the leader's view of the members.
     ///
     /// # Errors
     ///
@@ -471,7 +471,7 @@ impl Node {
         topology.ok_or_else(outcome::cluster_down)
     }
 
-    /// A read of the engine failed: no answer, but the node's end.
+    /// Reports a failed engine read, which may stop the node.
     pub fn engine_failed(&self, error: &storage::Error) {
         if let Ok(core) = self.core() {
             core.engine_failed(error);
@@ -484,7 +484,7 @@ impl Node {
         reset.await.err().unwrap_or(Reply::Ok)
     }
 
-    /// Takes a node in.
+    /// Adds a member.
     pub async fn join(&self, request: JoinRequest) -> Reply {
         match self.core() {
             Ok(core) => core.join(request).await,
@@ -492,7 +492,7 @@ impl Node {
         }
     }
 
-    /// Takes a member out.
+    /// Removes a member.
     pub async fn leave(&self, name: String) -> Reply {
         match self.core() {
             Ok(core) => core.leave(name).await,
@@ -500,7 +500,7 @@ impl Node {
         }
     }
 
-    /// Compares all members' contents behind one entry of the log.
+    /// Compares all members' contents after one entry of the log.
     pub async fn compare(&self) -> Reply {
         match self.core() {
             Ok(core) => core.compare().await,
@@ -508,7 +508,7 @@ impl Node {
         }
     }
 
-    /// Hands leadership to a member, or to whichever is best placed.
+    /// Transfers leadership to a member, or to whichever is best placed.
     pub async fn transfer(&self, to: Option<NodeId>) -> Reply {
         match self.core() {
             Ok(core) => core.transfer(to).await,
@@ -517,7 +517,7 @@ impl Node {
     }
 
     /// Waits until `wanted` members besides the leader hold the entry at `index`, for `patience` at
-    /// the longest, and tells how many do; none when this node serves no cluster.
+    /// most, and returns how many do; `None` when this node serves no cluster.
     pub async fn replicas(&self, index: u64, wanted: u64, patience: Option<Duration>) -> u64 {
         match self.core() {
             Ok(core) => core.replicas(index, wanted, patience).await,
@@ -617,7 +617,7 @@ impl Node {
         let service = transport::Service::new(context, shared.slot.clone(), port.clone(), port);
         // Not when a stop begins: a node that hands leadership over must hear of its successor.
         let mut stopped = self.shared.stopped.subscribe();
-        // What is accepted wakes the thread that accepted it.
+        // A socket is bound to the runtime that accepted it.
         shared.scope.spawn_on(&shared.runtime, async move {
             let stop = async {
                 // The sender lives in the node itself.

@@ -1,4 +1,4 @@
-//! What nodes ask each other beyond Raft's own messages.
+//! Requests between nodes, other than Raft's own messages.
 //!
 //! ```text
 //! request  = kind u8 | fields        response = kind u8 | fields
@@ -20,65 +20,64 @@ use crate::storage::Limits;
 /// A request to another node.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Request {
-    /// Append these groups, but only as the leader of `term`.
+    /// Append these batches, but only as the leader of `term`.
     Forward { term: u64, groups: Vec<Group> },
-    /// Confirm the leadership, and say from which entry on a read is linearizable. The asking
-    /// member has voted for no term behind this one.
+    /// Asks the leader for a read index. The sender has not voted in a term above `term`.
     Barrier { term: u64 },
-    /// Say whether you have voted for no term behind this one.
+    /// Asks the member to confirm that it has not voted in a term above `term`.
     Stand { term: u64 },
-    /// Take a node in.
+    /// Adds a member.
     Join(JoinRequest),
-    /// Take a member out.
+    /// Removes a member.
     Leave { id: NodeId, name: String },
-    /// Become a member of this cluster; to a node of another one.
+    /// Asks a node outside the cluster to adopt this cluster id and name.
     Adopt { cluster: u128, name: String },
-    /// Say what your engine stores at most.
+    /// Asks for the engine's size limits.
     Limits,
     /// Asks whether the member is compacting its engine; the reply is 1 or 0.
     Compacting,
-    /// You were taken out.
+    /// Notifies a node of its removal.
     Removed,
-    /// Wait until so many members besides the leader hold an entry.
+    /// Wait until this many members besides the leader hold an entry.
     Replicas {
         index: u64,
         wanted: u64,
         patience_ms: u64,
     },
-    /// Note this node's start, and tell your clock; or that it was taken out, if it says that it has
-    /// been a member.
+    /// Presents the sender's incarnation and asks for the wall clock. With `member`, the response
+    /// may report the sender's removal.
     Greet { member: bool },
     /// The asking member is at these addresses now.
     Announce {
         raft_addr: String,
         client_addr: String,
     },
-    /// Tell the digest of the contents behind this entry, which asked for it.
+    /// Asks for the digest that the entry at `index` requested.
     Digest { index: u64 },
     /// Hand leadership to this member; 0: to whichever is best placed.
     Transfer { to: NodeId },
-    /// Tell, as the leader, which members you do not reach.
+    /// Asks the leader for the unreachable members.
     Absent,
-    /// Give these to your clients who listen.
+    /// Delivers Pub/Sub messages.
     Publish { messages: Vec<Message> },
 }
 
 /// The answer to a request.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Response {
-    /// The groups were carried out by the entries at these indices, with these replies.
+    /// The batches were applied by the entries at these indices, with these replies.
     Done(Vec<(u64, Vec<Reply>)>),
     /// Nothing of it was or will be done.
     Refused,
-    /// Nobody knows what became of it.
+    /// The outcome is unknown.
     Unknown,
-    /// The asked member has voted for no term behind the asked one.
+    /// The member has not voted in a higher term.
     Stands,
     /// Reads are linearizable from this entry on; the leader's time.
     Barrier { index: u64, time_ms: u64 },
     /// The answer for the client.
     Reply(Reply),
-    /// The node waits to be taken in.
+    /// The node waits to be added.
     Adopted {
         id: NodeId,
         member: Member,
@@ -86,17 +85,17 @@ pub(super) enum Response {
         /// It has been a member already.
         was_member: bool,
     },
-    /// What the asked node's engine stores at most.
+    /// The engine's size limits.
     Limits(Limits),
     /// The wall clock.
     Greeting { wall_ms: u64 },
-    /// The asking node was taken out.
+    /// The asking node was removed.
     TakenOut,
-    /// The asked member does not lead; where it finds the members, by their identities.
+    /// The member addresses known to a node that is not the leader.
     Whereabouts(Vec<(NodeId, String)>),
     /// The members that the leader does not reach.
     Absent(Vec<NodeId>),
-    /// The messages were given out.
+    /// The messages were delivered.
     Published,
 }
 
@@ -255,7 +254,8 @@ impl Request {
                 for _ in 0..r.u32("request")? {
                     messages.push(Message {
                         shard: r.u8("request")? != 0,
-                        // Each may wait for a client for long, and the request with it.
+                        // Copied, or a message queued for a slow client would pin the whole
+                        // request.
                         channel: Bytes::copy_from_slice(&r.blob("request")?),
                         payload: Bytes::copy_from_slice(&r.blob("request")?),
                     });
@@ -448,7 +448,7 @@ pub fn fuzz_requests(data: &[u8]) {
         assert_eq!(Request::decode(request.encode()), Ok(request));
     }
     if let Ok(response) = Response::decode(data) {
-        // A number that is none is not equal to itself, but its bytes are.
+        // NaN is not equal to itself, so compare the bytes.
         let written = response.encode();
         let again = Response::decode(written.clone()).expect("what was written is read");
         assert_eq!(again.encode(), written);

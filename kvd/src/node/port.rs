@@ -1,4 +1,4 @@
-//! The node as its peers meet it: whom it lets in, and what it answers.
+//! The node's side of the peer protocol: admits connections and handles requests.
 
 use std::io;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::raft::{Member, NodeId};
 use crate::resp::Reply;
 use crate::storage::Caps;
 
-/// The node as its peers meet it.
+/// The node's handler for peer connections.
 pub(super) struct PeerPort {
     pub(super) node: Node,
 }
@@ -93,7 +93,7 @@ impl transport::Gate for PeerPort {
             && self.node.shared.disk.free() < bytes
             && since.elapsed() < LACKING_TIME
         {
-            // Said before the leader writes all of it to a file once more.
+            // Refuse before the leader writes another snapshot file.
             let text = format!("{bytes} bytes are needed on this node's disk for a snapshot");
             return refuse(RefusalCode::NotReady, text);
         }
@@ -139,14 +139,14 @@ impl transport::Gate for PeerPort {
         crate::env::spawn(async move {
             let _one = port.node.shared.life.lock().await;
             if port.withdraw().await {
-                tracing::error!(%reason, "this node serves no more");
+                tracing::error!(%reason, "this node has stopped serving");
             }
         });
     }
 }
 
 impl PeerPort {
-    /// Refuses a member that does not know of a start of its own that was seen here.
+    /// Records a peer's incarnation, and refuses a peer whose history lacks the one last seen here.
     fn note(&self, peer: &transport::Identity) -> Result<(), Refusal> {
         let mut dir = self.node.shared.dir.lock().expect("no panic while held");
         match dir.note_peer(peer.node, &peer.incarnations) {
@@ -187,7 +187,7 @@ impl transport::RequestHandler for PeerPort {
                         None => Response::Refused,
                     }
                 }
-                // A change of life goes on when the peer that asked for it is gone.
+                // A lifecycle change must finish even if the peer disconnects.
                 Ok(request @ (Request::Adopt { .. } | Request::Removed)) => {
                     let changed = crate::env::spawn(async move {
                         port.answer(from.node, request, stranger).await
@@ -196,7 +196,7 @@ impl transport::RequestHandler for PeerPort {
                 }
                 Ok(request) => port.answer(from.node, request, stranger).await,
                 Err(error) => {
-                    tracing::warn!(peer = %from.name, %error, "a peer's request is not understood");
+                    tracing::warn!(peer = %from.name, %error, "cannot decode a peer's request");
                     Response::Refused
                 }
             };
@@ -210,7 +210,7 @@ impl SnapshotSink for PeerPort {
         let Some(core) = self.node.shared.core() else {
             return Err(io::Error::other("this node belongs to no cluster"));
         };
-        // An engine writes all of it once more, beside what it has, before either goes.
+        // The engine writes a second copy before the file or the old contents are deleted.
         let copies = match core.machine.store().engine().caps().contains(Caps::DURABLE) {
             true => 2,
             false => 1,
@@ -235,8 +235,8 @@ impl PeerPort {
     async fn answer(&self, asker: NodeId, request: Request, stranger: bool) -> Response {
         match request {
             Request::Adopt { cluster, name } => self.adopt(cluster, name).await,
-            // A node that was told to join asks whichever member it was told of, and again where it
-            // was adopted by a leader that could not finish.
+            // A joining node may ask any member, and asks again if the leader that adopted it did
+            // not finish.
             Request::Join(request) if stranger || !self.is_member(asker) => {
                 match self.node.shared.core() {
                     Some(core) => Response::Reply(core.join(request).await),
@@ -253,8 +253,8 @@ impl PeerPort {
         }
     }
 
-    /// Gives another member's messages to the clients of this node, away from Raft's thread: there may
-    /// be many.
+    /// Delivers a peer's messages to local subscribers, off the Raft thread since there may be
+    /// many.
     async fn publish(&self, messages: Vec<Message>) -> Response {
         let shared = self.node.shared.clone();
         // One request after the other, also where the connection of the one before has ended.
@@ -265,7 +265,7 @@ impl PeerPort {
             for message in &messages {
                 shared.audience.topics.publish(message);
             }
-            // The one who asked may have gone.
+            // The requester may have disconnected.
             let _ = done.send(());
         });
         match wait.await {
@@ -302,7 +302,7 @@ impl PeerPort {
                 (shared.fatal)(exit_code::of_data_dir(&error), &error.to_string());
                 return Response::Refused;
             }
-            tracing::info!(cluster = %format!("{cluster:032x}"), %name, "taken in by a cluster");
+            tracing::info!(cluster = %format!("{cluster:032x}"), %name, "adopted by a cluster");
             crash_point!("adopt_wiped");
             if let Err(error) = self.node.open().await {
                 (shared.fatal)(super::error::of_start(&error), &error.to_string());
@@ -322,7 +322,7 @@ impl PeerPort {
         }
     }
 
-    /// Stops the cluster of one that this node founded, if nothing was ever written to it.
+    /// Stops the cluster of one that this node bootstrapped, if nothing was ever written to it.
     pub(super) async fn give_up_own_cluster(&self, name: &str) -> Result<(), String> {
         let shared = &self.node.shared;
         let keeps = || {
@@ -333,13 +333,13 @@ impl PeerPort {
         };
         let is_used = |core: &Core| shared.used.load(Ordering::SeqCst) || holds_something(core);
         let Some(core) = shared.core() else {
-            // What was taken out of service holds what it held.
+            // A node that is out of service still has its data.
             return match self.node.identity().stage {
                 Stage::Joining => Ok(()),
                 _ => keeps(),
             };
         };
-        // Anybody may ask: it serves on until there is hardly a doubt.
+        // Any peer can trigger this, so keep serving until the node is almost certainly blank.
         if is_used(&core) || !is_settled(&core).await || is_used(&core) {
             return keeps();
         }
@@ -349,7 +349,7 @@ impl PeerPort {
             return keeps();
         };
         shared.slot.set(None);
-        // Nobody finds the core any more, so no group can be proposed after this look.
+        // The core is withdrawn, so nothing can be proposed after this check.
         if is_settled(&running.core).await && !is_used(&running.core) {
             shared.audience.tracking.all_changed();
             return running.end().await.map_err(|error| error.to_string());
@@ -373,8 +373,8 @@ impl PeerPort {
             return Response::Refused;
         }
         crash_point!("removed_noted");
-        // Clients are told from here on; the operator is told first.
-        tracing::warn!("this node was removed from its cluster and serves no more");
+        // Log before clients see the error.
+        tracing::warn!("this node was removed from its cluster and has stopped serving");
         self.withdraw().await;
         crash_point!("removed_after");
         Response::Reply(Reply::Ok)
@@ -386,7 +386,7 @@ impl PeerPort {
         let running = shared.running.write().expect("no panic while held").take();
         let Some(running) = running else { return false };
         shared.slot.set(None);
-        // Nobody tells of later changes.
+        // No further invalidations will be sent.
         shared.audience.tracking.all_changed();
         if let Err(error) = running.end().await {
             tracing::error!(%error, "the engine could not be closed");
@@ -395,14 +395,14 @@ impl PeerPort {
     }
 }
 
-/// For so long a snapshot is taken to be as large as the one before, which had no room.
+/// How long the size of a refused snapshot serves as the estimate for the next.
 const LACKING_TIME: Duration = Duration::from_secs(60);
 
-/// How long a node that is to be taken over may take to carry out what is in its log.
+/// How long a node that is to be taken over may take to apply what is in its log.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
-/// Waits until a node has carried out what is in its log, and says whether it has: one that was
-/// founded a moment ago has its own beginnings there.
+/// Waits until the whole log is applied, and returns whether it is. A new node may still have its
+/// bootstrap entries pending.
 async fn is_settled(core: &Core) -> bool {
     let last = core.log.stats().last_index;
     let mut progress = core.machine.progress();
@@ -411,7 +411,7 @@ async fn is_settled(core: &Core) -> bool {
     core.machine.position().index() == core.log.stats().last_index
 }
 
-/// Whether anything was ever written to its state, or it is one of several.
+/// Whether the node has ever taken a write, or has other members.
 fn holds_something(core: &Core) -> bool {
     let status = core.status();
     let alone = status.members.iter().all(|member| member.id == core.id);

@@ -1,14 +1,13 @@
-//! How a client's group of commands comes into the log, from whichever node the client spoke to.
+//! The proposer: gets a client's command batch into the log, from any node.
 //!
-//! One queue takes the groups of all connections. Where this node leads, all that waits becomes one
-//! entry, up to the limits below; until it is committed, the next gathers, and a little longer where
-//! more are about to come (see [`gather`](super::gather)). Where another node leads, all that waits
-//! is forwarded to it in one request, together with the term it must still lead. Where nobody leads,
-//! groups are held for a bounded time.
+//! One queue holds the batches of all connections. On the leader the queued batches become one
+//! entry, up to the limits below. The next entry accumulates until that one is committed, and a
+//! little longer if more batches are expected (see `linger`). A follower forwards the queue in one
+//! request, with the term that the leader must still lead. Without a leader, batches are held for a
+//! bounded time.
 //!
-//! What became of a group is known in three ways only: the entry that carries it was applied here
-//! or answered by the leader (done); it was refused before it was appended (so it may be proposed
-//! again); anything else is unknown, and never proposed again.
+//! A batch is done if its entry was applied here or answered by the leader. It may be proposed
+//! again only if it was refused before the append. Any other outcome is unknown and never retried.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -33,41 +32,40 @@ use crate::raft::entry::{self, Group, GroupBuilder, Stamp};
 use crate::raft::{Member, NodeId, Proposal, ReplySlot, TypeConfig};
 use crate::resp::Reply;
 
-/// Entries that may wait to be committed. What comes while one is synced and replicated gathers
-/// for the next: each entry costs several wake-ups of threads on every member, however few its
-/// commands are.
+/// The limit on uncommitted entries. Fewer, larger entries are cheaper: each costs several thread
+/// wake-ups on every member, whatever its size.
 const ENTRIES_UNCOMMITTED_MAX: usize = 1;
 
-/// Entries that may be in flight at once, with those that are committed and not carried out yet.
+/// The limit on entries in flight, including committed ones that are not applied yet.
 pub(super) const ENTRIES_IN_FLIGHT_MAX: usize = 4;
 
 /// Most commands of one entry.
 pub(super) const ENTRY_COMMANDS_MAX: usize = 8192;
 
-/// An entry is not grown beyond this many bytes; a single larger group gets one of its own.
+/// An entry is not grown beyond this many bytes; a single larger batch gets one of its own.
 pub(super) const ENTRY_BYTES_MAX: usize = 1 << 20;
 
-/// Requests with forwarded groups that may be on their way at once.
+/// Requests with forwarded batches that may be in flight at once.
 const FORWARDS_IN_FLIGHT_MAX: usize = 4;
 
-/// How long a group that was refused waits before it is tried again without other news.
+/// The delay before a refused batch is retried, unless leadership changes first.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-/// What became of a group.
+/// The outcome of a command batch.
 pub(super) enum Outcome {
-    /// It was carried out.
+    /// It was applied.
     Done(Written),
-    /// It was not, and will not be.
+    /// It was not applied, and never will be.
     Refused,
-    /// Nobody knows.
+    /// It may have been applied, or may be later.
     Unknown,
 }
 
-/// A group that waits for its outcome.
+/// A batch that waits for its outcome.
 pub(super) struct Job {
     group: Group,
     since: Instant,
-    /// Until when it may be held while nobody leads.
+    /// The deadline for finding a leader.
     hold_until: Instant,
     /// Set when another node forwarded it: the term that this node must lead, and no holding.
     term: Option<u64>,
@@ -76,14 +74,14 @@ pub(super) struct Job {
     done: oneshot::Sender<Outcome>,
 }
 
-/// The queue of groups, and what is under way.
+/// The queue of command batches, and the entries and requests in flight.
 pub(super) struct Proposer {
     queue: Mutex<VecDeque<Job>>,
     wake: Notify,
-    /// Groups were refused that are to be tried again: not before this.
+    /// The earliest time to retry refused batches.
     again_at: Mutex<Option<Instant>>,
     gathering: Gathering,
-    /// Groups in entries whose outcome is not known yet.
+    /// Batches in entries whose outcome is not known yet.
     unanswered: Arc<AtomicUsize>,
     entries: Arc<Semaphore>,
     uncommitted: Arc<Semaphore>,
@@ -92,7 +90,7 @@ pub(super) struct Proposer {
     sequence: AtomicU64,
 }
 
-/// Groups of one entry, as long as their outcome is not known.
+/// Batches of one entry, as long as their outcome is not known.
 struct Unanswered {
     all: Arc<AtomicUsize>,
     groups: usize,
@@ -120,12 +118,12 @@ struct Turn {
     uncommitted: OwnedSemaphorePermit,
 }
 
-/// Groups of this node that another one was asked to append.
+/// This node's forwarded batches, by sequence number.
 #[derive(Default)]
 pub(super) struct Origins(Mutex<HashMap<u64, oneshot::Sender<Written>>>);
 
 impl Origins {
-    /// One of them was carried out here: the origin is itself a replica.
+    /// Completes a forwarded batch that this node has applied from its own log.
     pub(super) fn applied(&self, sequence: u64, index: u64, replies: &[Reply]) {
         let waiter = self
             .0
@@ -197,7 +195,7 @@ impl Proposer {
         self.wake.notify_one();
     }
 
-    /// Waits for groups that are about to come.
+    /// Waits for batches that are about to come.
     async fn gather(&self) {
         let waiting = || self.queue.lock().expect("no panic while held").len();
         let unanswered = self.unanswered.load(Ordering::Relaxed);
@@ -233,7 +231,7 @@ impl Proposer {
         self.queue.lock().expect("no panic while held").is_empty()
     }
 
-    /// Refuses what has been held long enough; returns when the next will have been.
+    /// Refuses batches whose hold has expired, and returns the next deadline.
     fn expire(&self, now: Instant) -> Option<Instant> {
         let mut queue = self.queue.lock().expect("no panic while held");
         let mut next: Option<Instant> = None;
@@ -251,14 +249,14 @@ impl Proposer {
     }
 }
 
-/// Forgets groups at the front whose clients were told that nobody knows: none of them was appended,
-/// and long after that answer none may be.
+/// Drops batches at the front whose clients have timed out, so that they do not take effect long
+/// after the reply.
 fn drop_given_up(queue: &mut VecDeque<Job>) {
     while queue.pop_front_if(|job| job.done.is_closed()).is_some() {}
 }
 
 impl Core {
-    /// Proposes a client's group and waits for its outcome, until `deadline` at the longest.
+    /// Proposes a client's batch and waits for its outcome, for a bounded time.
     pub(super) async fn propose(&self, group: Group) -> Result<Written, Reply> {
         let now = Instant::now();
         let (done, wait) = oneshot::channel();
@@ -307,7 +305,7 @@ impl Core {
         matches!(outcome.await, Ok(Outcome::Done(_)))
     }
 
-    /// Appends groups that another node forwards, if this node still leads `term`.
+    /// Appends batches that another node forwards, if this node still leads `term`.
     pub(super) async fn append_forwarded(&self, term: u64, groups: Vec<Group>) -> Response {
         let queue = |group| self.queue_for_term(term, group, None);
         let waits: Vec<_> = groups.into_iter().map(queue).collect();
@@ -323,8 +321,7 @@ impl Core {
         match (unknown, refused, written.is_empty()) {
             (false, false, _) => Response::Done(written),
             (false, true, true) => Response::Refused,
-            // Part of the groups has one fate and part another: the origin, which is a replica,
-            // finds out from its own log.
+            // The outcomes differ between the batches. The origin resolves them from its own log.
             _ => Response::Unknown,
         }
     }
@@ -344,7 +341,7 @@ impl Core {
                 .expect("no panic while held")
                 .take();
             if let Some(at) = again_at {
-                // Whoever refused would do it again at once.
+                // An immediate retry would be refused again.
                 tokio::select! {
                     biased;
                     () = sleep_until(at) => {}
@@ -360,7 +357,8 @@ impl Core {
                         turn = self.proposer.turn() => turn,
                         _ = leadership.changed() => continue,
                     };
-                    // Of a node alone an entry costs little, and clients' turns overlap with it.
+                    // A sole voter does not linger: its entries are cheap and overlap with client
+                    // round trips.
                     if self.alone().is_none() {
                         self.proposer.gather().await;
                     }
@@ -368,7 +366,7 @@ impl Core {
                     self.append(term, jobs, turn).await;
                 }
                 Leadership::Other { term, id, member } => {
-                    // A leader that is gone answers none of those before.
+                    // Requests to a dead leader keep their permits.
                     let permit = tokio::select! {
                         biased;
                         _ = leadership.changed() => continue,
@@ -468,7 +466,7 @@ impl Core {
         );
     }
 
-    /// Puts back groups that were refused before they were appended.
+    /// Puts back batches that were refused before they were appended.
     fn try_again(self: &Arc<Self>, jobs: Vec<Job>) {
         let (forwarded, own): (Vec<_>, Vec<_>) =
             jobs.into_iter().partition(|job| job.term.is_some());
@@ -512,7 +510,7 @@ impl Core {
         let answer = tokio::select! {
             biased;
             answer = &mut asked => answer,
-            // What comes for the next leader need not wait for the answer of this one.
+            // Batches for the next leader need not wait for this one's response.
             () = next_leader => {
                 drop(permit);
                 asked.await
@@ -544,15 +542,15 @@ impl Core {
         }
     }
 
-    /// Gives a new leader the time to be known before a refused group is sent again.
+    /// Gives a new leader the time to be known before a refused batch is sent again.
     async fn proposer_pause(&self) {
         tokio::time::sleep(RETRY_AFTER).await;
     }
 
-    /// Finds out from this node's own log what became of a group whose answer was lost.
+    /// Resolves the outcome of a batch whose response was lost from this node's own log.
     ///
-    /// What a snapshot brought was not seen: where one was `installed` since the group was sent, it
-    /// may have been in there.
+    /// If a snapshot was `installed` since the batch was sent, it may have contained the batch
+    /// unseen.
     async fn resolve(
         self: Arc<Self>,
         term: u64,
@@ -563,7 +561,7 @@ impl Core {
     ) {
         let mut progress = self.machine.progress();
         // Entries of the term all come before entries of a later one, and only that term's leader
-        // would have appended the group.
+        // would have appended the batch.
         let later_term = async {
             // The sender lives as long as the state machine, and so does this.
             drop(progress.wait_for(|progress| progress.term > term).await);
@@ -600,7 +598,7 @@ impl Core {
     }
 }
 
-/// Answers groups that the leader's disk has no room for: they did not happen.
+/// Answers batches that the leader's disk has no room for: they did not happen.
 fn no_room(jobs: Vec<Job>) {
     for job in jobs {
         let written = Written {

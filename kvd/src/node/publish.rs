@@ -1,7 +1,7 @@
-//! Messages of channels on their way to the other members' clients.
+//! Forwards Pub/Sub messages to the other members.
 //!
-//! As in a Redis cluster they are no part of the log: each is sent once to every member that is there,
-//! and is lost where one is not. What one connection publishes arrives everywhere in its order.
+//! As in Redis Cluster, messages are not logged: delivery is at most once, and an unreachable
+//! member misses them. The messages of one connection arrive in order.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,20 +17,19 @@ use super::peer::Request;
 use crate::push::Message;
 use crate::raft::NodeId;
 
-/// Messages that go to a member together take so many bytes at most, unless one alone is larger.
+/// The size limit of one request, unless a single message is larger.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 
-/// So many bytes may wait for one member; what comes then is lost to it.
+/// The size limit of a member's outbox; further messages are dropped.
 const WAITING_BYTES_MAX: usize = 32 << 20;
 
-/// A member that does not answer for so long has lost what was sent to it. One that is gone is noticed
-/// earlier, by the silence of its connection.
+/// The request timeout. The transport detects a dead member sooner.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How long a request that was not sent waits before it is tried once more.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-/// What was published here and not handed out to the members' outboxes yet.
+/// Messages published here that are not in the outboxes yet.
 #[derive(Default)]
 pub(super) struct Published {
     messages: Mutex<Vec<Message>>,
@@ -51,14 +50,14 @@ impl Published {
     }
 }
 
-/// What waits for one member.
+/// The messages queued for one member.
 #[derive(Default)]
 struct Outbox {
     messages: Vec<Message>,
     bytes: usize,
-    /// A request is on its way: the next waits, so that the order is kept.
+    /// A request is in flight: the next waits, so that the order is kept.
     sending: bool,
-    /// Something was lost since all could be sent last.
+    /// Messages were dropped since the outbox was last empty.
     losing: bool,
 }
 
@@ -75,7 +74,7 @@ impl Outbox {
         self.messages.push(message.clone());
     }
 
-    /// What goes out next.
+    /// Takes the messages of the next request.
     fn take(&mut self) -> Vec<Message> {
         let (mut bytes, mut count) = (0, 0);
         for message in &self.messages {
@@ -92,7 +91,7 @@ impl Outbox {
 }
 
 impl Core {
-    /// Sends on what is published here until the node stops.
+    /// Forwards published messages until the node stops.
     pub(super) async fn run_publishing(self: Arc<Self>) {
         let core = &*self;
         let mut outboxes: BTreeMap<NodeId, Outbox> = BTreeMap::new();
@@ -100,13 +99,13 @@ impl Core {
         loop {
             tokio::select! {
                 biased;
-                // First: requests get on only while this is looked at.
+                // First, because requests progress only while this is polled.
                 Some(to) = sending.next(), if !sending.is_empty() => {
                     if let Some(outbox) = outboxes.get_mut(&to) {
                         outbox.sending = false;
                     }
                 }
-                // What comes meanwhile goes with it, and others have their turn.
+                // Yield, to batch further messages and let other tasks run.
                 () = core.published.wake.notified() => tokio::task::yield_now().await,
             }
             let messages = core.published.take();

@@ -1,17 +1,15 @@
-//! The read barrier: what makes a read linearizable on any node.
+//! The read barrier, which makes reads linearizable on any node.
 //!
-//! A round asks the leader to confirm its leadership with a majority; the leader does it for
-//! itself, a follower by one request. A read joins only a round that has not started yet, so
-//! whatever was acknowledged before the read began is covered by the round's index. Rounds follow
-//! one another, so that one is for many readers, unless it takes long.
+//! In a round, the leader confirms its leadership with a majority; a follower requests one. A read
+//! joins only a round that has not started, so the round's index covers every write acknowledged
+//! before the read began. Rounds overlap only when they are slow, so each serves many readers.
 //!
-//! The leader of a term takes the last entry that it knows to be committed, which must be one of its
-//! own, and then hears from a majority of the voters that they have voted for no later term (Raft's
-//! ReadIndex; Ongaro's thesis, 6.4). Whoever was elected later needs one of these votes after that,
-//! so it had acknowledged nothing when the read began. Members answer this from what they note
-//! before they vote, without Raft's thread; a follower that asks says it of itself in the question,
-//! so that with three members it is the majority already. Asked are no more than are needed, unless
-//! they are late.
+//! This is Raft's ReadIndex (Ongaro's thesis, 6.4). The leader takes its commit index, which must
+//! be of its own term, then checks that a majority has not voted in a higher term. A later leader
+//! needs one of those votes, so it had acknowledged nothing when the read began. Members answer
+//! from their recorded vote state, without the Raft task. A follower's request includes its own
+//! term, which with three voters completes the majority. Further voters are asked only if responses
+//! are late.
 //!
 //! openraft's own ReadIndex is not used: it can credit a late acknowledgement to a later request.
 
@@ -39,10 +37,10 @@ use crate::raft::{Member, NodeId};
 use crate::resp::Reply;
 use crate::storage::{self, ErrorKind};
 
-/// Rounds that may be under way at once, where they are long.
+/// The limit on overlapping rounds.
 const ROUNDS_IN_FLIGHT_MAX: usize = 4;
 
-/// The next round waits for the end of one for so long.
+/// How long a round waits for the previous one to end.
 const ROUND_PATIENCE: Duration = Duration::from_millis(2);
 
 /// Members that are not needed for a majority are asked after this, too.
@@ -51,7 +49,7 @@ const STAND_SOON: Duration = Duration::from_millis(2);
 /// How long a refused round waits before the next try.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-/// From which entry on a read is linearizable, and the leader's time.
+/// The read index, and the leader's time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReadPoint {
     pub(super) index: u64,
@@ -61,13 +59,13 @@ pub(super) struct ReadPoint {
 /// The reads that wait for the next round.
 pub(super) struct Barrier {
     waiting: Mutex<Vec<Reader>>,
-    /// Nobody begins a round any more.
+    /// The barrier has shut down.
     over: AtomicBool,
     wake: Notify,
     rounds: Arc<Semaphore>,
     /// A round has ended.
     ended: Notify,
-    /// The member that stood by its leader last.
+    /// The member that last confirmed this leader.
     stood: AtomicU64,
 }
 
@@ -100,13 +98,13 @@ impl Barrier {
         }
         let none = waiting.is_empty();
         waiting.extend(readers);
-        // Who begins a round takes all that wait.
+        // A round takes all waiting readers.
         if none && !waiting.is_empty() {
             self.wake.notify_one();
         }
     }
 
-    /// Refuses those who have waited for so long; the others go on.
+    /// Refuses the readers that have waited for `hold`.
     fn refuse(&self, readers: Vec<Reader>, hold: Duration) {
         let now = Instant::now();
         let (late, others): (Vec<_>, Vec<_>) = readers
@@ -117,7 +115,7 @@ impl Barrier {
     }
 }
 
-/// Serves a barrier; when it ends, nobody waits in vain.
+/// Closes the barrier on drop, so that no reader waits forever.
 struct Served<'b>(&'b Barrier);
 
 impl Drop for Served<'_> {
@@ -147,11 +145,11 @@ impl Core {
         let (done, wait) = oneshot::channel();
         let since = Instant::now();
         self.barrier.push([Reader { since, done }]);
-        // Whoever serves the barrier looks at the time.
+        // The barrier task enforces the timeout.
         wait.await.unwrap_or_else(|_| Err(outcome::cluster_down()))
     }
 
-    /// From where a read is linearizable while nobody else can lead or commit anything.
+    /// The read point of a sole voter, which needs no round.
     async fn point_alone(&self) -> Option<ReadPoint> {
         let term = self.alone()?;
         let time_ms = self.leader_time(term).await?;
@@ -185,7 +183,7 @@ impl Core {
         self.reading(now_ms)
     }
 
-    /// Whether a local read could see what is older than allowed.
+    /// Whether a local read could exceed `--max-staleness`.
     fn is_stale(&self) -> bool {
         let Some(limit) = self.settings.staleness_max else {
             return false;
@@ -194,8 +192,8 @@ impl Core {
         fresh_at.is_none_or(|at| at.elapsed() > limit)
     }
 
-    /// Keeps the state's age known, where it is limited: what a barrier covers is no older than the
-    /// moment at which the barrier began, once it is applied.
+    /// Runs periodic barriers to bound staleness: once a barrier's index is applied, the state is
+    /// no older than the start of that barrier.
     pub(super) async fn run_freshness(self: Arc<Self>) {
         let Some(limit) = self.settings.staleness_max else {
             return;
@@ -225,9 +223,8 @@ impl Core {
         Ok(Reading::new(view, replicated_ms, now_ms))
     }
 
-    /// The engine could not be read. Where its disk or what it holds is to blame, so it will be with the
-    /// next read: the node stops, and others answer. It may also be closed, in a stop that is under
-    /// way, or have more readers than it allows.
+    /// Handles a failed engine read. An I/O error or corruption would recur, so the node stops. The
+    /// engine may also merely be closed for shutdown, or have too many readers.
     pub(super) fn engine_failed(&self, error: &storage::Error) {
         match error.kind() {
             ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Corruption | ErrorKind::Panic => {
@@ -241,7 +238,7 @@ impl Core {
         }
     }
 
-    /// Brings replicated time to the leader's: keys that are due are gone afterwards.
+    /// Brings replicated time to the leader's: keys that have expired are gone afterwards.
     pub(super) async fn tick(&self) -> Result<(), Reply> {
         let written = self.propose(GroupBuilder::internal().finish()).await?;
         let mut progress = self.machine.progress();
@@ -270,7 +267,7 @@ impl Core {
             let permit = permit.expect("never closed");
             let ended = barrier.ended.notified();
             if barrier.rounds.available_permits() + 1 < ROUNDS_IN_FLIGHT_MAX {
-                // Late or not: then it is one of those that take long.
+                // After the timeout the rounds overlap.
                 drop(timeout(ROUND_PATIENCE, ended).await);
             }
             let readers = std::mem::take(&mut *barrier.waiting());
@@ -308,7 +305,7 @@ impl Core {
                     let answer = tokio::select! {
                         biased;
                         answer = self.ask(id, &member, &request, deadline) => answer,
-                        // A leader that is gone does not answer; another one does.
+                        // A dead leader never responds, so retry with its successor.
                         _ = leadership.changed() => continue,
                     };
                     if let Ok(Response::Barrier { index, time_ms }) = answer {
@@ -321,8 +318,8 @@ impl Core {
         }
     }
 
-    /// Confirms this node's leadership with a majority. `asker` is a member that has just said that
-    /// it has voted for no term behind this one.
+    /// Confirms this node's leadership with a majority. `asker` is the requesting member, with the
+    /// highest term that it has voted in.
     pub(super) async fn confirm(&self, asker: Option<(NodeId, u64)>) -> Option<ReadPoint> {
         if let Some(point) = self.point_alone().await {
             return Some(point);
@@ -333,10 +330,10 @@ impl Core {
         // A new leader waits here until it has committed an entry of its own term.
         let time_ms = self.leader_time(term).await?;
         let standing = self.log.standing();
-        // Before the votes are asked for: what is committed later no read of now needs to see.
+        // Taken before the votes are checked: these reads need not see later commits.
         let index = standing.committed_in(term)?.index;
         if asker.is_some() {
-            // It reads once it has carried that out.
+            // The follower cannot read until it learns this commit index.
             standing.want_news();
         }
         if !standing.stands_by(term) {
@@ -349,8 +346,8 @@ impl Core {
         {
             stand.insert(asker);
         }
-        // It may be older than what Raft has just taken on, by one change that is not committed
-        // yet: a majority of both has a member in common.
+        // This may lag Raft by one uncommitted change. The majorities of the two memberships
+        // intersect.
         let membership = self.news.borrow_watched().membership_config.clone();
         let membership = membership.membership();
         let is_majority = |stand: &BTreeSet<NodeId>| {
@@ -372,7 +369,7 @@ impl Core {
             .filter(|voter| !stand.contains(voter))
             .filter_map(|voter| Some((voter, membership.get_node(&voter)?.clone())))
             .collect();
-        // Whoever stood by last time is there, and quick.
+        // The member that confirmed last time is probably up and fast.
         let stood = self.barrier.stood.load(Ordering::Relaxed);
         voters.sort_by_key(|(voter, _)| *voter != stood);
         let needed = match &membership.get_joint_config()[..] {
@@ -404,7 +401,7 @@ impl Core {
     }
 }
 
-/// Gives all readers the same; who does not wait any more needs none.
+/// Sends one result to all readers that still wait.
 fn give(readers: Vec<Reader>, reading: &Result<Reading, Reply>) {
     for reader in readers {
         drop(reader.done.send(reading.clone()));

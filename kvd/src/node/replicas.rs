@@ -1,7 +1,7 @@
-//! WAIT: how many other members hold a connection's writes.
+//! WAIT: counts the other members that hold a connection's writes.
 //!
-//! Only the leader knows, so other nodes ask it. What was acknowledged is on a majority in any
-//! case; WAIT tells of the members beyond.
+//! Only the leader knows, so other nodes ask it. An acknowledged write is always on a majority;
+//! WAIT can wait for more.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,14 +13,14 @@ use super::core::{Core, Leadership};
 use super::peer::{Request, Response};
 use crate::resp::Reply;
 
-/// How long the leader is asked at a time: a client that has gone is not waited for longer.
+/// The length of one poll of the leader, which bounds the work for a disconnected client.
 const TURN: Duration = Duration::from_secs(1);
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 impl Core {
     /// Waits until `wanted` members besides the leader hold the entry at `index`, for `patience` at
-    /// the longest, and tells how many do.
+    /// most, and returns how many do.
     pub(super) async fn replicas(
         self: &Arc<Self>,
         index: u64,
@@ -58,7 +58,7 @@ impl Core {
         }
     }
 
-    /// The same on the leader; none where this node does not lead any more.
+    /// The same on the leader; `None` where this node does not lead any more.
     pub(super) async fn replicas_here(
         &self,
         index: u64,

@@ -38,13 +38,13 @@ pub(super) struct Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // Whoever is to be answered may hold the core.
+        // Pending reply callbacks may hold the core.
         self.core.machine.abandon();
     }
 }
 
 impl Running {
-    /// Stops Raft and lets go of log and engine.
+    /// Stops Raft and releases log and engine.
     pub(super) async fn end(self) -> io::Result<()> {
         for task in &self.tasks {
             task.abort();
@@ -85,7 +85,7 @@ impl Shared {
         if store.views_block_stores() {
             tracing::warn!(
                 backend = store.engine().name(),
-                "this engine has no views: what it had is kept in memory for long reads"
+                "this engine has no views: long reads keep before-images in memory"
             );
         }
         let snapshots = Arc::new(SnapshotDir::open(&snapshot_dir)?);
@@ -118,7 +118,7 @@ impl Shared {
             ReplayError::Log(error) => log::OpenError::of(&log_dir, error).into(),
         })?;
         if replayed > 0 {
-            tracing::info!(entries = replayed, "carried out again");
+            tracing::info!(entries = replayed, "replayed the log");
         }
         let proposer = Arc::new(Proposer::new(identity.incarnations.number()));
         let watcher = Arc::new(Watcher {
@@ -205,7 +205,7 @@ impl Shared {
             self.spawn(core.clone().run_disk_guard()),
             self.spawn(core.clone().run_compaction(self.tuning.auto_compact)),
         ];
-        // What clients tell each other must not keep Raft's thread busy.
+        // Pub/Sub must not load the Raft thread.
         let publishing = core.clone().run_publishing();
         tasks.push(self.scope.spawn_on(&self.io, publishing).abort_handle());
         tasks.push(self.spawn(self.clone().watch_raft(core.clone())));
@@ -214,7 +214,7 @@ impl Shared {
             tasks.push(self.spawn(self.clone().become_member(core.clone())));
         }
         if identity.stage == Stage::Founding || core.status().members.len() == 1 {
-            // A cluster of one leads as soon as it is up; nobody should meet it before.
+            // A cluster of one must lead before it accepts clients.
             let mut changes = core.leadership_changes();
             let leads = async {
                 drop(
@@ -258,13 +258,12 @@ impl Shared {
             .expect("no panic while held")
             .update(|identity| identity.stage = Stage::Founded)?;
         crash_point!("found_noted");
-        tracing::info!(cluster = %format!("{:032x}", core.cluster), "founded a cluster of one");
+        tracing::info!(cluster = %format!("{:032x}", core.cluster), "bootstrapped a cluster of one");
         Ok(())
     }
 
-    /// Remembers that the node has been taken in, as soon as it has applied something of its
-    /// cluster: long before it may vote. From then on it never starts with nothing again. Then,
-    /// that it has been a member.
+    /// Records that the node has joined once it applies its first entry, long before it may vote,
+    /// so that it never starts empty again. Then records that it has been a member.
     async fn become_member(self: Arc<Self>, core: Arc<Core>) {
         let mut progress = core.machine.progress();
         if progress.wait_for(|now| now.index > 0).await.is_err() {
@@ -284,7 +283,7 @@ impl Shared {
         }
     }
 
-    /// Changes what the `NODE` file says; a node that cannot does not go on.
+    /// Updates the `NODE` file. Failure is fatal.
     fn note(&self, change: impl FnOnce(&mut Identity)) {
         let noted = self.dir.lock().expect("no panic while held").update(change);
         if let Err(error) = noted {
@@ -292,7 +291,7 @@ impl Shared {
         }
     }
 
-    /// Greets the other members, until one says that this node was taken out.
+    /// Greets the other members, until one says that this node was removed.
     async fn greet(self: Arc<Self>, core: Arc<Core>) {
         let was_member = || {
             let dir = self.dir.lock().expect("no panic while held");
@@ -308,7 +307,7 @@ impl Shared {
         crate::env::spawn(async move { port.removed().await });
     }
 
-    /// Tells the cluster when this node was told to be elsewhere than before.
+    /// Announces this node's addresses if they have changed.
     async fn announce(self: Arc<Self>, core: Arc<Core>) {
         let now = self.settings.addresses();
         let before: Vec<Addresses> = {
@@ -321,7 +320,8 @@ impl Shared {
         if before.iter().all(|before| *before == now) {
             return;
         }
-        // The cluster may know it although this node does not hear so: others may not reach it there.
+        // The cluster may record the address without this node hearing of it, if the address is
+        // unreachable.
         self.note(|identity| {
             // Until the cluster has heard of this one, it may know the one before.
             if identity.addresses.as_ref() != Some(&now) {
@@ -334,8 +334,8 @@ impl Shared {
 
     /// Ends the process when Raft has stopped by itself: a node without it must not look alive.
     async fn watch_raft(self: Arc<Self>, core: Arc<Core>) {
-        // It says why among the news that come with every step, and lets go of those that come
-        // seldom when it ends.
+        // The full metrics carry the error but change at every step, so wait for the server metrics
+        // channel to close.
         let mut seldom = core.raft.server_metrics();
         while seldom.changed().await.is_ok() {}
         let state = core.raft.metrics().borrow_watched().running_state.clone();

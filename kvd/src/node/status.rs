@@ -1,8 +1,8 @@
-//! A node's state, as INFO, ROLE and CLUSTER show it: who leads, and who is out of reach.
+//! A node's status for INFO, ROLE and CLUSTER: the leader, and the unreachable members.
 //!
-//! Raft goes on to name a leader that is gone until there is another one, which without a majority
-//! is never. Clients are told of a leader only while it is heard. Which other members are out of
-//! reach the leader alone knows, from their answers to its heartbeats, so other nodes ask it.
+//! Raft reports a dead leader until another is elected, which never happens without a majority.
+//! Clients therefore see a leader only while it is in contact. Only the leader knows, from
+//! heartbeats, which members are unreachable, so other nodes ask it.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::raft::{NodeId, TypeConfig};
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 impl Core {
-    /// Whether the leader of `term`, another node, has been heard lately.
+    /// Whether the leader of `term`, another node, has been heard recently.
     pub(super) fn hears_leader(&self, term: u64) -> bool {
         let heard = self.slot.heard(term);
         heard.is_some_and(|at| at.elapsed() <= self.leader_lease())
@@ -56,7 +56,7 @@ impl Core {
                 let connected = self.peers.connected_for(*id, &member.raft_addr);
                 let is_down = match (*id == self.id, leads) {
                     (true, _) => false,
-                    // A new leader has heard of nobody yet.
+                    // A new leader has no acknowledgements yet.
                     (false, true) => {
                         heard.map_or(connected.is_none(), |heard| heard > 2 * self.peer_timeout())
                     }
@@ -110,8 +110,8 @@ impl Core {
         }
     }
 
-    /// The state once a leader is heard, with what that one knows of the members; none where there
-    /// is no leader for `hold`.
+    /// The status with the leader's view of the members; `None` if there is no leader within
+    /// `hold`.
     pub(super) async fn topology(&self, hold: Duration) -> Option<Status> {
         let deadline = Instant::now() + hold;
         loop {
@@ -130,7 +130,7 @@ impl Core {
         }
     }
 
-    /// Notes in `status` which members the leader does not reach, where that is another node.
+    /// Records in `status` which members the leader does not reach, where that is another node.
     async fn ask_for_absent(&self, status: &mut Status) {
         let leader = status.members.iter().find(|member| member.leader);
         let Some(leader) = leader.filter(|leader| leader.id != self.id) else {

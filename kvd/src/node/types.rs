@@ -1,4 +1,4 @@
-//! What a node tells the server, and what it is asked.
+//! The types that the node and the server exchange.
 
 use std::sync::{Arc, OnceLock};
 
@@ -37,9 +37,9 @@ pub struct MemberStatus {
     pub matched: Option<u64>,
     /// Known on the leader only: milliseconds since it was last heard.
     pub heard_ms: Option<u64>,
-    /// For how many milliseconds this node has been connected to it; none when it is not.
+    /// For how many milliseconds this node has been connected to it; `None` when it is not.
     pub connected_ms: Option<u64>,
-    /// Whether it is out of reach, as far as this node knows: of most others only the leader does.
+    /// Whether it is unreachable, as far as this node knows: of most others only the leader does.
     pub is_down: bool,
 }
 
@@ -64,21 +64,21 @@ pub struct Status {
     pub last_log: u64,
     /// Last committed entry that this node knows of.
     pub committed: u64,
-    /// Last entry carried out.
+    /// Last entry applied.
     pub applied: u64,
     /// Last entry covered by a snapshot or by the engine's durable mark.
     pub snapshot: u64,
     /// Last entry dropped from the log.
     pub purged: u64,
-    /// Whether committed entries from before the last restart are still being carried out.
+    /// Whether committed entries from before the last restart are still being applied.
     pub loading: bool,
     /// Whether its disk has so little room that, as the leader, it refuses what may grow the data.
     pub disk_full: bool,
-    /// How many keys it has removed since it started because they were due.
+    /// How many keys it has removed since it started because they had expired.
     pub expired: u64,
 }
 
-/// A consistent read: contents and times. Clones share it, as those do who waited for one round.
+/// A consistent read: contents and times. The readers of one barrier round share it.
 #[derive(Clone)]
 pub struct Reading {
     contents: Arc<Contents>,
@@ -90,7 +90,7 @@ pub struct Reading {
 
 struct Contents {
     view: ReadView,
-    /// What the keyspace keeps of itself, once somebody has looked.
+    /// The keyspace's state, read on first use.
     state: OnceLock<State>,
 }
 
@@ -109,7 +109,7 @@ impl Reading {
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn view(&self) -> Result<View<'_>, keyspace::Failure> {
         let Contents { view, state } = &*self.contents;
         let state = match state.get() {
@@ -128,10 +128,10 @@ impl Reading {
     }
 }
 
-/// The outcome of a group.
+/// The outcome of a batch.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Written {
-    /// One reply for each command of the group; a single `NullArray` when a precondition failed.
+    /// One reply for each command of the batch; a single `NullArray` when a precondition failed.
     pub replies: Vec<Reply>,
     /// The index of the entry, for the connection's own later local reads.
     pub index: u64,

@@ -1,7 +1,7 @@
-//! How log ids, votes, memberships and payloads become bytes, on disk and on the wire alike.
+//! The disk and wire encoding of log ids, votes, memberships and payloads.
 //!
-//! All integers are little-endian; strings and lists carry their length in front. openraft's own
-//! serialisation is not a stable format, so none of it is used.
+//! Integers are little-endian; strings and lists are length-prefixed. openraft's own serialisation
+//! is not a stable format, so it is not used.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,11 +1,11 @@
-//! The format of a proposal: a list of groups, each a list of commands.
+//! The format of a proposal: a list of command batches ([`Group`]), each a list of commands.
 //!
 //! ```text
 //! entry   = format u8 | feature level u16 | time ms u64 | seed u64
 //!         | longest key u64 | longest value u64        with format 2 only
 //!         | groups u32 | group*
 //! group   = length u32 | flags u8 | origin u64 | sequence u64
-//!         | preconditions u32 | (key length u32 | key | modified index u64)*
+//!         | preconditions u32 | (key length u32 | key | WATCH token u64)*
 //!         | commands u32 | command*
 //! command = arguments u32 | (length u32 | bytes)*
 //! ```
@@ -37,25 +37,25 @@ pub(crate) const REMOVAL_HISTORY_LEVEL: u16 = 2;
 /// From this level on an entry can set replicated time back.
 pub(crate) const RESET_TIME_LEVEL: u16 = 2;
 
-/// Bytes of an entry before its first group.
+/// Bytes of an entry before its first batch.
 const HEADER_BYTES: usize = 1 + 2 + 8 + 8 + 16 + 4;
 
-/// All commands of the group succeed, or none of them changes anything.
+/// All commands of the batch succeed, or none of them changes anything.
 const FLAG_ALL: u8 = 1;
 
-/// kvd's own bookkeeping rather than a client's commands.
+/// kvd's own metadata rather than a client's commands.
 const FLAG_INTERNAL: u8 = 2;
 
-/// Which failures undo what.
+/// How much a failed command rolls back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rule {
     /// Each command has its own outcome: a pipeline, or the body of an `EXEC`.
     Each,
-    /// The first failure undoes the whole group.
+    /// The first failure undoes the whole batch.
     All,
 }
 
-/// Builds the bytes of one group, command by command.
+/// Builds the bytes of one batch, command by command.
 #[derive(Debug)]
 pub struct GroupBuilder {
     preconditions: Vec<u8>,
@@ -66,7 +66,7 @@ pub struct GroupBuilder {
 }
 
 impl GroupBuilder {
-    /// An empty group of a client's commands.
+    /// An empty batch of a client's commands.
     pub fn new(rule: Rule) -> Self {
         let flags = match rule {
             Rule::Each => 0,
@@ -81,7 +81,7 @@ impl GroupBuilder {
         }
     }
 
-    /// An empty group of kvd's own commands.
+    /// An empty batch of kvd's own commands.
     pub fn internal() -> Self {
         GroupBuilder {
             flags: FLAG_ALL | FLAG_INTERNAL,
@@ -89,13 +89,13 @@ impl GroupBuilder {
         }
     }
 
-    /// Makes room for commands of so many bytes.
+    /// Makes room for commands of this many bytes.
     pub fn reserve(&mut self, bytes: usize) {
         self.commands.reserve(bytes);
     }
 
-    /// The group is carried out only while `key` was last changed by the entry at `modified`
-    /// (0: while it is absent).
+    /// Adds a precondition: the batch runs only if `key` is unchanged since WATCH took the token
+    /// `modified`.
     pub fn require(&mut self, key: &[u8], modified: u64) {
         put_bytes(&mut self.preconditions, key);
         self.preconditions
@@ -128,7 +128,7 @@ impl GroupBuilder {
         self.commands.len()
     }
 
-    /// The finished group, not yet marked with where it comes from.
+    /// The finished batch, not yet marked with where it comes from.
     pub fn finish(self) -> Group {
         Group {
             flags: self.flags,
@@ -148,11 +148,11 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// One group: the commands of a pipeline or of a transaction.
+/// One batch: the commands of a pipeline or of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
     flags: u8,
-    /// The node that a client gave the group to; 0 for none.
+    /// The node that a client gave the batch to; 0 for none.
     pub origin: NodeId,
     /// The origin's number for it, unique within one run of the origin.
     pub sequence: u64,
@@ -163,7 +163,7 @@ pub struct Group {
 }
 
 impl Group {
-    /// Which failures undo what.
+    /// How much a failed command rolls back.
     pub fn rule(&self) -> Rule {
         if self.flags & FLAG_ALL != 0 {
             Rule::All
@@ -187,12 +187,12 @@ impl Group {
         self.command_count == 0
     }
 
-    /// How many bytes the group takes in an entry.
+    /// How many bytes the batch takes in an entry.
     pub fn bytes(&self) -> usize {
         4 + 1 + 8 + 8 + 4 + self.preconditions.len() + 4 + self.commands.len()
     }
 
-    /// Writes the group as it stands in an entry.
+    /// Writes the batch as it stands in an entry.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(self.bytes());
         out.extend_from_slice(&((self.bytes() - 4) as u32).to_le_bytes());
@@ -205,11 +205,11 @@ impl Group {
         out.extend_from_slice(&self.commands);
     }
 
-    /// Reads one group from the front of `r`; keys and arguments stay slices of its bytes.
+    /// Reads one batch from the front of `r`; keys and arguments stay slices of its bytes.
     ///
     /// # Errors
     ///
-    /// The bytes are not a group.
+    /// The bytes are not a batch.
     pub fn decode(r: &mut Reader) -> Result<Self, Malformed> {
         let mut body = Reader::new(r.blob("group")?);
         let flags = body.u8("group")?;
@@ -238,7 +238,7 @@ impl Group {
         })
     }
 
-    /// Calls `each` for every precondition: the key, and the index of its last change.
+    /// Calls `each` with the key and the WATCH token of every precondition.
     ///
     /// # Errors
     ///
@@ -253,7 +253,7 @@ impl Group {
         Ok(())
     }
 
-    /// The commands, as lists of arguments that borrow from the group.
+    /// The commands, as lists of arguments that borrow from the batch.
     pub fn commands(&self) -> Commands<'_> {
         Commands {
             left: self.command_count,
@@ -262,7 +262,7 @@ impl Group {
     }
 }
 
-/// Reads the commands of a group one after another.
+/// Reads the commands of a batch one after another.
 pub struct Commands<'a> {
     left: u32,
     rest: &'a [u8],
@@ -308,7 +308,7 @@ fn split_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
     Ok(head)
 }
 
-/// What all commands of an entry share.
+/// The header shared by all commands of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
     /// The feature level in force at the proposer.
@@ -317,7 +317,7 @@ pub struct Stamp {
     pub time_ms: u64,
     /// The seed of whatever is random.
     pub seed: u64,
-    /// The leader's limits: were it each member's own, members could carry the same out otherwise.
+    /// The leader's limits. Members that each applied their own could diverge.
     pub limits: Limits,
 }
 
@@ -356,7 +356,7 @@ pub enum DecodeError {
     Level(u16),
 }
 
-/// Decodes an entry; the groups stay slices of its bytes.
+/// Decodes an entry; the batches stay slices of its bytes.
 ///
 /// # Errors
 ///
@@ -392,7 +392,7 @@ pub fn decode(bytes: Bytes) -> Result<(Stamp, Vec<Group>), DecodeError> {
     Ok((stamp, groups))
 }
 
-/// Decodes `data` as an entry, with all commands and preconditions of its groups. For fuzzing.
+/// Decodes `data` as an entry, with all commands and preconditions of its batches. For fuzzing.
 #[doc(hidden)]
 pub fn fuzz_entries(data: &[u8]) {
     let Ok((stamp, groups)) = decode(Bytes::copy_from_slice(data)) else {

@@ -1,4 +1,4 @@
-//! Agreement: kvd's openraft types, its log, state machine, snapshots and transport.
+//! Consensus: kvd's openraft types, log, state machine, snapshots and transport.
 
 pub mod apply;
 pub mod codec;

@@ -1,17 +1,17 @@
-//! The phases of a write on this node, each with the times it took.
+//! Latency histograms for the phases of a write on this node.
 //!
 //! | phase | from | to |
 //! | --- | --- | --- |
-//! | queue | a client's group waits, or comes from another node | it is part of an entry |
+//! | queue | a client's batch waits, or comes from another node | it is part of an entry |
 //! | append | the entry is given to Raft | it is given to the log |
 //! | fsync | a flush of the log begins | it has ended |
 //! | quorum | an entry is given to the log | it is known to be committed, and on this node's disk |
-//! | apply | it is given to the apply worker | it was carried out, and can be read |
-//! | engine | the engine is given some of what was carried out | it has it |
+//! | apply | it is given to the apply worker | it was applied, and can be read |
+//! | engine | an engine write begins | it has ended |
 //!
-//! Nobody waits for the last.
+//! No client waits for the last phase.
 //!
-//! A follower has no queue and append of its own; its quorum also waits to be told.
+//! A follower has no queue and append of its own; its quorum also waits for the commit index.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -20,13 +20,13 @@ use tokio::time::Instant;
 
 use crate::timing::{Timing, percentile};
 
-/// So many batches are remembered while they wait for a quorum; of more the oldest go unmeasured.
+/// This many batches are remembered while they wait for a quorum; of more the oldest go unmeasured.
 const WAITING_MAX: usize = 4096;
 
 /// The times of each phase.
 #[derive(Debug, Default)]
 pub struct Phases {
-    /// One for each entry: its oldest group.
+    /// One for each entry: its oldest batch.
     pub queue: Timing,
     /// One for each entry.
     pub append: Timing,
@@ -34,11 +34,11 @@ pub struct Phases {
     pub fsync: Timing,
     /// One for each batch of entries that came into the log together.
     pub quorum: Timing,
-    /// One for each batch that was carried out together.
+    /// One for each batch that was applied together.
     pub apply: Timing,
     /// One for each batch that was stored together.
     pub engine: Timing,
-    /// The last index of what came into the log together, and when.
+    /// The last index and the time of each append.
     waiting: Mutex<VecDeque<(u64, Instant)>>,
 }
 
@@ -46,7 +46,7 @@ impl Phases {
     /// Entries up to `last` came into the log.
     pub fn appended(&self, last: u64) {
         let mut waiting = self.waiting.lock().expect("no panic while held");
-        // What was cut off again is not committed.
+        // Truncated entries are never committed.
         while waiting.back().is_some_and(|(index, _)| *index >= last) {
             waiting.pop_back();
         }

@@ -1,4 +1,4 @@
-//! How replies travel between nodes: every kind as it is, whatever protocol the client speaks.
+//! A lossless encoding of replies between nodes, independent of the client's RESP version.
 //!
 //! ```text
 //! reply = kind u8 | number u64 or length u32 + bytes or count u32 + replies

@@ -1,10 +1,9 @@
-//! What a node has voted for, and what it knows to be committed, at the very moment it does: Raft's
-//! own news of both come some time later.
+//! A node's vote and commit state, without the lag of openraft's metrics.
 //!
-//! A vote is noted before it is written, so before anybody can count it; a commit before any peer
-//! is told of it and before it is carried out, so before anybody can have an answer that is owed
-//! to it. So two questions can be answered without Raft's thread: whether a later leader may have
-//! been elected with this node's vote, and what a leader's reads have to wait for.
+//! A vote is recorded before it is persisted, so before it can be counted. A commit is recorded
+//! before it is sent to a peer or applied, so before any reply depends on it. The read barrier can
+//! therefore tell, without the Raft task, whether this node may have helped elect a later leader,
+//! and which index a read must wait for.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
@@ -40,7 +39,7 @@ impl Standing {
         self.term.load(SeqCst)
     }
 
-    /// Whether this node has given no vote of a term behind `term`, and followed no such leader.
+    /// Whether this node has neither voted in a term above `term` nor followed a leader of one.
     pub fn stands_by(&self, term: u64) -> bool {
         self.term() <= term || planted!("unheld_barrier")
     }
@@ -51,18 +50,17 @@ impl Standing {
         *committed = (*committed).max(Some(id));
     }
 
-    /// Somebody waits until a peer knows what is committed.
+    /// Requests that the commit index be sent to the peers without delay.
     pub fn want_news(&self) {
         self.wanted.send_replace(());
     }
 
-    /// Changes whenever somebody waits for that.
+    /// Changes on each such request.
     pub fn news_wanted(&self) -> watch::Receiver<()> {
         self.wanted.subscribe()
     }
 
-    /// The last entry that is known to be committed, once it is one of `term`: then it is not
-    /// before any that an earlier leader committed.
+    /// The last committed entry, if it is of `term`. It then covers all commits of earlier leaders.
     pub fn committed_in(&self, term: u64) -> Option<LogId> {
         let committed = *self.committed.lock().expect("no panic while held");
         committed.filter(|id| id.leader_id.term == term)

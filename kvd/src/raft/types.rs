@@ -35,7 +35,7 @@ pub fn log_id(term: u64, index: u64) -> LogId {
     )
 }
 
-/// What the membership says of a member.
+/// A member's name and addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Member {
     /// The name that people use.
@@ -46,7 +46,7 @@ pub struct Member {
     pub client_addr: String,
 }
 
-/// What a leader asks to replicate: an encoded list of groups, in the format of `raft::entry`.
+/// The payload of an entry: command batches in the format of `raft::entry`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Proposal {
     /// The encoded list.
@@ -56,7 +56,7 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// One that comes from elsewhere.
+    /// A proposal read from the log or from a peer.
     pub fn new(bytes: Bytes) -> Self {
         Proposal { bytes, since: None }
     }
@@ -74,10 +74,10 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What applying one entry gave.
+/// The replies of one applied entry.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Applied {
-    /// One list of replies for each group of the entry, in order.
+    /// One list of replies for each batch of the entry, in order.
     pub groups: Vec<Vec<Reply>>,
 }
 
@@ -116,8 +116,7 @@ pub struct ReplySlot<T> {
 }
 
 impl<T> ReplySlot<T> {
-    /// A slot that calls `f`, and lets go of `held` once the proposal is committed, or came to
-    /// nothing.
+    /// A slot that calls `f`, and drops `held` once the proposal is committed or has failed.
     pub fn new(held: impl Send + 'static, f: impl FnOnce(T) + Send + 'static) -> Self {
         ReplySlot {
             reply: Box::new(f),

@@ -195,7 +195,7 @@ fn leadership_is_handed_only_to_a_voter_that_is_level() {
         assert_eq!(client.call(&["INCR", "n"]), Reply::Int(n));
     }
     for (to, said) in [
-        ("node2", "not level enough"),
+        ("node2", "not caught up enough"),
         ("node3", "invalid target"),
         ("node9", "ERR"),
     ] {
@@ -253,7 +253,7 @@ fn a_member_gets_its_vote_although_nobody_waits_for_its_join_any_more() {
     wired.nodes[1].kill();
     until("the leader goes on by itself", || {
         let log = wired.nodes[0].log();
-        log.contains("its JOIN goes on until it has caught up")
+        log.contains("JOIN continues until the node has caught up")
     });
     assert_eq!(wired.nodes[0].info_number("raft_num_voting_nodes"), 3);
     wired.wires.heal();
@@ -274,7 +274,7 @@ fn members_leave_while_another_one_catches_up_and_so_does_that_one() {
     }
     let reply = asked.receive().unwrap();
     assert!(
-        matches!(&reply, Reply::Error(text) if text.contains("was taken out")),
+        matches!(&reply, Reply::Error(text) if text.contains("was removed")),
         "{reply:?}"
     );
     members_are(&[&wired.nodes[0], &wired.nodes[1]], 2, 2);

@@ -15,10 +15,10 @@ use crate::raft::apply::executor::META_DELETE;
 use crate::raft::entry::GroupBuilder;
 use crate::resp::Reply;
 
-/// How often a leader goes on with the JOINs that are not at their end.
+/// How often the leader resumes pending JOINs.
 const GO_ON_AFTER: Duration = Duration::from_secs(2);
 
-/// What the intent to take in a member without a vote ends with.
+/// The suffix of an intent to add a learner.
 const NONVOTER: &str = " NONVOTER";
 
 /// The value of an intent.
@@ -28,7 +28,7 @@ pub(super) fn intended(raft_addr: &str, voter: bool) -> String {
 }
 
 impl Core {
-    /// Finishes, as the leader, what an earlier one began, and what takes longer than anybody waits.
+    /// On the leader, finishes changes that a predecessor began or that outlasted their client.
     pub(in crate::node) async fn run_intents(self: Arc<Self>) {
         let mut changes = self.leadership_changes();
         let mut told = BTreeSet::new();
@@ -52,8 +52,7 @@ impl Core {
         }
     }
 
-    /// Goes on with each JOIN that is not at its end; `told` are the names of those that the log
-    /// speaks of already.
+    /// Resumes each pending JOIN. `told` holds the names that were already logged.
     async fn go_on_with_all(&self, told: &mut BTreeSet<String>) {
         let mut open = self.change.lock().await;
         if !*open {
@@ -70,11 +69,11 @@ impl Core {
         for request in &intents {
             let name = &request.name;
             match timeout(CHANGE_TIMEOUT, self.go_on(request)).await {
-                // Where this node leads no more, the next leader goes on.
+                // The next leader resumes it.
                 Ok(Ok(true) | Err(Undone::NotLeader)) => {}
                 Ok(Ok(false) | Err(Undone::Away(_) | Undone::Adrift)) | Err(_) => {
                     if told.insert(name.clone()) {
-                        tracing::info!(member = %name, "its JOIN goes on until it has caught up");
+                        tracing::info!(member = %name, "JOIN continues until the node has caught up");
                     }
                 }
                 Ok(Err(Undone::Refused(reply))) => {
@@ -88,8 +87,8 @@ impl Core {
         }
     }
 
-    /// Ends a change of the voters that an earlier leader left half done: until then majorities of
-    /// both the old and the new voters are needed for everything.
+    /// Leaves a joint configuration that an earlier leader entered. Until then every decision needs
+    /// both majorities.
     async fn finish_change_of_voters(&self) {
         if self.configurations() <= 1 {
             return;
@@ -101,14 +100,14 @@ impl Core {
             if self.configurations() <= 1 {
                 return Ok(());
             }
-            // To the voters that were meant; who is none of them any more is no member either.
+            // Moves to the target voters, and removes the former ones from the membership.
             let nobody_else = ChangeMembers::AddVoterIds(BTreeSet::new());
             self.change_until_uniform(nobody_else, false).await?;
             tracing::info!("an interrupted change of the voters is finished");
             Ok::<(), Undone>(())
         };
         match timeout_at(deadline, finish).await {
-            // Where this node leads no more, the next leader goes on.
+            // The next leader resumes it.
             Ok(Ok(()) | Err(Undone::NotLeader | Undone::Adrift)) => {}
             Ok(Err(Undone::Refused(reason) | Undone::Away(reason))) => {
                 tracing::warn!(?reason, "an interrupted change of the voters is still open");
@@ -117,7 +116,7 @@ impl Core {
         }
     }
 
-    /// The JOINs that were begun and are not at their end; on the leader.
+    /// The pending JOINs, on the leader.
     pub(super) async fn intents(&self) -> Result<Vec<JoinRequest>, Undone> {
         let index = self.settled().await?;
         let mut progress = self.machine.progress();
@@ -126,7 +125,7 @@ impl Core {
         self.applied_intents().await
     }
 
-    /// Whether a JOIN of this name is known here that is not at its end.
+    /// Whether the applied state has a pending JOIN of this name.
     pub(super) async fn is_awaited(&self, name: &str) -> bool {
         let intents = self.applied_intents().await.unwrap_or_default();
         intents.iter().any(|request| request.name == name)
@@ -135,7 +134,7 @@ impl Core {
     async fn applied_intents(&self) -> Result<Vec<JoinRequest>, Undone> {
         let store = self.machine.store().clone();
         let found = env::blocking(&*self.env.workers, move || {
-            // Times matter to keys alone.
+            // Metadata does not expire, so the times are irrelevant.
             let reading = Reading::new(store.read()?, 0, 0);
             reading.view()?.systems(JOIN_INTENTS)
         });
@@ -163,7 +162,7 @@ impl Core {
         Ok(requests.collect())
     }
 
-    /// Where that finds no majority, whoever leads next is to do it.
+    /// Deletes an intent. Without a quorum this is left to the next leader.
     pub(super) async fn forget_intent(&self, name: &str) -> Result<(), Undone> {
         let mut group = GroupBuilder::internal();
         group.command(&[META_DELETE, format!("{JOIN_INTENTS}{name}").as_bytes()]);

@@ -20,7 +20,7 @@ use crate::raft::{Member, NodeId, TypeConfig};
 use crate::resp::Reply;
 
 impl Core {
-    /// Takes a node in; on the leader. Others may change the membership while it catches up.
+    /// Adds a node, on the leader. Other membership changes may run while it catches up.
     pub(super) async fn join_here(
         &self,
         request: &JoinRequest,
@@ -32,12 +32,12 @@ impl Core {
             voter,
         } = request;
         let mut open = self.change.lock().await;
-        // Whoever asked for the same before may have been told that it goes on.
+        // An earlier caller may have been told that the same JOIN continues.
         let intents = self.intents().await?;
         let stood = intents.contains(request);
         if !stood && intents.iter().any(|other| other.name == *name) {
             return Err(Undone::because(format_args!(
-                "'{name}' is being taken in otherwise; LEAVE {name} calls that off"
+                "'{name}' is already joining with other arguments; LEAVE {name} cancels that"
             )));
         }
         match self.has_joined(request).await {
@@ -61,7 +61,7 @@ impl Core {
         crash_point!("join_intended");
         let taken_in = match self.take_in(name, raft_addr).await {
             Err(Undone::Away(_)) if stood => Err(Undone::Adrift),
-            // Nobody was told that it goes on.
+            // No caller was told that the JOIN continues, so it can be refused.
             Err(Undone::Away(reply)) => Err(Undone::Refused(reply)),
             taken_in => taken_in,
         };
@@ -71,10 +71,10 @@ impl Core {
         crash_point!("join_level");
         let _one = self.change.lock().await;
         let intents = self.intents().await?;
-        // By now every change is applied here that was answered.
+        // Every acknowledged change is applied here by now.
         if !self.machine.position().has_member(id) {
             return Err(Undone::because(format_args!(
-                "'{name}' was taken out while it caught up"
+                "'{name}' was removed while it caught up"
             )));
         }
         if !intents.contains(request) {
@@ -85,11 +85,11 @@ impl Core {
         self.forget_refused(name, ended).await
     }
 
-    /// Goes on with a JOIN that was begun, as far as that can be done now; whether that is its end.
+    /// Advances a pending JOIN as far as possible, and returns whether it has ended.
     pub(super) async fn go_on(&self, request: &JoinRequest) -> Result<bool, Undone> {
         let _one = self.change.lock().await;
         if !self.intents().await?.contains(request) {
-            // Whoever waits for it has ended it, or a LEAVE has.
+            // Its caller has finished it, or a LEAVE has cancelled it.
             return Ok(true);
         }
         let gone_on = self.next_step(request).await;
@@ -106,7 +106,7 @@ impl Core {
             self.take_in(&request.name, &request.raft_addr).await?;
             return Ok(false);
         };
-        // One that is away is not asked for: it may take its time.
+        // Do not contact the learner: it may be down for a long time.
         let added = self.changed_at();
         let is_level = {
             let metrics = self.raft.metrics();
@@ -119,7 +119,7 @@ impl Core {
         Ok(is_level)
     }
 
-    /// Gives a member that has caught up its vote, if it shall have one.
+    /// Finishes a JOIN, promoting the learner if it is to vote.
     async fn end_join(&self, id: NodeId, request: &JoinRequest) -> Result<(), Undone> {
         let JoinRequest {
             name,
@@ -137,8 +137,8 @@ impl Core {
         Ok(())
     }
 
-    /// Passes on what a step of a JOIN has led to. A leader's refusal is final: nobody goes on with the
-    /// JOIN then. Where this node leads no more, the next leader finds the intent.
+    /// Drops the intent if `step` was refused, which is final. After a loss of leadership the
+    /// intent stays for the next leader.
     async fn forget_refused<T>(&self, name: &str, step: Result<T, Undone>) -> Result<T, Undone> {
         if matches!(step, Err(Undone::Refused(_))) {
             self.settled().await?;
@@ -147,7 +147,7 @@ impl Core {
         step
     }
 
-    /// Whether a node is a member already, as it is asked for.
+    /// Whether the node is already a member as requested.
     async fn has_joined(&self, request: &JoinRequest) -> Result<bool, Undone> {
         let JoinRequest {
             name,
@@ -176,8 +176,8 @@ impl Core {
             )));
         }
         if id == self.id {
-            // It leads, so it has long come; an earlier leader died before the change of voters was at
-            // its end.
+            // The node is the leader, so it has joined. Its predecessor died during joint
+            // consensus.
             self.change_until_uniform(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
                 .await?;
             return Ok(true);
@@ -185,7 +185,7 @@ impl Core {
         if self.is_voter(id) != *voter || !self.is_itself(id, name, raft_addr).await? {
             return Ok(false);
         }
-        // Nothing is changed, so nothing else tells whether it still holds by now.
+        // No entry is committed on this path, so confirm that the membership is current.
         self.settled().await?;
         match self.find(name) {
             Some((now, _)) if now == id => Ok(true),
@@ -193,7 +193,7 @@ impl Core {
         }
     }
 
-    /// Whether a member is still the node that was taken in: one that lost its disk is another node at
+    /// Whether a member is still the node that was added: one that lost its disk is another node at
     /// the same address.
     async fn is_itself(&self, id: NodeId, name: &str, raft_addr: &str) -> Result<bool, Undone> {
         match self.adopt(name, raft_addr).await {
@@ -204,8 +204,8 @@ impl Core {
         }
     }
 
-    /// Refuses to take in a node on another machine while a member is known by an address that is of
-    /// no use there: with that one as the leader it would hear of none.
+    /// Refuses a remote node while a member's address is only valid locally: the node could not
+    /// reach that member as its leader.
     async fn can_be_reached_from(&self, raft_addr: &str) -> Result<(), Undone> {
         let members = self.members().into_iter().map(|(_, member)| member);
         let mut hidden = members
@@ -229,13 +229,13 @@ impl Core {
         )))
     }
 
-    /// The answer, or why there is none.
+    /// Asks the node to adopt this cluster's id.
     async fn adopt(&self, name: &str, raft_addr: &str) -> Result<Response, Undone> {
         let request = Request::Adopt {
             cluster: self.cluster,
             name: name.to_owned(),
         };
-        // The node may have to wipe what it founded.
+        // The node may have to wipe its own cluster first.
         let patience = CHANGE_TIMEOUT / 2;
         let answer = self
             .peers
@@ -245,30 +245,30 @@ impl Core {
             let hint = match refusal.code {
                 RefusalCode::Auth => "; do both have the same --cluster-secret-file?",
                 RefusalCode::Target => {
-                    "; a node that others do not find where it listens needs --announce-raft-addr"
+                    "; a node that is not reachable at its listen address needs --announce-raft-addr"
                 }
                 _ => "",
             };
             let text = &refusal.text;
             return Err(Undone::because(format_args!(
-                "the node at {raft_addr} is not taken in: {text}{hint}"
+                "cannot add the node at {raft_addr}: {text}{hint}"
             )));
         }
         self.understand(answer).map_err(|error| match error {
             AskError::NotSent => Undone::away(raft_addr),
-            // It may have given up what it was.
+            // The node may already have dropped its own cluster.
             AskError::Lost => Undone::Adrift,
         })
     }
 
-    /// Refuses a node whose engine stores less than this cluster takes: the first longer value would
-    /// end it, and again at each start.
+    /// Refuses a node whose engine limits are below the cluster's: the first larger value would
+    /// stop it, at every start.
     async fn can_hold_all(&self, name: &str, raft_addr: &str) -> Result<(), Undone> {
         let (request, patience) = (Request::Limits.encode(), CHANGE_TIMEOUT / 2);
         let answer = self.peers.call(0, raft_addr, request, patience).await;
         let engine = match self.understand(answer) {
             Ok(Response::Limits(engine)) => engine,
-            // An earlier version, which does not know the question.
+            // An older version, which does not know the request.
             Ok(_) => return Ok(()),
             Err(_) => return Err(Undone::Adrift),
         };
@@ -280,7 +280,7 @@ impl Core {
         })
     }
 
-    /// Makes a node a member without a vote; its identity, and the entry that did so.
+    /// Adds a learner. Returns its id and the index of the membership entry.
     async fn take_in(&self, name: &str, raft_addr: &str) -> Result<(NodeId, u64), Undone> {
         let (id, mut member, level, was_member) = match self.adopt(name, raft_addr).await? {
             Response::Adopted {
@@ -317,7 +317,7 @@ impl Core {
         }
         let is_member = || self.members().iter().any(|(known, _)| *known == id);
         if was_member && !is_member() {
-            // It may have been taken in by a later leader.
+            // It may have been added by a later leader.
             self.settled().await?;
             if !is_member() {
                 return Err(Undone::Refused(taken_out(name)));
@@ -338,21 +338,21 @@ impl Core {
         Ok((id, learner.log_id.index))
     }
 
-    /// Waits until the member that was added by the entry `added` is level, or is none any more.
+    /// Waits until the member added at index `added` has caught up or was removed.
     async fn level(&self, id: NodeId, added: u64) -> Result<(), Undone> {
         let mut metrics = self.raft.metrics();
         loop {
             if is_level(&metrics.borrow_watched(), id, added)? {
                 return Ok(());
             }
-            // Where this node stops, another one leads.
+            // If this node stops, another one leads.
             metrics.changed().await.map_err(|_| Undone::NotLeader)?;
         }
     }
 }
 
-/// Whether a member holds nearly all of the log, and with it the entry `added` that made it one. One
-/// that is none any more has nothing to catch up with.
+/// Whether a member has nearly all of the log, including the entry `added`. True for a removed
+/// member.
 fn is_level(metrics: &RaftMetrics<TypeConfig>, id: NodeId, added: u64) -> Result<bool, Undone> {
     let Some(replication) = &metrics.replication else {
         return Err(Undone::NotLeader);
@@ -360,7 +360,7 @@ fn is_level(metrics: &RaftMetrics<TypeConfig>, id: NodeId, added: u64) -> Result
     let membership = &metrics.membership_config;
     let changed = membership.log_id().as_ref().map_or(0, |id| id.index);
     if changed < added {
-        // Raft has not told of it yet.
+        // Raft's metrics do not show the change yet.
         return Ok(false);
     }
     if membership.get_node(&id).is_none() {

@@ -12,7 +12,7 @@ use crate::node::peer::Request;
 use crate::raft::NodeId;
 
 impl Core {
-    /// Takes a member out; on the leader.
+    /// Removes a member, on the leader.
     pub(super) async fn leave_here(
         &self,
         id: NodeId,
@@ -47,31 +47,32 @@ impl Core {
             )));
         }
         if id == self.id {
-            // The next leader takes this one out: it would not lead itself out of the cluster.
+            // A leader does not remove itself; its successor does.
             self.hand_over(None).await.map_err(Undone::because)?;
             return Err(Undone::NotLeader);
         }
-        // A JOIN of it that was not finished would take it in again.
+        // An unfinished JOIN would add the member again.
         *begun = true;
         self.forget_intent(name).await?;
         crash_point!("leave_before");
         self.take_out(id).await?;
         crash_point!("leave_taken_out");
         tracing::info!(member = %name, "member left");
-        // Raft does not tell a removed node; one that cannot be reached asks when it is back.
+        // Raft does not notify a removed node. An unreachable one finds out when it greets its
+        // peers.
         let deadline = Instant::now() + self.settings.hold;
         if self
             .ask(id, &member, &Request::Removed, deadline)
             .await
             .is_err()
         {
-            tracing::warn!(member = %name, "the removed member could not be told");
+            tracing::warn!(member = %name, "cannot notify the removed member");
         }
         crash_point!("leave_told");
         Ok(())
     }
 
-    /// Takes a member's vote, then the member itself; one that is not there is out already.
+    /// Demotes a member, then removes it. Idempotent.
     pub(super) async fn take_out(&self, id: NodeId) -> Result<(), Undone> {
         let known = |voters_only: bool| {
             let metrics = self.raft.server_metrics();

@@ -1,9 +1,7 @@
-//! Taking members in and out. Only the leader does it, one change at a time; other nodes pass the
-//! request on.
+//! Membership changes. The leader runs them one at a time; other nodes forward the request.
 //!
-//! The intent to take a node in is replicated before anything else happens. Whoever leads goes on
-//! with it until the node is in or is refused, however long it takes to catch up, and whether or not
-//! anybody still waits: each step looks at what is there first, so it may be taken again.
+//! A JOIN first replicates its intent. Every leader resumes it until the node is added or refused,
+//! however long the catch-up takes and even if no client waits. Each step is idempotent.
 
 mod intents;
 mod join;
@@ -25,38 +23,36 @@ use crate::outcome::{self, Fate};
 use crate::raft::{Member, NodeId, TypeConfig};
 use crate::resp::Reply;
 
-/// How long whoever asked for a membership change waits for it. A new member may take longer to catch
-/// up.
+/// How long a client waits for a membership change. Catching up may take longer.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A learner is level when it lacks at most this many entries of the leader's log.
+/// A learner has caught up when it lacks at most this many entries.
 pub(super) const LEVEL_ENTRIES: u64 = 1024;
 
-/// What the cluster means to do about its members is kept under these names.
+/// The name prefix of JOIN intents in the cluster's metadata.
 pub const JOIN_INTENTS: &str = "join:";
 
-/// The identity, in a LEAVE, of who was to be taken in and has not come yet.
+/// The id in a LEAVE that cancels a JOIN whose node is not a member yet.
 const NOBODY: NodeId = 0;
 
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
-/// Why a node is not taken in with what it holds.
+/// The error for a JOIN of a removed member's directory.
 pub(super) fn taken_out(name: &str) -> Reply {
     Reply::error(format!(
         "ERR '{name}' was removed from its cluster; start it on an empty data directory"
     ))
 }
 
-/// Why a membership change did not come to its end here.
+/// Why a membership change did not finish on this node.
 pub(super) enum Undone {
-    /// This node does not lead, or does not any more: whoever does goes on with it. Changes name
-    /// what shall be, so one that was half done, or done, can be asked for again.
+    /// This node is not the leader. Changes are idempotent, so the request can be repeated there.
     NotLeader,
     /// It cannot be done.
     Refused(Reply),
-    /// The node that it is about cannot be reached now, and knows nothing of it.
+    /// The target node is unreachable and has not seen the request.
     Away(Reply),
-    /// It cannot be reached, but this goes on.
+    /// The target node is unreachable, but the change continues.
     Adrift,
 }
 
@@ -88,8 +84,8 @@ impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for Undone {
 /// A change of the membership that was asked for.
 enum Change {
     Join(JoinRequest),
-    /// Bound to the member that had the name when this began: another one that comes in under the
-    /// name while the outcome is open stays.
+    /// Bound to the id that had the name at the start, so that a retry cannot remove a new member
+    /// of that name.
     Leave {
         id: NodeId,
         name: String,
@@ -97,7 +93,7 @@ enum Change {
 }
 
 impl Change {
-    /// The same, as another node is asked for it.
+    /// The peer request for this change.
     fn request(&self) -> Request {
         match self {
             Change::Join(request) => Request::Join(request.clone()),
@@ -115,7 +111,7 @@ impl Change {
         }
     }
 
-    /// The answer when nobody waits any longer. A JOIN goes on by what is in the log, and nothing may be.
+    /// The reply after a timeout. A JOIN continues only if its intent reached the log.
     fn timed_out(&self, begun: bool) -> Reply {
         match self {
             Change::Join(_) if !begun => outcome::no_majority(),
@@ -123,8 +119,8 @@ impl Change {
         }
     }
 
-    /// The client's answer, when the last attempt gave `reply`. What was `begun` before is not undone
-    /// because nobody leads now.
+    /// The client's reply, given the last attempt's. A change that has `begun` must not be reported
+    /// as not executed.
     fn answer(&self, begun: bool, reply: Reply) -> Reply {
         match outcome::fate(&reply) {
             Some(Fate::NotDone) if begun => self.late(),
@@ -142,7 +138,7 @@ impl Core {
     /// LEAVE, on any node.
     pub(super) async fn leave(self: &Arc<Self>, name: String) -> Reply {
         let meant = self.find(&name);
-        // This node may not have heard of a change that was answered.
+        // This node may not have applied an acknowledged change yet.
         if let Err(down) = self.read(ReadLevel::Linearizable, 0).await {
             return down;
         }
@@ -156,12 +152,12 @@ impl Core {
         }
     }
 
-    /// Takes out the member `id`, on any node.
+    /// Removes the member `id`, from any node.
     pub(super) async fn leave_as(self: &Arc<Self>, id: NodeId, name: String) -> Reply {
         self.carry_out(Change::Leave { id, name }).await
     }
 
-    /// Carries a change out on the leader, whoever that is and becomes in the meantime.
+    /// Runs a change on the leader, following leadership changes.
     async fn carry_out(self: &Arc<Self>, change: Change) -> Reply {
         let mut begun = false;
         let reply = self.attempt(&change, &mut begun).await;
@@ -197,7 +193,7 @@ impl Core {
         }
     }
 
-    /// Passes a request on to the leader and gives its reply; none where that is this node.
+    /// Passes a request on to the leader and gives its reply; `None` where that is this node.
     async fn at_leader(&self, request: &Request, deadline: Instant) -> Option<Reply> {
         let hold_until = Instant::now() + self.settings.hold;
         loop {
@@ -221,9 +217,8 @@ impl Core {
         }
     }
 
-    /// Makes sure that this node leads, and that the membership it knows is the cluster's: a leader
-    /// that was deposed may not have heard of a change, and one of its own may not be committed.
-    /// Whatever was answered is in the log up to the index that is returned.
+    /// Confirms that this node leads and that its membership is committed and current. The returned
+    /// index covers every acknowledged change.
     async fn settled(&self) -> Result<u64, Undone> {
         loop {
             let point = self.confirm(None).await.ok_or(Undone::NotLeader)?;
@@ -234,7 +229,7 @@ impl Core {
         }
     }
 
-    /// The entry that made the membership what it is.
+    /// The index of the current membership's entry.
     pub(super) fn changed_at(&self) -> u64 {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();

@@ -9,7 +9,7 @@ use crate::raft::NodeId;
 use crate::resp::Reply;
 
 impl Core {
-    /// Hands leadership to `to`, or to the member that is best placed; on any node.
+    /// Transfers leadership to `to`, or to the member that is best placed; on any node.
     pub(in crate::node) async fn transfer(&self, to: Option<NodeId>) -> Reply {
         let request = Request::Transfer {
             to: to.unwrap_or(0),
@@ -36,9 +36,9 @@ impl Core {
         }
     }
 
-    /// Hands leadership to a member that holds nearly the whole log and was heard lately.
+    /// Transfers leadership to a member that holds nearly the whole log and was heard recently.
     pub(in crate::node) async fn hand_over(&self, to: Option<NodeId>) -> Result<(), String> {
-        // A leader of some milliseconds does not know yet how far the others are.
+        // A new leader does not know its followers' progress yet.
         let deadline = Instant::now() + self.peer_timeout();
         let next = loop {
             match self.successor(to) {
@@ -46,8 +46,8 @@ impl Core {
                 None if Instant::now() < deadline => sleep(RETRY_AFTER).await,
                 None => {
                     return Err(match to {
-                        Some(_) => "the member is not level enough to lead".to_owned(),
-                        None => "no other member is level enough to lead".to_owned(),
+                        Some(_) => "the member has not caught up enough to lead".to_owned(),
+                        None => "no other member has caught up enough to lead".to_owned(),
                     });
                 }
             }

@@ -10,13 +10,13 @@ use crate::storage;
 /// The most bytes of an unknown command's name in an error.
 const NAME_BYTES_SHOWN: usize = 64;
 
-/// kvd's own command that sets a value of the cluster's bookkeeping: name, value.
+/// kvd's own command that sets a value of the cluster's metadata: name, value.
 pub const META_SET: &[u8] = b"META.SET";
 
-/// kvd's own command that removes a value of the cluster's bookkeeping: name.
+/// kvd's own command that removes a value of the cluster's metadata: name.
 pub const META_DELETE: &[u8] = b"META.DELETE";
 
-/// kvd's own command that asks each node for the digest of its contents behind this entry.
+/// kvd's own command that asks each node for the digest of its contents after this entry.
 pub const META_DIGEST: &[u8] = b"META.DIGEST";
 
 /// The internal command that makes its entry's stamp the replicated time, even an earlier one.

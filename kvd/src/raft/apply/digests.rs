@@ -17,7 +17,7 @@ const PENDING_MAX: usize = 4;
 
 /// The last digests.
 pub(super) struct Digests {
-    /// By index, the oldest first; none where it is not computed yet.
+    /// By index, the oldest first; `None` where it is not computed yet.
     kept: Mutex<VecDeque<(u64, Option<Result<String, String>>)>>,
     changed: watch::Sender<()>,
 }
@@ -32,8 +32,7 @@ impl Default for Digests {
 }
 
 impl Digests {
-    /// One is going to be computed, of the state after the entry at `index`; `false` where there
-    /// are too many already.
+    /// Reserves the digest of the state after entry `index`; `false` if too many are pending.
     pub(super) fn begin(&self, index: u64) -> bool {
         let mut kept = self.kept.lock().expect("no panic while held");
         if kept.iter().filter(|(_, digest)| digest.is_none()).count() >= PENDING_MAX {
@@ -61,8 +60,8 @@ impl Digests {
         self.changed.send_replace(());
     }
 
-    /// Waits for the digest after an entry that this node has applied. None means that there is
-    /// none: the state came past it as a snapshot, there were too many, or it is forgotten.
+    /// Waits for the digest after an applied entry. `None` if a snapshot skipped the entry, too
+    /// many were pending, or it was evicted.
     pub(super) async fn wait(&self, index: u64) -> Option<Result<String, String>> {
         let mut changes = self.changed.subscribe();
         loop {

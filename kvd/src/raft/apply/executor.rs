@@ -1,8 +1,7 @@
-//! Carries out entries: one layer of changes with one mark for a whole group of them.
+//! Applies log entries: a batch of them becomes one memtable with one mark.
 //!
-//! Everything that decides a reply comes from the entry and the contents; nothing here asks for
-//! time or chance. An engine's failure is this node's and stops it; a command's failure is an
-//! answer, the same on every node.
+//! Replies depend only on the entry and the state, never on a clock or a random source. An engine
+//! failure stops this node. A command failure is a reply, the same on every node.
 
 use std::sync::Arc;
 
@@ -21,7 +20,7 @@ use crate::storage::{self, Layer, Store};
 /// How many due keys one entry removes, so that a wave of expiries cannot make an entry long.
 pub const REMOVED_PER_ENTRY_MAX: usize = 256;
 
-/// Takes the state as it is behind an entry that asked for it.
+/// Receives the state after an entry that requested a digest.
 pub type OnAsked = Box<dyn FnMut(&Position, &Store) -> storage::Result<()> + Send>;
 
 /// Why a node must stop applying.
@@ -40,24 +39,24 @@ pub enum Stop {
     },
 }
 
-/// The one who applies to a store.
+/// The single writer of a store.
 pub struct Executor {
     store: Arc<Store>,
     progress: Progress,
     /// The keyspace's state, once it is known.
     state: Option<State>,
     on_asked: OnAsked,
-    /// Who is told of what happens to keys.
+    /// The receivers of keyspace events and invalidations.
     audience: Arc<Audience>,
-    /// What was applied since this was asked for.
+    /// Bytes applied since the last `take_applied_bytes`.
     applied_bytes: usize,
 }
 
-/// How far entries were carried out.
+/// How far entries were applied.
 #[derive(Debug, Clone, Default)]
 struct Progress {
     position: Position,
-    /// The last group left keys behind that were due.
+    /// Expired keys remain after the last batch of entries.
     due_left: bool,
     /// No key expires before this.
     expired_ms: u64,
@@ -65,24 +64,24 @@ struct Progress {
     stamped: u64,
 }
 
-/// What one entry gave, and the groups it came from.
+/// The result of applying one entry.
 pub struct Outcome {
-    /// One list of replies for each group.
+    /// One list of replies for each batch.
     pub applied: Applied,
-    /// Origin and sequence of each group.
+    /// Origin and sequence of each batch.
     pub origins: Vec<(u64, u64)>,
-    /// How many keys it removed because they were due.
+    /// How many keys it removed because they had expired.
     pub expired: usize,
-    /// The state behind this entry was asked for.
+    /// The entry requested a digest.
     asked: bool,
 }
 
 impl Executor {
-    /// Goes on from where the engine stands.
+    /// Resumes from the engine's mark.
     ///
     /// # Errors
     ///
-    /// The engine's failure, or a mark of a newer version.
+    /// An engine error, or a mark of a newer version.
     pub fn new(store: Arc<Store>) -> Result<Self, Stop> {
         let position = read_position(&store)?;
         Ok(Executor {
@@ -105,8 +104,7 @@ impl Executor {
         Executor { on_asked, ..self }
     }
 
-    /// Tells `audience` what happens to keys, once that is visible; and that all may have changed, as
-    /// the state begins here.
+    /// Notifies `audience` of changes once they are visible. Invalidates all tracked keys first.
     #[must_use]
     pub fn with_audience(self, audience: Arc<Audience>) -> Self {
         audience.tracking.all_changed();
@@ -123,7 +121,7 @@ impl Executor {
         std::mem::take(&mut self.applied_bytes)
     }
 
-    /// Where the state stands.
+    /// The applied position.
     pub fn position(&self) -> &Position {
         &self.progress.position
     }
@@ -133,7 +131,7 @@ impl Executor {
         &self.store
     }
 
-    /// Whether the last group left keys behind that were due.
+    /// Whether expired keys remain after the last batch of entries.
     pub fn due_left(&self) -> bool {
         self.progress.due_left
     }
@@ -160,14 +158,14 @@ impl Executor {
         Ok(())
     }
 
-    /// Carries out `entries` in order and makes their changes visible as one layer, or as several
+    /// Applies `entries` in order and makes their changes visible as one memtable, or as several
     /// where the state in between is asked for.
     ///
     /// The replies may be given out once this has returned.
     ///
     /// # Errors
     ///
-    /// See [`Stop`]; nothing of the last layer is then visible.
+    /// See [`Stop`]; nothing of the last memtable is then visible.
     pub fn apply<'e>(
         &mut self,
         entries: impl Iterator<Item = &'e Entry>,
@@ -206,11 +204,11 @@ impl Executor {
         Ok(())
     }
 
-    /// The keyspace's state behind the last entry.
+    /// The keyspace's state after the last entry.
     ///
     /// # Errors
     ///
-    /// The engine's failure.
+    /// An engine error.
     pub fn state(&mut self) -> Result<State, Stop> {
         let state = match self.state {
             Some(state) => state,
@@ -232,7 +230,7 @@ impl Executor {
             Some(keys) if epoch == Some(changes.state.epoch) => {
                 tracking.changed(keys.iter().map(|key| &key[..]));
             }
-            // FLUSHALL, or somebody has begun to cache meanwhile and may have read what was before.
+            // FLUSHALL, or a client enabled tracking meanwhile and may have read the old values.
             _ => tracking.all_changed(),
         }
         for (event, key) in &changes.events {
@@ -243,7 +241,7 @@ impl Executor {
 }
 
 impl Progress {
-    /// Carries out `entries` up to one that asks for the state behind it; says whether one did.
+    /// Applies `entries` up to the first that requests a digest, and returns whether one did.
     fn carry_out<'e>(
         &mut self,
         entries: &mut impl Iterator<Item = &'e Entry>,
@@ -266,7 +264,7 @@ impl Progress {
     }
 }
 
-/// The keys whose records a layer changes.
+/// The keys whose records a memtable changes.
 fn keys_of(layer: &Layer) -> Vec<Bytes> {
     let records = layer
         .points()
@@ -321,7 +319,7 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
             }
             txn.begin_entry(index, position.time_ms, seed);
             txn.obey(limits);
-            // More than the entry may add, or much of what has expired would stay while much is written.
+            // Remove more keys than the entry can add, so that expiry keeps up with writes.
             let commands: usize = groups.iter().map(Group::len).sum();
             let max = REMOVED_PER_ENTRY_MAX.max(2 * commands);
             let removed;
@@ -336,7 +334,7 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
                 asked: false,
             };
             for (ordinal, group) in groups.iter().enumerate() {
-                // Each group has its own random numbers, whatever else shares the entry.
+                // Each batch has its own random numbers, whatever else shares the entry.
                 let seed = seed.wrapping_add((ordinal as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
                 let replies = run_group(group, txn, position.level, seed, &mut outcome.asked)
                     .map_err(|error| match error {

@@ -1,11 +1,11 @@
-//! What an engine's mark means to kvd: where the state stands in the log, and what belongs to it.
+//! The applied position, stored in the engine's mark.
 //!
 //! ```text
 //! mark data = format u8 | time ms u64 | feature level u16 | term u64 | membership
 //! ```
 //!
 //! The index is the mark's own. Because the mark is written with the data, contents and position
-//! cannot part.
+//! cannot diverge.
 
 use bytes::Bytes;
 
@@ -20,7 +20,7 @@ fn format_of(level: u16) -> u8 {
     if level <= FIRST_LEVEL { 1 } else { 2 }
 }
 
-/// Where a state stands.
+/// The log position of a state, with its membership, time and feature level.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Position {
     /// The last applied entry.

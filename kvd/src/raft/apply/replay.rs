@@ -20,23 +20,22 @@ use crate::raft::log::LogStore;
 use crate::raft::types::{Entry, LogId};
 use crate::storage::{Read as _, Store};
 
-/// Entries of about so many bytes become one layer: reads look through all of them until the engine
-/// has them.
+/// The bytes of entries per memtable. Reads search every memtable until it is flushed.
 const LAYER_BYTES: usize = 1 << 20;
 
-/// So many layers are worked on ahead.
+/// The number of batches prefetched ahead.
 const AHEAD: usize = 2;
 
-/// What may wait for the engine at the end, about; what is more it gets on the way.
+/// The approximate limit on unflushed bytes. The excess is flushed during the replay.
 const WAITING_BYTES_MAX: usize = 256 << 20;
 
-/// Why a node cannot be brought to where it was.
+/// Why the replay failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ReplayError {
     /// The log could not be read.
     #[error("log: {0}")]
     Log(#[from] io::Error),
-    /// An entry could not be carried out.
+    /// An entry could not be applied.
     #[error(transparent)]
     Stop(#[from] Stop),
 }
@@ -75,18 +74,18 @@ pub async fn replay(
             store.store_some(u64::MAX).map_err(Stop::Engine)?;
         }
     }
-    // Nobody is to be slowed down for it.
+    // Replayed bytes do not count for the write throttle.
     executor.take_applied_bytes();
     Ok(next - begin.min(next))
 }
 
-/// What comes behind `entries`, which have to begin with the entry `first`.
+/// Checks that `entries` start at index `first`, and returns the index after them.
 fn check(entries: &[Entry], first: u64) -> io::Result<u64> {
     match (entries.first(), entries.last()) {
         (Some(begin), Some(last)) if begin.log_id.index == first => Ok(last.log_id.index + 1),
         _ => Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("entry {first} is committed, but is not there"),
+            format!("committed entry {first} is missing"),
         )),
     }
 }
@@ -109,7 +108,7 @@ fn prefetch(
     wait
 }
 
-/// Whether a command writes its keys without a look at what they have, as long as none expires.
+/// Whether a command is a blind write, as long as no key has an expiry.
 fn only_writes(args: &[&[u8]]) -> bool {
     match args {
         [name, _, _] => name.eq_ignore_ascii_case(b"SET"),
@@ -118,7 +117,7 @@ fn only_writes(args: &[&[u8]]) -> bool {
     }
 }
 
-/// What fails here fails again where it counts.
+/// Errors are ignored: they recur when the entries are applied.
 fn look_up(store: &Store, entries: &[Entry]) {
     let Ok(view) = store.read() else { return };
     let Ok(state) = View::new(&view, 0, 0).map(|view| *view.state()) else {

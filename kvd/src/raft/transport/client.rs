@@ -35,8 +35,8 @@ use crate::raft::{LogId, Member, NodeId, Standing, TypeConfig, Vote};
 /// members.
 const SPARE_LINKS_MAX: usize = 64;
 
-/// How long the news that entries are committed waits for the next entries, with which it goes out
-/// for nothing. By itself it costs each member as much as an entry does.
+/// How long a commit index update waits to piggyback on the next entries. Sent alone, it costs each
+/// member as much as an entry.
 const NEWS_HELD: Duration = Duration::from_millis(2);
 
 /// Links that several users share, by peer, address and purpose.
@@ -79,8 +79,8 @@ pub struct Peers {
 }
 
 impl Peers {
-    /// Connections are made with what `ctx` says, and served on its runtime. What peers are told
-    /// to be committed is noted in `standing` before.
+    /// Connects through `ctx`. A commit index is recorded in `standing` before it is sent to a
+    /// peer.
     pub fn new(ctx: Arc<Context>, standing: Arc<Standing>) -> Self {
         Peers {
             links: Links::new(ctx),
@@ -197,14 +197,14 @@ impl PeerConn {
     }
 }
 
-/// Notes what a peer is about to learn to be committed.
+/// Records the commit index that a peer is about to learn.
 fn note_committed(standing: &Standing, request: &AppendEntriesRequest<TypeConfig>) {
     if let Some(id) = request.leader_commit {
         standing.note_committed(id);
     }
 }
 
-/// What an append builds on, and the last entry the peer has when it succeeded.
+/// The log id before an append, and its last one.
 fn range_of(request: &AppendEntriesRequest<TypeConfig>) -> (Option<LogId>, Option<LogId>) {
     let prev = request.prev_log_id;
     (
@@ -329,7 +329,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
     }
 }
 
-/// Ends a task with whoever waits for it.
+/// Aborts a task on drop.
 pub(super) struct AbortOnDrop(pub(super) tokio::task::AbortHandle);
 
 impl Drop for AbortOnDrop {
@@ -338,18 +338,17 @@ impl Drop for AbortOnDrop {
     }
 }
 
-/// Appends on their way to one peer, over one connection, answered in order.
+/// Appends in flight to one peer, over one connection, answered in order.
 struct Pipeline<S> {
     link: Arc<Link>,
     standing: Arc<Standing>,
-    /// Somebody at a peer waits for news.
+    /// Signals that a read on a peer waits for the commit index.
     wanted: watch::Receiver<()>,
     live: Option<Arc<Live>>,
     input: Option<S>,
     /// The last entry that was sent.
     sent: Option<LogId>,
-    /// News of what is committed, and until when it waits. Where more entries come before that, it
-    /// is theirs, and so is its answer.
+    /// A delayed commit index update and its deadline. An earlier append replaces it.
     held: Option<(AppendEntriesRequest<TypeConfig>, Instant)>,
     in_flight: VecDeque<InFlight>,
     bytes: usize,
@@ -406,7 +405,7 @@ where
                         self.held = Some((request, until));
                         continue;
                     }
-                    // It says all that was held.
+                    // This append supersedes the delayed update.
                     self.held = None;
                     request
                 }
@@ -444,7 +443,7 @@ where
         let (prev, last) = range_of(&request);
         let bytes = request.entries.iter().map(entry_bytes).sum();
         let live = match &self.live {
-            // While something is on its way nothing may overtake it on another connection.
+            // A new connection could overtake the appends in flight.
             Some(live) if !self.in_flight.is_empty() || !live.is_dead() => live.clone(),
             _ => self.link.live().await?,
         };
@@ -490,7 +489,7 @@ pub struct RequestClient {
 }
 
 impl RequestClient {
-    /// Connections are made with what `ctx` says, and served on its runtime.
+    /// Connects through `ctx`.
     pub fn new(ctx: Arc<Context>) -> Self {
         RequestClient {
             links: Links::new(ctx),
@@ -503,7 +502,7 @@ impl RequestClient {
     /// # Errors
     ///
     /// [`CallError::NotSent`]: the peer has not seen the request. [`CallError::Lost`]: it may have
-    /// carried it out. [`CallError::Refused`]: it was not sent either.
+    /// executed it. [`CallError::Refused`]: it was not sent either.
     pub async fn call(
         &self,
         target: NodeId,
@@ -535,7 +534,7 @@ impl RequestClient {
         Ok(connected.await?.1)
     }
 
-    /// For how long there has been a connection to `target` at `addr`; none when there is none.
+    /// For how long there has been a connection to `target` at `addr`; `None` when there is none.
     pub fn connected_for(&self, target: NodeId, addr: &str) -> Option<Duration> {
         let shared = self.links.shared.lock().expect("no panic while held");
         let key = (target, addr.to_owned(), ConnKind::Request);

@@ -1,10 +1,10 @@
-//! Frames: how messages are cut out of a stream of bytes.
+//! Length-prefixed, checksummed frames.
 //!
 //! ```text
 //! len u32 | crc u32 | kind u8 | flags u8 | 0 u16 | group u32 | request u32 | body
 //! ```
 //!
-//! `len` counts the bytes behind it. The CRC-32 covers everything but itself, the length too.
+//! `len` counts the bytes after it. The CRC-32 covers everything but itself, the length too.
 //! Integers are little-endian.
 
 use std::future::poll_fn;
@@ -21,10 +21,10 @@ use crate::raft::codec::Malformed;
 /// Bytes of a frame before its body.
 pub(super) const HEAD_BYTES: usize = 20;
 
-/// Least room that is made for a read: most frames of a busy connection come many at a time.
+/// The smallest read buffer. A busy connection delivers many frames per read.
 const READ_BYTES_MIN: usize = 16 * 1024;
 
-/// Most room that is made before bytes for it have come, whatever a length field promises.
+/// The most memory reserved ahead of the data, whatever a length field claims.
 const READ_BYTES_MAX: usize = 256 * 1024;
 
 /// Payloads from this size on are written from where they are instead of being copied.
@@ -39,7 +39,7 @@ pub(super) const FLAG_RESPONSE: u8 = 1;
 /// The response is a failure: a code and a text.
 pub(super) const FLAG_FAILED: u8 = 2;
 
-/// What ends a connection.
+/// An error that closes a connection.
 #[derive(Debug, thiserror::Error)]
 pub enum WireError {
     /// The socket failed.
@@ -65,17 +65,17 @@ pub enum WireError {
     /// The checksum does not match.
     #[error("frame checksum mismatch")]
     Checksum,
-    /// The frame is whole, but its contents are not what they should be.
+    /// The frame is complete but malformed.
     #[error("{0}")]
     Malformed(#[from] Malformed),
     /// A frame of a kind that has no place here.
     #[error("unexpected frame of kind {0}")]
     Unexpected(u8),
     /// Nothing came for too long, although something was due.
-    #[error("no sign of life for {0:?}")]
+    #[error("no data from the peer for {0:?}")]
     Silent(Duration),
-    /// The peer does not take what is sent to it.
-    #[error("peer takes no bytes for {0:?}")]
+    /// The peer does not read.
+    #[error("peer has read nothing for {0:?}")]
     Stalled(Duration),
     /// This side ends the connection.
     #[error("{0}")]
@@ -107,7 +107,7 @@ pub(super) struct Frame {
     pub(super) body: Bytes,
 }
 
-/// Cuts frames out of a stream. Memory grows with what has come, never with what is promised.
+/// Reads frames from a stream. Memory grows with the bytes received, never with a length field.
 pub(super) struct FrameReader<R> {
     io: R,
     buffer: BytesMut,
@@ -153,8 +153,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 }
 
 impl<R> FrameReader<R> {
-    /// Whether more of a frame that is not whole yet has come since this was last asked. A long one
-    /// takes its time over a slow network, and its sender is alive all the while.
+    /// Whether more of a partial frame has arrived since the last call, which shows that a slow
+    /// sender is alive.
     pub(super) fn advances(&mut self) -> bool {
         let before = std::mem::replace(&mut self.known, self.buffer.len());
         self.buffer.len() > before
@@ -218,7 +218,7 @@ impl Segment {
     }
 }
 
-/// Frames that go out with one write. Large payloads stay where they are.
+/// Frames for one vectored write. Large payloads are not copied.
 #[derive(Default)]
 pub(super) struct Burst {
     segments: Vec<Segment>,

@@ -1,4 +1,4 @@
-//! The first frames of a connection: who is there, for what, and may it.
+//! The handshake: identifies and authenticates both sides of a connection.
 //!
 //! ```text
 //! dialer                                     acceptor
@@ -41,39 +41,39 @@ const TEXT_BYTES_MAX: usize = 512;
 /// Longest nonce or proof, in bytes.
 const BLOB_BYTES_MAX: usize = 256;
 
-/// What a node says of itself.
+/// The identity that a node presents.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Identity {
     /// The cluster; 0 while it belongs to none.
     pub cluster: u128,
     /// The node's id.
     pub node: NodeId,
-    /// Its last starts.
+    /// Its recent incarnations.
     pub incarnations: Incarnations,
     /// Its name.
     pub name: String,
     /// `host:port` where peers reach it.
     pub addr: String,
-    /// The highest feature level that it supports.
+    /// The feature level that it offers.
     pub feature_level: u32,
 }
 
-/// What the dialing side says first.
+/// The dialer's first message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hello {
     /// What the connection is for.
     pub kind: ConnKind,
     /// The group; 0, as long as there is only one.
     pub group: u32,
-    /// Who dials.
+    /// The dialer.
     pub sender: Identity,
-    /// Whom it means; 0 when it does not know, on first contact.
+    /// The expected acceptor; 0 on first contact.
     pub target: NodeId,
     /// The nonce of the sender's [`Auth`].
     pub nonce: Bytes,
 }
 
-/// What the accepting side says of itself when it lets a connection in.
+/// The acceptor's identity, sent when it admits a connection.
 pub type Welcome = Identity;
 
 /// Why a connection was refused.
@@ -88,9 +88,9 @@ pub enum RefusalCode {
     Cluster = 3,
     /// Meant for another node.
     Target = 4,
-    /// It does not know of a start of its own that was seen: a restored or doubled data directory.
+    /// The sender lacks an incarnation seen before: its data directory was restored or duplicated.
     Incarnation = 5,
-    /// The sender was taken out of the cluster.
+    /// The sender was removed from the cluster.
     Removed = 6,
     /// The secret was not proven.
     Auth = 7,
@@ -126,9 +126,9 @@ impl RefusalCode {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("refused: {text}")]
 pub struct Refusal {
-    /// Why.
+    /// The reason.
     pub code: RefusalCode,
-    /// Why, for people.
+    /// The reason as text.
     pub text: String,
 }
 
@@ -142,9 +142,9 @@ impl Refusal {
     }
 }
 
-/// A node's own part of a handshake: who it is, and whom it lets in. Never blocks for long.
+/// A node's identity and admission policy. Must not block for long.
 pub trait Gate: Send + Sync {
-    /// Who this node is at this moment.
+    /// This node's current identity.
     fn identity(&self) -> Identity;
 
     /// Decides about a peer that dialed.
@@ -168,7 +168,7 @@ pub trait Gate: Send + Sync {
         Ok(own)
     }
 
-    /// Decides about a peer that was dialed, by what it says of itself.
+    /// Checks the identity of a peer that this node dialed.
     ///
     /// # Errors
     ///
@@ -184,7 +184,7 @@ pub trait Gate: Send + Sync {
         same_cluster(hello.sender.cluster, welcome.cluster)
     }
 
-    /// Where a peer said that it is now, if that is not where the membership says.
+    /// A peer's announced address, if it differs from the membership's.
     fn moved_to(&self, _peer: NodeId) -> Option<String> {
         None
     }
@@ -195,7 +195,7 @@ pub trait Gate: Send + Sync {
         true
     }
 
-    /// A peer that knows the secret, where there is one, has not let this node in.
+    /// Called when an authenticated peer refuses this node.
     fn refused(&self, _refusal: &Refusal) {}
 }
 
@@ -207,12 +207,12 @@ fn same_cluster(own: u128, other: u128) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Proves that a node knows the cluster's secret, without telling it.
+/// Proves knowledge of the cluster secret without revealing it.
 pub trait Auth: Send + Sync {
     /// A value that was never used before.
     fn nonce(&self) -> Vec<u8>;
 
-    /// The proof over what was said so far.
+    /// The proof over a handshake transcript.
     fn prove(&self, said: &[u8]) -> Vec<u8>;
 
     /// Whether a peer's proof over the same is right.
@@ -343,7 +343,7 @@ pub(super) async fn dial(
     }
     let mut r = Reader::new(welcome?);
     let welcome = read_identity(&mut r)?;
-    // A later version may say more; what this one does not know it leaves unread.
+    // Trailing fields of a later version are ignored.
     ctx.gate.confirm(&hello, &welcome)?;
     reader.set_limit(frame_limit(&ctx.limits, kind));
     Ok((
@@ -464,7 +464,7 @@ fn frame_limit(limits: &Limits, kind: ConnKind) -> usize {
     }
 }
 
-/// What a proof is over: the role, so that no side's proof serves the other, and what was said.
+/// The input of a proof: the messages so far, and the role, which prevents reflection.
 fn transcript(role: &[u8], said_hello: &[u8], challenge: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     put_blob(&mut out, role);
@@ -492,7 +492,7 @@ pub(super) fn decode_hello(body: Bytes) -> Result<Hello> {
     let kind = ConnKind::from_byte(kind).ok_or(Malformed("connection kind"))?;
     let (group, target) = (r.u32("group")?, r.u64("target")?);
     let sender = read_identity(&mut r)?;
-    // What a later version says behind the nonce is left unread, but it is proven with the rest.
+    // Fields that a later version adds after the nonce are ignored, but covered by the proof.
     Ok(Hello {
         kind,
         group,
@@ -556,8 +556,7 @@ fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
 }
 
-/// Takes `data` for what a peer says in a handshake, on either side: it ends, and lets nobody in
-/// who does not know the secret. For fuzzing.
+/// Fuzzes both sides of the handshake: it must terminate, and admit no peer without the secret.
 #[doc(hidden)]
 pub fn fuzz_handshake(data: &[u8]) {
     struct Anyone;

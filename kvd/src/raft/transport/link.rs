@@ -1,8 +1,8 @@
-//! One connection to a peer from the dialing side: made when needed, kept, made again.
+//! An outgoing connection to a peer, opened on demand and reopened after a failure.
 //!
-//! Requests of any number of callers share it; answers find their caller by the request's number.
-//! One task owns the socket. For each request it is known whether its writing had begun, so that a
-//! failure tells "never sent" from "lost".
+//! Callers share it, and responses are matched by request number. One task owns the socket. It
+//! records whether it began to write each request, so a failure distinguishes "not sent" from
+//! "lost".
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -23,16 +23,16 @@ use crate::raft::codec::{Malformed, Reader};
 /// Frames are gathered into one write until they are this many bytes.
 pub(super) const BURST_BYTES: usize = 256 * 1024;
 
-/// Lines about a peer that cannot be reached, in a second.
+/// The rate limit of log lines about an unreachable peer.
 const FAILURE_LINES_PER_SECOND: u32 = 1;
 
-/// What became of a request that has no answer.
+/// Why a request has no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
     /// No byte of it was written: the peer cannot have seen it.
     #[error("not sent: {0}")]
     NotSent(String),
-    /// It was sent, or partly; whether the peer carried it out is unknown.
+    /// It was at least partly sent, so the peer may have executed it.
     #[error("lost: {0}")]
     Lost(String),
     /// The peer, or this node, refused the connection; nothing was sent.
@@ -40,7 +40,7 @@ pub enum CallError {
     Refused(#[from] Refusal),
 }
 
-/// A connection to one peer for one purpose; whoever holds it keeps it.
+/// A connection of one kind to one peer, open while it is referenced.
 pub(super) struct Link {
     ctx: Arc<Context>,
     kind: ConnKind,
@@ -65,17 +65,17 @@ pub(super) struct Live {
     since: Instant,
 }
 
-/// What is on its way over a connection.
+/// The requests in flight on a connection.
 struct State {
     dead: Option<String>,
     next: u32,
     waiting: BTreeMap<u32, Waiting>,
-    /// Of all that wait, together.
+    /// Their total size.
     bytes: usize,
     /// When something was last sent or received.
     used: Instant,
-    /// Since when the peer owes a sign of life. Requests that were given up count too: a caller
-    /// with little patience must not hide that the peer is gone.
+    /// Since when a frame from the peer is expected. Abandoned requests count, so that short
+    /// timeouts do not hide a dead peer.
     due_since: Option<Instant>,
 }
 
@@ -97,7 +97,7 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().expect("no panic while held")
 }
 
-/// A request on its way. Dropping it forgets the request; an answer that still comes is ignored.
+/// A request in flight. Dropping it forgets the request; an answer that still comes is ignored.
 pub(super) struct Exchange {
     state: Arc<Mutex<State>>,
     id: u32,
@@ -114,7 +114,7 @@ impl Exchange {
         }
     }
 
-    /// Gives the request up, and says what that means for it.
+    /// Abandons the request and returns its outcome so far.
     pub(super) fn abandon(mut self, why: &str) -> Result<Frame, CallError> {
         if let Ok(answer) = self.answer.try_recv() {
             return answer;
@@ -145,7 +145,7 @@ impl Live {
             || (!state.waiting.is_empty() && state.bytes + bytes > self.bytes_max);
         if full {
             return Err(CallError::NotSent(
-                "too much is on its way to the peer".to_owned(),
+                "too many requests in flight to the peer".to_owned(),
             ));
         }
         let mut id = state.next;
@@ -206,7 +206,7 @@ impl Link {
         })
     }
 
-    /// For how long there has been a connection; none when there is none.
+    /// For how long there has been a connection; `None` when there is none.
     pub(super) fn age(&self) -> Option<std::time::Duration> {
         match &*self.slot.lock().expect("no panic while held") {
             Slot::Live(live) if !live.is_dead() => Some(live.since.elapsed()),
@@ -220,8 +220,8 @@ impl Link {
         moved.unwrap_or_else(|| self.addr.clone())
     }
 
-    /// The connection, made if there is none. Dropping the future does not stop the connecting:
-    /// a caller with less patience than connecting takes would never get one.
+    /// Returns the connection, opening it if needed. Dropping the future does not cancel the
+    /// attempt, or a caller with a short timeout could never connect.
     pub(super) async fn live(self: &Arc<Self>) -> Result<Arc<Live>, CallError> {
         let receiver = {
             let mut slot = self.slot.lock().expect("no panic while held");
@@ -325,7 +325,7 @@ impl Link {
     }
 }
 
-/// The runtime of those who use a connection that this node dialed.
+/// The runtime that serves an outgoing connection of this kind.
 fn home(ctx: &Context, kind: ConnKind) -> &Handle {
     match kind {
         ConnKind::Append | ConnKind::Control => &ctx.raft,
@@ -371,7 +371,7 @@ pub(super) async fn handshake(
     }
 }
 
-/// Fails everything that is on its way, and whatever comes later.
+/// Fails all pending and future requests.
 fn bury(state: &Mutex<State>, why: &str) {
     let waiting = {
         let mut state = lock(state);
@@ -484,7 +484,7 @@ fn receive(state: &Mutex<State>, frame: Frame) -> Result<(), WireError> {
     let answered = match frame.kind {
         KEEPALIVE => None,
         kind if frame.flags & FLAG_RESPONSE == 0 => return Err(WireError::Unexpected(kind)),
-        // There is none when the caller gave up meanwhile.
+        // There is `None` when the caller gave up meanwhile.
         _ => state.take(frame.request),
     };
     let owes = state.waiting.values().any(|waiting| waiting.sent.is_some());
@@ -524,7 +524,7 @@ pub(super) fn read_failure(body: bytes::Bytes) -> Result<String, Malformed> {
     Ok(text)
 }
 
-/// The peer owes its next sign of life from now on, if it owes one.
+/// Restarts the silence timer, if it runs.
 fn note_life(state: &Mutex<State>) {
     let mut state = lock(state);
     let now = Instant::now();

@@ -1,4 +1,5 @@
-//! Raft's messages as bodies of frames. The receiving side checks what openraft only asserts.
+//! Encodes Raft's messages as frame bodies. Decoding validates conditions that openraft only
+//! asserts.
 
 use bytes::{Bytes, BytesMut};
 use openraft::raft::{
@@ -15,13 +16,13 @@ use crate::raft::codec::{
 use crate::raft::spool::SnapshotMeta;
 use crate::raft::{Entry, LogId, NodeId, TypeConfig, Vote};
 
-/// Still there, nothing to say.
+/// A keepalive.
 pub(super) const KEEPALIVE: u8 = 8;
 /// Entries to append.
 pub(super) const APPEND: u8 = 16;
 /// A request for a vote.
 pub(super) const VOTE: u8 = 32;
-/// The question whether a vote would be given.
+/// A pre-vote request.
 pub(super) const PRE_VOTE: u8 = 33;
 /// Leadership is handed over.
 pub(super) const TRANSFER: u8 = 34;
@@ -107,7 +108,7 @@ pub(super) fn put_append(out: &mut Burst, append: &Append) {
         head.extend_from_slice(&[0; 4]);
         let (len, shared) = match &entry.payload {
             openraft::EntryPayload::Normal(proposal) => {
-                // What precedes any proposal, then the proposal from where it is.
+                // The payload header, then the proposal without a copy.
                 put_payload(head, &proposal_head());
                 (
                     head.len() - at - 4 + proposal.bytes.len(),
@@ -126,13 +127,12 @@ pub(super) fn put_append(out: &mut Burst, append: &Append) {
     }
 }
 
-/// A proposal of no bytes: what precedes the bytes of any proposal.
+/// An empty proposal, which encodes as the payload header.
 fn proposal_head() -> crate::raft::codec::Payload {
     openraft::EntryPayload::Normal(crate::raft::Proposal::new(Bytes::new()))
 }
 
-/// Reads an append and makes sure that its entries follow on each other, and that `sender` is the
-/// leader whose append this is.
+/// Decodes an append, and checks that its entries are consecutive and that `sender` is its leader.
 pub(super) fn read_append(body: Bytes, sender: NodeId) -> Result<Append> {
     let mut r = Reader::new(body);
     let vote = read_vote(&mut r)?;
@@ -142,7 +142,7 @@ pub(super) fn read_append(body: Bytes, sender: NodeId) -> Result<Append> {
     let prev_log_id = read_log_id_option(&mut r)?;
     let leader_commit = read_log_id_option(&mut r)?;
     let count = r.u32("append")? as usize;
-    // An entry takes at least this much, so that a wrong count asks for no memory.
+    // The minimum size of an entry, which bounds the allocation for a corrupt count.
     const ENTRY_BYTES_MIN: usize = 21;
     if count > r.remaining() / ENTRY_BYTES_MIN {
         return Err(Malformed("append: count of entries"));
@@ -159,7 +159,7 @@ pub(super) fn read_append(body: Bytes, sender: NodeId) -> Result<Append> {
             }
         };
         if !follows || log_id.leader_id.term > vote.leader_id.term {
-            return Err(Malformed("append: entries do not follow on each other"));
+            return Err(Malformed("append: entries are not consecutive"));
         }
         last = Some(log_id);
         let payload = read_payload(r.blob("entry")?)?;
@@ -195,7 +195,7 @@ pub(super) fn put_appended(out: &mut Vec<u8>, appended: &Appended) {
     }
 }
 
-/// Reads the answer to an append of `(prev, last]`, and makes sure that it is one to that.
+/// Decodes the response to an append of `(prev, last]`, and checks it against that range.
 pub(super) fn read_appended(
     body: Bytes,
     prev: Option<&LogId>,
@@ -206,7 +206,9 @@ pub(super) fn read_appended(
         APPENDED_OK => {
             let matched = read_log_id_option(&mut r)?;
             if matched.as_ref() > last {
-                return Err(Malformed("append response: matches what was not sent"));
+                return Err(Malformed(
+                    "append response: matches an entry that was not sent",
+                ));
             }
             Ok(matched)
         }
@@ -387,7 +389,7 @@ mod tests {
 
     use super::*;
 
-    /// Where fuzzing begins: what no seed has is hardly found by chance.
+    /// The fuzzer rarely finds a message kind that no seed has.
     #[test]
     fn the_seeds_of_fuzzing_hold_every_kind_of_message() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus/peer_frames");

@@ -1,4 +1,4 @@
-//! How nodes talk: framed TCP of our own, one connection for each purpose between two nodes.
+//! The peer transport: framed TCP, with one connection of each kind between two nodes.
 //!
 //! ```text
 //!                     +-- append    pipelined log entries, answered in order
@@ -7,11 +7,11 @@
 //!                     +-- snapshot  one whole snapshot, then the connection ends
 //! ```
 //!
-//! A connection begins with a handshake (`handshake`): both sides say who they are and prove it,
-//! and the [`Gate`] of each decides. Then frames (`frame`) carry messages (`message`). As long as a
+//! A connection begins with a handshake (`handshake`): both sides identify and authenticate, and
+//! the [`Gate`] of each decides. Then frames (`frame`) carry messages (`message`). As long as a
 //! side owes an answer, or is getting a long frame, it sends a frame at least every
-//! [`Limits::keepalive`]; who waits for an answer and hears nothing for [`Limits::silence`] drops the
-//! connection. So a slow disk of a peer is waited for, and a slow network, and a lost peer is not.
+//! [`Limits::keepalive`]; a waiting side that hears nothing for [`Limits::silence`] drops the
+//! connection. This tolerates a slow disk or network, and still detects a dead peer.
 //!
 //! The dialing side is [`Peers`], which openraft drives, and [`RequestClient`]; the accepting side
 //! is [`serve`]. Connections are made, and snapshots sent and received, on the runtime given as
@@ -59,7 +59,7 @@ pub enum ConnKind {
     Append = 1,
     /// Heartbeats, votes, transfers of leadership: small and urgent.
     Control = 2,
-    /// What the node defines.
+    /// Requests defined by the node.
     Request = 3,
     /// One snapshot.
     Snapshot = 4,
@@ -87,7 +87,7 @@ pub struct Limits {
     pub connect: Duration,
     /// How long the handshake may take, on either side.
     pub handshake: Duration,
-    /// How often a side that owes an answer says that it is still there.
+    /// The keepalive interval while a response is pending.
     pub keepalive: Duration,
     /// After this long without a byte from a peer that owes an answer, the connection is dropped;
     /// the same for a peer that takes no bytes. Several times `keepalive`.
@@ -97,14 +97,14 @@ pub struct Limits {
     /// The accepting side closes a connection that was not used for this long. Longer than `idle`,
     /// so that a connection is not closed just when a request is being sent.
     pub idle_accepted: Duration,
-    /// Appends on their way to one peer.
+    /// Appends in flight to one peer.
     pub appends_in_flight_max: usize,
-    /// Bytes of the appends on their way to one peer; a single larger append is allowed.
+    /// Bytes of the appends in flight to one peer; a single larger append is allowed.
     pub append_bytes_in_flight_max: usize,
-    /// Requests on their way over one connection; further ones are refused unsent (by the dialing
+    /// Requests in flight over one connection; further ones are refused unsent (by the dialing
     /// side) or not read yet (by the accepting side).
     pub requests_in_flight_max: usize,
-    /// Bytes of the requests on their way over one connection; a single larger one is allowed.
+    /// Bytes of the requests in flight over one connection; a single larger one is allowed.
     pub request_bytes_in_flight_max: usize,
     /// Connections that are accepted at a time; further ones wait in the backlog.
     pub connections_max: usize,
@@ -119,8 +119,8 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Limits {
-            // The longest entry that any member may be set to, with others: members need not be set to the
-            // same. Memory is taken as the bytes come.
+            // The largest configurable entry plus headroom, since members' settings may differ.
+            // Memory is allocated as bytes arrive.
             frame_bytes_max: 544 * 1024 * 1024,
             connect: Duration::from_secs(2),
             handshake: Duration::from_secs(3),
@@ -153,12 +153,12 @@ pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 /// of moderate names at the beginning.
 pub const SNAPSHOT_FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// What both sides of the transport are built from.
+/// The dependencies of both sides of the transport.
 #[derive(Clone)]
 pub struct Context {
     /// Opens connections.
     pub net: Arc<dyn Net>,
-    /// Says who this node is, and decides who may talk to it.
+    /// This node's identity and admission policy.
     pub gate: Arc<dyn Gate>,
     /// Proves and checks knowledge of the cluster's secret.
     pub auth: Arc<dyn Auth>,
@@ -174,7 +174,7 @@ pub struct Context {
     pub workers: Arc<dyn Workers>,
 }
 
-/// Lets a line through once a minute, different ones a few times a second, and counts the others.
+/// Rate-limits log lines: the same line once a minute, different ones a few times a second.
 struct Throttle {
     per_second: u32,
     state: Mutex<Said>,
@@ -189,7 +189,7 @@ struct Said {
 }
 
 impl Throttle {
-    /// A peer dials again and again; its line stands in the log once in this time.
+    /// How long a repeated line is suppressed.
     const REPEAT_AFTER: Duration = Duration::from_secs(60);
     /// Lines that are remembered.
     const LINES_MAX: usize = 64;
@@ -201,7 +201,7 @@ impl Throttle {
         }
     }
 
-    /// `None`: be quiet. `Some(n)`: speak, and `n` lines were held back since the last one.
+    /// `None` to suppress the line, or the number of lines suppressed since the last one.
     fn pass(&self, line: String) -> Option<u64> {
         let now = Instant::now();
         let said = &mut *self.state.lock().expect("no panic while held");

@@ -1,4 +1,4 @@
-//! The accepting side: connections of other nodes, dispatched by what they are for.
+//! The accepting side: dispatches peer connections by kind.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -34,7 +34,7 @@ use crate::raft::codec::Malformed;
 use crate::raft::spool::{SnapshotData, SnapshotSink};
 use crate::raft::{NodeId, TypeConfig, Vote};
 
-/// Lines about connections that were refused or broke the protocol, in a second.
+/// The rate limit of log lines about refused or invalid connections.
 const COMPLAINTS_PER_SECOND: u32 = 10;
 
 /// Raft cannot take a message.
@@ -48,7 +48,7 @@ impl PortError {
     }
 }
 
-/// What the transport asks of this node's Raft.
+/// The transport's interface to this node's Raft.
 pub trait RaftPort: Send + Sync {
     /// Takes appends one after another and answers each, in order, when it is durable; the answers
     /// end after the first that is not a success.
@@ -188,7 +188,7 @@ impl RaftSlot {
     }
 }
 
-/// Who asks, as its handshake said.
+/// The sender of a request, from its handshake.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
     /// The node.
@@ -199,18 +199,18 @@ pub struct PeerIdentity {
     pub name: String,
     /// Where peers reach it.
     pub addr: String,
-    /// The highest feature level that it supports.
+    /// The feature level that it offers.
     pub feature_level: u32,
 }
 
-/// Answers what nodes ask each other beyond Raft's messages.
+/// Handles requests other than Raft's messages.
 pub trait RequestHandler: Send + Sync {
     /// Answers one request; requests of a connection run at the same time. Dropped unfinished when
     /// the connection ends. Must not block the thread.
     fn handle(&self, from: PeerIdentity, request: Bytes) -> BoxFuture<'static, Bytes>;
 }
 
-/// What a node offers to its peers.
+/// The handlers for peer connections.
 pub struct Service {
     ctx: Arc<Context>,
     raft: RaftSlot,
@@ -293,7 +293,7 @@ pub async fn serve(
                 ));
             }
             Err(error) => {
-                // The door has rested already; the next try may succeed.
+                // The listener has already backed off; the next attempt may succeed.
                 if let Some(held_back) = service.complaints.pass(error.to_string()) {
                     tracing::warn!(%error, held_back, "accepting a peer failed");
                 }
@@ -376,7 +376,7 @@ async fn on_raft(
     let (ended, end) = oneshot::channel();
     let task = {
         let _raft = raft.enter();
-        // Who waited may have gone.
+        // The receiver may have been dropped.
         env::spawn(async move { drop(ended.send(serve.await)) })
     };
     let _abort = AbortOnDrop(task.abort_handle());
@@ -480,7 +480,7 @@ async fn serve_appends(service: &Service, conn: Conn) -> Result<(), WireError> {
                         }
                     };
                     if !goes_on {
-                        // What came behind it was sent in vain: the peer has given it up or will.
+                        // The peer abandons the appends after a failed one.
                         stream = None;
                         let failed = std::mem::take(&mut owed);
                         owed_bytes = 0;
@@ -565,7 +565,7 @@ impl AppendStream {
     }
 }
 
-/// What became of a request of a control or request connection.
+/// The result of a request on a control or request connection.
 enum Answer {
     Body(Vec<u8>),
     Bytes(Bytes),

@@ -120,7 +120,7 @@ fn context(net: &Arc<dyn Net>, who: Identity) -> Context {
     }
 }
 
-/// A Raft that says yes, and remembers.
+/// A Raft that accepts and records every message.
 #[derive(Default)]
 struct FakeRaft {
     appended: Mutex<Vec<u64>>,
@@ -480,7 +480,7 @@ async fn pipelined_appends_keep_their_order_and_match_their_answers() {
     }
 }
 
-/// An append without entries behind the entry `last`: everything up to there is committed.
+/// An append without entries after the entry `last`: everything up to there is committed.
 fn news(last: u64) -> AppendEntriesRequest<TypeConfig> {
     AppendEntriesRequest {
         prev_log_id: Some(log_id(2, last)),
@@ -554,7 +554,7 @@ async fn news_of_what_is_committed_goes_out_at_once_where_a_reader_waits_for_it(
         news.await.unwrap().unwrap().unwrap();
     }
     assert_eq!(began.elapsed(), Duration::ZERO);
-    // Whoever is asked for a reader's sake knew it before the peer.
+    // The commit index is recorded before the peer learns it.
     assert_eq!(standing.committed_in(2), Some(log_id(2, 0)));
     drop(answers);
     world.stop().await;
@@ -711,7 +711,7 @@ async fn requests_share_a_connection_and_do_not_wait_for_each_other() {
         };
         let (hung, ()) = tokio::join!(hang, others);
         assert_eq!(hung.unwrap(), "hang");
-        // Too long for a frame: never sent, and the connection goes on.
+        // Too long for a frame: never sent, and the connection continues.
         let long = call(Bytes::from(vec![0; limits().frame_bytes_max])).await;
         assert!(matches!(long, Err(CallError::NotSent(_))), "{long:?}");
         assert_eq!(call(Bytes::from_static(b"x")).await.unwrap(), "x");

@@ -47,10 +47,10 @@ pub(super) async fn send(
     let (meta, spool, hold) = match snapshot.snapshot {
         SnapshotData::Spool(spool) => (snapshot.meta, spool, Hold::nothing()),
         SnapshotData::Live(source) => {
-            // Raft goes on from what it knows, which may be older than the file.
+            // Raft continues from what it knows, which may be older than the file.
             let from = snapshot.meta.last_log_id.map_or(0, |id| id.index);
             let hold = source.hold_log(target, from);
-            // A file for a peer that is away would be written in vain, again and again.
+            // Check that the peer is reachable before writing a file for it.
             drop(connect(ctx, ConnKind::Snapshot, target, addr).await?);
             let (meta, spool) = source
                 .spool()
@@ -112,7 +112,7 @@ async fn send_spool(
     };
     let read = async {
         loop {
-            // The peer says at all times that it is there, also while it installs.
+            // The peer sends keepalives, also while it installs.
             let frame = match timeout(limits.silence, reader.next()).await {
                 Ok(frame) => frame?,
                 Err(_) => return Err(WireError::Silent(limits.silence)),
@@ -136,7 +136,7 @@ async fn send_spool(
             frame = &mut read => break frame?,
             done = &mut write, if !written => match done {
                 Ok(()) => written = true,
-                // The peer's own words tell more than a broken pipe.
+                // The peer's error is more useful than a broken pipe.
                 Err(error) => match timeout(limits.silence, &mut read).await {
                     Ok(Ok(frame)) => break frame,
                     _ => return Err(error),
@@ -151,7 +151,7 @@ async fn send_spool(
     Ok(vote)
 }
 
-/// Waits until `sent` bytes are not too many for the time since `started`.
+/// Sleeps to keep the transfer within its rate limit.
 async fn rest(limits: &Limits, started: Instant, sent: u64) {
     if limits.snapshot_bytes_per_second > 0 {
         let due = sent as f64 / limits.snapshot_bytes_per_second as f64;
@@ -159,11 +159,11 @@ async fn rest(limits: &Limits, started: Instant, sent: u64) {
     }
 }
 
-/// What ends the receiving of a snapshot.
+/// Why receiving a snapshot failed.
 enum Failure {
-    /// The connection, or what came over it.
+    /// A connection or protocol error.
     Wire(WireError),
-    /// This node: the peer is told.
+    /// A local error, which is reported to the peer.
     Own(String),
 }
 
@@ -268,7 +268,7 @@ async fn take<R: tokio::io::AsyncRead + Unpin>(
         Ok(permit) => permit,
         Err(TryAcquireError::NoPermits | TryAcquireError::Closed) => {
             return Err(Failure::Own(
-                "enough snapshots are being received".to_owned(),
+                "too many snapshots are being received".to_owned(),
             ));
         }
     };
@@ -305,7 +305,7 @@ async fn take<R: tokio::io::AsyncRead + Unpin>(
             kind => return Err(WireError::Unexpected(kind).into()),
         }
     }
-    // Reading and syncing a large file takes longer than the peer waits for a sign of life.
+    // Reading and syncing a large file takes longer than the peer waits for a keepalive.
     let spool = env::blocking(&*ctx.workers, move || spool.finish())
         .await
         .unwrap_or_else(|| Err(io::Error::other("the worker has ended")))
