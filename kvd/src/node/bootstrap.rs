@@ -27,7 +27,7 @@ impl Node {
     pub async fn found(&self) -> Reply {
         let node = self.clone();
         // Spawned, so that it finishes even if the client disconnects.
-        let founded = crate::env::spawn(async move { node.found_here().await });
+        let founded = crate::env::spawn(async move { node.bootstrap_here().await });
         founded.await.unwrap_or_else(|_| internal())
     }
 
@@ -108,7 +108,7 @@ impl Node {
                 .filter_map(|(addr, answer)| Some(format!("{addr} ({})", answer.err()?)))
                 .collect();
             if silent.is_empty() {
-                self.found_here().await;
+                self.bootstrap_here().await;
                 return;
             }
             if silent != logged {
@@ -147,7 +147,7 @@ impl Node {
         })
     }
 
-    async fn found_here(&self) -> Reply {
+    async fn bootstrap_here(&self) -> Reply {
         let shared = &self.shared;
         let _one = shared.life.lock().await;
         let identity = self.identity();

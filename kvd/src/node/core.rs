@@ -62,7 +62,7 @@ pub(super) enum AskError {
 }
 
 /// Raft's watch channel for leader and membership.
-pub(super) type ServerNews = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
+pub(super) type ServerMetricsWatch = WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>;
 
 pub(super) struct Core {
     pub(super) id: NodeId,
@@ -90,7 +90,7 @@ pub(super) struct Core {
     pub(super) change: tokio::sync::Mutex<bool>,
     pub(super) leadership: watch::Sender<Leadership>,
     /// Raft's latest report of leader and membership.
-    pub(super) news: ServerNews,
+    pub(super) raft_state: ServerMetricsWatch,
     /// The applied state was current at this time.
     pub(super) fresh_at: Mutex<Option<Instant>>,
     pub(super) disk: Arc<DiskGuard>,
@@ -100,7 +100,7 @@ pub(super) struct Core {
     pub(super) offers: Offers,
     pub(super) moved: Arc<Moved>,
     /// The last log index at startup. Entries up to it are replayed, not new.
-    pub(super) began_behind: u64,
+    pub(super) last_index_at_start: u64,
 }
 
 /// Completes waiting proposals from the state machine's notifications.
@@ -138,18 +138,19 @@ impl Core {
     /// joint configuration that adds a voter needs this node's vote, and so does the resulting one
     /// of two voters.
     pub(super) fn alone(&self) -> Option<u64> {
-        let news = self.news.borrow_watched();
-        let leads = news.state == ServerState::Leader && news.current_leader == Some(self.id);
-        let configs = news.membership_config.membership().get_joint_config();
+        let raft_state = self.raft_state.borrow_watched();
+        let leads =
+            raft_state.state == ServerState::Leader && raft_state.current_leader == Some(self.id);
+        let configs = raft_state.membership_config.membership().get_joint_config();
         let [voters] = &configs[..] else { return None };
         let alone = voters.len() == 1 && voters.contains(&self.id);
-        (leads && alone).then_some(news.vote.leader_id.term)
+        (leads && alone).then_some(raft_state.vote.leader_id.term)
     }
 
     /// Whether there are other members.
-    pub(super) fn has_company(&self) -> bool {
-        let news = self.news.borrow_watched();
-        news.membership_config.membership().nodes().count() > 1
+    pub(super) fn has_peers(&self) -> bool {
+        let raft_state = self.raft_state.borrow_watched();
+        raft_state.membership_config.membership().nodes().count() > 1
     }
 
     /// Tracks leadership changes until Raft stops.
@@ -157,7 +158,7 @@ impl Core {
         let mut metrics = self.raft.server_metrics();
         loop {
             // Without other members Raft's thread waits for this node and nothing else.
-            let alone = self.alone().is_some() && !self.has_company();
+            let alone = self.alone().is_some() && !self.has_peers();
             // A leader has entries to send during a sync; a follower only has to acknowledge them.
             let leads = metrics.borrow_watched().state == ServerState::Leader;
             self.log.sync_in_place(match (alone, leads) {

@@ -9,7 +9,7 @@ use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::core::Core;
-use super::membership::LEVEL_ENTRIES;
+use super::membership::CAUGHT_UP_LAG_MAX;
 use crate::raft::log::HELD_LOGS_MAX;
 use crate::raft::{LogId, NodeId};
 use crate::storage::Caps;
@@ -146,7 +146,7 @@ impl Core {
     /// The last entry that running snapshot transfers allow to be purged, if there are any.
     fn held_from(&self) -> Option<u64> {
         let matched = self.matched().unwrap_or_default();
-        self.log.held_from(&matched, LEVEL_ENTRIES)
+        self.log.held_from(&matched, CAUGHT_UP_LAG_MAX)
     }
 
     /// Purges the log up to the durable state. Entries after `last_purge` that a follower still
@@ -159,10 +159,15 @@ impl Core {
             .map_or(0, |position| position.index());
         self.raft.trigger().snapshot().await.ok()?;
         // Raft cuts no further than the last snapshot that it knows of.
-        let mut news = self.raft.data_metrics();
+        let mut raft_state = self.raft.data_metrics();
         let known = async {
-            while news.borrow_watched().snapshot.map_or(0, |id| id.index) < durable {
-                news.changed().await.ok()?;
+            while raft_state
+                .borrow_watched()
+                .snapshot
+                .map_or(0, |id| id.index)
+                < durable
+            {
+                raft_state.changed().await.ok()?;
             }
             Some(())
         };

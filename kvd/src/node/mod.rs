@@ -12,10 +12,10 @@ mod disk;
 pub(crate) mod error;
 mod feature_level;
 mod fence;
-mod gather;
 mod greeting;
 mod info;
 mod leader_time;
+mod linger;
 mod maintain;
 mod membership;
 mod peer;
@@ -430,7 +430,7 @@ impl Node {
     pub fn publish(&self, message: Message) -> usize {
         let heard = self.shared.audience.topics.publish(&message);
         if let Ok(core) = self.core()
-            && core.has_company()
+            && core.has_peers()
         {
             core.published.add(message);
         }

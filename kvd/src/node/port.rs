@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use super::Node;
 use super::core::{Core, Leadership};
-use super::membership::taken_out;
+use super::membership::removed_error;
 use super::peer::{Request, Response};
 use crate::data_dir::Stage;
 use crate::env::BoxFuture;
@@ -285,7 +285,7 @@ impl PeerPort {
         let _one = shared.life.lock().await;
         let identity = self.node.identity();
         if identity.stage == Stage::Removed {
-            return Response::Reply(taken_out(&name));
+            return Response::Reply(removed_error(&name));
         }
         if identity.cluster != cluster {
             crash_point!("adopt_before");

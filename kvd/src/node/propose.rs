@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::core::{Core, Leadership};
 use super::disk::grows;
-use super::gather::Gathering;
+use super::linger::Linger;
 use super::peer::{Request, Response};
 use super::types::Written;
 use crate::env;
@@ -80,7 +80,7 @@ pub(super) struct Proposer {
     wake: Notify,
     /// The earliest time to retry refused batches.
     again_at: Mutex<Option<Instant>>,
-    gathering: Gathering,
+    lingering: Linger,
     /// Batches in entries whose outcome is not known yet.
     unanswered: Arc<AtomicUsize>,
     entries: Arc<Semaphore>,
@@ -162,7 +162,7 @@ impl Proposer {
             queue: Mutex::default(),
             wake: Notify::new(),
             again_at: Mutex::default(),
-            gathering: Gathering::new(),
+            lingering: Linger::new(),
             unanswered: Arc::default(),
             entries: Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX)),
             uncommitted: Arc::new(Semaphore::new(ENTRIES_UNCOMMITTED_MAX)),
@@ -191,15 +191,15 @@ impl Proposer {
             queue.push_back(job);
             queue.len()
         };
-        self.gathering.pushed(waiting);
+        self.lingering.pushed(waiting);
         self.wake.notify_one();
     }
 
     /// Waits for batches that are about to come.
-    async fn gather(&self) {
+    async fn linger(&self) {
         let waiting = || self.queue.lock().expect("no panic while held").len();
         let unanswered = self.unanswered.load(Ordering::Relaxed);
-        self.gathering.wait(waiting, unanswered).await;
+        self.lingering.wait(waiting, unanswered).await;
     }
 
     fn push_back_to_front(&self, jobs: Vec<Job>) {
@@ -360,7 +360,7 @@ impl Core {
                     // A sole voter does not linger: its entries are cheap and overlap with client
                     // round trips.
                     if self.alone().is_none() {
-                        self.proposer.gather().await;
+                        self.proposer.linger().await;
                     }
                     let jobs = self.proposer.take();
                     self.append(term, jobs, turn).await;

@@ -44,7 +44,7 @@ const ROUNDS_IN_FLIGHT_MAX: usize = 4;
 const ROUND_PATIENCE: Duration = Duration::from_millis(2);
 
 /// Members that are not needed for a majority are asked after this, too.
-const STAND_SOON: Duration = Duration::from_millis(2);
+const HEDGE_AFTER: Duration = Duration::from_millis(2);
 
 /// How long a refused round waits before the next try.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
@@ -348,7 +348,7 @@ impl Core {
         }
         // This may lag Raft by one uncommitted change. The majorities of the two memberships
         // intersect.
-        let membership = self.news.borrow_watched().membership_config.clone();
+        let membership = self.raft_state.borrow_watched().membership_config.clone();
         let membership = membership.membership();
         let is_majority = |stand: &BTreeSet<NodeId>| {
             membership.get_joint_config().iter().all(|voters| {
@@ -378,7 +378,7 @@ impl Core {
         };
         let mut others = voters.split_off(needed.min(voters.len()));
         let mut answers: FuturesUnordered<_> = voters.into_iter().map(ask).collect();
-        let mut soon = std::pin::pin!(sleep(STAND_SOON));
+        let mut soon = std::pin::pin!(sleep(HEDGE_AFTER));
         loop {
             tokio::select! {
                 biased;

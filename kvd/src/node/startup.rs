@@ -28,7 +28,7 @@ use crate::raft::{Raft, log, transport};
 use crate::storage::{self, Store};
 
 /// How long a new cluster of one may take until it leads itself: some syncs of its disk.
-const FOUNDING_PATIENCE: Duration = Duration::from_secs(30);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A core with its tasks.
 pub(super) struct Running {
@@ -139,7 +139,7 @@ impl Shared {
         let peers = transport::Peers::new(context.clone(), log.standing().clone());
         let requests = transport::RequestClient::new(context);
         let recover_to = log.stats().committed_index;
-        let began_behind = log.stats().last_index;
+        let last_index_at_start = log.stats().last_index;
         let (id, config) = (identity.node, Arc::new(raft_config(&self.tuning)?));
         let (network, storage, state) = (peers, log.clone(), machine.clone());
         let started = self.scope.spawn_on(&self.runtime, async move {
@@ -174,14 +174,14 @@ impl Shared {
             recovered: AtomicBool::new(false),
             change: tokio::sync::Mutex::new(true),
             leadership: watch::Sender::new(Leadership::Nobody),
-            news: raft.server_metrics(),
+            raft_state: raft.server_metrics(),
             fresh_at: Mutex::new(None),
             disk: self.disk.clone(),
             compaction: Default::default(),
             fatal: self.fatal.clone(),
             offers: Mutex::default(),
             moved: self.moved.clone(),
-            began_behind,
+            last_index_at_start,
         });
         self.slot.set(Some(Arc::new(raft)));
         if identity.stage == Stage::Founding {
@@ -248,7 +248,7 @@ impl Shared {
             crash_point!("found_initialized");
         }
         core.raft
-            .wait(Some(FOUNDING_PATIENCE))
+            .wait(Some(BOOTSTRAP_TIMEOUT))
             .state(ServerState::Leader, "founding")
             .await
             .map_err(|error| raft_error(error.to_string()))?;

@@ -125,7 +125,11 @@ impl Core {
         let clock = slot.get_or_insert_with(|| {
             let time = match reset || last.time_ms == 0 {
                 true => LeaderTime::new(majority.nearest(wall_ms), now, true),
-                false => LeaderTime::new(last.time_ms, last.at, last.stamped > self.began_behind),
+                false => LeaderTime::new(
+                    last.time_ms,
+                    last.at,
+                    last.stamped > self.last_index_at_start,
+                ),
             };
             TermClock {
                 term,
@@ -144,7 +148,7 @@ impl Core {
 
     /// Reads the voters' clocks until a majority agrees, or no more answers come.
     async fn poll_clocks(&self) -> Poll {
-        let stored = self.news.borrow_watched().membership_config.clone();
+        let stored = self.raft_state.borrow_watched().membership_config.clone();
         let membership = stored.membership();
         let mut poll = Poll {
             configs: membership.get_joint_config().clone(),

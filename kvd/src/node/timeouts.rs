@@ -83,7 +83,7 @@ impl Core {
         loop {
             sleep(self.tuning.heartbeat).await;
             let leads = matches!(self.leadership(), Leadership::Mine { .. });
-            if leads && self.has_company() && self.raft.trigger().heartbeat().await.is_err() {
+            if leads && self.has_peers() && self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
         }

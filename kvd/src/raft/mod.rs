@@ -8,9 +8,9 @@ pub mod phases;
 pub mod reply_codec;
 mod slow_delete;
 pub mod snapshot;
-mod standing;
 pub mod transport;
 pub mod types;
+mod vote_state;
 
 #[doc(hidden)]
 pub use crate::compat::speculation;
@@ -18,11 +18,11 @@ pub use crate::compat::speculation;
 pub use apply::{executor, position, replay, state_machine};
 #[doc(hidden)]
 pub use snapshot::spool;
-pub use standing::Standing;
 pub use types::{
     Applied, Entry, LogId, Member, NodeId, NodeRuntime, Proposal, ReplySlot, StoredMembership,
     TypeConfig, Vote, log_id,
 };
+pub use vote_state::Standing;
 
 /// Raft over kvd's own state machine.
 pub type Raft = openraft::Raft<TypeConfig, apply::state_machine::StateMachine>;

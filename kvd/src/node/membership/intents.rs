@@ -7,7 +7,7 @@ use std::time::Duration;
 use openraft::ChangeMembers;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{CHANGE_TIMEOUT, JOIN_INTENTS, Undone};
+use super::{CHANGE_TIMEOUT, ChangeError, JOIN_INTENTS};
 use crate::env;
 use crate::node::core::{Core, Leadership};
 use crate::node::{JoinRequest, Reading};
@@ -16,7 +16,7 @@ use crate::raft::entry::GroupBuilder;
 use crate::resp::Reply;
 
 /// How often the leader resumes pending JOINs.
-const GO_ON_AFTER: Duration = Duration::from_secs(2);
+const RESUME_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The suffix of an intent to add a learner.
 const NONVOTER: &str = " NONVOTER";
@@ -36,7 +36,7 @@ impl Core {
             let leads = matches!(*changes.borrow_and_update(), Leadership::Mine { .. });
             if leads {
                 self.finish_change_of_voters().await;
-                self.go_on_with_all(&mut told).await;
+                self.resume_joins(&mut told).await;
             }
             tokio::select! {
                 biased;
@@ -47,13 +47,13 @@ impl Core {
                     // Another leader may have begun some.
                     *self.change.lock().await = true;
                 }
-                () = sleep(GO_ON_AFTER), if leads => {}
+                () = sleep(RESUME_INTERVAL), if leads => {}
             }
         }
     }
 
     /// Resumes each pending JOIN. `told` holds the names that were already logged.
-    async fn go_on_with_all(&self, told: &mut BTreeSet<String>) {
+    async fn resume_joins(&self, told: &mut BTreeSet<String>) {
         let mut open = self.change.lock().await;
         if !*open {
             return;
@@ -68,15 +68,15 @@ impl Core {
         told.retain(|name| intents.iter().any(|request| request.name == *name));
         for request in &intents {
             let name = &request.name;
-            match timeout(CHANGE_TIMEOUT, self.go_on(request)).await {
+            match timeout(CHANGE_TIMEOUT, self.resume_join(request)).await {
                 // The next leader resumes it.
-                Ok(Ok(true) | Err(Undone::NotLeader)) => {}
-                Ok(Ok(false) | Err(Undone::Away(_) | Undone::Adrift)) | Err(_) => {
+                Ok(Ok(true) | Err(ChangeError::NotLeader)) => {}
+                Ok(Ok(false) | Err(ChangeError::Away(_) | ChangeError::StillPending)) | Err(_) => {
                     if told.insert(name.clone()) {
                         tracing::info!(member = %name, "JOIN continues until the node has caught up");
                     }
                 }
-                Ok(Err(Undone::Refused(reply))) => {
+                Ok(Err(ChangeError::Refused(reply))) => {
                     let reason = match &reply {
                         Reply::Error(text) => text,
                         _ => "refused",
@@ -104,12 +104,12 @@ impl Core {
             let nobody_else = ChangeMembers::AddVoterIds(BTreeSet::new());
             self.change_until_uniform(nobody_else, false).await?;
             tracing::info!("an interrupted change of the voters is finished");
-            Ok::<(), Undone>(())
+            Ok::<(), ChangeError>(())
         };
         match timeout_at(deadline, finish).await {
             // The next leader resumes it.
-            Ok(Ok(()) | Err(Undone::NotLeader | Undone::Adrift)) => {}
-            Ok(Err(Undone::Refused(reason) | Undone::Away(reason))) => {
+            Ok(Ok(()) | Err(ChangeError::NotLeader | ChangeError::StillPending)) => {}
+            Ok(Err(ChangeError::Refused(reason) | ChangeError::Away(reason))) => {
                 tracing::warn!(?reason, "an interrupted change of the voters is still open");
             }
             Err(_) => tracing::warn!("an interrupted change of the voters is still open"),
@@ -117,11 +117,11 @@ impl Core {
     }
 
     /// The pending JOINs, on the leader.
-    pub(super) async fn intents(&self) -> Result<Vec<JoinRequest>, Undone> {
+    pub(super) async fn intents(&self) -> Result<Vec<JoinRequest>, ChangeError> {
         let index = self.settled().await?;
         let mut progress = self.machine.progress();
         let applied = progress.wait_for(|progress| progress.index >= index);
-        applied.await.map_err(|_| Undone::NotLeader)?;
+        applied.await.map_err(|_| ChangeError::NotLeader)?;
         self.applied_intents().await
     }
 
@@ -131,7 +131,7 @@ impl Core {
         intents.iter().any(|request| request.name == name)
     }
 
-    async fn applied_intents(&self) -> Result<Vec<JoinRequest>, Undone> {
+    async fn applied_intents(&self) -> Result<Vec<JoinRequest>, ChangeError> {
         let store = self.machine.store().clone();
         let found = env::blocking(&*self.env.workers, move || {
             // Metadata does not expire, so the times are irrelevant.
@@ -139,10 +139,13 @@ impl Core {
             reading.view()?.systems(JOIN_INTENTS)
         });
         // A node whose engine fails does not lead for long.
-        let found = found.await.ok_or(Undone::NotLeader)?.map_err(|error| {
-            tracing::error!(%error, "the cluster's bookkeeping could not be read");
-            Undone::NotLeader
-        })?;
+        let found = found
+            .await
+            .ok_or(ChangeError::NotLeader)?
+            .map_err(|error| {
+                tracing::error!(%error, "the cluster's bookkeeping could not be read");
+                ChangeError::NotLeader
+            })?;
         let requests = found.into_iter().map(|(name, intended)| {
             let intended = String::from_utf8_lossy(&intended).into_owned();
             let name = name.strip_prefix(JOIN_INTENTS).unwrap_or(&name).to_owned();
@@ -163,16 +166,18 @@ impl Core {
     }
 
     /// Deletes an intent. Without a quorum this is left to the next leader.
-    pub(super) async fn forget_intent(&self, name: &str) -> Result<(), Undone> {
+    pub(super) async fn forget_intent(&self, name: &str) -> Result<(), ChangeError> {
         let mut group = GroupBuilder::internal();
         group.command(&[META_DELETE, format!("{JOIN_INTENTS}{name}").as_bytes()]);
-        self.bookkeep(group).await.map_err(|_| Undone::NotLeader)
+        self.bookkeep(group)
+            .await
+            .map_err(|_| ChangeError::NotLeader)
     }
 
-    pub(super) async fn bookkeep(&self, group: GroupBuilder) -> Result<(), Undone> {
+    pub(super) async fn bookkeep(&self, group: GroupBuilder) -> Result<(), ChangeError> {
         self.propose(group.finish())
             .await
-            .map_err(Undone::Refused)?;
+            .map_err(ChangeError::Refused)?;
         Ok(())
     }
 }

@@ -7,7 +7,7 @@ use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use openraft::{ChangeMembers, RaftMetrics};
 
 use super::intents::intended;
-use super::{CHANGE_TIMEOUT, JOIN_INTENTS, LEVEL_ENTRIES, Undone, taken_out};
+use super::{CAUGHT_UP_LAG_MAX, CHANGE_TIMEOUT, ChangeError, JOIN_INTENTS, removed_error};
 use crate::config::{is_loopback, is_wildcard, reachable};
 use crate::env;
 use crate::node::JoinRequest;
@@ -25,7 +25,7 @@ impl Core {
         &self,
         request: &JoinRequest,
         begun: &mut bool,
-    ) -> Result<(), Undone> {
+    ) -> Result<(), ChangeError> {
         let JoinRequest {
             name,
             raft_addr,
@@ -36,14 +36,14 @@ impl Core {
         let intents = self.intents().await?;
         let stood = intents.contains(request);
         if !stood && intents.iter().any(|other| other.name == *name) {
-            return Err(Undone::because(format_args!(
+            return Err(ChangeError::because(format_args!(
                 "'{name}' is already joining with other arguments; LEAVE {name} cancels that"
             )));
         }
         match self.has_joined(request).await {
             Ok(true) => return self.forget_intent(name).await,
             Ok(false) => {}
-            Err(Undone::Away(_)) if stood || *begun => return Err(Undone::Adrift),
+            Err(ChangeError::Away(_)) if stood || *begun => return Err(ChangeError::StillPending),
             Err(undone) => return Err(undone),
         }
         self.can_be_reached_from(raft_addr).await?;
@@ -59,21 +59,21 @@ impl Core {
         self.bookkeep(intent).await?;
         *begun = true;
         crash_point!("join_intended");
-        let taken_in = match self.take_in(name, raft_addr).await {
-            Err(Undone::Away(_)) if stood => Err(Undone::Adrift),
+        let learner_added = match self.add_as_learner(name, raft_addr).await {
+            Err(ChangeError::Away(_)) if stood => Err(ChangeError::StillPending),
             // No caller was told that the JOIN continues, so it can be refused.
-            Err(Undone::Away(reply)) => Err(Undone::Refused(reply)),
-            taken_in => taken_in,
+            Err(ChangeError::Away(reply)) => Err(ChangeError::Refused(reply)),
+            learner_added => learner_added,
         };
-        let (id, added) = self.forget_refused(name, taken_in).await?;
+        let (id, added) = self.forget_refused(name, learner_added).await?;
         drop(open);
-        self.level(id, added).await?;
+        self.wait_caught_up(id, added).await?;
         crash_point!("join_level");
         let _one = self.change.lock().await;
         let intents = self.intents().await?;
         // Every acknowledged change is applied here by now.
         if !self.machine.position().has_member(id) {
-            return Err(Undone::because(format_args!(
+            return Err(ChangeError::because(format_args!(
                 "'{name}' was removed while it caught up"
             )));
         }
@@ -86,7 +86,7 @@ impl Core {
     }
 
     /// Advances a pending JOIN as far as possible, and returns whether it has ended.
-    pub(super) async fn go_on(&self, request: &JoinRequest) -> Result<bool, Undone> {
+    pub(super) async fn resume_join(&self, request: &JoinRequest) -> Result<bool, ChangeError> {
         let _one = self.change.lock().await;
         if !self.intents().await?.contains(request) {
             // Its caller has finished it, or a LEAVE has cancelled it.
@@ -96,31 +96,32 @@ impl Core {
         self.forget_refused(&request.name, gone_on).await
     }
 
-    async fn next_step(&self, request: &JoinRequest) -> Result<bool, Undone> {
+    async fn next_step(&self, request: &JoinRequest) -> Result<bool, ChangeError> {
         let known = self.find(&request.name).map(|(id, _)| id);
         let Some(learner) = known.filter(|id| *id != self.id && !self.is_voter(*id)) else {
             if self.has_joined(request).await? {
                 self.forget_intent(&request.name).await?;
                 return Ok(true);
             }
-            self.take_in(&request.name, &request.raft_addr).await?;
+            self.add_as_learner(&request.name, &request.raft_addr)
+                .await?;
             return Ok(false);
         };
         // Do not contact the learner: it may be down for a long time.
         let added = self.changed_at();
-        let is_level = {
+        let is_caught_up = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
-            is_level(&metrics, learner, added)?
+            is_caught_up(&metrics, learner, added)?
         };
-        if is_level {
+        if is_caught_up {
             self.end_join(learner, request).await?;
         }
-        Ok(is_level)
+        Ok(is_caught_up)
     }
 
     /// Finishes a JOIN, promoting the learner if it is to vote.
-    async fn end_join(&self, id: NodeId, request: &JoinRequest) -> Result<(), Undone> {
+    async fn end_join(&self, id: NodeId, request: &JoinRequest) -> Result<(), ChangeError> {
         let JoinRequest {
             name,
             raft_addr,
@@ -139,8 +140,12 @@ impl Core {
 
     /// Drops the intent if `step` was refused, which is final. After a loss of leadership the
     /// intent stays for the next leader.
-    async fn forget_refused<T>(&self, name: &str, step: Result<T, Undone>) -> Result<T, Undone> {
-        if matches!(step, Err(Undone::Refused(_))) {
+    async fn forget_refused<T>(
+        &self,
+        name: &str,
+        step: Result<T, ChangeError>,
+    ) -> Result<T, ChangeError> {
+        if matches!(step, Err(ChangeError::Refused(_))) {
             self.settled().await?;
             self.forget_intent(name).await?;
         }
@@ -148,7 +153,7 @@ impl Core {
     }
 
     /// Whether the node is already a member as requested.
-    async fn has_joined(&self, request: &JoinRequest) -> Result<bool, Undone> {
+    async fn has_joined(&self, request: &JoinRequest) -> Result<bool, ChangeError> {
         let JoinRequest {
             name,
             raft_addr,
@@ -157,7 +162,7 @@ impl Core {
         let Some((id, member)) = self.find(name) else {
             let mut members = self.members().into_iter();
             return match members.find(|(_, member)| member.raft_addr == *raft_addr) {
-                Some((_, member)) => Err(Undone::because(format_args!(
+                Some((_, member)) => Err(ChangeError::because(format_args!(
                     "{raft_addr} is the member '{}' already",
                     member.name
                 ))),
@@ -165,13 +170,13 @@ impl Core {
             };
         };
         if member.raft_addr != *raft_addr {
-            return Err(Undone::because(format_args!(
+            return Err(ChangeError::because(format_args!(
                 "'{name}' is a member already, at {}; LEAVE it first",
                 member.raft_addr
             )));
         }
         if (self.is_voter(id) || id == self.id) && !voter {
-            return Err(Undone::because(format_args!(
+            return Err(ChangeError::because(format_args!(
                 "'{name}' is a voter already; LEAVE it first"
             )));
         }
@@ -189,24 +194,29 @@ impl Core {
         self.settled().await?;
         match self.find(name) {
             Some((now, _)) if now == id => Ok(true),
-            _ => Err(Undone::NotLeader),
+            _ => Err(ChangeError::NotLeader),
         }
     }
 
     /// Whether a member is still the node that was added: one that lost its disk is another node at
     /// the same address.
-    async fn is_itself(&self, id: NodeId, name: &str, raft_addr: &str) -> Result<bool, Undone> {
+    async fn is_itself(
+        &self,
+        id: NodeId,
+        name: &str,
+        raft_addr: &str,
+    ) -> Result<bool, ChangeError> {
         match self.adopt(name, raft_addr).await {
             Ok(Response::Adopted { id: now, .. }) => Ok(now == id),
-            Ok(Response::Reply(reply @ Reply::Error(_))) => Err(Undone::Refused(reply)),
-            Err(refused @ Undone::Refused(_)) => Err(refused),
-            Ok(_) | Err(_) => Err(Undone::away(raft_addr)),
+            Ok(Response::Reply(reply @ Reply::Error(_))) => Err(ChangeError::Refused(reply)),
+            Err(refused @ ChangeError::Refused(_)) => Err(refused),
+            Ok(_) | Err(_) => Err(ChangeError::away(raft_addr)),
         }
     }
 
     /// Refuses a remote node while a member's address is only valid locally: the node could not
     /// reach that member as its leader.
-    async fn can_be_reached_from(&self, raft_addr: &str) -> Result<(), Undone> {
+    async fn can_be_reached_from(&self, raft_addr: &str) -> Result<(), ChangeError> {
         let members = self.members().into_iter().map(|(_, member)| member);
         let mut hidden = members
             .filter(|member| is_loopback(&member.raft_addr) || is_wildcard(&member.raft_addr));
@@ -223,14 +233,14 @@ impl Core {
         if here.await.unwrap_or(true) {
             return Ok(());
         }
-        Err(Undone::because(format_args!(
+        Err(ChangeError::because(format_args!(
             "{raft_addr} is on another machine, where {known} does not lead to '{name}': start that \
              one with --announce-raft-addr HOST:PORT"
         )))
     }
 
     /// Asks the node to adopt this cluster's id.
-    async fn adopt(&self, name: &str, raft_addr: &str) -> Result<Response, Undone> {
+    async fn adopt(&self, name: &str, raft_addr: &str) -> Result<Response, ChangeError> {
         let request = Request::Adopt {
             cluster: self.cluster,
             name: name.to_owned(),
@@ -250,38 +260,42 @@ impl Core {
                 _ => "",
             };
             let text = &refusal.text;
-            return Err(Undone::because(format_args!(
+            return Err(ChangeError::because(format_args!(
                 "cannot add the node at {raft_addr}: {text}{hint}"
             )));
         }
         self.understand(answer).map_err(|error| match error {
-            AskError::NotSent => Undone::away(raft_addr),
+            AskError::NotSent => ChangeError::away(raft_addr),
             // The node may already have dropped its own cluster.
-            AskError::Lost => Undone::Adrift,
+            AskError::Lost => ChangeError::StillPending,
         })
     }
 
     /// Refuses a node whose engine limits are below the cluster's: the first larger value would
     /// stop it, at every start.
-    async fn can_hold_all(&self, name: &str, raft_addr: &str) -> Result<(), Undone> {
+    async fn can_hold_all(&self, name: &str, raft_addr: &str) -> Result<(), ChangeError> {
         let (request, patience) = (Request::Limits.encode(), CHANGE_TIMEOUT / 2);
         let answer = self.peers.call(0, raft_addr, request, patience).await;
         let engine = match self.understand(answer) {
             Ok(Response::Limits(engine)) => engine,
             // An older version, which does not know the request.
             Ok(_) => return Ok(()),
-            Err(_) => return Err(Undone::Adrift),
+            Err(_) => return Err(ChangeError::StillPending),
         };
         let limits = self.settings.limits.keyspace();
         limits.fit(&engine).map_err(|misfit| {
-            Undone::because(format_args!(
+            ChangeError::because(format_args!(
                 "the engine of '{name}' {misfit}, by this cluster's --max-entry-bytes"
             ))
         })
     }
 
     /// Adds a learner. Returns its id and the index of the membership entry.
-    async fn take_in(&self, name: &str, raft_addr: &str) -> Result<(NodeId, u64), Undone> {
+    async fn add_as_learner(
+        &self,
+        name: &str,
+        raft_addr: &str,
+    ) -> Result<(NodeId, u64), ChangeError> {
         let (id, mut member, level, was_member) = match self.adopt(name, raft_addr).await? {
             Response::Adopted {
                 id,
@@ -289,18 +303,18 @@ impl Core {
                 level,
                 was_member,
             } => (id, member, level, was_member),
-            Response::Reply(reply @ Reply::Error(_)) => return Err(Undone::Refused(reply)),
-            _ => return Err(Undone::away(raft_addr)),
+            Response::Reply(reply @ Reply::Error(_)) => return Err(ChangeError::Refused(reply)),
+            _ => return Err(ChangeError::away(raft_addr)),
         };
         crash_point!("join_adopted");
         if id == self.id {
-            return Err(Undone::because(format_args!(
+            return Err(ChangeError::because(format_args!(
                 "{raft_addr} is this node itself"
             )));
         }
         let agreed = self.feature_level();
         if level < agreed {
-            return Err(Undone::because(format_args!(
+            return Err(ChangeError::because(format_args!(
                 "'{name}' runs an older version than the cluster has agreed on: it supports feature \
                  level {level}, the cluster is at {agreed}; upgrade it first"
             )));
@@ -310,7 +324,7 @@ impl Core {
         if let Some((_, known)) = members.find(|(known, _)| *known == id)
             && known.name != name
         {
-            return Err(Undone::because(format_args!(
+            return Err(ChangeError::because(format_args!(
                 "the node at {raft_addr} is the member '{}' already",
                 known.name
             )));
@@ -320,7 +334,7 @@ impl Core {
             // It may have been added by a later leader.
             self.settled().await?;
             if !is_member() {
-                return Err(Undone::Refused(taken_out(name)));
+                return Err(ChangeError::Refused(removed_error(name)));
             }
         }
         // The old one goes first: two members of one name and address would be hard to tell apart.
@@ -328,7 +342,7 @@ impl Core {
             && old != id
         {
             tracing::warn!(member = %name, "replaced by a node with an empty data directory");
-            self.take_out(old).await?;
+            self.remove_member(old).await?;
             crash_point!("join_replaced");
         }
         (member.name, member.raft_addr) = (name.to_owned(), raft_addr.to_owned());
@@ -339,23 +353,30 @@ impl Core {
     }
 
     /// Waits until the member added at index `added` has caught up or was removed.
-    async fn level(&self, id: NodeId, added: u64) -> Result<(), Undone> {
+    async fn wait_caught_up(&self, id: NodeId, added: u64) -> Result<(), ChangeError> {
         let mut metrics = self.raft.metrics();
         loop {
-            if is_level(&metrics.borrow_watched(), id, added)? {
+            if is_caught_up(&metrics.borrow_watched(), id, added)? {
                 return Ok(());
             }
             // If this node stops, another one leads.
-            metrics.changed().await.map_err(|_| Undone::NotLeader)?;
+            metrics
+                .changed()
+                .await
+                .map_err(|_| ChangeError::NotLeader)?;
         }
     }
 }
 
 /// Whether a member has nearly all of the log, including the entry `added`. True for a removed
 /// member.
-fn is_level(metrics: &RaftMetrics<TypeConfig>, id: NodeId, added: u64) -> Result<bool, Undone> {
+fn is_caught_up(
+    metrics: &RaftMetrics<TypeConfig>,
+    id: NodeId,
+    added: u64,
+) -> Result<bool, ChangeError> {
     let Some(replication) = &metrics.replication else {
-        return Err(Undone::NotLeader);
+        return Err(ChangeError::NotLeader);
     };
     let membership = &metrics.membership_config;
     let changed = membership.log_id().as_ref().map_or(0, |id| id.index);
@@ -371,7 +392,7 @@ fn is_level(metrics: &RaftMetrics<TypeConfig>, id: NodeId, added: u64) -> Result
         .and_then(|id| id.as_ref())
         .map_or(0, |id| id.index);
     let last = metrics.last_log_index.unwrap_or(0);
-    Ok(matched >= changed && matched + LEVEL_ENTRIES >= last)
+    Ok(matched >= changed && matched + CAUGHT_UP_LAG_MAX >= last)
 }
 
 /// Whether an address is one of this machine's, or cannot be found.
@@ -400,12 +421,12 @@ mod tests {
             metrics.last_log_index = Some(last);
             let matched = matched.map(|index| log_id(1, index));
             metrics.replication = Some(BTreeMap::from([(2, matched)]));
-            is_level(&metrics, 2, 7).ok()
+            is_caught_up(&metrics, 2, 7).ok()
         };
         assert_eq!(level(8, None), Some(false));
         assert_eq!(level(8, Some(6)), Some(false));
         assert_eq!(level(8, Some(7)), Some(true));
-        assert_eq!(level(7 + LEVEL_ENTRIES, Some(7)), Some(true));
-        assert_eq!(level(8 + LEVEL_ENTRIES, Some(7)), Some(false));
+        assert_eq!(level(7 + CAUGHT_UP_LAG_MAX, Some(7)), Some(true));
+        assert_eq!(level(8 + CAUGHT_UP_LAG_MAX, Some(7)), Some(false));
     }
 }

@@ -6,7 +6,7 @@ use openraft::ChangeMembers;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
-use super::{NOBODY, Undone};
+use super::{ChangeError, NOBODY};
 use crate::node::core::Core;
 use crate::node::peer::Request;
 use crate::raft::NodeId;
@@ -18,7 +18,7 @@ impl Core {
         id: NodeId,
         name: &str,
         begun: &mut bool,
-    ) -> Result<(), Undone> {
+    ) -> Result<(), ChangeError> {
         let _one = self.change.lock().await;
         self.settled().await?;
         let id = match self.find(name) {
@@ -42,20 +42,20 @@ impl Core {
             .voter_ids()
             .collect();
         if voters == BTreeSet::from([id]) {
-            return Err(Undone::because(format_args!(
+            return Err(ChangeError::because(format_args!(
                 "'{name}' is the last member and cannot leave"
             )));
         }
         if id == self.id {
             // A leader does not remove itself; its successor does.
-            self.hand_over(None).await.map_err(Undone::because)?;
-            return Err(Undone::NotLeader);
+            self.hand_over(None).await.map_err(ChangeError::because)?;
+            return Err(ChangeError::NotLeader);
         }
         // An unfinished JOIN would add the member again.
         *begun = true;
         self.forget_intent(name).await?;
         crash_point!("leave_before");
-        self.take_out(id).await?;
+        self.remove_member(id).await?;
         crash_point!("leave_taken_out");
         tracing::info!(member = %name, "member left");
         // Raft does not notify a removed node. An unreachable one finds out when it greets its
@@ -73,7 +73,7 @@ impl Core {
     }
 
     /// Demotes a member, then removes it. Idempotent.
-    pub(super) async fn take_out(&self, id: NodeId) -> Result<(), Undone> {
+    pub(super) async fn remove_member(&self, id: NodeId) -> Result<(), ChangeError> {
         let known = |voters_only: bool| {
             let metrics = self.raft.server_metrics();
             let metrics = metrics.borrow_watched();

@@ -27,7 +27,7 @@ use crate::resp::Reply;
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A learner has caught up when it lacks at most this many entries.
-pub(super) const LEVEL_ENTRIES: u64 = 1024;
+pub(super) const CAUGHT_UP_LAG_MAX: u64 = 1024;
 
 /// The name prefix of JOIN intents in the cluster's metadata.
 pub const JOIN_INTENTS: &str = "join:";
@@ -38,14 +38,14 @@ const NOBODY: NodeId = 0;
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 /// The error for a JOIN of a removed member's directory.
-pub(super) fn taken_out(name: &str) -> Reply {
+pub(super) fn removed_error(name: &str) -> Reply {
     Reply::error(format!(
         "ERR '{name}' was removed from its cluster; start it on an empty data directory"
     ))
 }
 
 /// Why a membership change did not finish on this node.
-pub(super) enum Undone {
+pub(super) enum ChangeError {
     /// This node is not the leader. Changes are idempotent, so the request can be repeated there.
     NotLeader,
     /// It cannot be done.
@@ -53,12 +53,12 @@ pub(super) enum Undone {
     /// The target node is unreachable and has not seen the request.
     Away(Reply),
     /// The target node is unreachable, but the change continues.
-    Adrift,
+    StillPending,
 }
 
-impl Undone {
+impl ChangeError {
     fn because(reason: impl std::fmt::Display) -> Self {
-        Undone::Refused(Reply::error(format!("ERR {reason}")))
+        ChangeError::Refused(Reply::error(format!("ERR {reason}")))
     }
 
     fn away(raft_addr: &str) -> Self {
@@ -66,17 +66,19 @@ impl Undone {
             "ERR no kvd node answers at {raft_addr}; check that the node runs, and that this is its \
              Raft address (--raft-addr), not its client port"
         ));
-        Undone::Away(reply)
+        ChangeError::Away(reply)
     }
 }
 
-impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for Undone {
+impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for ChangeError {
     fn from(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Self {
         match error {
             RaftError::APIError(
                 ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_),
-            ) => Undone::NotLeader,
-            other => Undone::because(format_args!("the membership could not be changed: {other}")),
+            ) => ChangeError::NotLeader,
+            other => {
+                ChangeError::because(format_args!("the membership could not be changed: {other}"))
+            }
         }
     }
 }
@@ -132,7 +134,7 @@ impl Change {
 impl Core {
     /// JOIN, on any node.
     pub(super) async fn join(self: &Arc<Self>, request: JoinRequest) -> Reply {
-        self.carry_out(Change::Join(request)).await
+        self.run_change(Change::Join(request)).await
     }
 
     /// LEAVE, on any node.
@@ -154,11 +156,11 @@ impl Core {
 
     /// Removes the member `id`, from any node.
     pub(super) async fn leave_as(self: &Arc<Self>, id: NodeId, name: String) -> Reply {
-        self.carry_out(Change::Leave { id, name }).await
+        self.run_change(Change::Leave { id, name }).await
     }
 
     /// Runs a change on the leader, following leadership changes.
-    async fn carry_out(self: &Arc<Self>, change: Change) -> Reply {
+    async fn run_change(self: &Arc<Self>, change: Change) -> Reply {
         let mut begun = false;
         let reply = self.attempt(&change, &mut begun).await;
         change.answer(begun, reply)
@@ -181,9 +183,9 @@ impl Core {
             };
             match timeout_at(deadline, here).await {
                 Ok(Ok(())) => return Reply::Ok,
-                Ok(Err(Undone::Refused(reply) | Undone::Away(reply))) => return reply,
-                Ok(Err(Undone::NotLeader)) => {}
-                Ok(Err(Undone::Adrift)) => return change.late(),
+                Ok(Err(ChangeError::Refused(reply) | ChangeError::Away(reply))) => return reply,
+                Ok(Err(ChangeError::NotLeader)) => {}
+                Ok(Err(ChangeError::StillPending)) => return change.late(),
                 Err(_) => return change.timed_out(*begun),
             }
             sleep(RETRY_AFTER).await;
@@ -219,9 +221,9 @@ impl Core {
 
     /// Confirms that this node leads and that its membership is committed and current. The returned
     /// index covers every acknowledged change.
-    async fn settled(&self) -> Result<u64, Undone> {
+    async fn settled(&self) -> Result<u64, ChangeError> {
         loop {
-            let point = self.confirm(None).await.ok_or(Undone::NotLeader)?;
+            let point = self.confirm(None).await.ok_or(ChangeError::NotLeader)?;
             if self.changed_at() <= point.index {
                 return Ok(point.index);
             }
@@ -241,7 +243,7 @@ impl Core {
         &self,
         change: ChangeMembers<NodeId, Member>,
         retain: bool,
-    ) -> Result<(), Undone> {
+    ) -> Result<(), ChangeError> {
         loop {
             match self.raft.change_membership(change.clone(), retain).await {
                 Ok(_) if self.configurations() <= 1 => return Ok(()),

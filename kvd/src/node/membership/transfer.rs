@@ -2,7 +2,7 @@
 
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{LEVEL_ENTRIES, RETRY_AFTER};
+use super::{CAUGHT_UP_LAG_MAX, RETRY_AFTER};
 use crate::node::core::{Core, Leadership};
 use crate::node::peer::Request;
 use crate::raft::NodeId;
@@ -83,7 +83,7 @@ impl Core {
             .filter(|member| to.is_none_or(|to| to == member.id))
             .filter(|member| member.heard_ms.is_some_and(|ms| ms < recent_ms))
             .filter_map(|member| Some((member.matched?, member.id)))
-            .filter(|(matched, _)| matched + LEVEL_ENTRIES >= status.last_log);
+            .filter(|(matched, _)| matched + CAUGHT_UP_LAG_MAX >= status.last_log);
         candidates.max().map(|(_, id)| id)
     }
 }

@@ -195,7 +195,7 @@ impl Executor {
         if self.audience.topics.hear_events() {
             txn.note_events();
         }
-        let asked = progress.carry_out(entries, &mut txn, outcomes)?;
+        let asked = progress.apply_entries(entries, &mut txn, outcomes)?;
         let changes = txn.finish();
         self.show(changes, progress)?;
         if asked {
@@ -242,7 +242,7 @@ impl Executor {
 
 impl Progress {
     /// Applies `entries` up to the first that requests a digest, and returns whether one did.
-    fn carry_out<'e>(
+    fn apply_entries<'e>(
         &mut self,
         entries: &mut impl Iterator<Item = &'e Entry>,
         txn: &mut Txn<'_>,

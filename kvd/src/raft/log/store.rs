@@ -26,8 +26,8 @@ use super::restart::{RestartError, RestartState, check_restart};
 use crate::fs::sync_dir;
 use crate::raft::codec::Payload;
 use crate::raft::phases::Phases;
-use crate::raft::standing::Standing;
 use crate::raft::types::{Entry, LogId, NodeId, Proposal, TypeConfig, Vote};
+use crate::raft::vote_state::Standing;
 
 /// One read for replication or apply returns entries of about this many bytes, and at least one.
 pub(super) const READ_BYTES_MAX: usize = 1 << 20;

@@ -37,7 +37,7 @@ const SPARE_LINKS_MAX: usize = 64;
 
 /// How long a commit index update waits to piggyback on the next entries. Sent alone, it costs each
 /// member as much as an entry.
-const NEWS_HELD: Duration = Duration::from_millis(2);
+const COMMIT_UPDATE_DELAY: Duration = Duration::from_millis(2);
 
 /// Links that several users share, by peer, address and purpose.
 #[derive(Clone)]
@@ -390,15 +390,15 @@ where
                 request = async { input.as_mut().expect("checked").next().await },
                     if room && input.is_some() => Event::Input(request),
                 () = async { sleep_until(until.expect("checked")).await },
-                    if room && until.is_some() => Event::News,
-                Ok(()) = wanted.changed(), if room && until.is_some() => Event::News,
+                    if room && until.is_some() => Event::CommitUpdate,
+                Ok(()) = wanted.changed(), if room && until.is_some() => Event::CommitUpdate,
                 else => return None,
             };
             let request = match event {
                 Event::Input(Some(request)) => {
                     let follows = |last: LogId| request.prev_log_id == Some(last);
                     if request.entries.is_empty() && self.sent.is_some_and(follows) {
-                        let until = until.unwrap_or_else(|| Instant::now() + NEWS_HELD);
+                        let until = until.unwrap_or_else(|| Instant::now() + COMMIT_UPDATE_DELAY);
                         if self.held.is_none() {
                             self.wanted.mark_unchanged();
                         }
@@ -412,11 +412,11 @@ where
                 Event::Input(None) => {
                     self.input = None;
                     match self.held.take() {
-                        Some((news, _)) => news,
+                        Some((update, _)) => update,
                         None => continue,
                     }
                 }
-                Event::News => self.held.take().expect("waited for").0,
+                Event::CommitUpdate => self.held.take().expect("waited for").0,
                 Event::Answer(answer) => {
                     let sent = self.in_flight.pop_front().expect("its answer is here");
                     self.bytes -= sent.bytes;
@@ -468,7 +468,7 @@ where
 enum Event {
     Answer(Result<super::frame::Frame, CallError>),
     Input(Option<AppendEntriesRequest<TypeConfig>>),
-    News,
+    CommitUpdate,
 }
 
 impl<S> Drop for Pipeline<S> {

@@ -315,7 +315,7 @@ impl Link {
                     }
                     _ => tracing::warn!(peer = addr, ?kind, %error, "connection lost"),
                 }
-                bury(&state, &error.to_string());
+                fail_all(&state, &error.to_string());
             });
         }
     }
@@ -372,7 +372,7 @@ pub(super) async fn handshake(
 }
 
 /// Fails all pending and future requests.
-fn bury(state: &Mutex<State>, why: &str) {
+fn fail_all(state: &Mutex<State>, why: &str) {
     let waiting = {
         let mut state = lock(state);
         state.dead.get_or_insert_with(|| why.to_owned());
@@ -410,7 +410,7 @@ async fn run_connection(
             match timeout(limits.silence / 4, reader.next()).await {
                 Ok(Ok(frame)) => receive(state, frame)?,
                 Ok(Err(error)) => return Err::<(), _>(error),
-                Err(_) if reader.advances() => note_life(state),
+                Err(_) if reader.advances() => reset_silence(state),
                 Err(_) => check_silence(ctx, state)?,
             }
         }
@@ -525,7 +525,7 @@ pub(super) fn read_failure(body: bytes::Bytes) -> Result<String, Malformed> {
 }
 
 /// Restarts the silence timer, if it runs.
-fn note_life(state: &Mutex<State>) {
+fn reset_silence(state: &Mutex<State>) {
     let mut state = lock(state);
     let now = Instant::now();
     state.used = now;

@@ -27,19 +27,19 @@ const PATIENCE_MAX: Duration = Duration::from_millis(4);
 const GIVEN_UP_MAX: u32 = 256;
 
 /// Wakes the proposer once enough batches are queued.
-pub(super) struct Gathering {
+pub(super) struct Linger {
     /// The target queue length; `usize::MAX` when not lingering.
     enough: AtomicUsize,
     reached: Notify,
-    rhythm: Mutex<Rhythm>,
+    load_estimate: Mutex<LoadEstimate>,
 }
 
-impl Gathering {
+impl Linger {
     pub(super) fn new() -> Self {
-        Gathering {
+        Linger {
             enough: AtomicUsize::new(usize::MAX),
             reached: Notify::new(),
-            rhythm: Mutex::new(Rhythm::new(Instant::now())),
+            load_estimate: Mutex::new(LoadEstimate::new(Instant::now())),
         }
     }
 
@@ -53,7 +53,8 @@ impl Gathering {
     /// Lingers if few batches are `waiting` compared with those `unanswered` in earlier entries.
     pub(super) async fn wait(&self, waiting: impl Fn() -> usize, unanswered: usize) {
         let now = Instant::now();
-        let Some((enough, patience)) = self.rhythm().wanted(waiting(), unanswered, now) else {
+        let Some((enough, patience)) = self.load_estimate().wanted(waiting(), unanswered, now)
+        else {
             return;
         };
         self.enough.store(enough, Ordering::SeqCst);
@@ -65,16 +66,16 @@ impl Gathering {
         };
         let came = timeout_at(now + patience, all).await.is_ok();
         self.enough.store(usize::MAX, Ordering::SeqCst);
-        self.rhythm().waited(came, Instant::now());
+        self.load_estimate().waited(came, Instant::now());
     }
 
-    fn rhythm(&self) -> MutexGuard<'_, Rhythm> {
-        self.rhythm.lock().expect("no panic while held")
+    fn load_estimate(&self) -> MutexGuard<'_, LoadEstimate> {
+        self.load_estimate.lock().expect("no panic while held")
     }
 }
 
 /// An estimate of the load, from recent entries.
-struct Rhythm {
+struct LoadEstimate {
     /// The estimated number of active batches.
     about: usize,
     taken_at: Instant,
@@ -83,9 +84,9 @@ struct Rhythm {
     give_up: u32,
 }
 
-impl Rhythm {
+impl LoadEstimate {
     fn new(now: Instant) -> Self {
-        Rhythm {
+        LoadEstimate {
             about: 0,
             taken_at: now,
             given_up: 0,
@@ -137,16 +138,16 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn those_on_their_way_back_are_waited_for() {
-        let (gathering, waiting) = (Arc::new(Gathering::new()), Arc::new(AtomicUsize::new(10)));
+        let (lingering, waiting) = (Arc::new(Linger::new()), Arc::new(AtomicUsize::new(10)));
         let began = Instant::now();
-        let (own, count) = (gathering.clone(), waiting.clone());
+        let (own, count) = (lingering.clone(), waiting.clone());
         env::spawn(async move {
             for _ in 0..6 {
                 tokio::task::yield_now().await;
                 own.pushed(count.fetch_add(1, Ordering::SeqCst) + 1);
             }
         });
-        gathering.wait(|| waiting.load(Ordering::SeqCst), 10).await;
+        lingering.wait(|| waiting.load(Ordering::SeqCst), 10).await;
         assert_eq!(waiting.load(Ordering::SeqCst), 16);
         assert_eq!(
             began.elapsed(),
@@ -157,10 +158,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn those_who_do_not_come_are_waited_for_more_and_more_rarely() {
-        let gathering = Gathering::new();
+        let lingering = Linger::new();
         let began = Instant::now();
         for _ in 0..1000 {
-            gathering.wait(|| 5, 5).await;
+            lingering.wait(|| 5, 5).await;
         }
         let waits = began.elapsed().as_millis();
         assert!((8..=14).contains(&waits), "{waits} ms for 1000 entries");
@@ -169,18 +170,18 @@ mod tests {
     #[test]
     fn nobody_is_waited_for_where_all_or_few_are_there() {
         let now = Instant::now();
-        let mut rhythm = Rhythm::new(now);
-        assert_eq!(rhythm.wanted(1, 1, now), None);
-        assert_eq!(rhythm.wanted(8, 2, now), None);
-        assert_eq!(rhythm.wanted(7, 3, now), Some((8, PATIENCE_MIN)));
+        let mut load_estimate = LoadEstimate::new(now);
+        assert_eq!(load_estimate.wanted(1, 1, now), None);
+        assert_eq!(load_estimate.wanted(8, 2, now), None);
+        assert_eq!(load_estimate.wanted(7, 3, now), Some((8, PATIENCE_MIN)));
     }
 
     #[test]
     fn who_has_gone_is_soon_forgotten() {
         let now = Instant::now();
-        let mut rhythm = Rhythm::new(now);
-        assert_eq!(rhythm.wanted(100, 0, now), None);
-        let entries = (0..).take_while(|_| rhythm.wanted(10, 0, now).is_some());
+        let mut load_estimate = LoadEstimate::new(now);
+        assert_eq!(load_estimate.wanted(100, 0, now), None);
+        let entries = (0..).take_while(|_| load_estimate.wanted(10, 0, now).is_some());
         assert!(entries.count() < 20);
     }
 }
