@@ -75,7 +75,7 @@ mod points {
         assert!(PLANTED.set(name).is_ok(), "one bug at a time");
     }
 
-    /// Whether this process was told to have this bug; see `planted!`.
+    /// Whether this bug is injected; see `planted!`.
     pub fn has_plant(name: &str) -> bool {
         PLANTED.get().is_some_and(|planted| *planted == name)
     }

@@ -31,7 +31,7 @@ impl Timing {
         self.buckets[bucket.min(BUCKETS - 1)].fetch_add(count, Relaxed);
     }
 
-    /// How many were noted.
+    /// The number of samples.
     pub fn count(&self) -> u64 {
         self.buckets.iter().map(|count| count.load(Relaxed)).sum()
     }

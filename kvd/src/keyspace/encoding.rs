@@ -249,8 +249,8 @@ pub fn split_expiry(engine_key: &[u8]) -> Option<(u32, u64, Place, &[u8])> {
     ))
 }
 
-/// The slot of a key: of what stands between its first `{` and the next `}`, where that is not
-/// empty, and of the whole key otherwise.
+/// The slot of a key. Only the text between the first `{` and the next `}` is hashed, if there is
+/// any.
 pub fn slot(key: &[u8]) -> u16 {
     let tag = memchr::memchr(b'{', key).and_then(|open| {
         let rest = &key[open + 1..];

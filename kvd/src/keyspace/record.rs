@@ -142,13 +142,12 @@ fn decode_known(record: &[u8]) -> Option<(RecordMeta, &[u8])> {
 /// 1 is `used`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct State {
-    /// Only records of this epoch exist; what earlier ones left is removed in small steps.
+    /// The current epoch. Records of earlier ones are invisible and deleted in small steps.
     pub epoch: u32,
     /// The records of the epoch that were counted here, as earlier versions did; the others are in
     /// [`encoding::tally`](super::encoding::tally).
     pub keys: u64,
-    /// The records of the epoch that have an expiry, with those that have expired and not removed
-    /// yet.
+    /// The records of the epoch that have an expiry, including expired ones still stored.
     pub expiring: u64,
     /// Whether a client's entry was ever applied: a node without is blank.
     pub used: bool,

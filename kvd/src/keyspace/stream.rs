@@ -29,7 +29,7 @@ const TRAILER: u8 = 2;
 const BLOCK_BYTES: usize = 64 << 10;
 /// No block is longer: one entry with a value of the protocol's largest size, and room.
 const BLOCK_BYTES_MAX: u32 = 600 << 20;
-/// What an engine accepts as a mark's data.
+/// The size limit of a mark's data.
 const MARK_BYTES_MAX: u32 = 64 << 10;
 
 /// The summary of a verified stream.
@@ -39,7 +39,7 @@ pub struct Header {
     pub mark: Mark,
     /// The number of engine entries.
     pub entries: u64,
-    /// The number of keys, with those that have expired and not removed yet.
+    /// The number of keys, with those that have expired but are still stored.
     pub keys: u64,
     /// The length of the stream.
     pub bytes: u64,
@@ -532,7 +532,7 @@ impl<R: io::Read> Blocks<R> {
         }
     }
 
-    /// Reads `length` bytes; memory grows only with what is really there.
+    /// Reads `length` bytes, allocating only as they arrive.
     fn bytes(&mut self, length: u32, into: &mut Vec<u8>) -> Result<(), StreamError> {
         let read = (&mut self.input)
             .take(u64::from(length))

@@ -9,7 +9,7 @@ use super::watch::{self, History};
 use super::{Failure, Limits, What};
 use crate::storage::{Flow, Layer, LayerKey, Op, Read, Stack};
 
-/// What becomes of a key's expiry when its value is set.
+/// How setting a value affects the key's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Expire {
     /// The key keeps the expiry that it has.

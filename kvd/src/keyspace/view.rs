@@ -295,7 +295,7 @@ impl<'a> View<'a> {
         Ok(self.records_len()?.saturating_sub(self.due()?))
     }
 
-    /// The same with the records that have expired and not removed yet.
+    /// The same with the records that have expired but are still stored.
     ///
     /// # Errors
     ///
@@ -344,8 +344,8 @@ impl<'a> View<'a> {
         Ok(self.state.expiring.saturating_sub(self.due()?))
     }
 
-    /// The records that have expired and not removed yet: few, as each entry removes some. Records,
-    /// as a read of one key does, what a tick would remove.
+    /// Counts the expired records that are still stored; few, as each entry removes some. Updates
+    /// [`Self::met_due`] like a point read.
     fn due(&self) -> Result<u64, Failure> {
         let mut due = 0;
         self.expiries(0, Some(self.now_ms), &mut |at, _| {
@@ -512,7 +512,7 @@ impl<'a> View<'a> {
         self.source.read()
     }
 
-    /// Whether a record exists at this view's time; notes what a tick would remove.
+    /// Whether a record exists at this view's time. Updates [`Self::met_due`].
     fn live(&self, meta: &RecordMeta) -> bool {
         if meta.due(self.replicated_ms) {
             return false;
@@ -539,7 +539,7 @@ impl<'a> View<'a> {
         Ok(found)
     }
 
-    /// Calls `f` with the record of `key` where it exists, and returns what `f` did.
+    /// Maps the record of `key` through `f`, if the key exists.
     fn peek<T>(
         &self,
         key: &[u8],

@@ -24,7 +24,7 @@ const PATIENCE_MIN: Duration = Duration::from_millis(1);
 const PATIENCE_MAX: Duration = Duration::from_millis(4);
 
 /// The longest backoff, in entries.
-const GIVEN_UP_MAX: u32 = 256;
+const BACKOFF_MAX: u32 = 256;
 
 /// Wakes the proposer once enough batches are queued.
 pub(super) struct Linger {
@@ -124,7 +124,7 @@ impl LoadEstimate {
             self.give_up = 1;
         } else {
             self.given_up = self.give_up;
-            self.give_up = (self.give_up * 2).min(GIVEN_UP_MAX);
+            self.give_up = (self.give_up * 2).min(BACKOFF_MAX);
         }
     }
 }

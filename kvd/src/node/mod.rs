@@ -186,7 +186,7 @@ struct Shared {
     stopped: watch::Sender<bool>,
 }
 
-/// What a node is built from.
+/// A node's settings and components.
 pub struct Parts {
     /// Its settings.
     pub settings: Settings,
@@ -381,7 +381,7 @@ impl Node {
     ///
     /// # Errors
     ///
-    /// One error for every command of the batch; its prefix says their outcome.
+    /// One error for every command of the batch; its prefix gives the outcome.
     pub async fn propose(&self, group: Group, early: Option<Early>) -> Result<Written, Reply> {
         // Before the core is looked up: a node that is being taken over looks at this after it
         // has withdrawn the core.

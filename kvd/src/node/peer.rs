@@ -439,8 +439,7 @@ impl Response {
     }
 }
 
-/// Decodes `data` as a request and as a response; what is understood is written as something that
-/// reads the same. For fuzzing.
+/// Fuzzes the request and response decoders, and checks that decoded values round-trip.
 #[doc(hidden)]
 pub fn fuzz_requests(data: &[u8]) {
     let data = Bytes::copy_from_slice(data);

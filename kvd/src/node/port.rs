@@ -398,7 +398,7 @@ impl PeerPort {
 /// How long the size of a refused snapshot serves as the estimate for the next.
 const LACKING_TIME: Duration = Duration::from_secs(60);
 
-/// How long a node that is to be taken over may take to apply what is in its log.
+/// How long a node may take to apply its log before another cluster adopts it.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 /// Waits until the whole log is applied, and returns whether it is. A new node may still have its

@@ -209,7 +209,7 @@ impl Proposer {
         }
     }
 
-    /// Takes what fits into one entry.
+    /// Takes the batches that fit into one entry.
     fn take(&self) -> Vec<Job> {
         let mut queue = self.queue.lock().expect("no panic while held");
         let (mut commands, mut bytes, mut taken) = (0, 0, Vec::new());

@@ -124,7 +124,7 @@ impl Core {
                 let messages = outbox.take();
                 sending.push(async move {
                     let request = Request::Publish { messages };
-                    // What was not sent can be sent once more: the connection may just have ended.
+                    // Retry an unsent request once: the connection may just have closed.
                     for _ in 0..2 {
                         let deadline = Instant::now() + PATIENCE;
                         let answer = core.ask(id, &member, &request, deadline).await;

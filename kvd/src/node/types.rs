@@ -72,7 +72,8 @@ pub struct Status {
     pub purged: u64,
     /// Whether committed entries from before the last restart are still being applied.
     pub loading: bool,
-    /// Whether its disk has so little room that, as the leader, it refuses what may grow the data.
+    /// Whether free disk space is so low that, as the leader, it refuses writes that may grow the
+    /// data.
     pub disk_full: bool,
     /// How many keys it has removed since it started because they had expired.
     pub expired: u64,

@@ -94,14 +94,14 @@ pub fn read_vote(r: &mut Reader) -> Result<Vote> {
     }
 }
 
-/// Writes what the membership says of a member.
+/// Writes a member's name and addresses.
 pub fn put_member(out: &mut Vec<u8>, member: &Member) {
     put_text(out, &member.name);
     put_text(out, &member.raft_addr);
     put_text(out, &member.client_addr);
 }
 
-/// Reads what the membership says of a member.
+/// Reads a member's name and addresses.
 ///
 /// # Errors
 ///

@@ -22,7 +22,7 @@ use crate::keyspace::Limits;
 /// The highest format that this version reads.
 pub const FORMAT: u8 = 2;
 
-/// What it writes while the limits are the default ones.
+/// The format written while the limits are the defaults.
 const FORMAT_PLAIN: u8 = 1;
 
 /// The newest feature level that this version supports.

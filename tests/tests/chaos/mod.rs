@@ -317,7 +317,7 @@ fn a_forwarded_write_that_a_snapshot_hides_is_unknown_and_not_done_twice() {
         }
         until("the answer is lost", || {
             let log = cluster.nodes[2].log();
-            log.contains("kind=Request error=no sign of life")
+            log.contains("kind=Request error=no data from the peer")
         });
         // Another one leads, and has only a snapshot for the third.
         cluster.nodes[0].pause();

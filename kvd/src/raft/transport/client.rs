@@ -366,7 +366,7 @@ impl<S> Pipeline<S>
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
 {
-    /// Sends what comes, within the limits, until the next answer is there.
+    /// Sends queued appends, within the limits, until the next response arrives.
     async fn next(
         &mut self,
         appends_max: usize,

@@ -147,7 +147,7 @@ pub trait Gate: Send + Sync {
     /// This node's current identity.
     fn identity(&self) -> Identity;
 
-    /// Decides about a peer that dialed.
+    /// Admits or refuses an incoming connection.
     ///
     /// # Errors
     ///
@@ -219,7 +219,7 @@ pub trait Auth: Send + Sync {
     fn verify(&self, said: &[u8], proof: &[u8]) -> bool;
 }
 
-/// No secret: everyone who speaks the protocol is let through to the gate.
+/// No authentication: every peer reaches the gate.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoAuth;
 

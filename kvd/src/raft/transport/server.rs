@@ -69,7 +69,7 @@ pub trait RaftPort: Send + Sync {
         request: VoteRequest<TypeConfig>,
     ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, PortError>>;
 
-    /// Says whether it would vote, and changes nothing.
+    /// Handles a pre-vote, which changes no state.
     fn pre_vote(
         &self,
         request: VoteRequest<TypeConfig>,
@@ -520,8 +520,8 @@ async fn serve_appends(service: &Service, conn: Conn) -> Result<(), WireError> {
                         }
                         owed.push_back((frame.request, bytes));
                         owed_bytes += bytes;
-                        // There is room for as many as may be owed. A stream that ended says so
-                        // with its next answer.
+                        // The channel has room for all appends in flight. A closed stream shows in
+                        // its next response.
                         let _ = stream.requests.try_send(request);
                     }
                     None => {
@@ -667,7 +667,7 @@ fn put_answer(out: &mut Answers, kind: u8, id: u32, answer: Answer) -> Result<()
     }
 }
 
-/// Starts what a frame of a control connection asks for.
+/// Dispatches a frame of a control connection.
 fn control_answer(
     service: &Service,
     frame: Frame,

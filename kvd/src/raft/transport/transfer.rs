@@ -236,8 +236,8 @@ pub(super) async fn receive(
     if failed == 0 {
         return Ok(());
     }
-    // What the peer has already sent is taken off the socket: closing it unread would reset the
-    // connection, and the peer would not read the answer.
+    // Drain the socket: closing it with unread data would reset the connection and lose the
+    // response.
     let drain = async { while reader.next().await.is_ok() {} };
     let _ = timeout(limits.silence, drain).await;
     Ok(())
