@@ -26,7 +26,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Cluster,
             "kvd 0.2.0",
             "",
-            "Sets replicated time back to the leader's wall clock after a wrong forward step",
+            "Sets replicated time back to the voters' clocks after a wrong forward step",
         ),
 ];
 

@@ -80,7 +80,7 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn compact(&self) -> impl Future<Output = Reply> + Send {
         async { Reply::error("ERR this service does not support COMPACT") }
     }
-    /// Sets replicated time back to the leader's wall clock.
+    /// Sets replicated time back to the voters' clocks.
     fn reset_time(&self) -> impl Future<Output = Reply> + Send {
         async { Reply::error("ERR this service does not support RAFT.RESETTIME") }
     }
