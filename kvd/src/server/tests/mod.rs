@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use self::fake::Fake;
 use super::*;
-use crate::config::DebugCommand;
+use crate::config::{DebugCommand, Tuning};
 use crate::env::{BoxFuture, Listener, Net, Random, SystemClock, Threads};
 use crate::node::{ReadLevel, RedirectMode};
 use crate::push::Message;
