@@ -4,7 +4,7 @@ use std::path::Path;
 
 use kvd::resp::Reply;
 use kvd_plugin_api::space::allocated_bytes;
-use kvd_tests::{Node, alone, cluster, level_digests, text, until};
+use kvd_tests::{Node, alone, cluster, done, join, level_digests, refused, shared, text, until};
 
 use crate::preload::preload;
 
@@ -98,6 +98,65 @@ fn members_compact_in_turn_under_traffic_and_lose_nothing() {
     assert_no_overlap(&nodes);
 }
 
+#[test]
+fn without_auto_compact_space_is_returned_on_demand_online_and_offline() {
+    let _shared = shared();
+    for (backend, online) in [
+        ("redb", true),
+        ("redb", false),
+        ("fjall", true),
+        ("fjall", false),
+        ("memory", false),
+    ] {
+        let temp = tempfile::tempdir().unwrap();
+        let mut node = Node::new(temp.path(), "node0", backend).env("KVD_AUTO_COMPACT", "no");
+        node.start();
+        for_keys(&node, 0..KEYS, "SET", &[&value()]);
+        assert_eq!(node.client().call(&["COMPACT"]), Reply::Ok);
+        assert!(engine_bytes(&node) > 11 * MIB);
+        assert_eq!(node.client().call(&["FLUSHALL"]), Reply::Ok);
+        for_keys(&node, 0..1, "SET", &[&value()]);
+        let dir = node.dir.clone();
+        let offline = ["data", "compact", text(&dir)];
+        if online {
+            refused(&offline, 75, "");
+            assert_eq!(node.client().call(&["COMPACT"]), Reply::Ok);
+            assert_eq!(node.info_number("backend_compactions"), 2);
+            node.kill();
+        } else {
+            assert_eq!(node.terminate(), Some(0));
+            done(&offline);
+            assert!(allocated_bytes(&dir) < 11 * MIB, "{backend}");
+        }
+        done(&["data", "verify", text(&dir)]);
+        node.start();
+        assert_has_key_0(&node);
+        assert!(engine_bytes(&node) < 2 * MIB, "{backend}");
+    }
+}
+
+#[test]
+fn a_kill_during_a_compaction_loses_nothing() {
+    let _shared = shared();
+    for backend in ["redb", "fjall"] {
+        let temp = tempfile::tempdir().unwrap();
+        let mut nodes = cluster(temp.path(), &[backend]);
+        load(&nodes);
+        let node = &mut nodes[0];
+        let (digest, mut client) = (node.digest(), node.client());
+        for _ in 0..100 {
+            client.send(&["COMPACT"]).unwrap();
+        }
+        until("a compaction runs", || {
+            node.info_number("backend_compacting") == 1
+        });
+        node.kill();
+        node.start();
+        assert_has_key_0(node);
+        assert_eq!(node.digest(), digest);
+    }
+}
+
 /// Log lines begin with their time, so in sorted order starts and ends must alternate.
 fn assert_no_overlap(nodes: &[Node]) {
     let logs: String = nodes.iter().map(Node::log).collect();
@@ -116,12 +175,43 @@ fn assert_no_overlap(nodes: &[Node]) {
     );
 }
 
+fn on_small_volume(root: &Path, name: &str, backend: &str) -> Node {
+    Node::new(root, name, backend)
+        .env("LD_PRELOAD", text(&preload("small_volume")))
+        .env("SMALL_VOLUME_DIR", text(&root.join(name)))
+        .env("SMALL_VOLUME_BYTES", &(64 * MIB).to_string())
+}
+
+#[test]
+fn a_cluster_filled_by_short_commands_recovers_after_flushall() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes = [("node0", "redb"), ("node1", "fjall"), ("node2", "redb")]
+        .map(|(name, backend)| on_small_volume(temp.path(), name, backend));
+    join(&mut nodes);
+    let (mut client, mut key) = (nodes[0].client(), 0);
+    until("the volumes are full", || {
+        key += 1;
+        client
+            .call(&["SETRANGE", &key.to_string(), "500000", "x"])
+            .error_prefix()
+            == Some("MISCONF")
+    });
+    until("FLUSHALL is accepted", || {
+        client.call(&["FLUSHALL"]) == Reply::Ok
+    });
+    until("all engines shrink", || {
+        nodes.iter().all(|node| engine_bytes(node) < 5 * MIB)
+    });
+    until("writes resume", || {
+        client.call(&[&b"SET"[..], b"0", &value()]) == Reply::Ok
+    });
+    nodes.iter().for_each(assert_has_key_0);
+}
+
 /// Fills a simulated volume; returns the node and the number of its keys.
 fn filled_volume(root: &Path, backend: &str) -> (Node, usize) {
-    let mut node = Node::new(root, "node0", backend)
-        .env("LD_PRELOAD", text(&preload("small_volume")))
-        .env("SMALL_VOLUME_DIR", text(root))
-        .env("SMALL_VOLUME_BYTES", &(64 * MIB).to_string());
+    let mut node = on_small_volume(root, "node0", backend);
     node.start();
     let (mut client, value, mut keys) = (node.client(), value(), 0);
     until("the volume is full", || {

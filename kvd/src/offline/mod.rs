@@ -2,6 +2,7 @@
 //!
 //! Each operation locks the data directory, so it fails while the node runs. None of them prints.
 
+mod compact;
 mod migrate;
 mod new_cluster;
 mod repair;
@@ -11,6 +12,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+pub use self::compact::{Compacted, compact_data};
 pub use self::migrate::{Migrated, Place, migrate};
 pub use self::new_cluster::{Reborn, force_new_cluster, restore_snapshot};
 pub use self::repair::{Repaired, drop_from, drop_tail};

@@ -183,6 +183,10 @@ impl Service for Node {
         Node::topology(self, hold).await
     }
 
+    async fn compact(&self) -> Reply {
+        self.compact_engine().await
+    }
+
     fn backend_info(&self) -> Vec<(String, String)> {
         Node::backend_info(self)
     }

@@ -68,6 +68,13 @@ pub(crate) enum Command {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DataCommand {
+    /// Return a stopped node's dead disk space to the file system
+    Compact {
+        /// Data directory
+        directory: PathBuf,
+        #[command(flatten)]
+        engine: EngineFlags,
+    },
     /// Check a stopped node's log, engine, keys and snapshots
     Verify {
         /// Data directory

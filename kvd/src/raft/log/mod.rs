@@ -28,6 +28,7 @@ pub use files::FileJournal;
 pub use format::{Identity, OpenError};
 pub use hold::{HELD_LOGS_MAX, HELD_TIME_MAX, Hold};
 pub use journal::{Flushed, Journal, JournalState, MemoryDisk, MemoryJournal, SyncJob, Visit};
+pub(crate) use rebuild::purge_stopped;
 pub use rebuild::{Contents, rebuild};
 pub use record::Body;
 pub use restart::{RestartError, RestartState, check_restart};

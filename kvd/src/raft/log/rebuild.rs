@@ -72,10 +72,21 @@ fn write(chunks: &Path, contents: Contents<'_>) -> io::Result<()> {
     if let Some(committed) = committed {
         journal.save_committed(committed)?;
     }
+    flush(&mut journal)?;
+    sync_dir(chunks)
+}
+
+/// Purges a stopped node's log up to an entry that its durable state includes.
+pub(crate) fn purge_stopped(dir: &Path, upto: LogId) -> io::Result<()> {
+    let mut journal = FileJournal::open(&dir.join(CHUNKS))?;
+    journal.purge(upto)?;
+    flush(&mut journal)
+}
+
+fn flush(journal: &mut FileJournal) -> io::Result<()> {
     let (done, wait) = mpsc::channel();
     journal.flush(Box::new(move |result| drop(done.send(result))))?;
-    wait.recv().map_err(io::Error::other)??;
-    sync_dir(chunks)
+    wait.recv().map_err(io::Error::other)?
 }
 
 /// Puts `new` in the place of `dir`.

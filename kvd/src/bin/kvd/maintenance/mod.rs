@@ -255,9 +255,19 @@ fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
 
 /// `kvd data`.
 pub(crate) fn data(command: DataCommand) -> Result<(), Failed> {
-    let DataCommand::Verify { directory, engine } = command;
-    let engine = engine_of(&engine, "--backend", &directory)?;
-    let report = offline::verify_data(&directory, &engine.open).map_err(failed)?;
+    let (DataCommand::Compact { directory, engine } | DataCommand::Verify { directory, engine }) =
+        &command;
+    let engine = engine_of(engine, "--backend", directory)?;
+    if matches!(command, DataCommand::Compact { .. }) {
+        let done = offline::compact_data(directory, &engine.open).map_err(failed)?;
+        say!(
+            "compacted from {} to {} bytes",
+            done.bytes_before,
+            done.bytes_after
+        );
+        return Ok(());
+    }
+    let report = offline::verify_data(directory, &engine.open).map_err(failed)?;
     log::summary(&report.log);
     say!("engine      {}", report.backend);
     say!("applied     up to entry {}", report.applied);

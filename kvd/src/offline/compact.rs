@@ -1,0 +1,64 @@
+//! Compaction of a stopped node.
+
+use std::path::Path;
+
+use kvd_plugin_api::space::allocated_bytes;
+
+use super::{Error, State, engine_failed, fits, scan_log, undamaged};
+use crate::keyspace::Sweeper;
+use crate::node::OpenEngine;
+use crate::raft::log;
+use crate::storage::Caps;
+
+/// The disk space of a data directory around a compaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Compacted {
+    /// Allocated bytes before it.
+    pub bytes_before: u64,
+    /// Allocated bytes after it.
+    pub bytes_after: u64,
+}
+
+/// Applies a stopped node's committed entries, purges them from its log, and compacts its engine.
+/// It is safe to interrupt and to run again.
+///
+/// # Errors
+///
+/// The directory is in use or damaged, the engine cannot compact, or the live data does not fit.
+pub fn compact_data(path: &Path, open_engine: &OpenEngine) -> Result<Compacted, Error> {
+    let (dir, scan) = scan_log(path, &mut |_| {})?;
+    undamaged(&scan)?;
+    let bytes_before = allocated_bytes(path);
+    let mut state = State::open(&dir, open_engine)?;
+    fits(&dir, &scan, &state)?;
+    let engine = state.store.engine().clone();
+    let durable = engine.caps().contains(Caps::DURABLE);
+    if durable && !engine.caps().contains(Caps::COMPACT) {
+        let name = engine.name();
+        return Err(Error::Refused(format!(
+            "the engine '{name}' does not support compaction"
+        )));
+    }
+    if let Some(committed) = scan.state.committed {
+        state.catch_up(&scan, committed.index)?;
+        match durable {
+            true => drop(state.store.sync()?),
+            false => state.make_durable()?,
+        }
+        log::purge_stopped(&dir.log(), committed)?;
+    }
+    if durable {
+        let mut sweeper = Sweeper::default();
+        while sweeper.step(&state.store).map_err(engine_failed)? {
+            // Makes the freed pages reusable, which a full volume depends on.
+            engine.sync()?;
+        }
+        engine.compact()?;
+    }
+    state.close()?;
+    Ok(Compacted {
+        bytes_before,
+        bytes_after: allocated_bytes(path),
+    })
+}
