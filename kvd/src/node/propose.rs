@@ -400,6 +400,8 @@ impl Core {
             .into_iter()
             .partition(|job| job.term.is_some_and(|expected| expected != term));
         refuse(stale);
+        let bytes = jobs.iter().map(|job| job.group.bytes()).sum();
+        self.disk.wait_for_space(bytes).await;
         let resets = jobs.iter().any(|job| resets_time(&job.group));
         let time_ms = match resets {
             true => self.restart_time(term).await,

@@ -157,6 +157,7 @@ impl Core {
         policy: &mut Policy,
         live: u64,
     ) -> (Result<(), String>, Duration) {
+        let flushed = self.machine.store().stored_changes();
         self.claim_turn().await;
         self.measure_disk().await;
         let (before, started) = (self.disk.budget().engine, Instant::now());
@@ -167,8 +168,11 @@ impl Core {
             Err(reason) => tracing::warn!(%reason, "compaction failed"),
         }
         self.compaction.claimed.store(false, Ordering::SeqCst);
-        // A failure says nothing about the compacted size.
-        let backoff = policy.record(if result.is_ok() { live } else { 0 }, before, after);
+        // The ratio of the two sizes means nothing if a flush came between, or a view pins old files.
+        if result.is_ok() && after <= before && flushed == self.machine.store().stored_changes() {
+            policy.calibrate(live, after);
+        }
+        let backoff = policy.record(live, before, after);
         (result, backoff.max(took * COMPACTION_REST_FACTOR))
     }
 

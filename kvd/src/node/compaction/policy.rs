@@ -59,12 +59,16 @@ impl Policy {
         dead > copy && fits && (shrunk || quiet || oversized)
     }
 
-    /// Records a compaction, also a failed one, and returns the pause before the next.
-    pub(super) fn record(&mut self, live: u64, before: u64, after: u64) -> Duration {
-        self.live_peak = live;
+    /// Learns the engine's overhead from its size right after a compaction.
+    pub(super) fn calibrate(&mut self, live: u64, after: u64) {
         if live >= DEAD_BYTES_MIN {
             self.amplification = after as f64 / live as f64;
         }
+    }
+
+    /// Records a compaction, also a failed one, and returns the pause before the next.
+    pub(super) fn record(&mut self, live: u64, before: u64, after: u64) -> Duration {
+        self.live_peak = live;
         self.backoff = match after < before - before / 8 {
             true => REST_MIN,
             false => (self.backoff.max(REST_MIN) * 4).min(BACKOFF_MAX),
@@ -109,6 +113,7 @@ mod tests {
     #[test]
     fn an_engine_that_does_not_shrink_is_not_compacted_again() {
         let mut policy = Policy::default();
+        policy.calibrate(100 * MIB, 400 * MIB);
         let first = policy.record(100 * MIB, 400 * MIB, 400 * MIB);
         assert!(!policy.is_due(&disk(400, 9000), 100 * MIB, true));
         assert!(policy.record(0, 400 * MIB, 400 * MIB) > first);

@@ -55,7 +55,7 @@ impl Budget {
     }
 
     /// The available space without the estimates for work in progress.
-    fn settled(&self) -> u64 {
+    fn settled(&self, extra: u64) -> u64 {
         Budget {
             admitted: 0,
             syncing: 0,
@@ -63,22 +63,27 @@ impl Budget {
             compaction_peak: 0,
             ..*self
         }
-        .available(0)
+        .available(extra)
+    }
+
+    /// Whether `extra` bytes do not fit now, but may once the work in progress is measured.
+    pub(super) fn may_fit_soon(&self, extra: u64) -> bool {
+        self.available(extra) < self.floor && self.settled(extra) >= self.floor
     }
 
     pub(super) fn is_below(&self) -> bool {
-        self.settled() < self.floor
+        self.settled(0) < self.floor
     }
 
     /// Whether writes are refused or soon will be.
     pub(in crate::node) fn is_low(&self) -> bool {
-        self.settled() / 2 < self.floor
+        self.settled(0) / 2 < self.floor
     }
 
     /// Whether a sync should replace the estimates by a measurement before they refuse a write.
     pub(in crate::node) fn needs_sync(&self) -> bool {
         let available = self.available(0);
-        available / 2 < self.floor || available < self.settled() / 3 * 2
+        available / 2 < self.floor || available < self.settled(0) / 3 * 2
     }
 
     /// How many changes the engine can take between two syncs without going below the floor.
@@ -116,6 +121,10 @@ mod tests {
             ..budget()
         };
         assert_eq!((budget.available(0), budget.available(100)), (2000, 1700));
+        assert_eq!(
+            [100, 500, 2000].map(|extra| budget.may_fit_soon(extra)),
+            [false, true, false]
+        );
         assert!(budget.needs_sync() && !budget.is_low());
         assert_eq!(
             Budget {

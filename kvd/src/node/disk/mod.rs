@@ -28,6 +28,10 @@ use crate::storage::{Call, Caps, Store};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How long, and in which steps, a write waits for a sync before it is refused.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+const WAIT_STEP: Duration = Duration::from_millis(10);
+
 /// A slow measurement is followed by a pause of this many times its duration.
 const REST_FACTOR: u32 = 5;
 
@@ -104,6 +108,15 @@ impl DiskGuard {
     /// Whether the last measurement was below the floor.
     pub(super) fn is_below(&self) -> bool {
         self.below.load(Ordering::Relaxed)
+    }
+
+    /// Briefly delays a burst that only the estimates for unsynced writes would refuse.
+    pub(super) async fn wait_for_space(&self, bytes: usize) {
+        let mut waited = Duration::ZERO;
+        while waited < WAIT_MAX && self.budget().may_fit_soon(bytes as u64) {
+            sleep(WAIT_STEP).await;
+            waited += WAIT_STEP;
+        }
     }
 
     /// Admits `bytes` of entries on a leader, if the available space stays above the floor.
