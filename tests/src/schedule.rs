@@ -28,7 +28,7 @@ pub fn shared() -> Permit {
 }
 
 /// Waits until no other process test runs. For tests that saturate the CPU or the disk, depend on
-/// free disk space, or assert that no election happens.
+/// free disk space, or need tight timing.
 pub fn alone() -> Permit {
     acquire(Mode::Exclusive)
 }

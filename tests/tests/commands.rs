@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use kvd::resp::Reply;
 use kvd_tests::scripts::replay;
-use kvd_tests::{Node, alone, until};
+use kvd_tests::{Node, alone, shared, until};
 
 #[test]
 fn a_node_answers_every_script_as_redis_does() {
@@ -19,15 +19,15 @@ fn a_node_answers_every_script_as_redis_does() {
 
 #[test]
 fn an_expired_key_is_gone_everywhere_without_anyone_asking() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = kvd_tests::cluster(temp.path(), &["redb", "sled"]);
     let mut client = nodes[0].client();
+    let began = Instant::now();
     assert_eq!(
         client.call(&["SET", "brief", "life", "PX", "200"]),
         Reply::Ok
     );
-    let began = Instant::now();
     until("the key is removed on both nodes", || {
         nodes
             .iter()

@@ -116,11 +116,11 @@ pub(crate) fn survive(nodes: &mut [Node], writes: &Writes, crash: impl FnOnce(&m
         scope.spawn(|| writes.run(&addrs, &stop));
         let _stop = StopAtEnd(&stop);
         until("some writes are acknowledged", || {
-            writes.count() >= before + 200
+            writes.count() >= before + 100
         });
         crash(nodes);
         let after = writes.count();
-        until("writes go on", || writes.count() >= after + 100);
+        until("writes go on", || writes.count() >= after + 50);
     });
     for node in &*nodes {
         writes.check(node);

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, cluster, join, leader, level_digests, rounds, until};
+use kvd_tests::{Client, Node, cluster, join, leader, level_digests, rounds, shared, until};
 
 fn other_than(nodes: &[Node], gone: usize) -> &Node {
     &nodes[(gone + 1) % nodes.len()]
@@ -34,7 +34,7 @@ fn report(what: &str, mut gaps: Vec<Duration>) {
 
 #[test]
 fn a_write_waits_for_the_next_leader_after_a_kill_or_a_handover() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     let (mut killed, mut handed) = (Vec::new(), Vec::new());
@@ -65,7 +65,7 @@ fn a_write_waits_for_the_next_leader_after_a_kill_or_a_handover() {
 /// them.
 #[test]
 fn a_write_waits_no_longer_for_the_next_leader_while_logs_are_cut() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..3)
         .map(|n| Node::new(temp.path(), &format!("node{n}"), "redb"))

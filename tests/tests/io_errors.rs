@@ -30,8 +30,13 @@ fn armed(node: &Node) -> PathBuf {
 /// The disk fails until the node has stopped, and works again when it is started.
 fn fail(node: &mut Node, what: &str) {
     let lines = node.log().lines().count();
+    let mut client = node.client();
     fs::write(armed(node), what).unwrap();
-    until("the node stops", || node.exited().is_some());
+    until("the node stops", || {
+        // Fills the log, so that the engine is soon written and synced. The node may exit meanwhile.
+        drop(client.try_call(&["SET", "filler", &"x".repeat(30_000)]));
+        node.exited().is_some()
+    });
     let code = node.exited().unwrap().code();
     let log = node.log();
     let errors: Vec<&str> = log

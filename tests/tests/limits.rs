@@ -227,7 +227,7 @@ fn a_node_whose_engine_stores_less_than_the_cluster_takes_is_not_taken_in() {
 /// Members are given another limit one by one.
 #[test]
 fn members_with_other_limits_hold_what_their_leader_takes() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = { ["4194304", "1048576", "67108864"].iter().enumerate() }
         .map(|(n, bytes)| {

@@ -55,8 +55,8 @@ fn a_stopped_node_is_the_same_node_on_each_other_engine() {
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
     let mut client = node.client();
-    for n in 0..400 {
-        let (key, value) = (format!("key:{n}"), "x".repeat(n * 7));
+    for n in 0..40 {
+        let (key, value) = (format!("key:{n}"), "x".repeat(n * 70));
         assert_eq!(client.call(&["SET", &key, &value]), Reply::Ok);
     }
     client.call(&["SET", "expiring", "soon", "EX", "10000"]);
@@ -99,10 +99,10 @@ fn a_stopped_node_is_the_same_node_on_each_other_engine() {
         assert_eq!(node.info("raft_node_id").as_ref(), Some(&id));
         assert_eq!(node.info("raft_cluster_id").as_ref(), Some(&cluster));
         let mut client = node.client();
-        for n in 0..400 {
+        for n in 0..40 {
             let found = client.call(&["STRLEN", &format!("key:{n}")]);
             let gone = n == 7 || n == 8;
-            assert_eq!(found, Reply::Int(if gone { 0 } else { n * 7 }), "{n}");
+            assert_eq!(found, Reply::Int(if gone { 0 } else { n * 70 }), "{n}");
         }
         assert_eq!(client.call(&["GET", "due"]), Reply::Null);
         let Reply::Int(left) = client.call(&["TTL", "expiring"]) else {

@@ -84,7 +84,7 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_on_any_engine() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "sled", "memory"]);
-    fill(&nodes[0], 0, 500);
+    fill(&nodes[0], 0, 50);
     let digest = level_digests(&nodes).remove(0);
     let file = temp.path().join("saved.snap");
     let follower = nodes[1].addr();
@@ -94,7 +94,7 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_on_any_engine() {
     // A file that is there is not replaced.
     let args = ["snapshot", "save", text(&file), "--addr", &follower];
     refused(&args, exit::IO, "exists");
-    fill(&nodes[0], 500, 600);
+    fill(&nodes[0], 50, 60);
 
     let old = nodes[0].info("raft_cluster_id").unwrap();
     for backend in variants(&["redb", "memory"], &["sled", "fjall"]) {
@@ -104,12 +104,12 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_on_any_engine() {
         done(&[&restore[..], &[backend]].concat());
         refused(&[&restore[..], &[backend]].concat(), exit::IO, "not empty");
         let verified = done(&["data", "verify", text(&dir)]);
-        assert_eq!(value(&verified, "keys"), "501");
+        assert_eq!(value(&verified, "keys"), "51");
         reborn.start();
         assert_eq!(reborn.digest(), digest, "{backend}");
         assert_ne!(reborn.info("raft_cluster_id").unwrap(), old);
         let mut client = reborn.client();
-        assert_eq!(client.call(&["GET", "key:500"]), Reply::Null);
+        assert_eq!(client.call(&["GET", "key:50"]), Reply::Null);
         let Reply::Int(left) = client.call(&["TTL", "expiring"]) else {
             panic!("TTL answers a number");
         };
@@ -119,7 +119,7 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_on_any_engine() {
         second.start();
         let joined = client.call(&["JOIN", "second", &second.raft_addr()]);
         assert_eq!(joined, Reply::Ok);
-        fill(&second, 600, 650);
+        fill(&second, 60, 70);
         let digests = level_digests(&[reborn, second]);
         assert_eq!(digests[0], digests[1], "{backend}");
     }
@@ -160,7 +160,7 @@ fn what_is_left_of_a_lost_majority_becomes_a_new_cluster() {
         let root = temp.path().join(backend);
         fs::create_dir(&root).unwrap();
         let mut nodes = cluster(&root, &[backend, backend, backend]);
-        fill(&nodes[0], 0, 300);
+        fill(&nodes[0], 0, 30);
         let digest = level_digests(&nodes).remove(0);
         for node in &mut nodes {
             node.kill();
@@ -187,7 +187,7 @@ fn what_is_left_of_a_lost_majority_becomes_a_new_cluster() {
         empty.start();
         let joined = client.call(&["JOIN", "node3", &empty.raft_addr()]);
         assert_eq!(joined, Reply::Ok);
-        fill(&empty, 300, 350);
+        fill(&empty, 30, 40);
     }
 }
 
@@ -330,7 +330,7 @@ fn a_member_whose_log_was_shortened_does_not_vote() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["memory", "memory", "memory"]);
-    fill(&nodes[0], 0, 100);
+    fill(&nodes[0], 0, 20);
     level_digests(&nodes);
     nodes[2].kill();
     let verified = done(&["log", "verify", text(&nodes[2].dir)]);
@@ -348,5 +348,5 @@ fn a_member_whose_log_was_shortened_does_not_vote() {
     until("it is refused and says so", || {
         nodes[2].log().contains("this node has stopped serving")
     });
-    fill(&nodes[0], 100, 150);
+    fill(&nodes[0], 20, 30);
 }

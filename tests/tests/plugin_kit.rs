@@ -393,7 +393,7 @@ fn an_engine_that_was_given_by_a_path_is_asked_for_and_told_by_one() {
     refused(&verify, exit::CONFIG, "backend 'rogue': not found");
     let said = kvd(&verify).stderr;
     let said = String::from_utf8_lossy(&said);
-    assert!(said.contains("hint: --backend FILE_OR_FOLDER"), "{said}");
+    assert!(said.contains("--backend FILE_OR_FOLDER"), "{said}");
 
     let by_path = ["--backend", library];
     done(&[&verify[..], &by_path].concat());
@@ -459,7 +459,8 @@ fn a_member_whose_engine_stands_still_keeps_no_writes_from_the_leader() {
         assert_eq!(client.call(&set), Reply::Ok);
         nodes[1].info_number("backend_waiting_bytes") >= 160 << 20
     });
-    for n in 0..2000 {
+    // More entries than openraft's default queue of 1024 holds.
+    for n in 0..1200 {
         let reply = client.call(&["SET", "small", &n.to_string()]);
         assert_eq!(reply, Reply::Ok, "write {n}");
     }

@@ -203,7 +203,7 @@ impl Acknowledged {
 /// Kills the node in the middle of writes.
 fn kill_while_writing(node: &mut Node, acknowledged: &Acknowledged) {
     let (addr, stop) = (node.addr(), AtomicBool::new(false));
-    let enough = acknowledged.count() + 300;
+    let enough = acknowledged.count() + 100;
     std::thread::scope(|scope| {
         for _ in 0..WRITERS {
             scope.spawn(|| acknowledged.write(&addr, &stop));

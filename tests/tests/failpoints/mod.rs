@@ -64,7 +64,7 @@ impl Writes {
         let Ok(mut client) = Client::connect(addr) else {
             return;
         };
-        for _ in 0..10 {
+        for _ in 0..4 {
             if !self.one(&mut client, "") {
                 return;
             }

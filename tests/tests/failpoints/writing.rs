@@ -1,7 +1,7 @@
 //! Crashes a member at each step of a write, an election and a clean shutdown.
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, info_of, shared, until};
+use kvd_tests::{Client, info_of, shared, until, variants};
 
 use super::{Cluster, Point, Writes, arm, ends_at};
 
@@ -121,7 +121,7 @@ fn a_member_ends_at_each_step_of_a_write() {
             scene.rests("backend_durable_behind");
         });
     }
-    for point in LEADING.iter().chain(STORING) {
+    for point in &variants(LEADING, STORING) {
         let n = cluster.follower();
         cluster.restart_armed(n, *point);
         cluster.let_lead(n);

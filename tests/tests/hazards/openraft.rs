@@ -31,7 +31,7 @@ fn same(digests: &[String]) {
 /// would be the next.
 #[test]
 fn a_member_catches_up_by_one_snapshot_although_logs_are_cut_meanwhile() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
     wired.lead(0);
@@ -164,7 +164,7 @@ fn a_leader_without_a_majority_does_not_keep_the_others_from_electing_one() {
 
 #[test]
 fn a_member_that_was_cut_off_deposes_nobody_when_it_is_back() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 3, 3, &[]);
     wired.lead(0);
@@ -182,7 +182,7 @@ fn a_member_that_was_cut_off_deposes_nobody_when_it_is_back() {
 /// Raft would stop taking writes at once, and only an election could end that.
 #[test]
 fn leadership_is_handed_only_to_a_voter_that_is_level() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 4, 3, &[]);
     let mut client = wired.nodes[0].client();

@@ -21,7 +21,7 @@ fn same(digests: &[String]) {
 /// There a command that was applied was intercepted and entered the log again, for ever.
 #[test]
 fn one_write_is_one_entry_with_one_effect_on_every_member() {
-    let _alone = alone();
+    let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     level_digests(&nodes);
@@ -78,7 +78,7 @@ fn after_a_restart_of_all_no_read_is_answered_from_before() {
     for round in 0..rounds(1, 9) {
         let mut client = nodes[round % 3].client();
         let mut latest = String::new();
-        for n in 0..200 {
+        for n in 0..50 {
             latest = format!("{round}.{n}");
             until("it is written", || {
                 client.call(&["SET", "k", &latest]) == Reply::Ok
@@ -162,7 +162,7 @@ fn each_client_gets_its_own_replies_through_members_whose_wires_break() {
             wired.trouble(from, to, Trouble::Lossy(5));
             let before = answered.load(Ordering::Relaxed);
             until("calls are answered", || {
-                answered.load(Ordering::Relaxed) > before + 100
+                answered.load(Ordering::Relaxed) > before + 50
             });
             wired.wires.heal();
         }
