@@ -79,7 +79,7 @@ fn redis_benchmark_on_a_survivor_outlives_the_leader() {
         let before = nodes[survivor].info_number("total_commands_processed");
         let benchmark = Command::new("redis-benchmark")
             .args(["-p", &nodes[survivor].port.to_string(), "-t", "set,get"])
-            .args(["-n", "20000", "-c", "20", "--csv"])
+            .args(["-n", "8000", "-c", "20", "--csv"])
             .stdout(std::process::Stdio::piped())
             .stderr(std::process::Stdio::piped())
             .spawn()
@@ -89,7 +89,7 @@ fn redis_benchmark_on_a_survivor_outlives_the_leader() {
                 nodes[survivor].info_number("total_commands_processed") > before + by
             });
         };
-        progressed(&nodes, 2000);
+        progressed(&nodes, 800);
         let to = format!("node{survivor}");
         assert_eq!(
             nodes[survivor]
@@ -104,9 +104,9 @@ fn redis_benchmark_on_a_survivor_outlives_the_leader() {
                 .call(&["RAFT.TRANSFER_LEADER", &to]),
             Reply::Ok
         );
-        progressed(&nodes, 6000);
+        progressed(&nodes, 2400);
         nodes[first].kill();
-        progressed(&nodes, 10_000);
+        progressed(&nodes, 4000);
         let output = benchmark.wait_with_output().expect("it ends");
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).to_lowercase();
         let (said, complained) = (text(&output.stdout), text(&output.stderr));

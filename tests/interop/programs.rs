@@ -8,7 +8,7 @@ use kvd_tests::{Client, free_port, repository, until};
 
 /// The command that runs a script of `clients/` with the pinned libraries.
 pub(crate) fn client_script(name: &str) -> Command {
-    let installed = std::env::var_os("KVD_CLIENTS").map(PathBuf::from);
+    let installed = std::env::var_os("INTEROP_CLIENTS").map(PathBuf::from);
     let installed = installed.expect("run this test through tests/interop/run");
     let mut command = if name.ends_with(".py") {
         Command::new(installed.join("venv/bin/python"))

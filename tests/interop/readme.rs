@@ -92,8 +92,9 @@ impl Reader {
         symlink(built(), folder.join("target/release")).unwrap();
         let procfile = fs::read_to_string(repository().join("Procfile")).unwrap();
         fs::write(folder.join("Procfile"), reader.with_ports(&procfile)).unwrap();
-        for tool in ["redis-cli", "redis-benchmark"] {
-            let line = format!("exec {} -p {port} \"$@\"\n", installed(tool));
+        // Fewer requests: members that join later apply them all, which is slow in a debug build.
+        for (tool, flags) in [("redis-cli", ""), ("redis-benchmark", "-n 800")] {
+            let line = format!("exec {} -p {port} \"$@\" {flags}\n", installed(tool));
             script(&bin.join(tool), &line);
         }
         fs::create_dir(folder.join("mine")).unwrap();
