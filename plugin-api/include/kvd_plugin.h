@@ -26,27 +26,27 @@
  * first), and a mark that belongs to it: a number that never falls, and up to 64 KiB of bytes that
  * are the host's own. The engine stores the mark, returns it, and never reads it.
  *
- *   1. A write takes its batch and its mark together, or not at all: for readers, for views, and
- *      for whoever opens the engine after a crash.
+ *   1. A write applies its batch and its mark atomically: for readers, for views, and
+ *      after crash recovery.
  *   2. A write is visible when it has returned. Within a batch later changes see earlier ones.
  *   3. After a crash at any moment the state is exactly that after some write, with that write's
  *      mark, not older than the mark that sync last gave out.
  *   4. A view stays as it was when it was taken.
- *   5. What an engine cannot do it says as data: in `caps`, in its limits, and by leaving functions
+ *   5. An engine declares what it supports: in `caps`, in its limits, and by leaving functions
  *      out.
  *
  * Threads. All calls block. write, sync, replace, compact, verify and close come one at a time; mark,
  * get, scan, view, property and all reads of views come from many threads at any time, also during
  * those, and each sees all of a write or nothing.
  *
- * Bytes that are lent, in either direction, live until the call that they were given to returns.
+ * Borrowed bytes, in either direction, are valid until the call that received them returns.
  * A callback is called from the thread that made the call, before the call returns, and never
  * calls back into the engine: an engine may hold a lock while it calls one.
  *
- * Nothing may leave a function but by return: no exception of C++, no longjmp. What the host can
- * see of a fault it contains, such as bytes of an absurd length, a value given twice, or a mark
- * that never came: the call fails as KVD_CORRUPTION, nothing enters the engine again, and the node
- * stops in order. What it cannot see, such as a pointer that leads nowhere, ends the process.
+ * Functions must return normally: no C++ exceptions, no longjmp. The host contains the faults it
+ * can detect, such as bytes of an absurd length, a value given twice, or a mark that never came:
+ * the call fails as KVD_CORRUPTION, the engine is not called again, and the node shuts down
+ * cleanly. An undetectable fault, such as a dangling pointer, ends the process.
  *
  * Versions. This is interface 1. The table, and every structure that begins with `size`, may grow
  * at its end; `size` says what the other side knows. A library that was built with an older header
@@ -69,19 +69,19 @@ extern "C" {
 #define KVD_API_VERSION 1
 #define KVD_HEADER_VERSION "1.1.0"
 
-/* Bytes that are lent. Where `len` is 0, `data` may be anything. */
+/* Borrowed bytes. If `len` is 0, `data` may be anything. */
 typedef struct kvd_bytes {
     const uint8_t *data;
     size_t len;
 } kvd_bytes;
 
-/* What a call comes to. Unknown numbers are met as KVD_OTHER. */
+/* The result of a call. Unknown codes are treated as KVD_OTHER. */
 typedef uint32_t kvd_status;
 
 #define KVD_OK 0u
-#define KVD_IO 1u             /* reading or writing files failed: the node stops, a restart goes on */
+#define KVD_IO 1u             /* reading or writing files failed: the node stops, a restart resumes */
 #define KVD_NO_SPACE 2u       /* the disk is full: as for KVD_IO */
-#define KVD_CORRUPTION 3u     /* stored data is damaged: nothing enters the engine any more */
+#define KVD_CORRUPTION 3u     /* stored data is damaged: the engine is not called again */
 #define KVD_LOCKED 4u         /* from open: something else has the directory open */
 #define KVD_INCOMPATIBLE 5u   /* from open: the directory has a format that is not the engine's */
 #define KVD_INVALID_OPTION 6u /* from open: an option has a value that the engine does not take */
@@ -91,7 +91,7 @@ typedef uint32_t kvd_status;
 #define KVD_OTHER 255u
 
 /*
- * Where a call that fails leaves its message: a short fragment in lower case, without a full stop,
+ * The buffer for a failed call's message: a short fragment in lower case, without a full stop,
  * for the operator. At most `capacity` bytes with the NUL at the end. kvd_fail fills it.
  */
 typedef struct kvd_error {
@@ -99,7 +99,7 @@ typedef struct kvd_error {
     size_t capacity;
 } kvd_error;
 
-/* Where a state stands in the host's history. The default, index 0 without bytes, says "nothing was
+/* A state's position in the host's history. The default, index 0 without bytes, says "nothing was
  * ever written". */
 typedef struct kvd_mark {
     uint64_t index;
@@ -119,7 +119,7 @@ typedef struct kvd_op {
 #define KVD_DELETE_RANGE 3u /* removes all keys >= `a` and < `b`; an empty range is no error */
 
 /* The keys >= `from`, and < `to` where `has_to` is not 0; from the last to the first where `reverse`
- * is not 0. An empty `from` is the start; a range whose end is not behind its start is empty. */
+ * is not 0. An empty `from` is the start; a range whose end is not after its start is empty. */
 typedef struct kvd_range {
     kvd_bytes from;
     kvd_bytes to;
@@ -134,7 +134,7 @@ typedef struct kvd_value_out {
     void (*give)(void *context, kvd_bytes value);
 } kvd_value_out;
 
-/* `give` returns 0 to go on, anything else for enough: the scan then ends with KVD_OK. */
+/* `give` returns 0 to continue, anything else to stop: the scan then ends with KVD_OK. */
 typedef struct kvd_entry_out {
     void *context;
     int (*give)(void *context, kvd_bytes key, kvd_bytes value);
@@ -174,20 +174,20 @@ typedef struct kvd_option {
 #define KVD_OPTION_ENUM 5u     /* a word, which the engine checks */
 #define KVD_OPTION_STRING 6u   /* any text */
 
-/* An option as it is in force: every one of the table's has one. */
+/* An option's effective value; every option in the table has one. */
 typedef struct kvd_option_value {
     const char *name;
     const char *text;
     uint64_t number; /* of sizes, durations, bools and ints */
 } kvd_option_value;
 
-/* The host. What `open` is given stays where it is until `free` returns. */
+/* The host. The pointer passed to `open` stays valid until `free` returns. */
 typedef struct kvd_host {
     size_t size;
     void *context;
     /* From any thread, at any time; levels: KVD_LOG_... */
     void (*log)(void *context, uint32_t level, const char *message);
-    /* The most detailed level that the host wants to hear of; 0 is none. */
+    /* The most detailed level that the host logs; 0 is none. */
     uint32_t log_level;
 } kvd_host;
 
@@ -197,7 +197,7 @@ typedef struct kvd_host {
 #define KVD_LOG_DEBUG 4u
 #define KVD_LOG_TRACE 5u
 
-/* What open is given. */
+/* The arguments of open. */
 typedef struct kvd_open {
     size_t size;
     const char *dir; /* the engine's own directory; it exists, and nothing else writes into it */
@@ -206,7 +206,7 @@ typedef struct kvd_open {
     const kvd_host *host;
 } kvd_open;
 
-/* What an engine can do beyond the minimum. */
+/* Optional capabilities. */
 #define KVD_CAP_DURABLE (UINT64_C(1) << 0)   /* sync makes writes survive the loss of power */
 #define KVD_CAP_VIEW (UINT64_C(1) << 1)      /* views: the four functions of the table */
 #define KVD_CAP_FAST_READ (UINT64_C(1) << 2) /* a get usually takes a few microseconds: kvd may call
@@ -216,13 +216,13 @@ typedef struct kvd_open {
 #define KVD_CAP_VERIFY (UINT64_C(1) << 5)    /* verify checks more than that all can be read */
 #define KVD_CAP_RECONFIGURE (UINT64_C(1) << 6) /* reconfigure; since 1.1 */
 
-/* The table. `engine` is what open has left, `view` what view has left; neither is NULL. */
+/* The table. `engine` and `view` are the handles set by open and view; neither is NULL. */
 typedef struct kvd_backend {
     /* sizeof(kvd_backend) */
     size_t size;
     /* KVD_CAP_..., together */
     uint64_t caps;
-    /* The largest things that it can store, in bytes: a key, a value, the sum of all keys and values
+    /* Size limits, in bytes: a key, a value, the sum of all keys and values
      * of one batch. 0 is no limit. */
     uint64_t key_bytes_max;
     uint64_t value_bytes_max;
@@ -235,17 +235,18 @@ typedef struct kvd_backend {
      * leaves nothing open. */
     kvd_status (*open)(const kvd_open *cx, void **engine, kvd_error *error);
 
-    /* Lets go of everything, durable or not; once, after all its views were freed and no call is
-     * under way. close was called before, or the host has given the engine up. */
+    /* Frees all resources, synced or not. Called once, after all its views were freed and no call
+     * is under way. close was called before, or the host has given the engine up. */
     void (*free)(void *engine);
 
-    /* Gives the mark of the state as it is now, once: after open, of what has survived. */
+    /* Gives the mark of the current state, once: after open, of the recovered state. */
     kvd_status (*mark)(void *engine, const kvd_mark_out *out, kvd_error *error);
 
     /* Gives the value of `key`, once, or gives nothing where there is none; KVD_OK either way. */
     kvd_status (*get)(void *engine, kvd_bytes key, const kvd_value_out *out, kvd_error *error);
 
-    /* Gives the entries of a range in their order, until its end or until `give` says enough. */
+    /* Gives the entries of a range in their order, until its end or until `give` returns
+     * non-zero. */
     kvd_status (*scan)(void *engine, const kvd_range *range, const kvd_entry_out *out,
                        kvd_error *error);
 
@@ -256,21 +257,21 @@ typedef struct kvd_backend {
     kvd_status (*write)(void *engine, const kvd_op *ops, size_t ops_len, const kvd_mark *mark,
                         kvd_error *error);
 
-    /* Makes every write that returned before durable, on the disk and not only with the system, and
-     * gives the mark of what is durable, once. Without KVD_CAP_DURABLE it gives the default mark.
-     * The host never calls it again after an error. */
+    /* Makes every write that returned before durable, on the disk and not only in the page cache,
+     * and gives the mark of what is durable, once. Without KVD_CAP_DURABLE it gives the default
+     * mark. The host never calls it again after an error. */
     kvd_status (*sync)(void *engine, const kvd_mark_out *out, kvd_error *error);
 
-    /* Replaces the whole contents by those of `feed`, which is read to its end, with `mark`; durable
-     * on return where the engine is. After a crash in the middle the engine opens with the old
-     * contents, the new ones, or nothing and the default mark, never with a mixture. Views that were
-     * taken before stay as they were. */
+    /* Replaces the whole contents by those of `feed`, which is read to its end, with `mark`;
+     * durable on return if the engine is durable. After a crash in the middle the engine opens with
+     * the old contents, the new ones, or nothing and the default mark, never with a mixture. Views
+     * that were taken before stay as they were. */
     kvd_status (*replace)(void *engine, const kvd_feed *feed, const kvd_mark *mark,
                           kvd_error *error);
 
-    /* With KVD_CAP_VIEW all four, without it none is called. view leaves a read that stays as it is
-     * and gives its mark, once; the others are get and scan of it, and its end. Views are held for
-     * minutes, and may be freed after close. */
+    /* KVD_CAP_VIEW requires all four; without it none is called. view creates a consistent view and
+     * gives its mark, once; the others read, scan and free it. Views are held for minutes, and may
+     * be freed after close. */
     kvd_status (*view)(void *engine, void **view, const kvd_mark_out *out, kvd_error *error);
     kvd_status (*view_get)(void *view, kvd_bytes key, const kvd_value_out *out, kvd_error *error);
     kvd_status (*view_scan)(void *view, const kvd_range *range, const kvd_entry_out *out,
@@ -293,14 +294,15 @@ typedef struct kvd_backend {
     /* Reads everything and checks whatever it can; KVD_CAP_VERIFY. */
     kvd_status (*verify)(void *engine, kvd_error *error);
 
-    /* Makes everything durable and lets go of the files; at most once, and nothing but view_free and
+    /* Makes everything durable and closes the files; at most once, and nothing but view_free and
      * free is called afterwards. Without it the host calls sync. */
     kvd_status (*close)(void *engine, kvd_error *error);
 
-    /* Since 1.1. Takes new values of options while the engine is open; KVD_CAP_RECONFIGURE. There is
-     * a value for each option, as in open. It comes at any time, also during other calls, but never
-     * beside itself, returns soon, and changes no contents. All of it is taken, or nothing:
-     * KVD_INVALID_OPTION for one that cannot be changed while the engine is open, with its name. */
+    /* Since 1.1. Applies new option values while the engine is open; KVD_CAP_RECONFIGURE. There is
+     * a value for each option, as in open. It may be called at any time, concurrently with other
+     * calls but not with itself. It must return quickly and leave the contents unchanged. Either
+     * all values are applied or none: KVD_INVALID_OPTION for one that cannot be changed while the
+     * engine is open, with its name. */
     kvd_status (*reconfigure)(void *engine, const kvd_option_value *options, size_t options_len,
                               kvd_error *error);
 } kvd_backend;
@@ -372,7 +374,7 @@ extern __attribute__((visibility("default"))) const kvd_manifest KVD_PLUGIN_MANI
 /* The table of an engine; defined by its author. */
 extern __attribute__((visibility("default"))) const kvd_backend kvd_backend_v1;
 
-/* What an author would write anyway. */
+/* Helpers. */
 
 #if defined(__GNUC__)
 #define KVD_PRINTS(text_at, first) __attribute__((format(printf, text_at, first), unused))
@@ -393,7 +395,7 @@ static inline kvd_status kvd_fail(kvd_error *error, kvd_status status, const cha
     return status;
 }
 
-/* Logs a line, as printf does, where the host wants to hear of it. */
+/* Logs a line, as printf does, if the host has enabled that level. */
 KVD_PRINTS(3, 4)
 static inline void kvd_log(const kvd_host *host, uint32_t level, const char *format, ...)
 {
@@ -419,7 +421,7 @@ static inline const kvd_option_value *kvd_option_among(const kvd_option_value *o
     return NULL;
 }
 
-/* The same of what open was given. */
+/* The same, for the options passed to open. */
 KVD_MAY_BE_UNUSED
 static inline const kvd_option_value *kvd_option_named(const kvd_open *cx, const char *name)
 {

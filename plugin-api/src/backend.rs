@@ -23,11 +23,11 @@ impl Mark {
         [&self.index.to_le_bytes()[..], &self.data].concat()
     }
 
-    /// The mark that [`to_bytes`](Self::to_bytes) has made bytes of.
+    /// Decodes the output of [`to_bytes`](Self::to_bytes).
     ///
     /// # Errors
     ///
-    /// `Corruption` where they are too few.
+    /// `Corruption` if the input is too short.
     pub fn from_bytes(bytes: &[u8]) -> Result<Mark> {
         let (index, data) = bytes
             .split_first_chunk()
@@ -64,9 +64,9 @@ pub struct Range<'a> {
 /// Whether a scan continues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Flow {
-    /// Go on with the next entry.
+    /// Continue with the next entry.
     Continue,
-    /// Enough: the scan returns `Ok`.
+    /// Stop: the scan returns `Ok`.
     Stop,
 }
 
@@ -115,7 +115,7 @@ pub trait Backend: Send + Sync + Sized + 'static {
     const ABOUT: &'static str = "";
     /// The engine's optional capabilities.
     const CAPS: Caps = Caps::empty();
-    /// The largest things it can store.
+    /// The engine's size limits.
     const LIMITS: Limits = Limits::UNBOUNDED;
     /// The options that [`open`](Self::open) understands.
     const OPTIONS: &'static [OptionSpec] = &[];
@@ -130,7 +130,7 @@ pub trait Backend: Send + Sync + Sized + 'static {
     /// `InvalidOption`, `Corruption`, `Io`.
     fn open(cx: &OpenContext<'_>) -> Result<Self>;
 
-    /// The mark of the state as it is now: after `open`, of what survived.
+    /// The mark of the current state: after `open`, of the recovered state.
     ///
     /// # Errors
     ///
@@ -171,15 +171,15 @@ pub trait Backend: Send + Sync + Sized + 'static {
     /// `NoSpace` or `Io`. The host never calls `sync` again after an error.
     fn sync(&self) -> Result<Mark>;
 
-    /// A read that stays as it is, whatever is written later; needs [`Caps::VIEW`].
+    /// A consistent view that later writes do not affect; needs [`Caps::VIEW`].
     ///
     /// # Errors
     ///
     /// `Unsupported`, `Io`.
     fn view(&self) -> Result<Self::View>;
 
-    /// Replaces the whole contents by those of `feed`, with `mark`; durable on return where the
-    /// engine is.
+    /// Replaces the whole contents by those of `feed`, with `mark`; durable on return if the engine
+    /// is durable.
     ///
     /// `feed` is read to its end; an engine that returns `Ok` before, or in spite of the feed's
     /// error, is not used any more.
@@ -222,12 +222,12 @@ pub trait Backend: Send + Sync + Sized + 'static {
         Ok(())
     }
 
-    /// Takes new values of options while the engine is open; needs [`Caps::RECONFIGURE`]. Since 1.1
+    /// Applies new option values while the engine is open; needs [`Caps::RECONFIGURE`]. Since 1.1
     /// of this crate.
     ///
-    /// `options` has a value for each, as [`OpenContext::options`] has. It comes at any time, also
-    /// during other calls, but never beside itself, returns soon, and changes no contents. All of it
-    /// is taken, or nothing.
+    /// `options` has a value for each, as [`OpenContext::options`] has. It may be called at any
+    /// time, concurrently with other calls but not with itself. It must return quickly and leave
+    /// the contents unchanged. Either all values are applied or none.
     ///
     /// # Errors
     ///
@@ -237,10 +237,9 @@ pub trait Backend: Send + Sync + Sized + 'static {
         Err(Error::unsupported("reconfigure"))
     }
 
-    /// Makes everything durable and lets go of the files. Called at most once. Nothing begins
-    /// afterwards but the destructors, of the engine and of its views; a read that came at the same
-    /// time may still be under way, and ends as it can, with [`Closed`](crate::ErrorKind::Closed) for
-    /// example.
+    /// Makes everything durable and closes the files. Called at most once. Afterwards only the
+    /// destructors of the engine and its views are called; a concurrent read may still be running
+    /// and may fail, with [`Closed`](crate::ErrorKind::Closed) for example.
     ///
     /// # Errors
     ///
@@ -270,7 +269,7 @@ pub trait View: Send + Sync + 'static {
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()>;
 }
 
-/// The view of an engine without [`Caps::VIEW`]: there is no value of it.
+/// The view of an engine without [`Caps::VIEW`]: an uninhabited type.
 pub struct NoView<B> {
     never: std::convert::Infallible,
     _engine: std::marker::PhantomData<fn() -> B>,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! fences:  first 16 bytes of a block's first key, and the block; ascending
-//! block:   places | keys and values, one entry behind the other; ascending
+//! block:   places | keys and values, one entry after the other; ascending
 //! ```
 //!
 //! A block is copied when a clone shares it or when the size or number of its entries changes, so a
@@ -21,8 +21,8 @@ const BLOCK_BYTES_MAX: usize = 4 << 10;
 
 /// Ordered entries and their mark, in memory.
 ///
-/// A volatile engine is this behind a lock, and its own view: a clone shares the entries, and a
-/// write to either copies only what is beside its keys.
+/// A volatile engine can wrap this in a lock and use it as its view: a clone shares the entries,
+/// and a write to either copies only the data near the changed keys.
 #[derive(Clone, Default)]
 pub struct Contents {
     fences: Arc<Vec<Fence>>,
@@ -124,7 +124,7 @@ fn prefix_of(key: &[u8]) -> u128 {
     u128::from_be_bytes(prefix)
 }
 
-/// Carries out changes of single keys, each of them once, in ascending order.
+/// Applies point changes, one per key, in ascending key order.
 fn merge(fences: &mut Vec<Fence>, mut run: &[Op<'_>]) {
     let mut resized = Vec::new();
     while let Some(first) = run.first().and_then(key_of) {
@@ -259,7 +259,7 @@ impl Block {
         }
     }
 
-    /// Adds an entry behind the others.
+    /// Appends an entry.
     fn put(&mut self, key: &[u8], value: &[u8]) {
         self.places.push(Place {
             key: self.bytes.len(),

@@ -157,23 +157,23 @@
 //! that only grows, and some bytes of the host's. The engine keeps the mark and never reads it; to
 //! kvd it says which entries of the replicated log are in the state.
 //!
-//! 1. A write takes its batch and its mark together, or not at all: for readers, for views, and for
-//!    whoever opens the engine after a crash.
+//! 1. A write applies its batch and its mark atomically: for readers, for views, and for
+//!    crash recovery.
 //! 2. A write is visible when it has returned. Within a batch later changes see earlier ones.
 //! 3. After a crash at any moment the state is exactly that after some write; [`Backend::mark`]
 //!    returns that write's mark, and it is not older than the mark that [`Backend::sync`] last
 //!    returned.
 //! 4. A view stays as it was when it was taken.
-//! 5. What an engine cannot do, it says as data, in [`Backend::CAPS`] and [`Backend::LIMITS`]. kvd
-//!    asks for nothing that is not claimed there.
+//! 5. An engine declares its capabilities and limits in [`Backend::CAPS`] and [`Backend::LIMITS`].
+//!    kvd asks for nothing that is not claimed there.
 //!
 //! ## The write path
 //!
 //! A client's `SET` becomes an entry of the Raft log, which a majority of the nodes has on disk
-//! before the client hears of it. Each node then applies the entry: the changes of many commands
+//! before the client gets a reply. Each node then applies the entry: the changes of many commands
 //! become one call of [`Backend::write`], with the mark of the last entry among them. Now and then
-//! kvd calls [`Backend::sync`], and may from then on forget the log up to the mark that it returned.
-//! After a restart it asks for [`Backend::mark`] and applies again whatever the log has beyond it.
+//! kvd calls [`Backend::sync`], and may then purge the log up to the mark that it returned.
+//! After a restart it asks for [`Backend::mark`] and replays the log after it.
 //!
 //! ## Durability
 //!
@@ -214,16 +214,16 @@
 //! | --- | --- | --- |
 //! | `Locked`, `Incompatible`, `InvalidOption` | from `open`: it is in use, foreign, or wrongly set up | the node does not start |
 //! | `Io`, `NoSpace`, `Other` | the disk or the system failed | the node stops; a restart begins from what is there |
-//! | `Corruption` | stored data is damaged | the node stops, and nothing enters the engine any more |
+//! | `Corruption` | stored data is damaged | the node stops, and the engine is not called again |
 //! | `Panic` | the engine panicked; made by this crate, not by authors | as for `Corruption` |
 //! | `TooLarge` | above the engine's limits; kvd checks them before | the node stops, and again at the next start |
 //! | `Unsupported` | `view`, `compact` or `reconfigure` without the capability | the caller does without |
 //! | `Closed` | a call after `close` | a fault of the host's |
 //!
-//! A panic is caught before it leaves the library, in every call and destructor: the node says what
-//! happened and stops in order. A lie that kvd notices, such as a `get` that returns `true` without
-//! a value, is taken for damage. Messages are short fragments in lower case without a full stop;
-//! they are for the operator.
+//! A panic is caught before it leaves the library, in every call and destructor: the node reports
+//! it and shuts down cleanly. A contract violation that kvd detects, such as a `get` that returns
+//! `true` without a value, is treated as corruption. Messages are short fragments in lower case
+//! without a full stop; they are for the operator.
 //!
 //! # Threads
 //!
@@ -232,21 +232,22 @@
 //! each sees all of a write or nothing. A callback never calls back into the engine, so an engine
 //! may hold a lock while it calls one. An engine that usually answers a `get` in a few microseconds
 //! claims [`Caps::FAST_READ`], and is then called on the threads that serve sockets. An engine may
-//! have threads of its own; they end with `close` or with the value.
+//! have threads of its own; they must stop on `close` or on drop.
 //!
 //! A library has its own copy of every static, including those of `log`, `tracing` and `tokio`.
-//! Records of `log` are forwarded to kvd, at its level, and so is the text of a panic; a runtime is
-//! the engine's own affair.
+//! Records of `log` are forwarded to kvd, at its level, and so is the text of a panic; an engine
+//! that needs a runtime starts its own.
 //!
 //! # Versions
 //!
 //! A library says which interface it was built for: this is interface 1. A released interface never
-//! changes. What is added comes as a new capability, option, property or code, or as a call that may
-//! be refused, and a host or a library that does not know it goes on as before; so it was with
-//! [`Backend::ABOUT`] and [`Backend::reconfigure`], since 1.1. What does not fit that way will be
-//! interface 2, beside this one. A new item of a trait has a default, so that sources go on too. A library that was built with any 1.x of this
-//! crate is loaded by every kvd that supports interface 1, whatever compiler made either. Libraries
-//! are never unloaded: a new one takes effect when the node is restarted.
+//! changes. Additions are new capabilities, options, properties, codes or optional calls, which
+//! older hosts and libraries can ignore; version 1.1 added [`Backend::ABOUT`] and
+//! [`Backend::reconfigure`] this way. Incompatible changes will become interface 2, alongside this
+//! one. New trait items have defaults, so existing source code still compiles. A library that was
+//! built with any 1.x of this crate is loaded by every kvd that supports interface 1, whatever
+//! compiler made either. Libraries are never unloaded: a new one takes effect when the node is
+//! restarted.
 //!
 //! # In C
 //!

@@ -77,7 +77,7 @@ impl Region {
         }
     }
 
-    /// The first stored key behind all of this region's.
+    /// The first stored key after this region.
     fn end(self) -> Vec<u8> {
         match self {
             Region::ROOT => vec![REGION],
@@ -122,7 +122,7 @@ impl LongKeys {
         Some(stored)
     }
 
-    /// The same in a buffer, for who has many of them.
+    /// The same into a buffer, for callers that process many keys.
     pub fn short_in<'a>(self, key: &[u8], buffer: &'a mut Vec<u8>) -> Option<&'a [u8]> {
         if key.len() >= self.chunk {
             return None;
@@ -246,7 +246,7 @@ impl LongKeys {
         key.split_at_checked(self.chunk)
     }
 
-    /// Where a key is stored, if there is such a place; `passed` is told the links on the way.
+    /// The stored location of a key, if any; `passed` is called with each link followed.
     fn find(
         self,
         stored: &impl Stored,
@@ -319,7 +319,7 @@ impl LongKeys {
         outcome
     }
 
-    /// Goes on in the region that a full chunk leads to.
+    /// Continues in the region that a full chunk leads to.
     #[expect(
         clippy::too_many_arguments,
         reason = "the state of a walk, and where it has come to"

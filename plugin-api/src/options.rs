@@ -282,7 +282,7 @@ mod tests {
         assert_eq!(Options::unpack(&packed).unwrap(), given);
         assert!(Options::unpack(&[]).unwrap().is_empty());
         for cut in 1..packed.len() {
-            // What is cut between two options is shorter, and nothing worse.
+            // Truncation between two options only yields a shorter list.
             if let Ok(read) = Options::unpack(&packed[..cut]) {
                 assert!(given.starts_with(&read), "{cut}");
             }

@@ -7,7 +7,7 @@ use crate::Op;
 /// The result of an engine's call.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// Why a call failed. The set is open: a host meets unknown codes as [`ErrorKind::Other`].
+/// Why a call failed. The set is open: a host treats unknown codes as [`ErrorKind::Other`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ErrorKind {
@@ -36,7 +36,7 @@ pub enum ErrorKind {
 }
 
 impl ErrorKind {
-    /// The number that crosses the interface.
+    /// The numeric code used across the FFI boundary.
     pub const fn code(self) -> u32 {
         match self {
             ErrorKind::Io => 1,
@@ -53,7 +53,7 @@ impl ErrorKind {
         }
     }
 
-    /// The kind behind a number; unknown numbers are [`ErrorKind::Other`].
+    /// The kind for a code; unknown codes map to [`ErrorKind::Other`].
     pub const fn from_code(code: u32) -> Self {
         match code {
             1 => ErrorKind::Io,
@@ -71,7 +71,7 @@ impl ErrorKind {
     }
 }
 
-/// An engine's failure: a kind that the host decides by, and a message for people.
+/// An engine's failure: a kind that determines the host's reaction, and a human-readable message.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
@@ -183,7 +183,7 @@ impl Caps {
     }
 }
 
-/// The largest things an engine can store, in bytes.
+/// An engine's size limits, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// Longest key.
@@ -202,8 +202,8 @@ impl Limits {
         batch_bytes_max: u64::MAX,
     };
 
-    /// Whether the key and the value of a change are within them, for engines that look for
-    /// themselves: a host has looked before.
+    /// Checks a change's key and value against the limits, for engines that repeat the host's
+    /// check.
     ///
     /// # Errors
     ///
@@ -244,7 +244,7 @@ pub enum OptionKind {
 }
 
 impl OptionKind {
-    /// The number that crosses the interface.
+    /// The numeric code used across the FFI boundary.
     pub const fn code(self) -> u32 {
         match self {
             OptionKind::Size => 1,
@@ -256,7 +256,7 @@ impl OptionKind {
         }
     }
 
-    /// The kind behind a number; unknown numbers are texts.
+    /// The kind for a code; unknown codes are treated as text.
     pub const fn from_code(code: u32) -> Self {
         match code {
             1 => OptionKind::Size,
@@ -281,7 +281,8 @@ impl OptionKind {
     }
 }
 
-/// One option of an engine, as data: `kvd plugin info` prints it, and typing errors are found.
+/// One option of an engine, as data: `kvd plugin info` prints it, and the host validates options
+/// against it.
 #[derive(Debug, Clone, Copy)]
 pub struct OptionSpec {
     /// The name, as in `--backend-opt name=value`.

@@ -349,7 +349,7 @@ pub enum ReplyMode {
     Skip,
 }
 
-/// The types of connections that CLIENT LIST tells apart.
+/// The types of connections that CLIENT LIST distinguishes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientKind {
     /// Any ordinary client.

@@ -153,7 +153,7 @@ pub fn run_read(spec: &Spec, call: &Call<'_>, view: &View<'_>) -> Result<Reply, 
     }
 }
 
-/// Runs GET: hands the value to `out`, and tells whether there is one. The inner error is the
+/// Runs GET: hands the value to `out`, and returns whether it exists. The inner error is the
 /// command's, as of [`run_read`].
 pub fn run_get(
     spec: &Spec,

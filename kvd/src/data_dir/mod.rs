@@ -362,7 +362,7 @@ impl DataDir {
     ///
     /// # Errors
     ///
-    /// A file could not be changed; the next start goes on from there.
+    /// A file could not be changed; the next start resumes from there.
     pub fn adopt(
         &mut self,
         cluster: u128,

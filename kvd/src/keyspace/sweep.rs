@@ -57,7 +57,7 @@ pub struct Leftovers {
 }
 
 impl Leftovers {
-    /// Where the next step goes on.
+    /// The position at which the next step resumes.
     pub fn end(&self) -> Option<&[u8]> {
         self.ranges.last().map(|(_, to)| &to[..])
     }

@@ -475,8 +475,8 @@ impl<'a> View<'a> {
         Ok(())
     }
 
-    /// SHA-256, cut to 20 bytes, over all keys in stored order (key, type, expiry and value) and
-    /// the cluster's metadata, such as the replies that are kept for ONCE.
+    /// SHA-256, truncated to 20 bytes, over all keys in stored order (key, type, expiry and value)
+    /// and the cluster's metadata, such as the replies that are kept for ONCE.
     ///
     /// Equal contents at one replicated time give equal digests, whichever way they came about and
     /// whichever engine holds them.

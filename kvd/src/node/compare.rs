@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::core::Core;
 use super::peer::{Request, Response};
+use crate::raft::apply::executor::META_DIGEST;
 use crate::raft::entry::GroupBuilder;
-use crate::raft::executor::META_DIGEST;
 use crate::raft::{Member, NodeId};
 use crate::resp::Reply;
 

@@ -113,7 +113,7 @@ impl Core {
         }
     }
 
-    /// Greets one member. Only a node that says it `was_member` can be told of its removal.
+    /// Greets one member. Only a node that says it `was_member` can be notified of its removal.
     pub(super) async fn greet(&self, id: NodeId, member: &Member, was_member: bool) -> Answer {
         let sent = Instant::now();
         let deadline = sent + 2 * self.peer_timeout();

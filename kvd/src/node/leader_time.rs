@@ -58,7 +58,7 @@ impl Majority {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Correction {
     Stepped(u64),
-    /// The leader's time is behind by so much, and slews.
+    /// The leader's time lags by this amount, and slews.
     Behind(u64),
     /// It is ahead by so much, and slews.
     Ahead(u64),

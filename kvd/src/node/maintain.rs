@@ -22,8 +22,8 @@ const FLUSH_INTERVAL: Duration = Duration::from_secs(15);
 const SYNC_INTERVAL_IDLE: Duration = Duration::from_secs(2);
 const SYNC_INTERVAL_BUSY: Duration = Duration::from_secs(60);
 
-/// How long Raft may take to learn of a snapshot that is there already; the log is cut as far as
-/// the one before then.
+/// How long Raft may take to learn of an existing snapshot; on timeout the log is purged only up to
+/// the previous one.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The delay before a failed snapshot of a volatile engine is retried.

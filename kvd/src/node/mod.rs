@@ -59,7 +59,7 @@ use crate::outcome;
 use crate::push::{Audience, Message};
 use crate::raft::entry::Group;
 use crate::raft::log::{self, LogStore};
-use crate::raft::spool::{SnapshotSource as _, Spool};
+use crate::raft::snapshot::spool::{SnapshotSource as _, Spool};
 use crate::raft::transport;
 use crate::raft::{Member, NodeId};
 use crate::resp::Reply;
@@ -302,7 +302,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Begins a graceful stop; [`stopping`](Self::stopping) tells everyone.
+    /// Begins a graceful stop; [`stopping`](Self::stopping) notifies all waiters.
     pub fn shutdown(&self) {
         self.shared.stopping.send_replace(true);
     }

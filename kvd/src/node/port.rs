@@ -19,7 +19,7 @@ use crate::exit_code;
 use crate::keyspace::State;
 use crate::push::Message;
 use crate::raft::entry::FEATURE_LEVEL;
-use crate::raft::spool::{SnapshotMeta, SnapshotSink, SpoolWriter};
+use crate::raft::snapshot::spool::{SnapshotMeta, SnapshotSink, SpoolWriter};
 use crate::raft::transport::{self, ConnKind, Hello, PeerIdentity, Refusal, RefusalCode, Welcome};
 use crate::raft::{Member, NodeId};
 use crate::resp::Reply;

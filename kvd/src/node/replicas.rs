@@ -50,7 +50,7 @@ impl Core {
             let late = deadline.is_some_and(|deadline| Instant::now() >= deadline);
             match holders {
                 Some(holders) if late || holders >= wanted => return holders,
-                // Acknowledged writes are on a majority, whoever leads.
+                // Acknowledged writes are on a majority, whichever node leads.
                 None if late => return self.voters() as u64 / 2,
                 Some(_) => {}
                 None => sleep(RETRY_AFTER).await,

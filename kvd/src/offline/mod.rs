@@ -21,11 +21,11 @@ use crate::data_dir::{DataDir, DataDirError, Stage};
 use crate::keyspace::Failure;
 use crate::node::OpenEngine;
 use crate::raft::Entry;
-use crate::raft::executor::{Executor, Stop};
+use crate::raft::apply::executor::{Executor, Stop};
+use crate::raft::apply::position::Position;
+use crate::raft::apply::state_machine;
 use crate::raft::log;
-use crate::raft::position::Position;
 use crate::raft::snapshot::SnapshotDir;
-use crate::raft::state_machine;
 use crate::storage::{self, Caps, Store};
 
 /// The number of entries applied in one batch.

@@ -296,7 +296,7 @@ mod tests {
         }
     }
 
-    /// What a client is told to forget: all, or keys.
+    /// An invalidation for a client: all keys, or the listed ones.
     fn forgets(inbox: &Inbox) -> Vec<String> {
         let told = inbox
             .take()
@@ -391,7 +391,7 @@ mod tests {
                 ..
             }
         ));
-        // It may have heard of it before the value came: the next change is told of as well.
+        // The invalidation may have arrived before the value, so the next change is reported too.
         tracking.changed(keys(&["x"]));
         assert_eq!(other.take().unwrap().len(), 1);
         drop(other);

@@ -30,8 +30,8 @@ pub(super) fn shrink(file: &File, mut pause: impl FnMut()) -> io::Result<()> {
     Ok(())
 }
 
-/// Removes a file that nobody has open. Its name is gone on return, and the contents of a long one soon
-/// after.
+/// Removes a file that is not open anywhere. Its name is gone on return, and the contents of a long
+/// one soon after.
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     let file = File::options().write(true).open(path);
     fs::remove_file(path)?;
@@ -53,7 +53,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A file that has another name is somebody's copy.
+/// A file with another hard link is still in use as a copy.
 fn is_long_and_nameless(meta: &fs::Metadata) -> bool {
     meta.nlink() == 0 && meta.len() > LONG
 }

@@ -6,7 +6,7 @@ use crate::config::Tuning;
 use crate::node::{ConfigLimits, Early, JoinRequest, Node, ReadLevel, Reading, Status, Written};
 use crate::push::{Audience, Message};
 use crate::raft::entry::Group;
-use crate::raft::spool::Spool;
+use crate::raft::snapshot::spool::Spool;
 use crate::raft::{Member, NodeId};
 use crate::resp::Reply;
 use crate::storage;

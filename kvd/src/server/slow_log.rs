@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::resp::Reply;
 
-/// Arguments of a request that are kept; the last one tells how many more there were.
+/// Arguments of a request that are kept; the last one says how many more there were.
 const ARGS_MAX: usize = 32;
 
 /// Bytes of an argument that are kept.

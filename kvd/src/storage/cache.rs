@@ -158,8 +158,8 @@ impl Cache {
         }
     }
 
-    /// Begins a generation: the engine has been written to. What was [changed](Self::changed) has
-    /// to be told before any reader is of it.
+    /// Begins a generation: the engine has been written to. All changes must be reported to
+    /// [`changed`](Self::changed) before any reader uses the new generation.
     pub(super) fn begin(&self) -> u64 {
         self.generation.fetch_add(1, SeqCst) + 1
     }
@@ -209,7 +209,7 @@ impl Cache {
     }
 }
 
-/// An engine behind the cache.
+/// An engine that is read through the cache.
 pub(super) struct Cached<'a> {
     cache: &'a Cache,
     generation: u64,
@@ -238,7 +238,7 @@ impl Read for Cached<'_> {
     }
 }
 
-/// A panic of whoever was handed a value has changed nothing here.
+/// A panic in a value callback leaves this state unchanged.
 fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
     shard.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -345,7 +345,7 @@ impl Shard {
         self.slots[slot] = hash >> 32 << 32 | (at + 1) as u64;
     }
 
-    /// How far the entry at this place is behind the head.
+    /// The distance from the entry at this position to the head.
     fn age(&self, at: usize) -> usize {
         match self.wrapped {
             Some(end) if at >= self.head => end - at + self.head,

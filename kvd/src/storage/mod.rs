@@ -164,7 +164,7 @@ pub trait Engine: Read + Send + Sync {
         Err(Error::unsupported("reconfigure"))
     }
 
-    /// Makes everything durable and lets go of the files. Nothing may be called after it.
+    /// Makes everything durable and closes the files. Nothing may be called after it.
     ///
     /// # Errors
     ///

@@ -66,7 +66,7 @@ pub struct Calls(Mutex<Now>);
 #[derive(Default)]
 struct Now {
     call: Option<&'static str>,
-    /// Tells a call from the next one of the same name.
+    /// Distinguishes successive calls of the same name.
     serial: u64,
 }
 

@@ -11,7 +11,7 @@ use super::{
 /// How a test writes a batch to the memory.
 type Write = dyn Fn(&MemoryEngine, &[Op<'_>], &Mark) -> Result<()> + Send + Sync;
 
-/// A [`MemoryEngine`] behind a write of one's own.
+/// A [`MemoryEngine`] with a custom write hook.
 pub(crate) struct TestEngine {
     pub(crate) memory: MemoryEngine,
     caps: Caps,

@@ -143,7 +143,7 @@ impl Unflushed {
         bytes
     }
 
-    /// The newest memtables that should become one, if there are any; fewer where nobody reads.
+    /// The newest memtables that should be merged, if any; fewer when there are no reads.
     pub(super) fn to_merge(&self, read: bool) -> Option<MergeInput> {
         let free = &self.memtables[self.taken..];
         let size = |frozen: &Arc<Frozen>| frozen.layer.len().max(1).ilog(FAN_IN);

@@ -11,7 +11,7 @@
 )]
 #![allow(
     unsafe_code,
-    reason = "callbacks cross the border as pairs of pointers"
+    reason = "callbacks cross the FFI boundary as pairs of pointers"
 )]
 
 use std::marker::PhantomData;
@@ -79,7 +79,7 @@ pub struct ValueSink<'a> {
     pub _life: PhantomData<&'a mut ()>,
 }
 
-/// A callback that takes one entry and returns 0 to go on or 1 to stop.
+/// A callback that takes one entry and returns 0 to continue or 1 to stop.
 #[repr(C)]
 #[derive(StableAbi)]
 pub struct EntrySink<'a> {
@@ -356,8 +356,7 @@ impl Feed for HostFeed<'_> {
             key: RSlice<'_, u8>,
             value: RSlice<'_, u8>,
         ) -> u8 {
-            // SAFETY: this is the context below, which lives during the call and is used by
-            // nobody else meanwhile.
+            // SAFETY: this is the context below, which lives during the call and is not aliased.
             let context = unsafe { &mut *context.cast::<Context<'_>>() };
             if context.panicked.is_some() {
                 return 1;

@@ -158,7 +158,7 @@ unsafe impl Sync for Opened {}
 
 impl Drop for Opened {
     fn drop(&mut self) {
-        // SAFETY: nobody uses the engine any more.
+        // SAFETY: the engine is no longer in use.
         unsafe { (self.table.functions.free)(self.engine) }
     }
 }
@@ -180,7 +180,7 @@ unsafe impl Sync for CView {}
 
 impl Drop for CView {
     fn drop(&mut self) {
-        // SAFETY: nobody uses the view any more.
+        // SAFETY: the view is no longer in use.
         unsafe { (self.views.free)(self.view) }
     }
 }
@@ -208,7 +208,7 @@ fn call(call: impl FnOnce(*mut c::ErrorText) -> c::Status) -> Result<()> {
     Err(failed(status, &message))
 }
 
-/// The error behind a status that is not zero.
+/// The error for a non-zero status.
 #[cold]
 fn failed(status: c::Status, message: &[u8]) -> Error {
     // Without an end of its own it ends where the room does.
@@ -413,7 +413,7 @@ unsafe extern "C" fn feed_next(
     value: *mut c::Bytes,
 ) -> c_int {
     unsafe extern "C" fn keep(context: *mut (), key: RSlice<'_, u8>, value: RSlice<'_, u8>) -> u8 {
-        // SAFETY: the two buffers of the call below; nobody else uses them meanwhile.
+        // SAFETY: the two buffers of the call below; they are not aliased.
         let kept = unsafe { &mut *context.cast::<(Vec<u8>, Vec<u8>)>() };
         kept.0.extend_from_slice(key.as_slice());
         kept.1.extend_from_slice(value.as_slice());

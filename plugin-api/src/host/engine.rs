@@ -2,7 +2,7 @@
 
 #![expect(
     unsafe_code,
-    reason = "callbacks cross the border as pairs of pointers"
+    reason = "callbacks cross the FFI boundary as pairs of pointers"
 )]
 
 use std::any::Any;
@@ -22,7 +22,7 @@ use crate::{Caps, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, Options, Range
 /// views, returns that error without entering the plugin. After [`close`](Self::close) every call
 /// returns an error of kind [`ErrorKind::Closed`], in the same way.
 ///
-/// A callback that panics stops the call that it was given to; its panic goes on in the caller,
+/// A callback that panics stops the call that it was given to; its panic resumes in the caller,
 /// and the engine can still be used. A callback is never called again after it has panicked or
 /// said [`Flow::Stop`].
 pub struct Engine {
@@ -192,7 +192,7 @@ impl Engine {
         })
     }
 
-    /// As [`Backend::replace`](crate::Backend::replace). A panic of the feed goes on in the caller.
+    /// As [`Backend::replace`](crate::Backend::replace). A panic in the feed resumes in the caller.
     ///
     /// # Errors
     ///
@@ -217,7 +217,7 @@ impl Engine {
         let result = self.plain(result);
         let result = match context.ended {
             Some(v1::SOURCE_END) => result,
-            // Whatever it holds now, it is not what it was told to hold.
+            // The engine's contents no longer match the requested ones.
             _ => result.and_then(|()| self.end.broken("replace did not read all of its feed")),
         };
         if let Some(payload) = context.panicked {
@@ -372,7 +372,7 @@ struct Value<'c> {
 }
 
 unsafe extern "C" fn take_value(context: *mut (), value: RSlice<'_, u8>) {
-    // SAFETY: `with_value` lends its context for the time of the call; nobody else uses it.
+    // SAFETY: `with_value` lends its context exclusively for the duration of the call.
     let context = unsafe { &mut *context.cast::<Value<'_>>() };
     context.given += 1;
     if context.given > 1 {
@@ -383,7 +383,7 @@ unsafe extern "C" fn take_value(context: *mut (), value: RSlice<'_, u8>) {
     }
 }
 
-/// Lends a callback, and returns how often it was called; its panic goes on here, after the
+/// Lends a callback, and returns how often it was called; its panic resumes here, after the
 /// plugin has returned.
 fn with_value<T>(
     end: &End,
@@ -442,7 +442,7 @@ unsafe extern "C" fn take_entry(
     key: RSlice<'_, u8>,
     value: RSlice<'_, u8>,
 ) -> u8 {
-    // SAFETY: `read_entries` lends its context for the time of the call; nobody else uses it.
+    // SAFETY: `read_entries` lends its context exclusively for the duration of the call.
     let context = unsafe { &mut *context.cast::<Entries<'_>>() };
     if context.stopped {
         return 1;
@@ -483,14 +483,14 @@ fn read_entries(
 
 struct Fed<'c> {
     feed: &'c mut dyn Feed,
-    /// What the plugin was told last, once that was not an entry: the feed is left alone then.
+    /// The final status returned to the plugin; once it is set, the feed is not read again.
     ended: Option<u8>,
     failed: Option<Error>,
     panicked: Option<Box<dyn Any + Send>>,
 }
 
 unsafe extern "C" fn feed_next(context: *mut (), sink: EntrySink<'_>) -> u8 {
-    // SAFETY: `replace` lends its context for the time of the call; nobody else uses it.
+    // SAFETY: `replace` lends its context exclusively for the duration of the call.
     let context = unsafe { &mut *context.cast::<Fed<'_>>() };
     if let Some(ended) = context.ended {
         return ended;

@@ -141,7 +141,7 @@ impl Plugin {
     ///
     /// # Errors
     ///
-    /// See [`LoadError`]; the message goes behind `backend 'X': `.
+    /// See [`LoadError`]; the message follows `backend 'X': `.
     pub fn load(path: &Path) -> Result<Self, LoadError> {
         let (library, manifest) = open_library(path)?;
         if manifest.api_version != manifest::API_VERSION {
@@ -229,8 +229,8 @@ impl Plugin {
     }
 }
 
-/// Opens an engine that is linked into this process, through the same border as a library's: to
-/// measure what the border costs. Each call keeps a few hundred bytes for ever.
+/// Opens a statically linked engine through the same FFI boundary as a library's, to measure the
+/// boundary's overhead. Each call keeps a few hundred bytes for ever.
 ///
 /// # Errors
 ///
@@ -306,7 +306,7 @@ pub(super) extern "C" fn forward(level: u8, target: RStr<'_>, message: RStr<'_>)
         4 => log::Level::Debug,
         _ => log::Level::Trace,
     };
-    // A panic must not cross the border; a logger that panics is not worth the process.
+    // A panic must not cross the FFI boundary, and a logger's panic should not abort the process.
     let logged = std::panic::catch_unwind(|| {
         let host_target = format!("plugin::{target}");
         log::log!(target: &host_target, level, "{}: {}", target.as_str(), message.as_str());

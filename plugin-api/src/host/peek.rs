@@ -172,7 +172,7 @@ mod tests {
     fn a_table_of_symbols_beyond_the_file_is_no_table() {
         let mut file = vec![0; 0x80];
         file[..6].copy_from_slice(b"\x7fELF\x02\x01");
-        // One section, behind the file's header: symbols of a length that no file has.
+        // One section after the file header: a symbol table with an impossible length.
         file[0x28] = 0x40;
         file[0x3a] = 0x40;
         file[0x3c] = 1;

@@ -36,7 +36,7 @@ const CALL_VARIABLE: &str = "KVD_TESTKIT_CRASH_CALL";
 /// The same number on every Unix.
 const SIGKILL: i32 = 9;
 
-/// A process that nobody kills ends by itself after this time.
+/// A process that is not killed exits after this time.
 const LIFE: Duration = Duration::from_secs(60);
 
 /// How long after its first promise a process is killed, at most.
@@ -74,7 +74,7 @@ fn few(random: &mut Random) -> u64 {
     1 + random.below(1 << bits)
 }
 
-/// What a process that writes tells.
+/// A progress report from the writer process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Told {
     /// The call of the engine with this number begins.
@@ -90,11 +90,11 @@ pub fn seed() -> u64 {
         .map_or(0, |since| u64::from(since.subsec_nanos()))
 }
 
-/// Opens the engine in `dir` and goes on with the history, as the last one of `lives`: writes, syncs,
+/// Opens the engine in `dir` and continues the history, as the last one of `lives`: writes, syncs,
 /// replacements. `tell` hears each of these calls before it begins, and each mark that is durable
 /// before anything else happens.
 ///
-/// Returns why it could not go on, or that nobody has killed it for a minute.
+/// Returns why it stopped: an error, or not being killed within a minute.
 pub fn write_until_killed(
     kit: &Kit<'_>,
     dir: &Path,
@@ -102,7 +102,7 @@ pub fn write_until_killed(
     tell: &mut dyn FnMut(Told),
 ) -> String {
     match try_writing(kit, dir, lives, tell) {
-        Ok(()) => "nobody killed this process".to_owned(),
+        Ok(()) => "this process was not killed".to_owned(),
         Err(how) => how,
     }
 }
@@ -192,7 +192,7 @@ pub fn check<B: Backend>(name: &str, rounds: u32, options: &[(&str, &str)]) {
 }
 
 /// As [`check`], and each time the power is lost: what was not synced is on the disk in parts, or
-/// not at all ([`power`]). Goes on until something was lost.
+/// not at all ([`power`]). Repeats until some data has been lost.
 ///
 /// # Panics
 ///
@@ -241,7 +241,7 @@ fn write_if_asked(kit: &Kit<'_>) {
                 Told::Call(call) if Some(call) == last => println!("called {call}"),
                 Told::Call(_) => return,
             }
-            // A promise that is not heard binds nobody.
+            // The parent can only check a sync whose report it has received.
             let _ = std::io::stdout().flush();
         });
         panic!("{how}");

@@ -31,8 +31,8 @@ pub fn get(view: &impl View, key: &[u8]) -> Option<Vec<u8>> {
     found
 }
 
-/// Copies the contents of a directory: what a process has told the system, when it is copied while
-/// the engine is open.
+/// Copies a directory. If the engine is open, the copy holds everything written to the operating
+/// system so far.
 ///
 /// # Errors
 ///

@@ -237,7 +237,7 @@ pub fn run_candidate(candidate: &Candidate, options: &[(&str, &str)]) -> Report 
 }
 
 /// As [`run`], but each clause that applies to an engine with `caps` is tried by `try_one`, in a
-/// process of its own for example; `told` hears what came of each, also of those that are skipped.
+/// process of its own for example; `told` receives each result, including those of skipped clauses.
 pub fn run_with(
     name: &str,
     caps: Caps,

@@ -136,8 +136,8 @@ impl Disk {
         Ok(lost)
     }
 
-    /// All that is there is on the disk: the files are other files after a loss, and one who has
-    /// looked at them may have closed them in order.
+    /// Treats the current contents as durable: a power loss replaces the files, and a process that
+    /// inspected them may have closed them cleanly.
     ///
     /// # Errors
     ///
@@ -235,13 +235,13 @@ impl Disk {
 
     /// By the block, what was synced or what was written since.
     fn mix(&mut self, synced: &[u8], latest: &[u8], lost: &mut u64) -> Vec<u8> {
-        // The length is one of the two: a file that has grown or was cut may be either.
+        // A file that was extended or truncated may have its old or its new length.
         let len = if self.random.below(2) == 0 {
             synced.len()
         } else {
             latest.len()
         };
-        // A file that grew and is as short as before has lost what is behind.
+        // A file that reverts to its old length loses the appended data.
         *lost += latest.len().saturating_sub(len).div_ceil(BLOCK) as u64;
         // Half of the time everything that was not synced is lost.
         let loses_all = self.random.below(2) == 0;

@@ -321,7 +321,7 @@ impl<'a, I: Iterator<Item = (&'a Vec<u8>, &'a Vec<u8>)>> Feed for EntriesFeed<I>
     }
 }
 
-/// Bytes for people: escaped, and cut where they are many.
+/// Formats bytes for display: escaped, and truncated if long.
 pub(super) struct Bytes<'a>(pub(super) &'a [u8]);
 
 impl fmt::Display for Bytes<'_> {

@@ -2,7 +2,7 @@
 //!
 //! This one keeps everything in memory, and is right as it stands. Put your own in its place, and
 //! answer the questions on the way; the first page of `kvd_plugin_api`'s documentation has the
-//! contract that they come from, and `cargo test` says where it is not kept.
+//! contract that they come from, and `cargo test` reports violations.
 
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
@@ -24,15 +24,15 @@ impl Backend for Engine {
     const ABOUT: &'static str = "";
 
     // Question 1: what can it do? Claim DURABLE when a mark that `sync` returned survives the loss
-    // of power, VIEW when a read can stay as it is while writes go on, FAST_READ when a `get`
+    // of power, VIEW when a read can be isolated from later writes, FAST_READ when a `get`
     // usually takes a few microseconds, FAST_DELETE_RANGE, COMPACT and VERIFY when they do
     // something, RECONFIGURE when options may change while it is open. kvd asks for nothing that
     // is not claimed. With DURABLE, the README's table is to be changed as well.
     const CAPS: Caps = Caps::VIEW.with(Caps::FAST_READ);
 
-    // Question 2: how large may keys and values be? What is above is refused by `write` with
-    // TooLarge, as a whole; kvd's own limits must fit below. Batches have no bound that kvd could
-    // keep to.
+    // Question 2: how large may keys and values be? `write` rejects the whole batch with TooLarge
+    // if one exceeds the limits, which must be at least kvd's own. kvd cannot bound the size of a
+    // batch.
     const LIMITS: Limits = Limits::UNBOUNDED;
 
     // Question 3: what may an operator set? Each option has a kind, a default and a help text; kvd
@@ -64,15 +64,15 @@ impl Backend for Engine {
         self.contents().scan(range, out)
     }
 
-    // Question 8: do batch and mark come together, for readers and after a crash? It need not be
-    // durable: kvd's log is the write-ahead log. It may be lost, together with all later writes.
+    // Question 8: are batch and mark applied atomically, for readers and after a crash? It need not
+    // be durable: kvd's log is the write-ahead log. It may be lost, together with all later writes.
     fn write(&self, batch: &[Op<'_>], mark: &Mark) -> Result<()> {
         let mut contents = self.0.write().unwrap_or_else(PoisonError::into_inner);
         contents.write(batch, mark);
         Ok(())
     }
 
-    // Question 9: what is on the disk, not only with the system, when this returns? kvd forgets
+    // Question 9: what is on the disk, not only in the page cache, when this returns? kvd purges
     // its log up to the mark. An engine without DURABLE returns the default one.
     fn sync(&self) -> Result<Mark> {
         Ok(Mark::default())
@@ -97,7 +97,7 @@ impl Backend for Engine {
 }
 
 impl Engine {
-    /// What is there now; a write waits until this is let go.
+    /// The current contents; writes block until the guard is dropped.
     fn contents(&self) -> RwLockReadGuard<'_, Contents> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }

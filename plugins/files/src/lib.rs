@@ -202,7 +202,7 @@ impl Backend for Files {
         let mut record = Record::new(mark);
         batch.iter().for_each(|op| record.change(op));
         let record = record.finish();
-        // Nobody else writes; readers go on until the record is there as a whole.
+        // This is the only writer; reads continue until the record is complete.
         self.state().log.write(&record)?;
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         state.take(&record)
@@ -220,7 +220,7 @@ impl Backend for Files {
         } else {
             self.state().log.sync()?;
         }
-        // Nobody writes meanwhile: this is the mark of what was made durable.
+        // There are no concurrent writes, so this is the durable mark.
         self.mark()
     }
 

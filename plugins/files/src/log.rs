@@ -103,7 +103,8 @@ impl Log {
         Ok(Log { file, end })
     }
 
-    /// Opens a file, and cuts off what comes behind the last whole record: it was never promised.
+    /// Opens a file and truncates it after the last complete record; the rest was never reported
+    /// durable.
     pub(crate) fn open(path: &Path) -> Result<(Self, Index, Mark)> {
         let file = File::options().read(true).write(true).open(path)?;
         let mut log = Log { file, end: 0 };
@@ -157,7 +158,8 @@ impl Log {
         Ok((checksum(&record[8..]) == sum).then_some(record))
     }
 
-    /// Hands a record to the system, behind the last one; [`grow`](Self::grow) makes it one of them.
+    /// Writes a record after the last one, without syncing; [`grow`](Self::grow) adds it to the
+    /// log.
     pub(crate) fn write(&self, record: &[u8]) -> Result<()> {
         Ok(self.file.write_all_at(record, self.end)?)
     }
@@ -193,7 +195,7 @@ impl Log {
     }
 }
 
-/// Carries out a record that begins at `at`, and returns its mark.
+/// Applies a record that begins at `at`, and returns its mark.
 pub(crate) fn carry_out(record: &[u8], at: u64, index: &mut Index) -> Result<Mark> {
     let mut rest = record.get(HEAD..).ok_or_else(senseless)?;
     let mark = Mark {

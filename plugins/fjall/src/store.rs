@@ -145,7 +145,7 @@ impl Store {
         }
     }
 
-    /// Writes a batch and its mark to memory, where nobody sees it before the next
+    /// Writes a batch and its mark to memory, where it is invisible until the next
     /// [`read_at`](Self::read_at). After an error nothing may be written any more: a part of the
     /// batch is there.
     pub(crate) fn write(&self, batch: &[Op<'_>], mark: Option<&Mark>) -> Result<()> {
@@ -233,7 +233,7 @@ impl Store {
         self.background.wait_for_merges()
     }
 
-    /// Forgets versions of the tree that nobody reads.
+    /// Drops tree versions that have no readers.
     pub(crate) fn drop_old_versions(&self) -> Result<()> {
         let oldest = self.read_points.oldest();
         let mut versions = self.tree().get_version_history_lock();

@@ -20,7 +20,7 @@ const TABLES: &str = "tables";
 /// This many bytes are written at a time.
 const PIECE: u64 = 128 << 10;
 
-/// The disk is left to others behind each piece, for as long as it took.
+/// After each piece, pause for as long as it took, to leave the disk free for other I/O.
 const PAUSE: f64 = 1.0;
 
 /// How often tables are looked at while some are made.

@@ -62,8 +62,8 @@ impl Store {
             unsafe_code,
             reason = "what LMDB maps and which flags it is given matters"
         )]
-        // SAFETY: the directory is locked by this engine, so nobody else changes the file that is
-        // mapped; the flag leaves the file whole at every moment, see `write`.
+        // SAFETY: the directory is locked by this engine, so nothing else changes the mapped file;
+        // the flag leaves the file whole at every moment, see `write`.
         let env = unsafe {
             options.flags(EnvFlags::NO_META_SYNC);
             options.open(dir)
@@ -269,14 +269,14 @@ struct Writing<'e> {
 }
 
 impl Writing<'_> {
-    /// Sets a key that comes behind all that are there.
+    /// Appends a key that sorts after all existing keys.
     fn append(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
         let Some(stored) = KEYS.short(key) else {
             return KEYS.put(self, key, value);
         };
         let flags = PutFlags::APPEND;
         match { self.db }.put_with_flags(&mut self.txn, flags, &stored, value) {
-            // Parts of long keys lie behind it.
+            // Chunks of long keys sort after it.
             Err(heed::Error::Mdb(heed::MdbError::KeyExist)) => self.put(&stored, value),
             put => put.map_err(from_lmdb),
         }

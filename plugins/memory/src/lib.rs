@@ -62,7 +62,7 @@ impl Backend for Memory {
 }
 
 impl Memory {
-    /// What is there now; a write waits until this is let go.
+    /// The current contents; writes block until the guard is dropped.
     ///
     /// A read holds it instead of taking a clone of its own: that would make the next write copy
     /// everything.

@@ -40,8 +40,8 @@ impl DataFile {
         }
     }
 
-    /// Reads up to `bytes_max` of it from its beginning, for whoever needs its pages in another
-    /// order next: a disk takes many times as long for each of them by itself.
+    /// Prefetches up to `bytes_max` from the start of the file, ahead of random access: reading the
+    /// pages one by one is many times slower.
     pub(crate) fn read_ahead(&self, bytes_max: u64) -> Result<()> {
         let mut first = (&self.file).take(bytes_max);
         io::copy(&mut first, &mut io::sink()).map_err(from_redb)?;
@@ -57,7 +57,8 @@ impl DataFile {
         let opened = options.read(true).write(true).open(path);
         let file = opened.map_err(from_redb)?;
         let same = file.try_clone().map_err(from_redb)?;
-        // Opened by itself, or a failure that is told there would not be told to a sync.
+        // Opened separately: on a shared descriptor, an error reported here would be hidden from a
+        // later sync.
         let other = File::open(path).map_err(from_redb)?;
         Ok(DataFile {
             inner: FileBackend::new(same).map_err(from_redb)?,

@@ -116,7 +116,7 @@ impl RedbBackend {
         self.current.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts `state` in the place of what reads see; the old one is let go outside the lock.
+    /// Publishes `state` to readers; the old state is dropped outside the lock.
     fn publish(&self, state: Option<Arc<State>>) -> Option<Arc<State>> {
         let mut slot = self.current.write().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut *slot, state)
@@ -154,7 +154,7 @@ kvd_plugin_api::export_backend!(RedbBackend);
 impl Backend for RedbBackend {
     const NAME: &'static str = "redb";
     const VERSION: &'static str = "4.6";
-    const ABOUT: &'static str = "a B-tree with views; what kvd runs unless told otherwise";
+    const ABOUT: &'static str = "a B-tree with views; the default engine";
     const CAPS: Caps = Caps::DURABLE
         .with(Caps::VIEW)
         .with(Caps::FAST_READ)

@@ -1,7 +1,7 @@
 //! Background writeback of redb's file.
 //!
 //! With many keys nearly every change dirties its own page. A thread writes those pages back while
-//! redb goes on, which overlaps CPU and disk time and leaves little for the sync.
+//! redb continues, which overlaps CPU and disk time and leaves little for the sync.
 //!
 //! Writes wait when the thread falls behind. Otherwise a system-wide `sync` could block the Raft
 //! log for seconds.

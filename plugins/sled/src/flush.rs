@@ -39,7 +39,7 @@ fn known() -> MutexGuard<'static, HashMap<PathBuf, Known>> {
     KNOWN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// How often who waits for sled looks whether that is in vain.
+/// How often a caller waiting for sled checks whether the wait can still succeed.
 const LOOK: Duration = Duration::from_millis(100);
 
 /// How often sled's logs were synced for it.
@@ -70,8 +70,7 @@ impl Watched {
         }
     }
 
-    /// An error where a sync failed, whoever asked for it: the kernel tells of what it could not write
-    /// once.
+    /// Fails if any caller's sync has failed: the kernel reports a write-back error only once.
     pub(crate) fn check(&self) -> io::Result<()> {
         let Some(error) = known().get(&self.0).and_then(|known| known.failed) else {
             return Ok(());
@@ -91,7 +90,7 @@ impl Watched {
         let run = move || drop(done.send(work()));
         #[expect(
             clippy::disallowed_methods,
-            reason = "it has to outlive who waits for it, and a plugin owns its threads"
+            reason = "it has to outlive its waiter, and a plugin owns its threads"
         )]
         thread::Builder::new()
             .name("kvd-sled-flush".to_owned())
@@ -126,7 +125,7 @@ pub(crate) fn sync_blobs(dir: &Path) -> io::Result<()> {
     }
     let blobs = dir.join("blobs");
     let entries = match fs::read_dir(&blobs) {
-        // Replaced as a whole since: nobody needs it any more.
+        // It has since been replaced entirely and is no longer needed.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
@@ -203,7 +202,7 @@ mod wrapped {
                 }
                 io::Result::Ok(())
             });
-            // Where it cannot be told whose it was, the caller knows at least.
+            // If the failure cannot be attributed, the caller still sees it.
             drop(noted);
         }
         // SAFETY: it is this thread's own number, and always there.

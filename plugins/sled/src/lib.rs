@@ -41,7 +41,7 @@ pub struct SledBackend {
     /// Written to under the lock, so that a scan meets whole batches only; `None` after `close`, and
     /// after a batch that failed.
     current: RwLock<Option<Current>>,
-    /// The first failure behind which nothing goes on: whoever comes later has to hear the reason.
+    /// The first fatal error, kept so that later calls can report it.
     failure: OnceLock<Error>,
 }
 
@@ -93,7 +93,7 @@ impl SledBackend {
         self.failure.get().cloned().unwrap_or_else(Error::closed)
     }
 
-    /// Nothing goes on behind this error.
+    /// Records this error as fatal.
     fn failed(&self, error: Error) -> Error {
         self.failure.get_or_init(|| error.clone());
         error
@@ -112,8 +112,8 @@ impl SledBackend {
         std::mem::replace(&mut *slot, current)
     }
 
-    /// Builds a new directory from `feed` and makes it current; returns the files of the one before,
-    /// which have to outlive whoever uses that.
+    /// Builds a new directory from `feed` and makes it current; returns the previous directory's
+    /// files, which must outlive its users.
     fn install(
         &self,
         slot: &mut Option<Writer>,
@@ -241,7 +241,7 @@ impl Backend for SledBackend {
                 Ok(())
             }
             Err(error) => {
-                // sled may have applied a part of it in memory, which nobody must see.
+                // sled may have applied a part of it in memory, which readers must not see.
                 let error = self.failed(error);
                 *seen = None;
                 *slot = None;
@@ -253,7 +253,7 @@ impl Backend for SledBackend {
     fn sync(&self) -> Result<Mark> {
         let mut slot = self.writer();
         let writer = slot.as_mut().ok_or_else(|| self.gone())?;
-        // Reads go on: only writes take the other lock for themselves, and they wait at this one.
+        // Reads continue: only writes take the other lock exclusively, and they block on this one.
         let current = self.current();
         let current = current.as_ref().ok_or_else(|| self.gone())?;
         let mark = current.mark.clone();

@@ -55,7 +55,7 @@ pub(crate) struct Store {
     has_failed: AtomicBool,
 }
 
-/// A batch of sled's, and the digest of all entries behind it.
+/// A sled batch, and the digest of all entries after it is applied.
 pub(crate) struct Changes {
     changes: Batch,
     digest: Digest,
@@ -180,8 +180,7 @@ impl Store {
         }
     }
 
-    /// What `batch` comes to as one of sled's behind the state of `digest`, with the mark that is
-    /// in force then.
+    /// Converts `batch` and its mark into a sled batch that applies to the state with `digest`.
     pub(crate) fn prepare(
         &self,
         batch: &[Op<'_>],
@@ -285,7 +284,7 @@ impl Store {
         let db = self.db.clone();
         let flush = move || {
             let flushed = db.flush();
-            // Whoever hears of it may remove the directory.
+            // The receiver of the result may remove the directory.
             drop(db);
             flushed
         };
@@ -322,9 +321,9 @@ impl Drop for Store {
         if !*self.has_failed.get_mut() {
             return;
         }
-        // sled flushes when it is dropped, and waits for ever where it could not write a large value:
-        // room in its buffer was promised to that, and nobody takes it back. It holds a lock of all
-        // of sled's directories meanwhile. So it is left as it is: the process is about to end.
+        // sled flushes on drop, and hangs if it failed to write a large value: the buffer space
+        // reserved for that value is never released. It holds a lock of all of sled's directories
+        // meanwhile. So it is left as it is: the process is about to end.
         mem::forget((self.db.clone(), self.tree.clone()));
     }
 }
@@ -375,7 +374,7 @@ impl Files {
         self.dir.replaced();
     }
 
-    /// An error where a sync of them failed that nobody heard of.
+    /// Fails if a sync of these files failed and the error has not been reported.
     pub(crate) fn check(&self) -> Result<()> {
         Ok(self.dir.check()?)
     }
@@ -412,7 +411,7 @@ fn remove_half_made(dir: &Path) -> Result<()> {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "sled tells nobody when its threads are done"
+    reason = "sled does not signal when its threads are done"
 )]
 fn pause() {
     thread::sleep(LOCK_PAUSE);

@@ -29,7 +29,8 @@ pub fn recover(store: &Store, dir: &SnapshotDir) -> io::Result<Option<Position>>
             // Where the engine has lost what it had, the file is all that is left.
             && store.engine().mark().is_ok_and(|now| now == mark)
         {
-            // The log still goes on from what the engine has: it is cut after an installation only.
+            // The log still continues from the engine's state: it is purged only after an
+            // installation.
             tracing::warn!(file = %path.display(), "no space to install the snapshot; deleting it");
             std::fs::remove_file(&path)?;
         }
@@ -41,7 +42,7 @@ pub fn recover(store: &Store, dir: &SnapshotDir) -> io::Result<Option<Position>>
     Ok(position.log_id.is_some().then_some(position))
 }
 
-/// Whether there was no room on the disk, for whoever it was.
+/// Whether the error, from the engine or from file I/O, means that the disk is full.
 fn is_full(error: &io::Error) -> bool {
     let inner = error.get_ref();
     let engine = inner.and_then(|error| error.downcast_ref::<storage::Error>());

@@ -59,7 +59,7 @@ struct Inner {
     in_place: AtomicBool,
     /// The state was made durable since Raft has asked for a snapshot.
     durable_since_snapshot: AtomicBool,
-    /// Raft has ended, and the engine is let go of.
+    /// Raft has stopped, and the engine is released.
     closed: AtomicBool,
 }
 
@@ -294,7 +294,7 @@ impl StateMachine {
         self.inner.snapshots.clear();
     }
 
-    /// Makes everything durable and lets go of the engine's files; nothing can be applied after.
+    /// Makes everything durable and closes the engine's files; nothing can be applied after.
     ///
     /// # Errors
     ///
@@ -414,7 +414,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             // that a crash in the middle finds it whole.
             SnapshotData::Live(source) => self.inner.dir.take_in(source.spool().await?.1)?,
         };
-        // A state only goes on: what it holds beyond the snapshot was acknowledged.
+        // The state never moves backwards: its entries after the snapshot were acknowledged.
         let own = self.position().log_id;
         if !self.inner.flusher.install(spool, own).await? {
             tracing::warn!(?own, "a snapshot of an earlier state was not installed");

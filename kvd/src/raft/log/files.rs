@@ -80,8 +80,8 @@ struct Disk {
 }
 
 impl Disk {
-    /// Syncs `file`. One at a time: the operating system tells a failure to one caller only, which
-    /// may not be the one whose records are lost.
+    /// Syncs `file`. One at a time: the operating system reports a failure to one caller only,
+    /// which may not be the one whose records are lost.
     fn sync(&self, file: &File) -> io::Result<()> {
         let mut failed = self.failed.lock().expect("no panic while held");
         if *failed {
@@ -168,7 +168,7 @@ impl FileJournal {
             closed.push_back(chunk);
         }
         let Reader { state, entries, .. } = read;
-        // A chunk that was cut may have lost more than is known: nothing is added to it.
+        // A truncated chunk may have lost more than is known, so it is never appended to.
         let (open, fresh) = match closed.pop_back_if(|_| whole) {
             Some(open) => (open, false),
             None => {
@@ -226,7 +226,7 @@ impl FileJournal {
         self.put(&Record::Checkpoint(state)).map(drop)
     }
 
-    /// Goes on with a new chunk when this one is full.
+    /// Starts a new chunk when the current one is full.
     fn rotate(&mut self) -> io::Result<()> {
         self.rotate_at(CHUNK_BYTES)
     }
@@ -300,7 +300,7 @@ impl FileJournal {
         })
     }
 
-    /// Lets go of chunks that hold nothing but what is purged.
+    /// Releases chunks that contain only purged entries.
     fn retire(&mut self) {
         let purged = self.state.purged;
         while purged.is_some()
@@ -341,7 +341,7 @@ impl FileJournal {
 impl Drop for FileJournal {
     fn drop(&mut self) {
         let end = self.written() - self.open.start;
-        // Whoever reads the file finds its end either way.
+        // A reader finds the end of the file either way.
         drop(self.preallocation.cut(&self.open.file, end));
     }
 }

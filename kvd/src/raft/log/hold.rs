@@ -25,7 +25,7 @@ struct Held {
     /// Entries after this one stay.
     from: u64,
     since: Instant,
-    /// Tells a later sending to the same member from this one.
+    /// Distinguishes this transfer from a later one to the same member.
     number: u64,
     sending: Sending,
 }
@@ -35,8 +35,8 @@ enum Sending {
     Lasts,
     /// It has arrived, and the member catches up after it.
     Arrived,
-    /// The same, and this was the log's last entry then. A few large entries are a long way: to be
-    /// not many entries behind is not enough.
+    /// The same, and this was the log's last entry then. A small lag in entries is not enough,
+    /// because the entries may be large.
     ArrivedAt(u64),
 }
 
@@ -68,9 +68,9 @@ impl Holds {
         }
     }
 
-    /// The last entry that may be purged, where something is held. `matched` says up to which entry a
-    /// member is known to have the log, whose last one is `last`; one that is more than `far` entries
-    /// behind has not caught up.
+    /// The last entry that may be purged, where something is held. `matched` gives a member's match
+    /// index and `last` is the log's last index; a member that lags by more than `far` entries has
+    /// not caught up.
     pub(super) fn limit(
         &self,
         matched: &BTreeMap<NodeId, u64>,

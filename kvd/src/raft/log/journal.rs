@@ -28,7 +28,7 @@ pub type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// Makes durable what was written before; takes as long as the disk does.
 pub type SyncJob = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
-/// Visits entries in order until told to stop.
+/// Visits entries in order until the visitor stops.
 pub type Visit<'a> = &'a mut dyn FnMut(LogId, &Body) -> ControlFlow<()>;
 
 /// A sequence of records. Changes are visible at once, and durable when a later flush has ended.
@@ -76,9 +76,9 @@ pub trait Journal: Send + Sync {
     /// Nothing was begun.
     fn flush(&mut self, done: Flushed) -> io::Result<()>;
 
-    /// Another way to flush, where what has come since the last one is at most `bytes_max` long:
-    /// writes it, and leaves the sync to the caller, who must carry it out before the next flush.
-    /// None where that cannot be; nothing has been done then.
+    /// An alternative flush for at most `bytes_max` pending bytes: writes them and leaves the sync
+    /// to the caller, which must run it before the next flush. None where that cannot be; nothing
+    /// has been done then.
     ///
     /// # Errors
     ///

@@ -77,7 +77,7 @@ impl Preallocation {
     fn extend(&mut self, file: &File) -> io::Result<()> {
         match file.write_all_at(&vec![0; STEP as usize], self.len) {
             Ok(()) => self.len += STEP,
-            // Records need less room; they are told where there is none for them.
+            // Records need less space, and their own write fails if they do not fit.
             Err(error) if error.kind() == io::ErrorKind::StorageFull => {
                 self.len = file.metadata()?.len();
                 self.short = 0;

@@ -178,7 +178,7 @@ impl codeq::Decode for Body {
     }
 }
 
-/// A [`Body`] that was read and let go.
+/// A [`Body`] that was read and discarded.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Passed;
 

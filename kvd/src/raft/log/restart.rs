@@ -157,7 +157,7 @@ pub fn check_restart(state: &RestartState) -> Result<(), RestartError> {
 /// Whether the vote is not older than an entry.
 fn voted(vote: Option<Vote>, entry: Option<LogId>) -> Result<(), RestartError> {
     let term = entry.map_or(0, |id| id.leader_id.term);
-    // The first entry of a founded cluster is of term 0, before any vote.
+    // The first entry of a bootstrapped cluster has term 0, before any vote.
     if term > 0 && vote.is_none_or(|vote| vote.leader_id.term < term) {
         return Err(RestartError::Vote { term });
     }

@@ -51,8 +51,7 @@ pub enum Change {
 pub enum End {
     /// With a whole record.
     Whole,
-    /// With a flush of records that is there in part: it was being written when the node died, so
-    /// nobody was promised anything of it.
+    /// With a torn flush: the node crashed while writing these records, so none was acknowledged.
     Torn {
         /// The last file.
         file: PathBuf,

@@ -77,7 +77,7 @@ struct Waiting {
 enum Waiter {
     Append(IOFlushed<TypeConfig>),
     Done(oneshot::Sender<io::Result<()>>),
-    /// Nobody waits, but it must reach the disk.
+    /// There is no waiter, but it must reach the disk.
     Nobody,
 }
 
@@ -195,7 +195,7 @@ impl LogStore {
 
     /// Drops a tail of entries that an installed snapshot, which ends at `applied`, contradicts:
     /// they were never committed. A crash after the snapshot's file was complete, and before Raft
-    /// cut its log, leaves both, and Raft would not start from that.
+    /// truncated its log, leaves both, and Raft would not start from that.
     ///
     /// # Errors
     ///
@@ -235,8 +235,8 @@ impl LogStore {
     }
 
     /// The last entry that a leader may purge because of snapshots on their way, where there are any.
-    /// `matched` says up to which entry each other member is known to have the log; one that is more
-    /// than `far` entries behind has not caught up.
+    /// `matched` gives each other member's match index; a member that lags by more than `far`
+    /// entries has not caught up.
     pub fn held_from(&self, matched: &BTreeMap<NodeId, u64>, far: u64) -> Option<u64> {
         let last = self.stats().last_index;
         self.inner.holds.limit(matched, last, far)

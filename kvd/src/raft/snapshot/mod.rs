@@ -106,7 +106,7 @@ impl SnapshotDir {
         crash_point!("keep_before_pruning");
         for (index, path) in self.complete()? {
             if index < position.index() && path != kept.path {
-                // Who reads it may go on.
+                // Readers that have the file open are unaffected.
                 fs::remove_file(path)?;
                 crash_point!("keep_pruned");
             }

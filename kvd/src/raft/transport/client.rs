@@ -28,7 +28,7 @@ use super::message::{
 use super::{ConnKind, Context, Identity, transfer};
 use crate::env;
 use crate::raft::codec::Malformed;
-use crate::raft::spool::SnapshotData;
+use crate::raft::snapshot::spool::SnapshotData;
 use crate::raft::{LogId, Member, NodeId, Standing, TypeConfig, Vote};
 
 /// Links that are kept without a user before unused ones are dropped: more than a cluster has
@@ -496,7 +496,7 @@ impl RequestClient {
         }
     }
 
-    /// Asks the node `target` (0: whoever is there) at `addr`. Requests to one peer share a
+    /// Asks the node `target` (0: any node) at `addr`. Requests to one peer share a
     /// connection and are not kept in order.
     ///
     /// # Errors

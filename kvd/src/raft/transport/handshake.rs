@@ -151,7 +151,7 @@ pub trait Gate: Send + Sync {
     ///
     /// # Errors
     ///
-    /// The peer is not let in; it is told why.
+    /// The peer is rejected, and is sent the reason.
     fn admit(&self, hello: &Hello) -> Result<Welcome, Refusal> {
         let own = self.identity();
         if hello.target != 0 && hello.target != own.node {

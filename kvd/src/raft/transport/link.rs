@@ -184,7 +184,7 @@ impl Live {
     /// Ends the connection; whatever is on its way fails.
     pub(super) fn kill(&self, why: &str) {
         lock(&self.state).dead.get_or_insert_with(|| why.to_owned());
-        // The task notices when it is woken: number 0 with nobody waiting is skipped.
+        // The task notices when it is woken: number 0 with no waiter is skipped.
         let _ = self.queue.send((0, Message::Call(bytes::Bytes::new())));
     }
 }

@@ -13,7 +13,7 @@ use crate::raft::codec::{
     Malformed, Reader, put_log_id, put_log_id_option, put_payload, put_stored_membership, put_vote,
     read_log_id, read_log_id_option, read_payload, read_stored_membership, read_vote,
 };
-use crate::raft::spool::SnapshotMeta;
+use crate::raft::snapshot::spool::SnapshotMeta;
 use crate::raft::{Entry, LogId, NodeId, TypeConfig, Vote};
 
 /// A keepalive.

@@ -31,7 +31,7 @@ use super::message::{
 use super::{ConnKind, Context, Throttle, transfer};
 use crate::env::{self, BoxFuture, Listener, Stream};
 use crate::raft::codec::Malformed;
-use crate::raft::spool::{SnapshotData, SnapshotSink};
+use crate::raft::snapshot::spool::{SnapshotData, SnapshotSink};
 use crate::raft::{NodeId, TypeConfig, Vote};
 
 /// The rate limit of log lines about refused or invalid connections.

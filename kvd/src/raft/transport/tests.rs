@@ -24,7 +24,7 @@ use crate::env::Tcp;
 use crate::env::{self, BoxFuture, Listener, Random, Stream};
 use crate::incarnation::Incarnations;
 use crate::raft::log::Hold;
-use crate::raft::spool::{
+use crate::raft::snapshot::spool::{
     SnapshotData, SnapshotMeta, SnapshotSink, SnapshotSource, Spool, SpoolWriter,
 };
 use crate::raft::{Entry, Member, NodeId, Proposal, Standing, TypeConfig, Vote, log_id};

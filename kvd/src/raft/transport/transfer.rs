@@ -31,7 +31,7 @@ use super::{ConnKind, Context, Limits, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_FRAME_BYTE
 use crate::env;
 use crate::raft::codec::{Malformed, Reader, put_vote, read_vote};
 use crate::raft::log::Hold;
-use crate::raft::spool::{SnapshotData, SnapshotMeta, SnapshotSink, Spool};
+use crate::raft::snapshot::spool::{SnapshotData, SnapshotMeta, SnapshotSink, Spool};
 use crate::raft::{NodeId, TypeConfig, Vote};
 
 type Snapshot = SnapshotOf<TypeConfig, SnapshotData>;

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::command::effect::Backup;
 use crate::env;
-use crate::raft::spool::Spool;
+use crate::raft::snapshot::spool::Spool;
 use crate::resp::Reply;
 use crate::server::Service;
 use crate::server::connection::{Connection, internal};

@@ -10,7 +10,7 @@ use crate::push::Audience;
 use crate::raft::NodeId;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::SnapshotDir;
-use crate::raft::spool::Spool;
+use crate::raft::snapshot::spool::Spool;
 use crate::storage::{Mark, MemoryEngine, Store};
 
 const NOW_MS: u64 = 1_700_000_000_000;

@@ -101,7 +101,7 @@ impl Store {
         self.kept_bytes_max = bytes_max;
     }
 
-    /// The engine, for its names, properties and limits. Its contents may be behind.
+    /// The engine, for its names, properties and limits. Its contents may be stale.
     pub fn engine(&self) -> &Arc<dyn Engine> {
         &self.engine
     }

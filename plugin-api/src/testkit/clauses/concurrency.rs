@@ -19,8 +19,8 @@ const GROUP: u64 = 8;
 /// How many threads read beside the one that writes.
 const READERS: usize = 2;
 
-/// How many times over the writer goes on where no read has met any of its writes yet: a machine
-/// with other work may let readers wait for longer than a quick engine needs for all of them.
+/// The factor by which the writer extends its run if no read has overlapped a write yet: on a busy
+/// machine, a fast engine may finish all writes before the readers are scheduled.
 const PATIENCE: u64 = 1000;
 
 /// How the writer puts its groups in force.
@@ -30,8 +30,8 @@ enum Way {
     Replace,
 }
 
-/// How many times a read must meet another one of these writes, and the end of patience: on one
-/// processor, or with a lock that lets nobody in, they hardly ever meet.
+/// The number of distinct writes that reads must observe, and when to give up: on one processor, or
+/// with an unfair lock, reads and writes rarely overlap.
 #[derive(Clone, Copy)]
 struct Until {
     meetings: u64,
@@ -152,7 +152,7 @@ impl Traffic {
     }
 }
 
-/// Tells the other threads to end, also when this one fails or panics.
+/// Signals the other threads to stop, even if this one fails or panics.
 struct EndOnDrop<'a>(&'a Traffic);
 
 impl Drop for EndOnDrop<'_> {

@@ -244,7 +244,7 @@ impl Trials<'_> {
         self.outcome(dir, ended)
     }
 
-    /// What a process has left behind; how it ended, where that is nothing.
+    /// The outcome that a process recorded, or its exit status if it recorded none.
     fn outcome(&self, dir: &Path, ended: Option<ExitStatus>) -> Result<Value, String> {
         let outcome = fs::read_to_string(dir.join(trial::OUTCOME)).ok();
         if let Some(outcome) = outcome.and_then(|text| serde_json::from_str::<Value>(&text).ok()) {
@@ -314,7 +314,7 @@ impl Trials<'_> {
     fn clause(&self, name: &str) -> Outcome {
         let tried = self.place(name).and_then(|dir| {
             let tried = self.try_it(name, &dir, &[]);
-            // Each may leave much behind.
+            // Each may leave a lot of data on disk.
             let _ = fs::remove_dir_all(dir);
             tried
         });
@@ -395,7 +395,7 @@ impl Trials<'_> {
     }
 }
 
-/// A process that goes on writing and dies, again and again.
+/// Repeatedly starts a process that resumes writing and crashes.
 struct Victim<'a> {
     trials: &'a Trials<'a>,
     dir: PathBuf,
@@ -420,8 +420,8 @@ impl<'a> Victim<'a> {
         }
     }
 
-    /// Starts the process, sees to it that it is killed, and returns its last promise. `seen` is told
-    /// the process while it still runs, where it is killed after a time.
+    /// Starts the process, sees to it that it is killed, and returns its last promise. If the
+    /// process is killed after a delay, `seen` is called with it while it still runs.
     fn write_and_die(
         &mut self,
         round: u32,

@@ -134,8 +134,8 @@ fn write_until_killed(kit: &Kit<'_>, lives: &Lives, flags: &PluginTrialFlags) ->
     unheard.map_or(how, |error| format!("{PROMISES}: {error}"))
 }
 
-/// A thread that kills this process when it is told to, or a little later: within the call that
-/// begins now, or in one of those behind it, be they of microseconds or of milliseconds.
+/// A thread that kills this process on request or shortly after: during the call that starts now or
+/// a later one, whether calls take microseconds or milliseconds.
 #[expect(
     clippy::disallowed_methods,
     reason = "kills this process at a random moment"

@@ -73,7 +73,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Begins a flush for everyone who waits.
+    /// Starts a flush for all waiters.
     pub(super) fn begin(self: &Arc<Self>, journal: &mut dyn Journal, waiting: &mut Waiting) {
         if let Some((covered, waiters)) = self.gather(journal, waiting) {
             self.flush(journal, covered, waiters);
@@ -102,7 +102,7 @@ impl Inner {
     /// Lets the journal flush in its own time.
     fn flush(self: &Arc<Self>, journal: &mut dyn Journal, covered: u64, waiters: VecDeque<Waiter>) {
         let (inner, began) = (self.clone(), Instant::now());
-        // The waiters are shared, so that they can be told when the flush cannot even begin.
+        // The waiters are shared so that they can be notified if the flush fails to start.
         let shared = Arc::new(Mutex::new(Some(waiters)));
         let own = shared.clone();
         let begun = journal.flush(Box::new(move |result| {
@@ -115,8 +115,8 @@ impl Inner {
                 }
                 Err(error) => Err(inner.fail(&error, [])),
             };
-            // Whoever is told may drop the last other handle, and open the files again: by then
-            // this thread, which cannot close them itself, must not have one.
+            // A notified waiter may drop the last other handle and reopen the files. This thread
+            // cannot close them itself, so it must drop its handle first.
             drop(inner);
             for waiter in waiters {
                 waiter.complete(&result);
@@ -134,7 +134,7 @@ impl Inner {
         self.phases.fsync.note(took);
         self.slow
             .store(took > SYNCED_IN_PLACE_WITHIN, Ordering::Relaxed);
-        // The next flush begins before anyone is told of this one: the disk need not wait.
+        // Start the next flush before notifying this one's waiters, to keep the disk busy.
         let mut journal = self.journal.write().expect("no panic while held");
         let mut waiting = self.waiting.lock().expect("no panic while held");
         // A truncation since then has already lowered what counts.
@@ -155,10 +155,10 @@ impl Inner {
     ) -> String {
         let reason = format!("the Raft log could not be written: {error}");
         if self.failed.set(reason.clone()).is_ok() {
-            // Before anyone else is told: whoever finds Raft stopped would give another reason.
+            // Report this first: a task that finds Raft stopped would give a different reason.
             (self.on_fatal)(&reason);
         }
-        // Wakes those who wait for a flush; they look at `failed` first.
+        // Wakes the flush waiters, which check `failed` first.
         self.flushed.send_modify(|_| {});
         for waiter in waiters {
             waiter.complete(&Err(reason.clone()));
