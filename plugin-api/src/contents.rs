@@ -29,7 +29,7 @@ pub struct Contents {
     mark: Mark,
 }
 
-/// A block, and what is looked at to find it.
+/// A block and its search key.
 #[derive(Clone)]
 struct Fence {
     prefix: u128,
@@ -169,7 +169,7 @@ fn merge(fences: &mut Vec<Fence>, mut run: &[Op<'_>]) {
     fences.extend(old.map(|(_, fence)| fence));
 }
 
-/// What becomes of a block with these changes.
+/// The result of applying these changes to a block.
 fn merged(old: Option<&Block>, ops: &[Op<'_>]) -> Vec<Fence> {
     let mut whole = Block::new();
     if let Some(old) = old {
@@ -232,8 +232,8 @@ impl Block {
         }
     }
 
-    /// Puts values in the place of others, as long as they are of the same length; `false` where one
-    /// was not, or something else is to be done. Those before it are there then, and do no harm.
+    /// Overwrites values of the same length in place; returns `false` at the first change that
+    /// needs more than that. Earlier changes then stay applied, which is harmless.
     fn overwrite(&mut self, ops: &[Op<'_>]) -> bool {
         let mut from = 0;
         ops.iter().all(|op| {
@@ -484,7 +484,7 @@ mod tests {
         let (mut contents, mut model) = (Contents::default(), Model::new());
         let mut most = 0;
         for round in 0..400 {
-            // What is not shared is changed where it is.
+            // Unshared data is changed in place.
             let before = (round % 2 == 0).then(|| (contents.clone(), model.clone()));
             let mut changes: Vec<_> = (0..random() % 300)
                 .map(|_| (key(random()), key(random()), random()))

@@ -12,7 +12,7 @@ const LOCK: &str = "LOCK";
 const PREFIX: &str = "gen-";
 const NONE: &str = "none";
 
-/// A directory of numbered generations, of which the file `CURRENT` names the one in force.
+/// A directory of numbered generations, of which the file `CURRENT` names the active one.
 ///
 /// A generation is a file or a directory called `gen-N`, with any contents that the engine likes.
 /// The engine builds a new one beside the old, makes it durable, and calls
@@ -33,7 +33,8 @@ pub struct GenDir {
 impl Drop for GenDir {
     fn drop(&mut self) {
         // Closing the file is not enough: a process that was just forked has a handle to it as
-        // well until its own program begins. What cannot be unlocked goes with the last handle.
+        // well until its own program begins. If unlocking fails, closing the last handle releases
+        // the lock.
         let _ = self.lock.unlock();
     }
 }
@@ -46,7 +47,7 @@ pub struct Generation {
 }
 
 impl Generation {
-    /// Where it lies, or is to be created as a file or a directory.
+    /// The generation's path, where the engine creates a file or a directory.
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -172,7 +173,7 @@ impl GenDir {
 
     /// Durably makes `next` current; it must be complete and synced.
     ///
-    /// What was current before stays on disk, for readers that still use it, until
+    /// The previous generation stays on disk, for readers that still use it, until
     /// [`remove_stale`](Self::remove_stale).
     ///
     /// # Errors
@@ -184,7 +185,7 @@ impl GenDir {
         self.point_to(Some(next.number))
     }
 
-    /// Removes every generation but the one in force.
+    /// Removes every generation except the current one.
     ///
     /// # Errors
     ///

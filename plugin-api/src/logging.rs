@@ -40,7 +40,7 @@ impl log::Log for Forward {
     fn flush(&self) {}
 }
 
-/// Says that this copy of the crate belongs to a host: an engine that is linked into the host
+/// Records that this copy of the crate belongs to a host: an engine that is linked into the host
 /// shares its logger and its panic hook, so there is nowhere to forward to.
 #[cfg(feature = "host")]
 pub(crate) fn this_is_the_host() {

@@ -2,9 +2,9 @@
 
 use crate::{Error, ErrorKind, Flow, Range, Result};
 
-/// What stored keys of the root begin with.
+/// The prefix of stored keys in the root region.
 const ROOT: u8 = 1;
-/// What stored keys of the other regions begin with; the number of the region follows.
+/// The prefix of stored keys in other regions; the region number follows.
 const REGION: u8 = 2;
 /// The number of the newest region.
 const NEWEST: &[u8] = &[0, 0xff];
@@ -85,16 +85,16 @@ impl Region {
         }
     }
 
-    /// What the value of a full chunk says.
+    /// The region that the value of a full chunk links to.
     fn from_link(value: &[u8]) -> Result<Region> {
         value
             .try_into()
             .map(|number| Region(u64::from_le_bytes(number)))
-            .map_err(|_| Error::new(ErrorKind::Corruption, "a long key leads nowhere"))
+            .map_err(|_| Error::new(ErrorKind::Corruption, "a long key has an invalid link"))
     }
 }
 
-/// What a walk meets.
+/// An item found during a traversal.
 enum Met<'a> {
     /// An entry: its stored key, its key, its value.
     Entry(&'a [u8], &'a [u8], &'a [u8]),

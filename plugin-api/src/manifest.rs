@@ -17,7 +17,7 @@ pub const FLAG_DEBUG: u64 = 1;
 /// The interface is a table in C, not one of abi_stable's modules.
 pub const FLAG_C_TABLE: u64 = 1 << 1;
 
-/// What a library says of itself. Fields may be appended; `size` says how many there are.
+/// A library's self-description. Fields may be appended; `size` says how many there are.
 ///
 /// All texts are UTF-8 and end with a NUL.
 #[repr(C)]

@@ -50,7 +50,7 @@ impl Options {
         packed
     }
 
-    /// What [`pack`](Self::pack) has put together.
+    /// Decodes the output of [`pack`](Self::pack).
     pub(crate) fn unpack(packed: &[u8]) -> Result<Vec<(&str, &str)>> {
         fn text<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
             let (len, behind) = rest.split_first_chunk::<4>()?;

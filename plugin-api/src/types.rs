@@ -287,9 +287,9 @@ impl OptionKind {
 pub struct OptionSpec {
     /// The name, as in `--backend-opt name=value`.
     pub name: &'static str,
-    /// What its value looks like.
+    /// The type of the value.
     pub kind: OptionKind,
-    /// The value in force when none is given, in the same notation.
+    /// The default value, in the same notation.
     pub default: &'static str,
     /// One sentence on what it does, with the unit.
     pub help: &'static str,

@@ -70,7 +70,7 @@ mod linux {
     use std::thread;
     use std::time::{Duration, Instant};
 
-    /// What takes no longer was in no need of writing.
+    /// A call that returns within this time had nothing to write.
     const CLEAN: Duration = Duration::from_micros(300);
 
     /// A disk that stood still for a moment is not left alone as long again.

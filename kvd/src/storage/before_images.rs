@@ -161,7 +161,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// The last key that a scan has come to, where the turn ended before the scan.
+    /// The last key that a scan reached, if its turn ended before it finished.
     pub(super) fn edge(self) -> Option<Vec<u8>> {
         self.edge.into_inner()
     }

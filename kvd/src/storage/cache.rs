@@ -73,11 +73,11 @@ struct Shard {
     ring: Vec<u8>,
     ring_max: usize,
     slots_max: usize,
-    /// Where the next entry comes.
+    /// The offset for the next entry.
     head: usize,
-    /// Where the oldest entry is.
+    /// The offset of the oldest entry.
     tail: usize,
-    /// Where entries end in front of a head that has begun anew at 0.
+    /// The end of the older entries after the head has wrapped to 0.
     wrapped: Option<usize>,
     /// The offers since the ring was full for the first time; none before.
     offers: Option<u32>,
@@ -146,7 +146,7 @@ impl Cache {
     /// Adds what a reader of `generation` got from the engine.
     pub(super) fn offer(&self, hash: u64, key: &[u8], value: Option<&[u8]>, generation: u64) {
         let counted = self.of(hash);
-        // Before the generation is looked at: see `changed`.
+        // Before the generation is read: see `changed`.
         if !counted.is_used.load(SeqCst) {
             counted.is_used.store(true, SeqCst);
         }
@@ -164,8 +164,8 @@ impl Cache {
         self.generation.fetch_add(1, SeqCst) + 1
     }
 
-    /// The engine holds another value for `key` since the newest generation. What is here is
-    /// renewed, and nothing else is added.
+    /// The engine holds another value for `key` since the newest generation. Existing entries are
+    /// refreshed; none are added.
     pub(super) fn changed(&self, key: &[u8], value: Option<&[u8]>) {
         let hash = bloom::hash(key);
         let counted = self.of(hash);
@@ -353,7 +353,7 @@ impl Shard {
         }
     }
 
-    /// Takes the place of an entry, from the oldest ones where it has to be.
+    /// Allocates space for an entry, evicting the oldest ones if necessary.
     fn make_room(&mut self, bytes: usize) -> usize {
         loop {
             match self.wrapped {
@@ -388,7 +388,7 @@ impl Shard {
     }
 }
 
-/// Where the entry of a slot is, if it may be of a key of this hash.
+/// The offset of a slot's entry, if the slot may match this hash.
 fn place(slot: u64, hash: u64) -> Option<usize> {
     (slot != 0 && slot >> 32 == hash >> 32).then(|| slot as u32 as usize - 1)
 }

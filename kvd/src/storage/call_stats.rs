@@ -139,7 +139,7 @@ impl Costs {
         self.changes.load(Relaxed)
     }
 
-    /// What calls of this kind have cost so far.
+    /// The accumulated cost of calls of this kind.
     pub fn of(&self, call: Call) -> Cost {
         let calls = |shard: &Shard| shard.0[call as usize].load(Relaxed);
         let calls = self.shards.iter().map(calls).sum();

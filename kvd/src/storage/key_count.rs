@@ -13,7 +13,7 @@ use super::{Memtable, Op, Read, Result, Stack};
 /// Range deletes are not counted: they remove only invisible entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct KeyCount {
-    /// What the counted keys begin with.
+    /// The prefix of the counted keys.
     pub prefix: Bytes,
     /// The key of their number, an `i64`, little-endian; none is 0.
     pub number: Bytes,
@@ -42,7 +42,7 @@ impl KeyCount {
     }
 }
 
-/// The key of a change, and whether it is there after it.
+/// The key of a change, and whether it exists afterwards.
 fn point<'a>(op: &Op<'a>) -> (&'a [u8], bool) {
     match *op {
         Op::Put(key, _) => (key, true),

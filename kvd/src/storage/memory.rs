@@ -24,7 +24,7 @@ struct State {
     map: Arc<Map>,
     mark: Mark,
     synced: Mark,
-    /// What each key was before a write since the last sync, in order.
+    /// Before-images of the keys written since the last sync, in order.
     /// Without `DURABLE` nothing is kept: a crash leaves nothing.
     undo: Option<Vec<(Bytes, Option<Bytes>)>>,
 }

@@ -15,7 +15,7 @@ use super::{Engine, KeyCount, Mark, Op, Range, Read, Result};
 /// A later change wins over an earlier one, as in a batch.
 #[derive(Debug, Clone, Default)]
 pub struct Memtable {
-    /// What each key became; `None` is a removal.
+    /// The new value of each key; `None` is a deletion.
     points: Points,
     /// Removed ranges, from inclusive to exclusive; they neither overlap nor touch. A point within
     /// one is later than it.
@@ -73,7 +73,7 @@ impl Memtable {
         old
     }
 
-    /// Takes back a [`Self::set`] by what it returned.
+    /// Undoes a [`Self::set`], given its return value.
     pub(crate) fn restore(&mut self, key: LayerKey, old: Option<Option<Bytes>>) {
         match old {
             Some(old) => {
@@ -154,7 +154,7 @@ impl Memtable {
         }
     }
 
-    /// Has the keys counted that `tally` names, in the place of those before.
+    /// Counts the keys that `tally` selects, replacing the previous selection.
     pub fn count(&mut self, tally: KeyCount) {
         self.tally = Some(tally);
         self.sealed = None;

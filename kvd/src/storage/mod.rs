@@ -91,7 +91,7 @@ pub trait Engine: Read + Send + Sync {
     /// The engine's own version, for messages.
     fn version(&self) -> &str;
 
-    /// What the engine can do beyond the minimum.
+    /// The engine's optional capabilities.
     fn caps(&self) -> Caps;
 
     /// The largest things it can store.
@@ -171,12 +171,12 @@ pub trait Engine: Read + Send + Sync {
     /// The engine's own failure.
     fn close(&self) -> Result<()>;
 
-    /// Where it comes from, if it is a plugin's.
+    /// The engine's origin, if it is a plugin.
     fn origin(&self) -> Option<Origin> {
         None
     }
 
-    /// What its calls have cost so far, where that is measured.
+    /// The accumulated cost of its calls, if measured.
     fn costs(&self) -> Option<&Costs> {
         None
     }

@@ -20,7 +20,7 @@ pub struct PluginEngine {
     options: Mutex<Vec<(String, String)>>,
 }
 
-/// Where an engine comes from, and how it is set up.
+/// An engine's origin and configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Origin {
     /// The library.
@@ -31,13 +31,13 @@ pub struct Origin {
     pub plugin_api: String,
     /// It was built without optimisation.
     pub debug: bool,
-    /// The options in force, in the library's order: as they were given, or their defaults.
+    /// The effective options, in the library's order: as they were given, or their defaults.
     pub options: Vec<(String, String)>,
 }
 
 impl PluginEngine {
-    /// Opens the engine of a loaded library in a directory that exists. What its calls cost is
-    /// measured by `stopwatch`, and `calls` shows the one that it is in.
+    /// Opens the engine of a loaded library in a directory that exists. `stopwatch` times its
+    /// calls, and `calls` shows the call in progress.
     ///
     /// # Errors
     ///

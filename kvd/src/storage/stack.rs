@@ -152,7 +152,7 @@ impl PartialEq for Next<'_> {
 
 impl Eq for Next<'_> {}
 
-/// The changes of one memtable that a scan has not come to.
+/// The changes of one memtable that a scan has not reached yet.
 struct Rest<'a> {
     points: btree_map::Range<'a, LayerKey, Option<Bytes>>,
     layer: usize,

@@ -16,7 +16,7 @@ pub(crate) struct TestEngine {
     pub(crate) memory: MemoryEngine,
     caps: Caps,
     write: Box<Write>,
-    /// Called when contents were replaced, before the host hears of it.
+    /// Called when contents were replaced, before the call returns to the host.
     pub(crate) replaced: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// Called before a view is made.
     pub(crate) viewed: OnceLock<Box<dyn Fn() + Send + Sync>>,

@@ -305,7 +305,7 @@ fn let_others_go_on() {
     }
 }
 
-/// A write that can be seen half done by whoever reads meanwhile; not for engines with views, which
+/// A write that can be seen half done by concurrent readers; not for engines with views, which
 /// must not show that.
 fn in_halves(memory: &MemoryEngine, batch: &[Op<'_>], mark: &Mark) -> Result<()> {
     let before = memory.mark()?;
@@ -481,7 +481,7 @@ fn a_store_reads_as_if_nothing_waited(caps: Caps, at_length: bool, steps: &[Step
         false => store.read().unwrap(),
     };
     for step in steps {
-        // Who stores would wait for ever for the views of this thread.
+        // The flusher would wait for ever for the views of this thread.
         let waits = match step {
             Step::Store | Step::StoreAll => !at_length,
             Step::Replace => true,
@@ -699,7 +699,7 @@ fn batches_for_the_engine_are_bounded() {
     assert_eq!(stored, [5, 7]);
 }
 
-/// A view that was opened in one thread may be closed in another, and the writer goes on then.
+/// A view that was opened in one thread may be closed in another, which unblocks the writer.
 #[test]
 fn writer_goes_on_when_the_last_view_closes() {
     let store = Store::new(Arc::new(MemoryEngine::with_caps(Caps::DURABLE)));

@@ -161,7 +161,7 @@ impl Unflushed {
         (joined >= FAN_IN).then(|| MergeInput(free[free.len() - joined..].to_vec()))
     }
 
-    /// Puts a joined memtable in the place of those that it was made of, unless they were taken.
+    /// Replaces the source memtables with the merged one, unless they were taken meanwhile.
     pub(super) fn joined(&mut self, joined: Frozen, of: &MergeInput) {
         let first = of.0[0].number;
         let place = self

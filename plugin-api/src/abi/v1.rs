@@ -97,25 +97,25 @@ pub struct EntrySource<'a> {
     pub _life: PhantomData<&'a mut ()>,
 }
 
-/// What `ext` does with this `op`, since 1.1: the request is a list of options, see
-/// `Options::pack`, that the open engine takes.
+/// The `ext` operation that reconfigures an open engine, since 1.1: the request is a list of
+/// options, see `Options::pack`.
 pub const EXT_RECONFIGURE: u32 = 1;
 
 pub const SOURCE_END: u8 = 0;
 pub const SOURCE_ENTRY: u8 = 1;
 pub const SOURCE_FAILED: u8 = 2;
 
-/// What the host lends a plugin at opening.
+/// The host services that a plugin borrows when it is opened.
 #[repr(C)]
 #[derive(StableAbi, Clone, Copy)]
 pub struct HostContext {
     /// Level (1 error to 5 trace), target, message.
     pub log: extern "C" fn(u8, RStr<'_>, RStr<'_>),
-    /// The most detailed level that the host wants to hear of; 0 is none.
+    /// The most detailed level that the host logs; 0 is none.
     pub log_level: u8,
 }
 
-/// What an engine is, as data.
+/// The description of an engine.
 #[repr(C)]
 #[derive(StableAbi)]
 pub struct Description {
@@ -340,8 +340,8 @@ impl AbiMark<'_> {
 /// The feed of the host, as an author meets it.
 struct HostFeed<'a> {
     source: EntrySource<'a>,
-    /// What the last call of the source returned, once that was not an entry: it is not called
-    /// again, whatever the engine does.
+    /// The source's final status; once it is set, the source is not called again, whatever the
+    /// engine does.
     ended: Option<u8>,
 }
 

@@ -84,7 +84,7 @@ pub(super) fn open(
 }
 
 fn c_text(text: &str) -> Result<CString> {
-    CString::new(text).map_err(|_| Error::new(ErrorKind::Other, "a text holds a NUL"))
+    CString::new(text).map_err(|_| Error::new(ErrorKind::Other, "a string contains a NUL"))
 }
 
 /// Options as C reads them, for as long as this lives.
@@ -108,7 +108,7 @@ impl Values {
                 OptionKind::Enum | OptionKind::String => 0,
             };
             let (name, text) = (c_text(spec.name)?, c_text(options.str(spec.name))?);
-            // Where a text's bytes are does not change when the text moves.
+            // Moving a string does not move its bytes.
             values.list.push(c::OptionValue {
                 name: name.as_ptr(),
                 text: text.as_ptr(),
@@ -142,7 +142,7 @@ struct Opened {
     _lent: Lent,
 }
 
-/// What `open` was given: an engine may use it until it is freed.
+/// The arguments of `open`, which an engine may use until it is freed.
 struct Lent {
     _open: Box<c::Open>,
     _dir: CString,
@@ -185,7 +185,7 @@ impl Drop for CView {
     }
 }
 
-/// What no engine may do; the host enters it no more.
+/// A contract violation; the host does not call the engine again.
 fn broken(what: &str) -> Error {
     Error::new(
         ErrorKind::Corruption,
@@ -235,7 +235,7 @@ unsafe fn bytes<'a>(bytes: c::Bytes) -> Option<&'a [u8]> {
     match bytes.len {
         0 => Some(&[]),
         len if len > BYTES_MAX || bytes.data.is_null() => None,
-        // SAFETY: the engine's word, as far as it can be looked at.
+        // SAFETY: guaranteed by the engine's contract, and validated as far as possible.
         len => Some(unsafe { std::slice::from_raw_parts(bytes.data, len) }),
     }
 }
@@ -548,7 +548,7 @@ impl AbiEngine for CEngine {
         if view.is_null() {
             return result(mark.and_then(|_| Err(broken("view returned without a view"))));
         }
-        // A view that is there is freed, whatever else is wrong.
+        // A returned view is always freed, even on error.
         let mut view = CView {
             view,
             views,
@@ -648,7 +648,7 @@ impl AbiView for CView {
     fn get(&self, key: RSlice<'_, u8>, out: ValueSink<'_>) -> RResult<bool, AbiError> {
         let key = c::Bytes::lend(key.as_slice());
         result(read_value(out, |out, error| {
-            // SAFETY: the view is there; callback and room are lent for the call.
+            // SAFETY: the view is live; the callback and the buffer are borrowed for the call.
             unsafe { (self.views.get)(self.view, key, out, error) }
         }))
     }

@@ -97,7 +97,7 @@ impl Engine {
         &self.description.version
     }
 
-    /// What it can do beyond the minimum.
+    /// The engine's optional capabilities.
     pub fn caps(&self) -> Caps {
         self.description.caps
     }

@@ -33,7 +33,7 @@ impl LoadError {
         }
     }
 
-    /// What the operator can do.
+    /// A suggested fix for the operator.
     pub fn hint(&self) -> Option<&str> {
         self.hint.as_deref()
     }
@@ -44,7 +44,7 @@ impl LoadError {
     }
 }
 
-/// What a library's manifest says.
+/// The contents of a library's manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
     /// The interface it was built for.
@@ -67,14 +67,14 @@ pub struct Manifest {
     pub about: String,
 }
 
-/// What an engine says of itself.
+/// An engine's self-description.
 #[derive(Debug, Clone)]
 pub struct Description {
     /// Its name.
     pub name: String,
     /// Its version.
     pub version: String,
-    /// What it can do beyond the minimum.
+    /// The engine's optional capabilities.
     pub caps: Caps,
     /// The largest things it can store.
     pub limits: Limits,
@@ -102,11 +102,11 @@ impl Description {
 pub struct OptionInfo {
     /// Its name.
     pub name: String,
-    /// What its value looks like.
+    /// The type of the value.
     pub kind: OptionKind,
-    /// The value in force when none is given.
+    /// The default value.
     pub default: String,
-    /// What it does.
+    /// The help text.
     pub help: String,
 }
 
@@ -118,7 +118,7 @@ pub struct Plugin {
     root: Root,
 }
 
-/// What is called in it.
+/// The library's entry points.
 #[derive(Clone, Copy)]
 pub(super) enum Root {
     Rust(v1::Plugin_Ref),
@@ -201,25 +201,25 @@ impl Plugin {
         }
     }
 
-    /// Where it was loaded from.
+    /// The path the library was loaded from.
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What its manifest says.
+    /// The library's manifest.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
 
-    /// What its engine says of itself.
+    /// The description of the library's engine.
     pub fn describe(&self) -> Description {
         describe(self.root)
     }
 
     /// Opens the engine in a directory that exists.
     ///
-    /// What the plugin logs goes to this process's `log` records, with the target `plugin`, at the
-    /// level that is in force now.
+    /// The plugin's log records are forwarded to this process's `log`, with the target `plugin`, at
+    /// the current level.
     ///
     /// # Errors
     ///
@@ -406,8 +406,7 @@ fn is_cut_short(file: &Path) -> std::io::Result<bool> {
 /// `at` is the address of the symbol.
 #[expect(unsafe_code, reason = "reading C data")]
 unsafe fn copy_manifest(at: *const manifest::Manifest) -> Result<Manifest, LoadError> {
-    let foreign =
-        || LoadError::new("not a kvd plugin (its KVD_PLUGIN_MANIFEST is not one of ours)");
+    let foreign = || LoadError::new("not a kvd plugin (its KVD_PLUGIN_MANIFEST is not recognized)");
     // SAFETY: every manifest begins with the magic and its size, and `size` bytes belong to it.
     unsafe {
         if (&raw const (*at).magic).read_unaligned() != manifest::MAGIC {

@@ -1,6 +1,6 @@
 //! The host's side: finds a library, checks it, and opens engines in it.
 //!
-//! What is cheapest and most stable is checked first: the file, then the manifest (plain C data),
+//! The cheapest and most stable checks run first: the file, then the manifest (plain C data),
 //! then the interface's version, then the binary layout; only then is anything called.
 
 mod c_engine;

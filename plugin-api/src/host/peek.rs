@@ -20,14 +20,14 @@ const DYNAMIC_SYMBOLS: u64 = 11;
 pub fn peek_manifest(path: &Path) -> Result<Manifest, LoadError> {
     let bytes = std::fs::read(path).map_err(|error| LoadError::new(error.to_string()))?;
     if !bytes.starts_with(b"\x7fELF\x02\x01") {
-        return Err(LoadError::new("not a shared library of a kind known here"));
+        return Err(LoadError::new("not a shared library of a supported format"));
     }
     Elf(&bytes)
         .manifest()
         .ok_or_else(|| LoadError::new("not a kvd plugin (no KVD_PLUGIN_MANIFEST symbol)"))
 }
 
-/// A file of that kind. What it says of itself is not believed: whatever lies outside is `None`.
+/// A file of that kind. Its offsets are not trusted: an out-of-bounds read gives `None`.
 struct Elf<'a>(&'a [u8]);
 
 /// A section's header.
@@ -77,7 +77,7 @@ impl<'a> Elf<'a> {
             .collect()
     }
 
-    /// Where in the file the byte lies that is loaded at `address`.
+    /// The file offset of the byte that is loaded at `address`.
     fn at_address(&self, address: u64) -> Option<u64> {
         let (table, size, count) = (
             self.number(0x20, 8)?,

@@ -69,7 +69,7 @@ impl Candidate {
         &self.name
     }
 
-    /// What it claims.
+    /// The declared capabilities.
     pub fn caps(&self) -> Caps {
         self.caps
     }

@@ -51,8 +51,8 @@ pub enum Moment {
     /// So long after its first promise, wherever it is by then.
     After(Duration),
     /// In this call of its engine, counted from 1: it has written little since it was opened, and
-    /// promised little or nothing. What an opening has not put right shows only as long as not
-    /// much was written over it, nor the whole contents replaced.
+    /// promised little or nothing. Faulty recovery is only detectable until the data is overwritten
+    /// or replaced.
     In(u64),
 }
 
@@ -91,8 +91,8 @@ pub fn seed() -> u64 {
 }
 
 /// Opens the engine in `dir` and continues the history, as the last one of `lives`: writes, syncs,
-/// replacements. `tell` hears each of these calls before it begins, and each mark that is durable
-/// before anything else happens.
+/// replacements. `tell` is notified before each of these calls, and immediately after each mark
+/// becomes durable.
 ///
 /// Returns why it stopped: an error, or not being killed within a minute.
 pub fn write_until_killed(

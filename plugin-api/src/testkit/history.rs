@@ -201,7 +201,7 @@ impl Model {
         }
     }
 
-    /// What an engine holds.
+    /// An engine's contents.
     ///
     /// # Panics
     ///

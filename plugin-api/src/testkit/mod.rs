@@ -78,7 +78,7 @@ use crate::{Backend, Caps};
 pub use self::candidate::Candidate;
 pub use self::subject::Kit;
 
-/// What came of one clause.
+/// The result of one clause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
     /// The engine keeps the clause.
@@ -89,7 +89,7 @@ pub enum Outcome {
     Skipped(&'static str),
 }
 
-/// What came of all clauses. Its text has a line for each.
+/// The results of all clauses. Its text has a line for each.
 #[derive(Debug, Clone)]
 pub struct Report {
     engine: String,
@@ -172,7 +172,7 @@ impl Clause {
         self.name
     }
 
-    /// What it asks of an engine, as a sentence without a full stop.
+    /// The requirement, as a sentence without a full stop.
     pub fn text(&self) -> &'static str {
         self.text
     }
@@ -193,7 +193,7 @@ impl Clause {
 struct Effort {
     /// Random operations in a row.
     steps: u32,
-    /// Whether a seed that is new each time is tried beside the fixed one.
+    /// Whether to try a fresh random seed as well as the fixed one.
     is_seeded_anew: bool,
     /// How many times reads and writes must meet.
     meetings: u64,

@@ -213,7 +213,7 @@ fn try_playing(kit: &Kit<'_>, steps: &[Step], at: &mut usize) -> Verdict {
                 subject.backend.close().map_err(during("close"))?;
                 subject = kit.reopen(subject)?;
                 if !kit.is_durable() {
-                    // Which earlier state it may come back with is another clause's matter.
+                    // Another clause checks which earlier states it may recover to.
                     mark = subject.mark()?;
                     entries = scan(&subject, ALL)?.into_iter().collect();
                 }

@@ -25,7 +25,7 @@ use super::history::Random;
 /// Names the sync, counted from 1, in which a process is killed that writes to a [`Disk`].
 pub const CUT_VARIABLE: &str = "KVD_POWER_CUT";
 
-/// What disks and file systems write as one.
+/// The unit that disks and file systems write atomically.
 const BLOCK: usize = 4096;
 
 /// The library that is preloaded, compiled for this machine.
@@ -281,7 +281,7 @@ pub fn unseen(process: u32, dir: &Path) -> Option<&'static str> {
         .then_some("the engine writes through io_uring, whose losses cannot be simulated")
 }
 
-/// What a file is known by, as the preloaded library says it: an inode is used again.
+/// A file's identity as the preloaded library reports it; inode numbers alone are reused.
 fn identity(path: &Path) -> io::Result<String> {
     let meta = fs::symlink_metadata(path)?;
     let born = meta.created()?;

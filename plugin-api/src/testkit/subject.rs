@@ -14,7 +14,7 @@ use super::candidate::{Candidate, Opened};
 /// Keys and values as they should be.
 pub(super) type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// What comes of a clause, and of its parts.
+/// The result of a clause or of one of its steps.
 pub(super) type Verdict<T = ()> = std::result::Result<T, String>;
 
 /// The range of all keys.
@@ -171,7 +171,7 @@ impl Subject {
     }
 }
 
-/// What an engine and its views have in common.
+/// The reads common to an engine and its views.
 pub(super) trait Read {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool>;
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()>;
@@ -296,7 +296,7 @@ pub(super) fn entries<const N: usize>(list: [(&str, &str); N]) -> Entries {
         .collect()
 }
 
-/// Says what was being done when an engine failed.
+/// Adds the failed operation to an engine's error.
 pub(super) fn during(what: &'static str) -> impl Fn(Error) -> String {
     move |error| format!("{what} failed: {error}")
 }
@@ -336,7 +336,7 @@ impl fmt::Display for Bytes<'_> {
     }
 }
 
-/// A value that may be absent, for people.
+/// Formats an optional value for display.
 pub(super) struct Value<'a>(pub(super) Option<&'a [u8]>);
 
 impl fmt::Display for Value<'_> {

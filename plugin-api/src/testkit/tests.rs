@@ -859,7 +859,7 @@ fn crash_that_lost_a_promise_or_tore_a_mark_is_found() {
 }
 
 /// A process found the mark 3 and wrote the 4th batch. The one before it had written that too, and
-/// the 5th: they must not come to life again behind those of the newer one.
+/// the 5th: they must not reappear after those of the newer one.
 #[test]
 fn what_an_earlier_process_wrote_and_nobody_found_is_not_taken_for_later_writes() {
     let mut lives = Lives::default();

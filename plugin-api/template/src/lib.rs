@@ -20,7 +20,7 @@ kvd_plugin_api::export_backend!(Engine);
 impl Backend for Engine {
     const NAME: &'static str = "engine-name";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
-    // What `kvd plugin list` says below the name: what it is good for, or what to know before.
+    // Shown below the name by `kvd plugin list`: the engine's purpose, or a caveat.
     const ABOUT: &'static str = "";
 
     // Question 1: what can it do? Claim DURABLE when a mark that `sync` returned survives the loss

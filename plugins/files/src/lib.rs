@@ -20,7 +20,7 @@ use self::log::{Index, Log, Record};
 /// A new file is written in records of about as many bytes.
 const RECORD_BYTES: usize = 1 << 20;
 
-/// What a key costs beside its bytes and those of its value, in a record.
+/// The per-key overhead in a record, excluding the key and value bytes.
 const PUT_BYTES: u64 = 17;
 
 /// The opened engine.
@@ -99,7 +99,7 @@ impl Draft {
     }
 }
 
-/// Writes a state into a new generation and puts that in force, durably.
+/// Writes a state into a new generation and durably switches to it.
 fn write_anew(
     dir: &mut GenDir,
     mark: &Mark,
@@ -118,7 +118,7 @@ impl Files {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Puts other contents in the place of those that are there.
+    /// Replaces the current contents.
     fn replace_by(&self, mark: &Mark, fill: impl FnOnce(&mut Draft) -> Result<()>) -> Result<()> {
         let mut dir = self.dir.lock().unwrap_or_else(PoisonError::into_inner);
         let state = write_anew(&mut dir, mark, fill)?;

@@ -20,10 +20,10 @@ const PUT: u8 = 1;
 const DELETE: u8 = 2;
 const DELETE_RANGE: u8 = 3;
 
-/// Where the values of keys lie.
+/// The location of each key's value.
 pub(crate) type Index = BTreeMap<Vec<u8>, Place>;
 
-/// Where a value lies in the file.
+/// The location of a value in the file.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Place {
     offset: u64,
@@ -112,13 +112,13 @@ impl Log {
         log.end = end;
         if log.file.metadata()?.len() > end {
             log.file.set_len(end)?;
-            // The next record must not come to stand before what was there once.
+            // Stale bytes must not follow the next record.
             log.file.sync_all()?;
         }
         Ok((log, index, mark))
     }
 
-    /// Where the last whole record ends, and what all up to there amount to.
+    /// The end of the last complete record, and the state up to that point.
     ///
     /// It is an error where the file was synced farther: what is not whole there is damage, and no
     /// end that was never finished.

@@ -51,7 +51,7 @@ fn current(dir: &Path) -> PathBuf {
     entries.find(is_current).unwrap()
 }
 
-/// A directory whose file was synced behind its second write, and has a third one; with what was
+/// A directory whose file was synced after its second write, and has a third one; with what was
 /// synced of it, and all of it.
 fn synced_in_part() -> (TempDir, Vec<u8>, Vec<u8>) {
     let dir = tempfile::tempdir().unwrap();

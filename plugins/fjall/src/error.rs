@@ -8,7 +8,7 @@ use lsm_tree::Error as Lsm;
 /// The host's error for one of the tree's.
 pub(crate) fn from_lsm(error: Lsm) -> Error {
     let kind = match &error {
-        // What it reports for a file that was cut short.
+        // The error for a truncated file.
         Lsm::Io(io) if io.kind() == io::ErrorKind::UnexpectedEof => ErrorKind::Corruption,
         Lsm::Io(io) => Error::from(io::Error::from(io.kind())).kind(),
         Lsm::InvalidVersion(_) => ErrorKind::Incompatible,

@@ -147,7 +147,7 @@ impl FjallBackend {
         self.current.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Lets `change` write; after an error of its nothing is written any more.
+    /// Runs the write `change`; if it fails, all later writes are refused.
     fn change(&self, change: impl FnOnce(&mut Writer) -> Result<()>) -> Result<Mark> {
         let mut slot = self.writer();
         let writer = slot.as_mut().ok_or_else(Error::closed)?;

@@ -89,8 +89,8 @@ impl Store {
             CompressionPolicy::disabled()
         };
         let bloom = FilterPolicyEntry::Bloom;
-        // What the tree shows to readers by itself is not used: it shows batches before they are
-        // complete when a table comes into force meanwhile.
+        // The tree's own visibility tracking is not used: it exposes incomplete batches if a table
+        // is installed concurrently.
         let tree = Config::new(dir, seqno.clone(), SequenceNumberCounter::default())
             .use_cache(Arc::clone(&cache))
             .use_descriptor_table(Some(Arc::new(DescriptorTable::new(open_files()))))
@@ -146,8 +146,8 @@ impl Store {
     }
 
     /// Writes a batch and its mark to memory, where it is invisible until the next
-    /// [`read_at`](Self::read_at). After an error nothing may be written any more: a part of the
-    /// batch is there.
+    /// [`read_at`](Self::read_at). No write may follow an error, because the batch is partly
+    /// applied.
     pub(crate) fn write(&self, batch: &[Op<'_>], mark: Option<&Mark>) -> Result<()> {
         self.background.check()?;
         if batch.len() >= TABLE_FROM && self.write_tables(batch, mark)? {
@@ -411,7 +411,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Where it lives.
+    /// The store it belongs to.
     pub(crate) fn store(&self) -> &Arc<Store> {
         &self.store
     }
@@ -477,7 +477,7 @@ fn scan(
     Ok(())
 }
 
-/// The file `current` names the manifest in force and has its checksum, which the tree itself
+/// The file `current` names the active manifest and has its checksum, which the tree itself
 /// does not compare.
 fn check_manifest(dir: &Path) -> Result<()> {
     let damaged = |what: &str| {

@@ -23,10 +23,10 @@ const PIECE: u64 = 128 << 10;
 /// After each piece, pause for as long as it took, to leave the disk free for other I/O.
 const PAUSE: f64 = 1.0;
 
-/// How often tables are looked at while some are made.
+/// The polling interval while tables are being written.
 const PERIOD: Duration = Duration::from_millis(10);
 
-/// A table that has not grown for so many looks is complete.
+/// A table that has not grown for this many polls is complete.
 const COMPLETE_AFTER: u32 = 100;
 
 /// The thread, which sleeps while no table is made.
@@ -62,7 +62,7 @@ impl Shared {
                 continue;
             }
             drop(work);
-            // What fails here fails the tree's own sync.
+            // A failure here also fails the tree's own sync.
             let _ = tables.look();
             tables.write_out();
             let waited = self.changed.wait_timeout(self.lock(), PERIOD);
@@ -118,7 +118,7 @@ impl Drop for Following<'_> {
     }
 }
 
-/// What is known of the tree's folder.
+/// The tracked state of the tree's folder.
 struct Tables {
     dir: PathBuf,
     /// When it had changed as it was listed, and what was there.
@@ -131,7 +131,7 @@ struct Growing {
     file: File,
     /// This many bytes are written out, in whole pieces.
     done: u64,
-    /// For so many looks there was nothing more.
+    /// The number of polls that found no new data.
     rested: u32,
 }
 

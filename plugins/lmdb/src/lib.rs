@@ -29,7 +29,7 @@ pub struct LmdbBackend {
     map_bytes: usize,
     /// `None` after `close`, and after a failed write or sync.
     writer: Mutex<Option<Writer>>,
-    /// What reads see; `None` after `close`.
+    /// The state visible to reads; `None` after `close`.
     current: RwLock<Option<Arc<Store>>>,
 }
 
@@ -55,7 +55,7 @@ impl LmdbBackend {
             generations,
             store: Arc::clone(&store),
             mark,
-            // What a killed process wrote need not be on disk: the first sync makes it so.
+            // A killed process's writes may not be on disk; the first sync makes them durable.
             is_dirty: true,
         };
         Ok(LmdbBackend {
@@ -79,7 +79,7 @@ impl LmdbBackend {
         *slot = store;
     }
 
-    /// Lets `change` write; after an error of its nothing is written any more.
+    /// Runs the write `change`; if it fails, all later writes are refused.
     fn change(&self, change: impl FnOnce(&mut Writer) -> Result<()>) -> Result<Mark> {
         let mut slot = self.writer();
         let writer = slot.as_mut().ok_or_else(Error::closed)?;
@@ -92,7 +92,7 @@ impl LmdbBackend {
         }
     }
 
-    /// Puts what `build` makes in force, with `mark`.
+    /// Switches to the contents that `build` creates, with `mark`.
     fn install(
         &self,
         mark: &Mark,

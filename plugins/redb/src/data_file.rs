@@ -48,7 +48,7 @@ impl DataFile {
         Ok(())
     }
 
-    /// What of it the disk has not got yet.
+    /// The parts not yet written to disk.
     pub(crate) fn backlog(&self) -> Arc<Backlog> {
         self.behind.backlog()
     }

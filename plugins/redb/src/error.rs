@@ -28,7 +28,7 @@ pub(crate) fn from_redb(error: impl Into<Redb>) -> Error {
 }
 
 fn io_error(error: &io::Error) -> Error {
-    // What redb reports for a file that was cut short, or that is none of its own.
+    // redb's error for a truncated or foreign file.
     if matches!(
         error.kind(),
         IoErrorKind::UnexpectedEof | IoErrorKind::InvalidData

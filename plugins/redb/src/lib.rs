@@ -58,7 +58,7 @@ pub struct RedbBackend {
     settings: Settings,
     /// `None` after `close`, and after a failure that left open which file is current.
     writer: Mutex<Option<Writer>>,
-    /// What reads see; `None` after `close`.
+    /// The state visible to reads; `None` after `close`.
     current: RwLock<Option<Arc<State>>>,
 }
 
@@ -294,7 +294,7 @@ impl Backend for RedbBackend {
                 break store.check();
             }
             if tries == QUIET_TRIES {
-                let message = "a view is held, the check needs the file for itself";
+                let message = "a view is held, the check needs exclusive access";
                 break Err(Error::new(ErrorKind::Other, message));
             }
             tries += 1;
@@ -346,7 +346,7 @@ impl View for RedbView {
     }
 }
 
-/// What [`CHECK_ON_OPEN`] says.
+/// The value of [`CHECK_ON_OPEN`].
 fn checked_bytes_max(options: &Options) -> Result<u64> {
     let name = CHECK_ON_OPEN.name;
     match options.str(name).to_ascii_lowercase().as_str() {

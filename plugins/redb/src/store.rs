@@ -70,7 +70,7 @@ impl Store {
         let file = DataFile::open(path, &pacer)?;
         let check = file.len().map_err(from_redb)? <= checked_bytes_max;
         if check {
-            // What memory has no room for would be read twice.
+            // Data that does not fit in memory would be read twice.
             file.read_ahead(READ_AHEAD_MIN.max(cache_bytes as u64))?;
         }
         let backlog = file.backlog();
@@ -299,7 +299,7 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// Where it lives.
+    /// The store it belongs to.
     pub(crate) fn store(&self) -> &Arc<Store> {
         &self.store
     }

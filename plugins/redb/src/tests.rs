@@ -237,7 +237,7 @@ fn damaged_page_is_found_by_verify_and_where_the_file_is_short_by_opening_it() {
     let mut bytes = fs::read(&file).unwrap();
     damage(&mut bytes, &value);
     let start = |check: &str| {
-        // Whoever finds the damage may have changed the file.
+        // The call that detects the damage may have changed the file.
         fs::write(&file, &bytes).unwrap();
         fixture::open::<RedbBackend>(dir.path(), &[("check_on_open", check)])
     };

@@ -99,7 +99,7 @@ impl WriteBehind {
         let (pacer, known) = (Arc::clone(pacer), Arc::clone(&backlog));
         let follow = move || {
             while let Some(piece) = known.piece() {
-                // What fails here fails the next sync, which asks the system by another handle.
+                // A failure here also fails the next sync, which uses another descriptor.
                 drop(write_out_pieces(&file, iter::once(piece), pacer.pause()));
             }
         };
@@ -166,7 +166,7 @@ impl Drop for Rest<'_> {
     }
 }
 
-/// Where the file was written to since it was written out.
+/// The parts of the file dirtied since the last write-back.
 #[derive(Debug, Default)]
 struct Written {
     /// The bytes of each part, by its number; those that were written twice count twice.

@@ -10,7 +10,7 @@ pub(crate) fn from_sled(error: sled::Error) -> Error {
         sled::Error::Io(io) if is_lock_conflict(io) => ErrorKind::Locked,
         sled::Error::Io(io) => Error::from(io::Error::from(io.kind())).kind(),
         sled::Error::Corruption { .. } => ErrorKind::Corruption,
-        // What it says about a directory of another version.
+        // sled's error for a directory of another version.
         sled::Error::Unsupported(_) => ErrorKind::Incompatible,
         _ => ErrorKind::Other,
     };

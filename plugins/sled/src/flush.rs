@@ -23,7 +23,7 @@ use std::time::Duration;
 /// still being written.
 type Blobs = HashMap<OsString, u64>;
 
-/// What is known of an open directory of sled's.
+/// The tracked state of an open sled directory.
 #[derive(Default)]
 struct Known {
     synced: Blobs,
@@ -106,7 +106,7 @@ impl Watched {
         }
     }
 
-    /// Where it is, by the name that the kernel has for it.
+    /// Its path as the kernel reports it.
     pub(crate) fn path(&self) -> &Path {
         &self.0
     }
@@ -214,7 +214,7 @@ mod wrapped {
         fn __real_pwrite64(file: c_int, bytes: *const c_void, len: usize, at: i64) -> isize;
     }
 
-    /// What is called for `pwrite64`, in this library by sled alone and for its log alone.
+    /// The wrapper for `pwrite64`, which in this library only sled calls, and only for its log.
     ///
     /// # Safety
     ///
@@ -243,7 +243,7 @@ mod wrapped {
         written
     }
 
-    /// What is called for `fsync`.
+    /// The wrapper for `fsync`.
     ///
     /// # Safety
     ///
@@ -262,7 +262,7 @@ mod wrapped {
         synced
     }
 
-    /// What is called for `sync_file_range`, by sled alone and for its log alone.
+    /// The wrapper for `sync_file_range`, which only sled calls, and only for its log.
     #[unsafe(no_mangle)]
     extern "C" fn __wrap_sync_file_range(log: c_int, _at: i64, _len: i64, _flags: c_uint) -> c_int {
         #[cfg(test)]

@@ -70,7 +70,7 @@ impl SledBackend {
         let (generations, (store, files)) = GenDir::open_or_create(dir, FORMAT, open, create)?;
         let mark = store.mark()?;
         let digest = store.digest(&mark)?;
-        // What sled found after a crash need not be on disk: the first sync makes it so.
+        // Data recovered after a crash may not be on disk; the first sync makes it durable.
         let writer = Writer {
             generations,
             files,

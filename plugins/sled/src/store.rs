@@ -304,7 +304,7 @@ impl Store {
         self.db.size_on_disk().map_err(from_sled)
     }
 
-    /// What is below, for tests that damage it.
+    /// The underlying database, for tests that corrupt it.
     #[cfg(test)]
     pub(crate) fn db(&self) -> &Db {
         &self.db
@@ -344,7 +344,7 @@ impl Feed for StoreFeed {
 }
 
 impl Files {
-    /// The files of sled's in `dir`; what is there is made durable, and so are its names.
+    /// sled's files in `dir`; existing files and their directory entries are synced.
     fn new(dir: &Path, watched: Watched) -> Result<Self> {
         // First, so that nothing that sled writes from now on is overlooked.
         let files = Files {

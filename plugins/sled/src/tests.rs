@@ -79,7 +79,7 @@ fn what_was_replaced_is_not_synced_any_more() {
     assert!(sync_of_pipe(&dir.path().join("pipe")).is_ok());
 }
 
-/// sled shortens its log in a thread of its own, and what became of the sync behind that is asked for
+/// sled shortens its log in a thread of its own, and the result of the following sync is asked for
 /// much later or never.
 #[cfg(wrapped)]
 #[test]
@@ -91,7 +91,7 @@ fn nothing_is_promised_behind_a_sync_that_failed_whoever_asked_for_it() {
     assert!(sync_of_pipe(&dir.path().join("gen-1/pipe")).is_err());
     let failure = backend.sync().unwrap_err();
     assert_eq!(failure.kind(), ErrorKind::Io);
-    // Whoever comes later hears why, and not that somebody had closed it.
+    // Later calls report the cause, not that the engine is closed.
     let later = backend.write(&[], &mark(2)).unwrap_err();
     assert_eq!(later.to_string(), failure.to_string());
     assert_eq!(unharmed.sync().unwrap(), mark(1));

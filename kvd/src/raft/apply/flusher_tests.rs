@@ -56,7 +56,7 @@ impl Barrier {
     }
 }
 
-/// Notes what waited for the engine at each group that was carried out, and why nothing more is.
+/// Records the backlog at each applied command batch, and why applying stopped.
 #[derive(Default)]
 struct Watching {
     store: OnceLock<Arc<Store>>,

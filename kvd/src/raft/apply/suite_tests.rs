@@ -64,7 +64,7 @@ pub(super) fn machine_over(
     machine_of(executor, log, dir, observer)
 }
 
-/// A state machine that goes on from where an executor stands.
+/// A state machine that resumes from an executor's position.
 pub(super) fn machine_of(
     executor: Executor,
     log: LogStore,

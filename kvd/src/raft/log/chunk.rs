@@ -19,7 +19,7 @@ use crate::raft::types::{LogId, Vote};
 /// Recent entries stay in memory for replication and apply.
 pub(super) const CACHE_BYTES: usize = 8 << 20;
 
-/// What is read at a time while a log is opened, so that it stays in the processor's cache.
+/// The read size while opening a log, small enough to stay in the CPU cache.
 const READ_BYTES: usize = 128 << 10;
 
 /// Many small entries must not make the cache much larger than its bytes.
@@ -115,8 +115,8 @@ impl Chunk {
     }
 }
 
-/// Reads the chunks of a log in order. Payloads stay in the files: most of them are looked at once more
-/// at the most.
+/// Reads the chunks of a log in order. Payloads stay in the files: most are read again at most
+/// once.
 #[derive(Default)]
 pub(super) struct Reader {
     pub(super) state: JournalState,
@@ -261,7 +261,7 @@ struct Stop {
 }
 
 impl Stop {
-    /// Looks at it again with all that follows, which says whether anything is lost.
+    /// Re-examines it with all following data, to determine whether anything is lost.
     fn at(path: &Path, offset: usize) -> io::Result<Self> {
         let bytes = fs::read(path)?;
         let mut rest = &bytes[offset..];

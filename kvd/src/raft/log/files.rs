@@ -71,7 +71,7 @@ pub struct FileJournal {
     _lock: WalLock,
 }
 
-/// What is known of the disk: after one failed sync no other may report success.
+/// The disk's sync state: after one failed sync no other may report success.
 #[derive(Default)]
 struct Disk {
     failed: Mutex<bool>,
@@ -197,7 +197,7 @@ impl FileJournal {
         if fresh {
             journal.checkpoint()?;
         } else {
-            // What was read may be in the system's memory only, and is going to be applied.
+            // The data just read may be only in the page cache, and is about to be applied.
             journal.disk.sync(&journal.open.file)?;
         }
         journal.retire();
@@ -220,7 +220,7 @@ impl FileJournal {
         Ok((at, len as u32))
     }
 
-    /// Begins a chunk with all that the log remembers beside its entries.
+    /// Starts a chunk with the log's metadata.
     fn checkpoint(&mut self) -> io::Result<()> {
         let state = checkpoint_of(&self.state)?;
         self.put(&Record::Checkpoint(state)).map(drop)
@@ -236,7 +236,7 @@ impl FileJournal {
         if bytes < bytes_min {
             return Ok(());
         }
-        // What takes long to be synced is left to a flush, and the chunk to a later record.
+        // A long sync is left to a flush, and closing the chunk to a later record.
         let under_way = self.flushed_long > 0 && self.disk.busy.load(Ordering::Relaxed);
         if self.has_long || under_way && bytes < CHUNK_BYTES_MAX + self.flushed_long {
             return Ok(());

@@ -79,7 +79,7 @@ impl Holds {
     ) -> Option<u64> {
         let mut table = self.0.lock().expect("no panic while held");
         table.members.retain(|member, held| {
-            // One that is no member any more needs nothing.
+            // A removed member needs no entries.
             let Some(matched) = matched.get(member) else {
                 return false;
             };
@@ -122,7 +122,7 @@ impl Holds {
     }
 }
 
-/// The log after a snapshot stays while this is there, and longer where the snapshot has arrived.
+/// Retains the log after a snapshot while this exists, and longer if the snapshot was delivered.
 #[must_use = "the hold is released when dropped"]
 pub struct Hold {
     of: Option<(Holds, NodeId, u64)>,
@@ -169,7 +169,7 @@ mod tests {
         assert_eq!(limit(0, 2000), Some(500));
         hold.arrived();
         assert_eq!(limit(0, 2000), Some(500));
-        // What it has got is not needed any more.
+        // Entries that the member has received are no longer needed.
         assert_eq!(limit(700, 2000), Some(700));
         assert_eq!(limit(2000, 3001), Some(2000), "too much came meanwhile");
         assert_eq!(limit(2001, 3001), None);

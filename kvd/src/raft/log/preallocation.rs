@@ -18,16 +18,16 @@ use super::scan::holds_a_record;
 /// How far the zeros reach when they are written.
 const STEP: u64 = 256 << 10;
 
-/// What is longer than this is not written over zeros.
+/// Writes longer than this do not use preallocated zeros.
 const SHORT_MAX: usize = 16 << 10;
 
 /// This many short flushes come before zeros are written again, where one was long.
 const CALM: u32 = 64;
 
-/// What a disk writes as a whole.
+/// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
 
-/// What is known of the end of a file that is written to.
+/// The state of the end of the file being written.
 pub(super) struct Preallocation {
     /// The length of the file, with its zeros.
     len: u64,
@@ -127,7 +127,7 @@ pub(super) fn end_of(bytes: &[u8], at: usize, read: usize, error: &io::Error) ->
     FileEnd::Damaged
 }
 
-/// What stands before the zeros at the end.
+/// The data before the trailing zeros.
 pub(super) fn without_zeros(bytes: &[u8]) -> &[u8] {
     let end = bytes.iter().rposition(|byte| *byte != 0);
     &bytes[..end.map_or(0, |last| last + 1)]

@@ -15,16 +15,16 @@ use super::store::CHUNKS;
 use crate::fs::sync_dir;
 use crate::raft::types::LogId;
 
-/// What a new log holds.
+/// The contents of a new log.
 pub struct Contents<'a> {
-    /// What it remembers beside its entries; `last` follows from them.
+    /// The log's metadata; `last` is derived from the entries.
     pub state: JournalState,
     /// Its entries in order, the first after the purged one.
     pub entries: &'a mut dyn Iterator<Item = (LogId, Body)>,
 }
 
-/// Replaces the log in `dir`, which may be absent, by one with `contents`. What was there is in
-/// the folder that is returned.
+/// Replaces the log in `dir`, which may be absent, by one with `contents`. The previous contents
+/// are in the returned folder.
 ///
 /// Each step is durable before the next: a crash in the middle leaves the old log in `dir` or the new
 /// one, on file systems that can exchange two names.
@@ -89,7 +89,7 @@ fn flush(journal: &mut FileJournal) -> io::Result<()> {
     wait.recv().map_err(io::Error::other)?
 }
 
-/// Puts `new` in the place of `dir`.
+/// Replaces `dir` with `new`.
 fn replace(dir: &Path, new: &Path) -> io::Result<Option<PathBuf>> {
     let parent = dir.parent().unwrap_or(Path::new("."));
     let old = (1..)

@@ -58,7 +58,7 @@ impl Removals {
         }
     }
 
-    /// What waits, once there is something; nothing when that is all.
+    /// Blocks until work is queued; returns nothing when no more will come.
     fn next(&self) -> Vec<PurgedFile> {
         let idle = |table: &mut Table| table.files.is_empty() && !table.ended;
         let waited = self.0.changed.wait_while(self.lock(), idle);
@@ -71,7 +71,7 @@ impl Removals {
         self.0.changed.notify_all();
     }
 
-    /// Lets others have the disk, unless it is over.
+    /// Pauses to leave the disk free for other I/O, unless stopping.
     fn pause(&self) {
         let goes_on = |table: &mut Table| !table.ended;
         let waited = self

@@ -3,7 +3,7 @@
 
 use crate::raft::types::{LogId, Vote};
 
-/// What a node finds when it starts.
+/// The persistent state that a node finds at startup.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RestartState {
     /// The last entry that the state holds.

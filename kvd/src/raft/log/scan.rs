@@ -25,11 +25,11 @@ pub struct Record {
     pub offset: u64,
     /// How long it is.
     pub bytes: u64,
-    /// What it says.
+    /// The record's contents.
     pub change: Change,
 }
 
-/// What a record says.
+/// The contents of a record.
 #[derive(Debug, Clone)]
 pub enum Change {
     /// The node voted.
@@ -42,7 +42,7 @@ pub enum Change {
     Truncate(Option<LogId>),
     /// The entries up to here were purged.
     Purge(LogId),
-    /// What held where a file begins.
+    /// The log state at the start of a file.
     State(JournalState),
 }
 
@@ -71,7 +71,7 @@ pub enum End {
     },
 }
 
-/// What a log holds.
+/// The contents of a log.
 #[derive(Debug, Clone)]
 pub struct Scan {
     /// The number of files.
@@ -284,7 +284,7 @@ impl Scan {
         }
     }
 
-    /// Looks for votes after a damage: a node must not forget one.
+    /// Searches for votes after a corrupt record: a node must not forget one.
     fn look_for_votes(&mut self, bytes: &[u8]) {
         let mut rest = bytes;
         while !rest.is_empty() {

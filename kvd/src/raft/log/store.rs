@@ -32,7 +32,7 @@ use crate::raft::vote_state::Standing;
 /// One read for replication or apply returns entries of about this many bytes, and at least one.
 pub(super) const READ_BYTES_MAX: usize = 1 << 20;
 
-/// Where the last sync took longer than this, the next one is left to the log's thread.
+/// If the last sync took longer than this, the next one is left to the log's thread.
 const SYNCED_IN_PLACE_WITHIN: Duration = Duration::from_millis(4);
 
 /// The folder with the chunks, beside the `FORMAT` file.
@@ -107,7 +107,7 @@ struct Metrics {
     bytes: AtomicU64,
 }
 
-/// Where the log stands.
+/// The log's current state.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LogStats {
     /// The last entry, or the last one purged.
@@ -223,7 +223,7 @@ impl LogStore {
         self.change(|journal| journal.truncate_after(keep)).await
     }
 
-    /// Says that a restart can begin from the entry at `index`: the log may be purged up to it.
+    /// Records that a restart can begin from the entry at `index`: the log may be purged up to it.
     pub fn set_purge_floor(&self, index: u64) {
         self.inner.floor.fetch_max(index, Ordering::AcqRel);
     }
@@ -247,9 +247,8 @@ impl LogStore {
         self.inner.holds.give_up();
     }
 
-    /// Says up to how many bytes the thread that appends has nothing better to do until they are
-    /// durable: it then syncs by itself, which spares two wake-ups of threads, as long as the disk
-    /// is quick.
+    /// Sets the size up to which the appending thread, having no other work, syncs inline. This
+    /// saves two thread wake-ups, and applies only while the disk is fast.
     pub fn sync_in_place(&self, bytes_max: usize) {
         self.inner.in_place_max.store(bytes_max, Ordering::Relaxed);
     }
@@ -276,7 +275,7 @@ impl LogStore {
         inner.check()
     }
 
-    /// Where the log stands.
+    /// The log's current state.
     pub fn stats(&self) -> LogStats {
         let journal = self.inner.journal.read().expect("no panic while held");
         let state = journal.state();
@@ -290,7 +289,7 @@ impl LogStore {
         }
     }
 
-    /// What this node has voted for, and what it knows to be committed.
+    /// This node's vote and commit state.
     pub fn standing(&self) -> &Arc<Standing> {
         &self.inner.standing
     }

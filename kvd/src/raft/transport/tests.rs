@@ -1328,7 +1328,7 @@ async fn three_real_members_elect_a_leader_and_agree_over_tcp() {
     }
     nodes[0].0.initialize(members).await.unwrap();
     // On a loaded machine a leader may lose its lease between two heartbeats: what it then
-    // refuses is proposed again to whoever leads.
+    // refuses is proposed again to the current leader.
     let propose = async || {
         for (raft, _) in nodes.iter().cycle() {
             raft.wait(Some(PATIENCE))

@@ -41,7 +41,8 @@ async fn nothing_is_served_before_the_password() {
             "+RESET\r\n-NOAUTH Authentication required.\r\n+OK\r\n+PONG\r\n",
         )
         .await;
-    // What Redis looks at before the password, and what it says to those who have none.
+    // The checks that Redis makes before authentication, and its replies to unauthenticated
+    // clients.
     client
         .says(
             "RESET\r\nGET\r\nNOSUCH\r\nEXEC\r\nHELLO 3\r\n",

@@ -164,7 +164,7 @@ async fn a_wait_can_be_ended_by_another_client() {
         client.hears(answer).await;
         operator.says(&unblock, ":0\r\n").await;
     }
-    // Who is held by a pause waits for nothing of its own.
+    // A paused client waits for nothing of its own.
     operator
         .says("CLIENT PAUSE 100000 WRITE\r\n", "+OK\r\n")
         .await;
@@ -229,7 +229,7 @@ async fn a_client_that_can_be_redirected_is_sent_to_the_leader_as_a_whole() {
         )
         .await;
     client.says("READONLY\r\n", "+OK\r\n").await;
-    // Who speaks of slots is told of slots.
+    // A cluster-aware client gets replies with slots.
     client
         .says(
             "GET a\r\nSET a 2\r\n",

@@ -94,7 +94,7 @@ impl Store {
         let written = self.engine.write(batch, mark);
         crash_point!("engine_write_after");
         written.map_err(|error| match error.kind() {
-            // Its limits were looked at when it was opened, and keys and values before they came.
+            // Its limits were checked on open, and keys and values before they were accepted.
             ErrorKind::TooLarge => refused(batch, &error),
             _ => error,
         })

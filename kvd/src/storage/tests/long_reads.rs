@@ -86,7 +86,7 @@ fn a_long_read_lets_the_engine_change_and_sees_what_was() {
     assert_eq!(store.kept_bytes(), 0);
 }
 
-/// What is removed behind everyone's back was there for whoever came before.
+/// Keys removed in the background stay visible to earlier readers.
 #[test]
 fn a_long_read_sees_what_is_swept() {
     let store = filled(without_views());
@@ -265,7 +265,7 @@ fn what_is_kept_is_bounded() {
                     .unwrap();
                 if n % 64 == 0 {
                     if store.kept_bytes() >= BOUND {
-                        // Whoever does not listen any more has gone.
+                        // A reader that stops receiving counts as gone.
                         let _ = told.send(());
                     }
                     store.store_all().unwrap();

@@ -16,14 +16,14 @@ use super::some;
 /// How many keys the writes have that readers must see all or none of.
 const GROUP: u64 = 8;
 
-/// How many threads read beside the one that writes.
+/// The number of reader threads that run concurrently with the writer.
 const READERS: usize = 2;
 
 /// The factor by which the writer extends its run if no read has overlapped a write yet: on a busy
 /// machine, a fast engine may finish all writes before the readers are scheduled.
 const PATIENCE: u64 = 1000;
 
-/// How the writer puts its groups in force.
+/// How the writer applies its groups.
 #[derive(Clone, Copy)]
 enum Way {
     Write,
@@ -89,7 +89,7 @@ pub(super) fn readers_go_on_beside_sync_and_compact(kit: &Kit<'_>) -> Verdict<Tr
     beside_readers(read, work)
 }
 
-/// Runs `write` beside several `read`, all of which end as soon as one of them does.
+/// Runs `write` concurrently with several `read`, all of which end as soon as one of them does.
 fn beside_readers(
     read: impl Fn(&Traffic) -> Verdict + Sync,
     write: impl FnOnce(&Traffic) -> Verdict,
@@ -119,7 +119,7 @@ fn beside_readers(
     })
 }
 
-/// What writer and readers know of each other.
+/// State shared by the writer and the readers.
 #[derive(Default)]
 struct Traffic {
     is_over: AtomicBool,

@@ -122,7 +122,7 @@ pub(super) fn properties_have_values(kit: &Kit<'_>) -> Verdict {
 pub(super) fn reconfigure_keeps_contents(kit: &Kit<'_>) -> Verdict {
     let mut expected = letters();
     let subject = kit.open_with(&expected)?;
-    // What is current may be given again, and is taken.
+    // The current values must be accepted again.
     let given = kit.given();
     subject
         .backend
@@ -153,7 +153,7 @@ pub(super) fn write_history(subject: &Subject, index: u64) -> Verdict {
     subject.write(&batch, &mark(index))
 }
 
-/// What [`write_history`] comes to after `index` writes.
+/// The expected contents after `index` writes of [`write_history`].
 pub(super) fn history(index: u64) -> Entries {
     let mut expected: Entries = (index.saturating_sub(2)..=index)
         .filter(|at| *at > 0)

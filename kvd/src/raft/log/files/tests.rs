@@ -228,7 +228,7 @@ fn records_that_contradict_the_log_are_refused() {
     assert_eq!(entries(&journal).len(), 4);
 }
 
-/// Who appends a long record does not sync it; the chunk is closed with a later one.
+/// Appending a long record does not sync it; the chunk is closed with a later one.
 #[test]
 fn a_long_record_closes_no_chunk_itself() {
     let temp = tempfile::tempdir().unwrap();

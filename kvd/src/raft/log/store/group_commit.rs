@@ -80,7 +80,7 @@ impl Inner {
         }
     }
 
-    /// What a flush that begins now covers, and for whom; none when the log has failed.
+    /// The extent and waiters of a flush that starts now; none if the log has failed.
     fn gather(
         self: &Arc<Self>,
         journal: &mut dyn Journal,
@@ -99,7 +99,7 @@ impl Inner {
         Some((covered, std::mem::take(&mut waiting.waiters)))
     }
 
-    /// Lets the journal flush in its own time.
+    /// Starts an asynchronous journal flush.
     fn flush(self: &Arc<Self>, journal: &mut dyn Journal, covered: u64, waiters: VecDeque<Waiter>) {
         let (inner, began) = (self.clone(), Instant::now());
         // The waiters are shared so that they can be notified if the flush fails to start.

@@ -100,7 +100,7 @@ async fn entries_votes_and_purges_survive_a_restart() {
     );
 }
 
-/// Whoever waited for the close may open the files before the flush's own thread runs on.
+/// A caller that waited for the close may open the files before the flush's own thread runs on.
 #[tokio::test]
 async fn a_closed_log_can_be_opened_again_at_once() {
     let dir = tempfile::tempdir().unwrap();
