@@ -174,8 +174,11 @@ fn a_wrong_step_is_taken_back_for_good() {
     nodes.iter().for_each(|node| set_clock(node, GAP));
     join(&mut nodes);
     time_is(&nodes[0], GAP);
-    nodes.iter().for_each(|node| set_clock(node, 0));
     let mut client = nodes[1].client();
+    set_clock(&nodes[1], 0);
+    let refusal = format!("{:?}", client.call(&["RAFT.RESETTIME"]));
+    assert!(refusal.contains("disagree"), "{refusal}");
+    set_clock(&nodes[0], 0);
     assert_eq!(client.call(&["RAFT.RESETTIME"]), Reply::Ok);
     time_is(&nodes[0], 0);
     assert_eq!(client.call(&["SET", "short", "1", "PX", "50"]), Reply::Ok);

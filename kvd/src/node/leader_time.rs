@@ -49,7 +49,7 @@ impl Majority {
     }
 
     /// The time within the bounds that is closest to `ms`.
-    pub(super) fn nearest(&self, ms: u64) -> u64 {
+    fn nearest(&self, ms: u64) -> u64 {
         ms.clamp(self.earliest, self.latest)
     }
 }

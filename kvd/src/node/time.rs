@@ -14,6 +14,7 @@ use super::greeting::Answer;
 use super::leader_time::{Correction, LeaderTime, Majority, TOLERANCE_MS};
 use crate::env;
 use crate::keyspace::View;
+use crate::outcome;
 use crate::raft::NodeId;
 use crate::raft::apply::batch::META_RESET_TIME;
 use crate::raft::apply::state_machine::Progress;
@@ -34,6 +35,9 @@ const LOGGED_GAP_MS: u64 = 120_000;
 
 /// A time so close to the wall clock differs only by rounding, which clients should not see.
 const ROUNDING_MS: u64 = 2;
+
+/// A reset is refused unless a majority of the clocks fix the time within so many milliseconds.
+const RESET_SKEW_MS_MAX: u64 = 5000;
 
 /// The leader's clock.
 #[derive(Default)]
@@ -90,6 +94,13 @@ impl Core {
     /// `RAFT.RESETTIME`, on any node.
     pub(super) async fn reset_time(&self) -> Result<(), Reply> {
         self.require_level("raft.resettime", RESET_TIME_LEVEL)?;
+        let majority = self.poll_clocks().await.majority(Instant::now());
+        let majority = majority.ok_or_else(outcome::cluster_down)?;
+        if majority.latest - majority.earliest > RESET_SKEW_MS_MAX {
+            return Err(Reply::error(
+                "ERR the clocks of the reachable voters disagree; correct them first",
+            ));
+        }
         let mut reset = GroupBuilder::internal();
         reset.command(&[META_RESET_TIME]);
         self.propose(reset.finish()).await?;
@@ -124,7 +135,7 @@ impl Core {
         slot.take_if(|clock| reset || clock.term != term);
         let clock = slot.get_or_insert_with(|| {
             let time = match reset || last.time_ms == 0 {
-                true => LeaderTime::new(majority.nearest(wall_ms), now, true),
+                true => LeaderTime::new(majority.earliest, now, true),
                 false => LeaderTime::new(
                     last.time_ms,
                     last.at,
