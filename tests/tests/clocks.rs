@@ -134,7 +134,11 @@ fn time_is_right_at_once_after_downtime_and_after_a_suspension() {
         set_clocks(&nodes, GAP);
         nodes.iter_mut().for_each(Node::start);
         leader(&nodes);
-        assert_eq!(nodes[0].client().call(&["GET", "s"]), Reply::Null);
+        let mut client = nodes[0].client();
+        if count == 1 {
+            assert_eq!(client.call(&["READONLY"]), Reply::Ok);
+        }
+        assert_eq!(client.call(&["GET", "s"]), Reply::Null);
         time_is(&nodes[0], GAP);
         until("the step is logged", || {
             nodes

@@ -223,6 +223,8 @@ impl Shared {
                         .await,
                 );
                 core.raise_feature_level().await;
+                // Local reads must not see keys that expired during the downtime.
+                core.tick_if_needed().await;
             };
             if timeout(2 * core.peer_timeout(), leads).await.is_err() {
                 tracing::warn!("this node does not lead its cluster of one yet");

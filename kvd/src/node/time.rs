@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::core::{Core, Leadership};
 use super::greeting::Answer;
@@ -21,7 +21,10 @@ use crate::raft::apply::state_machine::Progress;
 use crate::raft::entry::{GroupBuilder, RESET_TIME_LEVEL};
 use crate::resp::Reply;
 
-/// The shortest interval between ticks for expiry.
+/// The pause between ticks while expired keys wait for removal; each tick removes a bounded number.
+const BACKLOG_TICK_INTERVAL: Duration = Duration::from_millis(1);
+
+/// How often the leader checks whether a key has expired.
 const TICK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An idle leader still ticks this often: a restarted member takes the time from the last entry.
@@ -201,17 +204,21 @@ impl Core {
 
     /// Proposes a tick whenever expiry needs the time and no write has carried it.
     pub(super) async fn run_ticks(self: Arc<Self>) {
-        let mut every = interval(TICK_INTERVAL);
-        every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            every.tick().await;
-            // A refused tick is proposed again in the next round.
-            if self.needs_tick().await
-                && let Err(reply) = self.tick().await
-            {
-                tracing::debug!(?reply, "tick refused");
-            }
+            let backlog = self.tick_if_needed().await && self.machine.progress().borrow().due_left;
+            sleep(if backlog {
+                BACKLOG_TICK_INTERVAL
+            } else {
+                TICK_INTERVAL
+            })
+            .await;
         }
+    }
+
+    /// Returns whether a tick was applied. A refused one is proposed again in the next round.
+    pub(super) async fn tick_if_needed(self: &Arc<Self>) -> bool {
+        let log = |reply: &Reply| tracing::debug!(?reply, "tick refused");
+        self.needs_tick().await && self.tick().await.inspect_err(log).is_ok()
     }
 
     async fn needs_tick(self: &Arc<Self>) -> bool {
