@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::policy::{DEAD_BYTES_MIN, Policy, space_needed};
 use super::Node;
-use super::core::Core;
+use super::core::{Core, Leadership};
 use super::peer::{Request, Response};
 use crate::env;
 use crate::keyspace::{Failure, estimate_live_bytes, measure_live_bytes};
@@ -39,6 +39,10 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A member waits one to two times this before it asks for its turn again.
 const TURN_RETRY_MS: u64 = 200;
+
+/// With more live data a leader transfers leadership first: its memtables could fill up during the
+/// copy, and stall every write.
+const LEADER_COPY_BYTES_MAX: u64 = 256 << 20;
 
 const STOPPING: &str = "the node is stopping";
 
@@ -159,9 +163,19 @@ impl Core {
     ) -> (Result<(), String>, Duration) {
         let flushed = self.machine.store().stored_changes();
         self.claim_turn().await;
+        let leads = matches!(self.leadership(), Leadership::Mine { .. });
+        if live > LEADER_COPY_BYTES_MAX
+            && leads
+            && self.alone().is_none()
+            && let Err(reason) = self.hand_over(None).await
+        {
+            tracing::warn!(%reason, "compacting as the leader; writes may wait");
+        }
         self.measure_disk().await;
         let (before, started) = (self.disk.budget().engine, Instant::now());
-        let result = self.compact_now(policy.compacted_size(live)).await;
+        let result = self
+            .compact_now(policy.compacted_size(live).min(before))
+            .await;
         let (after, took) = (self.disk.budget().engine, started.elapsed());
         match &result {
             Ok(()) => tracing::info!(before, after, ?took, "compaction finished"),

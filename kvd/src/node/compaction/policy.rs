@@ -44,8 +44,13 @@ impl Policy {
 
     /// Whether to compact now. `quiet` means that there have been few writes lately.
     pub(super) fn is_due(&self, disk: &Budget, live: u64, quiet: bool) -> bool {
-        let copy = self.compacted_size(live);
-        let dead = disk.engine.saturating_sub(copy);
+        let copy = self.compacted_size(live).min(disk.engine);
+        // An engine that compresses is smaller than its data, but still shrinks in proportion.
+        let kept = match live < self.live_peak / 2 {
+            true => copy.min((disk.engine as f64 * live as f64 / self.live_peak as f64) as u64),
+            false => copy,
+        };
+        let dead = disk.engine - kept;
         if dead < DEAD_BYTES_MIN || disk.free < space_needed(copy) {
             return false;
         }
@@ -56,7 +61,7 @@ impl Policy {
         let oversized = disk.engine > (WORKING_SET_FACTOR * copy).max(WORKING_SET_MIN);
         // Writes are being accepted, and the copy must not change that.
         let fits = disk.free.saturating_sub(disk.floor) >= copy + copy / 4;
-        dead > copy && fits && (shrunk || quiet || oversized)
+        dead > kept && fits && (shrunk || quiet || oversized)
     }
 
     /// Learns the engine's overhead from its size right after a compaction.
@@ -102,6 +107,14 @@ mod tests {
         assert!(policy.is_due(&disk, 100 * MIB, true));
         assert!(policy.is_due(&disk, 50 * MIB, false));
         assert!(!policy.is_due(&disk, 250 * MIB, true));
+    }
+
+    #[test]
+    fn an_engine_that_compresses_is_compacted_once_most_data_is_deleted() {
+        let (mut policy, disk) = (Policy::default(), disk(100, 200));
+        policy.observe(1000 * MIB);
+        assert!(!policy.is_due(&disk, 900 * MIB, true));
+        assert!(policy.is_due(&disk, 200 * MIB, false));
     }
 
     #[test]
