@@ -95,7 +95,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<Assignment>, ConfigError> {
 /// Converts a TOML value to the text that a flag would carry, if its type suits the setting.
 fn items(setting: &Setting, value: &DeValue<'_>) -> Option<Vec<OsString>> {
     match (&setting.form, value) {
-        (_, DeValue::String(text)) => Some(setting.split(text.to_string().into())),
+        (_, DeValue::String(text)) => Some(setting.items_of(text.to_string().into())),
         (Form::List(_), DeValue::Array(array)) => array
             .iter()
             .map(|item| Some(scalar(item.get_ref())?.into()))

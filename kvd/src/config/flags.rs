@@ -88,7 +88,7 @@ impl Sources {
         for setting in Setting::all() {
             let values = matches.try_get_raw(&setting.name).map_err(failed)?;
             for value in values.into_iter().flatten() {
-                self.set_items(&setting.name, setting.split(value.to_owned()))?;
+                self.set_items(&setting.name, setting.items_of(value.to_owned()))?;
             }
         }
         if let Some(path) = matches.try_get_one::<PathBuf>("config").map_err(failed)? {

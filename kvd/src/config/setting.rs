@@ -140,7 +140,7 @@ impl Setting {
     }
 
     /// Splits the text of a flag or variable into items: at commas, if the setting is a list.
-    pub(super) fn split(&self, text: OsString) -> Vec<OsString> {
+    pub(super) fn items_of(&self, text: OsString) -> Vec<OsString> {
         match (&self.form, text.to_str()) {
             (Form::List(_), Some(text)) => text.split(',').map(OsString::from).collect(),
             _ => vec![text],

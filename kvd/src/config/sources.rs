@@ -101,7 +101,7 @@ impl Sources {
             let is_optional = setting.shorthand_for().is_some()
                 || !matches!(setting.form, Form::List(_) | Form::Path(_) | Form::Text(_));
             if !(value.is_empty() && is_optional) {
-                let (items, origin) = (setting.split(value), format!("{variable}: "));
+                let (items, origin) = (setting.items_of(value), format!("{variable}: "));
                 self.environment.push(Assignment {
                     setting,
                     items,
@@ -116,11 +116,28 @@ impl Sources {
             flags,
             mut environment,
             file,
-            warnings,
+            mut warnings,
         } = self;
         let mut file = file.as_deref().map_or(Ok(Vec::new()), file::read)?;
         // An overridden value is not parsed, so a flag can correct an invalid variable.
         environment.retain(|low| !low.is_overridden_by(&flags));
+        // Version 0.1.0 ignored KVD_DIR and its like. A start script that uses such a name for its own
+        // purposes must not move the node away from the directory or address in its file.
+        environment.retain(
+            |Assignment {
+                 setting, origin, ..
+             }| {
+                let full = setting.shorthand_for();
+                let shadowed =
+                    full.filter(|full| file.iter().any(|given| given.setting.name == *full));
+                warnings.extend(
+                    shadowed.map(|full| {
+                        format!("{origin}ignored, because the config file sets {full}")
+                    }),
+                );
+                shadowed.is_none()
+            },
+        );
         file.retain(|low| !low.is_overridden_by(&flags) && !low.is_overridden_by(&environment));
         let mut merged = Merged {
             warnings,

@@ -263,7 +263,8 @@ fn shorthands_follow_the_precedence_of_their_source() {
     let kubernetes =
         "KVD_PORT=tcp://h:9 KVD_PORT_9_TCP_PORT=9 KVD_RAFT_SERVICE_HOST=h KVD_SERVICE_PORT=9";
     for (flags, variables, file, addr, warnings) in [
-        ("--port 1", "KVD_BIND=::1", "addr = 'h:2'", "[::1]:1", 0),
+        ("--port 1", "KVD_BIND=::1", "bind = 'h'", "[::1]:1", 0),
+        ("--port 1", "KVD_BIND=::1", "addr = 'h:2'", "h:1", 1),
         ("--addr h:1", "KVD_PORT=junk", "port = 3", "h:1", 0),
         ("", "KVD_ADDR=h:1 KVD_PORT=2", "", "h:1", 1),
         ("", kubernetes, "port = 3", "localhost:3", 0),
