@@ -106,8 +106,8 @@ pub(crate) fn leave_goes_on() -> Reply {
 /// No majority confirmed a linearizable read within the hold time.
 pub(crate) fn no_read_quorum() -> Reply {
     Reply::error(
-        "CLUSTERDOWN The cluster is down: no quorum; send READONLY to read this node's own, possibly \
-         stale, data",
+        "CLUSTERDOWN The cluster is down: no quorum, or this node is catching up; \
+         send READONLY to read this node's own, possibly stale, data",
     )
 }
 
