@@ -125,8 +125,7 @@ mod tests {
             (
                 said(|engine| engine.batch_bytes_max = 1 << 30),
                 "takes batches of 1073741824 bytes at most (batch_bytes_max), and kvd needs \
-                 18446744073709551615 (no limit): what one transaction changes is one batch, \
-                 however much it is",
+                 18446744073709551615 (no limit): a transaction of any size is written as one batch",
             ),
         ] {
             assert_eq!(said, expected);
