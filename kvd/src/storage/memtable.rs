@@ -22,8 +22,8 @@ pub struct Memtable {
     ranges: BTreeMap<LayerKey, LayerKey>,
     /// The keys and values of `points`.
     bytes: usize,
-    /// Its keys that are counted, if any are.
-    tally: Option<KeyCount>,
+    /// The key ranges that are counted, in ascending order.
+    counts: Vec<KeyCount>,
     /// Caches that are valid once it is immutable.
     sealed: Option<Sealed>,
 }
@@ -32,8 +32,8 @@ pub struct Memtable {
 struct Sealed {
     /// A filter over `points`, built at the first lookup.
     filter: OnceLock<Option<BloomFilter>>,
-    /// Its key count delta, computed on first use.
-    added: OnceLock<i64>,
+    /// Its delta for each key count, computed on first use.
+    added: Vec<OnceLock<i64>>,
 }
 
 impl AsRef<Memtable> for Memtable {
@@ -121,7 +121,9 @@ impl Memtable {
             self.delete_range(from, to);
         }
         self.sealed = None;
-        self.tally = later.tally.take().or(self.tally.take());
+        if !later.counts.is_empty() {
+            self.counts = later.counts;
+        }
         // A tree is joined with one of its own size in one pass, and takes a few keys one by one.
         if later.points.len() < self.points.len() / 16 {
             for (key, value) in later.points {
@@ -149,28 +151,35 @@ impl Memtable {
         Memtable {
             points,
             bytes,
-            tally: tally_of(layers).cloned(),
+            counts: counts_of(layers).to_vec(),
             ..Memtable::default()
         }
     }
 
     /// Counts the keys that `tally` selects, replacing the previous selection.
     pub fn count(&mut self, tally: KeyCount) {
-        self.tally = Some(tally);
+        self.count_all(vec![tally]);
+    }
+
+    /// The same for several ranges, in ascending order. An earlier memtable's ranges that are missing
+    /// here are no longer counted.
+    pub(crate) fn count_all(&mut self, counts: Vec<KeyCount>) {
+        self.counts = counts;
         self.sealed = None;
     }
 
-    /// Its keys that are counted, if any are.
-    pub(super) fn tally(&self) -> Option<&KeyCount> {
-        self.tally.as_ref()
+    pub(super) fn counts(&self) -> &[KeyCount] {
+        &self.counts
     }
 
     /// How many keys of `tally` it adds to those of `before`, which has all that is older.
     pub(super) fn added(&self, tally: &KeyCount, before: &dyn Read) -> Result<i64> {
-        let known = match &self.sealed {
-            Some(sealed) if self.tally.as_ref() == Some(tally) => Some(&sealed.added),
-            _ => None,
-        };
+        let position = self.counts.iter().position(|count| count == tally);
+        let known = self
+            .sealed
+            .as_ref()
+            .zip(position)
+            .map(|(sealed, at)| &sealed.added[at]);
         if let Some(added) = known.and_then(OnceLock::get) {
             return Ok(*added);
         }
@@ -185,7 +194,10 @@ impl Memtable {
 
     /// Marks the memtable as immutable, which enables its Bloom filter.
     pub fn seal(&mut self) {
-        self.sealed = Some(Sealed::default());
+        self.sealed = Some(Sealed {
+            filter: OnceLock::new(),
+            added: vec![OnceLock::new(); self.counts.len()],
+        });
     }
 
     /// The entry for `key`: none, a tombstone or a value.
@@ -282,10 +294,12 @@ impl Memtable {
     }
 }
 
-/// The key count used by the newest of these memtables that has one.
-pub(super) fn tally_of<L: AsRef<Memtable>>(layers: &[L]) -> Option<&KeyCount> {
-    let newest = layers.iter().rev();
-    newest.filter_map(|layer| layer.as_ref().tally()).next()
+/// The key counts of the newest of these memtables that has any.
+fn counts_of<L: AsRef<Memtable>>(layers: &[L]) -> &[KeyCount] {
+    let mut counts = layers.iter().map(|layer| layer.as_ref().counts());
+    counts
+        .rfind(|counts| !counts.is_empty())
+        .unwrap_or_default()
 }
 
 /// Calls `write` with these memtables as one batch, including the updated key count.
@@ -296,11 +310,14 @@ pub(super) fn with_batch<L: AsRef<Memtable>, T>(
 ) -> Result<T> {
     let mut keys = Vec::new();
     let mut batch = batch_of(layers, &mut keys);
-    let Some(tally) = tally_of(layers) else {
-        return write(&batch);
-    };
-    let number = tally.after(engine, layers, &batch)?.to_le_bytes();
-    batch.push(Op::Put(&tally.number, &number));
+    let mut numbers = Vec::new();
+    for count in counts_of(layers) {
+        numbers.push((
+            &count.number,
+            count.after(engine, layers, &batch)?.to_le_bytes(),
+        ));
+    }
+    batch.extend(numbers.iter().map(|(key, number)| Op::Put(key, number)));
     write(&batch)
 }
 

@@ -13,10 +13,18 @@ use super::{Flow, KeyCount, Memtable, Range, Read, Result, bloom};
 const HIDDEN_RUN_MAX: u32 = 16;
 
 /// A base with change memtables over it; a later memtable is newer. Reads as if all were applied.
-#[derive(Clone, Copy)]
 pub struct Stack<'a, L = Memtable> {
     base: &'a dyn Read,
     layers: &'a [L],
+}
+
+// Deriving would require `L: Copy`.
+impl<L> Copy for Stack<'_, L> {}
+
+impl<L> Clone for Stack<'_, L> {
+    fn clone(&self) -> Self {
+        *self
+    }
 }
 
 impl<'a, L: AsRef<Memtable>> Stack<'a, L> {

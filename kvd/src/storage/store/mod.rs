@@ -49,7 +49,7 @@ struct State {
     /// The mark of the newest state; `None` until first needed.
     mark: Option<Arc<Mark>>,
     /// The newest key count, for an engine without views; `None` while it equals the engine's.
-    counted: Option<Arc<(KeyCount, i64)>>,
+    counted: Option<Arc<[(KeyCount, i64)]>>,
     /// The cache generation that includes every completed flush.
     generation: u64,
     /// Readers of an engine without views, by the newest memtable they hold. Later memtables may be
@@ -176,21 +176,23 @@ impl Store {
 
     /// Without views a reader cannot tell which memtables are flushed, so keys are counted at apply
     /// time.
-    fn count_after(&self, layer: &Memtable) -> Result<Option<Arc<(KeyCount, i64)>>> {
+    fn count_after(&self, layer: &Memtable) -> Result<Option<Arc<[(KeyCount, i64)]>>> {
         if !self.views_block_stores() {
             return Ok(None);
         }
         let counted = self.shared.lock().counted.clone();
-        let Some(tally) = layer.tally() else {
+        if layer.counts().is_empty() {
             return Ok(counted);
-        };
-        let before = match counted.as_deref() {
-            Some((counted, number)) if counted == tally => *number,
-            // The first of them since the start, or at all.
-            _ => self.engine.count(tally)?,
-        };
-        let added = layer.added(tally, &self.latest())?;
-        Ok(Some(Arc::new((tally.clone(), before + added))))
+        }
+        let after = layer.counts().iter().map(|count| {
+            let before = match read::number_of(counted.as_deref(), count) {
+                Some(number) => number,
+                // No memtable has changed these keys yet.
+                None => self.engine.count(count)?,
+            };
+            Ok((count.clone(), before + layer.added(count, &self.latest())?))
+        });
+        after.collect::<Result<_>>().map(Some)
     }
 
     /// Merges small memtables, so that reads search few. The apply thread calls this after

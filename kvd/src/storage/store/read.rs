@@ -159,7 +159,7 @@ enum Source {
     Pinned {
         engine: Arc<dyn Engine>,
         mark: Arc<Mark>,
-        counted: Option<Arc<(KeyCount, i64)>>,
+        counted: Option<Arc<[(KeyCount, i64)]>>,
         pin: Pin,
     },
 }
@@ -242,11 +242,18 @@ impl Read for ReadView {
                 counted,
                 pin,
                 ..
-            } => match counted.as_deref() {
-                Some((counted, number)) if counted == tally => Ok(*number),
+            } => match number_of(counted.as_deref(), tally) {
+                Some(number) => Ok(number),
                 // Nothing was applied since the start.
-                _ => pin.turn(&**engine)?.count(tally),
+                None => pin.turn(&**engine)?.count(tally),
             },
         }
     }
+}
+
+/// Looks up one of the key counts that were computed at apply time.
+pub(super) fn number_of(counted: Option<&[(KeyCount, i64)]>, wanted: &KeyCount) -> Option<i64> {
+    counted?
+        .iter()
+        .find_map(|(count, number)| (count == wanted).then_some(*number))
 }
