@@ -8,9 +8,12 @@
 //! | `0x01` meta | `0x00` | the [`State`](super::State) of the keyspace |
 //! | `0x01` meta | `0x01`, name | cluster metadata (see [`View::system`](super::View::system)) |
 //! | `0x01` meta | `0x02`, then nothing or block u16 | the history of removals (see `watch`) |
+//! | `0x01` meta | `0x03` | the epoch of each database (see `databases`) |
 //! | `0x10` record | epoch u32, slot u16, hash 48 bits, key | header and payload (see `record`) |
-//! | `0x20` expiry | epoch u32, expires at ms u64, slot u16, hash 48 bits, key | empty |
-//! | `0x30` element | epoch u32, slot u16, hash 48 bits, key length u32, key, version (index u64, ordinal u32, zero u32), element | of the type |
+//! | `0x20` expiry | epoch u32, expires at ms u64, slot u16, hash 48 bits, key | empty, or u64, little-endian: when a hash expires that loses a field earlier |
+//! | `0x31` page | collection u64, page u48 | a page (see `collection`) |
+//! | `0x32` owner | epoch u32, collection u64 | empty: a record of this epoch owns these pages |
+//! | `0x33` garbage | sequence u64, collection u64 | empty: these pages await deletion (see `sweep`) |
 //! | `0x40` removal | epoch u32, slot u16 | u64, little-endian: the last removal in the slot (see `watch`) |
 //! | `0x50` count | epoch u32 | i64, little-endian: the records of the epoch, without those that the [`State`](super::State) counts |
 //!
@@ -28,14 +31,20 @@ pub const META: u8 = 0x01;
 pub const RECORD: u8 = 0x10;
 /// First byte of the expiry index.
 pub const EXPIRY: u8 = 0x20;
-/// First byte of the elements of collections.
+/// A reserved first byte that no version writes.
 pub const ELEMENT: u8 = 0x30;
+/// First byte of the pages of collections.
+pub(super) const PAGE: u8 = 0x31;
+/// First byte of the rows that tie a collection's pages to a space.
+pub(super) const OWNER: u8 = 0x32;
+/// First byte of the queue of deleted collections.
+pub(super) const GARBAGE: u8 = 0x33;
 
 /// First byte of the slots' last removals.
 pub const REMOVAL: u8 = 0x40;
 /// First byte of the key counts.
 pub const COUNT: u8 = 0x50;
-/// The first bytes that are followed by an epoch, in order.
+/// The first bytes that are followed by an epoch at feature level 1, in order.
 pub const OF_EPOCHS: [u8; 5] = [RECORD, EXPIRY, ELEMENT, REMOVAL, COUNT];
 
 /// The key of the keyspace's state.
@@ -45,6 +54,9 @@ pub const SYSTEM_PREFIX: &[u8] = &[META, 0x01];
 
 /// The head of the history of removals, and the prefix of its blocks.
 pub(super) const HISTORY_KEY: &[u8] = &[META, 0x02];
+
+/// The key of the table of databases.
+pub(super) const DATABASES_KEY: &[u8] = &[META, 0x03];
 
 /// The number of slots.
 pub const SLOTS: u16 = 16384;
@@ -199,6 +211,36 @@ pub fn tally(epoch: u32) -> Tally {
         prefix: of(RECORD),
         number: of(COUNT),
     }
+}
+
+/// The key of a page. It fits the 16 bytes that memtables compare inline.
+pub(super) fn page_key(collection: u64, page: u64) -> [u8; 15] {
+    let mut key = [PAGE; 15];
+    key[1..9].copy_from_slice(&collection.to_be_bytes());
+    key[9..].copy_from_slice(&page.to_be_bytes()[2..]);
+    key
+}
+
+/// The page number in a page's key.
+pub(super) fn page_number(engine_key: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(*engine_key.last_chunk()?) << 16 >> 16)
+}
+
+pub(super) fn owner_key(space: u32, collection: u64) -> KeyBuf {
+    KeyBuf::of([&[OWNER], &space.to_be_bytes(), &collection.to_be_bytes()])
+}
+
+pub(super) fn garbage_key(sequence: u64, collection: u64) -> KeyBuf {
+    KeyBuf::of([
+        &[GARBAGE],
+        &sequence.to_be_bytes(),
+        &collection.to_be_bytes(),
+    ])
+}
+
+/// The collection id in the key of an owner row or a garbage row.
+pub(super) fn collection_named_by(engine_key: &[u8]) -> Option<u64> {
+    engine_key.last_chunk().copied().map(u64::from_be_bytes)
 }
 
 /// The key of an item of cluster metadata.

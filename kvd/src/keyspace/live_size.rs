@@ -1,7 +1,7 @@
 //! The size of the live data in an engine, against which dead space is measured.
 
 use super::encoding::{self, Place};
-use super::{Failure, State, View};
+use super::{Databases, Failure, View};
 use crate::storage::{Flow, Range, Read};
 
 /// Approximately what an engine stores per entry besides its key and value.
@@ -26,13 +26,19 @@ struct Scanned {
 /// Estimates the live bytes from the key count and a few samples, chosen by `seed`. Rare large
 /// values are missed, so the estimate tends to be low.
 pub(crate) fn estimate_live_bytes(read: &dyn Read, seed: u64) -> Result<u64, Failure> {
-    let state = State::read(read)?;
-    let epoch = state.epoch;
-    let records = View::with_state(read, state, 0, 0).records_len()?;
+    let databases = Databases::read(read)?;
+    let estimate = |db| {
+        let records = View::of_database(read, &databases, db, 0, 0).records_len()?;
+        Ok(databases[db].page_bytes + estimate_records(read, databases[db].id(), records, seed)?)
+    };
+    databases.in_use().map(estimate).sum()
+}
+
+fn estimate_records(read: &dyn Read, epoch: u32, records: u64, seed: u64) -> Result<u64, Failure> {
     if records == 0 {
         return Ok(0);
     }
-    let end = encoding::epoch_from(encoding::RECORD, None).into_vec();
+    let end = encoding::epoch_from(encoding::RECORD, epoch.checked_add(1)).into_vec();
     let scan_from = |place, entries| {
         scan(
             read,

@@ -1,16 +1,22 @@
 //! The Redis data model over an ordered byte store: types, expiry and key encoding.
 //!
 //! A [`View`] reads at a replicated time. A [`Txn`] also writes, and ends as one batch of
-//! [`Changes`]. Both see only the latest epoch, and treat an expired key as absent even while its
+//! [`Changes`]. Both see one database at a time, and treat an expired key as absent even while its
 //! record is stored.
 //!
 //! [`encoding`] defines the order of engine keys.
 
+pub(crate) mod collection;
+mod databases;
+mod digest;
 pub mod encoding;
+pub(crate) mod hash;
 mod limits;
 mod live_size;
+mod members;
 mod record;
 pub mod stream;
+mod string;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -18,6 +24,7 @@ mod txn;
 mod view;
 mod watch;
 
+pub(crate) use databases::{DATABASES, Databases, Db};
 pub use encoding::{hash48, slot};
 pub use limits::{KEY_BYTES_MAX, Limits, Misfit};
 pub(crate) use live_size::{estimate_live_bytes, measure_live_bytes};
@@ -25,9 +32,13 @@ pub use record::{Kind, RecordMeta, State, Version};
 pub(crate) use sweep::Sweeper;
 pub use sweep::{Leftovers, sweep};
 pub use txn::{Changes, Expire, Savepoint, Txn};
+pub(crate) use txn::{Event, Finished};
 pub use view::{Lookups, View};
 
 use crate::storage;
+
+/// The feature level that brings further databases, collections and chunked strings.
+pub(crate) const DATA_TYPES_LEVEL: u16 = 3;
 
 /// The subject of a size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,10 +1,17 @@
 //! The values of engine keys: records and the keyspace's state.
 //!
-//! A record is `type u8 | flags u8 | modified index u64 | modified ordinal u32`, then `expires at
-//! ms u64` with flag 1, then `created index u64 | created ordinal u32` with flag 2, then the
-//! payload: for a string its bytes. Numbers are little-endian. An unknown type or flag is an error.
+//! A record is `type u8 | flags u8 | modified index u64 | modified ordinal u32`, the fields of its
+//! flags, then the payload. Numbers are little-endian. An unknown type or flag is an error.
+//!
+//! | flag | fields |
+//! | --- | --- |
+//! | 1 | expires at ms u64 |
+//! | 2 | created index u64, created ordinal u32; never written |
+//! | 4 | none: the payload is a collection rather than the bytes of a string |
+//! | 8 | the id of the collection's pages u64 |
+//! | 16 | the first and the last deadline of a hash's fields, ms u64 each |
 
-use super::{Failure, corruption};
+use super::{Failure, collection, corruption};
 use crate::storage;
 
 /// The type of a value, as TYPE says it.
@@ -13,12 +20,27 @@ use crate::storage;
 pub enum Kind {
     /// A byte string.
     String,
+    /// A list.
+    List,
+    /// A set.
+    Set,
+    /// A sorted set.
+    SortedSet,
+    /// A hash.
+    Hash,
+    /// A stream.
+    Stream,
 }
 
 impl Kind {
     fn code(self) -> u8 {
         match self {
             Kind::String => 1,
+            Kind::List => 2,
+            Kind::Set => 3,
+            Kind::SortedSet => 4,
+            Kind::Hash => 5,
+            Kind::Stream => 6,
         }
     }
 
@@ -26,6 +48,11 @@ impl Kind {
     pub fn name(self) -> &'static str {
         match self {
             Kind::String => "string",
+            Kind::List => "list",
+            Kind::Set => "set",
+            Kind::SortedSet => "zset",
+            Kind::Hash => "hash",
+            Kind::Stream => "stream",
         }
     }
 }
@@ -69,80 +96,181 @@ impl RecordMeta {
     }
 }
 
+/// Everything that a record says besides its value: the successor of [`RecordMeta`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Header {
+    pub(super) meta: RecordMeta,
+    pub(super) layout: Layout,
+    /// The total size of its pages.
+    pub(super) page_bytes: u64,
+}
+
+/// How a value is stored. The default is a flat string.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Layout {
+    /// The payload is a collection.
+    pub(super) structured: bool,
+    /// The collection id of its pages, if it has any.
+    pub(super) pages: Option<u64>,
+    pub(super) fields: Option<FieldDeadlines>,
+}
+
+/// When the fields of a hash expire.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct FieldDeadlines {
+    pub(super) first_ms: u64,
+    /// `u64::MAX` if a field has no deadline.
+    pub(super) last_ms: u64,
+}
+
+impl Layout {
+    /// When a record first loses something to expiry, and when all of it is gone.
+    pub(super) fn deadlines(&self, expires_at_ms: Option<u64>) -> Option<(u64, u64)> {
+        let Some(fields) = self.fields else {
+            return expires_at_ms.map(|at| (at, at));
+        };
+        let at = expires_at_ms.unwrap_or(u64::MAX);
+        Some((at.min(fields.first_ms), at.min(fields.last_ms)))
+    }
+}
+
+impl Header {
+    /// See [`Layout::deadlines`].
+    pub(super) fn deadlines(&self) -> Option<(u64, u64)> {
+        self.layout.deadlines(self.meta.expires_at_ms)
+    }
+
+    /// Whether the key, or each of its fields, has expired at `time_ms`.
+    pub(super) fn due(&self, time_ms: u64) -> bool {
+        self.deadlines()
+            .is_some_and(|(_, gone_at)| gone_at <= time_ms)
+    }
+}
+
 const FLAG_EXPIRES: u8 = 1;
 const FLAG_CREATED: u8 = 2;
+const FLAG_STRUCTURED: u8 = 4;
+const FLAG_PAGES: u8 = 8;
+const FLAG_FIELDS: u8 = 16;
+const ALL_FLAGS: u8 = 31;
 
-/// The most bytes of a record before its payload.
+/// The most bytes of a flat string's record before its payload.
 pub(crate) const HEADER_BYTES_MAX: u64 = 2 + 12 + 8 + 12;
 
 /// Writes a record.
-pub(crate) fn encode(
+pub(super) fn encode(
     kind: Kind,
     version: Version,
     expires_at_ms: Option<u64>,
+    layout: Layout,
     payload: &[u8],
 ) -> Vec<u8> {
+    let optional = [
+        (FLAG_EXPIRES, expires_at_ms),
+        (FLAG_PAGES, layout.pages),
+        (FLAG_FIELDS, layout.fields.map(|fields| fields.first_ms)),
+        (FLAG_FIELDS, layout.fields.map(|fields| fields.last_ms)),
+    ];
+    let present = optional
+        .iter()
+        .filter_map(|(flag, word)| Some((flag, (*word)?)));
     // Exact, so that the vector becomes shared bytes without another allocation.
-    let header_bytes = 2 + 12 + if expires_at_ms.is_some() { 8 } else { 0 };
-    let mut record = Vec::with_capacity(header_bytes + payload.len());
+    let mut record = Vec::with_capacity(2 + 12 + 8 * present.clone().count() + payload.len());
     record.push(kind.code());
-    record.push(if expires_at_ms.is_some() {
-        FLAG_EXPIRES
+    record.push(if layout.structured {
+        FLAG_STRUCTURED
     } else {
         0
     });
     record.extend_from_slice(&version.index.to_le_bytes());
     record.extend_from_slice(&version.ordinal.to_le_bytes());
-    if let Some(at) = expires_at_ms {
-        record.extend_from_slice(&at.to_le_bytes());
+    for (flag, word) in present {
+        record[1] |= flag;
+        record.extend_from_slice(&word.to_le_bytes());
     }
     record.extend_from_slice(payload);
-    debug_assert_eq!(record.len(), header_bytes + payload.len());
     record
 }
 
-/// Decodes a record into metadata and payload.
-pub(crate) fn decode(record: &[u8]) -> storage::Result<(RecordMeta, &[u8])> {
+/// Decodes a record into header and payload.
+#[inline]
+pub(super) fn decode(record: &[u8]) -> storage::Result<(Header, &[u8])> {
     decode_known(record).ok_or_else(|| corruption("a record has an unknown type, flag or length"))
 }
 
-fn decode_known(record: &[u8]) -> Option<(RecordMeta, &[u8])> {
+#[inline]
+fn decode_known(record: &[u8]) -> Option<(Header, &[u8])> {
     let (&[kind, flags], rest) = record.split_first_chunk()?;
     let kind = match kind {
         1 => Kind::String,
+        2 => Kind::List,
+        3 => Kind::Set,
+        4 => Kind::SortedSet,
+        5 => Kind::Hash,
+        6 => Kind::Stream,
         _ => return None,
     };
-    if flags & !(FLAG_EXPIRES | FLAG_CREATED) != 0 {
+    let structured = flags & FLAG_STRUCTURED != 0;
+    let needs_structure = kind != Kind::String || flags & (FLAG_PAGES | FLAG_FIELDS) != 0;
+    if flags & !ALL_FLAGS != 0 || needs_structure && !structured {
         return None;
     }
     let (modified, rest) = rest.split_first_chunk()?;
     let (ordinal, mut rest) = rest.split_first_chunk()?;
-    let mut expires_at_ms = None;
+    let mut header = Header {
+        meta: RecordMeta {
+            kind,
+            expires_at_ms: None,
+            modified: u64::from_le_bytes(*modified),
+            ordinal: u32::from_le_bytes(*ordinal),
+            payload_len: 0,
+        },
+        layout: Layout {
+            structured,
+            ..Layout::default()
+        },
+        page_bytes: 0,
+    };
     if flags & FLAG_EXPIRES != 0 {
-        let (at, after) = rest.split_first_chunk()?;
-        expires_at_ms = Some(u64::from_le_bytes(*at));
-        rest = after;
+        header.meta.expires_at_ms = Some(word(&mut rest)?);
     }
     if flags & FLAG_CREATED != 0 {
-        rest = rest.split_first_chunk::<12>()?.1;
+        rest = rest.get(12..)?;
     }
-    let meta = RecordMeta {
-        kind,
-        expires_at_ms,
-        modified: u64::from_le_bytes(*modified),
-        ordinal: u32::from_le_bytes(*ordinal),
-        payload_len: rest.len(),
-    };
-    Some((meta, rest))
+    if flags & FLAG_PAGES != 0 {
+        header.layout.pages = Some(word(&mut rest)?);
+    }
+    if flags & FLAG_FIELDS != 0 {
+        header.layout.fields = Some(FieldDeadlines {
+            first_ms: word(&mut rest)?,
+            last_ms: word(&mut rest)?,
+        });
+    }
+    header.meta.payload_len = rest.len();
+    if structured {
+        header.page_bytes = collection::page_bytes(rest)?;
+        if kind == Kind::String {
+            header.meta.payload_len = word(&mut collection::sized(rest, &mut 0)?)? as usize;
+        }
+    }
+    Some((header, rest))
 }
 
-/// The keyspace's epoch and counters.
+fn word(bytes: &mut &[u8]) -> Option<u64> {
+    bytes
+        .split_off(..8)?
+        .try_into()
+        .ok()
+        .map(u64::from_le_bytes)
+}
+
+/// One database's epoch and counters.
 ///
 /// Stored as `format u8 = 1 | flags u8 | epoch u32 | keys u64 | expiring u64`, little-endian; flag
 /// 1 is `used`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct State {
-    /// The current epoch. Records of earlier ones are invisible and deleted in small steps.
+    /// The current epoch. Records of flushed ones are invisible and deleted in small steps.
     pub epoch: u32,
     /// The records of the epoch that were counted here, as earlier versions did; the others are in
     /// [`encoding::tally`](super::encoding::tally).
@@ -180,7 +308,7 @@ impl State {
         })
     }
 
-    /// Reads it; an empty engine has the default.
+    /// Reads that of database 0; an empty engine has the default.
     ///
     /// # Errors
     ///

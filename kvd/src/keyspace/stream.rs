@@ -10,16 +10,19 @@
 //! ```
 //!
 //! The entries are the engine's, in strictly ascending key order: the meta keys and everything of
-//! the current epoch, with the number of its records. A block ends with the entry that takes it beyond 64 KiB. Nothing follows the
-//! trailer. [`verify`] reads all of it before [`Entries`] feeds an engine.
+//! the live databases, with the numbers of their records. A block ends with the entry that takes it
+//! beyond 64 KiB. Nothing follows the trailer. [`verify`] reads all of it before [`Entries`] feeds an
+//! engine.
+
+mod contents;
 
 use std::io::{self, Read as _};
 
 use sha2::{Digest, Sha256};
 
-use super::record::{self, State};
-use super::{Failure, encoding};
-use crate::storage::{self, ErrorKind, Feed, Flow, Mark, Range, Read};
+use self::contents::Checker;
+use super::{Databases, Failure};
+use crate::storage::{self, ErrorKind, Feed, Mark, Read};
 
 const MAGIC: &[u8; 8] = b"KVDSNAP1";
 const FORMAT: u32 = 1;
@@ -83,7 +86,7 @@ impl From<StreamError> for storage::Error {
 ///
 /// `Io` or `Engine`; what was written until then is no stream.
 pub fn write(read: &dyn Read, mark: &Mark, out: &mut dyn io::Write) -> Result<Header, StreamError> {
-    let state = State::read(read).map_err(|failure| match failure {
+    let databases = Databases::read(read).map_err(|failure| match failure {
         Failure::Engine(error) => error,
         answer => storage::Error::new(ErrorKind::Other, answer.to_string()),
     })?;
@@ -95,47 +98,7 @@ pub fn write(read: &dyn Read, mark: &Mark, out: &mut dyn io::Write) -> Result<He
         bytes: 0,
     };
     writer.header(mark)?;
-    let mut records = 0_u64;
-    for first_byte in std::iter::once(encoding::META).chain(encoding::OF_EPOCHS) {
-        if first_byte == encoding::COUNT {
-            // Store the count, so that the receiver need not recount.
-            let number = records as i64 - state.keys as i64;
-            if number != 0 {
-                let key = encoding::tally(state.epoch).number;
-                writer.entry(&key, &number.to_le_bytes())?;
-            }
-            continue;
-        }
-        let (from, to) = match first_byte {
-            encoding::META => (vec![first_byte], vec![first_byte + 1]),
-            _ => {
-                let end = state.epoch.checked_add(1);
-                (
-                    encoding::epoch_from(first_byte, Some(state.epoch)).into_vec(),
-                    encoding::epoch_from(first_byte, end).into_vec(),
-                )
-            }
-        };
-        let range = Range {
-            from: &from,
-            to: Some(&to),
-            reverse: false,
-        };
-        let mut failed = None;
-        read.scan(range, &mut |key, value| match writer.entry(key, value) {
-            Ok(()) => {
-                records += u64::from(first_byte == encoding::RECORD);
-                Flow::Continue
-            }
-            Err(error) => {
-                failed = Some(error);
-                Flow::Stop
-            }
-        })?;
-        if let Some(error) = failed {
-            return Err(error);
-        }
-    }
+    let records = writer.contents(read, &databases)?;
     writer.trailer()?;
     Ok(Header {
         mark: mark.clone(),
@@ -233,15 +196,14 @@ fn too_long(what: &str) -> StreamError {
 }
 
 /// Reads a whole stream and checks everything: checksums, order, that each entry is of a known
-/// kind and of the current epoch, and that the counters are right.
+/// kind and of a live database, and that the counters are right.
 ///
 /// # Errors
 ///
 /// `Refused`, with the offset of the block; `Io`.
 pub fn verify(input: &mut dyn io::Read) -> Result<Header, StreamError> {
     let mut blocks = Blocks::open(io::BufReader::with_capacity(BLOCK_BYTES, input))?;
-    let mut state = None;
-    let mut counted = Counted::default();
+    let mut checker = Checker::new();
     let mut last = Vec::new();
     while blocks.next_block()? {
         let offset = blocks.block_offset;
@@ -250,87 +212,19 @@ pub fn verify(input: &mut dyn io::Read) -> Result<Header, StreamError> {
             if key <= &last[..] {
                 return Err(refused("keys are not in ascending order"));
             }
-            if key == encoding::STATE_KEY {
-                let read = State::decode(value);
-                state = Some(read.ok_or_else(|| refused("the state has an unknown format"))?);
-            }
-            check_entry(key, value, &state.unwrap_or_default(), &mut counted).map_err(refused)?;
+            checker.entry(key, value).map_err(refused)?;
             last.clear();
             last.extend_from_slice(key);
         }
     }
-    let header = blocks.header(counted.keys)?;
-    let state = state.unwrap_or_default();
-    let expected = Counted {
-        // A negative count wraps to an impossible one.
-        keys: state.keys.wrapping_add_signed(counted.number),
-        number: counted.number,
-        expiring: state.expiring,
-        indexed: state.expiring,
-    };
-    if counted != expected {
+    let header = blocks.header(checker.keys())?;
+    if !checker.counters_match() {
         return Err(StreamError::Refused {
             offset: header.bytes,
             reason: "the counters do not match the entries",
         });
     }
     Ok(header)
-}
-
-/// Counts of a stream's entries in the current epoch.
-#[derive(Default, PartialEq, Eq)]
-struct Counted {
-    keys: u64,
-    /// The key count stored in the stream, in addition to the state's.
-    number: i64,
-    expiring: u64,
-    indexed: u64,
-}
-
-fn check_entry(
-    key: &[u8],
-    value: &[u8],
-    state: &State,
-    counted: &mut Counted,
-) -> Result<(), &'static str> {
-    let epoch = match key.first() {
-        Some(&encoding::META) => return Ok(()),
-        Some(&encoding::RECORD) => {
-            let (epoch, place, name) = encoding::split_record(key).ok_or("a key is too short")?;
-            if place != encoding::Place::of(name) {
-                return Err("a key has the wrong slot or hash");
-            }
-            let (meta, _) = record::decode(value).map_err(|_| "a record is not readable")?;
-            counted.keys += 1;
-            counted.expiring += u64::from(meta.expires_at_ms.is_some());
-            epoch
-        }
-        Some(&encoding::EXPIRY) => {
-            counted.indexed += 1;
-            encoding::split_expiry(key).ok_or("a key is too short")?.0
-        }
-        Some(&encoding::ELEMENT) => match key[1..].first_chunk() {
-            Some(epoch) => u32::from_be_bytes(*epoch),
-            None => return Err("a key is too short"),
-        },
-        Some(&encoding::REMOVAL) => {
-            if value.len() != 8 {
-                return Err("a removal is not readable");
-            }
-            encoding::split_removal(key).ok_or("a key is too short")?
-        }
-        Some(&encoding::COUNT) => {
-            let number = value.try_into().map(i64::from_le_bytes);
-            counted.number = number.map_err(|_| "the key count is not readable")?;
-            let epoch = key[1..].try_into().map(u32::from_be_bytes);
-            epoch.map_err(|_| "a key is too short")?
-        }
-        _ => return Err("a key of an unknown kind"),
-    };
-    if epoch != state.epoch {
-        return Err("a key of another epoch");
-    }
-    Ok(())
 }
 
 /// The entries of a stream, for [`Engine::replace`](storage::Engine::replace).

@@ -1,38 +1,46 @@
-//! Garbage collection after FLUSHALL: deletes the entries of earlier epochs in small steps.
+//! Garbage collection: deletes flushed spaces and the pages of deleted collections in small steps.
 //!
 //! No reader, digest or snapshot sees them, so each node deletes them in its own time, without
-//! changing the engine's mark.
+//! changing the engine's mark. Ids are never reused, so garbage in the engine's state is garbage in
+//! every memtable too. The row that names a collection is deleted with its last pages, so a crash
+//! leaks nothing.
+
+use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{Failure, State, encoding};
+use super::collection::damaged;
+use super::encoding::{self, GARBAGE, OF_EPOCHS, OWNER};
+use super::{Databases, Failure, State};
 use crate::storage::{Flow, Op, Range, Read, Store};
 
 /// Entries deleted by one step of a [`Sweeper`].
 const STEP_ENTRIES: usize = 1024;
 
-/// Deletes the entries of earlier epochs from an engine, one bounded step at a time.
-#[derive(Default)]
+/// Rows of the garbage queue read at a time.
+const ROWS_PER_SCAN: usize = 32;
+
+type KeyRange = std::ops::Range<Vec<u8>>;
+
+/// Deletes garbage from an engine. It remembers its positions, which saves an LSM tree from
+/// skipping the tombstones of earlier steps.
+#[derive(Default, Clone)]
 pub(crate) struct Sweeper {
-    /// The engine's epoch when the current pass began.
-    epoch: u32,
-    /// The key at which the pass continues; `None` once it is complete.
-    resume_at: Option<Vec<u8>>,
+    /// The engine's generation and garbage sequence when the current pass began.
+    generation: u64,
+    discarded: u64,
+    /// The ranges that the pass has yet to delete.
+    pending: VecDeque<KeyRange>,
+    /// The rest of a collection whose pages did not fit into one step.
+    unfinished: Option<KeyRange>,
+    backlog: u64,
 }
 
 impl Sweeper {
     /// Runs one step and returns whether another should follow. Only the flusher may call this.
     pub(crate) fn step(&mut self, store: &Store) -> Result<bool, Failure> {
-        // The memtables are of the engine's epoch or a later one, so they need not be consulted.
-        let engine = &**store.engine();
-        let epoch = State::read(engine)?.epoch;
-        if epoch != self.epoch {
-            (self.epoch, self.resume_at) = (epoch, Some(Vec::new()));
-        }
-        let Some(from) = &self.resume_at else {
-            return Ok(false);
-        };
-        let leftovers = sweep(engine, epoch, from, STEP_ENTRIES)?;
+        let mut next = self.clone();
+        let leftovers = next.find(&**store.engine())?;
         if leftovers.entries > 0 {
             crash_point!("sweep_before");
             if !store.store_unseen(&leftovers.ops())? {
@@ -41,9 +49,110 @@ impl Sweeper {
             }
             crash_point!("sweep_after");
         }
-        let more = leftovers.entries == STEP_ENTRIES;
-        self.resume_at = leftovers.end().filter(|_| more).map(<[u8]>::to_vec);
-        Ok(more)
+        *self = next;
+        Ok(!self.pending.is_empty())
+    }
+
+    /// The deleted collections whose pages were still in the engine after the last step.
+    pub(crate) fn backlog(&self) -> u64 {
+        self.backlog
+    }
+
+    fn find(&mut self, engine: &dyn Read) -> Result<Leftovers, Failure> {
+        let databases = Databases::read(engine)?;
+        let mut found = Leftovers::default();
+        self.plan(&databases);
+        while found.entries < STEP_ENTRIES
+            && let Some(mut range) = self.pending.pop_front()
+        {
+            let done = match range.start[0] {
+                OWNER | GARBAGE => self.find_pages(engine, &mut range, &mut found)?,
+                _ => found.take(engine, &mut range, STEP_ENTRIES)?,
+            };
+            if !done {
+                self.pending.push_front(range);
+            }
+        }
+        self.plan(&databases);
+        let queued = self
+            .pending
+            .front()
+            .and_then(|range| range.start.strip_prefix(&[GARBAGE])?.first_chunk());
+        self.backlog =
+            databases.discarded - queued.map_or(self.discarded, |next| u64::from_be_bytes(*next));
+        Ok(found)
+    }
+
+    /// Begins a pass if none is running and there is new garbage.
+    fn plan(&mut self, databases: &Databases) {
+        if !self.pending.is_empty() {
+            return;
+        }
+        if self.discarded != databases.discarded {
+            let row = |sequence| encoding::garbage_key(sequence, 0).into_vec();
+            self.pending
+                .push_back(row(self.discarded)..row(databases.discarded));
+        }
+        if self.generation != databases.generation() {
+            for first_byte in OF_EPOCHS.into_iter().chain([OWNER]) {
+                self.pending.extend(dead_ranges(databases, first_byte));
+            }
+        }
+        (self.generation, self.discarded) = (databases.generation(), databases.discarded);
+    }
+
+    /// Takes some of `rows` with the pages that they name. Returns whether no row is left.
+    fn find_pages(
+        &mut self,
+        engine: &dyn Read,
+        rows: &mut KeyRange,
+        found: &mut Leftovers,
+    ) -> Result<bool, Failure> {
+        let mut keys = Vec::new();
+        engine.scan(forward(rows), &mut |key, _| {
+            keys.push(key.to_vec());
+            if keys.len() < ROWS_PER_SCAN {
+                Flow::Continue
+            } else {
+                Flow::Stop
+            }
+        })?;
+        for key in &keys {
+            let id = encoding::collection_named_by(key).ok_or_else(damaged)?;
+            let all = encoding::page_key(id, 0).to_vec()..encoding::page_key(id + 1, 0).to_vec();
+            let mut pages = self
+                .unfinished
+                .take()
+                .filter(|rest| rest.end == all.end)
+                .unwrap_or(all);
+            rows.start.clone_from(key);
+            if !found.take(engine, &mut pages, STEP_ENTRIES)? {
+                self.unfinished = Some(pages);
+                return Ok(false);
+            }
+            rows.start.push(0);
+            found
+                .ranges
+                .push((key.clone().into(), rows.start.clone().into()));
+            found.entries += 1;
+        }
+        Ok(keys.len() < ROWS_PER_SCAN)
+    }
+}
+
+fn dead_ranges(databases: &Databases, first_byte: u8) -> impl Iterator<Item = KeyRange> {
+    let key = move |space| encoding::epoch_from(first_byte, Some(space)).into_vec();
+    databases
+        .dead_spaces()
+        .into_iter()
+        .map(move |ids| key(ids.start)..key(ids.end))
+}
+
+fn forward(range: &KeyRange) -> Range<'_> {
+    Range {
+        from: &range.start,
+        to: Some(&range.end),
+        reverse: false,
     }
 }
 
@@ -57,6 +166,32 @@ pub struct Leftovers {
 }
 
 impl Leftovers {
+    /// Moves entries from the front of `range` into this step, until the step has `max`. Returns
+    /// whether the range is exhausted.
+    fn take(&mut self, read: &dyn Read, range: &mut KeyRange, max: usize) -> Result<bool, Failure> {
+        if self.entries >= max {
+            return Ok(false);
+        }
+        let (mut first, mut last) = (None, Vec::new());
+        read.scan(forward(range), &mut |key, _| {
+            first.get_or_insert_with(|| Bytes::copy_from_slice(key));
+            key.clone_into(&mut last);
+            self.entries += 1;
+            if self.entries < max {
+                Flow::Continue
+            } else {
+                Flow::Stop
+            }
+        })?;
+        if let Some(first) = first {
+            // The least key after the last one.
+            last.push(0);
+            self.ranges.push((first, last.clone().into()));
+            range.start = last;
+        }
+        Ok(self.entries < max)
+    }
+
     /// The position at which the next step resumes.
     pub fn end(&self) -> Option<&[u8]> {
         self.ranges.last().map(|(_, to)| &to[..])
@@ -71,47 +206,28 @@ impl Leftovers {
     }
 }
 
-/// Finds up to `max` entries of epochs before `epoch`, the epoch of `read`. Starting at `after`
-/// saves an LSM tree from skipping the tombstones of earlier steps.
+/// Finds up to `max` entries of flushed epochs before `epoch`, from the key `after` on. It leaves the
+/// pages of collections to the node.
 ///
 /// # Errors
 ///
 /// The engine's failure.
 pub fn sweep(read: &dyn Read, epoch: u32, after: &[u8], max: usize) -> Result<Leftovers, Failure> {
     let mut found = Leftovers::default();
-    for first_byte in encoding::OF_EPOCHS {
-        if found.entries == max {
-            break;
-        }
-        let from = encoding::epoch_from(first_byte, Some(0));
-        let to = encoding::epoch_from(first_byte, Some(epoch));
-        if after >= to.as_slice() {
-            continue;
-        }
-        let range = Range {
-            from: from.as_slice().max(after),
-            to: Some(to.as_slice()),
-            reverse: false,
-        };
-        let mut first: Option<Bytes> = None;
-        let mut last = Vec::new();
-        read.scan(range, &mut |key, _| {
-            if first.is_none() {
-                first = Some(Bytes::copy_from_slice(key));
+    let databases = Databases::read_rest(
+        read,
+        State {
+            epoch,
+            ..State::default()
+        },
+    )?;
+    for first_byte in OF_EPOCHS {
+        let end = encoding::epoch_from(first_byte, Some(epoch)).into_vec();
+        for dead in dead_ranges(&databases, first_byte) {
+            let mut range = dead.start.max(after.to_vec())..dead.end.min(end.clone());
+            if !range.is_empty() {
+                found.take(read, &mut range, max)?;
             }
-            last.clear();
-            last.extend_from_slice(key);
-            found.entries += 1;
-            if found.entries == max {
-                Flow::Stop
-            } else {
-                Flow::Continue
-            }
-        })?;
-        if let Some(first) = first {
-            // The least key after the last one.
-            last.push(0);
-            found.ranges.push((first, last.into()));
         }
     }
     Ok(found)

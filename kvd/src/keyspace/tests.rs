@@ -92,7 +92,7 @@ fn assert_consistent(engine: &MemoryEngine) {
             assert_eq!(place, encoding::Place::of(key));
             if epoch == state.epoch {
                 keys += 1;
-                let (meta, _) = record::decode(&value).unwrap();
+                let meta = record::decode(&value).unwrap().0.meta;
                 expiring.extend(meta.expires_at_ms.map(|at| (at, key.to_vec())));
             }
         } else if let Some((epoch, at, _, key)) = encoding::split_expiry(&engine_key)

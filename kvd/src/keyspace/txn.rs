@@ -1,13 +1,17 @@
 //! Keyspace writes: a transaction over one batch of log entries.
 
+mod keys;
+mod records;
+
 use bytes::Bytes;
 
-use super::encoding::{self, KeyBuf, Place};
-use super::record::{self, Kind, RecordMeta, State, Version};
+use super::databases::Space;
+use super::encoding::{self, Place};
+use super::record::{State, Version};
 use super::view::{Source, View};
 use super::watch::{self, History};
-use super::{Failure, Limits, What};
-use crate::storage::{Flow, Layer, LayerKey, Op, Read, Stack};
+use super::{Databases, Db, Failure, Limits, What};
+use crate::storage::{Layer, LayerKey, Read, Stack};
 
 /// How setting a value affects the key's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,16 +34,23 @@ pub struct Txn<'a> {
     layer: Layer,
     /// The undo log.
     undo: Vec<Undo>,
-    state: State,
-    stored: State,
+    databases: Databases,
+    /// The table that `base` holds.
+    stored: Databases,
+    /// The selected database.
+    db: Db,
+    /// The cluster's feature level.
+    level: u16,
+    /// See [`Self::count_derived`].
+    derived_bytes: u64,
     version: Version,
     replicated_ms: u64,
     seed: u64,
     limits: Limits,
     /// Keyspace events, by their Redis names; `None` while disabled.
-    events: Option<Vec<(&'static str, Bytes)>>,
+    events: Option<Vec<Event>>,
     /// Removals that are not in the history yet; `None` while no history is kept.
-    removed: Option<Vec<Place>>,
+    removed: Option<Vec<(Db, Place)>>,
 }
 
 struct Undo {
@@ -53,14 +64,25 @@ pub struct Savepoint {
     undo: usize,
     events: usize,
     removed: usize,
-    state: State,
+    databases: Databases,
+    derived_bytes: u64,
     index: u64,
 }
 
-/// The metadata of a stored record, expired or not.
-struct Old {
-    meta: RecordMeta,
-    live: bool,
+/// A keyspace event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Event {
+    pub(crate) db: Db,
+    /// Its Redis name.
+    pub(crate) name: &'static str,
+    pub(crate) key: Bytes,
+}
+
+/// The result of a [`Txn`]: the successor of [`Changes`].
+pub(crate) struct Finished {
+    pub(crate) memtable: Layer,
+    pub(crate) databases: Databases,
+    pub(crate) events: Vec<Event>,
 }
 
 impl<'a> Txn<'a> {
@@ -77,20 +99,27 @@ impl<'a> Txn<'a> {
         seed: u64,
         limits: Limits,
     ) -> Result<Self, Failure> {
-        let mut txn = Self::with_state(base, State::read(base)?, index, replicated_ms);
+        let mut txn = Self::begin(base, Databases::read(base)?, index, replicated_ms);
         (txn.seed, txn.limits) = (seed, limits);
         Ok(txn)
     }
 
-    /// As [`Self::new`] before an entry begins, without reading the state: it must be the one that
-    /// `base` holds.
-    pub fn with_state(base: &'a dyn Read, state: State, index: u64, replicated_ms: u64) -> Self {
+    /// As [`Self::new`] before an entry begins. `databases` must be the table that `base` holds.
+    pub(crate) fn begin(
+        base: &'a dyn Read,
+        databases: Databases,
+        index: u64,
+        replicated_ms: u64,
+    ) -> Self {
         Txn {
             base,
             layer: Layer::new(),
             undo: Vec::new(),
-            state,
-            stored: state,
+            databases,
+            stored: databases,
+            db: Db::FIRST,
+            level: u16::MAX,
+            derived_bytes: 0,
             version: Version { index, ordinal: 0 },
             replicated_ms,
             seed: 0,
@@ -109,6 +138,7 @@ impl<'a> Txn<'a> {
         }
         self.replicated_ms = self.replicated_ms.max(replicated_ms);
         self.seed = seed;
+        self.derived_bytes = 0;
         self.undo.clear();
     }
 
@@ -125,7 +155,11 @@ impl<'a> Txn<'a> {
     /// Records a keyspace event, by its Redis name.
     pub fn tell(&mut self, event: &'static str, key: &[u8]) {
         if let Some(events) = &mut self.events {
-            events.push((event, Bytes::copy_from_slice(key)));
+            events.push(Event {
+                db: self.db,
+                name: event,
+                key: Bytes::copy_from_slice(key),
+            });
         }
     }
 
@@ -134,11 +168,45 @@ impl<'a> Txn<'a> {
         self.limits = limits;
     }
 
-    /// The keyspace with all changes so far.
+    /// The cluster's feature level. Unless it was set, all features are on.
+    pub(crate) fn level(&self) -> u16 {
+        self.level
+    }
+
+    pub(crate) fn set_level(&mut self, level: u16) {
+        self.level = level;
+    }
+
+    /// The database that reads and writes use.
+    pub(crate) fn db(&self) -> Db {
+        self.db
+    }
+
+    /// Selects a database. A rollback does not undo this.
+    pub(crate) fn select(&mut self, db: Db) {
+        self.db = db;
+    }
+
+    /// Runs `f` with `db` selected.
+    pub(crate) fn in_database<T>(&mut self, db: Db, f: impl FnOnce(&mut Self) -> T) -> T {
+        let selected = std::mem::replace(&mut self.db, db);
+        let result = f(self);
+        self.db = selected;
+        result
+    }
+
+    /// Adds to the bytes that this entry's commands derive from other keys, and returns the total.
+    pub(crate) fn count_derived(&mut self, bytes: u64) -> u64 {
+        self.derived_bytes = self.derived_bytes.saturating_add(bytes);
+        self.derived_bytes
+    }
+
+    /// The selected database with all changes so far.
     pub fn view(&self) -> View<'_> {
-        View::of(
-            Source::Stack(Stack::new(self.base, std::slice::from_ref(&self.layer))),
-            self.state,
+        View::within(
+            self.source(),
+            &self.databases,
+            self.db,
             self.replicated_ms,
             self.replicated_ms,
         )
@@ -166,7 +234,7 @@ impl<'a> Txn<'a> {
 
     /// The counters and the epoch, with all changes so far.
     pub fn state(&self) -> &State {
-        &self.state
+        &self.space().state
     }
 
     /// The keys and values of all changes so far, in bytes.
@@ -174,183 +242,55 @@ impl<'a> Txn<'a> {
         self.layer.bytes()
     }
 
-    /// Sets `key` to a string, whatever it was.
-    ///
-    /// # Errors
-    ///
-    /// `TooLarge`, or an engine error.
-    pub fn set_string(&mut self, key: &[u8], value: &[u8], expire: Expire) -> Result<(), Failure> {
-        self.check(What::Key, key.len(), self.limits.key_bytes_max)?;
-        self.check(What::Value, value.len(), self.limits.value_bytes_max)?;
-        let place = Place::of(key);
-        let old = match expire {
-            Expire::At(at) if at <= self.replicated_ms => self.old(place, key)?,
-            _ => self.replaced(place, key)?,
-        };
-        let expires_at_ms = match expire {
-            Expire::Keep => old
-                .as_ref()
-                .filter(|old| old.live)
-                .and_then(|old| old.meta.expires_at_ms),
-            Expire::Clear => None,
-            Expire::At(at) => Some(at),
-        };
-        self.put(place, key, old.as_ref(), Kind::String, expires_at_ms, value);
-        Ok(())
-    }
-
-    /// Removes `key` and returns whether it existed.
-    ///
-    /// # Errors
-    ///
-    /// An engine error.
-    pub fn delete(&mut self, key: &[u8]) -> Result<bool, Failure> {
-        let place = Place::of(key);
-        let old = self.old(place, key)?;
-        self.remove(place, key, old.as_ref());
-        Ok(old.is_some_and(|old| old.live))
-    }
-
-    /// Changes when `key` expires, in milliseconds since the Unix epoch, `None` for never, and
-    /// returns whether the key existed. A time that is due already removes it.
-    ///
-    /// # Errors
-    ///
-    /// An engine error.
-    pub fn set_expiry(&mut self, key: &[u8], at_ms: Option<u64>) -> Result<bool, Failure> {
-        let Some((meta, payload)) = self.take(key)? else {
-            return Ok(false);
-        };
-        if at_ms.is_some() || meta.expires_at_ms.is_some() {
-            let old = Old { meta, live: true };
-            self.put(Place::of(key), key, Some(&old), meta.kind, at_ms, &payload);
-        }
-        Ok(true)
-    }
-
-    /// Gives `to` the value and expiry of `from`, whatever it was, and returns whether `from`
-    /// existed.
-    ///
-    /// # Errors
-    ///
-    /// `TooLarge`, or an engine error.
-    pub fn copy(&mut self, from: &[u8], to: &[u8]) -> Result<bool, Failure> {
-        self.check(What::Key, to.len(), self.limits.key_bytes_max)?;
-        let Some((meta, payload)) = self.take(from)? else {
-            return Ok(false);
-        };
-        if from != to {
-            let place = Place::of(to);
-            let old = self.replaced(place, to)?;
-            let expires_at_ms = meta.expires_at_ms;
-            self.put(place, to, old.as_ref(), meta.kind, expires_at_ms, &payload);
-        }
-        Ok(true)
-    }
-
-    /// Moves the value and expiry of `from` to `to`, which is replaced, and returns whether `from`
-    /// existed. From a key to itself nothing changes.
-    ///
-    /// # Errors
-    ///
-    /// `TooLarge`, or an engine error.
-    pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<bool, Failure> {
-        self.check(What::Key, to.len(), self.limits.key_bytes_max)?;
-        let Some((meta, payload)) = self.take(from)? else {
-            return Ok(false);
-        };
-        if from == to {
-            return Ok(true);
-        }
-        let place = Place::of(to);
-        let replaced = self.replaced(place, to)?;
-        let old = Old { meta, live: true };
-        self.remove(Place::of(from), from, Some(&old));
-        let expires_at_ms = meta.expires_at_ms;
-        self.put(
-            place,
-            to,
-            replaced.as_ref(),
-            meta.kind,
-            expires_at_ms,
-            &payload,
-        );
-        Ok(true)
-    }
-
-    /// Removes all keys, at once: a new epoch begins, unless this one is still empty.
+    /// Removes the keys of all databases at once.
     ///
     /// # Errors
     ///
     /// An engine error.
     pub fn flush_all(&mut self) -> Result<(), Failure> {
+        self.databases
+            .in_use()
+            .try_for_each(|db| self.in_database(db, Self::flush_database))
+    }
+
+    /// Moves the selected database to a fresh space, unless it is empty.
+    pub(crate) fn flush_database(&mut self) -> Result<(), Failure> {
         if !self.view().is_bare()? {
-            if self.removed.is_some() {
-                let flushed = watch::flushed_places(&self.view())?;
-                self.removed.get_or_insert_default().extend(flushed);
-            }
-            self.state.epoch += 1;
-            self.state.keys = 0;
-            self.state.expiring = 0;
+            self.note_all_removed()?;
+            self.databases.flush(self.db);
         }
         Ok(())
     }
 
-    /// Removes up to `max` expired records, earliest first. Returns their number and a lower bound
-    /// on the remaining expiries. `from_ms` must be such a bound.
-    ///
-    /// # Errors
-    ///
-    /// An engine error; an index that does not fit the records is one.
-    pub fn remove_due(&mut self, from_ms: u64, max: usize) -> Result<(usize, u64), Failure> {
-        if max == 0 || self.state.expiring == 0 {
-            // Nothing that is set later expires at a time that has passed.
-            let none = self.state.expiring == 0;
-            return Ok((
-                0,
-                if none {
-                    self.replicated_ms + 1
-                } else {
-                    from_ms
-                },
-            ));
+    /// Exchanges the contents of two databases.
+    pub(crate) fn swap_databases(&mut self, a: Db, b: Db) -> Result<(), Failure> {
+        if a != b {
+            self.in_database(a, Self::note_all_removed)?;
+            self.in_database(b, Self::note_all_removed)?;
+            self.databases.swap(a, b, self.version.index);
         }
-        let mut due = Vec::new();
-        self.view()
-            .expiries(from_ms, Some(self.replicated_ms), &mut |at, key| {
-                due.push((at, Bytes::copy_from_slice(key)));
-                if due.len() == max {
-                    Flow::Stop
-                } else {
-                    Flow::Continue
-                }
-            })?;
-        for (at, key) in &due {
-            let place = Place::of(key);
-            let old = self.old(place, key)?;
-            if old.as_ref().and_then(|old| old.meta.expires_at_ms) != Some(*at) {
-                return Err(Failure::corrupt(
-                    "the expiry index names a record that does not have this expiry",
-                ));
-            }
-            self.remove(place, key, old.as_ref());
+        Ok(())
+    }
+
+    fn note_all_removed(&mut self) -> Result<(), Failure> {
+        if self.removed.is_some() {
+            let places = watch::flushed_places(&self.view())?.into_iter();
+            self.removed
+                .get_or_insert_default()
+                .extend(places.map(|place| (self.db, place)));
         }
-        let left_ms = match due.last() {
-            Some((at, _)) if due.len() == max => *at,
-            _ => self.replicated_ms + 1,
-        };
-        Ok((due.len(), left_ms))
+        Ok(())
     }
 
     /// Records that a client's entry was applied: the node is not blank any more.
     pub fn set_used(&mut self) {
-        self.state.used = true;
+        self.databases[Db::FIRST].state.used = true;
     }
 
     /// Sets or removes cluster metadata; see [`View::system`].
     pub fn set_system(&mut self, name: &str, value: Option<&[u8]>) {
         self.change(
-            &encoding::system_key(name),
+            encoding::system_key(name).as_slice(),
             value.map(Bytes::copy_from_slice),
         );
     }
@@ -361,7 +301,8 @@ impl<'a> Txn<'a> {
             undo: self.undo.len(),
             events: self.events.as_ref().map_or(0, Vec::len),
             removed: self.removed.as_ref().map_or(0, Vec::len),
-            state: self.state,
+            databases: self.databases,
+            derived_bytes: self.derived_bytes,
             index: self.version.index,
         }
     }
@@ -382,13 +323,12 @@ impl<'a> Txn<'a> {
         if let Some(removed) = &mut self.removed {
             removed.truncate(savepoint.removed);
         }
-        self.state = savepoint.state;
+        (self.databases, self.derived_bytes) = (savepoint.databases, savepoint.derived_bytes);
     }
 
     /// Creates the empty history of removals.
     pub(crate) fn create_removal_history(&mut self) {
-        let epoch = self.state.epoch;
-        History::new(epoch).append(epoch, &[], &mut self.layer);
+        History::new(&self.databases).append(&self.databases, &[], &mut self.layer);
     }
 
     /// From here on removals are collected for [`Self::record_removals`].
@@ -404,7 +344,7 @@ impl<'a> Txn<'a> {
             .map(std::mem::take)
             .unwrap_or_default();
         if !removed.is_empty() {
-            History::expect(&self.view())?.append(self.state.epoch, &removed, &mut self.layer);
+            History::expect(&self.view())?.append(&self.databases, &removed, &mut self.layer);
         }
         self.release_savepoints();
         Ok(())
@@ -416,142 +356,51 @@ impl<'a> Txn<'a> {
     }
 
     /// All changes, as one.
-    pub fn finish(mut self) -> Changes {
-        if self.state != self.stored {
-            // The default state is stored as absent, so that equal states have equal bytes.
-            if self.state == State::default() {
-                self.layer.apply(Op::Delete(encoding::STATE_KEY));
-            } else {
-                let state = self.state.encode();
-                self.layer.apply(Op::Put(encoding::STATE_KEY, &state));
-            }
-        }
+    pub(crate) fn end(mut self) -> Finished {
+        self.databases.write(&self.stored, &mut self.layer);
         if !self.layer.is_empty() {
-            self.layer.count(encoding::tally(self.state.epoch));
+            self.layer.count_all(
+                self.databases
+                    .live_spaces()
+                    .into_iter()
+                    .map(encoding::tally)
+                    .collect(),
+            );
         }
-        Changes {
-            layer: self.layer,
-            state: self.state,
+        Finished {
+            memtable: self.layer,
+            databases: self.databases,
             events: self.events.unwrap_or_default(),
         }
     }
 
-    fn check(&self, what: What, bytes: usize, limit: u64) -> Result<(), Failure> {
+    pub(super) fn check(&self, what: What, bytes: usize) -> Result<(), Failure> {
+        let limit = match what {
+            What::Key => self.limits.key_bytes_max,
+            What::Value => self.limits.value_bytes_max,
+        };
         if bytes as u64 > limit {
             return Err(Failure::TooLarge { what, limit });
         }
         Ok(())
     }
 
-    fn change(&mut self, key: &KeyBuf, value: Option<Bytes>) {
-        let key = LayerKey::from(key.as_slice());
+    fn source(&self) -> Source<'_> {
+        Stack::new(self.base, std::slice::from_ref(&self.layer))
+    }
+
+    fn space(&self) -> &Space {
+        &self.databases[self.db]
+    }
+
+    fn space_mut(&mut self) -> &mut Space {
+        &mut self.databases[self.db]
+    }
+
+    fn change(&mut self, key: &[u8], value: Option<Bytes>) {
+        let key = LayerKey::from(key);
         let old = self.layer.set(key.clone(), value);
         self.undo.push(Undo { key, old });
-    }
-
-    /// Calls `f` with the stored record of `key`, expired or not.
-    fn stored<T>(
-        &self,
-        place: Place,
-        key: &[u8],
-        f: impl FnOnce(RecordMeta, &[u8]) -> T,
-    ) -> Result<Option<T>, Failure> {
-        let mut f = Some(f);
-        let mut result = Ok(None);
-        Stack::new(self.base, std::slice::from_ref(&self.layer)).get(
-            encoding::record_key_at(self.state.epoch, place, key).as_slice(),
-            &mut |bytes| {
-                if let Some(f) = f.take() {
-                    result = record::decode(bytes).map(|(meta, payload)| Some(f(meta, payload)));
-                }
-            },
-        )?;
-        Ok(result?)
-    }
-
-    /// The record that a write of `key` replaces. While no key has an expiry the lookup is skipped:
-    /// there is no index entry to remove, and the flusher counts the keys.
-    fn replaced(&self, place: Place, key: &[u8]) -> Result<Option<Old>, Failure> {
-        match self.state.expiring {
-            0 => Ok(None),
-            _ => self.old(place, key),
-        }
-    }
-
-    fn old(&self, place: Place, key: &[u8]) -> Result<Option<Old>, Failure> {
-        self.stored(place, key, |meta, _| Old {
-            meta,
-            live: !meta.due(self.replicated_ms),
-        })
-    }
-
-    /// The record of `key`, where it exists, with its payload.
-    fn take(&self, key: &[u8]) -> Result<Option<(RecordMeta, Bytes)>, Failure> {
-        let found = self.stored(Place::of(key), key, |meta, payload| {
-            (!meta.due(self.replicated_ms)).then(|| (meta, Bytes::copy_from_slice(payload)))
-        })?;
-        Ok(found.flatten())
-    }
-
-    /// Writes a record over `old`, with its place in the expiry index.
-    fn put(
-        &mut self,
-        place: Place,
-        key: &[u8],
-        old: Option<&Old>,
-        kind: Kind,
-        expires_at_ms: Option<u64>,
-        payload: &[u8],
-    ) {
-        if expires_at_ms.is_some_and(|at| at <= self.replicated_ms) {
-            self.remove(place, key, old);
-            return;
-        }
-        if old.is_some_and(|old| !old.live) {
-            self.tell("expired", key);
-            if let Some(removed) = &mut self.removed {
-                removed.push(place);
-            }
-        }
-        let epoch = self.state.epoch;
-        let old_expiry = old.and_then(|old| old.meta.expires_at_ms);
-        self.version.ordinal += 1;
-        let record = record::encode(kind, self.version, expires_at_ms, payload);
-        self.change(
-            &encoding::record_key_at(epoch, place, key),
-            Some(record.into()),
-        );
-        if old_expiry != expires_at_ms {
-            if let Some(at) = old_expiry {
-                self.change(&encoding::expiry_key(epoch, at, place, key), None);
-                self.state.expiring -= 1;
-            }
-            if let Some(at) = expires_at_ms {
-                let at = encoding::expiry_key(epoch, at, place, key);
-                self.change(&at, Some(Bytes::new()));
-                self.state.expiring += 1;
-            }
-        }
-    }
-
-    /// Removes the record `old`, with its place in the expiry index.
-    fn remove(&mut self, place: Place, key: &[u8], old: Option<&Old>) {
-        let Some(old) = old else { return };
-        if !old.live {
-            self.tell("expired", key);
-        }
-        let epoch = self.state.epoch;
-        self.change(&encoding::record_key_at(epoch, place, key), None);
-        if let Some(removed) = &mut self.removed {
-            removed.push(place);
-        } else {
-            let index = Bytes::copy_from_slice(&self.version.index.to_le_bytes());
-            self.change(&encoding::removal_key(epoch, place), Some(index));
-        }
-        if let Some(at) = old.meta.expires_at_ms {
-            self.change(&encoding::expiry_key(epoch, at, place, key), None);
-            self.state.expiring -= 1;
-        }
     }
 }
 

@@ -1,14 +1,18 @@
 //! Reads of the keyspace.
 
+mod expiry;
+mod system;
+
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use sha2::{Digest, Sha256};
 
+use super::collection::Collection;
 use super::encoding::{self, Place};
-use super::record::{self, Kind, RecordMeta, State, Version};
-use super::{Failure, KEY_BYTES_MAX, corruption};
+use super::record::{self, Header, Kind, RecordMeta, State, Version};
+use super::string::{append_to, visit_chunks};
+use super::{Databases, Db, Failure, KEY_BYTES_MAX, corruption};
 use crate::storage::{self, Flow, Layer, Range, Read, Stack};
 
 /// The lower bound of [`View::modified`] for absent keys, above any log index.
@@ -25,12 +29,15 @@ pub struct Lookups {
     pub misses: u64,
 }
 
-/// The keyspace as it is at one state and one replicated time.
+/// One database as it is at one state and one replicated time.
 ///
 /// A key exists when its expiry is later than the replicated time. Callbacks get slices that live
 /// only during the call, and never call back into the view.
 pub struct View<'a> {
     source: Source<'a>,
+    /// The table of databases, if it is known without a read.
+    databases: Option<&'a Databases>,
+    db: Db,
     state: State,
     replicated_ms: u64,
     now_ms: u64,
@@ -38,22 +45,11 @@ pub struct View<'a> {
     lookups: Cell<Lookups>,
 }
 
-pub(super) enum Source<'a> {
-    Plain(&'a dyn Read),
-    Stack(Stack<'a, Layer>),
-}
-
-impl Source<'_> {
-    fn read(&self) -> &dyn Read {
-        match self {
-            Source::Plain(read) => *read,
-            Source::Stack(stack) => stack,
-        }
-    }
-}
+/// A base with a transaction's memtable over it, or with none.
+pub(super) type Source<'a> = Stack<'a, Layer>;
 
 impl<'a> View<'a> {
-    /// A view of `read`, whose last applied entry has the stamp `replicated_ms`; TTLs are computed
+    /// A view of database 0 in `read`, whose last applied entry has the stamp `replicated_ms`; TTLs are computed
     /// with `now_ms`, or with `replicated_ms` where that is later.
     ///
     /// # Errors
@@ -66,12 +62,75 @@ impl<'a> View<'a> {
 
     /// As [`Self::new`], without reading the state: it must be the one that `read` holds.
     pub fn with_state(read: &'a dyn Read, state: State, replicated_ms: u64, now_ms: u64) -> Self {
-        Self::of(Source::Plain(read), state, replicated_ms, now_ms)
+        Self::of(Stack::new(read, &[]), state, replicated_ms, now_ms)
     }
 
-    pub(super) fn of(source: Source<'a>, state: State, replicated_ms: u64, now_ms: u64) -> Self {
+    /// A view of any database. `databases` must be the table that `read` holds.
+    pub(crate) fn of_database(
+        read: &'a dyn Read,
+        databases: &'a Databases,
+        db: Db,
+        replicated_ms: u64,
+        now_ms: u64,
+    ) -> Self {
+        Self::within(Stack::new(read, &[]), databases, db, replicated_ms, now_ms)
+    }
+
+    pub(super) fn within(
+        source: Source<'a>,
+        databases: &'a Databases,
+        db: Db,
+        replicated_ms: u64,
+        now_ms: u64,
+    ) -> Self {
+        View {
+            databases: Some(databases),
+            db,
+            ..Self::of(source, databases.state(db), replicated_ms, now_ms)
+        }
+    }
+
+    /// The same moment in another database, with its own [`Self::met_due`] and [`Self::lookups`].
+    pub(crate) fn select(&self, db: Db) -> Result<View<'a>, Failure> {
+        Ok(self.sibling(&self.databases()?, db))
+    }
+
+    /// A view of each database that may hold keys.
+    pub(crate) fn databases_in_use(&self) -> Result<impl Iterator<Item = View<'a>>, Failure> {
+        let databases = self.databases()?;
+        Ok(databases
+            .in_use()
+            .map(move |db| self.sibling(&databases, db)))
+    }
+
+    fn sibling(&self, databases: &Databases, db: Db) -> View<'a> {
+        View {
+            databases: self.databases,
+            db,
+            ..Self::of(
+                self.source,
+                databases.state(db),
+                self.replicated_ms,
+                self.now_ms,
+            )
+        }
+    }
+
+    pub(crate) fn databases(&self) -> Result<Databases, Failure> {
+        self.databases
+            .map_or_else(|| Databases::read(self.read()), |known| Ok(*known))
+    }
+
+    /// The database that it reads.
+    pub(crate) fn db(&self) -> Db {
+        self.db
+    }
+
+    fn of(source: Source<'a>, state: State, replicated_ms: u64, now_ms: u64) -> Self {
         View {
             source,
+            databases: None,
+            db: Db::FIRST,
             state,
             replicated_ms,
             now_ms: now_ms.max(replicated_ms),
@@ -112,13 +171,24 @@ impl<'a> View<'a> {
     ///
     /// `WrongType`, or an engine error.
     pub fn string(&self, key: &[u8], mut out: impl FnMut(&[u8])) -> Result<bool, Failure> {
-        let found = self.record(key, &mut |meta, payload| {
-            let right = meta.kind == Kind::String;
-            if right {
+        let mut chunked = None;
+        let found = self.record(key, &mut |header, payload| {
+            let right = header.meta.kind == Kind::String;
+            if !header.layout.structured {
                 out(payload);
+            } else if right {
+                chunked = Some((
+                    Collection::decode(self.source, header, payload),
+                    header.meta.payload_len,
+                ));
             }
             right
         })?;
+        if let Some((chunks, len)) = chunked {
+            let mut value = Vec::with_capacity(len);
+            visit_chunks(&chunks?, 0..len, &mut append_to(&mut value))?;
+            out(&value);
+        }
         match found {
             None => Ok(false),
             Some(true) => Ok(true),
@@ -143,7 +213,7 @@ impl<'a> View<'a> {
     ///
     /// An engine error.
     pub fn meta(&self, key: &[u8]) -> Result<Option<RecordMeta>, Failure> {
-        self.record(key, &mut |meta, _| *meta)
+        self.record(key, &mut |header, _| header.meta)
     }
 
     /// The type of `key`.
@@ -174,8 +244,8 @@ impl<'a> View<'a> {
     ///
     /// An engine error.
     pub fn modified(&self, key: &[u8]) -> Result<u64, Failure> {
-        if let Some(meta) = self.peek(key, &mut |meta, _| *meta)? {
-            return Ok(meta.modified);
+        if let Some(meta) = self.peek(key, &mut |header, _| header.meta)? {
+            return Ok(meta.modified.max(self.databases()?[self.db].swapped_at));
         }
         let epoch = self.state.epoch;
         let mut removed = Some(NEVER + u64::from(epoch));
@@ -196,7 +266,7 @@ impl<'a> View<'a> {
     /// An engine error.
     pub fn version(&self, key: &[u8]) -> Result<Version, Failure> {
         Ok(self
-            .peek(key, &mut |meta, _| meta.version())?
+            .peek(key, &mut |header, _| header.meta.version())?
             .unwrap_or_default())
     }
 
@@ -222,7 +292,7 @@ impl<'a> View<'a> {
         let mut next = 0;
         let mut looked_at = 0;
         let mut last = None;
-        self.records(from, None, &mut |place, key, meta, _, live| {
+        self.records(from, None, &mut |place, key, header, _, live| {
             let at = place.cursor();
             if looked_at >= count.max(1) && last != Some(at) {
                 next = at;
@@ -231,7 +301,7 @@ impl<'a> View<'a> {
             looked_at += 1;
             last = Some(at);
             if live {
-                out(key, meta);
+                out(key, &header.meta);
             }
             Flow::Continue
         })?;
@@ -335,30 +405,6 @@ impl<'a> View<'a> {
         Ok(self.len()? == 0)
     }
 
-    /// The number of keys that have an expiry.
-    ///
-    /// # Errors
-    ///
-    /// An engine error.
-    pub fn expires_len(&self) -> Result<u64, Failure> {
-        Ok(self.state.expiring.saturating_sub(self.due()?))
-    }
-
-    /// Counts the expired records that are still stored; few, as each entry removes some. Updates
-    /// [`Self::met_due`] like a point read.
-    fn due(&self) -> Result<u64, Failure> {
-        let mut due = 0;
-        self.expiries(0, Some(self.now_ms), &mut |at, _| {
-            if at > self.replicated_ms {
-                self.met_due.set(true);
-                return Flow::Stop;
-            }
-            due += 1;
-            Flow::Continue
-        })?;
-        Ok(due)
-    }
-
     /// The number of keys in a slot.
     ///
     /// # Errors
@@ -394,140 +440,34 @@ impl<'a> View<'a> {
         })
     }
 
-    /// The earliest expiry of all records from `from_ms` on, in milliseconds since the Unix epoch.
-    ///
-    /// # Errors
-    ///
-    /// An engine error.
-    pub fn next_expiry(&self, from_ms: u64) -> Result<Option<u64>, Failure> {
-        let mut first = None;
-        self.expiries(from_ms, None, &mut |at, _| {
-            first = Some(at);
-            Flow::Stop
-        })?;
-        Ok(first)
-    }
-
-    /// The cluster metadata stored under `name`.
-    ///
-    /// # Errors
-    ///
-    /// An engine error.
-    pub fn system(&self, name: &str) -> Result<Option<Bytes>, Failure> {
-        let mut value = None;
-        self.read()
-            .get(encoding::system_key(name).as_slice(), &mut |bytes| {
-                value = Some(Bytes::copy_from_slice(bytes));
-            })?;
-        Ok(value)
-    }
-
-    /// The metadata values whose names begin with `prefix`, in the order of their names.
-    ///
-    /// # Errors
-    ///
-    /// An engine error.
-    pub fn systems(&self, prefix: &str) -> Result<Vec<(String, Bytes)>, Failure> {
-        self.systems_at_most(prefix, usize::MAX)
-    }
-
-    /// The first `max` of them.
-    ///
-    /// # Errors
-    ///
-    /// An engine error.
-    pub fn systems_at_most(
-        &self,
-        prefix: &str,
-        max: usize,
-    ) -> Result<Vec<(String, Bytes)>, Failure> {
-        let mut found = Vec::new();
-        self.scan_systems(prefix, &mut |name, value| {
-            if found.len() == max {
-                return Flow::Stop;
-            }
-            found.push((name.to_owned(), Bytes::copy_from_slice(value)));
-            Flow::Continue
-        })?;
-        Ok(found)
-    }
-
-    fn scan_systems(
-        &self,
-        prefix: &str,
-        out: &mut dyn FnMut(&str, &[u8]) -> Flow,
-    ) -> Result<(), Failure> {
-        let from = encoding::system_key(prefix);
-        let range = Range {
-            from: from.as_slice(),
-            to: None,
-            reverse: false,
-        };
-        self.read().scan(range, &mut |key, value| {
-            if !key.starts_with(from.as_slice()) {
-                return Flow::Stop;
-            }
-            out(
-                &String::from_utf8_lossy(&key[encoding::SYSTEM_PREFIX.len()..]),
-                value,
-            )
-        })?;
-        Ok(())
-    }
-
-    /// SHA-256, truncated to 20 bytes, over all keys in stored order (key, type, expiry and value)
-    /// and the cluster's metadata, such as the replies that are kept for ONCE.
-    ///
-    /// Equal contents at one replicated time give equal digests, whichever way they came about and
-    /// whichever engine holds them.
-    ///
-    /// # Errors
-    ///
-    /// An engine error.
-    pub fn digest(&self) -> Result<[u8; 20], Failure> {
-        let mut hash = Sha256::new();
-        self.live_records(Place::first_of(0), None, &mut |_, key, meta, payload| {
-            hash.update((key.len() as u64).to_le_bytes());
-            hash.update(key);
-            hash.update(meta.kind.name());
-            // An expiry of zero cannot exist: it would have been due at every time.
-            hash.update(meta.expires_at_ms.unwrap_or(0).to_le_bytes());
-            hash.update((payload.len() as u64).to_le_bytes());
-            hash.update(payload);
-            Flow::Continue
-        })?;
-        self.scan_systems("", &mut |name, value| {
-            for part in [name.as_bytes(), value] {
-                hash.update((part.len() as u64).to_le_bytes());
-                hash.update(part);
-            }
-            Flow::Continue
-        })?;
-        let mut digest = [0; 20];
-        digest.copy_from_slice(&hash.finalize()[..20]);
-        Ok(digest)
-    }
-
     pub(super) fn read(&self) -> &dyn Read {
-        self.source.read()
+        &self.source
+    }
+
+    pub(super) fn source(&self) -> Source<'a> {
+        self.source
     }
 
     /// Whether a record exists at this view's time. Updates [`Self::met_due`].
-    fn live(&self, meta: &RecordMeta) -> bool {
-        if meta.due(self.replicated_ms) {
-            return false;
-        }
-        if meta.due(self.now_ms) {
+    fn live(&self, header: &Header) -> bool {
+        header.deadlines().is_none_or(|(_, gone_at)| {
+            self.meet_deadline(gone_at);
+            gone_at > self.replicated_ms
+        })
+    }
+
+    /// Notes that the read depends on something that expires at `at_ms`.
+    pub(super) fn meet_deadline(&self, at_ms: u64) {
+        if self.replicated_ms < at_ms && at_ms <= self.now_ms {
             self.met_due.set(true);
         }
-        true
     }
 
     /// As [`Self::peek`], counted as a hit or miss.
-    fn record<T>(
+    pub(super) fn record<T>(
         &self,
         key: &[u8],
-        f: &mut dyn FnMut(&RecordMeta, &[u8]) -> T,
+        f: &mut dyn FnMut(&Header, &[u8]) -> T,
     ) -> Result<Option<T>, Failure> {
         let found = self.peek(key, f)?;
         let mut lookups = self.lookups.get();
@@ -543,7 +483,7 @@ impl<'a> View<'a> {
     fn peek<T>(
         &self,
         key: &[u8],
-        f: &mut dyn FnMut(&RecordMeta, &[u8]) -> T,
+        f: &mut dyn FnMut(&Header, &[u8]) -> T,
     ) -> Result<Option<T>, Failure> {
         // Such a key may exceed the engine's limit.
         if key.len() > KEY_BYTES_MAX {
@@ -553,9 +493,9 @@ impl<'a> View<'a> {
         self.read().get(
             encoding::record_key(self.state.epoch, key).as_slice(),
             &mut |bytes| {
-                result = record::decode(bytes).map(|(meta, payload)| {
-                    if self.live(&meta) {
-                        Some(f(&meta, payload))
+                result = record::decode(bytes).map(|(header, payload)| {
+                    if self.live(&header) {
+                        Some(f(&header, payload))
                     } else {
                         None
                     }
@@ -571,7 +511,7 @@ impl<'a> View<'a> {
         &self,
         from: Place,
         to: Option<Place>,
-        out: &mut dyn FnMut(Place, &[u8], &RecordMeta, &[u8], bool) -> Flow,
+        out: &mut dyn FnMut(Place, &[u8], &Header, &[u8], bool) -> Flow,
     ) -> Result<(), Failure> {
         let epoch = self.state.epoch;
         let to = to.unwrap_or(Place::first_of(encoding::SLOTS));
@@ -586,9 +526,9 @@ impl<'a> View<'a> {
         self.read().scan(
             range,
             &mut |engine_key, value| match split_entry(engine_key, value) {
-                Ok((place, key, meta, payload)) => {
-                    let live = self.live(&meta);
-                    out(place, key, &meta, payload, live)
+                Ok((place, key, header, payload)) => {
+                    let live = self.live(&header);
+                    out(place, key, &header, payload, live)
                 }
                 Err(error) => {
                     failed = Some(error);
@@ -605,58 +545,22 @@ impl<'a> View<'a> {
         to: Option<Place>,
         out: &mut dyn FnMut(Place, &[u8], &RecordMeta, &[u8]) -> Flow,
     ) -> Result<(), Failure> {
-        self.records(from, to, &mut |place, key, meta, payload, live| {
+        self.records(from, to, &mut |place, key, header, payload, live| {
             if live {
-                out(place, key, meta, payload)
+                out(place, key, &header.meta, payload)
             } else {
                 Flow::Continue
             }
         })
-    }
-
-    /// Visits the expiry index in `from_ms..=until_ms`. The lower bound spares the engine a scan
-    /// over tombstones.
-    pub(super) fn expiries(
-        &self,
-        from_ms: u64,
-        until_ms: Option<u64>,
-        out: &mut dyn FnMut(u64, &[u8]) -> Flow,
-    ) -> Result<(), Failure> {
-        let epoch = self.state.epoch;
-        let end = match until_ms.and_then(|until| until.checked_add(1)) {
-            Some(end) => encoding::expiry_at(epoch, end),
-            None => encoding::epoch_from(encoding::EXPIRY, epoch.checked_add(1)),
-        };
-        let from = encoding::expiry_at(epoch, from_ms);
-        let range = Range {
-            from: from.as_slice(),
-            to: Some(end.as_slice()),
-            reverse: false,
-        };
-        let mut failed = false;
-        self.read().scan(
-            range,
-            &mut |engine_key, _| match encoding::split_expiry(engine_key) {
-                Some((_, at, _, key)) => out(at, key),
-                None => {
-                    failed = true;
-                    Flow::Stop
-                }
-            },
-        )?;
-        if failed {
-            return Err(Failure::corrupt("a key of the expiry index is too short"));
-        }
-        Ok(())
     }
 }
 
 fn split_entry<'k, 'v>(
     engine_key: &'k [u8],
     value: &'v [u8],
-) -> storage::Result<(Place, &'k [u8], RecordMeta, &'v [u8])> {
+) -> storage::Result<(Place, &'k [u8], Header, &'v [u8])> {
     let (_, place, key) = encoding::split_record(engine_key)
         .ok_or_else(|| corruption("the key of a record is too short"))?;
-    let (meta, payload) = record::decode(value)?;
-    Ok((place, key, meta, payload))
+    let (header, payload) = record::decode(value)?;
+    Ok((place, key, header, payload))
 }

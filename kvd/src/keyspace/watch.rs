@@ -9,15 +9,15 @@
 //! its last removal, which spares most checks the search through the ring.
 //!
 //! ```text
-//! head   removals u64 | removals at the last flush u64 | epoch u64 | places of the open block
-//! block  64 places, u64 each
+//! head   removals u64 | removals at the last flush u64 | generation u64 | places of the open block
+//! block  64 places, u64 each, XORed with the number of their database
 //! ```
 
 use std::collections::BTreeMap;
 
 use super::encoding::{self, HISTORY_KEY, Place};
 use super::view::ABSENT;
-use super::{Failure, KEY_BYTES_MAX, View};
+use super::{Databases, Db, Failure, KEY_BYTES_MAX, View};
 use crate::storage::{Flow, Layer, Op};
 
 /// A watch on an absent key that is older than so many removals may abort needlessly.
@@ -38,13 +38,26 @@ const COUNTED: u64 = 1 << 61;
 /// Marks the token of a key that has expired and is still stored. Removing it is no change.
 const EXPIRED: u64 = 1 << 60;
 
+/// A token holds its database in the four bits from here.
+const DB_SHIFT: u32 = 56;
+const DB_BITS: u64 = 0xf << DB_SHIFT;
+
+/// A place as the ring stores it.
+fn in_ring(db: Db, place: Place) -> Place {
+    Place(place.0 ^ u64::from(db.number()))
+}
+
 fn count_in(token: u64) -> Option<u64> {
     (token & COUNTED != 0).then_some(token & (EXPIRED - 1))
 }
 
 impl View<'_> {
-    /// The token that WATCH keeps for `key`.
+    /// The token that WATCH keeps for `key`. It names this view's database.
     pub(crate) fn watch(&self, key: &[u8]) -> Result<u64, Failure> {
+        Ok(self.token(key)? | u64::from(self.db().number()) << DB_SHIFT)
+    }
+
+    fn token(&self, key: &[u8]) -> Result<u64, Failure> {
         let modified = self.modified(key)?;
         if modified < ABSENT {
             return Ok(modified);
@@ -56,11 +69,31 @@ impl View<'_> {
         Ok(ABSENT | COUNTED | expired | history.removals)
     }
 
-    /// Whether none of these keys has changed since [`Self::watch`] gave its token.
+    /// Whether none of these keys, of any databases, has changed since [`Self::watch`] gave its token.
     pub(crate) fn unchanged<K: AsRef<[u8]>>(
         &self,
         watched: impl IntoIterator<Item = (K, u64)>,
     ) -> Result<bool, Failure> {
+        let mut by_database: BTreeMap<Option<Db>, Vec<(K, u64)>> = BTreeMap::new();
+        for (key, token) in watched {
+            let db = Db::new((token & DB_BITS) >> DB_SHIFT);
+            by_database
+                .entry(db)
+                .or_default()
+                .push((key, token & !DB_BITS));
+        }
+        for (db, watched) in by_database {
+            if !self
+                .select(db.expect("four bits name a database"))?
+                .unchanged_here(watched)?
+            {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn unchanged_here<K: AsRef<[u8]>>(&self, watched: Vec<(K, u64)>) -> Result<bool, Failure> {
         let mut suspects: BTreeMap<Place, Vec<Suspect>> = BTreeMap::new();
         for (key, token) in watched {
             let key = key.as_ref();
@@ -75,10 +108,10 @@ impl View<'_> {
             if is_stored && !was_stored {
                 return Ok(false);
             }
-            if count_in(now) > Some(since) || History::expect(self)?.flushed > since {
+            if count_in(now) > Some(since) || History::expect(self)?.last_flush(self)? > since {
                 let excused = was_stored && !is_stored;
                 suspects
-                    .entry(Place::of(key))
+                    .entry(in_ring(self.db(), Place::of(key)))
                     .or_default()
                     .push(Suspect { since, excused });
             }
@@ -122,18 +155,19 @@ struct Suspect {
 /// The head of the history of removals.
 pub(super) struct History {
     removals: u64,
-    /// `removals` after the last flush, which dropped the slots' rows.
+    /// `removals` after the last flush or swap, which dropped the slots' rows.
     flushed: u64,
-    epoch: u64,
+    /// See [`Databases::generation`].
+    generation: u64,
     open_block: Vec<u64>,
 }
 
 impl History {
-    pub(super) fn new(epoch: u32) -> Self {
+    pub(super) fn new(databases: &Databases) -> Self {
         History {
             removals: 0,
             flushed: 0,
-            epoch: epoch.into(),
+            generation: databases.generation(),
             open_block: Vec::new(),
         }
     }
@@ -142,13 +176,13 @@ impl History {
     fn read(view: &View<'_>) -> Result<Option<Self>, Failure> {
         match read_words(view, HISTORY_KEY)?[..] {
             [] => Ok(None),
-            [removals, flushed, epoch, ref open @ ..]
+            [removals, flushed, generation, ref open @ ..]
                 if open.len() as u64 == removals % BLOCK_PLACES =>
             {
                 Ok(Some(History {
                     removals,
                     flushed,
-                    epoch,
+                    generation,
                     open_block: open.to_vec(),
                 }))
             }
@@ -161,11 +195,27 @@ impl History {
         Self::read(view)?.ok_or_else(damaged)
     }
 
-    /// Writes `removed` to the ring. `epoch` is the keyspace's after these removals.
-    pub(super) fn append(mut self, epoch: u32, removed: &[Place], out: &mut Layer) {
-        let flushed = self.epoch != u64::from(epoch);
-        for place in removed {
-            self.open_block.push(place.0);
+    /// The slots' rows cover only removals after this number. A swap of empty databases moves the rows
+    /// without reaching the history.
+    fn last_flush(&self, view: &View<'_>) -> Result<u64, Failure> {
+        Ok(if self.generation == view.databases()?.generation() {
+            self.flushed
+        } else {
+            self.removals
+        })
+    }
+
+    /// Writes `removed` to the ring. `databases` is the table after these removals.
+    pub(super) fn append(
+        mut self,
+        databases: &Databases,
+        removed: &[(Db, Place)],
+        out: &mut Layer,
+    ) {
+        let generation = databases.generation();
+        let flushed = self.generation != generation;
+        for &(db, place) in removed {
+            self.open_block.push(in_ring(db, place).0);
             if self.open_block.len() as u64 == BLOCK_PLACES {
                 put_words(
                     out,
@@ -176,7 +226,7 @@ impl History {
             }
             self.removals += 1;
             if !flushed {
-                let row = encoding::removal_key(epoch, *place);
+                let row = encoding::removal_key(databases[db].id(), place);
                 out.apply(Op::Put(
                     row.as_slice(),
                     &(COUNTED | self.removals).to_le_bytes(),
@@ -186,7 +236,7 @@ impl History {
         if flushed {
             self.flushed = self.removals;
         }
-        let head = [self.removals, self.flushed, epoch.into()];
+        let head = [self.removals, self.flushed, generation];
         put_words(out, HISTORY_KEY, &[&head[..], &self.open_block].concat());
     }
 
@@ -203,7 +253,7 @@ impl History {
         }
         for block in oldest / BLOCK_PLACES..=self.removals / BLOCK_PLACES {
             for (number, place) in (block * BLOCK_PLACES..).zip(self.block(view, block)?) {
-                if Place(place) == EVERY_PLACE && number >= oldest {
+                if Place(place) == in_ring(view.db(), EVERY_PLACE) && number >= oldest {
                     return Ok(false);
                 }
                 for suspect in suspects.get_mut(&Place(place)).into_iter().flatten() {

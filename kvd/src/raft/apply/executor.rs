@@ -11,7 +11,7 @@ use openraft::EntryPayload;
 use super::batch::{GroupError, resets_time, run_group};
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
 use super::position::Position;
-use crate::keyspace::{Changes, Failure, State, Txn, encoding};
+use crate::keyspace::{Databases, Db, Event, Failure, Finished, State, Txn, encoding};
 use crate::push::Audience;
 use crate::raft::entry::{self, Group, Stamp};
 use crate::raft::types::{Applied, Entry, StoredMembership};
@@ -44,7 +44,7 @@ pub struct Executor {
     store: Arc<Store>,
     progress: Progress,
     /// The keyspace's state, once it is known.
-    state: Option<State>,
+    databases: Option<Databases>,
     on_asked: OnAsked,
     /// The receivers of keyspace events and invalidations.
     audience: Arc<Audience>,
@@ -90,7 +90,7 @@ impl Executor {
                 position,
                 ..Progress::default()
             },
-            state: None,
+            databases: None,
             on_asked: Box::new(|_, _| Ok(())),
             audience: Arc::default(),
             applied_bytes: 0,
@@ -138,7 +138,7 @@ impl Executor {
 
     /// Whether some keys may have an expiry.
     pub fn expiring(&self) -> bool {
-        self.state.is_none_or(|state| state.expiring > 0)
+        self.databases.as_ref().is_none_or(Databases::any_expiring)
     }
 
     /// Reads the position again, after the whole contents were replaced.
@@ -153,7 +153,7 @@ impl Executor {
             position,
             ..Progress::default()
         };
-        self.state = None;
+        self.databases = None;
         self.audience.tracking.all_changed();
         Ok(())
     }
@@ -183,12 +183,12 @@ impl Executor {
         entries: &mut impl Iterator<Item = &'e Entry>,
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), Stop> {
-        let state = self.state()?;
+        let databases = self.databases()?;
         let base = self.store.latest();
         let mut progress = self.progress.clone();
-        let mut txn = Txn::with_state(
+        let mut txn = Txn::begin(
             &base,
-            state,
+            databases,
             progress.position.index(),
             progress.position.time_ms,
         );
@@ -196,7 +196,7 @@ impl Executor {
             txn.note_events();
         }
         let asked = progress.apply_entries(entries, &mut txn, outcomes)?;
-        let changes = txn.finish();
+        let changes = txn.end();
         self.show(changes, progress)?;
         if asked {
             (self.on_asked)(&self.progress.position, &self.store)?;
@@ -204,37 +204,40 @@ impl Executor {
         Ok(())
     }
 
-    /// The keyspace's state after the last entry.
+    /// The state of database 0 after the last entry.
     ///
     /// # Errors
     ///
     /// An engine error.
     pub fn state(&mut self) -> Result<State, Stop> {
-        let state = match self.state {
-            Some(state) => state,
-            None => State::read(&self.store.latest()).map_err(stop)?,
-        };
-        self.state = Some(state);
-        Ok(state)
+        Ok(self.databases()?.state(Db::FIRST))
     }
 
-    fn show(&mut self, changes: Changes, progress: Progress) -> Result<(), Stop> {
+    fn databases(&mut self) -> Result<Databases, Stop> {
+        let databases = match self.databases {
+            Some(databases) => databases,
+            None => Databases::read(&self.store.latest()).map_err(stop)?,
+        };
+        Ok(*self.databases.insert(databases))
+    }
+
+    fn show(&mut self, changes: Finished, progress: Progress) -> Result<(), Stop> {
         let mark = progress.position.to_mark();
-        let epoch = self.state.map(|state| state.epoch);
+        let generation = self.databases.as_ref().map(Databases::generation);
         let Audience { topics, tracking } = &*self.audience;
-        let changed = tracking.any().then(|| keys_of(&changes.layer));
-        self.applied_bytes += self.store.apply(changes.layer, mark)?;
-        (self.progress, self.state) = (progress, Some(changes.state));
+        let changed = tracking.any().then(|| keys_of(&changes.memtable));
+        self.applied_bytes += self.store.apply(changes.memtable, mark)?;
+        (self.progress, self.databases) = (progress, Some(changes.databases));
         match changed {
             None if !tracking.any() => {}
-            Some(keys) if epoch == Some(changes.state.epoch) => {
+            Some(keys) if generation == Some(changes.databases.generation()) => {
                 tracking.changed(keys.iter().map(|key| &key[..]));
             }
             // FLUSHALL, or a client enabled tracking meanwhile and may have read the old values.
             _ => tracking.all_changed(),
         }
-        for (event, key) in &changes.events {
-            topics.tell(event, key);
+        for Event { name, key, .. } in changes.events.iter().filter(|event| event.name != "new") {
+            topics.tell(name, key);
         }
         Ok(())
     }
@@ -319,6 +322,7 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
             }
             txn.begin_entry(index, position.time_ms, seed);
             txn.obey(limits);
+            txn.set_level(position.level);
             // Remove more keys than the entry can add, so that expiry keeps up with writes.
             let commands: usize = groups.iter().map(Group::len).sum();
             let max = REMOVED_PER_ENTRY_MAX.max(2 * commands);

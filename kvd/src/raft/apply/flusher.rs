@@ -191,7 +191,7 @@ impl Flusher {
         wait.await.unwrap_or(false)
     }
 
-    /// Deletes some entries of earlier epochs; returns whether more are left.
+    /// Deletes some garbage; returns whether more is left.
     pub(super) async fn sweep(&self) -> bool {
         let (done, wait) = oneshot::channel();
         self.worker.submit(Job::Sweep { done });
@@ -288,6 +288,7 @@ impl FlushWorker {
                     Ok(installed) => {
                         if let Some(position) = &installed {
                             tracing::info!(index = position.index(), "a snapshot was installed");
+                            self.sweeper = Sweeper::default();
                             self.durable(position);
                             self.unsynced.mark_synced();
                             self.room.send_replace(false);
@@ -369,7 +370,7 @@ impl FlushWorker {
         self.shared.set_durable(position.clone());
     }
 
-    /// Deletes some entries of earlier epochs, and reports whether more are left.
+    /// Deletes some garbage, and reports whether more is left.
     fn sweep(&mut self, steps: usize, done: oneshot::Sender<bool>) -> bool {
         let mut more = false;
         for _ in 0..steps {
@@ -387,6 +388,9 @@ impl FlushWorker {
                 break;
             }
         }
+        self.shared
+            .garbage
+            .store(self.sweeper.backlog(), Ordering::Relaxed);
         let _ = done.send(more);
         true
     }

@@ -54,6 +54,8 @@ pub(super) struct Shared {
     pub(super) installations: AtomicU64,
     /// Keys that were removed since the start because they were due.
     pub(super) expired: AtomicU64,
+    /// Deleted collections whose pages are still in the engine.
+    pub(super) garbage: AtomicU64,
 }
 
 impl Shared {

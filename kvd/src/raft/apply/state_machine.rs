@@ -98,6 +98,7 @@ impl StateMachine {
             digests: Digests::default(),
             installations: AtomicU64::new(0),
             expired: AtomicU64::new(0),
+            garbage: AtomicU64::new(0),
         });
         let (from, files, state) = (store.clone(), dir.clone(), shared.clone());
         let snapshots = Worker::start(&*env.workers, "kvd-snapshot", move |jobs| {
@@ -242,7 +243,12 @@ impl StateMachine {
         self.inner.flusher.store_all().await
     }
 
-    /// Deletes the entries that a flushed FLUSHALL has left in the engine.
+    /// The number of deleted collections whose pages are still in the engine.
+    pub(crate) fn garbage_backlog(&self) -> u64 {
+        self.inner.shared.garbage.load(Ordering::Relaxed)
+    }
+
+    /// Deletes flushed databases and deleted collections from the engine.
     pub(crate) async fn sweep(&self) {
         while self.inner.flusher.sweep().await {}
     }

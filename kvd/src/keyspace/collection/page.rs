@@ -1,0 +1,186 @@
+//! The encoding of a B+tree page. Pages are searched and edited in this form.
+//!
+//! ```text
+//! page   height u8 | cells
+//! cell   key field | value field
+//! field  length varint | the bytes, or the first 32 bytes and the first overflow page as a varint
+//! ```
+//!
+//! A leaf has height 0. In an inner page, a cell's value is `child page varint | entries varint`.
+//! Its key is a lower bound of the child's keys, and is empty in the first cell.
+
+use std::ops::Range;
+
+use crate::keyspace::Failure;
+
+/// A page splits above this size. Four pages with their keys fit into a 4 KiB engine page.
+pub(super) const PAGE_BYTES: usize = 980;
+
+/// A root leaf splits above this size, so a small collection needs only its record.
+pub(super) const ROOT_LEAF_BYTES: usize = 2048;
+
+/// A longer key or value continues in overflow pages.
+pub(super) const INLINE_BYTES_MAX: usize = 1024;
+
+/// The bytes of such a field that stay in its cell. They decide most comparisons.
+pub(super) const PREFIX_BYTES: usize = 32;
+
+/// The offset of a page's first cell.
+pub(super) const FIRST_CELL: usize = 1;
+
+pub(super) const EMPTY_LEAF: &[u8] = &[0];
+
+/// A cell's key or value.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Field<'p> {
+    pub(super) len: usize,
+    /// All of the field, or its prefix.
+    pub(super) inline: &'p [u8],
+    /// The first of the consecutive pages that hold the rest.
+    pub(super) overflow: Option<u64>,
+}
+
+/// A parsed cell with its offsets in the page.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Cell<'p> {
+    pub(super) key: Field<'p>,
+    pub(super) value: Field<'p>,
+    pub(super) start: usize,
+    pub(super) value_start: usize,
+    pub(super) end: usize,
+}
+
+/// The value of an inner page's cell.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Child {
+    pub(super) page: u64,
+    pub(super) entries: u64,
+}
+
+impl<'p> Cell<'p> {
+    #[inline]
+    pub(super) fn at(page: &'p [u8], start: usize) -> Result<Self, Failure> {
+        let mut end = start;
+        let Some(key) = field(page, &mut end) else {
+            return Err(damaged());
+        };
+        let value_start = end;
+        let Some(value) = field(page, &mut end) else {
+            return Err(damaged());
+        };
+        Ok(Cell {
+            key,
+            value,
+            start,
+            value_start,
+            end,
+        })
+    }
+
+    #[inline]
+    pub(super) fn child(&self) -> Result<Child, Failure> {
+        let (bytes, mut at) = (self.value.inline, 0);
+        match (varint(bytes, &mut at), varint(bytes, &mut at)) {
+            (Some(page), Some(entries)) => Ok(Child { page, entries }),
+            _ => Err(damaged()),
+        }
+    }
+
+    pub(super) fn key_span(&self) -> Range<usize> {
+        self.start..self.value_start
+    }
+}
+
+impl Child {
+    /// Appends it as a value field.
+    pub(super) fn put(self, out: &mut Vec<u8>) {
+        let length = out.len();
+        out.push(0);
+        put_varint(out, self.page);
+        put_varint(out, self.entries);
+        out[length] = (out.len() - length - 1) as u8;
+    }
+}
+
+/// The encoding of a field without bytes.
+pub(super) const EMPTY_FIELD: &[u8] = &[0];
+
+pub(super) fn is_leaf(page: &[u8]) -> bool {
+    page[0] == 0
+}
+
+pub(super) fn cells(page: &[u8]) -> Result<Vec<Cell<'_>>, Failure> {
+    let (mut cells, mut at) = (Vec::new(), FIRST_CELL);
+    while at < page.len() {
+        let cell = Cell::at(page, at)?;
+        at = cell.end;
+        cells.push(cell);
+    }
+    Ok(cells)
+}
+
+/// Replaces `span` of `page` by `bytes`.
+pub(super) fn splice(page: &mut Vec<u8>, span: Range<usize>, bytes: &[u8]) {
+    let (old_len, end) = (page.len(), span.start + bytes.len());
+    page.extend_from_slice(&bytes[span.len().min(bytes.len())..]);
+    page.copy_within(span.end..old_len, end);
+    page[span.start..end].copy_from_slice(bytes);
+    page.truncate(end + old_len - span.end);
+}
+
+#[inline(always)]
+fn field<'p>(page: &'p [u8], at: &mut usize) -> Option<Field<'p>> {
+    let len = varint(page, at)? as usize;
+    let (start, long) = (*at, len > INLINE_BYTES_MAX);
+    *at += if long { PREFIX_BYTES } else { len };
+    let inline = page.get(start..*at)?;
+    let overflow = if long { Some(varint(page, at)?) } else { None };
+    Some(Field {
+        len,
+        inline,
+        overflow,
+    })
+}
+
+/// Reads an unsigned LEB128 number and advances `at`.
+#[inline(always)]
+pub(crate) fn varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
+    let (mut number, mut shift) = (0, 0);
+    while *at < bytes.len() && shift < u64::BITS {
+        let byte = bytes[*at];
+        *at += 1;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(number);
+        }
+        shift += 7;
+    }
+    None
+}
+
+pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+/// Reads bytes that follow their varint length, and advances `at`.
+pub(crate) fn sized<'b>(bytes: &'b [u8], at: &mut usize) -> Option<&'b [u8]> {
+    let len = varint(bytes, at)? as usize;
+    let part = bytes[*at..].get(..len)?;
+    *at += len;
+    Some(part)
+}
+
+pub(crate) fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_varint(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+/// The failure for stored bytes that do not decode. It stops the node.
+#[cold]
+pub(crate) fn damaged() -> Failure {
+    Failure::corrupt("a collection is damaged")
+}

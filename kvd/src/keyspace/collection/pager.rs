@@ -1,0 +1,163 @@
+//! A collection's pages: reads them, allocates them, and buffers one command's changes.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::page::{self, Field, INLINE_BYTES_MAX, PREFIX_BYTES, damaged};
+use crate::keyspace::view::Source;
+use crate::keyspace::{Failure, encoding};
+use crate::storage::Read;
+
+/// The size of a full overflow page. With its key it stays below a power of two.
+const OVERFLOW_BYTES: usize = (32 << 10) - 64;
+
+/// Changed pages by number; `None` is a freed page.
+pub(in crate::keyspace) type DirtyPages = BTreeMap<u64, Option<Vec<u8>>>;
+
+pub(super) struct Pager<'a> {
+    pub(super) source: Source<'a>,
+    /// The id of the stored pages; `None` while there are none.
+    pub(super) id: Option<u64>,
+    /// The next page number. Numbers are not reused.
+    pub(super) next: u64,
+    /// The total size of the pages.
+    pub(super) bytes: u64,
+    pub(super) dirty: DirtyPages,
+    /// Pages from this number on have never been stored.
+    first_new: u64,
+}
+
+impl<'a> Pager<'a> {
+    pub(super) fn new(source: Source<'a>, id: Option<u64>, next: u64, bytes: u64) -> Self {
+        Pager {
+            source,
+            id,
+            next,
+            bytes,
+            dirty: BTreeMap::new(),
+            first_new: next,
+        }
+    }
+
+    fn read(&self, number: u64) -> Result<Cow<'_, [u8]>, Failure> {
+        if let Some(page) = self.dirty.get(&number) {
+            return page.as_deref().map(Cow::Borrowed).ok_or_else(damaged);
+        }
+        let key = encoding::page_key(self.id.ok_or_else(damaged)?, number);
+        let mut page = Vec::new();
+        self.source.get(&key, &mut |bytes| page = bytes.to_vec())?;
+        if page.is_empty() {
+            return Err(Failure::corrupt("a page of a collection is missing"));
+        }
+        Ok(Cow::Owned(page))
+    }
+
+    /// Reads a child of `parent`. Checking its height keeps damage from causing a cycle.
+    pub(super) fn child(&self, parent: &[u8], number: u64) -> Result<Cow<'_, [u8]>, Failure> {
+        let page = self.read(number)?;
+        if page[0] == parent[0] - 1 {
+            Ok(page)
+        } else {
+            Err(damaged())
+        }
+    }
+
+    /// Frees a child of `parent` and returns its contents. [`Self::put`] may then reuse the number.
+    pub(super) fn take(&mut self, parent: &[u8], number: u64) -> Result<Vec<u8>, Failure> {
+        let page = match self.dirty.get_mut(&number) {
+            Some(page) => page.take().ok_or_else(damaged)?,
+            None => self.child(parent, number)?.into_owned(),
+        };
+        self.free(number..number + 1, page.len())?;
+        Ok(page)
+    }
+
+    /// Whether this command has changed the page.
+    pub(super) fn is_dirty(&self, number: u64) -> bool {
+        self.dirty.contains_key(&number)
+    }
+
+    /// Undoes [`Self::take`] of a page that equals the stored one.
+    pub(super) fn put_unchanged(&mut self, number: u64, page: &[u8]) {
+        self.bytes += page.len() as u64;
+        self.dirty.remove(&number);
+    }
+
+    pub(super) fn put(&mut self, number: u64, page: Vec<u8>) {
+        self.bytes += page.len() as u64;
+        self.dirty.insert(number, Some(page));
+    }
+
+    pub(super) fn allocate(&mut self) -> u64 {
+        self.next += 1;
+        self.next - 1
+    }
+
+    fn free(&mut self, numbers: Range<u64>, bytes: usize) -> Result<(), Failure> {
+        self.bytes = self.bytes.checked_sub(bytes as u64).ok_or_else(damaged)?;
+        for number in numbers {
+            if number < self.first_new {
+                self.dirty.insert(number, None);
+            } else {
+                self.dirty.remove(&number);
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends `bytes` to `out` as a field, with overflow pages if it needs them.
+    pub(super) fn put_field(&mut self, out: &mut Vec<u8>, bytes: &[u8]) {
+        if bytes.len() <= INLINE_BYTES_MAX {
+            return page::put_sized(out, bytes);
+        }
+        page::put_varint(out, bytes.len() as u64);
+        out.extend_from_slice(&bytes[..PREFIX_BYTES]);
+        page::put_varint(out, self.next);
+        for part in bytes[PREFIX_BYTES..].chunks(OVERFLOW_BYTES) {
+            let number = self.allocate();
+            self.put(number, part.to_vec());
+        }
+    }
+
+    pub(super) fn free_field(&mut self, field: Field<'_>) -> Result<(), Failure> {
+        self.free(overflow_pages(field), field.len - field.inline.len())
+    }
+
+    /// A copy of the whole field. Sharing the page instead would let a short reply pin much memory.
+    pub(super) fn load(&self, field: Field<'_>) -> Result<Bytes, Failure> {
+        let mut bytes = field.inline.to_vec();
+        for number in overflow_pages(field) {
+            bytes.extend_from_slice(&self.read(number)?);
+        }
+        if bytes.len() == field.len {
+            Ok(bytes.into_boxed_slice().into())
+        } else {
+            Err(damaged())
+        }
+    }
+
+    /// Compares `field` with `key`, reading only the overflow pages that matter.
+    #[inline]
+    pub(super) fn compare(&self, field: Field<'_>, key: &[u8]) -> Result<Ordering, Failure> {
+        if field.overflow.is_none() {
+            return Ok(field.inline.cmp(key));
+        }
+        let (mut part, mut key) = (Cow::Borrowed(field.inline), key);
+        for number in overflow_pages(field) {
+            let Some(rest) = key.strip_prefix(&*part) else {
+                break;
+            };
+            (part, key) = (self.read(number)?, rest);
+        }
+        Ok((*part).cmp(key))
+    }
+}
+
+fn overflow_pages(field: Field<'_>) -> Range<u64> {
+    let first = field.overflow.unwrap_or(0);
+    first..first.saturating_add((field.len - field.inline.len()).div_ceil(OVERFLOW_BYTES) as u64)
+}

@@ -1,0 +1,218 @@
+//! Reads of a counted B+tree: descent by key or rank, and iteration.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use super::page::{self, Cell, Child, FIRST_CELL, damaged};
+use super::pager::Pager;
+use super::{Collection, Entry, Tree};
+use crate::keyspace::Failure;
+
+/// The target of a descent.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Target<'k> {
+    Key(&'k [u8]),
+    Rank(u64),
+}
+
+impl Target<'_> {
+    /// The same target within a child.
+    pub(super) fn within(self, branch: &Branch) -> Self {
+        match self {
+            Target::Key(_) => self,
+            Target::Rank(rank) => Target::Rank(rank - branch.before),
+        }
+    }
+}
+
+/// The cell of an inner page that leads to a target.
+pub(super) struct Branch {
+    pub(super) start: usize,
+    /// The start of the cell before it.
+    pub(super) previous: Option<usize>,
+    pub(super) child: Child,
+    /// The entries under the earlier cells.
+    pub(super) before: u64,
+}
+
+/// The place in a leaf where a target is, or would be inserted.
+#[derive(Clone, Copy)]
+pub(super) struct Slot {
+    pub(super) start: usize,
+    pub(super) rank: u64,
+    pub(super) found: bool,
+}
+
+impl Pager<'_> {
+    pub(super) fn branch(&self, page: &[u8], target: Target<'_>) -> Result<Branch, Failure> {
+        let mut cell = Cell::at(page, FIRST_CELL)?;
+        let (mut previous, mut before, mut child) = (None, 0, cell.child()?);
+        while cell.end < page.len() {
+            let next = Cell::at(page, cell.end)?;
+            let here = match target {
+                Target::Key(key) => self.compare(next.key, key)?.is_gt(),
+                Target::Rank(rank) => rank < before + child.entries,
+            };
+            if here {
+                break;
+            }
+            (previous, before) = (Some(cell.start), before + child.entries);
+            (cell, child) = (next, next.child()?);
+        }
+        Ok(Branch {
+            start: cell.start,
+            previous,
+            child,
+            before,
+        })
+    }
+
+    pub(super) fn slot(&self, leaf: &[u8], target: Target<'_>) -> Result<Slot, Failure> {
+        let (mut start, mut rank, mut order) = (FIRST_CELL, 0, Ordering::Less);
+        while start < leaf.len() {
+            let cell = Cell::at(leaf, start)?;
+            order = match target {
+                Target::Key(key) => self.compare(cell.key, key)?,
+                Target::Rank(wanted) => rank.cmp(&wanted),
+            };
+            if order.is_ge() {
+                break;
+            }
+            (start, rank) = (cell.end, rank + 1);
+        }
+        Ok(Slot {
+            start,
+            rank,
+            found: order.is_eq(),
+        })
+    }
+}
+
+impl Collection<'_> {
+    /// The leaf of a target, and its slot with the rank in the whole tree.
+    fn descend(
+        &self,
+        tree: Tree,
+        mut target: Target<'_>,
+    ) -> Result<(Cow<'_, [u8]>, Slot), Failure> {
+        let (mut page, mut before) = (Cow::Borrowed(self.root(tree)), 0);
+        while !page::is_leaf(&page) {
+            let branch = self.pager.branch(&page, target)?;
+            (target, before) = (target.within(&branch), before + branch.before);
+            page = self.pager.child(&page, branch.child.page)?;
+        }
+        let mut slot = self.pager.slot(&page, target)?;
+        slot.rank += before;
+        Ok((page, slot))
+    }
+
+    /// The value of `key` in a sorted tree.
+    pub(crate) fn get(&self, tree: Tree, key: &[u8]) -> Result<Option<Bytes>, Failure> {
+        let (leaf, slot) = self.descend(tree, Target::Key(key))?;
+        let load = || self.pager.load(Cell::at(&leaf, slot.start)?.value);
+        slot.found.then(load).transpose()
+    }
+
+    /// The number of keys below `key` in a sorted tree.
+    pub(crate) fn rank(&self, tree: Tree, key: &[u8]) -> Result<u64, Failure> {
+        Ok(self.descend(tree, Target::Key(key))?.1.rank)
+    }
+
+    /// The rank of `key` in an unsorted tree that fits its root, by linear search.
+    pub(in crate::keyspace) fn position(
+        &self,
+        tree: Tree,
+        key: &[u8],
+    ) -> Result<Option<u64>, Failure> {
+        let (leaf, mut at) = (self.root(tree), FIRST_CELL);
+        for rank in 0..self.len(tree) {
+            let cell = Cell::at(leaf, at)?;
+            if cell.key.len == key.len() && self.pager.compare(cell.key, key)?.is_eq() {
+                return Ok(Some(rank));
+            }
+            at = cell.end;
+        }
+        Ok(None)
+    }
+
+    /// The entry at `rank`, which must exist.
+    pub(crate) fn entry(&self, tree: Tree, rank: u64) -> Result<Entry, Failure> {
+        assert!(rank < self.len(tree), "the rank is in the tree");
+        let (leaf, slot) = self.descend(tree, Target::Rank(rank))?;
+        self.load(&leaf, slot.start)
+    }
+
+    /// The entries with these ranks, as far as they exist. `reverse` starts with the last one.
+    pub(crate) fn entries(&self, tree: Tree, ranks: Range<u64>, reverse: bool) -> Entries<'_> {
+        let len = self.len(tree);
+        Entries {
+            collection: self,
+            ranks: ranks.start..ranks.end.min(len),
+            reverse,
+            path: vec![(Cow::Borrowed(self.root(tree)), 0..len)],
+            starts: vec![FIRST_CELL],
+        }
+    }
+
+    fn load(&self, leaf: &[u8], start: usize) -> Result<Entry, Failure> {
+        let cell = Cell::at(leaf, start)?;
+        Ok(Entry {
+            key: self.pager.load(cell.key)?,
+            value: self.pager.load(cell.value)?,
+        })
+    }
+}
+
+/// An iterator over a range of ranks. It reads each page once.
+pub(crate) struct Entries<'c> {
+    collection: &'c Collection<'c>,
+    ranks: Range<u64>,
+    reverse: bool,
+    /// The pages from the root to the current leaf, with the ranks under each.
+    path: Vec<(Cow<'c, [u8]>, Range<u64>)>,
+    /// The offsets of the current leaf's cells, as far as they are parsed.
+    starts: Vec<usize>,
+}
+
+impl Entries<'_> {
+    fn at(&mut self, rank: u64) -> Result<Entry, Failure> {
+        while self
+            .path
+            .pop_if(|(_, ranks)| !ranks.contains(&rank))
+            .is_some()
+        {
+            self.starts.truncate(1);
+        }
+        let pager = &self.collection.pager;
+        loop {
+            let (page, ranks) = self.path.last().ok_or_else(damaged)?;
+            let within = rank - ranks.start;
+            if page::is_leaf(page) {
+                for parsed in self.starts.len() - 1..within as usize {
+                    self.starts.push(Cell::at(page, self.starts[parsed])?.end);
+                }
+                return self.collection.load(page, self.starts[within as usize]);
+            }
+            let Branch { child, before, .. } = pager.branch(page, Target::Rank(within))?;
+            let first = ranks.start + before;
+            self.path
+                .push((pager.child(page, child.page)?, first..first + child.entries));
+        }
+    }
+}
+
+impl Iterator for Entries<'_> {
+    type Item = Result<Entry, Failure>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let rank = if self.reverse {
+            self.ranks.next_back()
+        } else {
+            self.ranks.next()
+        }?;
+        Some(self.at(rank))
+    }
+}

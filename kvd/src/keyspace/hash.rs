@@ -1,0 +1,167 @@
+//! Hashes, with a deadline per field.
+//!
+//! The member index maps a field to `deadline varint | value`, where 0 means none. A second tree
+//! holds `deadline u64 | field`. An expired field is absent even while it is stored.
+
+use std::ops::Range;
+
+use bytes::{Buf, Bytes};
+
+use super::collection::{Collection, Edit, Entry, Tree, damaged, put_varint, varint};
+use super::record::FieldDeadlines;
+use super::{Failure, Kind, View};
+
+const DEADLINES: Tree = Tree(1);
+
+/// An open hash at one replicated time.
+pub(crate) struct Hash<'a> {
+    collection: Collection<'a>,
+    replicated_ms: u64,
+}
+
+/// The contents of a field.
+#[derive(Debug, Clone)]
+pub(crate) struct Field {
+    pub(crate) value: Bytes,
+    pub(crate) expires_at_ms: Option<u64>,
+}
+
+impl<'a> Hash<'a> {
+    /// Opens the hash at `key`, or an empty one if the key is absent. Fails with `WrongType`.
+    pub(crate) fn open(view: &View<'a>, key: &[u8]) -> Result<Self, Failure> {
+        Ok(Hash {
+            collection: view.collection(key, Kind::Hash)?,
+            replicated_ms: view.replicated_ms(),
+        })
+    }
+
+    /// The member index, which also counts expired fields.
+    pub(crate) fn index(&self) -> &Collection<'a> {
+        &self.collection
+    }
+
+    pub(crate) fn len(&self) -> Result<u64, Failure> {
+        Ok(self.collection.len(Tree::MAIN) - self.expired()?)
+    }
+
+    pub(crate) fn get(&self, name: &[u8]) -> Result<Option<Field>, Failure> {
+        let stored = self.collection.member(name)?.map(decode).transpose()?;
+        Ok(stored.filter(|field| self.is_live(field)))
+    }
+
+    /// The live fields among these ranks of the index, with their names.
+    pub(crate) fn fields(
+        &self,
+        ranks: Range<u64>,
+    ) -> impl Iterator<Item = Result<(Bytes, Field), Failure>> {
+        let stored = self.collection.members(ranks).map(|entry| {
+            let Entry { key, value } = entry?;
+            Ok((key, decode(value)?))
+        });
+        stored.filter(|field| !matches!(field, Ok((_, field)) if !self.is_live(field)))
+    }
+
+    /// Sets a field and returns the old one. The deadline must be in the future.
+    pub(crate) fn set(
+        &mut self,
+        name: &[u8],
+        value: &[u8],
+        expires_at_ms: Option<u64>,
+    ) -> Result<Option<Field>, Failure> {
+        assert!(
+            expires_at_ms.is_none_or(|at| at > self.replicated_ms),
+            "the deadline is in the future"
+        );
+        let mut stored = Vec::with_capacity(10 + value.len());
+        put_varint(&mut stored, expires_at_ms.unwrap_or(0));
+        stored.extend_from_slice(value);
+        let old = self.collection.put_member(name, &stored)?;
+        self.collection.touch();
+        self.move_deadline(name, old, expires_at_ms)
+    }
+
+    /// Removes a field and returns it.
+    pub(crate) fn remove(&mut self, name: &[u8]) -> Result<Option<Field>, Failure> {
+        // Removing an expired field would count as a change.
+        if self.collection.len(DEADLINES) > 0 && self.get(name)?.is_none() {
+            return Ok(None);
+        }
+        let old = self.collection.remove_member(name)?;
+        self.move_deadline(name, old, None)
+    }
+
+    /// Removes up to `max` expired fields, earliest first, and returns their number.
+    pub(super) fn remove_expired(&mut self, max: usize) -> Result<usize, Failure> {
+        let count = self.expired()?.min(max as u64);
+        for rank in 0..count {
+            let (_, name) = self.deadline_at(rank)?;
+            self.collection.remove_member(&name)?.ok_or_else(damaged)?;
+        }
+        self.collection.remove_range(DEADLINES, 0..count)?;
+        Ok(count as usize)
+    }
+
+    pub(crate) fn finish(self) -> Result<Edit, Failure> {
+        let (expiring, is_empty) = (self.collection.len(DEADLINES), self.len()? == 0);
+        let mut fields = None;
+        if expiring > 0 {
+            let all = expiring == self.collection.len(Tree::MAIN);
+            fields = Some(FieldDeadlines {
+                first_ms: self.deadline_at(0)?.0,
+                last_ms: if all {
+                    self.deadline_at(expiring - 1)?.0
+                } else {
+                    u64::MAX
+                },
+            });
+        }
+        let mut edit = self.collection.finish();
+        (edit.layout.fields, edit.is_empty) = (fields, is_empty);
+        Ok(edit)
+    }
+
+    /// Updates the tree of deadlines after a write, and decodes the old field if it was live.
+    fn move_deadline(
+        &mut self,
+        name: &[u8],
+        old: Option<Bytes>,
+        to: Option<u64>,
+    ) -> Result<Option<Field>, Failure> {
+        let old = old.map(decode).transpose()?;
+        let from = old.as_ref().and_then(|old| old.expires_at_ms);
+        if from != to {
+            let key = |at: u64| [&at.to_be_bytes(), name].concat();
+            if let Some(at) = from {
+                self.collection.remove(DEADLINES, &key(at))?;
+            }
+            if let Some(at) = to {
+                self.collection.put(DEADLINES, &key(at), b"")?;
+            }
+        }
+        Ok(old.filter(|field| self.is_live(field)))
+    }
+
+    fn deadline_at(&self, rank: u64) -> Result<(u64, Bytes), Failure> {
+        let mut key = self.collection.entry(DEADLINES, rank)?.key;
+        Ok((key.try_get_u64().map_err(|_| damaged())?, key))
+    }
+
+    fn expired(&self) -> Result<u64, Failure> {
+        self.collection
+            .rank(DEADLINES, &(self.replicated_ms + 1).to_be_bytes())
+    }
+
+    fn is_live(&self, field: &Field) -> bool {
+        field.expires_at_ms.is_none_or(|at| at > self.replicated_ms)
+    }
+}
+
+fn decode(mut value: Bytes) -> Result<Field, Failure> {
+    let mut at = 0;
+    let deadline = varint(&value, &mut at).ok_or_else(damaged)?;
+    value.advance(at);
+    Ok(Field {
+        value,
+        expires_at_ms: (deadline > 0).then_some(deadline),
+    })
+}

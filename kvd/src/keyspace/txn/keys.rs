@@ -1,0 +1,235 @@
+//! Writes of whole keys: set, delete, copy, rename and expire.
+
+use bytes::Bytes;
+
+use super::records::Value;
+use super::{Expire, Txn};
+use crate::keyspace::collection::damaged;
+use crate::keyspace::encoding::{self, Place};
+use crate::keyspace::hash::Hash;
+use crate::keyspace::record::{Header, Kind, Layout};
+use crate::keyspace::{Db, Failure, What};
+use crate::storage::{Flow, Range, Read};
+
+impl Txn<'_> {
+    /// Sets `key` to a string, whatever it was.
+    ///
+    /// # Errors
+    ///
+    /// `TooLarge`, or an engine error.
+    pub fn set_string(&mut self, key: &[u8], value: &[u8], expire: Expire) -> Result<(), Failure> {
+        self.check(What::Key, key.len())?;
+        self.check(What::Value, value.len())?;
+        let place = Place::of(key);
+        let old = match expire {
+            Expire::At(at) if at <= self.replicated_ms => self.old(place, key)?,
+            _ => self.replaced(place, key)?,
+        };
+        let expires_at_ms = match expire {
+            Expire::Keep => old
+                .as_ref()
+                .filter(|old| !old.due(self.replicated_ms))
+                .and_then(|old| old.meta.expires_at_ms),
+            Expire::Clear => None,
+            Expire::At(at) => Some(at),
+        };
+        self.put(
+            place,
+            key,
+            old,
+            Value {
+                kind: Kind::String,
+                expires_at_ms,
+                layout: Layout::default(),
+                payload: value,
+            },
+        );
+        Ok(())
+    }
+
+    /// Removes `key` and returns whether it existed.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn delete(&mut self, key: &[u8]) -> Result<bool, Failure> {
+        let place = Place::of(key);
+        let old = self.old(place, key)?;
+        self.remove(place, key, old);
+        Ok(old.is_some_and(|old| !old.due(self.replicated_ms)))
+    }
+
+    /// Changes when `key` expires, in milliseconds since the Unix epoch, `None` for never, and
+    /// returns whether the key existed. A time that is due already removes it.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn set_expiry(&mut self, key: &[u8], at_ms: Option<u64>) -> Result<bool, Failure> {
+        let Some((header, payload)) = self.take(key)? else {
+            return Ok(false);
+        };
+        if at_ms.is_some() || header.meta.expires_at_ms.is_some() {
+            let value = Value {
+                expires_at_ms: at_ms,
+                ..Value::of(&header, &payload)
+            };
+            self.put(Place::of(key), key, Some(header), value);
+        }
+        Ok(true)
+    }
+
+    /// Gives `to` the value and expiry of `from`, whatever it was, and returns whether `from`
+    /// existed.
+    ///
+    /// # Errors
+    ///
+    /// `TooLarge`, or an engine error.
+    pub fn copy(&mut self, from: &[u8], to: &[u8]) -> Result<bool, Failure> {
+        self.copy_to(from, self.db, to)
+    }
+
+    /// As [`Self::copy`], into any database. The caller limits the size.
+    pub(crate) fn copy_to(&mut self, from: &[u8], db: Db, to: &[u8]) -> Result<bool, Failure> {
+        self.transfer(from, db, to, |txn, header| {
+            header.layout.pages = header
+                .layout
+                .pages
+                .map(|id| txn.copy_pages(id))
+                .transpose()?;
+            Ok(())
+        })
+    }
+
+    /// Moves the value and expiry of `from` to `to`, which is replaced, and returns whether `from`
+    /// existed. From a key to itself nothing changes.
+    ///
+    /// # Errors
+    ///
+    /// `TooLarge`, or an engine error.
+    pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<bool, Failure> {
+        self.move_to(from, self.db, to)
+    }
+
+    /// As [`Self::rename`], into any database. Pages stay where they are.
+    pub(crate) fn move_to(&mut self, from: &[u8], db: Db, to: &[u8]) -> Result<bool, Failure> {
+        self.transfer(from, db, to, |txn, header| {
+            let old = txn.disown(*header);
+            txn.remove(Place::of(from), from, Some(old));
+            Ok(())
+        })
+    }
+
+    /// Writes the record of `from` to another key, after `release` has provided unowned pages for it.
+    fn transfer(
+        &mut self,
+        from: &[u8],
+        db: Db,
+        to: &[u8],
+        release: impl FnOnce(&mut Self, &mut Header) -> Result<(), Failure>,
+    ) -> Result<bool, Failure> {
+        self.check(What::Key, to.len())?;
+        let Some((mut header, payload)) = self.take(from)? else {
+            return Ok(false);
+        };
+        if (self.db, from) == (db, to) {
+            return Ok(true);
+        }
+        release(self, &mut header)?;
+        self.in_database(db, |txn| {
+            let place = Place::of(to);
+            let old = txn.replaced(place, to)?;
+            // Redis deletes the destination first, so the key counts as new.
+            if old.is_some_and(|old| !old.due(txn.replicated_ms)) {
+                txn.tell("new", to);
+            }
+            txn.put(place, to, old, Value::of(&header, &payload));
+            Ok(true)
+        })
+    }
+
+    /// Copies the pages of a collection to a new id.
+    fn copy_pages(&mut self, id: u64) -> Result<u64, Failure> {
+        let (from, to) = (encoding::page_key(id, 0), encoding::page_key(id + 1, 0));
+        let mut pages = Vec::new();
+        self.source().scan(
+            Range {
+                from: &from,
+                to: Some(&to),
+                reverse: false,
+            },
+            &mut |key, page| {
+                pages.push((encoding::page_number(key), Bytes::copy_from_slice(page)));
+                Flow::Continue
+            },
+        )?;
+        let copy = self.new_collection_id();
+        for (number, page) in pages {
+            self.change(
+                &encoding::page_key(copy, number.ok_or_else(damaged)?),
+                Some(page),
+            );
+        }
+        Ok(copy)
+    }
+
+    /// Removes up to `max` expired records and hash fields, earliest first within each database.
+    /// Returns their number and a lower bound on the remaining expiries. `from_ms` must be such a
+    /// bound.
+    ///
+    /// # Errors
+    ///
+    /// An engine error; an index that does not fit the records is one.
+    pub fn remove_due(&mut self, from_ms: u64, max: usize) -> Result<(usize, u64), Failure> {
+        // Nothing that is set later expires at a time that has passed.
+        let (mut budget, mut left_ms) = (max, self.replicated_ms + 1);
+        for db in self.databases.in_use() {
+            if self.databases[db].state.expiring > 0 {
+                left_ms = left_ms
+                    .min(self.in_database(db, |txn| txn.remove_due_here(from_ms, &mut budget))?);
+            }
+        }
+        Ok((max - budget, left_ms))
+    }
+
+    /// The same for the selected database.
+    fn remove_due_here(&mut self, from_ms: u64, budget: &mut usize) -> Result<u64, Failure> {
+        if *budget == 0 {
+            return Ok(from_ms);
+        }
+        let mut due = Vec::new();
+        self.view()
+            .expiries(from_ms, Some(self.replicated_ms), &mut |at, _, key| {
+                due.push((at, key.to_vec()));
+                if due.len() == *budget {
+                    Flow::Stop
+                } else {
+                    Flow::Continue
+                }
+            })?;
+        for (at, key) in &due {
+            let place = Place::of(key);
+            let old = self.old(place, key)?;
+            let Some((_, gone_at)) = old
+                .and_then(|old| old.deadlines())
+                .filter(|(first, _)| first == at)
+            else {
+                return Err(Failure::corrupt(
+                    "the expiry index names a record that does not have this expiry",
+                ));
+            };
+            if gone_at <= self.replicated_ms {
+                self.remove(place, key, old);
+                *budget -= 1;
+            } else {
+                let mut hash = Hash::open(&self.view(), key)?;
+                *budget -= hash.remove_expired(*budget)?;
+                self.save(key, hash.finish()?, &["hexpired"])?;
+            }
+            if *budget == 0 {
+                return Ok(*at);
+            }
+        }
+        Ok(u64::MAX)
+    }
+}
