@@ -1,5 +1,8 @@
 //! Arguments: numbers, options, and the errors that Redis gives for them.
 
+use std::ops::Range;
+use std::time::Duration;
+
 use bytes::Bytes;
 
 use crate::command::Spec;
@@ -22,6 +25,37 @@ pub(super) fn syntax_error() -> Reply {
 pub(super) fn integer(arg: &[u8]) -> Result<i64, Reply> {
     number::parse_int(arg)
         .ok_or_else(|| Reply::error("ERR value is not an integer or out of range"))
+}
+
+/// A count: an integer that is not negative.
+pub(super) fn count(arg: &[u8]) -> Result<u64, Reply> {
+    at_least(0, arg, "ERR value is out of range, must be positive")
+}
+
+/// An integer of at least `min`, with one error for every other argument.
+pub(super) fn at_least(min: u64, arg: &[u8], message: &'static str) -> Result<u64, Reply> {
+    let value = number::parse_int(arg).and_then(|value| u64::try_from(value).ok());
+    value
+        .filter(|value| *value >= min)
+        .ok_or_else(|| Reply::error(message))
+}
+
+/// The ranks from `start` to `stop`, both included, among `len` elements. Negative ones count from the
+/// end.
+pub(super) fn rank_range(start: i64, stop: i64, len: u64) -> Range<u64> {
+    let rank = |index: i64| if index < 0 { index + len as i64 } else { index };
+    let end = rank(stop).saturating_add(1).clamp(0, len as i64);
+    rank(start).clamp(0, end) as u64..end as u64
+}
+
+/// The timeout of a blocking pop, in seconds with a fraction. `None` waits for ever.
+pub(super) fn timeout_seconds(arg: &[u8]) -> Result<Option<Duration>, Reply> {
+    match number::parse_double(arg).map(|seconds| (seconds * 1000.0).ceil()) {
+        None => error("ERR timeout is not a float or out of range"),
+        Some(ms) if ms < 0.0 => error("ERR timeout is negative"),
+        Some(ms) if ms >= i64::MAX as f64 => error("ERR timeout is out of range"),
+        Some(ms) => Ok((ms > 0.0).then(|| Duration::from_millis(ms as u64))),
+    }
 }
 
 /// Whether `arg` is this word, in any case.

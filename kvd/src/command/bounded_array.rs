@@ -33,6 +33,15 @@ impl BoundedArray {
         true
     }
 
+    /// Appends an element, or fails once the limit is exceeded.
+    pub(super) fn add(&mut self, part: impl Into<Reply>) -> Result<(), Reply> {
+        if self.push(part.into()) {
+            Ok(())
+        } else {
+            Err(too_long())
+        }
+    }
+
     /// The array, or an error if it exceeded the limit.
     pub(super) fn finish(self) -> Result<Reply, Failure> {
         match self.over {

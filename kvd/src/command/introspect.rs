@@ -139,25 +139,19 @@ fn info_of(spec: &Spec) -> Reply {
 /// The ACL categories, from what the row says.
 fn categories(spec: &Spec) -> Vec<&'static str> {
     let admin = spec.has(Flags::ADMIN);
-    let group = match spec.group {
-        Group::Generic => "@keyspace",
-        Group::String => "@string",
-        Group::Connection => "@connection",
-        Group::Transactions => "@transaction",
-        Group::Server | Group::Cluster | Group::PubSub => "",
-    };
     let speed = if spec.has(Flags::FAST) {
         "@fast"
     } else {
         "@slow"
     };
     [
-        (true, group),
+        (true, spec.family().category()),
         (spec.has(Flags::READONLY), "@read"),
         (spec.has(Flags::WRITE), "@write"),
         (admin, "@admin"),
         (spec.has(Flags::PUBSUB), "@pubsub"),
         (true, speed),
+        (spec.has(Flags::BLOCKING), "@blocking"),
         (admin || spec.has(Flags::DANGEROUS), "@dangerous"),
     ]
     .into_iter()
@@ -240,7 +234,7 @@ fn docs_of(spec: &Spec) -> (Reply, Reply) {
     let mut fields = vec![
         (bulk("summary"), bulk(spec.summary)),
         (bulk("since"), bulk(spec.since)),
-        (bulk("group"), bulk(spec.group.name())),
+        (bulk("group"), bulk(spec.family().name())),
         (bulk("complexity"), bulk(spec.complexity)),
     ];
     let arguments = syntax::parse(spec.syntax);

@@ -33,7 +33,10 @@ mod membership;
 mod node;
 mod once;
 mod pubsub;
+mod random;
 mod reference;
+mod result_limit;
+mod scan;
 #[doc(hidden)]
 pub mod script;
 mod server;
@@ -41,6 +44,7 @@ pub mod spec;
 mod string;
 mod syntax;
 mod table;
+mod traits;
 mod transaction;
 mod unsupported;
 

@@ -2,8 +2,9 @@
 
 use std::fmt::Write as _;
 
-use crate::command::spec::{Flags, Group, Kind, Spec};
+use crate::command::spec::{Flags, Kind, Spec};
 use crate::command::table::TABLE;
+use crate::command::traits::FAMILIES;
 
 const INTRODUCTION: &str = "\
 # Commands
@@ -19,11 +20,11 @@ The others act on the connection, the node or the cluster.
 /// The page `docs/commands.md`.
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
-    for group in Group::ALL {
-        write!(page, "\n## {}\n", title(*group)).expect("writing to a string");
+    for (family, _, title, _) in FAMILIES {
+        write!(page, "\n## {title}\n").expect("writing to a string");
         let mut rows: Vec<&Spec> = TABLE
             .iter()
-            .filter(|spec| spec.group == *group)
+            .filter(|spec| spec.family() == *family)
             .flat_map(|spec| {
                 let container = spec.subcommands;
                 // A container that cannot be run by itself is only the heading of its rows.
@@ -37,18 +38,6 @@ pub fn reference() -> String {
         }
     }
     page
-}
-
-fn title(group: Group) -> &'static str {
-    match group {
-        Group::String => "Strings",
-        Group::Generic => "Keys",
-        Group::PubSub => "Pub/Sub",
-        Group::Transactions => "Transactions",
-        Group::Connection => "Connection",
-        Group::Server => "Server",
-        Group::Cluster => "Cluster",
-    }
 }
 
 fn entry(spec: &Spec, page: &mut String) {

@@ -2,6 +2,7 @@
 
 use crate::command::Failure;
 use crate::command::effect::Effect;
+use crate::command::traits::Traits;
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
@@ -104,56 +105,58 @@ pub enum Keys {
 
 /// Properties of a command, as a set. The bits are not a format: nothing stores them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Flags(u64);
-
-/// The bits from here up hold a row's feature level minus one, because the public [`Spec`] cannot
-/// gain a field.
-const LEVEL_SHIFT: u32 = 32;
+pub struct Flags {
+    bits: u32,
+    /// Kept here because the public [`Spec`] cannot gain a field.
+    pub(super) traits: Traits,
+}
 
 impl Flags {
     /// No property.
-    pub const NONE: Flags = Flags(0);
+    pub const NONE: Flags = Flags::of(0);
     /// May change the keyspace.
-    pub const WRITE: Flags = Flags(1);
+    pub const WRITE: Flags = Flags::of(1);
     /// Only reads the keyspace.
-    pub const READONLY: Flags = Flags(1 << 1);
+    pub const READONLY: Flags = Flags::of(1 << 1);
     /// May make the store grow.
-    pub const DENYOOM: Flags = Flags(1 << 2);
+    pub const DENYOOM: Flags = Flags::of(1 << 2);
     /// Is for administrators.
-    pub const ADMIN: Flags = Flags(1 << 3);
+    pub const ADMIN: Flags = Flags::of(1 << 3);
     /// Is not for scripts.
-    pub const NOSCRIPT: Flags = Flags(1 << 4);
+    pub const NOSCRIPT: Flags = Flags::of(1 << 4);
     /// Is answered while state is being loaded.
-    pub const LOADING: Flags = Flags(1 << 5);
+    pub const LOADING: Flags = Flags::of(1 << 5);
     /// Is answered by a node that has lost contact with the leader.
-    pub const STALE: Flags = Flags(1 << 6);
+    pub const STALE: Flags = Flags::of(1 << 6);
     /// Takes constant or logarithmic time.
-    pub const FAST: Flags = Flags(1 << 7);
+    pub const FAST: Flags = Flags::of(1 << 7);
     /// Is answered before authentication.
-    pub const NO_AUTH: Flags = Flags(1 << 8);
+    pub const NO_AUTH: Flags = Flags::of(1 << 8);
     /// Is not allowed between MULTI and EXEC.
-    pub const NO_MULTI: Flags = Flags(1 << 9);
+    pub const NO_MULTI: Flags = Flags::of(1 << 9);
     /// Is not in the slow log.
-    pub const SKIP_SLOWLOG: Flags = Flags(1 << 10);
+    pub const SKIP_SLOWLOG: Flags = Flags::of(1 << 10);
     /// Is not answered while a dataset is replaced in the background.
-    pub const NO_ASYNC_LOADING: Flags = Flags(1 << 11);
+    pub const NO_ASYNC_LOADING: Flags = Flags::of(1 << 11);
     /// Is answered while a script is busy.
-    pub const ALLOW_BUSY: Flags = Flags(1 << 12);
+    pub const ALLOW_BUSY: Flags = Flags::of(1 << 12);
     /// Its keys are not at fixed positions.
-    pub const MOVABLE_KEYS: Flags = Flags(1 << 13);
+    pub const MOVABLE_KEYS: Flags = Flags::of(1 << 13);
 
     /// Is about channels.
-    pub const PUBSUB: Flags = Flags(1 << 14);
+    pub const PUBSUB: Flags = Flags::of(1 << 14);
+    /// May wait for a key. Its function is one attempt, which replies null if the client must wait.
+    pub(crate) const BLOCKING: Flags = Flags::of(1 << 15);
 
     /// Dangerous but not administrative (KEYS, FLUSHALL). Not shown by COMMAND.
-    pub const DANGEROUS: Flags = Flags(1 << 24);
+    pub const DANGEROUS: Flags = Flags::of(1 << 24);
     /// Takes time proportional to the data, so it is not batched with writes or run on an I/O
     /// thread. Not shown by COMMAND.
-    pub const COSTLY: Flags = Flags(1 << 25);
+    pub const COSTLY: Flags = Flags::of(1 << 25);
     /// Reads this node's applied state without a read barrier. Not shown by COMMAND.
-    pub const LOCAL: Flags = Flags(1 << 26);
+    pub const LOCAL: Flags = Flags::of(1 << 26);
     /// Subject to `enable-debug-command`. Not shown by COMMAND.
-    pub const DEBUG: Flags = Flags(1 << 27);
+    pub const DEBUG: Flags = Flags::of(1 << 27);
 
     /// The flags that clients see, in Redis's words and order.
     pub const SHOWN: &'static [(Flags, &'static str)] = &[
@@ -163,6 +166,7 @@ impl Flags {
         (Flags::ADMIN, "admin"),
         (Flags::PUBSUB, "pubsub"),
         (Flags::NOSCRIPT, "noscript"),
+        (Flags::BLOCKING, "blocking"),
         (Flags::LOADING, "loading"),
         (Flags::STALE, "stale"),
         (Flags::SKIP_SLOWLOG, "skip_slowlog"),
@@ -174,14 +178,24 @@ impl Flags {
         (Flags::ALLOW_BUSY, "allow_busy"),
     ];
 
+    const fn of(bits: u32) -> Flags {
+        Flags {
+            bits,
+            traits: Traits::DEFAULT,
+        }
+    }
+
     /// Both sets together.
     pub const fn with(self, other: Flags) -> Flags {
-        Flags(self.0 | other.0)
+        Flags {
+            bits: self.bits | other.bits,
+            ..self
+        }
     }
 
     /// Whether all of `other` are in this set.
     pub const fn has(self, other: Flags) -> bool {
-        self.0 & other.0 == other.0
+        self.bits & other.bits == other.bits
     }
 }
 
@@ -249,19 +263,6 @@ impl Spec {
             complexity: "O(1)",
             subcommands: &[],
         }
-        .level(1)
-    }
-
-    /// The same row, allowed into the log only from this feature level on. A new read needs one
-    /// too, since reads are logged with the writes of their pipeline or transaction.
-    pub(crate) const fn level(mut self, level: u16) -> Spec {
-        let properties = self.flags.0 & ((1 << LEVEL_SHIFT) - 1);
-        self.flags = Flags(properties | ((level as u64 - 1) << LEVEL_SHIFT));
-        self
-    }
-
-    pub(super) const fn feature_level(&self) -> u16 {
-        (self.flags.0 >> LEVEL_SHIFT) as u16 + 1
     }
 
     /// A row that reads.
@@ -360,7 +361,7 @@ impl Spec {
         }
     }
 
-    /// The positions of the keys among `arguments` arguments.
+    /// The positions of the fixed keys among `arguments` arguments. [`Self::keys_of`] finds all keys.
     pub fn key_positions(&self, arguments: usize) -> impl Iterator<Item = usize> + use<> {
         let (first, end, step) = match self.keys {
             Keys::None | Keys::Routed(_) => (1, 1, 1),
@@ -378,8 +379,7 @@ impl Spec {
 
     /// The keys among `args`.
     pub fn keys_of<'a>(&self, args: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        self.key_positions(args.len())
-            .map(|position| args[position])
+        self.all_key_positions(args).map(|position| args[position])
     }
 
     /// The argument that cluster clients route by: usually the first key.

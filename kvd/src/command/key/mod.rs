@@ -7,6 +7,7 @@ pub(super) mod object;
 use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::bounded_array::BoundedArray;
 use crate::command::flag_sets::{COSTLY, FAST, GROWS};
+use crate::command::scan::{self, ScanOptions};
 use crate::command::{Call, Failure, Flags, Group, Spec};
 use crate::keyspace::{Txn, View};
 use crate::resp::{Reply, glob};
@@ -177,78 +178,30 @@ fn keys(call: &Call<'_>, view: &View<'_>) -> Answer {
     }
 }
 
-/// The arguments of SCAN.
-#[derive(Debug)]
-struct Scan<'a> {
-    cursor: u64,
-    count: usize,
-    pattern: Option<&'a [u8]>,
-    kind: Option<&'a [u8]>,
-}
-
-/// The cap on COUNT. A client continues with the cursor.
-const SCAN_COUNT_MAX: usize = 100_000;
-
-impl<'a> Scan<'a> {
-    fn parse(args: &[&'a [u8]]) -> Result<Scan<'a>, Reply> {
-        let mut scan = Scan {
-            cursor: cursor(args[1])?,
-            count: 10,
-            pattern: None,
-            kind: None,
-        };
-        for option in args[2..].chunks(2) {
-            let &[name, value] = option else {
-                return Err(syntax_error());
-            };
-            if is_word(name, "COUNT") {
-                let count = integer(value)?;
-                if count < 1 {
-                    return Err(syntax_error());
-                }
-                scan.count = usize::try_from(count)
-                    .map_or(SCAN_COUNT_MAX, |count| count.min(SCAN_COUNT_MAX));
-            } else if is_word(name, "MATCH") {
-                scan.pattern = Some(value);
-            } else if is_word(name, "TYPE") {
-                scan.kind = Some(value);
-            } else {
-                return Err(syntax_error());
-            }
-        }
-        Ok(scan)
-    }
-}
-
-/// A cursor is an unsigned number; Redis takes leading zeros and a plus sign too.
-fn cursor(arg: &[u8]) -> Result<u64, Reply> {
-    std::str::from_utf8(arg)
-        .ok()
-        .and_then(|text| text.parse().ok())
-        .ok_or_else(|| Reply::error("ERR invalid cursor"))
+fn parse_scan<'a>(args: &[&'a [u8]]) -> Result<(u64, ScanOptions<'a>), Reply> {
+    Ok((
+        scan::cursor(args[1])?,
+        ScanOptions::parse(&args[2..], &["TYPE"])?,
+    ))
 }
 
 fn check_scan(args: &[&[u8]]) -> Result<(), Reply> {
-    Scan::parse(args).map(|_| ())
+    parse_scan(args).map(|_| ())
 }
 
 fn scan(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let scan = Scan::parse(call.args)?;
+    let (cursor, options) = parse_scan(call.args)?;
     let mut found = BoundedArray::new(call);
-    let cursor = view.scan(scan.cursor, scan.count, |key, meta| {
-        let wanted = scan.kind.is_none_or(|name| is_word(name, meta.kind.name()))
-            && scan
-                .pattern
-                .is_none_or(|pattern| glob::matches(pattern, key, false));
-        if wanted {
+    let cursor = view.scan(cursor, options.count as usize, |key, meta| {
+        if options
+            .kind
+            .is_none_or(|name| is_word(name, meta.kind.name()))
+            && options.matches(key)
+        {
             found.push(Reply::bulk_from(key));
         }
     })?;
-    let mut buffer = itoa::Buffer::new();
-    Ok(Reply::Array(vec![
-        Reply::bulk_from(buffer.format(cursor)),
-        found.finish()?,
-    ]))
+    Ok(scan::reply(cursor, found.finish()?))
 }
 
 fn randomkey(call: &Call<'_>, view: &View<'_>) -> Answer {

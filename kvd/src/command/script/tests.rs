@@ -145,7 +145,7 @@ fn every_command_has_a_script() {
     run.push("command|count");
     run.sort_unstable();
     for spec in TABLE {
-        let name = format!("{}/{}", spec.group.name(), spec.name);
+        let name = format!("{}/{}", spec.family().name(), spec.name);
         assert!(
             scripts.iter().any(|script| script.name == name),
             "there is no script {name}"

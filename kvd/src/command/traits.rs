@@ -1,0 +1,270 @@
+//! The crate-private columns of the command table: feature level, family, movable keys and RESP2
+//! shape.
+
+use std::iter::StepBy;
+use std::ops::Range;
+
+use super::args::is_word;
+use super::{Flags, Group, Spec};
+use crate::keyspace::DATA_TYPES_LEVEL;
+use crate::resp::{Reply, number};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Traits {
+    level: u16,
+    family: Option<Family>,
+    pub(super) movable_keys: Option<MovableKeys>,
+    shape: Shape,
+}
+
+impl Traits {
+    pub(super) const DEFAULT: Traits = Traits {
+        level: 1,
+        family: None,
+        movable_keys: None,
+        shape: Shape::Plain,
+    };
+}
+
+/// The family of a command: the successor of [`Group`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Family {
+    Released(Group),
+    Hash,
+    List,
+    Set,
+    SortedSet,
+    Stream,
+    Bitmap,
+    HyperLogLog,
+    Geo,
+}
+
+/// Every family in the order of the reference, with its name, title and ACL category.
+pub(super) const FAMILIES: &[(Family, &str, &str, &str)] = &[
+    (
+        Family::Released(Group::String),
+        "string",
+        "Strings",
+        "@string",
+    ),
+    (Family::Hash, "hash", "Hashes", "@hash"),
+    (Family::List, "list", "Lists", "@list"),
+    (Family::Set, "set", "Sets", "@set"),
+    (Family::SortedSet, "sorted-set", "Sorted sets", "@sortedset"),
+    (Family::Stream, "stream", "Streams", "@stream"),
+    (Family::Bitmap, "bitmap", "Bitmaps", "@bitmap"),
+    (
+        Family::HyperLogLog,
+        "hyperloglog",
+        "HyperLogLog",
+        "@hyperloglog",
+    ),
+    (Family::Geo, "geo", "Geospatial indexes", "@geo"),
+    (
+        Family::Released(Group::Generic),
+        "generic",
+        "Keys",
+        "@keyspace",
+    ),
+    (Family::Released(Group::PubSub), "pubsub", "Pub/Sub", ""),
+    (
+        Family::Released(Group::Transactions),
+        "transactions",
+        "Transactions",
+        "@transaction",
+    ),
+    (
+        Family::Released(Group::Connection),
+        "connection",
+        "Connection",
+        "@connection",
+    ),
+    (Family::Released(Group::Server), "server", "Server", ""),
+    (Family::Released(Group::Cluster), "cluster", "Cluster", ""),
+];
+
+impl Family {
+    /// The name that COMMAND DOCS shows.
+    pub(super) fn name(self) -> &'static str {
+        FAMILIES[self.position()].1
+    }
+
+    /// Its ACL category; empty if it has none.
+    pub(super) fn category(self) -> &'static str {
+        FAMILIES[self.position()].3
+    }
+
+    fn position(self) -> usize {
+        FAMILIES
+            .iter()
+            .position(|row| row.0 == self)
+            .expect("every family is listed")
+    }
+}
+
+/// Keys whose positions depend on the arguments. They follow a row's fixed keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum MovableKeys {
+    /// The argument at this index is the number of keys after it.
+    Counted(u8),
+    /// The first argument is the number of key-value pairs after it.
+    CountedPairs,
+    /// The first half of the arguments after STREAMS.
+    Streams,
+    /// The argument after the last STORE or STOREDIST among the options from this index on.
+    Store(u8),
+}
+
+impl MovableKeys {
+    /// No position if the arguments are malformed.
+    fn positions(self, args: &[&[u8]]) -> Option<StepBy<Range<usize>>> {
+        let counted = |at: usize| usize::try_from(number::parse_int(args.get(at)?)?).ok();
+        let (first, count, step) = match self {
+            MovableKeys::Counted(at) => (usize::from(at) + 1, counted(at.into())?, 1),
+            MovableKeys::CountedPairs => (2, counted(1)?, 2),
+            MovableKeys::Streams => {
+                let first = options(args, 1).find(|at| is_word(args[*at], "STREAMS"))? + 1;
+                (first, (args.len() - first) / 2, 1)
+            }
+            MovableKeys::Store(from) => {
+                let stores =
+                    |at: &usize| is_word(args[*at], "STORE") || is_word(args[*at], "STOREDIST");
+                (options(args, from.into()).filter(stores).last()? + 1, 1, 1)
+            }
+        };
+        let end = count.checked_mul(step)?.checked_add(first)?;
+        (end <= args.len()).then(|| (first..end).step_by(step))
+    }
+}
+
+/// The positions from `from` on, without those where an option takes a user's text.
+fn options(args: &[&[u8]], from: usize) -> impl Iterator<Item = usize> {
+    const TEXTS: [(&str, usize); 5] = [
+        ("GROUP", 2),
+        ("BY", 1),
+        ("GET", 1),
+        ("STORE", 1),
+        ("STOREDIST", 1),
+    ];
+    let next = |at: &usize| {
+        let arg = args.get(*at)?;
+        Some(
+            at + 1
+                + TEXTS
+                    .iter()
+                    .find(|(word, _)| is_word(arg, word))
+                    .map_or(0, |(_, texts)| *texts),
+        )
+    };
+    std::iter::successors(Some(from), next).take_while(|at| *at < args.len())
+}
+
+/// How a reply differs in RESP2, beyond its types. Functions return the RESP3 shape, because the log
+/// does not record a client's protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Shape {
+    Plain,
+    /// An array of pairs is flat, as for ZRANGE WITHSCORES.
+    FlatPairs,
+    /// A map is an array of pairs, as for XREAD.
+    MapAsPairs,
+    /// Doubles have 17 decimal places, as for GEOPOS.
+    Coordinates,
+}
+
+impl Shape {
+    fn in_resp2(self, reply: Reply) -> Reply {
+        match (self, reply) {
+            (Shape::FlatPairs, Reply::Array(pairs))
+                if matches!(pairs.first(), Some(Reply::Array(_))) =>
+            {
+                let parts = |pair| match pair {
+                    Reply::Array(parts) => parts,
+                    other => vec![other],
+                };
+                Reply::Array(pairs.into_iter().flat_map(parts).collect())
+            }
+            (Shape::MapAsPairs, Reply::Map(pairs)) => Reply::Array(
+                pairs
+                    .into_iter()
+                    .map(|(key, value)| Reply::Array(vec![key, value]))
+                    .collect(),
+            ),
+            (Shape::Coordinates, Reply::Array(parts)) => {
+                Reply::Array(parts.into_iter().map(|part| self.in_resp2(part)).collect())
+            }
+            (Shape::Coordinates, Reply::Double(degrees)) => Reply::bulk_from(
+                format!("{degrees:.17}")
+                    .trim_end_matches('0')
+                    .trim_end_matches('.'),
+            ),
+            (_, reply) => reply,
+        }
+    }
+}
+
+impl Spec {
+    /// The same row, allowed into the log only from this feature level on. A new read needs one
+    /// too, since reads are logged with the writes of their pipeline or transaction.
+    pub(crate) const fn level(mut self, level: u16) -> Spec {
+        self.flags.traits.level = level;
+        self
+    }
+
+    pub(super) const fn feature_level(&self) -> u16 {
+        self.flags.traits.level
+    }
+
+    /// Like [`Self::docs`], for any family. The row needs at least [`DATA_TYPES_LEVEL`].
+    pub(super) const fn about(
+        mut self,
+        family: Family,
+        since: &'static str,
+        syntax: &'static str,
+        summary: &'static str,
+    ) -> Spec {
+        self.flags.traits.family = Some(family);
+        if self.feature_level() < DATA_TYPES_LEVEL {
+            self = self.level(DATA_TYPES_LEVEL);
+        }
+        let group = match family {
+            Family::Released(group) => group,
+            _ => Group::Generic,
+        };
+        self.docs(group, since, syntax, summary)
+    }
+
+    pub(super) fn family(&self) -> Family {
+        self.flags
+            .traits
+            .family
+            .unwrap_or(Family::Released(self.group))
+    }
+
+    pub(super) const fn movable_keys(mut self, keys: MovableKeys) -> Spec {
+        self.flags.traits.movable_keys = Some(keys);
+        self.flags(Flags::MOVABLE_KEYS)
+    }
+
+    /// The positions of the fixed and the movable keys.
+    pub(crate) fn all_key_positions(&self, args: &[&[u8]]) -> impl Iterator<Item = usize> + use<> {
+        let movable = self
+            .flags
+            .traits
+            .movable_keys
+            .and_then(|keys| keys.positions(args));
+        self.key_positions(args.len())
+            .chain(movable.into_iter().flatten())
+    }
+
+    pub(super) const fn shape(mut self, shape: Shape) -> Spec {
+        self.flags.traits.shape = shape;
+        self
+    }
+
+    /// Converts the reply of this row's function for a RESP2 client.
+    pub(crate) fn in_resp2(&self, reply: Reply) -> Reply {
+        self.flags.traits.shape.in_resp2(reply)
+    }
+}
