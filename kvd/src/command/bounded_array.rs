@@ -20,6 +20,14 @@ impl BoundedArray {
         }
     }
 
+    /// An array for `parts` elements. Fails at once if even empty ones would exceed the limit.
+    pub(super) fn expecting(call: &Call<'_>, parts: u64) -> Result<Self, Reply> {
+        if parts > (call.room / Reply::Null.bytes()) as u64 {
+            return Err(too_long());
+        }
+        Ok(BoundedArray::new(call))
+    }
+
     /// Appends an element. Returns false once the limit is exceeded.
     pub(super) fn push(&mut self, part: Reply) -> bool {
         let bytes = part.bytes();

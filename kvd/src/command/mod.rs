@@ -29,6 +29,7 @@ pub mod effect;
 mod flag_sets;
 mod introspect;
 mod key;
+mod list;
 mod membership;
 mod node;
 mod once;

@@ -1,7 +1,7 @@
 //! Parses a command's syntax string into the argument tree of COMMAND DOCS.
 //!
 //! In `key [EX seconds | PERSIST] [key ...]`, brackets mark optional parts, bars separate
-//! alternatives, capitals are literal tokens, and `...` repeats.
+//! alternatives, capitals are literal tokens, and `...` repeats. Parentheses group a required choice.
 
 use crate::resp::Reply;
 
@@ -20,6 +20,7 @@ pub(super) struct Argument {
 /// The arguments of a syntax.
 pub(super) fn parse(syntax: &str) -> Vec<Argument> {
     let spaced = syntax.replace('[', " [ ").replace(']', " ] ");
+    let spaced = spaced.replace('(', " ( ").replace(')', " ) ");
     let mut words = spaced.split_whitespace().peekable();
     let (arguments, _) = sequence(&mut words);
     arguments
@@ -34,7 +35,8 @@ fn sequence(words: &mut Words<'_>) -> (Vec<Argument>, bool) {
     while let Some(word) = words.next() {
         let current = alternatives.last_mut().expect("there is always one");
         match word {
-            "]" => break,
+            "]" | ")" => break,
+            "(" => current.push(together(sequence(words).0)),
             "|" => alternatives.push(Vec::new()),
             "..." => repeats = true,
             "[" => {

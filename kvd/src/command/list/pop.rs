@@ -1,0 +1,278 @@
+//! Pops and moves at the ends of lists, with the attempts of their blocking forms.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::{Answer, End, elements};
+use crate::command::args::{at_least, count, error, is_word, syntax_error, timeout_seconds};
+use crate::command::flag_sets::{FAST, GROWS, NOSCRIPT};
+use crate::command::traits::{Family, MovableKeys};
+use crate::command::{Call, Failure, Flags, Spec};
+use crate::keyspace::collection::{Collection, Tree};
+use crate::keyspace::{Kind, Txn};
+use crate::resp::Reply;
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::write("lpop", -2, |call, txn| lpop(call, txn, End::Left))
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .check(|args| pop_count(args).map(drop))
+        .about(
+            Family::List,
+            "1.0.0",
+            "key [count]",
+            "Pops elements from the head of a list",
+        )
+        .complexity("O(log N) per element"),
+    Spec::write("rpop", -2, |call, txn| lpop(call, txn, End::Right))
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .check(|args| pop_count(args).map(drop))
+        .about(
+            Family::List,
+            "1.0.0",
+            "key [count]",
+            "Pops elements from the tail of a list",
+        )
+        .complexity("O(log N) per element"),
+    Spec::write("blpop", -3, |call, txn| blpop(call, txn, End::Left))
+        .keys(1, -2, 1)
+        .flags(NOSCRIPT.with(Flags::BLOCKING))
+        .check(|args| last_timeout(args).map(drop))
+        .about(
+            Family::List,
+            "2.0.0",
+            "key [key ...] timeout",
+            "Pops the head of the first non-empty list, or waits for one",
+        )
+        .complexity("O(K + log N) for K keys"),
+    Spec::write("brpop", -3, |call, txn| blpop(call, txn, End::Right))
+        .keys(1, -2, 1)
+        .flags(NOSCRIPT.with(Flags::BLOCKING))
+        .check(|args| last_timeout(args).map(drop))
+        .about(
+            Family::List,
+            "2.0.0",
+            "key [key ...] timeout",
+            "Pops the tail of the first non-empty list, or waits for one",
+        )
+        .complexity("O(K + log N) for K keys"),
+    Spec::write("lmpop", -4, lmpop)
+        .movable_keys(MovableKeys::Counted(1))
+        .check(|args| MultiPop::parse(&args[1..]).map(drop))
+        .about(
+            Family::List,
+            "7.0.0",
+            "numkeys key [key ...] (LEFT | RIGHT) [COUNT count]",
+            "Pops elements from the first non-empty list",
+        )
+        .complexity("O(K + M log N) for K keys and M popped elements"),
+    Spec::write("blmpop", -5, blmpop)
+        .movable_keys(MovableKeys::Counted(2))
+        .flags(Flags::BLOCKING)
+        .check(|args| MultiPop::parse_blocking(args).map(drop))
+        .about(
+            Family::List,
+            "7.0.0",
+            "timeout numkeys key [key ...] (LEFT | RIGHT) [COUNT count]",
+            "Pops elements from the first non-empty list, or waits for one",
+        )
+        .complexity("O(K + M log N) for K keys and M popped elements"),
+    Spec::write("lmove", 5, lmove)
+        .keys(1, 2, 1)
+        .flags(GROWS)
+        .check(|args| ends(args).map(drop))
+        .about(
+            Family::List,
+            "6.2.0",
+            "source destination (LEFT | RIGHT) (LEFT | RIGHT)",
+            "Moves an element from an end of one list to an end of another",
+        )
+        .complexity("O(log N)"),
+    Spec::write("blmove", 6, lmove)
+        .keys(1, 2, 1)
+        .flags(GROWS.with(NOSCRIPT).with(Flags::BLOCKING))
+        .check(|args| ends(args).map(drop))
+        .about(
+            Family::List,
+            "6.2.0",
+            "source destination (LEFT | RIGHT) (LEFT | RIGHT) timeout",
+            "Moves an element between lists, or waits for one",
+        )
+        .complexity("O(log N)"),
+    Spec::write("rpoplpush", 3, rpoplpush)
+        .keys(1, 2, 1)
+        .flags(GROWS)
+        .about(
+            Family::List,
+            "1.2.0",
+            "source destination",
+            "Moves the tail of one list to the head of another",
+        )
+        .complexity("O(log N)"),
+    Spec::write("brpoplpush", 4, brpoplpush)
+        .keys(1, 2, 1)
+        .flags(GROWS.with(NOSCRIPT).with(Flags::BLOCKING))
+        .check(|args| last_timeout(args).map(drop))
+        .about(
+            Family::List,
+            "2.2.0",
+            "source destination timeout",
+            "Moves the tail of one list to the head of another, or waits for one",
+        )
+        .complexity("O(log N)"),
+];
+
+fn pop_count(args: &[&[u8]]) -> Result<Option<u64>, Reply> {
+    if args.len() > 3 {
+        let name = String::from_utf8_lossy(args[0]).to_ascii_lowercase();
+        return error(format!(
+            "ERR wrong number of arguments for '{name}' command"
+        ));
+    }
+    args.get(2).copied().map(count).transpose()
+}
+
+fn lpop(call: &Call<'_>, txn: &mut Txn<'_>, end: End) -> Answer {
+    let count = pop_count(call.args)?;
+    let absent = count.map_or(Reply::Null, |_| Reply::NullArray);
+    Ok(pop(call, txn, call.args[1], end, count)?.unwrap_or(absent))
+}
+
+/// Pops one element, or an array of up to `count`. `None` if the key is absent.
+fn pop(
+    call: &Call<'_>,
+    txn: &mut Txn<'_>,
+    key: &[u8],
+    end: End,
+    count: Option<u64>,
+) -> Result<Option<Reply>, Failure> {
+    let mut list = txn.view().collection(key, Kind::List)?;
+    if !list.exists() {
+        return Ok(None);
+    }
+    let ranks = end.ranks(&list, 0..count.unwrap_or(1));
+    let popped = match count {
+        Some(_) => elements(call, &list, ranks.clone(), end)?,
+        None => peek(&list, end)?.into(),
+    };
+    list.remove_range(Tree::MAIN, ranks)?;
+    txn.save(key, list.finish(), &[end.pop_event()])?;
+    Ok(Some(popped))
+}
+
+fn peek(list: &Collection<'_>, end: End) -> Result<Option<Bytes>, Failure> {
+    let rank = end.ranks(list, 0..1).next();
+    rank.map(|rank| Ok(list.entry(Tree::MAIN, rank)?.value))
+        .transpose()
+}
+
+/// A pop from the first of several keys that exists.
+struct MultiPop<'a> {
+    keys: &'a [&'a [u8]],
+    end: End,
+    count: Option<u64>,
+}
+
+impl<'a> MultiPop<'a> {
+    /// Parses the arguments from `numkeys` on.
+    fn parse(args: &'a [&'a [u8]]) -> Result<Self, Reply> {
+        let keys = at_least(1, args[0], "ERR numkeys should be greater than 0")?;
+        let Some((keys, [end, options @ ..])) = args[1..].split_at_checked(keys as usize) else {
+            return Err(syntax_error());
+        };
+        let end = End::parse(end)?;
+        let (count, rest) = match options {
+            [name, count, rest @ ..] if is_word(name, "COUNT") => (
+                at_least(1, count, "ERR count should be greater than 0")?,
+                rest,
+            ),
+            _ => (1, options),
+        };
+        if !rest.is_empty() {
+            return Err(syntax_error());
+        }
+        Ok(MultiPop {
+            keys,
+            end,
+            count: Some(count),
+        })
+    }
+
+    fn parse_blocking(args: &'a [&'a [u8]]) -> Result<Self, Reply> {
+        let request = MultiPop::parse(&args[2..])?;
+        timeout_seconds(args[1])?;
+        Ok(request)
+    }
+
+    fn run(self, call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+        for key in self.keys {
+            if let Some(popped) = pop(call, txn, key, self.end, self.count)? {
+                return Ok(Reply::Array(vec![Reply::bulk_from(key), popped]));
+            }
+        }
+        Ok(Reply::NullArray)
+    }
+}
+
+fn last_timeout(args: &[&[u8]]) -> Result<Option<Duration>, Reply> {
+    timeout_seconds(args[args.len() - 1])
+}
+
+fn blpop(call: &Call<'_>, txn: &mut Txn<'_>, end: End) -> Answer {
+    last_timeout(call.args)?;
+    let (keys, count) = (&call.args[1..call.args.len() - 1], None);
+    MultiPop { keys, end, count }.run(call, txn)
+}
+
+fn lmpop(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    MultiPop::parse(&call.args[1..])?.run(call, txn)
+}
+
+fn blmpop(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    MultiPop::parse_blocking(call.args)?.run(call, txn)
+}
+
+/// Parses the two ends of LMOVE, and checks the timeout that BLMOVE adds.
+fn ends(args: &[&[u8]]) -> Result<(End, End), Reply> {
+    let ends = (End::parse(args[3])?, End::parse(args[4])?);
+    if let Some(timeout) = args.get(5) {
+        timeout_seconds(timeout)?;
+    }
+    Ok(ends)
+}
+
+fn lmove(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    let (from, to) = ends(call.args)?;
+    move_element(call, txn, from, to)
+}
+
+fn rpoplpush(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    move_element(call, txn, End::Right, End::Left)
+}
+
+fn brpoplpush(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    last_timeout(call.args)?;
+    rpoplpush(call, txn)
+}
+
+fn move_element(call: &Call<'_>, txn: &mut Txn<'_>, from: End, to: End) -> Answer {
+    let (source, destination) = (call.args[1], call.args[2]);
+    let mut list = txn.view().collection(source, Kind::List)?;
+    let Some(element) = peek(&list, from)? else {
+        return Ok(Reply::Null);
+    };
+    list.remove_range(Tree::MAIN, from.ranks(&list, 0..1))?;
+    if source == destination {
+        to.push(&mut list, &element)?;
+        txn.save(source, list.finish(), &[to.push_event(), from.pop_event()])?;
+    } else {
+        let shortened = list.finish();
+        let mut target = txn.view().collection(destination, Kind::List)?;
+        to.push(&mut target, &element)?;
+        txn.save(destination, target.finish(), &[to.push_event()])?;
+        txn.save(source, shortened, &[from.pop_event()])?;
+    }
+    Ok(element.into())
+}
