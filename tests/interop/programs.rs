@@ -37,7 +37,7 @@ impl Redis {
         let port = free_port();
         let process = Command::new("redis-server")
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
-            .args(["--save", "", "--databases", "1"])
+            .args(["--save", ""])
             .args(["--enable-debug-command", "yes"])
             .current_dir(dir)
             .stdout(Stdio::null())

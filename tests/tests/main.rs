@@ -17,6 +17,8 @@ mod commands;
 mod compaction;
 mod connections;
 mod crash;
+mod databases;
+mod dialogue;
 mod disk;
 mod engine_hosting;
 mod engine_power;

@@ -6,7 +6,9 @@ use crate::command::args::{error, integer, is_word, owned, printable, syntax_err
 use crate::command::client::client_name;
 use crate::command::effect::{Credentials, Effect, Hello, ok};
 use crate::command::flag_sets::{ALWAYS, FAST, NOSCRIPT};
+use crate::command::key::database;
 use crate::command::{Flags, Group, Spec};
+use crate::keyspace::Db;
 use crate::resp::Reply;
 
 /// Allowed before authentication.
@@ -56,7 +58,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Connection,
             "1.0.0",
             "index",
-            "Selects a database; there is only 0",
+            "Selects one of the sixteen databases",
         ),
     Spec::session("wait", 3, wait).flags(NOSCRIPT).docs(
         Group::Connection,
@@ -155,15 +157,14 @@ fn reset(_: &[&[u8]]) -> Answer {
     Ok(Effect::Reset)
 }
 
-/// There is one logical database, as in a Redis cluster.
+/// [`Effect`] cannot name a database, so the server gets a valid SELECT from [`super::action`].
 fn select(args: &[&[u8]]) -> Answer {
-    match i32::try_from(integer(args[1])?) {
-        Ok(0) => ok(Reply::Ok),
-        Ok(_) => Ok(Effect::Refuse {
+    match database::parse(args[1])? {
+        Db::FIRST => ok(Reply::Ok),
+        _ => Ok(Effect::Refuse {
             cluster: "ERR SELECT is not allowed in cluster mode",
             single: "ERR DB index is out of range",
         }),
-        Err(_) => error("ERR value is out of range, value must between -2147483648 and 2147483647"),
     }
 }
 

@@ -175,13 +175,8 @@ fn check_memory_usage(args: &[&[u8]]) -> Result<(), Reply> {
 fn memory_usage(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
     check_memory_usage(call.args)?;
     let key = call.args[2];
-    let mut bytes = 0;
-    let found = view.string(key, |value| bytes = RECORD_BYTES + key.len() + value.len())?;
-    Ok(if found {
-        Reply::Int(bytes as i64)
-    } else {
-        Reply::Null
-    })
+    let total = |value: u64| Reply::Int((RECORD_BYTES + key.len()) as i64 + value as i64);
+    Ok(view.value_bytes(key)?.map_or(Reply::Null, total))
 }
 
 fn memory_doctor(_: &[&[u8]]) -> Answer {

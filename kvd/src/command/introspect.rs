@@ -4,6 +4,7 @@ use crate::command::args::{error, is_word, printable, syntax_error};
 use crate::command::effect::{Effect, ok};
 use crate::command::flag_sets::ALWAYS;
 use crate::command::table::{TABLE, all, find, find_subcommand};
+use crate::command::traits::MovableKeys;
 use crate::command::{Flags, Group, Keys, Spec, container, syntax};
 use crate::resp::{Reply, glob};
 
@@ -175,44 +176,86 @@ fn access(spec: &Spec) -> Reply {
 }
 
 fn key_specs(spec: &Spec) -> Reply {
-    let (first, last, step) = match spec.keys {
-        Keys::None => return Reply::Set(Vec::new()),
-        Keys::Range { first, last, step } => (first, last, step),
-        Keys::Routed(index) => (index, index as i32, 1),
+    let fixed = match spec.keys {
+        Keys::None => None,
+        Keys::Routed(index) => Some((at_index(index as i64), range(0, 1, 0))),
+        Keys::Range { first, last, step } => {
+            let (first, last) = (first as i64, i64::from(last));
+            // The last key is relative to the first here, unless it counts from the end.
+            let last = if last < 0 { last } else { last - first };
+            Some((at_index(first), range(last, step as i64, 0)))
+        }
     };
-    // The last key is relative to the first here, unless it counts from the end.
-    let last = if last < 0 {
-        i64::from(last)
-    } else {
-        i64::from(last) - first as i64
+    let searches = fixed.into_iter().chain(movable_key_searches(spec));
+    let described = searches.map(|(begin, find)| {
+        fields([
+            ("flags", access(spec)),
+            ("begin_search", begin),
+            ("find_keys", find),
+        ])
+    });
+    Reply::Set(described.collect())
+}
+
+/// For each group of movable keys, where its search begins and how it finds them.
+fn movable_key_searches(spec: &Spec) -> Vec<(Reply, Reply)> {
+    let counted = |step| {
+        search(
+            "keynum",
+            [
+                ("keynumidx", Reply::Int(0)),
+                ("firstkey", Reply::Int(1)),
+                ("keystep", Reply::Int(step)),
+            ],
+        )
     };
-    Reply::Set(vec![Reply::Map(vec![
-        (bulk("flags"), access(spec)),
-        (
-            bulk("begin_search"),
-            Reply::Map(vec![
-                (bulk("type"), bulk("index")),
-                (
-                    bulk("spec"),
-                    Reply::Map(vec![(bulk("index"), Reply::Int(first as i64))]),
-                ),
-            ]),
-        ),
-        (
-            bulk("find_keys"),
-            Reply::Map(vec![
-                (bulk("type"), bulk("range")),
-                (
-                    bulk("spec"),
-                    Reply::Map(vec![
-                        (bulk("lastkey"), Reply::Int(last)),
-                        (bulk("keystep"), Reply::Int(step as i64)),
-                        (bulk("limit"), Reply::Int(0)),
-                    ]),
-                ),
-            ]),
-        ),
-    ])])
+    let keyword = |word, from: u8| {
+        search(
+            "keyword",
+            [
+                ("keyword", bulk(word)),
+                ("startfrom", Reply::Int(from.into())),
+            ],
+        )
+    };
+    match spec.flags.traits.movable_keys {
+        None => Vec::new(),
+        Some(MovableKeys::Counted(at)) => vec![(at_index(at.into()), counted(1))],
+        Some(MovableKeys::CountedPairs) => vec![(at_index(1), counted(2))],
+        Some(MovableKeys::Streams) => {
+            // The shortest request ends with STREAMS, a key and an id.
+            let from = spec.arity.unsigned_abs() as u8 - 3;
+            vec![(keyword("STREAMS", from), range(-1, 1, 2))]
+        }
+        Some(MovableKeys::Store(from)) => ["STORE", "STOREDIST"]
+            .into_iter()
+            .filter(|word| spec.syntax.contains(word))
+            .map(|word| (keyword(word, from), range(0, 1, 0)))
+            .collect(),
+    }
+}
+
+fn at_index(index: i64) -> Reply {
+    search("index", [("index", Reply::Int(index))])
+}
+
+fn range(last: i64, step: i64, limit: i64) -> Reply {
+    search(
+        "range",
+        [
+            ("lastkey", Reply::Int(last)),
+            ("keystep", Reply::Int(step)),
+            ("limit", Reply::Int(limit)),
+        ],
+    )
+}
+
+fn search<const N: usize>(kind: &str, spec: [(&str, Reply); N]) -> Reply {
+    fields([("type", bulk(kind)), ("spec", fields(spec))])
+}
+
+fn fields<const N: usize>(pairs: [(&str, Reply); N]) -> Reply {
+    Reply::Map(pairs.map(|(name, value)| (bulk(name), value)).into())
 }
 
 fn docs(args: &[&[u8]]) -> Answer {
@@ -291,13 +334,18 @@ fn keys_of<'a>(request: &'a [&'a [u8]]) -> Result<(&'static Spec, Vec<&'a [u8]>)
     let Ok(spec) = super::lookup(request) else {
         return error("ERR Invalid command specified");
     };
-    if !matches!(spec.keys, Keys::Range { .. }) {
+    if !matches!(spec.keys, Keys::Range { .. }) && spec.flags.traits.movable_keys.is_none() {
         return error("ERR The command has no key arguments");
     }
     if !spec.accepts(request.len()) {
         return error("ERR Invalid number of arguments specified for command");
     }
-    Ok((spec, spec.keys_of(request).collect()))
+    let keys: Vec<_> = spec.keys_of(request).collect();
+    // Only a script, whose keys are optional, may have none.
+    if keys.is_empty() && !spec.syntax.contains("numkeys [key") {
+        return error("ERR Invalid arguments specified for command");
+    }
+    Ok((spec, keys))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@
 use std::cell::Cell;
 use std::panic::{self, AssertUnwindSafe};
 
-use crate::keyspace::{self, Limits, Txn, View, What};
+use crate::keyspace::{self, Db, Limits, Txn, View, What};
 use crate::resp::Reply;
 use crate::storage;
 
@@ -51,7 +51,9 @@ mod unsupported;
 
 pub use bounded_array::too_long;
 pub use effect::Effect;
+pub(crate) use key::database::{LOGGED_SELECT, selected};
 pub(crate) use node::NodeRequest;
+pub(crate) use once::unwrapped;
 pub use reference::reference;
 pub use spec::{Call, Flags, Group, Keys, Kind, REPLY_BYTES_MAX, Spec};
 pub use table::{TABLE, all, find};
@@ -217,11 +219,15 @@ pub fn session(spec: &Spec, args: &[&[u8]]) -> Option<Result<Effect, Reply>> {
 pub(crate) enum Action {
     Effect(Effect),
     Node(NodeRequest),
+    Select(Db),
 }
 
 /// Like [`session()`], but also covers the commands that have no [`Effect`]. An error in the
 /// arguments becomes an [`Effect::Reply`].
 pub(crate) fn action(spec: &Spec, args: &[&[u8]]) -> Option<Action> {
+    if let Some(db) = selected(spec, args) {
+        return Some(Action::Select(db));
+    }
     Some(match node::request(spec) {
         Some(request) => Action::Node(request),
         None => Action::Effect(session(spec, args)?.unwrap_or_else(Effect::Reply)),
@@ -231,8 +237,11 @@ pub(crate) fn action(spec: &Spec, args: &[&[u8]]) -> Option<Action> {
 /// The feature level that the cluster needs before this request may enter the log. For ONCE it
 /// includes the level of the wrapped command.
 pub(crate) fn required_level(spec: &Spec, args: &[&[u8]]) -> u16 {
-    let wrapped = once::wrapped(spec, args).map_or(0, Spec::feature_level);
-    spec.feature_level().max(wrapped)
+    let (spec, args) = unwrapped(spec, args);
+    match key::database::needs_databases(spec, args) {
+        true => keyspace::DATA_TYPES_LEVEL,
+        false => spec.feature_level(),
+    }
 }
 
 thread_local! {

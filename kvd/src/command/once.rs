@@ -224,12 +224,18 @@ fn parts<'a>(args: &'a [&'a [u8]]) -> Result<(&'a str, u64, &'static Spec), Repl
     Ok((name, sequence, spec))
 }
 
-/// The row of the command inside an ONCE request; `None` for other or malformed requests.
-pub(super) fn wrapped(spec: &Spec, args: &[&[u8]]) -> Option<&'static Spec> {
-    if spec.name != "once" || !spec.accepts(args.len()) {
-        return None;
+/// The command inside an ONCE request, or else the request itself.
+pub(crate) fn unwrapped<'s, 'a, 'b>(
+    spec: &'s Spec,
+    args: &'a [&'b [u8]],
+) -> (&'s Spec, &'a [&'b [u8]]) {
+    if spec.name == "once"
+        && spec.accepts(args.len())
+        && let Ok(inner) = command::lookup(&args[3..])
+    {
+        return (inner, &args[3..]);
     }
-    command::lookup(&args[3..]).ok()
+    (spec, args)
 }
 
 fn check(args: &[&[u8]]) -> Result<(), Reply> {
@@ -275,7 +281,12 @@ fn once(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 
 fn encode(reply: &Reply) -> Vec<u8> {
     let mut out = OutputBuffer::new();
-    resp::write(reply, Protocol::Resp3, &mut out);
+    // RESP3 has only one null.
+    let protocol = match reply {
+        Reply::NullArray => Protocol::Resp2,
+        _ => Protocol::Resp3,
+    };
+    resp::write(reply, protocol, &mut out);
     out.chunks().flatten().copied().collect()
 }
 

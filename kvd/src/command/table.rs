@@ -13,6 +13,7 @@ const FAMILIES: &[&[Spec]] = &[
     super::list::pop::ROWS,
     super::list::search::ROWS,
     super::key::ROWS,
+    super::key::database::ROWS,
     super::key::expire::ROWS,
     super::key::dump::ROWS,
     super::key::object::ROWS,

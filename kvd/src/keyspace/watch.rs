@@ -83,10 +83,12 @@ impl View<'_> {
                 .push((key, token & !DB_BITS));
         }
         for (db, watched) in by_database {
-            if !self
-                .select(db.expect("four bits name a database"))?
-                .unchanged_here(watched)?
-            {
+            let view = self.select(db.expect("four bits name a database"))?;
+            let unchanged = view.unchanged_here(watched)?;
+            if view.met_due() {
+                self.meet_deadline(self.now_ms());
+            }
+            if !unchanged {
                 return Ok(false);
             }
         }

@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::core::{Core, Leadership};
 use crate::command;
-use crate::config::Tuning;
+use crate::config::{ReadLevel, Tuning};
+use crate::keyspace::{DATA_TYPES_LEVEL, Db};
 use crate::raft::NodeId;
 use crate::raft::apply::batch::logged_row;
 use crate::raft::entry::{FEATURE_LEVEL, FIRST_LEVEL, Group};
@@ -41,12 +42,43 @@ impl Core {
 
     /// Refuses a client's commands unless every member can apply them.
     pub(super) fn check_commands(&self, group: &Group) -> Result<(), Reply> {
+        if group.db != Db::FIRST {
+            self.require_level("select", DATA_TYPES_LEVEL)?;
+        }
         let (mut commands, mut args) = (group.commands(), Vec::new());
         while let Ok(true) = commands.next_into(&mut args) {
             let spec = logged_row(&args)?;
             self.require_level(spec.name, command::required_level(spec, &args))?;
         }
         Ok(())
+    }
+
+    /// As [`Self::require_level`], but waits if this node lags or the level is about to rise.
+    pub(super) async fn await_level(&self, name: &str, required: u16) -> Result<(), Reply> {
+        let reached = || self.feature_level() >= required;
+        if !reached() {
+            self.read(ReadLevel::Linearizable, 0).await?;
+        }
+        if reached() {
+            return Ok(());
+        }
+        let rise = async {
+            if self
+                .members()
+                .iter()
+                .any(|(id, _)| self.offer_of(*id).is_none())
+            {
+                self.survey().await;
+            }
+            let mut progress = self.machine.progress();
+            while !reached()
+                && self.members_below(required).is_empty()
+                && progress.changed().await.is_ok()
+            {}
+        };
+        // After a timeout the refusal says why.
+        let _ = timeout(SURVEY_INTERVAL + self.settings.hold, rise).await;
+        self.require_level(name, required)
     }
 
     /// Refuses the command `name` below the level `required`, naming the members that are not ready.

@@ -396,6 +396,11 @@ impl Node {
         Ok(written)
     }
 
+    /// Refuses the command `name` unless the cluster has feature level `level`.
+    pub(crate) async fn await_level(&self, name: &str, level: u16) -> Result<(), Reply> {
+        self.core()?.await_level(name, level).await
+    }
+
     /// A consistent view that is as fresh as `level` says; a local one holds entry `after`.
     ///
     /// # Errors

@@ -3,7 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 pub use crate::config::{ConfigLimits, ReadLevel, RedirectMode};
-use crate::keyspace::{self, State, View};
+use crate::keyspace::{self, Databases, Db, State, View};
 use crate::raft::Member;
 use crate::raft::NodeId;
 use crate::resp::Reply;
@@ -93,6 +93,8 @@ struct Contents {
     view: ReadView,
     /// The keyspace's state, read on first use.
     state: OnceLock<State>,
+    /// The same for the other databases, which most readers never need.
+    databases: OnceLock<Box<Databases>>,
 }
 
 impl Reading {
@@ -100,19 +102,46 @@ impl Reading {
     pub fn new(view: ReadView, replicated_ms: u64, now_ms: u64) -> Self {
         let state = OnceLock::new();
         Reading {
-            contents: Arc::new(Contents { view, state }),
+            contents: Arc::new(Contents {
+                view,
+                state,
+                databases: OnceLock::new(),
+            }),
             replicated_ms,
             now_ms,
         }
     }
 
-    /// The keyspace.
+    pub(crate) fn database(&self, db: Db) -> Result<View<'_>, keyspace::Failure> {
+        if db == Db::FIRST {
+            return self.view();
+        }
+        let Contents {
+            view, databases, ..
+        } = &*self.contents;
+        let databases = match databases.get() {
+            Some(known) => known,
+            None => {
+                let read = Box::new(Databases::read(view)?);
+                databases.get_or_init(|| read)
+            }
+        };
+        Ok(View::of_database(
+            view,
+            databases,
+            db,
+            self.replicated_ms,
+            self.now_ms,
+        ))
+    }
+
+    /// Database 0.
     ///
     /// # Errors
     ///
     /// An engine error.
     pub fn view(&self) -> Result<View<'_>, keyspace::Failure> {
-        let Contents { view, state } = &*self.contents;
+        let Contents { view, state, .. } = &*self.contents;
         let state = match state.get() {
             Some(state) => *state,
             None => {

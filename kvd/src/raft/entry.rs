@@ -5,6 +5,7 @@
 //!         | longest key u64 | longest value u64        with format 2 only
 //!         | groups u32 | group*
 //! group   = length u32 | flags u8 | origin u64 | sequence u64
+//!         | database u8                                with flag 4 only
 //!         | preconditions u32 | (key length u32 | key | WATCH token u64)*
 //!         | commands u32 | command*
 //! command = arguments u32 | (length u32 | bytes)*
@@ -17,7 +18,7 @@ use bytes::Bytes;
 
 use super::codec::{Malformed, Reader};
 use super::types::NodeId;
-use crate::keyspace::Limits;
+use crate::keyspace::{Db, Limits};
 
 /// The highest format that this version reads.
 pub const FORMAT: u8 = 2;
@@ -45,6 +46,9 @@ const FLAG_ALL: u8 = 1;
 
 /// kvd's own metadata rather than a client's commands.
 const FLAG_INTERNAL: u8 = 2;
+
+/// The batch starts in a database other than 0. Written from feature level 3 on.
+const FLAG_DATABASE: u8 = 4;
 
 /// How much a failed command rolls back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,6 +136,7 @@ impl GroupBuilder {
     pub fn finish(self) -> Group {
         Group {
             flags: self.flags,
+            db: Db::FIRST,
             origin: 0,
             sequence: 0,
             precondition_count: self.precondition_count,
@@ -152,6 +157,8 @@ fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
     flags: u8,
+    /// The database that the batch starts in.
+    pub(crate) db: Db,
     /// The node that a client gave the batch to; 0 for none.
     pub origin: NodeId,
     /// The origin's number for it, unique within one run of the origin.
@@ -172,6 +179,11 @@ impl Group {
         }
     }
 
+    /// The number of the database that the batch starts in.
+    pub fn database(&self) -> u8 {
+        self.db.number()
+    }
+
     /// Whether these are kvd's own commands.
     pub fn is_internal(&self) -> bool {
         self.flags & FLAG_INTERNAL != 0
@@ -189,16 +201,19 @@ impl Group {
 
     /// How many bytes the batch takes in an entry.
     pub fn bytes(&self) -> usize {
-        4 + 1 + 8 + 8 + 4 + self.preconditions.len() + 4 + self.commands.len()
+        let database = usize::from(self.db != Db::FIRST);
+        4 + 1 + 8 + 8 + database + 4 + self.preconditions.len() + 4 + self.commands.len()
     }
 
     /// Writes the batch as it stands in an entry.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(self.bytes());
         out.extend_from_slice(&((self.bytes() - 4) as u32).to_le_bytes());
-        out.push(self.flags);
+        let database = (self.db != Db::FIRST).then_some(self.db.number());
+        out.push(self.flags | database.map_or(0, |_| FLAG_DATABASE));
         out.extend_from_slice(&self.origin.to_le_bytes());
         out.extend_from_slice(&self.sequence.to_le_bytes());
+        out.extend(database);
         out.extend_from_slice(&self.precondition_count.to_le_bytes());
         out.extend_from_slice(&self.preconditions);
         out.extend_from_slice(&self.command_count.to_le_bytes());
@@ -213,10 +228,16 @@ impl Group {
     pub fn decode(r: &mut Reader) -> Result<Self, Malformed> {
         let mut body = Reader::new(r.blob("group")?);
         let flags = body.u8("group")?;
-        if flags & !(FLAG_ALL | FLAG_INTERNAL) != 0 {
+        if flags & !(FLAG_ALL | FLAG_INTERNAL | FLAG_DATABASE) != 0 {
             return Err(Malformed("command batch: unknown flag"));
         }
         let (origin, sequence) = (body.u64("group")?, body.u64("group")?);
+        let db = match flags & FLAG_DATABASE {
+            0 => Db::FIRST,
+            _ => Db::new(body.u8("group")?)
+                .filter(|db| *db != Db::FIRST)
+                .ok_or(Malformed("command batch: database"))?,
+        };
         let precondition_count = body.u32("group")?;
         let mut rest = Reader::new(body.rest());
         let all = rest.take(rest.remaining(), "group")?;
@@ -228,7 +249,8 @@ impl Group {
         let at = all.len() - preconditions.remaining();
         let command_count = preconditions.u32("group")?;
         Ok(Group {
-            flags,
+            flags: flags & !FLAG_DATABASE,
+            db,
             origin,
             sequence,
             precondition_count,
@@ -423,6 +445,7 @@ mod tests {
         exec.command(&[&b"SET"[..], b"b", b""]);
         let mut exec = exec.finish();
         (exec.origin, exec.sequence) = (5, 6);
+        exec.db = Db::new(15).unwrap();
         let stamp = Stamp {
             level: 1,
             time_ms: 1_700_000_000_000,

@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::command::effect::{ClientKind, Unblocked};
+use crate::keyspace::Db;
 use crate::push::Inbox;
 
 /// A client's entry in the server's registry.
@@ -41,6 +42,7 @@ pub(super) struct ClientInfo {
     pub(super) last: Instant,
     pub(super) command: &'static str,
     pub(super) protocol: i64,
+    pub(super) db: Db,
     pub(super) queued: Option<usize>,
     pub(super) readonly: bool,
     /// The numbers of subscribed channels, patterns and shard channels.
@@ -71,6 +73,7 @@ impl ClientEntry {
                 last: now,
                 command: "NULL",
                 protocol: 2,
+                db: Db::FIRST,
                 queued: None,
                 readonly: false,
                 subscriptions: [0; 3],
@@ -144,7 +147,7 @@ impl ClientEntry {
             flags.push('N');
         }
         format!(
-            "id={} addr={} laddr={} fd=0 name={} age={} idle={} flags={flags} db=0 sub={channels} \
+            "id={} addr={} laddr={} fd=0 name={} age={} idle={} flags={flags} db={} sub={channels} \
              psub={patterns} ssub={shards} multi={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 \
              rbp=0 obl=0 oll=0 omem={} tot-mem=0 events=r cmd={} user=default redir={} resp={} \
              lib-name={} lib-ver={}",
@@ -154,6 +157,7 @@ impl ClientEntry {
             info.name,
             now.saturating_duration_since(self.since).as_secs(),
             now.saturating_duration_since(info.last).as_secs(),
+            info.db,
             info.queued.map_or(-1, |queued| queued as i64),
             self.query_bytes.load(Relaxed),
             self.output_bytes.load(Relaxed),

@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use tokio::sync::broadcast;
 
+use crate::keyspace::Db;
+
 /// A monitor that lags by more lines is closed.
 const LINES_MAX: usize = 4096;
 
@@ -44,15 +46,15 @@ impl Monitors {
         self.count.fetch_sub(1, Relaxed);
     }
 
-    pub(super) fn show(&self, at_us: u64, client: &str, args: &[&[u8]]) {
+    pub(super) fn show(&self, at_us: u64, db: Db, client: &str, args: &[&[u8]]) {
         // The last monitor may have just left.
-        let _ = self.lines.send(line(at_us, client, args));
+        let _ = self.lines.send(line(at_us, db, client, args));
     }
 }
 
-fn line(at_us: u64, client: &str, args: &[&[u8]]) -> String {
+fn line(at_us: u64, db: Db, client: &str, args: &[&[u8]]) -> String {
     let (s, us) = (at_us / 1_000_000, at_us % 1_000_000);
-    let mut line = format!("{s}.{us:06} [0 {client}]");
+    let mut line = format!("{s}.{us:06} [{db} {client}]");
     for (n, arg) in args.iter().enumerate() {
         if line.len() >= LINE_BYTES_MAX {
             line.push_str(&format!(" ... ({} more arguments)", args.len() - n));
@@ -89,7 +91,7 @@ mod tests {
     fn arguments_are_shown_as_redis_shows_them() {
         let args = [&b"set"[..], b"a \"b\"\\", b"\r\n\t\x07\x08\0\xff"];
         assert_eq!(
-            line(1_339_518_083_107_412, "127.0.0.1:60866", &args),
+            line(1_339_518_083_107_412, Db::FIRST, "127.0.0.1:60866", &args),
             "1339518083.107412 [0 127.0.0.1:60866] \"set\" \"a \\\"b\\\"\\\\\" \
              \"\\r\\n\\t\\a\\b\\x00\\xff\""
         );

@@ -5,7 +5,9 @@ use std::ops::{Index, Range};
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::command::Spec;
+use crate::command::{self, Spec};
+use crate::keyspace::Db;
+use crate::resp::{Protocol, Reply};
 
 /// Argument lists up to this length need no allocation.
 const FEW: usize = 4;
@@ -65,9 +67,25 @@ impl Index<usize> for Args {
 pub(super) struct Request {
     pub(super) spec: &'static Spec,
     pub(super) args: Args,
+    /// The database that it executes in.
+    pub(super) db: Db,
+    /// The feature level that it needs.
+    pub(super) level: u16,
 }
 
 impl Request {
+    /// Gives the reply of its function the shape that `protocol` has for it.
+    pub(super) fn shaped(&self, reply: Reply, protocol: Protocol) -> Reply {
+        match (protocol, &reply) {
+            (Protocol::Resp2, Reply::Array(_) | Reply::Map(_)) => {
+                command::unwrapped(self.spec, &self.args.slices())
+                    .0
+                    .in_resp2(reply)
+            }
+            _ => reply,
+        }
+    }
+
     /// Its size in a log entry.
     pub(super) fn bytes(&self) -> usize {
         self.args.iter().map(|arg| arg.len() + 8).sum::<usize>() + 8

@@ -84,6 +84,14 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn reset_time(&self) -> impl Future<Output = Reply> + Send {
         async { Reply::error("ERR this service does not support RAFT.RESETTIME") }
     }
+    /// Refuses the named command unless the cluster has this feature level.
+    fn require_level(
+        &self,
+        _command: &str,
+        _level: u16,
+    ) -> impl Future<Output = Result<(), Reply>> + Send {
+        async { Ok(()) }
+    }
     /// The node's tuning, from which the server takes its connection limits.
     fn tuning(&self) -> Tuning {
         Tuning::default()
@@ -95,6 +103,10 @@ pub trait Service: Clone + Send + Sync + 'static {
 }
 
 impl Service for Node {
+    async fn require_level(&self, command: &str, level: u16) -> Result<(), Reply> {
+        self.await_level(command, level).await
+    }
+
     fn tuning(&self) -> Tuning {
         Node::tuning(self).clone()
     }

@@ -1,12 +1,13 @@
-//! Commands on keys of any type: deleting, listing, copying and renaming.
+//! Commands on keys of any type: deleting, listing and renaming.
 
+pub(super) mod database;
 pub(super) mod dump;
 pub(super) mod expire;
 pub(super) mod object;
 
-use crate::command::args::{error, integer, is_word, syntax_error};
+use crate::command::args::is_word;
 use crate::command::bounded_array::BoundedArray;
-use crate::command::flag_sets::{COSTLY, FAST, GROWS};
+use crate::command::flag_sets::{COSTLY, FAST};
 use crate::command::scan::{self, ScanOptions};
 use crate::command::{Call, Failure, Flags, Group, Spec};
 use crate::keyspace::{Txn, View};
@@ -81,17 +82,6 @@ pub(crate) const ROWS: &[Spec] = &[
             "Iterates over keys with a cursor",
         ),
     Spec::read("randomkey", 1, randomkey).docs(Group::Generic, "1.0.0", "", "Returns a random key"),
-    Spec::write("copy", -3, copy)
-        .keys(1, 2, 1)
-        .flags(GROWS)
-        .check(check_copy)
-        .complexity("O(N) with N bytes of value")
-        .docs(
-            Group::Generic,
-            "6.2.0",
-            "source destination [DB destination-db] [REPLACE]",
-            "Copies a key's value and expiry to another key",
-        ),
     Spec::write("rename", 3, rename).keys(1, 2, 1).docs(
         Group::Generic,
         "1.0.0",
@@ -107,28 +97,6 @@ pub(crate) const ROWS: &[Spec] = &[
             "key newkey",
             "Renames a key unless the destination exists",
         ),
-    Spec::write("flushdb", -1, flush)
-        .flags(Flags::DANGEROUS)
-        .check(check_flush)
-        .docs(
-            Group::Generic,
-            "1.0.0",
-            "[ASYNC | SYNC]",
-            "Deletes all keys in constant time",
-        ),
-    Spec::write("flushall", -1, flush)
-        .flags(Flags::DANGEROUS)
-        .check(check_flush)
-        .docs(
-            Group::Generic,
-            "1.0.0",
-            "[ASYNC | SYNC]",
-            "Deletes all keys in constant time",
-        ),
-    // Costly because it looks up every key that has an unflushed change.
-    Spec::read("dbsize", 1, dbsize)
-        .flags(FAST.with(COSTLY))
-        .docs(Group::Generic, "1.0.0", "", "Returns the number of keys"),
 ];
 
 type Answer = Result<Reply, Failure>;
@@ -230,44 +198,6 @@ fn rename(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     Ok(Reply::Ok)
 }
 
-/// Whether COPY was asked to replace.
-fn copy_replaces(args: &[&[u8]]) -> Result<bool, Reply> {
-    let (mut replace, mut rest) = (false, &args[3..]);
-    loop {
-        rest = match rest {
-            [] => break,
-            [option, rest @ ..] if is_word(option, "REPLACE") => {
-                replace = true;
-                rest
-            }
-            [option, index, rest @ ..] if is_word(option, "DB") => match integer(index)? {
-                0 => rest,
-                _ => return error("ERR DB index is out of range"),
-            },
-            _ => return Err(syntax_error()),
-        };
-    }
-    if args[1] == args[2] {
-        return error("ERR source and destination objects are the same");
-    }
-    Ok(replace)
-}
-
-fn check_copy(args: &[&[u8]]) -> Result<(), Reply> {
-    copy_replaces(args).map(|_| ())
-}
-
-fn copy(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    let replace = copy_replaces(call.args)?;
-    let (from, to) = (call.args[1], call.args[2]);
-    if !txn.view().exists(from)? || (!replace && txn.view().exists(to)?) {
-        return Ok(Reply::Int(0));
-    }
-    txn.copy(from, to)?;
-    txn.tell("copy_to", to);
-    Ok(Reply::Int(1))
-}
-
 fn renamenx(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (from, to) = (call.args[1], call.args[2]);
     if !txn.view().exists(from)? {
@@ -278,23 +208,4 @@ fn renamenx(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     }
     move_to(txn, from, to)?;
     Ok(Reply::Int(1))
-}
-
-fn check_flush(args: &[&[u8]]) -> Result<(), Reply> {
-    match args {
-        [_] => Ok(()),
-        [_, mode] if is_word(mode, "ASYNC") || is_word(mode, "SYNC") => Ok(()),
-        _ => Err(syntax_error()),
-    }
-}
-
-/// FLUSHALL and FLUSHDB: there is one database. Both modes take the same time.
-fn flush(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    check_flush(call.args)?;
-    txn.flush_all()?;
-    Ok(Reply::Ok)
-}
-
-fn dbsize(_: &Call<'_>, view: &View<'_>) -> Answer {
-    Ok(Reply::Int(view.len()? as i64))
 }

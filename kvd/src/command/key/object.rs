@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::command::{Call, Failure, Group, Spec, container};
-use crate::keyspace::View;
+use crate::keyspace::{Kind, RecordMeta, View};
 use crate::resp::{Reply, number};
 
 pub(crate) const ROWS: &[Spec] = &[Spec::session("object", -2, container::missing_subcommand)
@@ -53,21 +53,33 @@ const EMBEDDED_BYTES_MAX: usize = 44;
 /// Redis's shared integer objects.
 const SHARED_INTEGERS: Range<i64> = 0..10_000;
 
-/// The encoding that Redis 7 picks after a SET.
+/// For a string, the encoding that Redis 7 picks after a SET. A hash or sorted set counts as compact
+/// while it has no pages.
 fn encoding(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let mut name = "raw";
-    let found = view.string(call.args[2], |value| {
-        if number::parse_int(value).is_some() {
-            name = "int";
-        } else if value.len() <= EMBEDDED_BYTES_MAX {
-            name = "embstr";
+    let key = call.args[2];
+    let Some(meta) = view.meta(key)? else {
+        return Ok(Reply::Null);
+    };
+    Ok(Reply::bulk(match meta.kind {
+        Kind::String if integer_value(view, key, &meta)?.is_some() => "int",
+        Kind::String if meta.payload_len <= EMBEDDED_BYTES_MAX => "embstr",
+        Kind::String => "raw",
+        Kind::Hash | Kind::SortedSet if view.collection(key, meta.kind)?.page_bytes() == 0 => {
+            "listpack"
         }
-    })?;
-    Ok(if found {
-        Reply::bulk(name)
-    } else {
-        Reply::Null
-    })
+        Kind::Hash | Kind::Set => "hashtable",
+        Kind::SortedSet => "skiplist",
+        Kind::List => "quicklist",
+        Kind::Stream => "stream",
+    }))
+}
+
+fn integer_value(view: &View<'_>, key: &[u8], meta: &RecordMeta) -> Result<Option<i64>, Failure> {
+    let mut integer = None;
+    if meta.kind == Kind::String && meta.payload_len <= EMBEDDED_BYTES_MAX {
+        view.string(key, |value| integer = number::parse_int(value))?;
+    }
+    Ok(integer)
 }
 
 fn freq(call: &Call<'_>, view: &View<'_>) -> Answer {
@@ -89,15 +101,12 @@ fn idletime(call: &Call<'_>, view: &View<'_>) -> Answer {
 
 /// Redis reports the maximum count for its shared integers.
 fn refcount(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let mut count = 1;
-    let found = view.string(call.args[2], |value| {
-        if number::parse_int(value).is_some_and(|value| SHARED_INTEGERS.contains(&value)) {
-            count = i64::from(i32::MAX);
-        }
-    })?;
-    Ok(if found {
-        Reply::Int(count)
-    } else {
-        Reply::Null
-    })
+    let key = call.args[2];
+    let Some(meta) = view.meta(key)? else {
+        return Ok(Reply::Null);
+    };
+    Ok(Reply::Int(match integer_value(view, key, &meta)? {
+        Some(value) if SHARED_INTEGERS.contains(&value) => i32::MAX.into(),
+        _ => 1,
+    }))
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::*;
 use crate::command::{self, Action, Call, Effect, Kind, Spec, TABLE};
-use crate::keyspace::{Limits, Txn, View};
+use crate::keyspace::{Db, Limits, Txn, View};
 use crate::storage::{Mark, MemoryEngine, Store};
 
 /// When the scripts begin, in milliseconds since the Unix epoch.
@@ -23,6 +23,7 @@ fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     command::validate(spec, args, &Limits::default())?;
     match command::action(spec, args) {
         None => Ok(spec),
+        Some(Action::Select(_)) => Ok(&command::LOGGED_SELECT),
         Some(Action::Effect(Effect::Reply(reply))) => Err(reply),
         // Cluster mode is the default.
         Some(Action::Effect(Effect::Refuse { cluster, .. })) => Err(Reply::error(cluster)),
@@ -34,7 +35,7 @@ fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
 /// Runs a script with an entry and an engine write for each command.
 fn run_in_entries(script: &Script) -> Script {
     let store = Store::new(Arc::new(MemoryEngine::new()));
-    let (mut index, mut now_ms) = (0, START_MS);
+    let (mut index, mut now_ms, mut db) = (0, START_MS, Db::FIRST);
     script.run(&mut |step| {
         let args = match step {
             Step::Advance(duration) => {
@@ -50,14 +51,18 @@ fn run_in_entries(script: &Script) -> Script {
         let call = Call::new(&args, SEED);
         if spec.is_read() {
             let base = store.read().expect("memory is readable");
-            let view = View::new(&base, now_ms, now_ms).expect("memory is readable");
+            let view = View::new(&base, now_ms, now_ms)
+                .and_then(|view| view.select(db))
+                .expect("memory is readable");
             return command::run_read(spec, &call, &view).expect("memory is readable");
         }
         index += 1;
         let base = store.read().expect("memory is readable");
         let mut txn =
             Txn::new(&base, index, now_ms, SEED, Limits::default()).expect("memory is readable");
+        txn.select(db);
         let reply = command::run_write(spec, &call, &mut txn).expect("memory is readable");
+        db = txn.db();
         let changes = txn.finish();
         drop(base);
         assert!(!reply.is_error() || changes.is_empty(), "{args:?}");

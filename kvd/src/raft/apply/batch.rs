@@ -49,6 +49,7 @@ pub(super) fn run_group(
     seed: u64,
     asked: &mut bool,
 ) -> Result<Vec<Reply>, GroupError> {
+    txn.select(group.db);
     let mut watched = Vec::new();
     group.preconditions(|key, token| watched.push((key.to_vec(), token)))?;
     if !watched.is_empty() && !txn.view().unchanged(watched)? {
@@ -107,6 +108,7 @@ pub(crate) fn logged_row(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     let spec = command::lookup(args)?;
     match spec.kind {
         Kind::Read(_) | Kind::Write(_) => Ok(spec),
+        Kind::Session(_) if spec.name == "select" => Ok(&command::LOGGED_SELECT),
         Kind::Session(_) => Err(Reply::error(format!(
             "ERR '{}' cannot be replicated",
             spec.name

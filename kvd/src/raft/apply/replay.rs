@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use super::executor::{Executor, Stop};
 use crate::command;
 use crate::env::Workers;
-use crate::keyspace::{View, encoding};
+use crate::keyspace::{Databases, encoding};
 use crate::raft::entry;
 use crate::raft::log::LogStore;
 use crate::raft::types::{Entry, LogId};
@@ -120,7 +120,7 @@ fn only_writes(args: &[&[u8]]) -> bool {
 /// Errors are ignored: they recur when the entries are applied.
 fn look_up(store: &Store, entries: &[Entry]) {
     let Ok(view) = store.read() else { return };
-    let Ok(state) = View::new(&view, 0, 0).map(|view| *view.state()) else {
+    let Ok(databases) = Databases::read(&view) else {
         return;
     };
     let mut named = Vec::new();
@@ -133,11 +133,15 @@ fn look_up(store: &Store, entries: &[Entry]) {
         };
         for group in groups.iter().filter(|group| !group.is_internal()) {
             let (mut commands, mut args) = (group.commands(), Vec::new());
+            let mut state = databases.state(group.db);
             while let Ok(true) = commands.next_into(&mut args) {
                 if state.expiring == 0 && only_writes(&args) {
                     continue;
                 }
                 if let Ok(spec) = command::lookup(&args) {
+                    if let Some(db) = command::selected(spec, &args) {
+                        state = databases.state(db);
+                    }
                     let keys = spec.keys_of(&args);
                     named.extend(keys.map(|key| encoding::record_key(state.epoch, key)));
                 }

@@ -16,7 +16,12 @@ impl<S: Service> Connection<S> {
     pub(super) fn admit(&mut self, args: Args) -> Option<Request> {
         let checked = self.check(&args.slices());
         match checked {
-            Ok(spec) => Some(Request { spec, args }),
+            Ok((spec, level)) => Some(Request {
+                spec,
+                args,
+                db: self.db,
+                level,
+            }),
             Err(reply) => {
                 self.reject(reply);
                 None
@@ -33,10 +38,27 @@ impl<S: Service> Connection<S> {
         self.batch.push_reply(reply);
     }
 
-    fn check(&mut self, args: &[&[u8]]) -> Result<&'static Spec, Reply> {
+    /// Rejects a request that the cluster's feature level does not allow. Returns whether it may run.
+    pub(super) async fn check_level(&mut self, request: &Request) -> bool {
+        let allowed = self
+            .shared
+            .service
+            .require_level(request.spec.name, request.level)
+            .await;
+        if let Err(reply) = allowed {
+            self.shared.metrics.refused(request.spec);
+            self.reject(reply);
+            return false;
+        }
+        self.level = request.level;
+        true
+    }
+
+    /// Returns the row and the required feature level.
+    fn check(&mut self, args: &[&[u8]]) -> Result<(&'static Spec, u16), Reply> {
         let spec = command::lookup(args)?;
         let Err(reply) = self.allow(spec, args) else {
-            return Ok(spec);
+            return Ok((spec, command::required_level(spec, args)));
         };
         self.shared.metrics.refused(spec);
         Err(match spec.name {

@@ -14,7 +14,7 @@ const BYTES_MAX: usize = 1 << 20;
 /// The most reads in a batch with writes, because the apply worker holds all their replies at once.
 const READS_WITH_WRITES_MAX: usize = 128;
 
-/// Consecutive requests that have not been executed yet.
+/// Consecutive requests in one database that have not been executed yet.
 #[derive(Default)]
 pub(super) struct Batch {
     pub(super) requests: Vec<Request>,

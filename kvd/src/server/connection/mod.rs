@@ -15,14 +15,12 @@ mod stats;
 mod transaction;
 mod writes;
 
-use std::collections::BTreeMap;
 use std::future::{Future, poll_fn};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::broadcast;
 
@@ -30,9 +28,11 @@ use self::affinity::Affinity;
 pub(super) use self::affinity::LastClient;
 use self::batch::Batch;
 use self::socket::{Disconnected, Socket};
-use self::transaction::Transaction;
+use self::transaction::{Transaction, Watched};
 use crate::command::effect::ReplyMode;
 use crate::env::{self, BoxFuture, Stream};
+use crate::keyspace::Db;
+use crate::raft::entry::FIRST_LEVEL;
 use crate::resp::{self, Protocol, Reply, RequestParser};
 use crate::server::clients::ClientEntry;
 use crate::server::handlers::{OpenBackup, Subscriptions, TrackingState};
@@ -69,8 +69,11 @@ pub(super) struct Connection<S: Service> {
     pub(super) last_write: u64,
     pub(super) transaction: Option<Transaction>,
     pub(super) reply_mode: ReplyMode,
-    /// Watched keys with the versions that WATCH saw.
-    pub(super) watched: BTreeMap<Bytes, u64>,
+    pub(super) watched: Watched,
+    /// The selected database.
+    db: Db,
+    /// A feature level that the cluster is known to have.
+    level: u16,
     batch: Batch,
     affinity: Affinity,
     /// No further request is executed, and the connection closes after the pending replies.
@@ -108,7 +111,9 @@ impl<S: Service> Connection<S> {
             last_write: 0,
             transaction: None,
             reply_mode: ReplyMode::On,
-            watched: BTreeMap::new(),
+            watched: Watched::new(),
+            db: Db::FIRST,
+            level: FIRST_LEVEL,
             batch: Batch::default(),
             affinity: Affinity::home(),
             closing: false,
@@ -246,6 +251,11 @@ impl<S: Service> Connection<S> {
         }
         self.closing = true;
         None
+    }
+
+    pub(super) fn select(&mut self, db: Db) {
+        self.db = db;
+        self.entry.info().db = db;
     }
 
     /// Encodes a reply, unless CLIENT REPLY suppresses it.

@@ -96,6 +96,9 @@ impl<S: Service> Connection<S> {
         if self.shared.pause.any() && !Box::pin(self.wait_for_pause(spec)).await? {
             return Ok(());
         }
+        if request.level > self.level && !Box::pin(self.check_level(&request)).await {
+            return Ok(());
+        }
         let bytes = request.bytes();
         let bytes_max = self.shared.service.limits().group_bytes_max;
         if bytes > bytes_max {
@@ -184,8 +187,12 @@ impl<S: Service> Connection<S> {
     pub(super) fn action(&self, request: &Request) -> Action {
         match self.subscriber_pong(request) {
             Some(pong) => Action::Effect(Effect::Reply(pong)),
-            None => command::action(request.spec, &request.args.slices())
-                .expect("the caller passes only session commands"),
+            None => match command::action(request.spec, &request.args.slices()) {
+                Some(Action::Select(db)) if db == self.db => {
+                    Action::Effect(Effect::Reply(Reply::Ok))
+                }
+                action => action.expect("the caller passes only session commands"),
+            },
         }
     }
 

@@ -1,17 +1,16 @@
 //! Executes read-only requests on a consistent view: inline if they are cheap, otherwise on a
 //! worker.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::socket::Disconnected;
+use super::transaction::Watched;
 use crate::command::effect::ReplyMode;
 use crate::command::{self, Call, Flags, REPLY_BYTES_MAX};
 use crate::env;
-use crate::keyspace::{self, Lookups, View};
+use crate::keyspace::{self, Db, Lookups};
 use crate::node::{ReadLevel, Reading};
 use crate::resp::{self, Reply};
 use crate::server::Service;
@@ -58,12 +57,11 @@ impl<S: Service> Connection<S> {
                 self.socket.flush_if_large().await?;
                 continue;
             }
-            let (mut left, replies) = self.read(requests, BTreeMap::new(), false).await;
+            let (mut left, replies) = self.read(requests, Watched::new(), false).await;
             let replies = replies.unwrap_or_else(|error| vec![error; left.len()]);
             let done = replies.len();
             self.count(&left[..done], &replies, started);
-            left.drain(..done);
-            for reply in replies {
+            for (request, reply) in left.drain(..done).zip(replies) {
                 // Known replies that precede this read.
                 while let Some(answer) = order.get(next) {
                     next += 1;
@@ -72,7 +70,7 @@ impl<S: Service> Connection<S> {
                         None => break,
                     }
                 }
-                self.put(&reply);
+                self.put(&request.shaped(reply, self.protocol));
                 self.socket.flush_if_large().await?;
             }
             requests = left;
@@ -136,7 +134,7 @@ impl<S: Service> Connection<S> {
         requests: &[Request],
         order: &[Option<Reply>],
     ) -> Result<Ran, storage::Error> {
-        let view = reading.view().map_err(failed)?;
+        let view = reading.database(self.db).map_err(failed)?;
         let mut ran = Ran::default();
         let begin = self.socket.out.len();
         let mut left = requests.iter();
@@ -169,7 +167,10 @@ impl<S: Service> Connection<S> {
                     seed: self.shared.env.random.next(),
                     room: REPLY_BYTES_MAX,
                 };
-                command::run_read(request.spec, &call, &view)?
+                request.shaped(
+                    command::run_read(request.spec, &call, &view)?,
+                    self.protocol,
+                )
             };
             if let Some(prefix) = reply.error_prefix() {
                 ran.errors.push(prefix.to_owned());
@@ -225,12 +226,12 @@ impl<S: Service> Connection<S> {
     }
 
     /// Executes reads on one view: all of them if `together`, otherwise at least one and as many as
-    /// fit [`READ_BYTES_MAX`]. Returns the requests, and their replies or a single null array if a
-    /// watched key has changed. An error is the outcome of all of them.
+    /// fit [`READ_BYTES_MAX`]. Returns the requests and their replies. An error is the outcome of all
+    /// of them: a null array if a watched key has changed.
     pub(super) async fn read(
         &mut self,
         mut requests: Vec<Request>,
-        mut watched: BTreeMap<Bytes, u64>,
+        mut watched: Watched,
         together: bool,
     ) -> (Vec<Request>, Result<Vec<Reply>, Reply>) {
         // A local read in a transaction must not weaken the consistency of the others.
@@ -276,6 +277,7 @@ impl<S: Service> Connection<S> {
                         return (requests, Err(reply));
                     }
                 }
+                Ok(seen) if seen.aborted => return (requests, Err(Reply::NullArray)),
                 Ok(seen) => {
                     self.shared.metrics.looked_up(seen.lookups);
                     return (requests, Ok(seen.replies));
@@ -299,36 +301,35 @@ pub(super) fn failed(failure: keyspace::Failure) -> storage::Error {
 }
 
 /// The result of reads on one view.
+#[derive(Default)]
 struct Seen {
+    /// A watched key has changed.
+    aborted: bool,
     replies: Vec<Reply>,
     lookups: Lookups,
     met_due: bool,
 }
 
-impl Seen {
-    fn new(replies: Vec<Reply>, view: &View<'_>) -> Self {
-        Seen {
-            replies,
-            lookups: view.lookups(),
-            met_due: view.met_due(),
-        }
-    }
-}
-
 fn run_reads(
     reading: &Reading,
     requests: &[Request],
-    watched: &BTreeMap<Bytes, u64>,
+    watched: &Watched,
     seed: u64,
     together: bool,
 ) -> Result<Seen, storage::Error> {
     let view = reading.view().map_err(failed)?;
-    let tokens = watched.iter().map(|(key, token)| (key, *token));
-    if !view.unchanged(tokens).map_err(failed)? {
-        return Ok(Seen::new(vec![Reply::NullArray], &view));
+    let tokens = watched.iter().map(|((_, key), token)| (key, *token));
+    let mut seen = Seen {
+        aborted: !view.unchanged(tokens).map_err(failed)?,
+        met_due: view.met_due(),
+        ..Seen::default()
+    };
+    if seen.aborted {
+        return Ok(seen);
     }
-    let (mut replies, mut bytes) = (Vec::with_capacity(requests.len()), 0);
+    let mut bytes = 0;
     for (n, request) in requests.iter().enumerate() {
+        let view = reading.database(request.db).map_err(failed)?;
         let call = Call {
             args: &request.args.slices(),
             seed: seed.wrapping_add(n as u64),
@@ -339,20 +340,24 @@ fn run_reads(
         };
         let reply = command::run_read(request.spec, &call, &view)?;
         bytes += reply.bytes();
-        replies.push(reply);
+        seen.replies.push(reply);
+        seen.lookups.hits += view.lookups().hits;
+        seen.lookups.misses += view.lookups().misses;
+        seen.met_due |= view.met_due();
         if bytes >= READ_BYTES_MAX && !together {
             break;
         }
     }
-    Ok(Seen::new(replies, &view))
+    Ok(seen)
 }
 
 /// The indices of the last changes of keys, as WATCH remembers them, and whether any of them is due.
 pub(super) fn modified(
     reading: &Reading,
+    db: Db,
     keys: &[Bytes],
 ) -> Result<(Vec<u64>, bool), keyspace::Failure> {
-    let view = reading.view()?;
+    let view = reading.database(db)?;
     let seen: Result<_, _> = keys.iter().map(|key| view.watch(key)).collect();
     Ok((seen?, view.met_due()))
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::command::Flags;
+use crate::command::{self, Flags};
 use crate::resp::Reply;
 use crate::server::Service;
 use crate::server::connection::Connection;
@@ -75,7 +75,9 @@ impl<S: Service> Connection<S> {
         let (monitors, spec) = (&self.shared.monitors, request.spec);
         if monitors.any() && !spec.has(Flags::ADMIN) && !["auth", "hello"].contains(&spec.name) {
             let at_us = self.shared.env.clock.wall_us();
-            monitors.show(at_us, &self.entry.addr, &request.args.slices());
+            let args = request.args.slices();
+            let db = command::selected(spec, &args).unwrap_or(request.db);
+            monitors.show(at_us, db, &self.entry.addr, &args);
         }
     }
 }

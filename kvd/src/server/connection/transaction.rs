@@ -11,9 +11,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::reads::{TICKS_MAX, failed, modified};
-use crate::command::{Action, Effect, Spec};
+use crate::command::{self, Action, Effect, Spec};
 use crate::env;
-use crate::keyspace::KEY_BYTES_MAX;
+use crate::keyspace::{Db, KEY_BYTES_MAX};
 use crate::node::ReadLevel;
 use crate::push::Family;
 use crate::resp::{Protocol, Reply};
@@ -21,12 +21,17 @@ use crate::server::Service;
 use crate::server::connection::{Connection, internal};
 use crate::server::request::Request;
 
+/// Watched keys with the tokens that WATCH took.
+pub(crate) type Watched = BTreeMap<(Db, Bytes), u64>;
+
 /// The commands queued since MULTI.
 pub(crate) struct Transaction {
     requests: Vec<Request>,
     /// The size in a log entry, including the watched keys.
     bytes: usize,
     failed: bool,
+    /// The database after the queued commands.
+    db: Db,
 }
 
 impl Transaction {
@@ -44,7 +49,12 @@ impl Transaction {
             return Reply::error("ERR transaction is too large");
         }
         let args = request.args.detached();
-        self.requests.push(Request { args, ..request });
+        self.db = command::selected(request.spec, &args.slices()).unwrap_or(self.db);
+        self.requests.push(Request {
+            args,
+            db: self.db,
+            ..request
+        });
         Reply::queued()
     }
 
@@ -68,8 +78,9 @@ impl<S: Service> Connection<S> {
         }
         self.transaction = Some(Transaction {
             requests: Vec::new(),
-            bytes: watched_bytes(self.watched.keys()),
+            bytes: watched_bytes(self.watched.keys().map(|(_, key)| key)),
             failed: false,
+            db: self.db,
         });
         Reply::Ok
     }
@@ -101,11 +112,13 @@ impl<S: Service> Connection<S> {
             return Reply::error("ERR WATCH inside MULTI is not allowed");
         }
         let service = self.shared.service.clone();
-        let limits = service.limits();
+        let (limits, db) = (service.limits(), self.db);
         // An over-long key can never exist, and a key that is already watched keeps its first
         // version.
-        keys.retain(|key| key.len() <= KEY_BYTES_MAX && !self.watched.contains_key(key));
-        let bytes = watched_bytes(self.watched.keys().chain(&keys));
+        keys.retain(|key| {
+            key.len() <= KEY_BYTES_MAX && !self.watched.contains_key(&(db, key.clone()))
+        });
+        let bytes = watched_bytes(self.watched.keys().map(|(_, key)| key).chain(&keys));
         if bytes > limits.group_bytes_max {
             let max = limits.group_bytes_max;
             return Reply::error(format!("ERR watched keys are longer than {max} bytes"));
@@ -118,7 +131,7 @@ impl<S: Service> Connection<S> {
             };
             let workers = self.shared.env.workers.clone();
             let seen = env::blocking(&*workers, move || {
-                let seen = modified(&reading, &keys);
+                let seen = modified(&reading, db, &keys);
                 (keys, seen)
             });
             let seen = seen.await;
@@ -131,7 +144,8 @@ impl<S: Service> Connection<S> {
                     }
                 }
                 Some((keys, Ok((seen, _)))) => {
-                    self.watched.extend(keys.into_iter().zip(seen));
+                    self.watched
+                        .extend(keys.into_iter().map(|key| (db, key)).zip(seen));
                     return Reply::Ok;
                 }
                 Some((_, Err(error))) => {
@@ -175,7 +189,7 @@ impl<S: Service> Connection<S> {
                 if probe.is_some() {
                     self.track_read(request);
                 }
-                all.push(reply);
+                all.push(request.shaped(reply, self.protocol));
             } else if !is_data && let Some(request) = session.next() {
                 self.feed_monitors(request);
                 self.perform_queued(request, &mut all).await;
@@ -193,7 +207,7 @@ impl<S: Service> Connection<S> {
     async fn execute_atomically(
         &mut self,
         requests: Vec<Request>,
-        watched: BTreeMap<Bytes, u64>,
+        watched: Watched,
     ) -> Result<(Vec<Request>, Vec<Reply>), Reply> {
         let (watches, started) = (!watched.is_empty(), Instant::now());
         let (requests, replies) = if requests.iter().any(|request| request.spec.is_write()) {
@@ -205,9 +219,6 @@ impl<S: Service> Connection<S> {
             (requests, Ok(Vec::new()))
         };
         let replies = replies?;
-        if watches && replies == [Reply::NullArray] {
-            return Err(Reply::NullArray);
-        }
         self.count(&requests, &replies, started);
         for prefix in replies.iter().filter_map(Reply::error_prefix) {
             self.shared.metrics.error(prefix);

@@ -1,14 +1,13 @@
 //! Executes requests that include a write by proposing them as one command batch.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::socket::Disconnected;
+use super::transaction::Watched;
 use crate::command::Flags;
-use crate::raft::entry::{GroupBuilder, Rule};
+use crate::keyspace::{DATA_TYPES_LEVEL, Db};
+use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::resp::Reply;
 use crate::server::Service;
 use crate::server::connection::{Connection, internal};
@@ -17,7 +16,7 @@ use crate::server::request::Request;
 impl<S: Service> Connection<S> {
     pub(super) async fn execute_writes(&mut self, batch: Batch) -> Result<(), Disconnected> {
         let (requests, started) = (&batch.requests, Instant::now());
-        let replies = match self.propose(requests.iter(), &BTreeMap::new()).await {
+        let replies = match self.propose(requests.iter(), &Watched::new()).await {
             Ok(replies) => replies,
             Err(error) if error.error_prefix() == Some("MISCONF") => {
                 Box::pin(self.retry_without_growth(requests, &error)).await
@@ -25,37 +24,45 @@ impl<S: Service> Connection<S> {
             Err(error) => vec![error; requests.len()],
         };
         self.count(requests, &replies, started);
-        let mut replies = replies.into_iter();
+        let protocol = self.protocol;
+        let mut replies = requests.iter().zip(replies);
         for known in batch.order {
-            let reply = known.or_else(|| replies.next()).unwrap_or_else(internal);
+            let executed = || {
+                replies
+                    .next()
+                    .map(|(request, reply)| request.shaped(reply, protocol))
+            };
+            let reply = known.or_else(executed).unwrap_or_else(internal);
             self.put(&reply);
             self.socket.flush_if_large().await?;
         }
         Ok(())
     }
 
-    /// Returns one reply per request, or a single null array if a watched key has changed. An error
-    /// is the outcome of the whole command batch.
+    /// Returns one reply per request. An error is the outcome of the whole command batch: a null
+    /// array if a watched key has changed.
     pub(super) async fn propose<'r>(
         &mut self,
         requests: impl Iterator<Item = &'r Request> + Clone,
-        watched: &BTreeMap<Bytes, u64>,
+        watched: &Watched,
     ) -> Result<Vec<Reply>, Reply> {
-        let mut group = GroupBuilder::new(Rule::Each);
-        group.reserve(requests.clone().map(Request::bytes).sum());
-        for (key, modified) in watched {
-            group.require(key, *modified);
-        }
-        for request in requests {
-            group.command(&request.args.slices());
-        }
-        let written = self.shared.service.propose(group.finish(), None).await?;
+        let (group, selects) = encode(requests, watched);
+        let commands = group.len();
+        let mut written = self.shared.service.propose(group, None).await?;
         // A leader that refuses a batch before the log, as on a full disk, reports index 0 and
         // repeats the error for each command.
         if written.index == 0 && written.replies.iter().all(Reply::is_error) {
             return Err(written.replies.into_iter().next().unwrap_or_else(internal));
         }
         self.last_write = self.last_write.max(written.index);
+        if !watched.is_empty() && written.replies == [Reply::NullArray] {
+            return Err(Reply::NullArray);
+        }
+        if !selects.is_empty() {
+            let mut is_select =
+                (0..commands).map(|position| selects.binary_search(&position).is_ok());
+            written.replies.retain(|_| is_select.next() == Some(false));
+        }
         Ok(written.replies)
     }
 
@@ -69,7 +76,7 @@ impl<S: Service> Connection<S> {
         let retried = match allowed.clone().count() {
             0 => Vec::new(),
             count => {
-                let proposed = self.propose(allowed, &BTreeMap::new()).await;
+                let proposed = self.propose(allowed, &Watched::new()).await;
                 proposed.unwrap_or_else(|error| vec![error; count])
             }
         };
@@ -80,4 +87,36 @@ impl<S: Service> Connection<S> {
         };
         requests.iter().map(reply).collect()
     }
+}
+
+/// Builds a command batch. Also returns the positions of the SELECT commands that it inserted.
+fn encode<'r>(
+    requests: impl Iterator<Item = &'r Request> + Clone,
+    watched: &Watched,
+) -> (Group, Vec<usize>) {
+    let mut builder = GroupBuilder::new(Rule::Each);
+    builder.reserve(requests.clone().map(Request::bytes).sum());
+    for ((_, key), token) in watched {
+        builder.require(key, *token);
+    }
+    let (first_db, level) = requests
+        .clone()
+        .next()
+        .map_or((Db::FIRST, 0), |first| (first.db, first.level));
+    // A leading SELECT keeps the null array of a lone command, such as BLPOP, from looking like an
+    // abort. It also subjects the tokens of other databases to the check of the feature level.
+    let leads_with_select = watched
+        .keys()
+        .any(|(db, _)| level >= DATA_TYPES_LEVEL || *db != Db::FIRST);
+    let (mut selected, mut selects) = ((!leads_with_select).then_some(first_db), Vec::new());
+    for request in requests {
+        if selected.replace(request.db) != Some(request.db) {
+            selects.push(builder.len());
+            builder.command(&["SELECT", &request.db.to_string()]);
+        }
+        builder.command(&request.args.slices());
+    }
+    let mut group = builder.finish();
+    group.db = first_db;
+    (group, selects)
 }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::command::REPLY_BYTES_MAX;
 use crate::command::effect::Config;
 use crate::config::{Setting, Values};
+use crate::keyspace::DATABASES;
 use crate::push::INBOX_BYTES_MAX;
 use crate::resp::{Reply, glob};
 use crate::server::Service;
@@ -106,7 +107,7 @@ fn parameters(values: &Values) -> BTreeMap<&'static str, String> {
         ("appendfsync", "always"),
         ("appendonly", "yes"),
         ("client-output-buffer-limit", output_limits.as_str()),
-        ("databases", "1"),
+        ("databases", &DATABASES.to_string()),
         ("maxmemory", "0"),
         ("maxmemory-policy", "noeviction"),
         ("save", ""),

@@ -5,6 +5,7 @@ use subtle::ConstantTimeEq as _;
 
 use super::info::REDIS_VERSION;
 use crate::command::effect::{Credentials, Hello, ReplyMode};
+use crate::keyspace::Db;
 use crate::node::Role;
 use crate::resp::{Protocol, Reply};
 use crate::server::Service;
@@ -87,6 +88,7 @@ impl<S: Service> Connection<S> {
         self.closing |= self.deliver().is_err();
         self.untrack();
         self.watched.clear();
+        self.select(Db::FIRST);
         self.protocol = Protocol::Resp2;
         self.reply_mode = ReplyMode::On;
         self.authenticated = self.shared.settings().password.is_none();

@@ -7,8 +7,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::env;
+use crate::keyspace;
 use crate::metrics::line;
-use crate::node::ReadLevel;
+use crate::node::{ReadLevel, Reading};
 use crate::push::Family;
 use crate::resp::Reply;
 use crate::server::connection::Connection;
@@ -291,26 +292,28 @@ impl<S: Service> Connection<S> {
         if wanted("keyspace") {
             begin(&mut out, "Keyspace");
             // A local read, so that INFO works without a leader.
-            let counts = match service.read(ReadLevel::Local, 0).await {
-                Ok(reading) => {
-                    let count = move || {
-                        let (view, began) = (reading.view().ok()?, Instant::now());
-                        let keys = view.records_len_while(&mut || began.elapsed() < COUNTED_FOR);
-                        Some((keys.ok()?, view.state().expiring))
-                    };
-                    env::blocking(&*self.shared.env.workers, count)
-                        .await
-                        .flatten()
-                }
-                Err(_) => None,
-            };
-            if let Some((keys @ 1.., expiring)) = counts {
-                let text = format!("keys={keys},expires={expiring},avg_ttl=0");
-                line(&mut out, "db0", &text);
+            if let Ok(reading) = service.read(ReadLevel::Local, 0).await {
+                let lines = env::blocking(&*self.shared.env.workers, move || {
+                    keyspace_lines(&reading).ok()
+                });
+                out.extend(lines.await.flatten());
             }
         }
         Reply::text(out)
     }
+}
+
+/// A line for each database that holds keys.
+fn keyspace_lines(reading: &Reading) -> Result<String, keyspace::Failure> {
+    let (mut out, began) = (String::new(), Instant::now());
+    for view in reading.view()?.databases_in_use()? {
+        let keys = view.records_len_while(&mut || began.elapsed() < COUNTED_FOR)?;
+        if keys > 0 {
+            let text = format!("keys={keys},expires={},avg_ttl=0", view.state().expiring);
+            line(&mut out, &format!("db{}", view.db()), &text);
+        }
+    }
+    Ok(out)
 }
 
 #[cfg(test)]

@@ -34,6 +34,10 @@ impl<S: Service> Connection<S> {
         let service = self.shared.service.clone();
         let effect = match action {
             Action::Effect(effect) => effect,
+            Action::Select(db) => {
+                self.select(db);
+                return Some(Reply::Ok);
+            }
             Action::Node(request) => return Some(perform_on_node(&service, request).await),
         };
         Some(match effect {

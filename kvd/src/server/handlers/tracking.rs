@@ -253,8 +253,8 @@ impl<S: Service> Connection<S> {
             requests.iter().for_each(|request| self.track_read(request));
             return None;
         }
-        let keys = requests.iter().flat_map(|Request { spec, args }| {
-            let positions = spec.key_positions(args.len());
+        let keys = requests.iter().flat_map(|Request { spec, args, .. }| {
+            let positions = spec.all_key_positions(&args.slices());
             positions.map(|position| Bytes::copy_from_slice(&args[position]))
         });
         Some(Probe::start(table, self.entry.id, keys.collect()))

@@ -55,7 +55,7 @@ async fn a_cluster_can_be_shown_as_a_single_server() {
     client.says("CLUSTER NODES\r\n", disabled).await;
     client.says("READONLY\r\n", disabled).await;
     client
-        .says("SELECT 1\r\n", "-ERR DB index is out of range\r\n")
+        .says("SELECT 16\r\n", "-ERR DB index is out of range\r\n")
         .await;
     for request in ["REPLICAOF NO ONE\r\n", "FAILOVER\r\n"] {
         client.send(request).await;

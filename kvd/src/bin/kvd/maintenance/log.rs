@@ -161,6 +161,9 @@ fn commands(change: &Change) -> Vec<(String, usize)> {
     match body.payload() {
         Ok(openraft::EntryPayload::Normal(proposal)) => {
             for group in entry::decode(proposal.bytes).map_or(Vec::new(), |(_, groups)| groups) {
+                if group.database() != 0 {
+                    add(format!("(database {})", group.database()));
+                }
                 let (mut commands, mut args) = (group.commands(), Vec::new());
                 while let Ok(true) = commands.next_into(&mut args) {
                     let name = args
