@@ -28,6 +28,14 @@ impl BoundedArray {
         Ok(BoundedArray::new(call))
     }
 
+    /// An empty array for the next element, limited to the room that is left.
+    pub(super) fn nested(&self) -> Self {
+        BoundedArray {
+            parts: Vec::new(),
+            ..*self
+        }
+    }
+
     /// Appends an element. Returns false once the limit is exceeded.
     pub(super) fn push(&mut self, part: Reply) -> bool {
         let bytes = part.bytes();

@@ -3,6 +3,7 @@
 use crate::command::args::{error, printable, syntax_error};
 use crate::command::effect::{Effect, ok};
 use crate::command::flag_sets::ALWAYS;
+use crate::command::traits::Family;
 use crate::command::{Group, Spec, table};
 use crate::resp::Reply;
 
@@ -11,6 +12,12 @@ pub(super) const fn help(name: &'static str, group: Group, since: &'static str) 
     Spec::session(name, 2, help_text)
         .flags(ALWAYS)
         .docs(group, since, "", "Lists the subcommands")
+}
+
+/// As [`help`], for any family.
+pub(super) const fn family_help(name: &'static str, family: Family, since: &'static str) -> Spec {
+    let row = help(name, Group::Generic, since);
+    row.about(family, since, row.syntax, row.summary)
 }
 
 /// The function of a container that needs a subcommand. The arity check normally fails first.

@@ -42,6 +42,7 @@ mod scan;
 pub mod script;
 mod server;
 pub mod spec;
+pub(crate) mod stream;
 mod string;
 mod syntax;
 mod table;

@@ -16,6 +16,7 @@ mod live_size;
 mod members;
 mod record;
 pub mod stream;
+pub(crate) mod streams;
 mod string;
 mod sweep;
 #[cfg(test)]

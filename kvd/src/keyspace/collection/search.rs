@@ -145,6 +145,13 @@ impl Collection<'_> {
         self.load(&leaf, slot.start)
     }
 
+    /// The key at `rank`, which must exist. Its value is not loaded.
+    pub(crate) fn key(&self, tree: Tree, rank: u64) -> Result<Bytes, Failure> {
+        assert!(rank < self.len(tree), "the rank is in the tree");
+        let (leaf, slot) = self.descend(tree, Target::Rank(rank))?;
+        self.pager.load(Cell::at(&leaf, slot.start)?.key)
+    }
+
     /// The entries with these ranks, as far as they exist. `reverse` starts with the last one.
     pub(crate) fn entries(&self, tree: Tree, ranks: Range<u64>, reverse: bool) -> Entries<'_> {
         let len = self.len(tree);
