@@ -75,10 +75,20 @@ pub(super) fn owned(arg: &[u8]) -> Bytes {
 
 /// The error for a wrong number of arguments.
 pub(super) fn wrong_arity(spec: &Spec) -> Reply {
+    wrong_arity_of(&[spec.name.as_bytes()])
+}
+
+/// The same for a request that fits its row's arity but not its syntax.
+pub(super) fn wrong_arity_of(args: &[&[u8]]) -> Reply {
+    let name = command_name(args);
     Reply::error(format!(
-        "ERR wrong number of arguments for '{}' command",
-        spec.name
+        "ERR wrong number of arguments for '{name}' command"
     ))
+}
+
+/// The name of a request's command, as errors show it.
+pub(super) fn command_name(args: &[&[u8]]) -> String {
+    String::from_utf8_lossy(args[0]).to_ascii_lowercase()
 }
 
 /// Redis quotes at most this many bytes of an unknown command.

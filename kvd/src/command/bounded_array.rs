@@ -60,10 +60,27 @@ impl BoundedArray {
 
     /// The array, or an error if it exceeded the limit.
     pub(super) fn finish(self) -> Result<Reply, Failure> {
+        Ok(Reply::Array(self.into_parts()?))
+    }
+
+    /// As [`Self::finish`], for a reply of another type.
+    pub(super) fn into_parts(self) -> Result<Vec<Reply>, Reply> {
         match self.over {
-            true => Err(Failure::Answer(too_long())),
-            false => Ok(Reply::Array(self.parts)),
+            true => Err(too_long()),
+            false => Ok(self.parts),
         }
+    }
+
+    /// The array of `parts`. Stops at the first failure, or at the limit.
+    pub(super) fn collect(
+        call: &Call<'_>,
+        parts: impl Iterator<Item = Result<Reply, Failure>>,
+    ) -> Result<Reply, Failure> {
+        let mut array = BoundedArray::new(call);
+        for part in parts {
+            array.add(part?)?;
+        }
+        array.finish()
     }
 }
 

@@ -26,7 +26,9 @@ mod connection;
 mod container;
 mod diagnostics;
 pub mod effect;
+mod expiry_condition;
 mod flag_sets;
+mod hash;
 mod introspect;
 mod key;
 mod list;
@@ -41,6 +43,7 @@ mod scan;
 #[doc(hidden)]
 pub mod script;
 mod server;
+mod set;
 pub mod spec;
 pub(crate) mod stream;
 mod string;

@@ -2,6 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use super::args::{error, integer, is_word, syntax_error};
+use super::result_limit::ResultSize;
+use crate::resp::Reply;
+
 /// The SplitMix64 generator.
 pub(super) struct Random(u64);
 
@@ -32,6 +36,75 @@ impl Random {
                 other if other == at => first,
                 other => swapped.insert(other, first).unwrap_or(other),
             }
+        })
+    }
+}
+
+/// The count argument of SRANDMEMBER, HRANDFIELD and ZRANDMEMBER.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Sample {
+    count: u64,
+    /// The count was negative: the draws are independent.
+    pub(super) repeats: bool,
+}
+
+impl Sample {
+    pub(super) const ONE: Sample = Sample {
+        count: 1,
+        repeats: true,
+    };
+
+    pub(super) fn parse(arg: &[u8]) -> Result<Self, Reply> {
+        match integer(arg)? {
+            i64::MIN => error(format!(
+                "ERR value is out of range, value must between -{0} and {0}",
+                i64::MAX
+            )),
+            count => Ok(Sample {
+                count: count.unsigned_abs(),
+                repeats: count < 0,
+            }),
+        }
+    }
+
+    /// Parses `[count [word]]`, where `word` asks for pairs. Also returns whether it is there.
+    pub(super) fn parse_with(args: &[&[u8]], word: &str) -> Result<(Option<Self>, bool), Reply> {
+        let [count, options @ ..] = args else {
+            return Ok((None, false));
+        };
+        let sample = Sample::parse(count)?;
+        let pairs = match options {
+            [] => false,
+            [option] if is_word(option, word) => true,
+            _ => return Err(syntax_error()),
+        };
+        if pairs && sample.count > i64::MAX as u64 / 2 {
+            return error("ERR value is out of range");
+        }
+        Ok((Some(sample), pairs))
+    }
+
+    /// Whether it takes each of `len` elements once.
+    pub(super) fn is_all(self, len: u64) -> bool {
+        len == 0 || !self.repeats && self.count >= len
+    }
+
+    /// The number of picks from `len` elements. Fails above the result limit.
+    pub(super) fn size(self, len: u64) -> Result<usize, Reply> {
+        let size = if self.is_all(len) { len } else { self.count };
+        ResultSize::new(size, 0)?;
+        Ok(size as usize)
+    }
+
+    /// Picks ranks below `len`. A sample of all elements is in order.
+    pub(super) fn ranks(self, mut random: Random, len: u64) -> Result<Vec<u64>, Reply> {
+        let size = self.size(len)?;
+        Ok(if self.is_all(len) {
+            (0..len).collect()
+        } else if self.repeats {
+            (0..size).map(|_| random.below(len)).collect()
+        } else {
+            random.shuffled(len).take(size).collect()
         })
     }
 }

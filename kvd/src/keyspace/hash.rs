@@ -61,22 +61,37 @@ impl<'a> Hash<'a> {
         stored.filter(|field| !matches!(field, Ok((_, field)) if !self.is_live(field)))
     }
 
-    /// Sets a field and returns the old one. The deadline must be in the future.
+    /// The field at `rank` of the index, with its name, if it is live.
+    pub(crate) fn field_at(&self, rank: u64) -> Result<Option<(Bytes, Field)>, Failure> {
+        self.fields(rank..rank + 1).next().transpose()
+    }
+
+    /// The index ranks of the live fields. Reads the whole index.
+    pub(crate) fn live_ranks(&self) -> Result<Vec<u64>, Failure> {
+        let mut ranks = Vec::new();
+        for (entry, rank) in self.collection.members(0..u64::MAX).zip(0..) {
+            if self.is_live(&decode(entry?.value)?) {
+                ranks.push(rank);
+            }
+        }
+        Ok(ranks)
+    }
+
+    /// Sets a field and returns the old one. A deadline that has passed removes the field.
     pub(crate) fn set(
         &mut self,
         name: &[u8],
         value: &[u8],
         expires_at_ms: Option<u64>,
     ) -> Result<Option<Field>, Failure> {
-        assert!(
-            expires_at_ms.is_none_or(|at| at > self.replicated_ms),
-            "the deadline is in the future"
-        );
+        self.collection.touch();
+        if expires_at_ms.is_some_and(|at| at <= self.replicated_ms) {
+            return self.remove(name);
+        }
         let mut stored = Vec::with_capacity(10 + value.len());
         put_varint(&mut stored, expires_at_ms.unwrap_or(0));
         stored.extend_from_slice(value);
         let old = self.collection.put_member(name, &stored)?;
-        self.collection.touch();
         self.move_deadline(name, old, expires_at_ms)
     }
 

@@ -33,6 +33,15 @@ impl Collection<'_> {
             .transpose()
     }
 
+    /// The rank of `member` in the index.
+    pub(crate) fn member_rank(&self, member: &[u8]) -> Result<Option<u64>, Failure> {
+        if self.is_small() {
+            return self.position(Tree::MAIN, member);
+        }
+        let rank = |_| self.rank(Tree::MAIN, &hashed(member));
+        self.member(member)?.map(rank).transpose()
+    }
+
     /// Sets `member` and returns its old value.
     pub(crate) fn put_member(
         &mut self,

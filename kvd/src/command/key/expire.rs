@@ -1,6 +1,7 @@
 //! Commands that set, read and remove the expiry of a key.
 
-use crate::command::args::{self, error, integer, invalid_expire, is_word};
+use crate::command::args::{integer, invalid_expire};
+use crate::command::expiry_condition::ExpiryCondition;
 use crate::command::flag_sets::FAST;
 use crate::command::{Call, Failure, Group, Spec};
 use crate::keyspace::{Txn, View};
@@ -90,10 +91,7 @@ type Answer = Result<Reply, Failure>;
 struct ExpireRequest {
     /// As given, in milliseconds.
     ms: i64,
-    absent: bool,
-    present: bool,
-    later: bool,
-    earlier: bool,
+    condition: ExpiryCondition,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,44 +127,16 @@ const PEXPIREAT: ExpireForm = ExpireForm {
 
 impl ExpireForm {
     fn parse(self, args: &[&[u8]]) -> Result<ExpireRequest, Reply> {
-        let mut request = ExpireRequest {
-            ms: 0,
-            absent: false,
-            present: false,
-            later: false,
-            earlier: false,
-        };
-        for option in &args[3..] {
-            if is_word(option, "NX") {
-                request.absent = true;
-            } else if is_word(option, "XX") {
-                request.present = true;
-            } else if is_word(option, "GT") {
-                request.later = true;
-            } else if is_word(option, "LT") {
-                request.earlier = true;
-            } else {
-                return error(format!(
-                    "ERR Unsupported option {}",
-                    args::printable_at_end(option)
-                ));
-            }
-        }
-        if request.absent && (request.present || request.later || request.earlier) {
-            return error("ERR NX and XX, GT or LT options at the same time are not compatible");
-        }
-        if request.later && request.earlier {
-            return error("ERR GT and LT options at the same time are not compatible");
-        }
+        let condition = ExpiryCondition::parse(&args[3..])?;
         let value = integer(args[2])?;
-        request.ms = if self.seconds {
+        let ms = if self.seconds {
             value
                 .checked_mul(1000)
                 .ok_or_else(|| invalid_expire(self.command))?
         } else {
             value
         };
-        Ok(request)
+        Ok(ExpireRequest { ms, condition })
     }
 
     fn check(self, args: &[&[u8]]) -> Result<(), Reply> {
@@ -188,16 +158,7 @@ impl ExpireForm {
         let Some(meta) = txn.view().meta(key)? else {
             return Ok(Reply::Int(0));
         };
-        let current = meta.expires_at_ms.map(|ms| ms as i64);
-        let refused = match current {
-            None => request.present || request.later,
-            Some(current) => {
-                request.absent
-                    || (request.later && at_ms <= current)
-                    || (request.earlier && at_ms >= current)
-            }
-        };
-        if refused {
+        if !request.condition.allows(meta.expires_at_ms, at_ms) {
             return Ok(Reply::Int(0));
         }
         if at_ms <= now_ms {
@@ -259,9 +220,9 @@ fn persist(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 }
 
 /// The replies of TTL for a missing key and for a key without expiry.
-const TTL_ABSENT: i64 = -2;
+pub(crate) const TTL_ABSENT: i64 = -2;
 
-const TTL_NONE: i64 = -1;
+pub(crate) const TTL_NONE: i64 = -1;
 
 fn with_expiry(call: &Call<'_>, view: &View<'_>, show: impl FnOnce(i64) -> i64) -> Answer {
     Ok(Reply::Int(match view.meta(call.args[1])? {
@@ -273,11 +234,11 @@ fn with_expiry(call: &Call<'_>, view: &View<'_>, show: impl FnOnce(i64) -> i64) 
 }
 
 /// Milliseconds as the nearest whole seconds, as Redis shows them.
-fn rounded_seconds(ms: i64) -> i64 {
+pub(crate) fn rounded_seconds(ms: i64) -> i64 {
     ms.saturating_add(500) / 1000
 }
 
-fn remaining_ms(at_ms: i64, view: &View<'_>) -> i64 {
+pub(crate) fn remaining_ms(at_ms: i64, view: &View<'_>) -> i64 {
     at_ms.saturating_sub(view.now_ms() as i64).max(0)
 }
 

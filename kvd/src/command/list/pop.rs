@@ -5,7 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Answer, End, elements};
-use crate::command::args::{at_least, count, error, is_word, syntax_error, timeout_seconds};
+use crate::command::args::{
+    at_least, count, is_word, syntax_error, timeout_seconds, wrong_arity_of,
+};
 use crate::command::flag_sets::{FAST, GROWS, NOSCRIPT};
 use crate::command::traits::{Family, MovableKeys};
 use crate::command::{Call, Failure, Flags, Spec};
@@ -126,10 +128,7 @@ pub(crate) const ROWS: &[Spec] = &[
 
 fn pop_count(args: &[&[u8]]) -> Result<Option<u64>, Reply> {
     if args.len() > 3 {
-        let name = String::from_utf8_lossy(args[0]).to_ascii_lowercase();
-        return error(format!(
-            "ERR wrong number of arguments for '{name}' command"
-        ));
+        return Err(wrong_arity_of(args));
     }
     args.get(2).copied().map(count).transpose()
 }

@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 
 /// A number with 64 significant bits, infinity or NaN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum LongDouble {
+pub(crate) enum LongDouble {
     /// `mantissa * 2^exponent`; the mantissa's highest bit is set, unless it is zero.
     Finite {
         negative: bool,
@@ -32,7 +32,7 @@ const POWER_LIMIT: i64 = 5000 + TEXT_BYTES_MAX as i64;
 const SHOWN_DIGITS: usize = 17;
 
 impl LongDouble {
-    pub(super) const ZERO: LongDouble = LongDouble::Finite {
+    pub(crate) const ZERO: LongDouble = LongDouble::Finite {
         negative: false,
         mantissa: 0,
         exponent: 0,
@@ -40,7 +40,7 @@ impl LongDouble {
 
     /// Reads a number as `strtold` does: digits, decimal or hexadecimal, with an optional sign,
     /// point and exponent, or `inf`. No space, no NaN, nothing too large or too small.
-    pub(super) fn parse(text: &[u8]) -> Option<LongDouble> {
+    pub(crate) fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() >= TEXT_BYTES_MAX {
             return None;
         }
@@ -59,7 +59,7 @@ impl LongDouble {
     }
 
     /// The sum, rounded to the nearest number, on a tie to the even one.
-    pub(super) fn add(self, other: LongDouble) -> LongDouble {
+    pub(crate) fn add(self, other: LongDouble) -> LongDouble {
         use LongDouble::{Finite, Infinite, NotANumber};
         let (
             Finite {
@@ -109,7 +109,7 @@ impl LongDouble {
 
     /// The number with up to 17 digits after the point, none of them a useless zero; `None` unless
     /// it is finite.
-    pub(super) fn to_text(self) -> Option<String> {
+    pub(crate) fn to_text(self) -> Option<String> {
         let LongDouble::Finite {
             negative,
             mantissa,

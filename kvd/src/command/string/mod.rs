@@ -2,7 +2,7 @@
 
 pub(super) mod counter;
 pub(super) mod lcs;
-mod long_double;
+pub(super) mod long_double;
 pub(super) mod range;
 
 use crate::command::args::{Deadline, Unit, deadline, error, is_word, syntax_error};

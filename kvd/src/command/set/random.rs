@@ -1,0 +1,114 @@
+//! Random members of a set: SPOP and SRANDMEMBER.
+
+use bytes::Bytes;
+
+use super::{Answer, listed, members, ordered};
+use crate::command::args::{count, syntax_error};
+use crate::command::bounded_array::BoundedArray;
+use crate::command::flag_sets::{COSTLY, FAST};
+use crate::command::random::{Random, Sample};
+use crate::command::result_limit::ResultSize;
+use crate::command::traits::Family;
+use crate::command::{Call, Failure, Spec};
+use crate::keyspace::collection::{Collection, Tree};
+use crate::keyspace::{Kind, Txn, View};
+use crate::resp::Reply;
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::write("spop", -2, spop)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .check(|args| optional(args, count).map(drop))
+        .about(
+            Family::Set,
+            "1.0.0",
+            "key [count]",
+            "Pops random members from a set",
+        )
+        .complexity("O(log N) per member"),
+    Spec::read("srandmember", -2, srandmember)
+        .keys(1, 1, 1)
+        .flags(COSTLY)
+        .about(
+            Family::Set,
+            "1.0.0",
+            "key [count]",
+            "Picks random members of a set, with repeats if the count is negative",
+        )
+        .complexity("O(log N) per member"),
+];
+
+/// A pop that leaves at most one member in this many copies them instead of removing the rest.
+const REBUILD_RATIO: u64 = 8;
+
+/// Parses the one argument that may follow the key.
+fn optional<T>(args: &[&[u8]], parse: fn(&[u8]) -> Result<T, Reply>) -> Result<Option<T>, Reply> {
+    match &args[2..] {
+        [] => Ok(None),
+        [arg] => parse(arg).map(Some),
+        _ => Err(syntax_error()),
+    }
+}
+
+fn spop(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    let (key, count) = (call.args[1], optional(call.args, count)?);
+    let mut set = txn.view().collection(key, Kind::Set)?;
+    let len = set.len(Tree::MAIN);
+    let reply = match count.map(|count| count.min(len)) {
+        None if len == 0 => Reply::Null,
+        None => pop_one(&mut set, &mut Random::new(call.seed))?.into(),
+        Some(0) => Reply::Set(Vec::new()),
+        Some(count) if len - count <= len / REBUILD_RATIO => pop_most(call, &mut set, count)?,
+        Some(count) => pop_each(call, &mut set, count)?,
+    };
+    txn.save(key, set.finish(), &["spop"])?;
+    Ok(reply)
+}
+
+fn pop_one(set: &mut Collection<'_>, random: &mut Random) -> Result<Bytes, Failure> {
+    let rank = random.below(set.len(Tree::MAIN));
+    let member = set.member_at(rank)?.key;
+    set.remove_range(Tree::MAIN, rank..rank + 1)?;
+    Ok(member)
+}
+
+fn pop_each(call: &Call<'_>, set: &mut Collection<'_>, count: u64) -> Answer {
+    ResultSize::new(count, 0)?;
+    let (mut popped, mut random) = (BoundedArray::new(call), Random::new(call.seed));
+    for _ in 0..count {
+        popped.add(pop_one(set, &mut random)?)?;
+    }
+    Ok(Reply::Set(popped.into_parts()?))
+}
+
+/// Replaces the set with its survivors, which one pass chooses by selection sampling.
+fn pop_most(call: &Call<'_>, set: &mut Collection<'_>, count: u64) -> Answer {
+    let mut popped = BoundedArray::expecting(call, count)?;
+    let (mut survivors, mut random) = (set.replacement(), Random::new(call.seed));
+    let len = set.len(Tree::MAIN);
+    for (member, unseen) in members(set).zip((1..=len).rev()) {
+        let missing = len - count - survivors.len(Tree::MAIN);
+        if random.below(unseen) < missing {
+            survivors.put_member(&member?, b"")?;
+        } else {
+            popped.add(member?)?;
+        }
+    }
+    *set = survivors;
+    Ok(Reply::Set(ordered(popped.into_parts()?)))
+}
+
+fn srandmember(call: &Call<'_>, view: &View<'_>) -> Answer {
+    let sample = optional(call.args, Sample::parse)?;
+    let set = view.collection(call.args[1], Kind::Set)?;
+    let (len, mut random) = (set.len(Tree::MAIN), Random::new(call.seed));
+    let member = |rank| Ok(Reply::Bulk(set.member_at(rank)?.key));
+    match sample {
+        None if len == 0 => Ok(Reply::Null),
+        None => member(random.below(len)),
+        Some(sample) if sample.is_all(len) => listed(call, &set).map(Reply::Array),
+        Some(sample) => {
+            BoundedArray::collect(call, sample.ranks(random, len)?.into_iter().map(member))
+        }
+    }
+}
