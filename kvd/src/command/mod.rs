@@ -49,6 +49,8 @@ pub(crate) mod stream;
 mod string;
 mod syntax;
 mod table;
+#[cfg(test)]
+mod test_client;
 mod traits;
 mod transaction;
 mod unsupported;

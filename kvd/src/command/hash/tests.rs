@@ -1,1 +1,82 @@
+use std::collections::BTreeSet;
 
+use crate::command::test_client::{TestClient, assert_uniform};
+use crate::resp::Reply;
+
+/// A hash `h` that still stores its expired fields.
+fn partly_expired(live: usize, expired: usize) -> TestClient {
+    let mut client = TestClient::new();
+    client.fill("HSET h", live, |n| format!("live{n} v"));
+    let command = format!("HSETEX h PX 1 FIELDS {expired}");
+    client.fill(&command, expired, |n| format!("expired{n} v"));
+    client.now_ms += 1;
+    client
+}
+
+#[test]
+fn events_come_in_the_order_of_valkey() {
+    TestClient::new().assert_events(&[
+        ("HSET h a 1 b 1 c 1", "new:h hset:h"),
+        ("HSET h a 1", "hset:h"),
+        ("HSETNX h a 2", ""),
+        ("HDEL h z", ""),
+        ("HINCRBY h a 0", "hincrby:h"),
+        ("HINCRBYFLOAT h a 1", "hincrbyfloat:h"),
+        ("HGETEX h PERSIST FIELDS 1 a", ""),
+        ("HEXPIRE h 9 XX FIELDS 1 a", ""),
+        ("HEXPIRE h 9 FIELDS 2 a b", "hexpire:h"),
+        ("HGETEX h FIELDS 1 a", ""),
+        ("HGETEX h PERSIST FIELDS 1 a", "hpersist:h"),
+        ("HPERSIST h FIELDS 1 b", "hpersist:h"),
+        ("HSETEX h EX 9 FIELDS 1 a 1", "hset:h hexpire:h"),
+        ("HSETEX h EX 0 FIELDS 1 a 1", "hset:h hexpire:h hexpired:h"),
+        ("HGETDEL h FIELDS 1 b", "hdel:h"),
+        ("HEXPIRE h 0 FIELDS 1 c", "hexpired:h del:h"),
+    ]);
+}
+
+#[test]
+fn random_fields_are_uniform_and_live_however_many_have_expired() {
+    for (live, expired) in [(12, 1), (30, 150), (4, 300)] {
+        let mut client = partly_expired(live, expired);
+        assert_uniform(client.strings("HRANDFIELD h -2000"), live);
+        assert_uniform(client.strings("HRANDFIELD h 9999999999"), live);
+        assert_uniform((0..400).flat_map(|_| client.strings("HRANDFIELD h")), live);
+        let distinct = |_| {
+            let picks = BTreeSet::from_iter(client.strings("HRANDFIELD h 3"));
+            assert_eq!(picks.len(), 3);
+            picks
+        };
+        assert_uniform((0..200).flat_map(distinct), live);
+        client.assert_too_large("HRANDFIELD h -9999999999");
+    }
+}
+
+#[test]
+fn a_scan_returns_each_live_field_once_while_they_are_deleted() {
+    let mut client = partly_expired(150, 150);
+    let (mut cursor, mut steps) = ("0".to_owned(), 0);
+    while steps == 0 || cursor != "0" {
+        let mut names = client.strings(&format!("HSCAN h {cursor} NOVALUES"));
+        (cursor, steps) = (names.remove(0), steps + 1);
+        for name in names {
+            assert_eq!(client.run(&format!("HDEL h {name}")), Reply::Int(1));
+        }
+    }
+    assert!(steps > 20);
+    assert_eq!(client.run("EXISTS h"), Reply::Int(0));
+}
+
+#[test]
+fn a_write_over_an_expired_field_starts_afresh() {
+    let mut client = partly_expired(1, 4);
+    for line in [
+        "HSET h expired0 v",
+        "HSETNX h expired1 v",
+        "HINCRBY h expired2 1",
+        "HSETEX h FNX KEEPTTL FIELDS 1 expired3 v",
+    ] {
+        assert_eq!(client.run(line), Reply::Int(1), "{line}");
+    }
+    assert_eq!(client.run("HLEN h"), Reply::Int(5));
+}

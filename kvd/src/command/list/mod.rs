@@ -4,6 +4,8 @@
 
 pub(super) mod pop;
 pub(super) mod search;
+#[cfg(test)]
+mod tests;
 
 use std::ops::Range;
 

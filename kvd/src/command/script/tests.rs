@@ -283,8 +283,8 @@ fn a_row_declares_its_feature_level() {
 
     let args: [&[u8]; 5] = [b"ONCE", b"token", b"1", b"INCR", b"a"];
     let once = command::lookup(&args).expect("the command exists");
-    let wrapped = command::once::wrapped(once, &args);
-    assert_eq!(wrapped.map(|spec| spec.name), Some("incr"));
+    let (wrapped, _) = command::once::unwrapped(once, &args);
+    assert_eq!(wrapped.name, "incr");
     for len in 1..=args.len() {
         assert_eq!(command::required_level(once, &args[..len]), 1);
     }

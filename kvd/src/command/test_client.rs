@@ -1,0 +1,106 @@
+//! Runs commands on a memory engine, for tests of what replies alone do not show.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{Call, REPLY_BYTES_MAX, lookup, run_write};
+use crate::keyspace::{Event, Limits, Txn};
+use crate::resp::Reply;
+use crate::storage::{Mark, MemoryEngine, Store};
+
+/// Each command gets its own entry and seed. Expired data is never removed.
+pub(super) struct TestClient {
+    store: Store,
+    index: u64,
+    pub(super) now_ms: u64,
+    pub(super) room: usize,
+    /// The size of the last command's changes.
+    pub(super) changed_bytes: usize,
+    events: Vec<String>,
+}
+
+impl TestClient {
+    pub(super) fn new() -> Self {
+        TestClient {
+            store: Store::new(Arc::new(MemoryEngine::new())),
+            index: 0,
+            now_ms: 1_000_000,
+            room: REPLY_BYTES_MAX,
+            changed_bytes: 0,
+            events: Vec::new(),
+        }
+    }
+
+    pub(super) fn run(&mut self, line: &str) -> Reply {
+        let args: Vec<&[u8]> = line.split_whitespace().map(str::as_bytes).collect();
+        self.index += 1;
+        let call = Call {
+            room: self.room,
+            ..Call::new(&args, self.index)
+        };
+        let base = self.store.read().unwrap();
+        let mut txn = Txn::new(&base, self.index, self.now_ms, 0, Limits::default()).unwrap();
+        txn.note_events();
+        let reply = run_write(lookup(&args).unwrap(), &call, &mut txn).unwrap();
+        self.changed_bytes = txn.bytes();
+        let changes = txn.end();
+        drop(base);
+        let events = changes.events.iter();
+        self.events = events
+            .map(|Event { name, key, .. }| format!("{name}:{}", key.escape_ascii()))
+            .collect();
+        let mark = Mark {
+            index: self.index,
+            ..Mark::default()
+        };
+        self.store.write(changes.memtable, &mark).unwrap();
+        reply
+    }
+
+    /// Runs `command` with the further arguments that `words` makes of each number below `count`.
+    pub(super) fn fill(&mut self, command: &str, count: usize, words: impl Fn(usize) -> String) {
+        let words: Vec<String> = (0..count).map(words).collect();
+        let reply = self.run(&format!("{command} {}", words.join(" ")));
+        assert!(!reply.is_error(), "{reply:?}");
+    }
+
+    /// The strings in a command's reply, at any depth.
+    pub(super) fn strings(&mut self, line: &str) -> Vec<String> {
+        fn flatten(reply: Reply) -> Vec<String> {
+            match reply {
+                Reply::Bulk(bytes) => vec![bytes.escape_ascii().to_string()],
+                Reply::Array(parts) | Reply::Set(parts) => {
+                    parts.into_iter().flat_map(flatten).collect()
+                }
+                other => panic!("not a string: {other:?}"),
+            }
+        }
+        flatten(self.run(line))
+    }
+
+    /// Runs each command and compares its events, written as `name:key`.
+    pub(super) fn assert_events(&mut self, steps: &[(&str, &str)]) {
+        for (line, events) in steps {
+            self.run(line);
+            assert_eq!(self.events.join(" "), *events, "{line}");
+        }
+    }
+
+    pub(super) fn assert_too_large(&mut self, line: &str) {
+        let reply = self.run(line);
+        let refused = matches!(&reply, Reply::Error(text) if text.contains("result is too large"));
+        assert!(refused && self.changed_bytes == 0, "{line}: {reply:?}");
+    }
+}
+
+/// Checks that `picks` has `choices` distinct values, each within 4 standard deviations of its share.
+pub(super) fn assert_uniform(picks: impl IntoIterator<Item = String>, choices: usize) {
+    let mut counts = BTreeMap::new();
+    for pick in picks {
+        *counts.entry(pick).or_insert(0.0) += 1.0;
+    }
+    assert_eq!(counts.len(), choices, "{counts:?}");
+    let mean = counts.values().sum::<f64>() / choices as f64;
+    let is_near = |count: &f64| (count - mean).abs() < 4.0 * mean.sqrt();
+    assert!(counts.values().all(is_near), "{counts:?}");
+}
