@@ -27,6 +27,23 @@ pub(super) fn integer(arg: &[u8]) -> Result<i64, Reply> {
         .ok_or_else(|| Reply::error("ERR value is not an integer or out of range"))
 }
 
+/// A double, which may be infinite but not NaN.
+pub(super) fn double(arg: &[u8]) -> Result<f64, Reply> {
+    double_or(arg, "ERR value is not a valid float")
+}
+
+/// The same with another error.
+pub(super) fn double_or(arg: &[u8], message: &'static str) -> Result<f64, Reply> {
+    number::parse_double(arg).ok_or_else(|| Reply::error(message))
+}
+
+/// Takes the `N` values of an option from the front of `args`.
+pub(super) fn take<'a, const N: usize>(args: &mut &[&'a [u8]]) -> Result<[&'a [u8]; N], Reply> {
+    let (values, rest) = args.split_first_chunk().ok_or_else(syntax_error)?;
+    *args = rest;
+    Ok(*values)
+}
+
 /// A count: an integer that is not negative.
 pub(super) fn count(arg: &[u8]) -> Result<u64, Reply> {
     at_least(0, arg, "ERR value is out of range, must be positive")

@@ -15,6 +15,7 @@ mod limits;
 mod live_size;
 mod members;
 mod record;
+pub(crate) mod sorted_set;
 pub mod stream;
 pub(crate) mod streams;
 mod string;

@@ -1,14 +1,11 @@
 //! Pops and moves at the ends of lists, with the attempts of their blocking forms.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 
 use super::{Answer, End, elements};
-use crate::command::args::{
-    at_least, count, is_word, syntax_error, timeout_seconds, wrong_arity_of,
-};
+use crate::command::args::{count, timeout_seconds, wrong_arity_of};
 use crate::command::flag_sets::{FAST, GROWS, NOSCRIPT};
+use crate::command::multi_pop::{MultiPop, last_timeout};
 use crate::command::traits::{Family, MovableKeys};
 use crate::command::{Call, Failure, Flags, Spec};
 use crate::keyspace::collection::{Collection, Tree};
@@ -41,7 +38,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("blpop", -3, |call, txn| blpop(call, txn, End::Left))
         .keys(1, -2, 1)
         .flags(NOSCRIPT.with(Flags::BLOCKING))
-        .check(|args| last_timeout(args).map(drop))
+        .check(last_timeout)
         .about(
             Family::List,
             "2.0.0",
@@ -52,7 +49,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("brpop", -3, |call, txn| blpop(call, txn, End::Right))
         .keys(1, -2, 1)
         .flags(NOSCRIPT.with(Flags::BLOCKING))
-        .check(|args| last_timeout(args).map(drop))
+        .check(last_timeout)
         .about(
             Family::List,
             "2.0.0",
@@ -62,7 +59,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .complexity("O(K + log N) for K keys"),
     Spec::write("lmpop", -4, lmpop)
         .movable_keys(MovableKeys::Counted(1))
-        .check(|args| MultiPop::parse(&args[1..]).map(drop))
+        .check(|args| MultiPop::parse(args, End::parse).map(drop))
         .about(
             Family::List,
             "7.0.0",
@@ -73,7 +70,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("blmpop", -5, blmpop)
         .movable_keys(MovableKeys::Counted(2))
         .flags(Flags::BLOCKING)
-        .check(|args| MultiPop::parse_blocking(args).map(drop))
+        .check(|args| MultiPop::parse_blocking(args, End::parse).map(drop))
         .about(
             Family::List,
             "7.0.0",
@@ -116,7 +113,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("brpoplpush", 4, brpoplpush)
         .keys(1, 2, 1)
         .flags(GROWS.with(NOSCRIPT).with(Flags::BLOCKING))
-        .check(|args| last_timeout(args).map(drop))
+        .check(last_timeout)
         .about(
             Family::List,
             "2.2.0",
@@ -167,70 +164,27 @@ fn peek(list: &Collection<'_>, end: End) -> Result<Option<Bytes>, Failure> {
         .transpose()
 }
 
-/// A pop from the first of several keys that exists.
-struct MultiPop<'a> {
-    keys: &'a [&'a [u8]],
-    end: End,
-    count: Option<u64>,
-}
-
-impl<'a> MultiPop<'a> {
-    /// Parses the arguments from `numkeys` on.
-    fn parse(args: &'a [&'a [u8]]) -> Result<Self, Reply> {
-        let keys = at_least(1, args[0], "ERR numkeys should be greater than 0")?;
-        let Some((keys, [end, options @ ..])) = args[1..].split_at_checked(keys as usize) else {
-            return Err(syntax_error());
-        };
-        let end = End::parse(end)?;
-        let (count, rest) = match options {
-            [name, count, rest @ ..] if is_word(name, "COUNT") => (
-                at_least(1, count, "ERR count should be greater than 0")?,
-                rest,
-            ),
-            _ => (1, options),
-        };
-        if !rest.is_empty() {
-            return Err(syntax_error());
+fn pop_first(call: &Call<'_>, txn: &mut Txn<'_>, request: MultiPop<'_, End>) -> Answer {
+    for key in request.keys {
+        if let Some(popped) = pop(call, txn, key, request.end, request.count)? {
+            return Ok(Reply::Array(vec![Reply::bulk_from(key), popped]));
         }
-        Ok(MultiPop {
-            keys,
-            end,
-            count: Some(count),
-        })
     }
-
-    fn parse_blocking(args: &'a [&'a [u8]]) -> Result<Self, Reply> {
-        let request = MultiPop::parse(&args[2..])?;
-        timeout_seconds(args[1])?;
-        Ok(request)
-    }
-
-    fn run(self, call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-        for key in self.keys {
-            if let Some(popped) = pop(call, txn, key, self.end, self.count)? {
-                return Ok(Reply::Array(vec![Reply::bulk_from(key), popped]));
-            }
-        }
-        Ok(Reply::NullArray)
-    }
-}
-
-fn last_timeout(args: &[&[u8]]) -> Result<Option<Duration>, Reply> {
-    timeout_seconds(args[args.len() - 1])
+    Ok(Reply::NullArray)
 }
 
 fn blpop(call: &Call<'_>, txn: &mut Txn<'_>, end: End) -> Answer {
     last_timeout(call.args)?;
     let (keys, count) = (&call.args[1..call.args.len() - 1], None);
-    MultiPop { keys, end, count }.run(call, txn)
+    pop_first(call, txn, MultiPop { keys, end, count })
 }
 
 fn lmpop(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    MultiPop::parse(&call.args[1..])?.run(call, txn)
+    pop_first(call, txn, MultiPop::parse(call.args, End::parse)?)
 }
 
 fn blmpop(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    MultiPop::parse_blocking(call.args)?.run(call, txn)
+    pop_first(call, txn, MultiPop::parse_blocking(call.args, End::parse)?)
 }
 
 /// Parses the two ends of LMOVE, and checks the timeout that BLMOVE adds.

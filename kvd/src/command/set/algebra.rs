@@ -96,12 +96,32 @@ pub(crate) const ROWS: &[Spec] = &[
 /// An intersection reopens the other sets for each batch of candidates of about this many bytes.
 const BATCH_BYTES: usize = 4096;
 
-type Operation = fn(&View<'_>, &[&[u8]]) -> Result<Combined, Failure>;
+type Operation = fn(Sources<'_>, &[&[u8]]) -> Result<Combined, Failure>;
+
+/// Opens the inputs. The sorted set commands share these operations, and accept both types.
+#[derive(Clone, Copy)]
+pub(in crate::command) struct Sources<'a> {
+    pub(in crate::command) view: &'a View<'a>,
+    pub(in crate::command) kinds: &'static [Kind],
+}
+
+impl<'a> Sources<'a> {
+    fn sets(view: &'a View<'a>) -> Self {
+        Sources {
+            view,
+            kinds: &[Kind::Set],
+        }
+    }
+
+    pub(in crate::command) fn open(self, key: &[u8]) -> Result<Collection<'a>, Failure> {
+        Ok(self.view.collection_of(key, self.kinds)?)
+    }
+}
 
 /// The distinct members of a result, within the result limit.
 #[derive(Default)]
-struct Combined {
-    members: Vec<Bytes>,
+pub(in crate::command) struct Combined {
+    pub(in crate::command) members: Vec<Bytes>,
     size: ResultSize,
 }
 
@@ -120,10 +140,10 @@ struct Operand<'k> {
 }
 
 /// Checks the types of `keys`, and returns each set once, smallest first.
-fn operands<'k>(view: &View<'_>, keys: &[&'k [u8]]) -> Result<Vec<Operand<'k>>, Failure> {
+fn operands<'k>(sources: Sources<'_>, keys: &[&'k [u8]]) -> Result<Vec<Operand<'k>>, Failure> {
     let mut operands = Vec::new();
     for &key in BTreeSet::from_iter(keys) {
-        let len = view.collection(key, Kind::Set)?.len(Tree::MAIN);
+        let len = sources.open(key)?.len(Tree::MAIN);
         operands.push(Operand { key, len });
     }
     operands.sort_by_key(|operand| operand.len);
@@ -131,12 +151,14 @@ fn operands<'k>(view: &View<'_>, keys: &[&'k [u8]]) -> Result<Vec<Operand<'k>>, 
 }
 
 fn list(call: &Call<'_>, view: &View<'_>, operation: Operation) -> Answer {
-    let members = operation(view, &call.args[1..])?.members.into_iter();
+    let members = operation(Sources::sets(view), &call.args[1..])?
+        .members
+        .into_iter();
     Ok(Reply::Set(ordered(members.map(Reply::Bulk).collect())))
 }
 
 fn store(call: &Call<'_>, txn: &mut Txn<'_>, operation: Operation, event: &'static str) -> Answer {
-    let Combined { members, size } = operation(&txn.view(), &call.args[2..])?;
+    let Combined { members, size } = operation(Sources::sets(&txn.view()), &call.args[2..])?;
     size.charge(txn)?;
     let (mut set, len) = (txn.view().new_collection(Kind::Set), members.len());
     for member in members {
@@ -148,14 +170,17 @@ fn store(call: &Call<'_>, txn: &mut Txn<'_>, operation: Operation, event: &'stat
     Ok(Reply::Int(len as i64))
 }
 
-fn intersection(view: &View<'_>, keys: &[&[u8]]) -> Result<Combined, Failure> {
-    let operands = operands(view, keys)?;
+pub(in crate::command) fn intersection(
+    sources: Sources<'_>,
+    keys: &[&[u8]],
+) -> Result<Combined, Failure> {
+    let operands = operands(sources, keys)?;
     if let [only] = &operands[..] {
         ResultSize::new(only.len, 0)?;
     }
-    let smallest = view.collection(operands[0].key, Kind::Set)?;
+    let smallest = sources.open(operands[0].key)?;
     let (mut candidates, mut result) = (members(&smallest), Combined::default());
-    while let Some(common) = intersect_batch(view, &mut candidates, &operands[1..])? {
+    while let Some(common) = intersect_batch(sources, &mut candidates, &operands[1..])? {
         common
             .into_iter()
             .try_for_each(|member| result.add(member))?;
@@ -165,7 +190,7 @@ fn intersection(view: &View<'_>, keys: &[&[u8]]) -> Result<Combined, Failure> {
 
 /// Takes a batch of candidates and returns those that all `others` have. `None` at the end.
 fn intersect_batch(
-    view: &View<'_>,
+    sources: Sources<'_>,
     candidates: &mut impl Iterator<Item = Result<Bytes, Failure>>,
     others: &[Operand<'_>],
 ) -> Result<Option<Vec<Bytes>>, Failure> {
@@ -180,7 +205,7 @@ fn intersect_batch(
         return Ok(None);
     }
     for other in others {
-        let set = view.collection(other.key, Kind::Set)?;
+        let set = sources.open(other.key)?;
         for member in std::mem::take(&mut batch) {
             if set.member(&member)?.is_some() {
                 batch.push(member);
@@ -200,12 +225,21 @@ fn sintercard(call: &Call<'_>, view: &View<'_>) -> Answer {
             "ERR Number of keys can't be greater than number of args",
         )?);
     };
+    cardinality(Sources::sets(view), keys, options)
+}
+
+/// The size of an intersection, up to the LIMIT among `options`.
+pub(in crate::command) fn cardinality(
+    sources: Sources<'_>,
+    keys: &[&[u8]],
+    options: &[&[u8]],
+) -> Answer {
     let limit = cardinality_limit(options)?;
-    let operands = operands(view, keys)?;
-    let smallest = view.collection(operands[0].key, Kind::Set)?;
+    let operands = operands(sources, keys)?;
+    let smallest = sources.open(operands[0].key)?;
     let (mut candidates, mut count) = (members(&smallest), 0);
     while count < limit
-        && let Some(common) = intersect_batch(view, &mut candidates, &operands[1..])?
+        && let Some(common) = intersect_batch(sources, &mut candidates, &operands[1..])?
     {
         count += common.len() as u64;
     }
@@ -225,12 +259,12 @@ fn cardinality_limit(options: &[&[u8]]) -> Result<u64, Reply> {
     Ok(if limit == 0 { u64::MAX } else { limit })
 }
 
-fn union(view: &View<'_>, keys: &[&[u8]]) -> Result<Combined, Failure> {
+fn union(sources: Sources<'_>, keys: &[&[u8]]) -> Result<Combined, Failure> {
     let (mut seen, mut size) = (BTreeSet::new(), ResultSize::default());
     // The largest set comes first, because its size alone may exceed the limit.
-    for operand in operands(view, keys)?.iter().rev() {
+    for operand in operands(sources, keys)?.iter().rev() {
         ResultSize::new(operand.len, 0)?;
-        for member in members(&view.collection(operand.key, Kind::Set)?) {
+        for member in members(&sources.open(operand.key)?) {
             let member = member?;
             let bytes = member.len();
             if seen.insert(member) {
@@ -242,9 +276,12 @@ fn union(view: &View<'_>, keys: &[&[u8]]) -> Result<Combined, Failure> {
     Ok(Combined { members, size })
 }
 
-fn difference(view: &View<'_>, keys: &[&[u8]]) -> Result<Combined, Failure> {
-    let first = view.collection(keys[0], Kind::Set)?;
-    let others = operands(view, &keys[1..])?;
+pub(in crate::command) fn difference(
+    sources: Sources<'_>,
+    keys: &[&[u8]],
+) -> Result<Combined, Failure> {
+    let first = sources.open(keys[0])?;
+    let others = operands(sources, &keys[1..])?;
     let (len, mut result) = (first.len(Tree::MAIN), Combined::default());
     if keys[1..].contains(&keys[0]) {
         return Ok(result);
@@ -253,7 +290,7 @@ fn difference(view: &View<'_>, keys: &[&[u8]]) -> Result<Combined, Failure> {
     ResultSize::new(len.saturating_sub(removable), 0)?;
     let mut shared = vec![false; len as usize];
     for other in others {
-        mark_shared(&first, &view.collection(other.key, Kind::Set)?, &mut shared)?;
+        mark_shared(&first, &sources.open(other.key)?, &mut shared)?;
     }
     for (member, is_shared) in members(&first).zip(shared) {
         let member = member?;

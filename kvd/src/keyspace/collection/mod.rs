@@ -24,7 +24,7 @@ mod update;
 
 use bytes::Bytes;
 
-pub(crate) use self::page::{damaged, put_sized, put_varint, sized, varint};
+pub(crate) use self::page::{PAGE_BYTES, damaged, put_sized, put_varint, sized, varint};
 use self::pager::{DirtyPages, Pager};
 use super::record::{FieldDeadlines, Header, Kind, Layout};
 use super::view::Source;

@@ -14,7 +14,7 @@ use std::ops::Range;
 use crate::keyspace::Failure;
 
 /// A page splits above this size. Four pages with their keys fit into a 4 KiB engine page.
-pub(super) const PAGE_BYTES: usize = 980;
+pub(crate) const PAGE_BYTES: usize = 980;
 
 /// A root leaf splits above this size, so a small collection needs only its record.
 pub(super) const ROOT_LEAF_BYTES: usize = 2048;
