@@ -200,6 +200,10 @@ mod tests {
         for (syntax, expected) in [
             ("", ""),
             ("key", "key:key"),
+            (
+                "(A | B) key",
+                "option:oneof(A=a:pure-token B=b:pure-token) key:key",
+            ),
             ("key [key ...]", "key:key*"),
             (
                 "key value [key value ...]",

@@ -93,7 +93,7 @@ impl TestClient {
     }
 }
 
-/// Checks that `picks` has `choices` distinct values, each within 4 standard deviations of its share.
+/// Checks that `picks` has `choices` distinct values, each within 4 sigma of its share.
 pub(super) fn assert_uniform(picks: impl IntoIterator<Item = String>, choices: usize) {
     let mut counts = BTreeMap::new();
     for pick in picks {
