@@ -19,6 +19,7 @@ use crate::resp::Reply;
 use crate::storage;
 
 mod args;
+mod bitmap;
 mod bounded_array;
 mod client;
 mod cluster;
@@ -30,6 +31,7 @@ mod expiry_condition;
 mod flag_sets;
 mod geo;
 mod hash;
+mod hyperloglog;
 mod introspect;
 mod key;
 mod list;
@@ -249,7 +251,7 @@ pub(crate) fn action(spec: &Spec, args: &[&[u8]]) -> Option<Action> {
 /// includes the level of the wrapped command.
 pub(crate) fn required_level(spec: &Spec, args: &[&[u8]]) -> u16 {
     let (spec, args) = unwrapped(spec, args);
-    match key::database::needs_databases(spec, args) {
+    match key::database::needs_databases(spec, args) || string::is_set_ifeq(spec, args) {
         true => keyspace::DATA_TYPES_LEVEL,
         false => spec.feature_level(),
     }

@@ -6,7 +6,7 @@
 
 use std::ops::{ControlFlow, Range};
 
-use bytes::Buf;
+use bytes::{Buf, BufMut};
 
 use super::collection::{Collection, Entry, Tree, damaged};
 use super::{DATA_TYPES_LEVEL, Expire, Failure, Kind, Txn, View, What};
@@ -59,6 +59,36 @@ impl View<'_> {
         let mut part = Vec::new();
         let len = self.string_pieces(key, range, append_to(&mut part))?;
         Ok(len.map(|_| part))
+    }
+
+    /// Fills each buffer from its offset in the string at `key`, as far as the string reaches, with
+    /// one read of the record. Returns the length, 0 if the key is absent. Fails with `WrongType`.
+    pub(crate) fn gather_string<const N: usize>(
+        &self,
+        key: &[u8],
+        parts: &mut [(usize, [u8; N])],
+    ) -> Result<usize, Failure> {
+        let mut chunked = None;
+        let len = self.record(key, &mut |header, payload| {
+            if header.meta.kind != Kind::String {
+                return Err(Failure::WrongType);
+            }
+            if header.layout.structured {
+                chunked = Some(Collection::decode(self.source(), header, payload)?);
+            } else {
+                for (at, buffer) in parts.iter_mut() {
+                    _ = fill(buffer)(payload.get(*at..).unwrap_or_default());
+                }
+            }
+            Ok(header.meta.payload_len)
+        })?;
+        let len = len.unwrap_or(Ok(0))?;
+        if let Some(chunks) = chunked {
+            for (at, buffer) in parts {
+                visit_chunks(&chunks, *at..len.min(*at + N), &mut fill(buffer))?;
+            }
+        }
+        Ok(len)
     }
 
     /// The length of the string at `key`. Fails with `WrongType`.
@@ -115,6 +145,14 @@ impl Txn<'_> {
 pub(super) fn append_to(bytes: &mut Vec<u8>) -> impl FnMut(&[u8]) -> ControlFlow<()> {
     |piece| {
         bytes.extend_from_slice(piece);
+        ControlFlow::Continue(())
+    }
+}
+
+/// A visitor that copies the pieces into `buffer`, as far as they fit.
+fn fill(mut buffer: &mut [u8]) -> impl FnMut(&[u8]) -> ControlFlow<()> {
+    move |piece| {
+        buffer.put_slice(&piece[..piece.len().min(buffer.len())]);
         ControlFlow::Continue(())
     }
 }

@@ -32,8 +32,8 @@ pub(crate) const ROWS: &[Spec] = &[
         .about(
             Family::Stream,
             "5.0.0",
-            "key MAXLEN|MINID [= | ~] threshold [LIMIT count]",
-            "Removes the oldest entries of a stream",
+            "key strategy [= | ~] threshold [LIMIT count]",
+            "Removes the oldest entries of a stream, by the strategy MAXLEN or MINID",
         ),
     Spec::write("xdel", -3, xdel)
         .keys(1, 1, 1)

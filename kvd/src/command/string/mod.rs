@@ -3,12 +3,16 @@
 pub(super) mod counter;
 pub(super) mod lcs;
 pub(super) mod long_double;
+mod options;
 pub(super) mod range;
 
-use crate::command::args::{Deadline, Unit, deadline, error, is_word, syntax_error};
+pub(super) use self::options::is_set_ifeq;
+use self::options::{Condition, SetOptions, expiry_option};
+use crate::command::args::{Unit, deadline, error, integer, is_word, syntax_error};
 use crate::command::bounded_array::BoundedArray;
 use crate::command::flag_sets::{FAST, GROWS};
 use crate::command::key::expire;
+use crate::command::traits::{Family, MovableKeys};
 use crate::command::{Call, Failure, Group, Spec};
 use crate::keyspace::{Expire, Txn, View};
 use crate::resp::Reply;
@@ -27,8 +31,8 @@ pub(crate) const ROWS: &[Spec] = &[
         .docs(
             Group::String,
             "1.0.0",
-            "key value [NX | XX] [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
-             PXAT unix-time-milliseconds | KEEPTTL]",
+            "key value [NX | XX | IFEQ expected] [GET] [EX seconds | PX milliseconds | \
+             EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
             "Sets the value of a key, with an optional condition and expiry",
         ),
     Spec::write("setnx", 3, setnx)
@@ -121,6 +125,27 @@ pub(crate) const ROWS: &[Spec] = &[
             "key value [key value ...]",
             "Sets the values of several keys at once if none of them exists",
         ),
+    Spec::write("msetex", -4, msetex)
+        .movable_keys(MovableKeys::CountedPairs)
+        .flags(GROWS)
+        .check(|args| parse_msetex(args).map(drop))
+        .complexity("O(N) with N keys")
+        .about(
+            Family::Released(Group::String),
+            "9.1.0",
+            "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
+             EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
+            "Sets the values of several keys at once, with an optional condition and expiry",
+        ),
+    Spec::write("delifeq", 3, delifeq)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .about(
+            Family::Released(Group::String),
+            "9.0.0",
+            "key expected",
+            "Deletes a key if it has the expected value",
+        ),
 ];
 
 type Answer = Result<Reply, Failure>;
@@ -174,83 +199,20 @@ fn mget(call: &Call<'_>, view: &View<'_>) -> Answer {
     values.finish()
 }
 
-/// The options of SET.
-#[derive(Debug, Default)]
-struct SetOptions {
-    only_if: Option<Presence>,
-    get: bool,
-    keep_ttl: bool,
-    expire: Option<Deadline>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Presence {
-    Absent,
-    Present,
-}
-
-impl SetOptions {
-    fn parse(args: &[&[u8]]) -> Result<SetOptions, Reply> {
-        let mut options = SetOptions::default();
-        let mut expire: Option<(Unit, &[u8])> = None;
-        let mut rest = args[3..].iter();
-        while let Some(option) = rest.next() {
-            if is_word(option, "NX") && options.only_if != Some(Presence::Present) {
-                options.only_if = Some(Presence::Absent);
-            } else if is_word(option, "XX") && options.only_if != Some(Presence::Absent) {
-                options.only_if = Some(Presence::Present);
-            } else if is_word(option, "GET") {
-                options.get = true;
-            } else if is_word(option, "KEEPTTL") && expire.is_none() {
-                options.keep_ttl = true;
-            } else {
-                expire = Some(expiry_option(option, &mut rest, expire)?);
-                if options.keep_ttl {
-                    return Err(syntax_error());
-                }
-            }
-        }
-        if let Some((unit, value)) = expire {
-            options.expire = Some(deadline(value, unit, "set")?);
-        }
-        Ok(options)
-    }
-}
-
-/// Parses EX, PX, EXAT or PXAT with its value. Redis allows repeating one, but not mixing them.
-fn expiry_option<'a>(
-    option: &[u8],
-    rest: &mut std::slice::Iter<'_, &'a [u8]>,
-    before: Option<(Unit, &'a [u8])>,
-) -> Result<(Unit, &'a [u8]), Reply> {
-    let unit = Unit::from_option(option).ok_or_else(syntax_error)?;
-    if before.is_some_and(|(other, _)| other != unit) {
-        return Err(syntax_error());
-    }
-    let value = rest.next().ok_or_else(syntax_error)?;
-    Ok((unit, value))
-}
-
 fn check_set(args: &[&[u8]]) -> Result<(), Reply> {
-    SetOptions::parse(args).map(|_| ())
+    SetOptions::parse(&args[3..], "set").map(|_| ())
 }
 
 fn set(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    let options = SetOptions::parse(call.args)?;
+    let options = SetOptions::parse(&call.args[3..], "set")?;
     let (key, value) = (call.args[1], call.args[2]);
-    let expire = match options.expire {
-        Some(deadline) => Expire::At(deadline.resolve(txn.view().now_ms(), "set")?),
-        None if options.keep_ttl => Expire::Keep,
-        None => Expire::Clear,
-    };
+    let expire = options.expire(txn.replicated_ms())?;
     let old = if options.get {
         Some(bulk_of(&txn.view(), key)?)
     } else {
         None
     };
-    if let Some(wanted) = options.only_if
-        && txn.view().exists(key)? != (wanted == Presence::Present)
-    {
+    if !options.condition.holds(txn, key)? {
         return Ok(old.unwrap_or(Reply::Null));
     }
     put(txn, key, value, expire)?;
@@ -300,6 +262,16 @@ fn getdel(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         txn.tell("del", call.args[1]);
     }
     Ok(old)
+}
+
+fn delifeq(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    let key = call.args[1];
+    let matches = Condition::Equal(call.args[2]).holds(txn, key)?;
+    if matches {
+        txn.delete(key)?;
+        txn.tell("del", key);
+    }
+    Ok(Reply::Int(matches.into()))
 }
 
 /// The option of GETEX. The expiry stays unparsed, because Redis looks up the key first.
@@ -378,24 +350,46 @@ fn check_pairs(args: &[&[u8]], command: &str) -> Result<(), Reply> {
 
 fn mset(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     check_mset(call.args)?;
-    set_pairs(call, txn)?;
+    set_pairs(txn, &call.args[1..], Condition::Any, Expire::Clear)?;
     Ok(Reply::Ok)
 }
 
 fn msetnx(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     check_msetnx(call.args)?;
-    for pair in call.args[1..].chunks_exact(2) {
-        if txn.view().exists(pair[0])? {
+    set_pairs(txn, &call.args[1..], Condition::Absent, Expire::Clear)
+}
+
+/// The keys and values of MSETEX, and its options.
+fn parse_msetex<'a>(args: &'a [&'a [u8]]) -> Result<(&'a [&'a [u8]], SetOptions<'a>), Reply> {
+    let Ok(Ok(count @ 1..)) = integer(args[1]).map(i32::try_from) else {
+        return error("ERR invalid numkeys value or out of range");
+    };
+    let (pairs, options) = args[2..]
+        .split_at_checked(2 * count as usize)
+        .ok_or_else(syntax_error)?;
+    Ok((pairs, SetOptions::parse(options, "msetex")?))
+}
+
+fn msetex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    let (pairs, options) = parse_msetex(call.args)?;
+    let expire = options.expire(txn.replicated_ms())?;
+    set_pairs(txn, pairs, options.condition, expire)
+}
+
+/// Sets all keys if each meets the condition, and replies whether it did.
+fn set_pairs(
+    txn: &mut Txn<'_>,
+    pairs: &[&[u8]],
+    condition: Condition<'_>,
+    expire: Expire,
+) -> Answer {
+    for pair in pairs.chunks_exact(2) {
+        if !condition.holds(txn, pair[0])? {
             return Ok(Reply::Int(0));
         }
     }
-    set_pairs(call, txn)?;
-    Ok(Reply::Int(1))
-}
-
-fn set_pairs(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<(), Failure> {
-    for pair in call.args[1..].chunks_exact(2) {
-        put(txn, pair[0], pair[1], Expire::Clear)?;
+    for pair in pairs.chunks_exact(2) {
+        put(txn, pair[0], pair[1], expire)?;
     }
-    Ok(())
+    Ok(Reply::Int(1))
 }

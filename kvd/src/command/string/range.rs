@@ -1,19 +1,18 @@
 //! String commands on byte ranges: APPEND, STRLEN, GETRANGE and SETRANGE.
 
-use bytes::Bytes;
+use std::ops::Range;
 
-use super::read_string;
 use crate::command::args::{self, error, integer};
 use crate::command::flag_sets::{FAST, GROWS};
 use crate::command::{Call, Failure, Group, Spec};
-use crate::keyspace::{Expire, Txn, View};
+use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("append", 3, append)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
-        .complexity("O(N) with N bytes of the new value")
+        .complexity("O(N) with N bytes written")
         .docs(
             Group::String,
             "2.0.0",
@@ -53,7 +52,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .flags(GROWS)
         .check(check_setrange)
-        .complexity("O(N) with N bytes of the new value")
+        .complexity("O(N) with N bytes written")
         .docs(
             Group::String,
             "2.2.0",
@@ -65,30 +64,26 @@ pub(crate) const ROWS: &[Spec] = &[
 type Answer = Result<Reply, Failure>;
 
 fn strlen(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let length = read_string(view, call.args[1], <[u8]>::len)?;
+    let length = view.string_len(call.args[1])?;
     Ok(Reply::Int(length.unwrap_or(0) as i64))
 }
 
-fn check_length(txn: &Txn<'_>, length: u64) -> Result<(), Reply> {
-    if length > args::STRING_BYTES_MAX.min(txn.limits().value_bytes_max) {
-        return error("ERR string exceeds maximum allowed size (proto-max-bulk-len)");
+/// Writes `bytes` at an offset, and replies with the new length.
+fn write_at(txn: &mut Txn<'_>, key: &[u8], at: u64, bytes: &[u8], event: &'static str) -> Answer {
+    let end = at.saturating_add(bytes.len() as u64);
+    if end > args::STRING_BYTES_MAX.min(txn.limits().value_bytes_max) {
+        return Err(
+            Reply::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)").into(),
+        );
     }
-    Ok(())
+    let length = txn.patch_string(key, &[(at as usize, bytes)])?;
+    txn.tell(event, key);
+    Ok(Reply::Int(length as i64))
 }
 
 fn append(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    let (key, tail) = (call.args[1], call.args[2]);
-    let joined = read_string(&txn.view(), key, |old| {
-        let mut joined = Vec::with_capacity(old.len() + tail.len());
-        joined.extend_from_slice(old);
-        joined.extend_from_slice(tail);
-        joined
-    })?;
-    let value = joined.as_deref().unwrap_or(tail);
-    check_length(txn, value.len() as u64)?;
-    txn.set_string(key, value, Expire::Keep)?;
-    txn.tell("append", key);
-    Ok(Reply::Int(value.len() as i64))
+    let length = txn.view().string_len(call.args[1])?.unwrap_or(0);
+    write_at(txn, call.args[1], length as u64, call.args[2], "append")
 }
 
 fn check_getrange(args: &[&[u8]]) -> Result<(), Reply> {
@@ -99,25 +94,33 @@ fn check_getrange(args: &[&[u8]]) -> Result<(), Reply> {
 
 fn getrange(call: &Call<'_>, view: &View<'_>) -> Answer {
     let (start, end) = (integer(call.args[2])?, integer(call.args[3])?);
-    let part = read_string(view, call.args[1], |value| {
-        Bytes::copy_from_slice(range(value, start, end))
-    })?;
-    Ok(Reply::Bulk(part.unwrap_or_default()))
+    let part = view.substring(call.args[1], |length| byte_range(start, end, length))?;
+    Ok(Reply::bulk(part.unwrap_or_default()))
 }
 
-/// The bytes from `start` to `end`, both included; negative positions count from the end.
-fn range(value: &[u8], start: i64, end: i64) -> &[u8] {
-    if start < 0 && end < 0 && start > end {
-        return &[];
+fn byte_range(start: i64, end: i64, length: usize) -> Range<usize> {
+    match is_reversed(start, end) {
+        true => 0..0,
+        false => clamped_range(start, end, length),
     }
-    let length = value.len() as i64;
+}
+
+/// Whether both positions count from the end and are in the wrong order. Clamping could hide that.
+pub(in crate::command) fn is_reversed(start: i64, end: i64) -> bool {
+    end < start && start < 0
+}
+
+/// The positions from `start` to `end`, both included, or `0..0`. Negative ones count from the end,
+/// and unlike ranks they stop at the first position.
+pub(in crate::command) fn clamped_range(start: i64, end: i64, length: usize) -> Range<usize> {
+    let length = length as i64;
     let position = |at: i64| if at < 0 { (length + at).max(0) } else { at };
     let start = position(start);
     let end = position(end).min(length - 1);
     if start > end {
-        return &[];
+        return 0..0;
     }
-    &value[start as usize..=end as usize]
+    start as usize..end as usize + 1
 }
 
 fn offset(arg: &[u8]) -> Result<u64, Reply> {
@@ -130,27 +133,19 @@ fn check_setrange(args: &[&[u8]]) -> Result<(), Reply> {
 
 fn setrange(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (key, at, patch) = (call.args[1], offset(call.args[2])?, call.args[3]);
+    // A wrong type is reported before an excessive length.
+    let length = txn.view().string_len(key)?.unwrap_or(0);
     if patch.is_empty() {
-        let length = read_string(&txn.view(), key, <[u8]>::len)?;
-        return Ok(Reply::Int(length.unwrap_or(0) as i64));
+        return Ok(Reply::Int(length as i64));
     }
-    // Check the type, then the length, before allocating.
-    let length = read_string(&txn.view(), key, <[u8]>::len)?.unwrap_or(0);
-    let end = at.saturating_add(patch.len() as u64);
-    check_length(txn, end)?;
-    let (at, end) = (at as usize, end as usize);
-    let mut value = Vec::with_capacity(length.max(end));
-    txn.view().string(key, |old| value.extend_from_slice(old))?;
-    value.resize(length.max(end), 0);
-    value[at..end].copy_from_slice(patch);
-    txn.set_string(key, &value, Expire::Keep)?;
-    txn.tell("setrange", key);
-    Ok(Reply::Int(value.len() as i64))
+    write_at(txn, key, at, patch, "setrange")
 }
 
 #[cfg(test)]
 mod tests {
-    use super::range;
+    fn range(value: &[u8], start: i64, end: i64) -> &[u8] {
+        &value[super::byte_range(start, end, value.len())]
+    }
 
     #[test]
     fn range_takes_negative_positions_from_the_end() {

@@ -1,0 +1,11 @@
+//! Commands that treat a string as an array of bits. Bit 0 is the highest bit of the first byte.
+
+pub(super) mod bitop;
+pub(super) mod field;
+pub(super) mod range;
+mod words;
+
+use crate::command::Failure;
+use crate::resp::Reply;
+
+type Answer = Result<Reply, Failure>;

@@ -1,0 +1,163 @@
+//! A HyperLogLog as the string that Redis stores.
+//!
+//! ```text
+//! "HYLL" | encoding u8 | 3 unused bytes | cached count i64, little-endian | registers
+//! ```
+//!
+//! A negative count is stale. Dense registers have six bits each, packed from the lowest bit.
+
+use super::estimate::{self, REGISTERS, Ranks};
+use super::sparse::Sparse;
+use crate::command::args::error;
+use crate::resp::Reply;
+
+const MAGIC: &[u8] = b"HYLL";
+const DENSE: u8 = 0;
+const SPARSE: u8 = 1;
+const HEADER_BYTES: usize = 16;
+const DENSE_BYTES: usize = REGISTERS / 4 * 3;
+
+/// A sketch becomes dense rather than grow beyond this length: Redis's default for
+/// `hll-sparse-max-bytes`. Changing it needs a feature level.
+const SPARSE_BYTES_MAX: usize = 3000;
+
+/// The longest valid sketch has a two-byte run for each register.
+pub(super) const SKETCH_BYTES_MAX: usize = HEADER_BYTES + 2 * REGISTERS;
+
+pub(super) struct Sketch {
+    cache: i64,
+    registers: Registers,
+}
+
+enum Registers {
+    Sparse(Sparse),
+    /// Four registers in every three bytes.
+    Dense(Vec<[u8; 3]>),
+}
+
+impl Sketch {
+    pub(super) fn empty() -> Self {
+        Sketch {
+            cache: 0,
+            registers: Registers::Sparse(Sparse::empty()),
+        }
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, Reply> {
+        let not_a_sketch = || error("WRONGTYPE Key is not a valid HyperLogLog string value.");
+        let Some(([encoding, _, _, _, cache @ ..], body)) = bytes
+            .strip_prefix(MAGIC)
+            .and_then(<[u8]>::split_first_chunk::<{ HEADER_BYTES - MAGIC.len() }>)
+        else {
+            return not_a_sketch();
+        };
+        let registers = match *encoding {
+            DENSE if body.len() == DENSE_BYTES => Registers::Dense(body.as_chunks().0.to_vec()),
+            SPARSE => match Sparse::decode(body) {
+                Some(sparse) => Registers::Sparse(sparse),
+                None => return error("INVALIDOBJ Corrupted HLL object detected"),
+            },
+            _ => return not_a_sketch(),
+        };
+        Ok(Sketch {
+            cache: i64::from_le_bytes(*cache),
+            registers,
+        })
+    }
+
+    /// The string, with its cached count marked as stale.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let encoding = self.sparse().map_or(DENSE, |_| SPARSE);
+        let stale = self.cache | i64::MIN;
+        let mut bytes = [MAGIC, &[encoding, 0, 0, 0], &stale.to_le_bytes()].concat();
+        match &self.registers {
+            Registers::Sparse(sparse) => sparse.encode(&mut bytes),
+            Registers::Dense(packed) => bytes.extend_from_slice(packed.as_flattened()),
+        }
+        bytes
+    }
+
+    pub(super) fn sparse(&self) -> Option<&Sparse> {
+        match &self.registers {
+            Registers::Sparse(sparse) => Some(sparse),
+            Registers::Dense(_) => None,
+        }
+    }
+
+    /// Returns whether the sketch changed.
+    pub(super) fn add(&mut self, element: &[u8]) -> bool {
+        let (index, rank) = estimate::observe(element);
+        self.raise(index, rank)
+    }
+
+    /// Raises a register to at least `rank`, and returns whether it changed.
+    pub(super) fn raise(&mut self, index: usize, rank: u8) -> bool {
+        match &mut self.registers {
+            Registers::Sparse(sparse) => sparse
+                .raise(index as u16, rank, SPARSE_BYTES_MAX - HEADER_BYTES)
+                .unwrap_or_else(|| {
+                    self.make_dense();
+                    self.raise(index, rank)
+                }),
+            Registers::Dense(packed) => {
+                let mut ranks = unpack(packed[index / 4]);
+                let changes = rank > ranks[index % 4];
+                if changes {
+                    ranks[index % 4] = rank;
+                    packed[index / 4] = pack(ranks);
+                }
+                changes
+            }
+        }
+    }
+
+    /// Returns whether it was sparse.
+    pub(super) fn make_dense(&mut self) -> bool {
+        let was_sparse = self.sparse().is_some();
+        if was_sparse {
+            let packed = self
+                .ranks()
+                .as_chunks()
+                .0
+                .iter()
+                .copied()
+                .map(pack)
+                .collect();
+            self.registers = Registers::Dense(packed);
+        }
+        was_sparse
+    }
+
+    pub(super) fn ranks(&self) -> Ranks {
+        let mut ranks = [0; REGISTERS];
+        self.merge_into(&mut ranks);
+        ranks
+    }
+
+    /// Raises each of `ranks` to at least this sketch's register.
+    pub(super) fn merge_into(&self, ranks: &mut Ranks) {
+        match &self.registers {
+            Registers::Sparse(sparse) => sparse.merge_into(ranks),
+            Registers::Dense(packed) => {
+                for (ranks, bytes) in ranks.as_chunks_mut().0.iter_mut().zip(packed) {
+                    let ([a, b, c, d], [e, f, g, h]) = (*ranks, unpack(*bytes));
+                    *ranks = [e.max(a), f.max(b), g.max(c), h.max(d)];
+                }
+            }
+        }
+    }
+}
+
+fn unpack([low, middle, high]: [u8; 3]) -> [u8; 4] {
+    let bits = u32::from_le_bytes([low, middle, high, 0]);
+    let rank = |index: u32| (bits >> (6 * index)) as u8 % 64;
+    [rank(0), rank(1), rank(2), rank(3)]
+}
+
+fn pack(ranks: [u8; 4]) -> [u8; 3] {
+    let bits = ranks
+        .iter()
+        .rfold(0, |bits, rank| bits * 64 + u32::from(*rank));
+    let [bytes @ .., _] = bits.to_le_bytes();
+    bytes
+}
