@@ -4,6 +4,8 @@ mod area;
 mod point;
 mod query;
 pub(super) mod search;
+#[cfg(test)]
+mod tests;
 
 use self::point::Point;
 use crate::command::args::syntax_error;

@@ -1,6 +1,8 @@
 //! SORT and SORT_RO. Text is compared bytewise, because locales may differ between nodes.
 
 mod pattern;
+#[cfg(test)]
+mod tests;
 
 use std::ops::Range;
 

@@ -7,6 +7,8 @@ pub(super) mod output;
 pub(super) mod pop;
 pub(super) mod range;
 pub(super) mod remove;
+#[cfg(test)]
+mod tests;
 
 use crate::command::args::{is_word, syntax_error, wrong_arity_of};
 use crate::command::bounded_array::BoundedArray;
