@@ -33,15 +33,20 @@ impl TestClient {
 
     pub(super) fn run(&mut self, line: &str) -> Reply {
         let args: Vec<&[u8]> = line.split_whitespace().map(str::as_bytes).collect();
-        self.index += 1;
         let call = Call {
             room: self.room,
-            ..Call::new(&args, self.index)
+            ..Call::new(&args, self.index + 1)
         };
+        self.transact(|txn| run_write(lookup(&args).unwrap(), &call, txn).unwrap())
+    }
+
+    /// Runs `work` as one entry.
+    pub(super) fn transact<T>(&mut self, work: impl FnOnce(&mut Txn<'_>) -> T) -> T {
+        self.index += 1;
         let base = self.store.read().unwrap();
         let mut txn = Txn::new(&base, self.index, self.now_ms, 0, Limits::default()).unwrap();
         txn.note_events();
-        let reply = run_write(lookup(&args).unwrap(), &call, &mut txn).unwrap();
+        let result = work(&mut txn);
         self.changed_bytes = txn.bytes();
         let changes = txn.end();
         drop(base);
@@ -54,7 +59,7 @@ impl TestClient {
             ..Mark::default()
         };
         self.store.write(changes.memtable, &mark).unwrap();
-        reply
+        result
     }
 
     /// Runs `command` with the further arguments that `words` makes of each number below `count`.

@@ -1,8 +1,9 @@
 //! Partial reads and writes of strings.
 //!
-//! SET stores a string flat, in its record. A partial write to a long one converts it to a collection
-//! of fixed-size chunks, so later writes cost only the chunks that they touch. The main tree maps a
-//! chunk's offset to its bytes, missing bytes are zero, and the attributes hold the length.
+//! SET stores a string flat, in its record. A partial write to a long one converts it to a
+//! collection of fixed-size chunks, so later writes cost only the chunks that they touch. The main
+//! tree maps a chunk's offset to its bytes, missing bytes are zero, and the attributes hold the
+//! length.
 
 use std::ops::{ControlFlow, Range};
 

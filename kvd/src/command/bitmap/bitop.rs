@@ -19,7 +19,7 @@ pub(crate) const ROWS: &[Spec] = &[Spec::write("bitop", -4, bitop)
     .about(
         Family::Bitmap,
         "2.6.0",
-        "operation destination key [key ...]",
+        "(AND | OR | XOR | NOT) destination key [key ...]",
         "Stores the AND, OR or XOR of strings, or the NOT of one",
     )];
 

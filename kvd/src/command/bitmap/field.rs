@@ -41,8 +41,8 @@ pub(crate) const ROWS: &[Spec] = &[
             Family::Bitmap,
             "3.2.0",
             "key [GET encoding offset | SET encoding offset value | \
-             INCRBY encoding offset increment | OVERFLOW behavior] [operation ...]",
-            "Reads, sets and increments integers in a string; overflows WRAP, SAT or FAIL",
+             INCRBY encoding offset increment | OVERFLOW (WRAP | SAT | FAIL)] [operation ...]",
+            "Reads, sets and increments integers in a string",
         ),
     Spec::read("bitfield_ro", -2, bitfield_ro)
         .keys(1, 1, 1)
@@ -233,7 +233,8 @@ fn evaluate(
     Ok((words, replies))
 }
 
-/// Applies the operations to the key. The string grows to hold every write, even one that overflows.
+/// Applies the operations to the key. The string grows to hold every write, even one that
+/// overflows.
 fn execute(txn: &mut Txn<'_>, key: &[u8], operations: &[Operation]) -> Result<Vec<Reply>, Failure> {
     let writes = operations.iter().filter(|op| op.write.is_some());
     let len = writes.map(|op| op.field.bits.end_byte()).max().unwrap_or(0);

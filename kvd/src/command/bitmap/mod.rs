@@ -3,6 +3,8 @@
 pub(super) mod bitop;
 pub(super) mod field;
 pub(super) mod range;
+#[cfg(test)]
+mod tests;
 mod words;
 
 use crate::command::Failure;

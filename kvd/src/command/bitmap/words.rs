@@ -69,8 +69,8 @@ impl Words {
         }
     }
 
-    /// Writes the changed words and pads the string to `len_min`, which must cover all bits that were
-    /// set. Returns whether there was anything to write.
+    /// Writes the changed words and pads the string to `len_min`, which must cover all bits that
+    /// were set. Returns whether there was anything to write.
     pub(super) fn write(
         &self,
         txn: &mut Txn<'_>,

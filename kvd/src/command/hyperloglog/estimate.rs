@@ -1,7 +1,8 @@
 //! The mathematics of HyperLogLog, with Redis's hash function and parameters.
 //!
-//! The estimator is the one from Otmar Ertl's "New cardinality estimation algorithms for HyperLogLog
-//! sketches". It needs only operations that IEEE 754 rounds exactly, so all replicas agree.
+//! The estimator is the one from Otmar Ertl's "New cardinality estimation algorithms for
+//! HyperLogLog sketches". It needs only operations that IEEE 754 rounds exactly, so all replicas
+//! agree.
 
 use std::f64::consts::LN_2;
 

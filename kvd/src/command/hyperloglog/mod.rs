@@ -1,4 +1,5 @@
-//! HyperLogLog commands. A sketch is a string with Redis's bytes, so GET and SET move it between the two.
+//! HyperLogLog commands. A sketch is a string with Redis's bytes, so GET and SET move it between
+//! the two.
 
 mod estimate;
 mod sketch;
@@ -56,8 +57,8 @@ pub(crate) const ROWS: &[Spec] = &[
         .about(
             Family::HyperLogLog,
             "2.8.9",
-            "subcommand key",
-            "Inspects or converts a HyperLogLog: ENCODING, DECODE, GETREG or TODENSE",
+            "(ENCODING | DECODE | GETREG | TODENSE) key",
+            "Inspects or converts the encoding of a HyperLogLog",
         ),
     Spec::session("pfselftest", 1, pfselftest)
         .flags(Flags::ADMIN)

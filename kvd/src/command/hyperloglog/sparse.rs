@@ -71,8 +71,8 @@ impl Sparse {
         &self.runs
     }
 
-    /// Raises a register to at least `rank`, and returns whether it changed. `None`, without a change,
-    /// if the rank is too high or the encoding would grow beyond `bytes_max`.
+    /// Raises a register to at least `rank`, and returns whether it changed. `None`, without a
+    /// change, if the rank is too high or the encoding would grow beyond `bytes_max`.
     ///
     /// The same registers have several encodings. Splitting one run and joining only whole
     /// neighbours yields the bytes that Redis stores.

@@ -1,8 +1,18 @@
-//! Register values and encodings that hashing practically never produces.
+//! Events, and the ranks and encodings that hashing practically never produces.
 
 use proptest::prelude::*;
 
 use super::*;
+use crate::command::test_client::TestClient;
+
+#[test]
+fn changes_and_merges_emit_pfadd() {
+    TestClient::new().assert_events(&[
+        ("PFADD h a", "new:h pfadd:h"),
+        ("PFADD h a", ""),
+        ("PFMERGE h", "pfadd:h"),
+    ]);
+}
 
 #[test]
 fn a_rank_above_32_needs_the_dense_encoding() {
@@ -37,7 +47,7 @@ fn runs_must_cover_exactly_all_registers() {
 
 proptest! {
     #[test]
-    fn crowded_runs_keep_their_ranks(raises in prop::collection::vec((0..20_usize, 1..4_u8), 0..60)) {
+    fn crowded_runs_round_trip(raises in prop::collection::vec((0..20_usize, 1..4_u8), 0..60)) {
         let (mut sketch, mut model) = (Sketch::empty(), [0; REGISTERS]);
         for (index, rank) in raises {
             prop_assert_eq!(sketch.raise(index, rank), rank > model[index]);

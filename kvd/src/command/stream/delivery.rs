@@ -12,8 +12,8 @@ use crate::keyspace::streams::{Consumer, Group, Id, Pending, Stream};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
-/// One attempt by a consumer to get entries of a stream. As since Redis 7.2, it creates the consumer
-/// and resets its idle time even if it gets none.
+/// One attempt by a consumer to get entries of a stream. As since Redis 7.2, it creates the
+/// consumer and resets its idle time even if it gets none.
 pub(super) struct Delivery<'a> {
     pub(super) stream: Stream<'a>,
     pub(super) group_name: &'a [u8],

@@ -21,8 +21,8 @@ pub(crate) const ROWS: &[Spec] = &[
         .about(
             Family::Stream,
             "5.0.0",
-            "key [NOMKSTREAM] [MAXLEN [= | ~] threshold | MINID [= | ~] threshold] \
-             [LIMIT count] id field value [field value ...]",
+            "key [NOMKSTREAM] [(MAXLEN | MINID) [= | ~] threshold [LIMIT count]] \
+             id field value [field value ...]",
             "Appends an entry to a stream; the id * is generated",
         ),
     Spec::write("xtrim", -4, xtrim)
@@ -32,8 +32,8 @@ pub(crate) const ROWS: &[Spec] = &[
         .about(
             Family::Stream,
             "5.0.0",
-            "key strategy [= | ~] threshold [LIMIT count]",
-            "Removes the oldest entries of a stream, by the strategy MAXLEN or MINID",
+            "key (MAXLEN | MINID) [= | ~] threshold [LIMIT count]",
+            "Removes the oldest entries of a stream",
         ),
     Spec::write("xdel", -3, xdel)
         .keys(1, 1, 1)

@@ -113,8 +113,11 @@ pub(super) fn checked_name(name: &[u8]) -> Result<&[u8], Reply> {
 fn open<'t>(txn: &'t Txn<'_>, key: &[u8]) -> Result<Stream<'t>, Failure> {
     let stream = Stream::open(&txn.view(), key)?;
     if !stream.exists() {
-        return Err(Reply::error("ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want \
-             to use the MKSTREAM option to create an empty stream automatically.").into());
+        return Err(Reply::error(
+            "ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may \
+             want to use the MKSTREAM option to create an empty stream automatically.",
+        )
+        .into());
     }
     Ok(stream)
 }

@@ -8,6 +8,8 @@ mod ids;
 pub(super) mod info;
 pub(super) mod pending;
 pub(super) mod read;
+#[cfg(test)]
+mod tests;
 mod trim;
 
 pub(crate) use self::read::{block_request, deliverable, resolve_ids};

@@ -50,8 +50,8 @@ pub(crate) fn block_request(args: &[&[u8]]) -> Option<Option<Duration>> {
     Some((ms > 0).then(|| Duration::from_millis(ms)))
 }
 
-/// The arguments of an XREAD with concrete ids for `$`, and for `+` of an empty stream, so that later
-/// attempts see everything added since `view`.
+/// The arguments of an XREAD with concrete ids for `$`, and for `+` of an empty stream, so that
+/// later attempts see everything added since `view`.
 pub(crate) fn resolve_ids(args: &[&[u8]], view: &View<'_>) -> Result<Vec<Bytes>, Failure> {
     let request = Request::parse(args)?;
     let mut resolved: Vec<_> = args[..args.len() - request.ids.len()]
@@ -199,9 +199,9 @@ fn reread_after(arg: &[u8]) -> Result<Option<Id>, Reply> {
     match arg {
         b">" => Ok(None),
         b"$" => error(
-            "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history \
-             of this consumer by specifying a proper ID, or use the > ID to get new messages. The \
-             $ ID would just return an empty result set.",
+            "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the \
+             history of this consumer by specifying a proper ID, or use the > ID to get new \
+             messages. The $ ID would just return an empty result set.",
         ),
         _ => ids::exact(arg).map(Some),
     }

@@ -5,6 +5,8 @@ pub(super) mod lcs;
 pub(super) mod long_double;
 mod options;
 pub(super) mod range;
+#[cfg(test)]
+mod tests;
 
 pub(super) use self::options::is_set_ifeq;
 use self::options::{Condition, SetOptions, expiry_option};

@@ -31,7 +31,8 @@ impl Extent {
         group.last_delivered_id = id;
     }
 
-    /// The number of entries that `group` has yet to read. Negative if a client set its counter too high.
+    /// The number of entries that `group` has yet to read. Negative if a client set its counter too
+    /// high.
     pub(crate) fn lag(&self, group: &Group) -> Option<i64> {
         let (added, id) = (self.history.entries_added, group.last_delivered_id);
         if added == 0 {
@@ -47,7 +48,8 @@ impl Extent {
         self.len > 0 && self.history.max_deleted_id >= id.max(self.first_id)
     }
 
-    /// The number of entries that were added up to `id`. It is known only at the ends of the stream.
+    /// The number of entries that were added up to `id`. It is known only at the ends of the
+    /// stream.
     fn added_through(&self, id: Id) -> Option<u64> {
         let History {
             last_id,

@@ -10,8 +10,8 @@
 //! ```
 //!
 //! An id is 16 big-endian bytes and a number is a varint. `[x]` follows its varint length, and `x?`
-//! is left out when there is none. Every count is a difference of ranks, so equal streams have equal
-//! rows and digests, whatever their history.
+//! is left out when there is none. Every count is a difference of ranks, so equal streams have
+//! equal rows and digests, whatever their history.
 
 mod groups;
 mod id;
