@@ -18,6 +18,7 @@
 mod address;
 mod file;
 mod flags;
+mod inert;
 mod members;
 mod policy;
 #[cfg(test)]
@@ -36,6 +37,7 @@ mod units;
 
 pub use self::address::{is_loopback, is_wildcard, reachable};
 pub use self::flags::{node_flags, rewrite_arguments};
+pub(crate) use self::inert::InertParameters;
 pub use self::policy::{
     ConfigLimits, DebugCommand, LogLevel, ReadLevel, RedirectMode, entry_bytes_within,
 };

@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::config::{DebugCommand, ReadLevel, RedirectMode, Values};
+use crate::config::{DebugCommand, InertParameters, ReadLevel, RedirectMode, Values};
 use crate::push::Events;
 
 /// The settings for serving clients.
@@ -62,6 +62,7 @@ impl Default for ServerSettings {
 pub(super) struct LiveSettings {
     server: ServerSettings,
     pub(super) values: Values,
+    pub(super) inert: InertParameters,
 }
 
 impl From<Values> for LiveSettings {
@@ -69,6 +70,7 @@ impl From<Values> for LiveSettings {
         LiveSettings {
             server: ServerSettings::from_values(&values),
             values,
+            inert: InertParameters::default(),
         }
     }
 }

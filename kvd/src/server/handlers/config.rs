@@ -6,12 +6,13 @@ use bytes::Bytes;
 
 use crate::command::REPLY_BYTES_MAX;
 use crate::command::effect::Config;
-use crate::config::{Setting, Values};
+use crate::config::Setting;
 use crate::keyspace::DATABASES;
 use crate::push::INBOX_BYTES_MAX;
 use crate::resp::{Reply, glob};
 use crate::server::Service;
 use crate::server::connection::Connection;
+use crate::server::settings::LiveSettings;
 
 /// The setting that the engine applies, one `name=value` at a time. It may be repeated.
 const BACKEND_OPTION: &str = "backend-opt";
@@ -19,7 +20,7 @@ const BACKEND_OPTION: &str = "backend-opt";
 impl<S: Service> Connection<S> {
     pub(super) fn config(&mut self, config: Config) -> Reply {
         match config {
-            Config::Get(patterns) => get(&self.shared.settings().values, &patterns),
+            Config::Get(patterns) => get(&self.shared.settings(), &patterns),
             Config::Set(pairs) => self.config_set(&pairs).err().unwrap_or(Reply::Ok),
             Config::ResetStat => {
                 let expired = self.shared.service.status().expired;
@@ -34,7 +35,7 @@ impl<S: Service> Connection<S> {
         // Concurrent changes must not overwrite each other.
         let _one = self.shared.changing.lock().expect("no panic while held");
         let before = self.shared.settings();
-        let current = parameters(&before.values);
+        let current = parameters(&before);
         // Redis checks all names before any value.
         let mut names = Vec::new();
         for (given, _) in pairs {
@@ -51,9 +52,16 @@ impl<S: Service> Connection<S> {
             }
             names.push(name);
         }
+        let mut inert = before.inert.clone();
         let (mut values, mut options) = (before.values.clone(), Vec::new());
         for (name, (given, value)) in names.into_iter().zip(pairs) {
             let value = String::from_utf8_lossy(value);
+            if inert
+                .set(name, &value)
+                .map_err(|reason| set_failed(given, reason))?
+            {
+                continue;
+            }
             match Setting::find(name) {
                 _ if name == BACKEND_OPTION => options.push(value),
                 Some(setting) => setting
@@ -79,27 +87,31 @@ impl<S: Service> Connection<S> {
                 .retain(|old| option_name(old) != option_name(&option));
             values.backend_opt.push(option.into_owned());
         }
-        self.shared.change_settings(values.into());
+        let mut changed = LiveSettings::from(values);
+        changed.inert = inert;
+        self.shared.change_settings(changed);
         Ok(())
     }
 }
 
-fn get(values: &Values, patterns: &[Bytes]) -> Reply {
-    let matching = parameters(values).into_iter().filter_map(|(name, value)| {
-        // An exact name is echoed in the client's spelling.
-        let exact = patterns
-            .iter()
-            .find(|pattern| is_spelling(pattern, name))
-            .cloned();
-        let matches = |pattern: &Bytes| glob::matches(pattern, name.as_bytes(), true);
-        let name = exact.or_else(|| patterns.iter().any(matches).then(|| name.into()))?;
-        Some((Reply::Bulk(name), Reply::bulk(value)))
-    });
+fn get(settings: &LiveSettings, patterns: &[Bytes]) -> Reply {
+    let matching = parameters(settings)
+        .into_iter()
+        .filter_map(|(name, value)| {
+            // An exact name is echoed in the client's spelling.
+            let exact = patterns
+                .iter()
+                .find(|pattern| is_spelling(pattern, name))
+                .cloned();
+            let matches = |pattern: &Bytes| glob::matches(pattern, name.as_bytes(), true);
+            let name = exact.or_else(|| patterns.iter().any(matches).then(|| name.into()))?;
+            Some((Reply::Bulk(name), Reply::bulk(value)))
+        });
     Reply::Map(matching.collect())
 }
 
 /// Every setting, and the Redis parameters that clients ask for and that are fixed in kvd.
-fn parameters(values: &Values) -> BTreeMap<&'static str, String> {
+fn parameters(settings: &LiveSettings) -> BTreeMap<&'static str, String> {
     let output_limits =
         format!("normal {REPLY_BYTES_MAX} 0 0 slave 0 0 0 pubsub {INBOX_BYTES_MAX} 0 0");
     let fixed = [
@@ -114,7 +126,8 @@ fn parameters(values: &Values) -> BTreeMap<&'static str, String> {
     ];
     Setting::all()
         .iter()
-        .map(|setting| (setting.name.as_str(), setting.show(values)))
+        .map(|setting| (setting.name.as_str(), setting.show(&settings.values)))
+        .chain(settings.inert.all())
         .chain(fixed.map(|(name, value)| (name, value.to_owned())))
         .collect()
 }
