@@ -6,6 +6,7 @@
 )]
 
 mod backend_info;
+mod blocking;
 mod bootstrap;
 mod c_plugin;
 mod catch_up;
@@ -37,6 +38,7 @@ mod limits;
 mod logging;
 mod migrate;
 mod modules;
+mod notifications;
 mod offline;
 mod plugin_kit;
 mod power;

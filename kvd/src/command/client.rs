@@ -160,7 +160,7 @@ const CLIENT: &[Spec] = &[
             Group::Connection,
             "5.0.0",
             "client-id [TIMEOUT | ERROR]",
-            "Unblocks a client in WAIT, as if by a timeout or with an error",
+            "Unblocks a waiting client, as if by a timeout or with an error",
         ),
     container::help("client|help", Group::Connection, "5.0.0"),
 ];

@@ -197,7 +197,7 @@ pub enum Client {
     Kill(KillFilter),
     /// The client follows redirections of the whole connection.
     Redirectable,
-    /// Unblocks a client that is in WAIT.
+    /// Unblocks a client that is in WAIT or a blocking command.
     Unblock {
         /// The client id.
         id: u64,
@@ -243,7 +243,7 @@ pub struct TrackingOptions {
     pub opt_in: bool,
     /// Do not track the keys read after CLIENT CACHING NO.
     pub opt_out: bool,
-    /// Accepted but without effect: an entry does not record which client wrote it.
+    /// Send no invalidation for the client's own writes.
     pub no_loop: bool,
 }
 

@@ -20,6 +20,7 @@ use crate::storage;
 
 mod args;
 mod bitmap;
+pub(crate) mod blocking;
 mod bounded_array;
 mod client;
 mod cluster;
@@ -173,6 +174,16 @@ pub fn run_read(spec: &Spec, call: &Call<'_>, view: &View<'_>) -> Result<Reply, 
     }
 }
 
+/// The absent keys of a read that has just run on `view`, for `keymiss` events.
+pub(crate) fn missed_keys<'a>(spec: &Spec, args: &'a [&'a [u8]], view: &View<'_>) -> Vec<&'a [u8]> {
+    if view.lookups().misses == 0 {
+        return Vec::new();
+    }
+    spec.keys_of(args)
+        .filter(|key| matches!(view.exists(key), Ok(false)))
+        .collect()
+}
+
 /// Runs GET: hands the value to `out`, and returns whether it exists. The inner error is the
 /// command's, as of [`run_read`].
 pub fn run_get(
@@ -198,7 +209,16 @@ pub fn run_get(
 pub fn run_write(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, storage::Error> {
     let function = match spec.kind {
         Kind::Write(function) => function,
-        Kind::Read(_) => return run_read(spec, call, &txn.view()),
+        Kind::Read(_) => {
+            let view = txn.view();
+            let reply = run_read(spec, call, &view)?;
+            if txn.collects_events() {
+                for key in missed_keys(spec, call.args, &view) {
+                    txn.tell("keymiss", key);
+                }
+            }
+            return Ok(reply);
+        }
         Kind::Session(_) => panic!("{} cannot be in an entry", spec.name),
     };
     if !spec.accepts(call.args.len()) {

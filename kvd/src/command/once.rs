@@ -270,7 +270,9 @@ fn once(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         ))
         .into());
     }
-    txn.set_system(&key, Some(&encode(&reply)));
+    if !command::blocking::keeps_waiting(spec, inner.args, &reply) {
+        txn.set_system(&key, Some(&encode(&reply)));
+    }
     if sequence > token.highest {
         token.forget(txn, name, Some(sequence));
         token.highest = sequence;

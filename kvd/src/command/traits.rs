@@ -138,6 +138,13 @@ impl MovableKeys {
     }
 }
 
+/// The position of the last option named `word`.
+pub(super) fn last_option(args: &[&[u8]], word: &str) -> Option<usize> {
+    options(args, 1)
+        .filter(|at| is_word(args[*at], word))
+        .last()
+}
+
 /// The positions from `from` on, without those where an option takes a user's text.
 fn options(args: &[&[u8]], from: usize) -> impl Iterator<Item = usize> {
     const TEXTS: [(&str, usize); 5] = [

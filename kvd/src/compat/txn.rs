@@ -19,7 +19,7 @@ impl<'a> Txn<'a> {
         let events = finished
             .events
             .into_iter()
-            .filter(|event| event.db == Db::FIRST && event.name != "new");
+            .filter(|event| event.db == Db::FIRST && !matches!(event.name, "new" | "keymiss"));
         Changes {
             layer: finished.memtable,
             state: finished.databases.state(Db::FIRST),

@@ -152,6 +152,14 @@ impl<'a> Txn<'a> {
         self.events = Some(Vec::new());
     }
 
+    pub(crate) fn collects_events(&self) -> bool {
+        self.events.is_some()
+    }
+
+    pub(crate) fn event_count(&self) -> usize {
+        self.events.as_ref().map_or(0, Vec::len)
+    }
+
     /// Records a keyspace event, by its Redis name.
     pub fn tell(&mut self, event: &'static str, key: &[u8]) {
         if let Some(events) = &mut self.events {
@@ -299,7 +307,7 @@ impl<'a> Txn<'a> {
     pub fn savepoint(&self) -> Savepoint {
         Savepoint {
             undo: self.undo.len(),
-            events: self.events.as_ref().map_or(0, Vec::len),
+            events: self.event_count(),
             removed: self.removed.as_ref().map_or(0, Vec::len),
             databases: self.databases,
             derived_bytes: self.derived_bytes,

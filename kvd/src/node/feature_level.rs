@@ -45,6 +45,9 @@ impl Core {
         if group.db != Db::FIRST {
             self.require_level("select", DATA_TYPES_LEVEL)?;
         }
+        if group.author.is_some() {
+            self.require_level("client|tracking", DATA_TYPES_LEVEL)?;
+        }
         let (mut commands, mut args) = (group.commands(), Vec::new());
         while let Ok(true) = commands.next_into(&mut args) {
             let spec = logged_row(&args)?;

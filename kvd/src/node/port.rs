@@ -351,7 +351,7 @@ impl PeerPort {
         shared.slot.set(None);
         // The core is withdrawn, so nothing can be proposed after this check.
         if is_settled(&running.core).await && !is_used(&running.core) {
-            shared.audience.tracking.all_changed();
+            shared.audience.all_changed();
             return running.end().await.map_err(|error| error.to_string());
         }
         shared.slot.set(Some(Arc::new(running.core.raft.clone())));
@@ -387,7 +387,7 @@ impl PeerPort {
         let Some(running) = running else { return false };
         shared.slot.set(None);
         // No further invalidations will be sent.
-        shared.audience.tracking.all_changed();
+        shared.audience.all_changed();
         if let Err(error) = running.end().await {
             tracing::error!(%error, "the engine could not be closed");
         }

@@ -6,24 +6,49 @@ use std::str::FromStr;
 use bytes::Bytes;
 
 use super::topics::Message;
+use crate::keyspace::Db;
 
 /// The enabled event classes and channels, one letter each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Events(u16);
 
-/// All letters in display order. Classes of types other than strings are accepted but never fire.
-const LETTERS: &str = "g$lshzxetdKE";
+/// All letters in display order. `e` and `d` never fire: kvd has no eviction and no modules.
+const LETTERS: &str = "g$lshzxetdnKEm";
 
-/// The alias `A`: every class, without `K` and `E`.
-const ALL: u16 = (1 << 10) - 1;
+/// The alias `A`: the classes before `n`.
+const ALL: u16 = bit(b'n') - 1;
 
-const GENERIC: u16 = 1;
-const STRING: u16 = 1 << 1;
-const EXPIRED: u16 = 1 << 6;
-/// `K`: publish the event's name on the key's channel.
-const BY_KEY: u16 = 1 << 10;
-/// `E`: publish the key on the event's channel.
-const BY_EVENT: u16 = 1 << 11;
+/// Publish the event's name on the key's channel.
+const BY_KEY: u16 = bit(b'K');
+/// Publish the key on the event's channel.
+const BY_EVENT: u16 = bit(b'E');
+const MISS: u16 = bit(b'm');
+
+const fn bit(letter: u8) -> u16 {
+    let mut position = 0;
+    while LETTERS.as_bytes()[position] != letter {
+        position += 1;
+    }
+    1 << position
+}
+
+/// The letter of an event's class.
+fn class(name: &str) -> u8 {
+    match name.as_bytes() {
+        b"set" | b"setrange" | b"setbit" | b"append" | b"incrby" | b"incrbyfloat" | b"pfadd" => {
+            b'$'
+        }
+        b"expired" => b'x',
+        b"new" => b'n',
+        b"keymiss" => b'm',
+        b"rpush" | b"rpop" | b"sortstore" => b'l',
+        b"georadiusstore" | b"geosearchstore" => b'z',
+        [b'x', ..] => b't',
+        // Like commands, the other events of a type start with its letter.
+        [letter @ (b'l' | b's' | b'h' | b'z'), ..] => *letter,
+        _ => b'g',
+    }
+}
 
 impl Events {
     pub(super) fn from_bits(bits: u16) -> Self {
@@ -36,29 +61,32 @@ impl Events {
 
     /// Whether any notification is enabled.
     pub fn any(self) -> bool {
-        self.0 & ALL != 0 && self.0 & (BY_KEY | BY_EVENT) != 0
+        self.0 & !(BY_KEY | BY_EVENT) != 0 && self.0 & (BY_KEY | BY_EVENT) != 0
+    }
+
+    pub(crate) fn has_misses(self) -> bool {
+        self.0 & MISS != 0
     }
 
     /// The messages to publish for an event, given by its Redis name.
     pub(super) fn messages(
         self,
+        db: Db,
         name: &'static str,
         key: &Bytes,
     ) -> impl Iterator<Item = Message> + use<> {
-        let class = match name {
-            "set" | "append" | "incrby" | "incrbyfloat" | "setrange" => STRING,
-            "expired" => EXPIRED,
-            _ => GENERIC,
-        };
+        let class = bit(class(name));
         let message = |form: u16, prefix: &str, whose: &[u8], payload: Bytes| {
             (self.0 & class != 0 && self.0 & form != 0).then(|| Message {
                 shard: false,
-                channel: [prefix.as_bytes(), whose].concat().into(),
+                channel: [format!("__{prefix}@{db}__:").as_bytes(), whose]
+                    .concat()
+                    .into(),
                 payload,
             })
         };
-        let by_key = message(BY_KEY, "__keyspace@0__:", key, name.into());
-        let by_event = message(BY_EVENT, "__keyevent@0__:", name.as_bytes(), key.clone());
+        let by_key = message(BY_KEY, "keyspace", key, name.into());
+        let by_event = message(BY_EVENT, "keyevent", name.as_bytes(), key.clone());
         by_key.into_iter().chain(by_event)
     }
 }
@@ -72,9 +100,6 @@ impl FromStr for Events {
             events |= match (letter, LETTERS.find(letter)) {
                 ('A', _) => ALL,
                 (_, Some(bit)) => 1 << bit,
-                ('m' | 'n', None) => {
-                    return Err("key-miss (m) and new-key (n) events are not supported");
-                }
                 (_, None) => return Err("Invalid event class character. Use 'Ag$lshzxeKEtmdn'."),
             };
         }
@@ -107,20 +132,21 @@ mod tests {
         for (given, shown) in [
             ("KEA", "AKE"),
             ("xE", "xE"),
+            ("mEng", "gnEm"),
             ("g$lshzxetdK", "AK"),
             ("g$xEK", "g$xKE"),
             ("", ""),
         ] {
             assert_eq!(given.parse::<Events>().unwrap().to_string(), shown);
         }
-        assert!("Q".parse::<Events>().is_err() && "KEAn".parse::<Events>().is_err());
+        assert!("Q".parse::<Events>().is_err());
     }
 
     #[test]
     fn an_event_is_told_in_the_forms_that_are_wanted() {
         let told = |events: &str, name| {
             let events: Events = events.parse().unwrap();
-            let messages = events.messages(name, &Bytes::from_static(b"k"));
+            let messages = events.messages(Db::FIRST, name, &Bytes::from_static(b"k"));
             let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).unwrap();
             let told = messages.map(|message| text(message.channel) + " " + &text(message.payload));
             told.collect::<Vec<_>>()

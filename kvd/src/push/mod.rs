@@ -2,11 +2,13 @@
 //!
 //! Messages go into a client's [`Inbox`]. Its connection writes them after the pending replies.
 
+mod awaited;
 mod events;
 mod inbox;
 mod topics;
 mod tracking;
 
+pub(crate) use self::awaited::AwaitedKeys;
 pub(crate) use self::tracking::probe::Probe;
 pub use events::Events;
 pub use inbox::{INBOX_BYTES_MAX, Inbox, Overflow, Push};
@@ -20,4 +22,16 @@ pub struct Audience {
     pub topics: Topics,
     /// Client tracking.
     pub tracking: Tracking,
+}
+
+impl Audience {
+    pub(crate) fn awaited(&self) -> &AwaitedKeys {
+        &self.tracking.awaited
+    }
+
+    /// Reports that any key may have changed.
+    pub(crate) fn all_changed(&self) {
+        self.tracking.all_changed();
+        self.awaited().signal_all();
+    }
 }

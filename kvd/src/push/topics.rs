@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::events::Events;
 use super::inbox::{Inbox, Push};
+use crate::keyspace::Db;
 use crate::resp::glob;
 
 /// The kind of a subscription.
@@ -145,9 +146,13 @@ impl Topics {
         self.events().any() && [Family::Channel, Family::Pattern].iter().any(listens)
     }
 
-    /// Publishes a keyspace notification.
+    /// Publishes a keyspace notification of database 0.
     pub fn tell(&self, event: &'static str, key: &Bytes) {
-        for message in self.events().messages(event, key) {
+        self.notify(Db::FIRST, event, key);
+    }
+
+    pub(crate) fn notify(&self, db: Db, event: &'static str, key: &Bytes) {
+        for message in self.events().messages(db, event, key) {
             self.publish(&message);
         }
     }

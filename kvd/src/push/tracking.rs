@@ -56,11 +56,15 @@ pub struct Tracking {
     /// Checked for every applied batch, so it avoids the lock.
     any: AtomicBool,
     table: Mutex<Table>,
+    /// Kept here because the public [`Audience`](super::Audience) cannot gain a field.
+    pub(super) awaited: super::AwaitedKeys,
 }
 
 #[derive(Default)]
 struct Table {
     readers: BTreeMap<u64, Reader>,
+    /// The number that marks the writes of each client with NOLOOP.
+    authors: BTreeMap<u64, u64>,
     /// Client ids by broadcast prefix.
     prefixes: BTreeMap<Bytes, BTreeSet<u64>>,
     /// The number of prefixes of each length. A changed key is looked up once per length.
@@ -81,12 +85,23 @@ impl Tracking {
 
     /// Enables tracking for a client, or replaces its options.
     pub fn begin(&self, client: u64, reader: Reader) {
+        self.begin_as(client, reader, None);
+    }
+
+    /// Whether any client uses NOLOOP.
+    pub(crate) fn needs_authors(&self) -> bool {
+        self.any() && !self.lock().authors.is_empty()
+    }
+
+    /// As [`Self::begin`]. The client gets no invalidation for the changes of `author`.
+    pub(crate) fn begin_as(&self, client: u64, reader: Reader, author: Option<u64>) {
         let mut table = self.lock();
         table.leave(client);
         for prefix in &reader.prefixes {
             table.tell_of(prefix, client);
         }
         table.readers.insert(client, reader);
+        table.authors.extend(author.map(|author| (client, author)));
         self.any.store(true, SeqCst);
     }
 
@@ -120,34 +135,48 @@ impl Tracking {
 
     /// Invalidates keys whose changes are already visible.
     pub fn changed<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        self.changed_by(keys.map(|key| (key, None)));
+    }
+
+    /// As [`Self::changed`], with the author of each change.
+    pub(crate) fn changed_by<'k>(&self, keys: impl Iterator<Item = (&'k [u8], Option<u64>)>) {
         let table = &mut *self.lock();
-        let mut told: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
-        for key in keys {
-            let mut known = None;
-            if let Some((key, readers)) = table.take(key) {
-                for client in readers {
-                    // A redirected invalidation can overtake a reply that already has the new
-                    // value, so the key stays tracked.
-                    let reader = table.readers.get(&client);
-                    if reader.is_some_and(|reader| reader.instead.is_some()) {
-                        table.note(client, &key);
-                    }
-                    told.entry(client).or_default().push(key.clone());
+        // One message for each client and prefix.
+        let mut messages: BTreeMap<(u64, &[u8]), Vec<Bytes>> = BTreeMap::new();
+        for (key, author) in keys {
+            let (mut known, readers) = table.take(key).unzip();
+            let mut add = |client, prefix| {
+                let key = known.get_or_insert_with(|| Bytes::copy_from_slice(key));
+                messages
+                    .entry((client, prefix))
+                    .or_default()
+                    .push(key.clone());
+            };
+            for client in readers.into_iter().flatten() {
+                let is_own = table.is_author(client, author);
+                // The key stays tracked if the client may keep the new value: it wrote it, or its
+                // redirected invalidation can overtake a reply.
+                if is_own
+                    || table
+                        .readers
+                        .get(&client)
+                        .is_some_and(|reader| reader.instead.is_some())
+                {
+                    table.note(client, key);
                 }
-                known = Some(key);
+                if !is_own {
+                    add(client, &[][..]);
+                }
             }
-            for length in table
-                .lengths
-                .keys()
-                .take_while(|length| **length <= key.len())
-            {
-                for client in table.prefixes.get(&key[..*length]).into_iter().flatten() {
-                    let key = known.get_or_insert_with(|| Bytes::copy_from_slice(key));
-                    told.entry(*client).or_default().push(key.clone());
+            for prefix in table.lengths.keys().map_while(|length| key.get(..*length)) {
+                for &client in table.prefixes.get(prefix).into_iter().flatten() {
+                    if !table.is_author(client, author) {
+                        add(client, prefix);
+                    }
                 }
             }
         }
-        for (client, keys) in told {
+        for ((client, _), keys) in messages {
             table.tell(client, Some(keys));
         }
     }
@@ -184,8 +213,13 @@ impl Tracking {
 }
 
 impl Table {
+    fn is_author(&self, client: u64, author: Option<u64>) -> bool {
+        author.is_some() && self.authors.get(&client) == author.as_ref()
+    }
+
     /// Removes a client and its prefixes.
     fn leave(&mut self, client: u64) {
+        self.authors.remove(&client);
         let Some(reader) = self.readers.remove(&client) else {
             return;
         };

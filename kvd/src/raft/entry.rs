@@ -6,6 +6,7 @@
 //!         | groups u32 | group*
 //! group   = length u32 | flags u8 | origin u64 | sequence u64
 //!         | database u8                                with flag 4 only
+//!         | author u64                                 with flag 16 only
 //!         | preconditions u32 | (key length u32 | key | WATCH token u64)*
 //!         | commands u32 | command*
 //! command = arguments u32 | (length u32 | bytes)*
@@ -49,6 +50,9 @@ const FLAG_INTERNAL: u8 = 2;
 
 /// The batch starts in a database other than 0. Written from feature level 3 on.
 const FLAG_DATABASE: u8 = 4;
+
+/// The batch names its author. Written from feature level 3 on.
+const FLAG_AUTHOR: u8 = 16;
 
 /// How much a failed command rolls back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,6 +141,7 @@ impl GroupBuilder {
         Group {
             flags: self.flags,
             db: Db::FIRST,
+            author: None,
             origin: 0,
             sequence: 0,
             precondition_count: self.precondition_count,
@@ -159,6 +164,8 @@ pub struct Group {
     flags: u8,
     /// The database that the batch starts in.
     pub(crate) db: Db,
+    /// A random number by which the node of a client that tracks with NOLOOP recognizes its writes.
+    pub(crate) author: Option<u64>,
     /// The node that a client gave the batch to; 0 for none.
     pub origin: NodeId,
     /// The origin's number for it, unique within one run of the origin.
@@ -202,7 +209,8 @@ impl Group {
     /// How many bytes the batch takes in an entry.
     pub fn bytes(&self) -> usize {
         let database = usize::from(self.db != Db::FIRST);
-        4 + 1 + 8 + 8 + database + 4 + self.preconditions.len() + 4 + self.commands.len()
+        let author = self.author.map_or(0, |_| 8);
+        4 + 1 + 8 + 8 + database + author + 4 + self.preconditions.len() + 4 + self.commands.len()
     }
 
     /// Writes the batch as it stands in an entry.
@@ -210,10 +218,17 @@ impl Group {
         out.reserve(self.bytes());
         out.extend_from_slice(&((self.bytes() - 4) as u32).to_le_bytes());
         let database = (self.db != Db::FIRST).then_some(self.db.number());
-        out.push(self.flags | database.map_or(0, |_| FLAG_DATABASE));
+        out.push(
+            self.flags
+                | database.map_or(0, |_| FLAG_DATABASE)
+                | self.author.map_or(0, |_| FLAG_AUTHOR),
+        );
         out.extend_from_slice(&self.origin.to_le_bytes());
         out.extend_from_slice(&self.sequence.to_le_bytes());
         out.extend(database);
+        if let Some(author) = self.author {
+            out.extend_from_slice(&author.to_le_bytes());
+        }
         out.extend_from_slice(&self.precondition_count.to_le_bytes());
         out.extend_from_slice(&self.preconditions);
         out.extend_from_slice(&self.command_count.to_le_bytes());
@@ -228,7 +243,7 @@ impl Group {
     pub fn decode(r: &mut Reader) -> Result<Self, Malformed> {
         let mut body = Reader::new(r.blob("group")?);
         let flags = body.u8("group")?;
-        if flags & !(FLAG_ALL | FLAG_INTERNAL | FLAG_DATABASE) != 0 {
+        if flags & !(FLAG_ALL | FLAG_INTERNAL | FLAG_DATABASE | FLAG_AUTHOR) != 0 {
             return Err(Malformed("command batch: unknown flag"));
         }
         let (origin, sequence) = (body.u64("group")?, body.u64("group")?);
@@ -238,6 +253,9 @@ impl Group {
                 .filter(|db| *db != Db::FIRST)
                 .ok_or(Malformed("command batch: database"))?,
         };
+        let author = (flags & FLAG_AUTHOR != 0)
+            .then(|| body.u64("group"))
+            .transpose()?;
         let precondition_count = body.u32("group")?;
         let mut rest = Reader::new(body.rest());
         let all = rest.take(rest.remaining(), "group")?;
@@ -249,8 +267,9 @@ impl Group {
         let at = all.len() - preconditions.remaining();
         let command_count = preconditions.u32("group")?;
         Ok(Group {
-            flags: flags & !FLAG_DATABASE,
+            flags: flags & !(FLAG_DATABASE | FLAG_AUTHOR),
             db,
+            author,
             origin,
             sequence,
             precondition_count,
@@ -446,6 +465,7 @@ mod tests {
         let mut exec = exec.finish();
         (exec.origin, exec.sequence) = (5, 6);
         exec.db = Db::new(15).unwrap();
+        exec.author = Some(7);
         let stamp = Stamp {
             level: 1,
             time_ms: 1_700_000_000_000,

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::command::effect::{ClientKind, Unblocked};
 use crate::keyspace::Db;
 use crate::push::Inbox;
+use crate::resp::Reply;
 
 /// A client's entry in the server's registry.
 pub(super) struct ClientEntry {
@@ -168,4 +169,8 @@ impl ClientEntry {
             info.library_version,
         )
     }
+}
+
+pub(super) fn unblocked_error() -> Reply {
+    Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
 }

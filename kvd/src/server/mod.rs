@@ -3,6 +3,7 @@
 //! A connection parses pipelined requests, batches them into one proposal or one read barrier, and
 //! replies in request order. It sees the node only as a [`Service`].
 
+mod blocked;
 mod clients;
 mod cluster;
 mod connection;
@@ -23,6 +24,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::watch;
 
+use self::blocked::BlockedClients;
 use self::clients::ClientEntry;
 use self::connection::LastClient;
 pub use self::listener::serve;
@@ -65,6 +67,7 @@ struct Shared<S> {
     /// A copy of `stopping` that is cheap enough to check for every request.
     stops: AtomicBool,
     pause: Pause,
+    blocked: Mutex<BlockedClients>,
     last_client: LastClient,
     /// The sockets of clients that sent SHUTDOWN, kept open until the process exits.
     shutdown_waiters: Mutex<Vec<Stream>>,
@@ -126,6 +129,7 @@ impl<S: Service> Server<S> {
                 stopping: watch::Sender::new(false),
                 stops: AtomicBool::new(false),
                 pause: Pause::default(),
+                blocked: Mutex::default(),
                 last_client: LastClient::default(),
                 shutdown_waiters: Mutex::default(),
                 backup_open: Arc::default(),

@@ -5,7 +5,8 @@ use std::ops::{Index, Range};
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use crate::command::{self, Spec};
+use crate::command::blocking::Blocking;
+use crate::command::{self, Flags, Spec};
 use crate::keyspace::Db;
 use crate::resp::{Protocol, Reply};
 
@@ -74,6 +75,14 @@ pub(super) struct Request {
 }
 
 impl Request {
+    /// `None` unless it may wait for a key.
+    pub(super) fn blocking(&self) -> Option<Blocking> {
+        if !self.spec.has(Flags::BLOCKING) && self.spec.name != "once" {
+            return None;
+        }
+        Blocking::of(self.spec, &self.args.slices())
+    }
+
     /// Gives the reply of its function the shape that `protocol` has for it.
     pub(super) fn shaped(&self, reply: Reply, protocol: Protocol) -> Reply {
         match (protocol, &reply) {

@@ -5,17 +5,17 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use openraft::EntryPayload;
 
 use super::batch::{GroupError, resets_time, run_group};
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
+use super::notify::{Authored, Notifications};
 use super::position::Position;
-use crate::keyspace::{Databases, Db, Event, Failure, Finished, State, Txn, encoding};
+use crate::keyspace::{Databases, Db, Failure, Finished, State, Txn};
 use crate::push::Audience;
 use crate::raft::entry::{self, Group, Stamp};
 use crate::raft::types::{Applied, Entry, StoredMembership};
-use crate::storage::{self, Layer, Store};
+use crate::storage::{self, Store};
 
 /// How many due keys one entry removes, so that a wave of expiries cannot make an entry long.
 pub const REMOVED_PER_ENTRY_MAX: usize = 256;
@@ -74,6 +74,7 @@ pub struct Outcome {
     pub expired: usize,
     /// The entry requested a digest.
     asked: bool,
+    authored: Vec<Authored>,
 }
 
 impl Executor {
@@ -107,7 +108,7 @@ impl Executor {
     /// Notifies `audience` of changes once they are visible. Invalidates all tracked keys first.
     #[must_use]
     pub fn with_audience(self, audience: Arc<Audience>) -> Self {
-        audience.tracking.all_changed();
+        audience.all_changed();
         Executor { audience, ..self }
     }
 
@@ -154,7 +155,7 @@ impl Executor {
             ..Progress::default()
         };
         self.databases = None;
-        self.audience.tracking.all_changed();
+        self.audience.all_changed();
         Ok(())
     }
 
@@ -192,12 +193,13 @@ impl Executor {
             progress.position.index(),
             progress.position.time_ms,
         );
-        if self.audience.topics.hear_events() {
+        if self.audience.topics.hear_events() || self.audience.tracking.needs_authors() {
             txn.note_events();
         }
+        let first = outcomes.len();
         let asked = progress.apply_entries(entries, &mut txn, outcomes)?;
         let changes = txn.end();
-        self.show(changes, progress)?;
+        self.show(changes, progress, &outcomes[first..])?;
         if asked {
             (self.on_asked)(&self.progress.position, &self.store)?;
         }
@@ -221,24 +223,21 @@ impl Executor {
         Ok(*self.databases.insert(databases))
     }
 
-    fn show(&mut self, changes: Finished, progress: Progress) -> Result<(), Stop> {
+    fn show(
+        &mut self,
+        changes: Finished,
+        progress: Progress,
+        outcomes: &[Outcome],
+    ) -> Result<(), Stop> {
         let mark = progress.position.to_mark();
-        let generation = self.databases.as_ref().map(Databases::generation);
-        let Audience { topics, tracking } = &*self.audience;
-        let changed = tracking.any().then(|| keys_of(&changes.memtable));
+        let notifications =
+            Notifications::prepare(&self.audience, self.databases.as_ref(), &changes);
         self.applied_bytes += self.store.apply(changes.memtable, mark)?;
         (self.progress, self.databases) = (progress, Some(changes.databases));
-        match changed {
-            None if !tracking.any() => {}
-            Some(keys) if generation == Some(changes.databases.generation()) => {
-                tracking.changed(keys.iter().map(|key| &key[..]));
-            }
-            // FLUSHALL, or a client enabled tracking meanwhile and may have read the old values.
-            _ => tracking.all_changed(),
-        }
-        for Event { name, key, .. } in changes.events.iter().filter(|event| event.name != "new") {
-            topics.tell(name, key);
-        }
+        notifications.send(
+            &changes.events,
+            outcomes.iter().flat_map(|outcome| &outcome.authored),
+        );
         Ok(())
     }
 }
@@ -265,16 +264,6 @@ impl Progress {
         }
         Ok(false)
     }
-}
-
-/// The keys whose records a memtable changes.
-fn keys_of(layer: &Layer) -> Vec<Bytes> {
-    let records = layer
-        .points()
-        .filter_map(|(key, _)| encoding::split_record(key));
-    records
-        .map(|(_, _, key)| Bytes::copy_from_slice(key))
-        .collect()
 }
 
 fn read_position(store: &Store) -> Result<Position, Stop> {
@@ -336,15 +325,21 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
                 origins: Vec::new(),
                 expired: removed,
                 asked: false,
+                authored: Vec::new(),
             };
             for (ordinal, group) in groups.iter().enumerate() {
                 // Each batch has its own random numbers, whatever else shares the entry.
                 let seed = seed.wrapping_add((ordinal as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+                let first_event = txn.event_count();
                 let replies = run_group(group, txn, position.level, seed, &mut outcome.asked)
                     .map_err(|error| match error {
                         GroupError::Engine(error) => Stop::Engine(error),
                         GroupError::Malformed(reason) => damaged(reason),
                     })?;
+                if let Some(author) = group.author {
+                    let events = first_event..txn.event_count();
+                    outcome.authored.push(Authored { author, events });
+                }
                 outcome.applied.groups.push(replies);
                 outcome.origins.push((group.origin, group.sequence));
             }
@@ -356,6 +351,7 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
         origins: Vec::new(),
         expired: 0,
         asked: false,
+        authored: Vec::new(),
     })
 }
 

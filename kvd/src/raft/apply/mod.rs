@@ -6,6 +6,7 @@ mod digests;
 pub mod executor;
 mod flusher;
 mod jobs;
+mod notify;
 pub mod position;
 mod progress;
 mod recovery;

@@ -1,12 +1,13 @@
 //! One client connection: its state and its event loop.
 //!
 //! The loop reads input (`socket`), parses and checks requests (`pipeline`, `authorization`), collects
-//! them (`batch`, `transaction`), executes them (`reads`, `writes`, or the server's `handlers`) and
+//! them (`batch`, `transaction`), executes them (`reads`, `writes`, `blocking` or the server's `handlers`) and
 //! writes the replies in request order.
 
 mod affinity;
 mod authorization;
 mod batch;
+mod blocking;
 mod pipeline;
 mod reads;
 mod redirect;
@@ -238,6 +239,21 @@ impl<S: Service> Connection<S> {
         grace: Duration,
     ) -> Option<T> {
         let mut stopping = self.shared.stopping.subscribe();
+        let done = tokio::select! {
+            biased;
+            done = self.unless_gone(work, grace) => done,
+            _ = stopping.wait_for(|stop| *stop) => None,
+        };
+        self.closing |= done.is_none();
+        done
+    }
+
+    /// Drops `work` if the client is killed, or `grace` after it has closed its writing side.
+    async fn unless_gone<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+        grace: Duration,
+    ) -> Option<T> {
         let gone = async {
             if self.socket.pump_until_eof().await.is_ok() {
                 tokio::time::sleep(grace).await;
@@ -245,12 +261,9 @@ impl<S: Service> Connection<S> {
         };
         tokio::select! {
             biased;
-            done = work => return Some(done),
-            _ = stopping.wait_for(|stop| *stop) => {}
-            () = gone => {}
+            done = work => Some(done),
+            () = gone => None,
         }
-        self.closing = true;
-        None
     }
 
     pub(super) fn select(&mut self, db: Db) {

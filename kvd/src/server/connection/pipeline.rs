@@ -111,6 +111,9 @@ impl<S: Service> Connection<S> {
             self.entry.info().queued = Some(transaction.len());
         } else if spec.is_write() || spec.is_read() {
             self.feed_monitors(&request);
+            if let Some(command) = request.blocking() {
+                return Box::pin(self.execute_blocking(request, command)).await;
+            }
             if !self.batch.accepts(&request, bytes, bytes_max) {
                 Box::pin(self.execute_batch()).await?;
             }
@@ -197,7 +200,7 @@ impl<S: Service> Connection<S> {
     }
 
     /// Executes the pending batch and encodes its replies.
-    async fn execute_batch(&mut self) -> Result<(), Disconnected> {
+    pub(super) async fn execute_batch(&mut self) -> Result<(), Disconnected> {
         if self.batch.order.is_empty() {
             return Ok(());
         }

@@ -95,6 +95,7 @@ impl<S: Service> Connection<S> {
         let here = self.reply_mode == ReplyMode::On
             && requests.len() <= INLINE_READS_MAX
             && requests.iter().all(quick)
+            && !self.settings.events.has_misses()
             && self.shared.service.reads_are_fast();
         if !here {
             return None;
@@ -254,14 +255,15 @@ impl<S: Service> Connection<S> {
                 }
             };
             let seed = self.shared.env.random.next();
+            let misses = self.settings.events.has_misses();
             let outcome = if cheap && self.shared.service.reads_are_fast() {
-                let outcome = run_reads(&reading, &requests, &watched, seed, together);
+                let outcome = run_reads(&reading, &requests, &watched, seed, together, misses);
                 drop(reading);
                 outcome
             } else {
                 let workers = self.shared.env.workers.clone();
                 let ran = env::blocking(&*workers, move || {
-                    let outcome = run_reads(&reading, &requests, &watched, seed, together);
+                    let outcome = run_reads(&reading, &requests, &watched, seed, together, misses);
                     (requests, watched, outcome)
                 });
                 let outcome;
@@ -280,6 +282,13 @@ impl<S: Service> Connection<S> {
                 Ok(seen) if seen.aborted => return (requests, Err(Reply::NullArray)),
                 Ok(seen) => {
                     self.shared.metrics.looked_up(seen.lookups);
+                    for (db, key) in &seen.missed {
+                        self.shared
+                            .service
+                            .audience()
+                            .topics
+                            .notify(*db, "keymiss", key);
+                    }
                     return (requests, Ok(seen.replies));
                 }
                 Err(error) => {
@@ -305,6 +314,7 @@ pub(super) fn failed(failure: keyspace::Failure) -> storage::Error {
 struct Seen {
     /// A watched key has changed.
     aborted: bool,
+    missed: Vec<(Db, Bytes)>,
     replies: Vec<Reply>,
     lookups: Lookups,
     met_due: bool,
@@ -316,6 +326,7 @@ fn run_reads(
     watched: &Watched,
     seed: u64,
     together: bool,
+    lists_misses: bool,
 ) -> Result<Seen, storage::Error> {
     let view = reading.view().map_err(failed)?;
     let tokens = watched.iter().map(|((_, key), token)| (key, *token));
@@ -344,6 +355,11 @@ fn run_reads(
         seen.lookups.hits += view.lookups().hits;
         seen.lookups.misses += view.lookups().misses;
         seen.met_due |= view.met_due();
+        if lists_misses {
+            let keys = command::missed_keys(request.spec, call.args, &view).into_iter();
+            seen.missed
+                .extend(keys.map(|key| (request.db, Bytes::copy_from_slice(key))));
+        }
         if bytes >= READ_BYTES_MAX && !together {
             break;
         }

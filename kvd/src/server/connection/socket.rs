@@ -110,6 +110,10 @@ impl Socket {
         self.stream = stream;
     }
 
+    pub(super) fn is_half_closed(&self) -> bool {
+        self.eof
+    }
+
     pub(super) fn has_overflowed(&self) -> bool {
         self.mode == InputMode::Overflowed
     }

@@ -5,7 +5,7 @@ use tokio::time::Instant;
 use super::batch::Batch;
 use super::socket::Disconnected;
 use super::transaction::Watched;
-use crate::command::Flags;
+use crate::command::{self, Flags};
 use crate::keyspace::{DATA_TYPES_LEVEL, Db};
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::resp::Reply;
@@ -46,7 +46,8 @@ impl<S: Service> Connection<S> {
         requests: impl Iterator<Item = &'r Request> + Clone,
         watched: &Watched,
     ) -> Result<Vec<Reply>, Reply> {
-        let (group, selects) = encode(requests, watched);
+        let (mut group, selects) = encode(requests.clone(), watched);
+        group.author = self.author();
         let commands = group.len();
         let mut written = self.shared.service.propose(group, None).await?;
         // A leader that refuses a batch before the log, as on a full disk, reports index 0 and
@@ -63,7 +64,26 @@ impl<S: Service> Connection<S> {
                 (0..commands).map(|position| selects.binary_search(&position).is_ok());
             written.replies.retain(|_| is_select.next() == Some(false));
         }
+        // As in Redis, the clients that a write unblocks come before the writer's next command.
+        if self.shared.awaited().any() && self.signal_written(requests) {
+            Box::pin(self.shared.yield_to_waiters()).await;
+        }
         Ok(written.replies)
+    }
+
+    /// Returns whether a client waits for a key that these requests have written. A follower may
+    /// not have applied them yet, so this cannot rely on the signals of the apply worker.
+    fn signal_written<'r>(&self, requests: impl Iterator<Item = &'r Request>) -> bool {
+        let mut awaited = false;
+        for request in requests.filter(|request| request.spec.is_write()) {
+            let args = request.args.slices();
+            let (spec, args) = command::unwrapped(request.spec, &args);
+            awaited |= self
+                .shared
+                .awaited()
+                .signal(spec.keys_of(args).map(|key| (request.db, key)));
+        }
+        awaited
     }
 
     /// A pipeline is not atomic, so a full disk must refuse only its commands that may grow the

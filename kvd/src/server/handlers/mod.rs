@@ -87,7 +87,7 @@ impl<S: Service> Connection<S> {
                 Reply::Ok
             }
             Effect::Client(client) => self.client(client),
-            Effect::Caching(what) => self.client_tracking(what),
+            Effect::Caching(what) => self.client_tracking(what).await,
             Effect::Config(config) => self.config(config),
             Effect::Info { sections } => self.info(&sections).await,
             Effect::Time => {

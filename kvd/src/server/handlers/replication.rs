@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::command::effect::{Cluster, Successor, Unblocked};
 use crate::node::{JoinRequest, Role, Status};
 use crate::resp::Reply;
+use crate::server::clients::unblocked_error;
 use crate::server::connection::{Connection, internal};
 use crate::server::{Service, cluster};
 
@@ -59,11 +60,7 @@ impl<S: Service> Connection<S> {
                 let now = service.replicas(last_write, replicas, Some(Duration::ZERO));
                 self.while_connected(now).await?
             }
-            Err(Unblocked::Error) => {
-                return Some(Reply::error(
-                    "UNBLOCKED client unblocked via CLIENT UNBLOCK",
-                ));
-            }
+            Err(Unblocked::Error) => return Some(unblocked_error()),
         };
         Some(Reply::Int(holders as i64))
     }

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 
 use crate::command::effect::{self, TrackingOptions};
+use crate::keyspace::DATA_TYPES_LEVEL;
 use crate::push::{Inbox, Probe, Reader, Tracking};
 use crate::resp::Reply;
 use crate::server::Service;
@@ -28,6 +29,7 @@ pub(crate) struct TrackingState {
     opt_in: bool,
     opt_out: bool,
     no_loop: bool,
+    author: Option<u64>,
     /// CLIENT CACHING applies to the next command.
     caching_flag: bool,
 }
@@ -110,9 +112,9 @@ fn shown(prefix: &Bytes) -> String {
 }
 
 impl<S: Service> Connection<S> {
-    pub(crate) fn client_tracking(&mut self, what: effect::Caching) -> Reply {
+    pub(crate) async fn client_tracking(&mut self, what: effect::Caching) -> Reply {
         match what {
-            effect::Caching::Begin(options) => self.track(options),
+            effect::Caching::Begin(options) => self.track(options).await,
             effect::Caching::End => {
                 self.untrack();
                 Reply::Ok
@@ -124,7 +126,15 @@ impl<S: Service> Connection<S> {
     }
 
     /// CLIENT TRACKING ON.
-    fn track(&mut self, mut options: TrackingOptions) -> Reply {
+    async fn track(&mut self, mut options: TrackingOptions) -> Reply {
+        // Below this level NOLOOP has no effect, since the log cannot name an author.
+        let names_author = options.no_loop
+            && self
+                .shared
+                .service
+                .require_level("client|tracking", DATA_TYPES_LEVEL)
+                .await
+                .is_ok();
         let mut instead = None;
         if let Some(client) = options.redirect {
             let clients = self.shared.clients();
@@ -157,6 +167,7 @@ impl<S: Service> Connection<S> {
             opt_in: options.opt_in,
             opt_out: options.opt_out,
             no_loop: options.no_loop,
+            author: names_author.then(|| self.shared.env.random.next()),
             caching_flag: false,
         };
         let reader = Reader {
@@ -168,10 +179,15 @@ impl<S: Service> Connection<S> {
             .service
             .audience()
             .tracking
-            .begin(self.entry.id, reader);
+            .begin_as(self.entry.id, reader, tracking.author);
         self.tracking = Some(Box::new(tracking));
         self.update_tracking_info();
         Reply::Ok
+    }
+
+    /// The number that marks this client's writes for NOLOOP.
+    pub(crate) fn author(&self) -> Option<u64> {
+        self.tracking.as_ref()?.author
     }
 
     /// CLIENT TRACKING OFF.

@@ -1,0 +1,259 @@
+//! What a blocking command waits for, and whether a view can serve it.
+//!
+//! The command's function is one attempt that never waits. The server asks here first, so that only
+//! promising attempts enter the log.
+
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::args::{count, owned, timeout_seconds};
+use super::{Call, Failure, Flags, Spec, run_read, stream, unwrapped};
+use crate::keyspace::collection::Tree;
+use crate::keyspace::{self, Db, Kind, View};
+use crate::resp::Reply;
+
+/// A request that may wait.
+pub(crate) struct Blocking {
+    spec: &'static Spec,
+    form: Form,
+    /// `ONCE token sequence`, or nothing.
+    once: Vec<Bytes>,
+    /// The command, with 0 as its timeout. See [`keeps_waiting`].
+    args: Vec<Bytes>,
+    /// The positions of the awaited keys.
+    keys: Range<usize>,
+    pub(crate) timeout: Option<Duration>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    /// `key [key ...] timeout`
+    Pop(Kind),
+    /// `timeout numkeys key [key ...] end [COUNT count]`
+    MultiPop(Kind),
+    /// `source destination ... timeout`
+    Move,
+    Read,
+    /// Holds the position of the group's name.
+    GroupRead(usize),
+}
+
+/// The next step for a client.
+pub(crate) enum Step {
+    Wait,
+    Reply(Reply),
+    /// Propose this request.
+    Attempt(Vec<Bytes>),
+}
+
+/// What older waiters have left of each list, sorted set and consumer group in one view.
+#[derive(Default)]
+pub(crate) struct Supplies<'a>(BTreeMap<Source<'a>, u64>);
+
+/// A database, a key, a type's name and a consumer group.
+type Source<'a> = (Db, &'a [u8], &'static str, Option<&'a [u8]>);
+
+/// The form of a request that may wait, the position of its timeout, and the timeout.
+fn parse(spec: &Spec, args: &[&[u8]]) -> Option<(Form, usize, Option<Duration>)> {
+    if !spec.has(Flags::BLOCKING) {
+        return None;
+    }
+    let last = args.len() - 1;
+    let (form, at) = match spec.name {
+        "blpop" | "brpop" => (Form::Pop(Kind::List), last),
+        "bzpopmin" | "bzpopmax" => (Form::Pop(Kind::SortedSet), last),
+        "blmpop" => (Form::MultiPop(Kind::List), 1),
+        "bzmpop" => (Form::MultiPop(Kind::SortedSet), 1),
+        "blmove" | "brpoplpush" => (Form::Move, last),
+        _ => {
+            let value_of = |word| {
+                super::traits::last_option(&args[..spec.all_key_positions(args).next()?], word)
+                    .map(|at| at + 1)
+            };
+            let form = value_of("GROUP").map_or(Form::Read, Form::GroupRead);
+            return Some((form, value_of("BLOCK")?, stream::block_request(args)?));
+        }
+    };
+    Some((form, at, timeout_seconds(args[at]).ok()?))
+}
+
+/// Whether an attempt of a woken client found its key empty or of another type.
+pub(crate) fn came_too_late(reply: &Reply) -> bool {
+    matches!(reply, Reply::Null | Reply::NullArray) || reply.error_prefix() == Some("WRONGTYPE")
+}
+
+/// Whether another attempt may follow this one, so that ONCE must not store its reply.
+pub(super) fn keeps_waiting(spec: &Spec, args: &[&[u8]], reply: &Reply) -> bool {
+    matches!(parse(spec, args), Some((_, _, None))) && came_too_late(reply)
+}
+
+impl Blocking {
+    /// `None` for a request that never waits. The request must have been validated.
+    pub(crate) fn of(spec: &'static Spec, request: &[&[u8]]) -> Option<Self> {
+        let (spec, inner) = unwrapped(spec, request);
+        let (form, timeout_at, timeout) = parse(spec, inner)?;
+        let mut positions = spec.all_key_positions(inner);
+        let first = positions.next()?;
+        let further = if form == Form::Move {
+            0
+        } else {
+            positions.count()
+        };
+        let mut once: Vec<_> = request.iter().copied().map(owned).collect();
+        let mut args = once.split_off(request.len() - inner.len());
+        args[timeout_at] = "0".into();
+        Some(Blocking {
+            spec,
+            form,
+            once,
+            args,
+            keys: first..first + 1 + further,
+            timeout,
+        })
+    }
+
+    pub(crate) fn keys(&self) -> &[Bytes] {
+        &self.args[self.keys.clone()]
+    }
+
+    /// The list that it pushes to.
+    pub(crate) fn destination(&self) -> Option<&Bytes> {
+        (self.form == Form::Move).then(|| &self.args[2])
+    }
+
+    pub(crate) fn is_once(&self) -> bool {
+        !self.once.is_empty()
+    }
+
+    /// The step for a request that has just arrived. Fixes the meaning of XREAD's `$`.
+    pub(crate) fn first_step(&mut self, view: &View<'_>) -> Result<Step, Failure> {
+        let args = slices(&self.args);
+        let is_useful = match self.form {
+            // The reply may be stored already, and the token must be renewed.
+            _ if self.is_once() => true,
+            Form::Read => {
+                let step = self.read(&args, view)?;
+                if matches!(step, Step::Wait) {
+                    self.args = stream::resolve_ids(&args, view)?;
+                }
+                return Ok(step);
+            }
+            Form::GroupRead(_) => stream::deliverable(&args, view)? > 0,
+            Form::Pop(_) | Form::MultiPop(_) | Form::Move => {
+                let mut found = self.keys().iter().map(|key| view.exists(key));
+                found
+                    .find(|exists| !matches!(exists, Ok(false)))
+                    .unwrap_or(Ok(false))?
+            }
+        };
+        Ok(if is_useful {
+            self.attempt(&self.args)
+        } else {
+            Step::Wait
+        })
+    }
+
+    /// The step for a waiting client. Its share is deducted from `supplies`.
+    pub(crate) fn next_step<'a>(
+        &'a self,
+        view: &View<'_>,
+        supplies: &mut Supplies<'a>,
+    ) -> Result<Step, Failure> {
+        for at in self.keys.clone() {
+            let group = match self.form {
+                Form::GroupRead(name) => Some(&self.args[name][..]),
+                _ => None,
+            };
+            let supply =
+                match supplies
+                    .0
+                    .entry((view.db(), &self.args[at], self.kind().name(), group))
+                {
+                    Entry::Occupied(known) => known.into_mut(),
+                    Entry::Vacant(unknown) => unknown.insert(self.supply(at, view)?),
+                };
+            if *supply == 0 {
+                continue;
+            }
+            let args = self.narrowed(at);
+            if self.form == Form::Read {
+                match self.read(&slices(&args), view)? {
+                    Step::Wait => continue,
+                    step => return Ok(step),
+                }
+            }
+            if let Some(destination) = self.destination()
+                && view
+                    .kind(destination)?
+                    .is_some_and(|kind| kind != Kind::List)
+            {
+                return Err(keyspace::Failure::WrongType.into());
+            }
+            *supply = supply.saturating_sub(self.demand()?);
+            return Ok(self.attempt(&args));
+        }
+        Ok(Step::Wait)
+    }
+
+    fn kind(&self) -> Kind {
+        match self.form {
+            Form::Pop(kind) | Form::MultiPop(kind) => kind,
+            Form::Move => Kind::List,
+            Form::Read | Form::GroupRead(_) => Kind::Stream,
+        }
+    }
+
+    /// The elements of the key at `at`; for a stream, the attempts that it can serve.
+    fn supply(&self, at: usize, view: &View<'_>) -> Result<u64, Failure> {
+        let key = &self.args[at];
+        match (self.form, view.kind(key)? == Some(self.kind())) {
+            (Form::GroupRead(_), false) => {
+                Err(Reply::error("UNBLOCKED the stream key no longer exists").into())
+            }
+            (Form::GroupRead(_), true) => stream::deliverable(&slices(&self.narrowed(at)), view),
+            (_, false) => Ok(0),
+            (Form::Read, true) => Ok(u64::MAX),
+            (_, true) => Ok(view.collection(key, self.kind())?.len(Tree::MAIN)),
+        }
+    }
+
+    fn demand(&self) -> Result<u64, Reply> {
+        match (self.form, &self.args[self.keys.end..]) {
+            (Form::MultiPop(_), [_, _, wanted]) => count(wanted),
+            _ => Ok(1),
+        }
+    }
+
+    /// The command with only the key at `at`, since the others may have changed their types.
+    fn narrowed(&self, at: usize) -> Vec<Bytes> {
+        let tail = match self.kind() {
+            Kind::Stream => &self.args[at + self.keys.len()..][..1],
+            _ => &self.args[self.keys.end..],
+        };
+        let mut args = [&self.args[..self.keys.start], &self.args[at..=at], tail].concat();
+        if let Form::MultiPop(_) = self.form {
+            args[2] = "1".into();
+        }
+        args
+    }
+
+    fn attempt(&self, args: &[Bytes]) -> Step {
+        Step::Attempt([&self.once, args].concat())
+    }
+
+    fn read(&self, args: &[&[u8]], view: &View<'_>) -> Result<Step, Failure> {
+        Ok(
+            match run_read(self.spec, &Call::new(args, 0), view).map_err(Failure::Engine)? {
+                Reply::NullArray => Step::Wait,
+                reply => Step::Reply(reply),
+            },
+        )
+    }
+}
+
+fn slices(args: &[Bytes]) -> Vec<&[u8]> {
+    args.iter().map(|arg| &arg[..]).collect()
+}

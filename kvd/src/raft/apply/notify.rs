@@ -1,0 +1,85 @@
+//! Reports a memtable's changes to this node's blocked, tracking and subscribed clients.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use crate::keyspace::{Databases, Db, Event, Finished, encoding};
+use crate::push::Audience;
+
+/// The events of a command batch whose client tracks with NOLOOP.
+pub(super) struct Authored {
+    pub(super) author: u64,
+    pub(super) events: Range<usize>,
+}
+
+/// Prepared before the store takes the memtable, and sent once it is visible.
+pub(super) struct Notifications<'a> {
+    audience: &'a Audience,
+    /// The changed keys. `None` after a flush or swap, and if no client needed them.
+    keys: Option<Vec<(Db, Vec<u8>)>>,
+}
+
+impl<'a> Notifications<'a> {
+    pub(super) fn prepare(
+        audience: &'a Audience,
+        before: Option<&Databases>,
+        changes: &Finished,
+    ) -> Self {
+        let lists = (audience.tracking.any() || audience.awaited().any())
+            && before.map(Databases::generation) == Some(changes.databases.generation());
+        Notifications {
+            audience,
+            keys: lists.then(|| changed_keys(changes)),
+        }
+    }
+
+    pub(super) fn send<'b>(self, events: &[Event], authored: impl Iterator<Item = &'b Authored>) {
+        let Audience { topics, tracking } = self.audience;
+        let awaited = self.audience.awaited();
+        match &self.keys {
+            Some(keys) => {
+                if tracking.any() {
+                    let authors = sole_authors(events, authored);
+                    tracking.changed_by(
+                        keys.iter()
+                            .map(|(_, key)| (&key[..], authors.get(&key[..]).copied().flatten())),
+                    );
+                }
+                awaited.signal(keys.iter().map(|(db, key)| (*db, key)));
+            }
+            // Also for a client that registered meanwhile and may have read the old values.
+            None if tracking.any() || awaited.any() => self.audience.all_changed(),
+            None => {}
+        }
+        for event in events {
+            topics.notify(event.db, event.name, &event.key);
+        }
+    }
+}
+
+fn changed_keys(changes: &Finished) -> Vec<(Db, Vec<u8>)> {
+    let keys = changes.memtable.points().filter_map(|(key, _)| {
+        let (space, _, key) = encoding::split_record(key)?;
+        Some((changes.databases.with_space(space)?, key.to_vec()))
+    });
+    keys.collect()
+}
+
+/// For each key with events, the author that caused all of them. An expiry has no author.
+fn sole_authors<'e, 'b>(
+    events: &'e [Event],
+    authored: impl Iterator<Item = &'b Authored>,
+) -> BTreeMap<&'e [u8], Option<u64>> {
+    let mut by_event = vec![None; events.len()];
+    for batch in authored {
+        by_event[batch.events.clone()].fill(Some(batch.author));
+    }
+    let mut by_key = BTreeMap::new();
+    for (event, author) in events.iter().zip(by_event) {
+        let sole = by_key.entry(&event.key[..]).or_insert(author);
+        if *sole != author || matches!(event.name, "expired" | "hexpired") {
+            *sole = None;
+        }
+    }
+    by_key
+}

@@ -1,0 +1,136 @@
+//! Serves blocked clients in rounds, for as long as there are any.
+//!
+//! A round takes one linearizable view for all signalled keys, and proposes attempts for their oldest
+//! waiters, no more than the keys can serve. The attempts are queued together, so they share log
+//! entries. One that loses to another node keeps its place.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep_until};
+
+use super::{Place, Waiter};
+use crate::command::blocking::{Step, Supplies};
+use crate::env;
+use crate::node::{ReadLevel, Reading};
+use crate::raft::entry::Group;
+use crate::resp::Reply;
+use crate::server::{Service, Shared};
+
+/// How often the node checks that it still has a leader, without which no signal would come.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The most rounds that a command yields to, when BLMOVE passes an element from waiter to waiter.
+const CHAIN_ROUNDS_MAX: usize = 4;
+
+/// An attempt to propose, or a reply that needs none.
+type Turn = (Arc<Waiter>, Result<Group, Reply>);
+
+pub(super) async fn run<S: Service>(shared: Arc<Shared<S>>) {
+    let mut probe_at = Instant::now() + PROBE_INTERVAL;
+    loop {
+        tokio::select! {
+            biased;
+            () = sleep_until(probe_at) => {
+                if retire(&shared) {
+                    return;
+                }
+                drop(read_or_release(&shared).await);
+                probe_at = Instant::now() + PROBE_INTERVAL;
+            }
+            () = shared.awaited().wake.notified() => {
+                let _yielding = std::mem::take(&mut shared.blocked().yielding);
+                for _ in 0..CHAIN_ROUNDS_MAX {
+                    if !round(&shared).await {
+                        break;
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Returns whether no client is left. The next one then starts a new dispatcher.
+fn retire<S: Service>(shared: &Shared<S>) -> bool {
+    let mut blocked = shared.blocked();
+    blocked.has_dispatcher = !blocked.places.is_empty() || !blocked.yielding.is_empty();
+    !blocked.has_dispatcher
+}
+
+/// A linearizable view. If the node cannot get one, all waiters get the error.
+async fn read_or_release<S: Service>(shared: &Shared<S>) -> Option<Reading> {
+    let error = match shared.service.read(ReadLevel::Linearizable, 0).await {
+        Ok(reading) => return Some(reading),
+        Err(error) => error,
+    };
+    shared.awaited().signal_all();
+    for waiter in signalled(shared) {
+        waiter.end(error.clone()).await;
+    }
+    None
+}
+
+/// Returns whether it has left something for other waiters.
+async fn round<S: Service>(shared: &Arc<Shared<S>>) -> bool {
+    let waiters = signalled(shared);
+    if waiters.is_empty() {
+        return false;
+    }
+    shared.pause.over(true).await;
+    let Some(reading) = read_or_release(shared).await else {
+        return false;
+    };
+    let planner = shared.clone();
+    let turns = env::blocking(&*shared.env.workers, move || {
+        plan(&planner, &reading, &waiters)
+    })
+    .await;
+    let turns = turns.into_iter().flatten().map(|turn| serve(shared, turn));
+    join_all(turns).await.contains(&true)
+}
+
+/// The waiters of the signalled keys, oldest first.
+fn signalled<S: Service>(shared: &Shared<S>) -> Vec<Arc<Waiter>> {
+    let tickets = shared.awaited().take_signalled();
+    let mut blocked = shared.blocked();
+    let waiter = |ticket| match blocked.places.get_mut(&ticket)? {
+        Place::Blocked(waiter) => waiter.is_waiting().then(|| waiter.clone()),
+        Place::Arriving { missed_signal } => {
+            *missed_signal = true;
+            None
+        }
+    };
+    tickets.into_iter().filter_map(waiter).collect()
+}
+
+fn plan<S: Service>(shared: &Shared<S>, reading: &Reading, waiters: &[Arc<Waiter>]) -> Vec<Turn> {
+    let (mut supplies, mut turns) = (Supplies::default(), Vec::new());
+    for waiter in waiters {
+        let view = reading.database(waiter.db).map_err(Into::into);
+        let step = view.and_then(|view| waiter.command.next_step(&view, &mut supplies));
+        match step.unwrap_or_else(|failure| shared.failed_step(failure)) {
+            Step::Wait => {}
+            Step::Reply(reply) => turns.push((waiter.clone(), Err(reply))),
+            Step::Attempt(args) => turns.push((waiter.clone(), Ok(waiter.batch(&args)))),
+        }
+    }
+    turns
+}
+
+/// Returns whether it has left something for other waiters.
+async fn serve<S: Service>(shared: &Shared<S>, (waiter, turn): Turn) -> bool {
+    let took = match turn {
+        Ok(batch) => waiter.attempt(&shared.service, batch).await,
+        Err(reply) => {
+            waiter.end(reply).await;
+            return false;
+        }
+    };
+    // An unused share causes no change that would signal the key. ONCE uses none for a stored reply.
+    let unused = (!took || waiter.command.is_once()) && shared.awaited().signal(waiter.keys());
+    unused
+        | shared
+            .awaited()
+            .signal(waiter.command.destination().map(|key| (waiter.db, key)))
+}

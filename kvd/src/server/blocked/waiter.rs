@@ -1,0 +1,148 @@
+//! One blocked client, shared by its connection and the dispatcher.
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use crate::command::blocking::{Blocking, came_too_late};
+use crate::keyspace::Db;
+use crate::raft::entry::{Group, GroupBuilder, Rule};
+use crate::resp::Reply;
+use crate::server::Service;
+use crate::server::connection::internal;
+
+pub(crate) struct Waiter {
+    pub(crate) command: Blocking,
+    pub(super) db: Db,
+    /// See [`Group::author`].
+    author: Option<u64>,
+    state: watch::Sender<State>,
+}
+
+/// The reply to a blocking command.
+#[derive(Clone)]
+pub(crate) struct Served {
+    pub(crate) reply: Reply,
+    /// The log index of its attempt, or 0.
+    pub(crate) index: u64,
+}
+
+impl From<Reply> for Served {
+    fn from(reply: Reply) -> Self {
+        Served { reply, index: 0 }
+    }
+}
+
+enum State {
+    Waiting,
+    /// An attempt is proposed, and only its outcome may end the wait.
+    Attempting,
+    Done(Served),
+    Gone,
+}
+
+impl Waiter {
+    pub(crate) fn new(command: Blocking, db: Db, author: Option<u64>) -> Self {
+        Waiter {
+            command,
+            db,
+            author,
+            state: watch::Sender::new(State::Waiting),
+        }
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        matches!(*self.state.borrow(), State::Waiting)
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = (Db, &Bytes)> {
+        self.command.keys().iter().map(|key| (self.db, key))
+    }
+
+    /// Waits for the reply.
+    pub(crate) async fn served(&self) -> Served {
+        let mut states = self.state.subscribe();
+        match states
+            .wait_for(|state| matches!(state, State::Done(_)))
+            .await
+            .as_deref()
+        {
+            Ok(State::Done(served)) => served.clone(),
+            _ => unreachable!("this waiter owns the sender"),
+        }
+    }
+
+    /// Ends the wait with `reply`, unless an attempt in flight succeeds.
+    pub(crate) async fn end(&self, reply: Reply) {
+        loop {
+            self.until(|state| !matches!(state, State::Attempting))
+                .await;
+            self.stop_waiting(State::Done(reply.clone().into()));
+            if matches!(*self.state.borrow(), State::Done(_) | State::Gone) {
+                return;
+            }
+        }
+    }
+
+    pub(super) fn leave(&self) {
+        self.state.send_replace(State::Gone);
+    }
+
+    pub(crate) fn batch(&self, args: &[impl AsRef<[u8]>]) -> Group {
+        let mut builder = GroupBuilder::new(Rule::Each);
+        builder.command(args);
+        let mut batch = builder.finish();
+        (batch.db, batch.author) = (self.db, self.author);
+        batch
+    }
+
+    /// Proposes an attempt if the client still waits. Returns whether it took something.
+    pub(super) async fn attempt(&self, service: &impl Service, batch: Group) -> bool {
+        if !self.stop_waiting(State::Attempting) {
+            return false;
+        }
+        let served = tokio::select! {
+            biased;
+            // The proposer skips a dropped proposal that it has not appended or forwarded yet.
+            () = self.until(|state| matches!(state, State::Gone)) => return false,
+            served = propose(service, batch) => served,
+        };
+        let (lost, failed) = (came_too_late(&served.reply), served.reply.is_error());
+        self.state.send_modify(|state| {
+            if matches!(state, State::Attempting) {
+                *state = if lost {
+                    State::Waiting
+                } else {
+                    State::Done(served)
+                };
+            }
+        });
+        !lost && !failed
+    }
+
+    /// Moves from [`State::Waiting`] to `next`, and returns whether it did.
+    fn stop_waiting(&self, next: State) -> bool {
+        self.state.send_if_modified(|state| {
+            let waits = matches!(state, State::Waiting);
+            if waits {
+                *state = next;
+            }
+            waits
+        })
+    }
+
+    async fn until(&self, reached: impl FnMut(&State) -> bool) {
+        // This waiter owns the sender.
+        drop(self.state.subscribe().wait_for(reached).await);
+    }
+}
+
+/// Proposes a batch of one command.
+pub(crate) async fn propose(service: &impl Service, batch: Group) -> Served {
+    match service.propose(batch, None).await {
+        Ok(mut written) => Served {
+            reply: written.replies.pop().unwrap_or_else(internal),
+            index: written.index,
+        },
+        Err(reply) => reply.into(),
+    }
+}

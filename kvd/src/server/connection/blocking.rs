@@ -1,0 +1,193 @@
+//! Executes a blocking command: a first step on this connection, then a wait for the dispatcher.
+
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::reads::TICKS_MAX;
+use super::socket::Disconnected;
+use super::{Connection, HALF_CLOSE_GRACE, internal};
+use crate::command::blocking::{Blocking, Step};
+use crate::command::effect::Unblocked;
+use crate::env;
+use crate::node::ReadLevel;
+use crate::raft::entry::Group;
+use crate::resp::Reply;
+use crate::server::blocked::{self, Served, Ticket, Waiter};
+use crate::server::clients::unblocked_error;
+use crate::server::request::Request;
+use crate::server::{Service, Shared};
+
+/// The time that a half-closed client gets to reach its first attempt. It is
+/// short, because a client that gave up during a failover looks the same and must take nothing.
+const ARRIVAL_GRACE: Duration = Duration::from_millis(100);
+
+impl<S: Service> Connection<S> {
+    pub(super) async fn execute_blocking(
+        &mut self,
+        request: Request,
+        command: Blocking,
+    ) -> Result<(), Disconnected> {
+        self.execute_batch().await?;
+        self.entry.info().command = request.spec.name;
+        self.track_read(&request);
+        self.reset_caching_flag(request.spec.name);
+        let redirect = self.redirect_target();
+        if let Some(moved) = redirect.and_then(|leader| self.redirected(&request, &leader)) {
+            self.batch.push_reply(moved);
+            return Ok(());
+        }
+        let mut started = Instant::now();
+        let Some(Served { reply, index }) =
+            self.serve_blocking(&request, command, &mut started).await
+        else {
+            self.closing = true;
+            return Ok(());
+        };
+        self.last_write = self.last_write.max(index);
+        self.count_if(
+            std::slice::from_ref(&request),
+            |_| reply.is_error(),
+            started,
+        );
+        self.put(&request.shaped(reply, self.protocol));
+        self.socket.flush_if_large().await
+    }
+
+    /// `None` if the connection is to close. Moves `started` past a wait, which is not execution time.
+    async fn serve_blocking(
+        &mut self,
+        request: &Request,
+        command: Blocking,
+        started: &mut Instant,
+    ) -> Option<Served> {
+        let shared = self.shared.clone();
+        let ticket = Ticket::take(&shared, self.db, command.keys());
+        let level = if request.spec.is_read() {
+            self.read_level()
+        } else {
+            ReadLevel::Linearizable
+        };
+        let first = first_step(&shared, request, command, level, self.last_write);
+        let (command, step) = match self.unless_gone(first, ARRIVAL_GRACE).await? {
+            Ok(first) => first,
+            Err(reply) => return Some(reply.into()),
+        };
+        let waiter = Arc::new(Waiter::new(command, self.db, self.author()));
+        match step {
+            Step::Wait => {}
+            Step::Reply(reply) => return Some(reply.into()),
+            Step::Attempt(args) => {
+                self.unless_gone(ticket.yield_to_older(), ARRIVAL_GRACE)
+                    .await?;
+                let served = self.attempt(waiter.batch(&args)).await?;
+                if !matches!(served.reply, Reply::Null | Reply::NullArray) {
+                    return Some(served);
+                }
+            }
+        }
+        if self.socket.is_half_closed() {
+            return None;
+        }
+        ticket.block(waiter.clone());
+        let served = self.wait_blocked(&waiter, started.elapsed()).await?;
+        *started = Instant::now();
+        // ONCE must store a timeout too: an earlier try may be waiting, or served, on another node.
+        if waiter.command.is_once() && served.reply == Reply::NullArray {
+            self.wait_with_grace(shared.pause.over(true), Duration::ZERO)
+                .await?;
+            return self.attempt(waiter.batch(&request.args.slices())).await;
+        }
+        Some(served)
+    }
+
+    async fn attempt(&mut self, batch: Group) -> Option<Served> {
+        let service = self.shared.service.clone();
+        self.unless_gone(blocked::propose(&service, batch), HALF_CLOSE_GRACE)
+            .await
+    }
+
+    /// Waits for the reply, and writes push messages meanwhile.
+    async fn wait_blocked(&mut self, waiter: &Waiter, elapsed: Duration) -> Option<Served> {
+        let entry = self.entry.clone();
+        let (unblocked, mut stopping) = (entry.block(), self.shared.stopping.subscribe());
+        let expired = async {
+            match waiter.command.timeout {
+                Some(timeout) => sleep(timeout.saturating_sub(elapsed)).await,
+                None => pending().await,
+            }
+        };
+        let mut outcome = pin!(async {
+            let reply = tokio::select! {
+                biased;
+                served = waiter.served() => return Some(served),
+                Ok(with) = unblocked => Some(match with {
+                    Unblocked::Timeout => Reply::NullArray,
+                    Unblocked::Error => unblocked_error(),
+                }),
+                () = expired => Some(Reply::NullArray),
+                _ = stopping.wait_for(|stop| *stop) => None,
+            };
+            let stops = reply.is_none();
+            waiter.end(reply.unwrap_or(Reply::NullArray)).await;
+            Some(waiter.served().await).filter(|served| !stops || served.reply != Reply::NullArray)
+        });
+        loop {
+            // The socket registers the waker that the inbox uses.
+            let pushed = poll_fn(|_| {
+                if entry.inbox.any() {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
+                }
+            });
+            tokio::select! {
+                biased;
+                served = &mut outcome => return served,
+                _ = self.socket.pump_until_eof() => return None,
+                () = pushed => {}
+            }
+            self.deliver().ok()?;
+            self.socket.flush().await.ok()?;
+        }
+    }
+}
+
+/// Reads the keys of a request that has just arrived.
+async fn first_step<S: Service>(
+    shared: &Shared<S>,
+    request: &Request,
+    mut command: Blocking,
+    level: ReadLevel,
+    after: u64,
+) -> Result<(Blocking, Step), Reply> {
+    let (service, db, mut ticks) = (&shared.service, request.db, 0);
+    let inline = request.spec.is_cheap(request.args.len()) && service.reads_are_fast();
+    loop {
+        let reading = service.read(level, after).await?;
+        let look = move || {
+            let view = reading.database(db).map_err(Into::into);
+            let seen = view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())));
+            (command, seen)
+        };
+        let seen;
+        (command, seen) = match inline {
+            true => look(),
+            false => env::blocking(&*shared.env.workers, look)
+                .await
+                .ok_or_else(internal)?,
+        };
+        match seen {
+            Ok((Step::Reply(_), true)) if level == ReadLevel::Linearizable && ticks < TICKS_MAX => {
+                service.tick().await?
+            }
+            Ok((step, _)) => return Ok((command, step)),
+            Err(failure) => return Ok((command, shared.failed_step(failure))),
+        }
+        ticks += 1;
+    }
+}

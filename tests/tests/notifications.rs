@@ -1,0 +1,73 @@
+//! Keyspace events and invalidations for all types and databases.
+
+use kvd_tests::{cluster, shared};
+
+use crate::dialogue::Dialogue as _;
+
+#[test]
+fn each_event_has_its_class_and_database() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["redb"]);
+    let (mut subscriber, mut client) = (nodes[0].client(), nodes[0].client());
+    subscriber.asks("PSUBSCRIBE *", "[psubscribe * 1]");
+    client.asks("SELECT 3", "OK");
+    for (class, requests, replies, events) in [
+        ("l", "RPUSH k a", "1", &[(3, "rpush")][..]),
+        ("s", "SADD k a", "1", &[(3, "sadd")]),
+        ("h", "HSET k a b", "1", &[(3, "hset")]),
+        ("z", "ZADD k 1 a", "1", &[(3, "zadd")]),
+        ("t", "XADD k 1 a b", "1-0", &[(3, "xadd")]),
+        ("n", "SET k a; SET k b", "OK; OK", &[(3, "new")]),
+        (
+            "g",
+            "RPUSH k a; MOVE k 4",
+            "1; 1",
+            &[(3, "move_from"), (4, "move_to")],
+        ),
+        ("m", "LLEN k", "0", &[(3, "keymiss")]),
+        (
+            "m",
+            "GET k; SET k a; GET k",
+            "nil; OK; a",
+            &[(3, "keymiss")],
+        ),
+        ("A", "GET k; SET k a", "nil; OK", &[(3, "set")]),
+    ] {
+        client.asks(
+            &format!("FLUSHALL; CONFIG SET notify-keyspace-events E{class}"),
+            "OK; OK",
+        );
+        client.asks(requests, replies);
+        for (db, name) in events {
+            subscriber.hears(&format!("[pmessage * __keyevent@{db}__:{name} k]"));
+        }
+    }
+}
+
+#[test]
+fn tracking_skips_own_writes_and_groups_keys_by_prefix_on_every_node() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["redb"; 3]);
+    let mut other = nodes[0].client();
+    for node in &nodes {
+        other.asks("FLUSHALL", "OK");
+        let mut client = node.client();
+        client.call(&["HELLO", "3"]);
+        client.asks(
+            "DBSIZE; CLIENT TRACKING ON NOLOOP; SINTERCARD 2 own k",
+            "0; OK; 0",
+        );
+        client.asks("SADD own a; SADD k a", "1; 1");
+        other.asks("SADD k b", "1");
+        client.hears("[invalidate [k]]");
+        client.asks(
+            "CLIENT TRACKING OFF; CLIENT TRACKING ON BCAST NOLOOP PREFIX a PREFIX b; SET a0 v",
+            "OK; OK; OK",
+        );
+        client.say("BLPOP q 0");
+        other.asks("MSET a1 v b1 v", "OK");
+        client.hears("[invalidate [a1]]; [invalidate [b1]]");
+    }
+}
