@@ -24,6 +24,8 @@ pub mod outcome;
 pub mod push;
 pub mod raft;
 pub mod resp;
+#[doc(hidden)]
+pub mod scripting;
 pub mod server;
 pub mod storage;
 pub mod timing;

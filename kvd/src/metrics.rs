@@ -82,6 +82,14 @@ const ERROR_PREFIXES_MAX: usize = 128;
 /// Rates are taken over at least this time.
 const RATE_WINDOW: Duration = Duration::from_millis(500);
 
+/// A script chooses its own error prefix, which must not break the lines of INFO.
+fn is_field_name(prefix: &str) -> bool {
+    prefix.len() <= 32
+        && prefix
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+}
+
 impl Default for Metrics {
     fn default() -> Self {
         let now = Instant::now();
@@ -132,7 +140,7 @@ impl Metrics {
         let mut errors = self.errors.lock().expect("no panic while held");
         if let Some(count) = errors.get_mut(prefix) {
             *count += 1;
-        } else if errors.len() < ERROR_PREFIXES_MAX {
+        } else if errors.len() < ERROR_PREFIXES_MAX && is_field_name(prefix) {
             errors.insert(prefix.to_owned(), 1);
         }
     }

@@ -341,8 +341,7 @@ fn keys_of<'a>(request: &'a [&'a [u8]]) -> Result<(&'static Spec, Vec<&'a [u8]>)
         return error("ERR Invalid number of arguments specified for command");
     }
     let keys: Vec<_> = spec.keys_of(request).collect();
-    // Only a script, whose keys are optional, may have none.
-    if keys.is_empty() && !spec.syntax.contains("numkeys [key") {
+    if keys.is_empty() && !spec.has(Flags::NO_MANDATORY_KEYS) {
         return error("ERR Invalid arguments specified for command");
     }
     Ok((spec, keys))

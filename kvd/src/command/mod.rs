@@ -47,6 +47,7 @@ mod result_limit;
 mod scan;
 #[doc(hidden)]
 pub mod script;
+pub(crate) mod scripting;
 mod server;
 mod set;
 mod sort;
@@ -66,11 +67,14 @@ mod window;
 pub use bounded_array::too_long;
 pub use effect::Effect;
 pub(crate) use key::database::{LOGGED_SELECT, selected};
+pub(crate) use key::dump::with_footer;
 pub(crate) use node::NodeRequest;
-pub(crate) use once::unwrapped;
+pub(crate) use once::{Attempt, REPLY_BYTES_MAX as ONCE_REPLY_BYTES_MAX, unwrapped};
 pub use reference::reference;
+pub(crate) use server::{REDIS_VERSION, time_reply};
 pub use spec::{Call, Flags, Group, Keys, Kind, REPLY_BYTES_MAX, Spec};
 pub use table::{TABLE, all, find};
+pub(crate) use traits::has_block_option;
 
 /// Why a command gave no ordinary reply.
 #[derive(Debug)]
@@ -277,6 +281,11 @@ pub(crate) fn required_level(spec: &Spec, args: &[&[u8]]) -> u16 {
     }
 }
 
+/// The reply of a command that executes below its [`required_level`].
+pub(crate) fn needs_level(required: u16) -> Reply {
+    Reply::error(format!("ERR this command needs feature level {required}"))
+}
+
 thread_local! {
     static CONTAINED: Cell<bool> = const { Cell::new(false) };
 }
@@ -288,7 +297,10 @@ pub fn panic_is_contained() -> bool {
 }
 
 /// Turns a panic of a command's function into an error reply: the bug must not stop every node.
-fn contained<T>(spec: &Spec, run: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
+pub(crate) fn contained<T>(
+    spec: &Spec,
+    run: impl FnOnce() -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let before = CONTAINED.replace(true);
     let outcome = panic::catch_unwind(AssertUnwindSafe(run));
     CONTAINED.set(before);

@@ -35,6 +35,7 @@ pub(crate) const ROWS: &[Spec] = &[
 pub(crate) enum NodeRequest {
     Compact,
     ResetTime,
+    KillScript { function: bool },
 }
 
 /// The operation that a row of this family asks for; `None` for other rows.
@@ -42,12 +43,14 @@ pub(super) fn request(spec: &Spec) -> Option<NodeRequest> {
     match spec.name {
         "compact" => Some(NodeRequest::Compact),
         "raft.resettime" => Some(NodeRequest::ResetTime),
+        "script|kill" => Some(NodeRequest::KillScript { function: false }),
+        "function|kill" => Some(NodeRequest::KillScript { function: true }),
         _ => None,
     }
 }
 
 /// The reply for callers of [`session`](super::session), which can only return an [`Effect`].
-fn needs_node(args: &[&[u8]]) -> Result<Effect, Reply> {
+pub(super) fn needs_node(args: &[&[u8]]) -> Result<Effect, Reply> {
     let name = printable(args[0]).to_ascii_uppercase();
     error(format!("ERR {name} needs a running node"))
 }

@@ -11,6 +11,8 @@
 //!
 //! Numbers in names are 16 hex digits, so names sort numerically. Time is replicated time.
 
+use std::ops::ControlFlow;
+
 use crate::command::args::{error, integer, is_word};
 use crate::command::flag_sets::GROWS;
 use crate::command::{self, Call, Failure, Group, Kind, Spec};
@@ -49,7 +51,7 @@ const PREFIX: &str = "once:";
 const WINDOW: u64 = 1024;
 
 /// Longest reply that is kept, in bytes.
-const REPLY_BYTES_MAX: usize = 1 << 20;
+pub(crate) const REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// The default and the longest idle lifetime of a token, in seconds.
 const LIFE_S: u64 = 3600;
@@ -198,18 +200,24 @@ fn remove_expired(txn: &mut Txn<'_>, max: usize) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The token, the sequence number and the row of the command.
-fn parts<'a>(args: &'a [&'a [u8]]) -> Result<(&'a str, u64, &'static Spec), Reply> {
-    let name = std::str::from_utf8(args[1])
+/// The token and the sequence number.
+fn identity<'a>(token: &'a [u8], sequence: &[u8]) -> Result<(&'a str, u64), Reply> {
+    let name = std::str::from_utf8(token)
         .ok()
         .filter(|name| name.len() == 32 && name.bytes().all(|b| b.is_ascii_hexdigit()));
     let Some(name) = name else {
         return error("ERR that is no token; ONCE.TOKEN issues one");
     };
-    let sequence = match integer(args[2])? {
+    let sequence = match integer(sequence)? {
         number @ 1.. => number as u64,
         _ => return error("ERR sequence numbers begin with 1"),
     };
+    Ok((name, sequence))
+}
+
+/// Checks the request, and returns the row of the wrapped command.
+fn wrapped(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
+    identity(args[1], args[2])?;
     let inner = &args[3..];
     let spec = command::lookup(inner)?;
     if !matches!(spec.kind, Kind::Write(_)) || is_word(inner[0], "ONCE") {
@@ -221,7 +229,7 @@ fn parts<'a>(args: &'a [&'a [u8]]) -> Result<(&'a str, u64, &'static Spec), Repl
     if let Some(check) = spec.check {
         check(inner)?;
     }
-    Ok((name, sequence, spec))
+    Ok(spec)
 }
 
 /// The command inside an ONCE request, or else the request itself.
@@ -239,26 +247,70 @@ pub(crate) fn unwrapped<'s, 'a, 'b>(
 }
 
 fn check(args: &[&[u8]]) -> Result<(), Reply> {
-    parts(args).map(|_| ())
+    wrapped(args).map(|_| ())
+}
+
+/// The first execution under a token and a sequence number.
+pub(crate) struct Attempt<'a> {
+    name: &'a str,
+    sequence: u64,
+    token: Token,
+}
+
+impl<'a> Attempt<'a> {
+    /// Breaks with the stored reply if the command has been executed.
+    pub(crate) fn begin(
+        token: &'a [u8],
+        sequence: &[u8],
+        txn: &mut Txn<'_>,
+    ) -> Result<ControlFlow<Reply, Self>, Failure> {
+        let (name, sequence) = identity(token, sequence)?;
+        let now_ms = txn.replicated_ms();
+        let mut token = match Token::read(&txn.view(), name)? {
+            Some(token) if token.ends_ms() > now_ms => token,
+            _ => return Err(forgotten("the token is not known or has expired")),
+        };
+        if sequence.saturating_add(WINDOW) <= token.highest {
+            return Err(forgotten("the sequence number is below the window"));
+        }
+        token.used_ms = now_ms;
+        let Some(kept) = txn.view().system(&reply_key(name, sequence))? else {
+            return Ok(ControlFlow::Continue(Attempt {
+                name,
+                sequence,
+                token,
+            }));
+        };
+        let reply = decode(&kept).ok_or_else(|| Reply::error("ERR internal error"))?;
+        token.write(txn, name);
+        Ok(ControlFlow::Break(reply))
+    }
+
+    /// Stores the reply, which must fit [`REPLY_BYTES_MAX`]. Without one, the command may run again.
+    pub(crate) fn finish(self, reply: Option<&Reply>, txn: &mut Txn<'_>) {
+        let Attempt {
+            name,
+            sequence,
+            mut token,
+        } = self;
+        if let Some(reply) = reply {
+            txn.set_system(&reply_key(name, sequence), Some(&encode(reply)));
+        }
+        if sequence > token.highest {
+            token.forget(txn, name, Some(sequence));
+            token.highest = sequence;
+        }
+        token.write(txn, name);
+    }
 }
 
 /// Executes the wrapped command, or returns its stored reply.
 fn once(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    let (name, sequence, spec) = parts(call.args)?;
-    let now_ms = txn.replicated_ms();
-    let mut token = match Token::read(&txn.view(), name)? {
-        Some(token) if token.ends_ms() > now_ms => token,
-        _ => return Err(forgotten("the token is not known or has expired")),
+    let spec = wrapped(call.args)?;
+    let attempt = match Attempt::begin(call.args[1], call.args[2], txn)? {
+        ControlFlow::Continue(attempt) => attempt,
+        ControlFlow::Break(stored) => return Ok(stored),
     };
-    if sequence.saturating_add(WINDOW) <= token.highest {
-        return Err(forgotten("the sequence number is below the window"));
-    }
-    token.used_ms = now_ms;
-    let key = reply_key(name, sequence);
-    if let Some(kept) = txn.view().system(&key)? {
-        token.write(txn, name);
-        return decode(&kept).ok_or_else(|| Reply::error("ERR internal error").into());
-    }
     let inner = Call {
         args: &call.args[3..],
         ..*call
@@ -270,14 +322,8 @@ fn once(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         ))
         .into());
     }
-    if !command::blocking::keeps_waiting(spec, inner.args, &reply) {
-        txn.set_system(&key, Some(&encode(&reply)));
-    }
-    if sequence > token.highest {
-        token.forget(txn, name, Some(sequence));
-        token.highest = sequence;
-    }
-    token.write(txn, name);
+    let is_final = !command::blocking::keeps_waiting(spec, inner.args, &reply);
+    attempt.finish(is_final.then_some(&reply), txn);
     Ok(reply)
 }
 

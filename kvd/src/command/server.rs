@@ -6,6 +6,9 @@ use crate::command::flag_sets::{ADMIN, ALWAYS, FAST, NOSCRIPT};
 use crate::command::{Flags, Group, Spec, container};
 use crate::resp::Reply;
 
+/// The Redis version whose behaviour clients may expect.
+pub(crate) const REDIS_VERSION: &str = "7.0.15";
+
 pub(crate) const ROWS: &[Spec] = &[
     Spec::session("info", -1, info)
         .flags(ALWAYS.with(Flags::DANGEROUS))
@@ -237,4 +240,13 @@ fn backup_read(args: &[&[u8]]) -> Answer {
 
 fn backup_close(_: &[&[u8]]) -> Answer {
     Ok(Effect::Backup(Backup::Close))
+}
+
+/// The reply of TIME, for microseconds since the Unix epoch.
+pub(crate) fn time_reply(us: u64) -> Reply {
+    Reply::Array(
+        [us / 1_000_000, us % 1_000_000]
+            .map(|part| Reply::bulk(part.to_string()))
+            .into(),
+    )
 }

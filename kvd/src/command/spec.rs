@@ -147,6 +147,10 @@ impl Flags {
     pub const PUBSUB: Flags = Flags::of(1 << 14);
     /// May wait for a key. Its function is one attempt, which replies null if the client must wait.
     pub(crate) const BLOCKING: Flags = Flags::of(1 << 15);
+    /// Redis's mark for commands that feed MONITOR themselves. It is only shown.
+    pub(crate) const SKIP_MONITOR: Flags = Flags::of(1 << 16);
+    /// May be given no key.
+    pub(crate) const NO_MANDATORY_KEYS: Flags = Flags::of(1 << 17);
 
     /// Dangerous but not administrative (KEYS, FLUSHALL). Not shown by COMMAND.
     pub const DANGEROUS: Flags = Flags::of(1 << 24);
@@ -157,6 +161,8 @@ impl Flags {
     pub const LOCAL: Flags = Flags::of(1 << 26);
     /// Subject to `enable-debug-command`. Not shown by COMMAND.
     pub const DEBUG: Flags = Flags::of(1 << 27);
+    /// Is executed by the `scripting` module instead of its function. Not shown by COMMAND.
+    pub(crate) const INTERPRETED: Flags = Flags::of(1 << 30);
 
     /// The flags that clients see, in Redis's words and order.
     pub const SHOWN: &'static [(Flags, &'static str)] = &[
@@ -169,9 +175,11 @@ impl Flags {
         (Flags::BLOCKING, "blocking"),
         (Flags::LOADING, "loading"),
         (Flags::STALE, "stale"),
+        (Flags::SKIP_MONITOR, "skip_monitor"),
         (Flags::SKIP_SLOWLOG, "skip_slowlog"),
         (Flags::FAST, "fast"),
         (Flags::NO_AUTH, "no_auth"),
+        (Flags::NO_MANDATORY_KEYS, "no_mandatory_keys"),
         (Flags::NO_ASYNC_LOADING, "no_async_loading"),
         (Flags::NO_MULTI, "no_multi"),
         (Flags::MOVABLE_KEYS, "movablekeys"),
@@ -283,6 +291,12 @@ impl Spec {
     /// The same row with these flags too.
     pub const fn flags(mut self, flags: Flags) -> Spec {
         self.flags = self.flags.with(flags);
+        self
+    }
+
+    /// The same row, shown as neither a write nor a read, as Redis shows most scripting commands.
+    pub(super) const fn unclassified(mut self) -> Spec {
+        self.flags.bits &= !Flags::WRITE.with(Flags::READONLY).bits;
         self
     }
 

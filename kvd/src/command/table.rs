@@ -45,6 +45,7 @@ const FAMILIES: &[&[Spec]] = &[
     super::key::object::ROWS,
     super::sort::ROWS,
     super::pubsub::ROWS,
+    super::scripting::ROWS,
     super::once::ROWS,
     super::transaction::ROWS,
     super::connection::ROWS,
@@ -200,7 +201,8 @@ mod tests {
 
     #[test]
     fn kind_and_flags_agree() {
-        for spec in all() {
+        // See `Spec::unclassified`.
+        for spec in all().filter(|spec| !spec.is_scripting()) {
             let (write, read) = match spec.kind {
                 Kind::Write(_) => (true, false),
                 Kind::Read(_) => (false, true),

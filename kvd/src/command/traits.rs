@@ -38,6 +38,7 @@ pub(super) enum Family {
     Bitmap,
     HyperLogLog,
     Geo,
+    Scripting,
 }
 
 /// Every family in the order of the reference, with its name, title and ACL category.
@@ -66,6 +67,12 @@ pub(super) const FAMILIES: &[(Family, &str, &str, &str)] = &[
         "generic",
         "Keys",
         "@keyspace",
+    ),
+    (
+        Family::Scripting,
+        "scripting",
+        "Scripts and functions",
+        "@scripting",
     ),
     (Family::Released(Group::PubSub), "pubsub", "Pub/Sub", ""),
     (
@@ -167,6 +174,13 @@ fn options(args: &[&[u8]], from: usize) -> impl Iterator<Item = usize> {
     std::iter::successors(Some(from), next).take_while(|at| *at < args.len())
 }
 
+/// Whether XREAD or XREADGROUP has the BLOCK option.
+pub(crate) fn has_block_option(args: &[&[u8]]) -> bool {
+    options(args, 1)
+        .take_while(|at| !is_word(args[*at], "STREAMS"))
+        .any(|at| is_word(args[at], "BLOCK"))
+}
+
 /// How a reply differs in RESP2, beyond its types. Functions return the RESP3 shape, because the log
 /// does not record a client's protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -247,6 +261,10 @@ impl Spec {
             .traits
             .family
             .unwrap_or(Family::Released(self.group))
+    }
+
+    pub(crate) fn is_scripting(&self) -> bool {
+        self.family() == Family::Scripting
     }
 
     pub(super) const fn movable_keys(mut self, keys: MovableKeys) -> Spec {

@@ -116,6 +116,7 @@ impl NodeConfig {
             tcp_keepalive: values.tcp_keepalive,
             tcp_backlog: values.tcp_backlog,
             query_buffer_bytes_max: values.client_query_buffer_limit,
+            script_time_limit: values.script_time_limit,
         };
         let config = Config::from_values(values.clone(), start.bootstrap, start.join);
         // As in Redis, CONFIG GET reports an absolute path.
@@ -169,6 +170,7 @@ impl Values {
             tcp_keepalive: tuning.tcp_keepalive,
             tcp_backlog: tuning.tcp_backlog,
             client_query_buffer_limit: tuning.query_buffer_bytes_max,
+            script_time_limit: tuning.script_time_limit,
             ..self
         }
     }

@@ -160,6 +160,16 @@ settings! {
         /// Keyspace notifications to publish, as Redis's class letters, for example KEA
         notify_keyspace_events: Events = Events::default(), Text("LETTERS", events), Live;
     }
+    "Scripts" {
+        /// Abort a Lua script that runs for longer, and discard its writes. All writes wait for a
+        /// running script
+        script_time_limit: Duration = Tuning::default().script_time_limit,
+            Time(MILLISECOND, 1..=9000);
+        /// Reply BUSY to other commands while a script on this node has run for longer; 0 means
+        /// never
+        busy_reply_threshold: Duration = Duration::from_secs(5), Time(MILLISECOND, 0..=I64_MAX),
+            Live;
+    }
     "Diagnostics" {
         /// Minimum severity of the lines logged to standard error
         log_level: LogLevel = LogLevel::Info, LOG_LEVELS, Live;
@@ -174,7 +184,7 @@ settings! {
 }
 
 /// Redis's names for parts of other settings. They have no field of their own.
-fn shorthands() -> [Setting; 3] {
+fn shorthands() -> [Setting; 4] {
     const SECTION: &str = "Redis shorthands";
     [
         Setting {
@@ -200,6 +210,19 @@ fn shorthands() -> [Setting; 3] {
             set: |values, items| {
                 let host = Text("HOST", address::parse_host).parse_items(items)?;
                 values.addr = address::join(&host, address::split(&values.addr).1);
+                Ok(())
+            },
+        },
+        Setting {
+            name: "lua-time-limit".to_owned(),
+            section: SECTION,
+            help: "Older name of --busy-reply-threshold, in milliseconds",
+            form: Form::Integer,
+            attributes: &[ShorthandFor("busy-reply-threshold"), Live],
+            get: |values| values.busy_reply_threshold.as_millis().to_string(),
+            set: |values, items| {
+                values.busy_reply_threshold =
+                    Duration::from_millis(Integer(0..=I64_MAX).parse_items(items)?);
                 Ok(())
             },
         },

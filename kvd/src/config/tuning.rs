@@ -25,6 +25,8 @@ pub struct Tuning {
     pub tcp_backlog: u32,
     /// The most bytes of unprocessed requests that one client may have buffered.
     pub query_buffer_bytes_max: usize,
+    /// A script that runs for longer is aborted.
+    pub script_time_limit: Duration,
 }
 
 impl Tuning {
@@ -44,6 +46,7 @@ impl Default for Tuning {
             tcp_keepalive: Some(Duration::from_secs(300)),
             tcp_backlog: 511,
             query_buffer_bytes_max: 1 << 30,
+            script_time_limit: Duration::from_secs(2),
         }
     }
 }

@@ -1,10 +1,12 @@
 //! Keyspace writes: a transaction over one batch of log entries.
 
 mod keys;
+mod long_savepoint;
 mod records;
 
 use bytes::Bytes;
 
+pub(crate) use self::long_savepoint::LongSavepoint;
 use super::databases::Space;
 use super::encoding::{self, Place};
 use super::record::{State, Version};

@@ -95,6 +95,21 @@ impl<'a> View<'a> {
         Ok(self.sibling(&self.databases()?, db))
     }
 
+    /// Reads another database on behalf of this view, whose [`Self::met_due`] it updates.
+    pub(crate) fn in_database<T>(
+        &self,
+        db: Db,
+        read: impl FnOnce(&View<'a>) -> T,
+    ) -> Result<T, Failure> {
+        if db == self.db {
+            return Ok(read(self));
+        }
+        let other = self.select(db)?;
+        let result = read(&other);
+        self.met_due.set(self.met_due() || other.met_due());
+        Ok(result)
+    }
+
     /// A view of each database that may hold keys.
     pub(crate) fn databases_in_use(&self) -> Result<impl Iterator<Item = View<'a>>, Failure> {
         let databases = self.databases()?;

@@ -29,6 +29,7 @@ use crate::raft::log::LogStore;
 use crate::raft::transport::{CallError, RaftSlot, RequestClient};
 use crate::raft::{Member, NodeId, Raft, TypeConfig};
 use crate::resp::Reply;
+use crate::scripting::Scripts;
 
 /// The most bytes that a sole member syncs inline on the Raft thread. A longer sync is better
 /// overlapped with the next batch.
@@ -80,6 +81,7 @@ pub(super) struct Core {
     pub(super) slot: RaftSlot,
     pub(super) proposer: Arc<Proposer>,
     pub(super) barrier: Barrier,
+    pub(super) scripts: Arc<Scripts>,
     pub(super) published: Published,
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) time: Timekeeper,

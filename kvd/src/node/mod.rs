@@ -24,6 +24,7 @@ mod propose;
 mod publish;
 mod read;
 mod replicas;
+mod scripts;
 mod startup;
 mod status;
 mod time;
@@ -63,6 +64,7 @@ use crate::raft::snapshot::spool::{SnapshotSource as _, Spool};
 use crate::raft::transport;
 use crate::raft::{Member, NodeId};
 use crate::resp::Reply;
+use crate::scripting::Scripts;
 use crate::storage::{self, Caps, Engine};
 
 /// The default interval between a leader's heartbeats.
@@ -169,6 +171,7 @@ struct Shared {
     moved: Arc<Moved>,
     /// This node's subscribers and tracking clients.
     audience: Arc<Audience>,
+    scripts: Arc<Scripts>,
     /// Held while a peer's Pub/Sub messages are delivered.
     publishing: Arc<tokio::sync::Mutex<()>>,
     /// Absent while the node belongs to no cluster or is being taken over.
@@ -239,7 +242,9 @@ impl Node {
             parts.dir.engine(),
             parts.settings.free_bytes_min,
         );
+        let audience = Arc::<Audience>::default();
         let shared = Arc::new(Shared {
+            scripts: Arc::new(Scripts::new(tuning.script_time_limit, audience.clone())),
             wire: timeouts::transport_limits(&tuning),
             tuning,
             settings: parts.settings,
@@ -256,7 +261,7 @@ impl Node {
             disk: Arc::new(disk),
             lacking: Mutex::default(),
             moved: Arc::default(),
-            audience: Arc::default(),
+            audience,
             publishing: Arc::default(),
             running: RwLock::new(None),
             slot: transport::RaftSlot::default(),

@@ -36,6 +36,8 @@ pub(super) enum Request {
     Limits,
     /// Asks whether the member is compacting its engine; the reply is 1 or 0.
     Compacting,
+    /// SCRIPT KILL or FUNCTION KILL, for the leader.
+    KillScript { function: bool },
     /// Notifies a node of its removal.
     Removed,
     /// Wait until this many members besides the leader hold an entry.
@@ -115,6 +117,7 @@ const ABSENT: u8 = 13;
 const LIMITS: u8 = 14;
 const PUBLISH: u8 = 15;
 const COMPACTING: u8 = 20;
+const KILL_SCRIPT: u8 = 21;
 
 const DONE: u8 = 1;
 const REFUSED: u8 = 2;
@@ -181,6 +184,7 @@ impl Request {
                 }
             }
             Request::Compacting => out.push(COMPACTING),
+            Request::KillScript { function } => out.extend([KILL_SCRIPT, u8::from(*function)]),
             Request::Removed => out.push(REMOVED),
             Request::Absent => out.push(ABSENT),
             Request::Greet { member } => out.extend_from_slice(&[GREET, u8::from(*member)]),
@@ -263,6 +267,9 @@ impl Request {
                 Request::Publish { messages }
             }
             COMPACTING => Request::Compacting,
+            KILL_SCRIPT => Request::KillScript {
+                function: r.u8("request")? != 0,
+            },
             REMOVED => Request::Removed,
             ABSENT => Request::Absent,
             GREET => Request::Greet {
@@ -487,6 +494,7 @@ mod tests {
             },
             Request::Limits,
             Request::Compacting,
+            Request::KillScript { function: true },
             Request::Removed,
             Request::Absent,
             Request::Greet { member: true },

@@ -454,6 +454,11 @@ async fn answer(core: &Arc<Core>, asker: NodeId, request: Request) -> Response {
         Request::Compacting => Response::Reply(Reply::Int(
             core.compaction.claimed.load(Ordering::SeqCst).into(),
         )),
+        Request::KillScript { function } => core
+            .scripts
+            .running
+            .kill(function)
+            .map_or(Response::Refused, Response::Reply),
         Request::Digest { index } => core.digest_here(index).await,
         Request::Limits => Response::Limits(core.machine.store().engine().limits()),
         Request::Transfer { to } if leads => {

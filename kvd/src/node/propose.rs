@@ -7,7 +7,10 @@
 //! bounded time.
 //!
 //! A batch is done if its entry was applied here or answered by the leader. It may be proposed
-//! again only if it was refused before the append. Any other outcome is unknown and never retried.
+//! again only if it was refused before the append, or applied as void (see `scripts`). Any other
+//! outcome is unknown and never retried.
+
+mod scripts;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -362,8 +365,7 @@ impl Core {
                     if self.alone().is_none() {
                         self.proposer.linger().await;
                     }
-                    let jobs = self.proposer.take();
-                    self.append(term, jobs, turn).await;
+                    self.append(term, turn).await;
                 }
                 Leadership::Other { term, id, member } => {
                     // Requests to a dead leader keep their permits.
@@ -395,7 +397,8 @@ impl Core {
         }
     }
 
-    async fn append(self: &Arc<Self>, term: u64, jobs: Vec<Job>, turn: Turn) {
+    async fn append(self: &Arc<Self>, term: u64, turn: Turn) {
+        let (jobs, scripted) = self.take_jobs(term).await;
         let (stale, jobs): (Vec<_>, Vec<_>) = jobs
             .into_iter()
             .partition(|job| job.term.is_some_and(|expected| expected != term));
@@ -410,16 +413,14 @@ impl Core {
         let Some(time_ms) = time_ms else {
             return self.try_again(jobs);
         };
-        let (jobs, full): (Vec<_>, Vec<_>) = jobs
+        let (mut jobs, full): (Vec<_>, Vec<_>) = jobs
             .into_iter()
             .partition(|job| self.disk.spend(job.group.bytes()) || !grows(&job.group));
-        no_room(full);
+        answer_unlogged(full, &outcome::disk_full());
         if jobs.is_empty() {
             return;
         }
-        let groups: Vec<Group> = jobs.iter().map(|job| job.group.clone()).collect();
-        let commands: usize = groups.iter().map(Group::len).sum();
-        self.metrics.entry(commands as u64);
+        let mut groups: Vec<Group> = jobs.iter().map(|job| job.group.clone()).collect();
         let raises = jobs.iter().filter_map(|job| job.raises);
         let stamp = Stamp {
             level: raises.fold(self.feature_level(), u16::max),
@@ -427,6 +428,16 @@ impl Core {
             seed: self.env.random.next(),
             limits: self.settings.limits.keyspace(),
         };
+        let mut messages = Vec::new();
+        if scripted {
+            let Some(prepared) = self.prepare(stamp, &mut jobs, groups).await else {
+                return;
+            };
+            (groups, messages) = (prepared.groups, prepared.messages);
+            groups.push(prepared.guard);
+        }
+        self.metrics
+            .entry(jobs.iter().map(|job| job.group.len() as u64).sum());
         let now = Instant::now();
         let phases = self.log.phases();
         if let Some(oldest) = jobs.iter().map(|job| job.since).min() {
@@ -446,7 +457,13 @@ impl Core {
                 core.time.forget();
             }
             match result {
+                // Another entry took the index that the scripts ran for, so no batch was executed.
+                Ok(response) if response.data.groups.is_empty() => {
+                    core.proposer.push_back_to_front(jobs);
+                    core.proposer.wake.notify_one();
+                }
                 Ok(response) => {
+                    core.publish_all(messages);
                     let index = response.log_id.index;
                     for (job, replies) in jobs.into_iter().zip(response.data.groups) {
                         drop(job.done.send(Outcome::Done(Written { replies, index })));
@@ -600,11 +617,11 @@ impl Core {
     }
 }
 
-/// Answers batches that the leader's disk has no room for: they did not happen.
-fn no_room(jobs: Vec<Job>) {
+/// Answers batches that are kept out of the log: they did not happen.
+fn answer_unlogged(jobs: Vec<Job>, error: &Reply) {
     for job in jobs {
         let written = Written {
-            replies: vec![outcome::disk_full(); job.group.len()],
+            replies: vec![error.clone(); job.group.len()],
             index: 0,
         };
         drop(job.done.send(Outcome::Done(written)));

@@ -91,6 +91,14 @@ impl Outbox {
 }
 
 impl Core {
+    /// Publishes the messages of committed scripts on all members.
+    pub(super) fn publish_all(&self, messages: Vec<Message>) {
+        for message in messages {
+            self.scripts.audience.topics.publish(&message);
+            self.published.add(message);
+        }
+    }
+
     /// Forwards published messages until the node stops.
     pub(super) async fn run_publishing(self: Arc<Self>) {
         let core = &*self;

@@ -167,6 +167,7 @@ impl Shared {
             slot: self.slot.clone(),
             proposer,
             barrier: Barrier::new(),
+            scripts: self.scripts.clone(),
             published: Published::default(),
             metrics: self.metrics.clone(),
             time: Timekeeper::default(),

@@ -92,6 +92,20 @@ impl Topics {
 
     /// Delivers a message, and returns the number of matching subscriptions.
     pub fn publish(&self, message: &Message) -> usize {
+        self.for_each_receiver(message, |inbox, pattern| {
+            inbox.put(Push::Message {
+                pattern: pattern.cloned(),
+                message: message.clone(),
+            });
+        })
+    }
+
+    /// What [`Self::publish`] would return.
+    pub(crate) fn receivers(&self, message: &Message) -> usize {
+        self.for_each_receiver(message, |_, _| {})
+    }
+
+    fn for_each_receiver(&self, message: &Message, each: impl Fn(&Inbox, Option<&Bytes>)) -> usize {
         let patterns = match message.shard {
             true => Arc::default(),
             false => self.patterns(),
@@ -111,10 +125,7 @@ impl Topics {
         for (family, name, pattern) in named.chain(matched) {
             let subscribers = subscriptions.names[family as usize].get(name);
             for inbox in subscribers.into_iter().flat_map(BTreeMap::values) {
-                inbox.put(Push::Message {
-                    pattern: pattern.cloned(),
-                    message: message.clone(),
-                });
+                each(inbox, pattern);
                 heard += 1;
             }
         }

@@ -196,6 +196,15 @@ impl Group {
         self.flags & FLAG_INTERNAL != 0
     }
 
+    /// The same batch with the commands of `builder` instead of its own.
+    pub(crate) fn with_commands(&self, builder: GroupBuilder) -> Group {
+        Group {
+            command_count: builder.command_count,
+            commands: builder.commands.into(),
+            ..self.clone()
+        }
+    }
+
     /// How many commands there are.
     pub fn len(&self) -> usize {
         self.command_count as usize

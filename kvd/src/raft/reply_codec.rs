@@ -25,8 +25,8 @@ const BOOL: u8 = 12;
 const BIG_NUMBER: u8 = 13;
 const VERBATIM: u8 = 14;
 
-/// Deepest nesting that is read; no command's reply comes near it.
-const DEPTH_MAX: usize = 16;
+/// Deepest nesting that is read. Only the replies of scripts come near it.
+const DEPTH_MAX: usize = crate::resp::decode::DEPTH_MAX;
 
 /// Writes a reply.
 pub fn put_reply(out: &mut Vec<u8>, reply: &Reply) {

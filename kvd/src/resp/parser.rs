@@ -111,6 +111,18 @@ struct Span {
     end: u32,
 }
 
+/// The words of a line, quoted as in an inline request; `None` if its quotes are unbalanced.
+pub(crate) fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let (mut text, mut spans) = (Vec::new(), Vec::new());
+    inline::split_inline(line, &mut text, &mut spans).ok()?;
+    Some(
+        spans
+            .iter()
+            .map(|span| text[span.start as usize..span.end as usize].to_vec())
+            .collect(),
+    )
+}
+
 impl Span {
     fn new(start: usize, end: usize) -> Self {
         debug_assert!(start <= end && end <= u32::MAX as usize);

@@ -37,6 +37,7 @@ use self::slow_log::{SlowLog, Spikes};
 use crate::config::{LogLevel, NodeConfig, Values};
 use crate::env::{Env, Stream};
 use crate::metrics::Metrics;
+use crate::scripting::Scripts;
 
 /// The client-facing server of one node. Cheap to clone.
 pub struct Server<S> {
@@ -53,6 +54,7 @@ impl<S> Clone for Server<S> {
 
 struct Shared<S> {
     service: S,
+    scripts: Arc<Scripts>,
     settings: Mutex<Arc<LiveSettings>>,
     /// Serializes CONFIG SET.
     changing: Mutex<()>,
@@ -118,6 +120,7 @@ impl<S: Service> Server<S> {
         Server {
             shared: Arc::new(Shared {
                 set_log_level,
+                scripts: service.scripts(),
                 service,
                 settings: Mutex::new(Arc::new(settings)),
                 changing: Mutex::default(),

@@ -1,5 +1,6 @@
 //! The interface between the server and its node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::config::Tuning;
@@ -9,6 +10,7 @@ use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::{Member, NodeId};
 use crate::resp::Reply;
+use crate::scripting::{Scripts, not_busy};
 use crate::storage;
 
 /// The operations that connections need from a node. An error applies to every command of a batch.
@@ -92,6 +94,18 @@ pub trait Service: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), Reply>> + Send {
         async { Ok(()) }
     }
+    /// The interpreters for read-only scripts. The server asks once.
+    #[doc(hidden)]
+    fn scripts(&self) -> Arc<Scripts> {
+        Arc::new(Scripts::new(
+            self.tuning().script_time_limit,
+            Arc::default(),
+        ))
+    }
+    /// Aborts a running script, or a running function.
+    fn kill_script(&self, _function: bool) -> impl Future<Output = Reply> + Send {
+        async { not_busy() }
+    }
     /// The node's tuning, from which the server takes its connection limits.
     fn tuning(&self) -> Tuning {
         Tuning::default()
@@ -103,6 +117,14 @@ pub trait Service: Clone + Send + Sync + 'static {
 }
 
 impl Service for Node {
+    fn scripts(&self) -> Arc<Scripts> {
+        Node::scripts(self)
+    }
+
+    async fn kill_script(&self, function: bool) -> Reply {
+        Node::kill_script(self, function).await
+    }
+
     async fn require_level(&self, command: &str, level: u16) -> Result<(), Reply> {
         self.await_level(command, level).await
     }

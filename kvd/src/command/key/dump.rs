@@ -44,6 +44,9 @@ type Answer = Result<Reply, Failure>;
 /// The type of a string.
 const STRING: u8 = 0;
 
+/// The type of a library of functions.
+const LIBRARY: u8 = 245;
+
 /// The RDB version of Redis 7.0.
 const VERSION: u16 = 10;
 
@@ -146,6 +149,43 @@ fn restore(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 fn encode(value: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(1 + 9 + value.len() + FOOTER_BYTES);
     out.push(STRING);
+    put_string(&mut out, value);
+    with_footer(out)
+}
+
+/// The payload of FUNCTION DUMP: the code of each library, as a string of the type [`LIBRARY`].
+pub(crate) fn encode_libraries(codes: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut out = Vec::new();
+    for code in codes {
+        out.push(LIBRARY);
+        put_string(&mut out, code.as_ref());
+    }
+    with_footer(out)
+}
+
+/// The code of each library, within `room` bytes in total.
+pub(crate) fn decode_libraries(payload: &[u8], mut room: u64) -> Result<Vec<Vec<u8>>, Reply> {
+    let Some(mut rest) = checked(payload) else {
+        return error("ERR DUMP payload version or checksum are wrong");
+    };
+    let mut codes = Vec::new();
+    while let Some(kind) = rest.split_off_first() {
+        if *kind != LIBRARY {
+            return error("ERR given type is not a function");
+        }
+        let Some(code) = string(&mut rest, room)
+            .ok()
+            .filter(|code| code.starts_with(b"#!"))
+        else {
+            return error("ERR failed loading the given functions payload");
+        };
+        room -= code.len() as u64;
+        codes.push(code);
+    }
+    Ok(codes)
+}
+
+fn put_string(out: &mut Vec<u8>, value: &[u8]) {
     match short_integer(value) {
         Some(number) => {
             if let Ok(number) = i8::try_from(number) {
@@ -173,6 +213,9 @@ fn encode(value: &[u8]) -> Vec<u8> {
             out.extend_from_slice(value);
         }
     }
+}
+
+pub(crate) fn with_footer(mut out: Vec<u8>) -> Vec<u8> {
     out.extend_from_slice(&VERSION.to_le_bytes());
     out.extend_from_slice(&crc64(&out).to_le_bytes());
     out
@@ -207,6 +250,10 @@ fn decode(body: &[u8], limit: u64) -> Result<Vec<u8>, DecodeError> {
     if kind != STRING {
         return Err(DecodeError::OtherType);
     }
+    string(&mut rest, limit)
+}
+
+fn string(rest: &mut &[u8], limit: u64) -> Result<Vec<u8>, DecodeError> {
     let fits = |len: u64| match len <= limit {
         true => Ok(len as usize),
         false => Err(DecodeError::TooLong),
@@ -217,28 +264,17 @@ fn decode(body: &[u8], limit: u64) -> Result<Vec<u8>, DecodeError> {
         *rest = after;
         Ok(taken.to_vec())
     };
-    match length(&mut rest)? {
-        Length::Bytes(len) => take(&mut rest, fits(len)?),
-        Length::Encoded(0) => {
-            let bytes = rest.first_chunk().ok_or(DecodeError::Malformed)?;
-            Ok(number(i8::from_le_bytes(*bytes).into()))
-        }
-        Length::Encoded(1) => {
-            let bytes = rest.first_chunk().ok_or(DecodeError::Malformed)?;
-            Ok(number(i16::from_le_bytes(*bytes).into()))
-        }
-        Length::Encoded(2) => {
-            let bytes = rest.first_chunk().ok_or(DecodeError::Malformed)?;
-            Ok(number(i32::from_le_bytes(*bytes)))
-        }
+    match length(rest)? {
+        Length::Bytes(len) => take(rest, fits(len)?),
+        Length::Encoded(0) => Ok(number(i8::from_le_bytes(array(rest)?).into())),
+        Length::Encoded(1) => Ok(number(i16::from_le_bytes(array(rest)?).into())),
+        Length::Encoded(2) => Ok(number(i32::from_le_bytes(array(rest)?))),
         Length::Encoded(3) => {
-            let (Length::Bytes(packed), Length::Bytes(len)) =
-                (length(&mut rest)?, length(&mut rest)?)
-            else {
+            let (Length::Bytes(packed), Length::Bytes(len)) = (length(rest)?, length(rest)?) else {
                 return Err(DecodeError::Malformed);
             };
             let packed = usize::try_from(packed).map_err(|_| DecodeError::Malformed)?;
-            let packed = take(&mut rest, packed)?;
+            let packed = take(rest, packed)?;
             unpack(&packed, fits(len)?).ok_or(DecodeError::Malformed)
         }
         Length::Encoded(_) => Err(DecodeError::Malformed),
@@ -251,21 +287,22 @@ enum Length {
     Encoded(u8),
 }
 
+fn array<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], DecodeError> {
+    let (taken, after) = rest.split_first_chunk().ok_or(DecodeError::Malformed)?;
+    *rest = after;
+    Ok(*taken)
+}
+
 fn length(rest: &mut &[u8]) -> Result<Length, DecodeError> {
-    fn take<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], DecodeError> {
-        let (taken, after) = rest.split_first_chunk().ok_or(DecodeError::Malformed)?;
-        *rest = after;
-        Ok(*taken)
-    }
-    let [first] = take(rest)?;
+    let [first] = array(rest)?;
     Ok(match first >> 6 {
         0 => Length::Bytes(first.into()),
         1 => {
-            let [second] = take(rest)?;
+            let [second] = array(rest)?;
             Length::Bytes(u64::from(first & 0x3f) << 8 | u64::from(second))
         }
-        2 if first == 0x80 => Length::Bytes(u32::from_be_bytes(take(rest)?).into()),
-        2 if first == 0x81 => Length::Bytes(u64::from_be_bytes(take(rest)?)),
+        2 if first == 0x80 => Length::Bytes(u32::from_be_bytes(array(rest)?).into()),
+        2 if first == 0x81 => Length::Bytes(u64::from_be_bytes(array(rest)?)),
         3 => Length::Encoded(first & 0x3f),
         _ => return Err(DecodeError::Malformed),
     })

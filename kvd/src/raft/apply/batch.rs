@@ -1,5 +1,7 @@
 //! Executes one command batch of an entry: its WATCH preconditions, then each command.
 
+use super::executor::Stop;
+use super::prepared::{SCRIPT_EFFECTS, apply_effects};
 use crate::command::{self, Call, Kind, REPLY_BYTES_MAX, Spec};
 use crate::keyspace::{Failure, Txn};
 use crate::raft::codec::Malformed;
@@ -27,6 +29,15 @@ pub(super) enum GroupError {
     Malformed(String),
 }
 
+impl GroupError {
+    pub(super) fn at(self, index: u64) -> Stop {
+        match self {
+            GroupError::Engine(error) => Stop::Engine(error),
+            GroupError::Malformed(reason) => Stop::Entry { index, reason },
+        }
+    }
+}
+
 impl From<Malformed> for GroupError {
     fn from(error: Malformed) -> Self {
         GroupError::Malformed(error.to_string())
@@ -42,12 +53,13 @@ impl From<Failure> for GroupError {
     }
 }
 
+/// `execute` runs a client's command.
 pub(super) fn run_group(
     group: &Group,
     txn: &mut Txn<'_>,
-    level: u16,
     seed: u64,
     asked: &mut bool,
+    mut execute: impl FnMut(&Call<'_>, &mut Txn<'_>) -> Result<Reply, GroupError>,
 ) -> Result<Vec<Reply>, GroupError> {
     txn.select(group.db);
     let mut watched = Vec::new();
@@ -74,7 +86,7 @@ pub(super) fn run_group(
                 seed,
                 room,
             };
-            run_command(&call, level, txn)?
+            execute(&call, txn)?
         };
         room = room.saturating_sub(reply.bytes());
         let failed = reply.is_error();
@@ -116,21 +128,26 @@ pub(crate) fn logged_row(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     }
 }
 
-fn run_command(call: &Call<'_>, level: u16, txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
-    // The proposing node knew the command. Skipping it would make this replica diverge.
-    let spec = logged_row(call.args).map_err(|_| {
-        let name = call.args.first().copied().unwrap_or_default();
+/// The proposing node knew the command. Skipping it would make this replica diverge.
+pub(super) fn known_row(args: &[&[u8]]) -> Result<&'static Spec, GroupError> {
+    logged_row(args).map_err(|_| {
+        let name = args.first().copied().unwrap_or_default();
         let name = name[..name.len().min(NAME_BYTES_SHOWN)].escape_ascii();
         GroupError::Malformed(format!(
             "this version of kvd cannot apply the command '{name}'; upgrade this node"
         ))
-    })?;
+    })
+}
+
+pub(super) fn run_command(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
+    if let [SCRIPT_EFFECTS, ..] = call.args {
+        return apply_effects(call.args, txn);
+    }
+    let spec = known_row(call.args)?;
     // Older members fail such a command, so it fails here too, also when the log is replayed.
     let required = command::required_level(spec, call.args);
-    if required > level.max(entry::FIRST_LEVEL) {
-        return Ok(Reply::error(format!(
-            "ERR this command needs feature level {required}"
-        )));
+    if required > txn.level().max(entry::FIRST_LEVEL) {
+        return Ok(command::needs_level(required));
     }
     command::run_write(spec, call, txn).map_err(GroupError::Engine)
 }

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use openraft::EntryPayload;
 
-use super::batch::{GroupError, resets_time, run_group};
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
+use super::batch::{resets_time, run_command, run_group};
 use super::notify::{Authored, Notifications};
 use super::position::Position;
+use super::prepared::Guard;
 use crate::keyspace::{Databases, Db, Failure, Finished, State, Txn};
 use crate::push::Audience;
 use crate::raft::entry::{self, Group, Stamp};
@@ -54,7 +55,7 @@ pub struct Executor {
 
 /// How far entries were applied.
 #[derive(Debug, Clone, Default)]
-struct Progress {
+pub(super) struct Progress {
     position: Position,
     /// Expired keys remain after the last batch of entries.
     due_left: bool,
@@ -66,7 +67,7 @@ struct Progress {
 
 /// The result of applying one entry.
 pub struct Outcome {
-    /// One list of replies for each batch.
+    /// One list of replies for each batch; none if its scripts were run for another index.
     pub applied: Applied,
     /// Origin and sequence of each batch.
     pub origins: Vec<(u64, u64)>,
@@ -135,6 +136,11 @@ impl Executor {
     /// Whether expired keys remain after the last batch of entries.
     pub fn due_left(&self) -> bool {
         self.progress.due_left
+    }
+
+    /// No key expires before this time.
+    pub(super) fn expiry_floor_ms(&self) -> u64 {
+        self.progress.expired_ms
     }
 
     /// Whether some keys may have an expiry.
@@ -243,6 +249,47 @@ impl Executor {
 }
 
 impl Progress {
+    pub(super) fn at(position: Position, expired_ms: u64) -> Self {
+        Progress {
+            position,
+            expired_ms,
+            ..Progress::default()
+        }
+    }
+
+    /// Takes time, level and limits from the stamp, and removes expired keys. Returns their number.
+    pub(super) fn begin_entry(
+        &mut self,
+        txn: &mut Txn<'_>,
+        index: u64,
+        stamp: Stamp,
+        expiry_limit: usize,
+    ) -> Result<usize, Stop> {
+        let position = &mut self.position;
+        // A deposed leader's clock may have been ahead; only a reset makes time fall.
+        position.time_ms = position.time_ms.max(stamp.time_ms);
+        if position.level < entry::REMOVAL_HISTORY_LEVEL
+            && stamp.level >= entry::REMOVAL_HISTORY_LEVEL
+        {
+            txn.create_removal_history();
+        }
+        // A leader may stamp an entry before it has applied the raise.
+        position.level = position.level.max(stamp.level);
+        if position.level >= entry::REMOVAL_HISTORY_LEVEL {
+            txn.collect_removals();
+        }
+        txn.begin_entry(index, position.time_ms, stamp.seed);
+        txn.obey(stamp.limits);
+        txn.set_level(position.level);
+        let removed;
+        (removed, self.expired_ms) = txn
+            .remove_due(self.expired_ms, expiry_limit)
+            .map_err(stop)?;
+        txn.record_removals().map_err(stop)?;
+        self.due_left = removed == expiry_limit;
+        Ok(removed)
+    }
+
     /// Applies `entries` up to the first that requests a digest, and returns whether one did.
     fn apply_entries<'e>(
         &mut self,
@@ -274,85 +321,73 @@ fn read_position(store: &Store) -> Result<Position, Stop> {
     })
 }
 
+/// More than the entry can add, so that expiry keeps up with writes.
+pub(super) fn expiry_limit(commands: usize) -> usize {
+    REMOVED_PER_ENTRY_MAX.max(2 * commands)
+}
+
+/// Each batch has its own random numbers, whatever else shares the entry.
+pub(super) fn group_seed(entry_seed: u64, ordinal: usize) -> u64 {
+    entry_seed.wrapping_add((ordinal as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15))
+}
+
 fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Outcome, Stop> {
-    let position = &mut progress.position;
     let index = entry.log_id.index;
-    let damaged = |reason: String| Stop::Entry { index, reason };
-    match &entry.payload {
-        EntryPayload::Blank => {}
-        EntryPayload::Membership(membership) => {
-            crash_point!("apply_membership");
-            position.membership = StoredMembership::new(Some(entry.log_id), membership.clone());
-        }
-        EntryPayload::Normal(proposal) => {
-            let (stamp, groups) = entry::decode(proposal.bytes.clone())
-                .map_err(|error| damaged(error.to_string()))?;
-            let Stamp {
-                level,
-                time_ms,
-                seed,
-                limits,
-            } = stamp;
-            if groups.iter().any(resets_time) {
-                txn.rewind_time();
-                (position.time_ms, progress.expired_ms) = (0, 0);
-            }
-            // A deposed leader's clock may have been ahead; only a reset makes time fall.
-            position.time_ms = position.time_ms.max(time_ms);
-            if position.level < entry::REMOVAL_HISTORY_LEVEL
-                && level >= entry::REMOVAL_HISTORY_LEVEL
-            {
-                txn.create_removal_history();
-            }
-            // A leader may stamp an entry before it has applied the raise.
-            position.level = position.level.max(level);
-            if position.level >= entry::REMOVAL_HISTORY_LEVEL {
-                txn.collect_removals();
-            }
-            txn.begin_entry(index, position.time_ms, seed);
-            txn.obey(limits);
-            txn.set_level(position.level);
-            // Remove more keys than the entry can add, so that expiry keeps up with writes.
-            let commands: usize = groups.iter().map(Group::len).sum();
-            let max = REMOVED_PER_ENTRY_MAX.max(2 * commands);
-            let removed;
-            (removed, progress.expired_ms) =
-                txn.remove_due(progress.expired_ms, max).map_err(stop)?;
-            txn.record_removals().map_err(stop)?;
-            progress.due_left = removed == max;
-            let mut outcome = Outcome {
-                applied: Applied::default(),
-                origins: Vec::new(),
-                expired: removed,
-                asked: false,
-                authored: Vec::new(),
-            };
-            for (ordinal, group) in groups.iter().enumerate() {
-                // Each batch has its own random numbers, whatever else shares the entry.
-                let seed = seed.wrapping_add((ordinal as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15));
-                let first_event = txn.event_count();
-                let replies = run_group(group, txn, position.level, seed, &mut outcome.asked)
-                    .map_err(|error| match error {
-                        GroupError::Engine(error) => Stop::Engine(error),
-                        GroupError::Malformed(reason) => damaged(reason),
-                    })?;
-                if let Some(author) = group.author {
-                    let events = first_event..txn.event_count();
-                    outcome.authored.push(Authored { author, events });
-                }
-                outcome.applied.groups.push(replies);
-                outcome.origins.push((group.origin, group.sequence));
-            }
-            return Ok(outcome);
-        }
-    }
-    Ok(Outcome {
+    let mut outcome = Outcome {
         applied: Applied::default(),
         origins: Vec::new(),
         expired: 0,
         asked: false,
         authored: Vec::new(),
-    })
+    };
+    let proposal = match &entry.payload {
+        EntryPayload::Normal(proposal) => proposal,
+        EntryPayload::Blank => return Ok(outcome),
+        EntryPayload::Membership(membership) => {
+            crash_point!("apply_membership");
+            progress.position.membership =
+                StoredMembership::new(Some(entry.log_id), membership.clone());
+            return Ok(outcome);
+        }
+    };
+    let (stamp, mut groups) =
+        entry::decode(proposal.bytes.clone()).map_err(|error| Stop::Entry {
+            index,
+            reason: error.to_string(),
+        })?;
+    let guard = Guard::take(&mut groups);
+    if guard.is_some_and(|guard| guard.index != index) {
+        groups.clear();
+    }
+    if groups.iter().any(resets_time) {
+        txn.rewind_time();
+        (progress.position.time_ms, progress.expired_ms) = (0, 0);
+    }
+    let limit = guard.map_or_else(
+        || expiry_limit(groups.iter().map(Group::len).sum()),
+        |guard| guard.expiry_limit,
+    );
+    outcome.expired = progress.begin_entry(txn, index, stamp, limit)?;
+    for (ordinal, group) in groups.iter().enumerate() {
+        let first_event = txn.event_count();
+        let replies = run_group(
+            group,
+            txn,
+            group_seed(stamp.seed, ordinal),
+            &mut outcome.asked,
+            run_command,
+        );
+        outcome
+            .applied
+            .groups
+            .push(replies.map_err(|error| error.at(index))?);
+        if let Some(author) = group.author {
+            let events = first_event..txn.event_count();
+            outcome.authored.push(Authored { author, events });
+        }
+        outcome.origins.push((group.origin, group.sequence));
+    }
+    Ok(outcome)
 }
 
 fn stop(failure: Failure) -> Stop {

@@ -49,6 +49,8 @@ pub(super) struct Shared {
     /// The newest durable position: the purge floor.
     pub(super) durable: Mutex<Option<Position>>,
     pub(super) progress: watch::Sender<Progress>,
+    /// An index, and the time before which no key expires in its state.
+    pub(super) expiry_floor: Mutex<(u64, u64)>,
     pub(super) digests: Digests,
     /// Snapshots that were installed since the start.
     pub(super) installations: AtomicU64,
@@ -79,6 +81,8 @@ impl Shared {
             (shared.log_id, shared.time_ms, shared.level) =
                 (position.log_id, position.time_ms, position.level);
         }
+        *self.expiry_floor.lock().expect("no panic while held") =
+            (position.index(), executor.expiry_floor_ms());
         let (before, now) = (*self.progress.borrow(), Instant::now());
         // Where no leader has said what time it is, it has gone on from when one did.
         let told = installed.is_none() && executor.stamped() != before.stamped;

@@ -95,6 +95,7 @@ impl StateMachine {
             position: Mutex::new(position),
             durable: Mutex::new(durable),
             progress,
+            expiry_floor: Mutex::default(),
             digests: Digests::default(),
             installations: AtomicU64::new(0),
             expired: AtomicU64::new(0),
@@ -171,6 +172,16 @@ impl StateMachine {
     pub(crate) fn level(&self) -> u16 {
         let position = self.inner.shared.position.lock();
         position.expect("no panic while held").level
+    }
+
+    /// An applied index, and the time before which no key expires in its state.
+    pub(crate) fn expiry_floor(&self) -> (u64, u64) {
+        *self
+            .inner
+            .shared
+            .expiry_floor
+            .lock()
+            .expect("no panic while held")
     }
 
     /// Where the state stands.

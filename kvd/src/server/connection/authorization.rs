@@ -82,6 +82,7 @@ impl<S: Service> Connection<S> {
                 return Err(Reply::error("NOAUTH Authentication required."));
             }
             self.check_subscriber_mode(spec.name)?;
+            self.check_busy(spec)?;
         }
         let limits = self.shared.service.limits().keyspace();
         let validate = match &self.transaction {
@@ -100,6 +101,22 @@ impl<S: Service> Connection<S> {
             ));
         }
         Ok(())
+    }
+
+    /// By default a script is aborted before the threshold, so this costs one comparison.
+    fn check_busy(&self, spec: &Spec) -> Result<(), Reply> {
+        let threshold = self.settings.values.busy_reply_threshold;
+        if threshold >= self.settings.values.script_time_limit
+            || threshold.is_zero()
+            || spec.has(Flags::ALLOW_BUSY)
+        {
+            return Ok(());
+        }
+        self.shared
+            .scripts
+            .running
+            .busy(threshold)
+            .map_or(Ok(()), Err)
     }
 
     fn may_debug(&self) -> bool {

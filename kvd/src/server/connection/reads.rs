@@ -13,6 +13,7 @@ use crate::env;
 use crate::keyspace::{self, Db, Lookups};
 use crate::node::{ReadLevel, Reading};
 use crate::resp::{self, Reply};
+use crate::scripting::{self, Scripts};
 use crate::server::Service;
 use crate::server::connection::{Connection, internal};
 use crate::server::request::Request;
@@ -254,16 +255,29 @@ impl<S: Service> Connection<S> {
                     return (requests, Err(reply));
                 }
             };
-            let seed = self.shared.env.random.next();
-            let misses = self.settings.events.has_misses();
+            let how = ReadOptions {
+                seed: self.shared.env.random.next(),
+                together,
+                lists_misses: self.settings.events.has_misses(),
+                may_log: level == ReadLevel::Linearizable,
+            };
             let outcome = if cheap && self.shared.service.reads_are_fast() {
-                let outcome = run_reads(&reading, &requests, &watched, seed, together, misses);
+                let outcome = run_reads(&reading, &requests, &watched, &self.shared.scripts, how);
                 drop(reading);
                 outcome
             } else {
                 let workers = self.shared.env.workers.clone();
+                let scripts = self.shared.scripts.clone();
+                let runs_script = |request: &Request| {
+                    request.spec.has(Flags::INTERPRETED) && !request.spec.has(Flags::ALLOW_BUSY)
+                };
+                let permit = match requests.iter().any(runs_script) {
+                    true => Some(Box::pin(scripts.reader()).await),
+                    false => None,
+                };
                 let ran = env::blocking(&*workers, move || {
-                    let outcome = run_reads(&reading, &requests, &watched, seed, together, misses);
+                    let outcome = run_reads(&reading, &requests, &watched, &scripts, how);
+                    drop(permit);
                     (requests, watched, outcome)
                 });
                 let outcome;
@@ -278,6 +292,11 @@ impl<S: Service> Connection<S> {
                     if let Err(reply) = Box::pin(self.shared.service.tick()).await {
                         return (requests, Err(reply));
                     }
+                }
+                Ok(seen) if seen.needs_log => {
+                    let count = if together { requests.len() } else { 1 };
+                    let replies = Box::pin(self.propose(requests[..count].iter(), &watched)).await;
+                    return (requests, replies);
                 }
                 Ok(seen) if seen.aborted => return (requests, Err(Reply::NullArray)),
                 Ok(seen) => {
@@ -314,19 +333,34 @@ pub(super) fn failed(failure: keyspace::Failure) -> storage::Error {
 struct Seen {
     /// A watched key has changed.
     aborted: bool,
+    /// The first request, or the transaction, has to cache a script.
+    needs_log: bool,
     missed: Vec<(Db, Bytes)>,
     replies: Vec<Reply>,
     lookups: Lookups,
     met_due: bool,
 }
 
+#[derive(Clone, Copy)]
+struct ReadOptions {
+    seed: u64,
+    together: bool,
+    /// The client depends on a leader anyway.
+    may_log: bool,
+    lists_misses: bool,
+}
+
 fn run_reads(
     reading: &Reading,
     requests: &[Request],
     watched: &Watched,
-    seed: u64,
-    together: bool,
-    lists_misses: bool,
+    scripts: &Scripts,
+    ReadOptions {
+        seed,
+        together,
+        may_log,
+        lists_misses,
+    }: ReadOptions,
 ) -> Result<Seen, storage::Error> {
     let view = reading.view().map_err(failed)?;
     let tokens = watched.iter().map(|((_, key), token)| (key, *token));
@@ -349,7 +383,14 @@ fn run_reads(
                 false => REPLY_BYTES_MAX,
             },
         };
-        let reply = command::run_read(request.spec, &call, &view)?;
+        let reply = if !request.spec.has(Flags::INTERPRETED) {
+            command::run_read(request.spec, &call, &view)?
+        } else if may_log && scripting::adds_script(request.spec, call.args, &view)? {
+            seen.needs_log = together || n == 0;
+            break;
+        } else {
+            scripts.read(request.spec, &call, &view)?
+        };
         bytes += reply.bytes();
         seen.replies.push(reply);
         seen.lookups.hits += view.lookups().hits;

@@ -42,6 +42,10 @@ impl<S: Service> Connection<S> {
         if !request.spec.is_write() && (is_local || slot.is_none()) {
             return None;
         }
+        // Cluster clients send SCRIPT LOAD to every node, and a script without keys to any.
+        if request.spec.is_scripting() && slot.is_none() && !whole {
+            return None;
+        }
         Some(Reply::error(match whole {
             true => format!("REDIRECT {addr}"),
             false => format!("MOVED {} {addr}", slot.unwrap_or(0)),

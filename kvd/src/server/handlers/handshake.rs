@@ -3,7 +3,7 @@
 use sha2::{Digest as _, Sha256};
 use subtle::ConstantTimeEq as _;
 
-use super::info::REDIS_VERSION;
+use crate::command::REDIS_VERSION;
 use crate::command::effect::{Credentials, Hello, ReplyMode};
 use crate::keyspace::Db;
 use crate::node::Role;

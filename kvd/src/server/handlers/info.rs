@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::command::REDIS_VERSION;
+use crate::command::scripting::cached_scripts;
 use crate::env;
 use crate::keyspace;
 use crate::metrics::line;
@@ -14,9 +16,6 @@ use crate::push::Family;
 use crate::resp::Reply;
 use crate::server::connection::Connection;
 use crate::server::{Service, cluster};
-
-/// The Redis version whose behaviour clients may expect.
-pub(super) const REDIS_VERSION: &str = "7.0.15";
 
 const DEFAULT: &[&str] = &[
     "server",
@@ -102,6 +101,12 @@ fn human(bytes: u64) -> String {
 }
 
 impl<S: Service> Connection<S> {
+    async fn cached_scripts(&self) -> Option<u64> {
+        let reading = self.shared.service.read(ReadLevel::Local, 0).await.ok()?;
+        let count = move || cached_scripts(&reading.view().ok()?).ok();
+        crate::env::blocking(&*self.shared.env.workers, count).await?
+    }
+
     /// The text of INFO.
     pub(super) async fn info(&mut self, sections: &[String]) -> Reply {
         let whole = sections
@@ -170,6 +175,14 @@ impl<S: Service> Connection<S> {
             ] {
                 put(&mut out, name, bytes);
                 line(&mut out, &format!("{name}_human"), &human(bytes));
+            }
+            put(
+                &mut out,
+                "used_memory_lua",
+                self.shared.scripts.heap_bytes() as u64,
+            );
+            if let Some(count) = self.cached_scripts().await {
+                put(&mut out, "number_of_cached_scripts", count);
             }
             line(&mut out, "maxmemory_policy", "noeviction");
             // `used_memory` is the resident size, so the ratio is 1 by definition.

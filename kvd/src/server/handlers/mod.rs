@@ -14,9 +14,10 @@ pub(super) use self::backup::OpenBackup;
 pub(super) use self::subscriptions::Subscriptions;
 pub(super) use self::tracking::TrackingState;
 use crate::command::effect::ReplyMode;
-use crate::command::{Action, Effect, NodeRequest};
+use crate::command::{Action, Effect, NodeRequest, time_reply};
 use crate::node::JoinRequest;
 use crate::resp::Reply;
+use crate::scripting::pubsub_reply;
 use crate::server::connection::{Connection, internal};
 use crate::server::{Service, cluster};
 
@@ -64,7 +65,7 @@ impl<S: Service> Connection<S> {
                 return None;
             }
             Effect::Publish(message) => Reply::Int(service.publish(message) as i64),
-            Effect::Topics(what) => self.pubsub(what),
+            Effect::Topics(what) => pubsub_reply(what, service.audience()),
             Effect::Unwatch => {
                 self.watched.clear();
                 Reply::Ok
@@ -90,13 +91,7 @@ impl<S: Service> Connection<S> {
             Effect::Caching(what) => self.client_tracking(what).await,
             Effect::Config(config) => self.config(config),
             Effect::Info { sections } => self.info(&sections).await,
-            Effect::Time => {
-                let us = self.shared.env.clock.wall_us();
-                Reply::Array(vec![
-                    Reply::bulk((us / 1_000_000).to_string()),
-                    Reply::bulk((us % 1_000_000).to_string()),
-                ])
-            }
+            Effect::Time => time_reply(self.shared.env.clock.wall_us()),
             Effect::Role => cluster::role(&self.shown_status()),
             Effect::LastSave => Reply::Int((self.shared.env.clock.wall_ms() / 1000) as i64),
             Effect::SlowLog(what) => self.slow_log(what),
@@ -153,6 +148,7 @@ impl<S: Service> Connection<S> {
 async fn perform_on_node(service: &impl Service, request: NodeRequest) -> Reply {
     match request {
         NodeRequest::Compact => service.compact().await,
+        NodeRequest::KillScript { function } => service.kill_script(function).await,
         NodeRequest::ResetTime => service.reset_time().await,
     }
 }

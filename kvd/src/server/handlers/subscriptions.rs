@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::command::effect::{ReplyMode, Topics};
+use crate::command::effect::ReplyMode;
 use crate::push::{Family, Message, Overflow, Push};
 use crate::resp::{self, Protocol, Reply};
 use crate::server::Service;
@@ -238,24 +238,5 @@ impl<S: Service> Connection<S> {
             }
             Push::Orphaned { .. } => return None,
         }))
-    }
-
-    /// PUBSUB.
-    pub(crate) fn pubsub(&self, what: Topics) -> Reply {
-        let topics = &self.shared.service.audience().topics;
-        match what {
-            Topics::Names { family, pattern } => {
-                let names = topics.names(family, pattern.as_deref());
-                Reply::Array(names.into_iter().map(Reply::Bulk).collect())
-            }
-            Topics::Subscribers { family, names } => {
-                let pairs = names.into_iter().flat_map(|name| {
-                    let count = topics.subscribers(family, &name);
-                    [Reply::Bulk(name), Reply::Int(count as i64)]
-                });
-                Reply::Array(pairs.collect())
-            }
-            Topics::Patterns => Reply::Int(topics.count(Family::Pattern) as i64),
-        }
     }
 }

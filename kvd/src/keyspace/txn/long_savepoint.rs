@@ -1,0 +1,42 @@
+//! A savepoint that stays open over many commands, such as those of a script.
+
+use std::collections::BTreeSet;
+
+use super::{Savepoint, Txn};
+use crate::storage::LayerKey;
+
+pub(crate) struct LongSavepoint {
+    start: Savepoint,
+    /// The size of the transaction's changes at the start.
+    bytes: usize,
+    /// The keys whose old value is in the undo log.
+    saved: BTreeSet<LayerKey>,
+}
+
+impl LongSavepoint {
+    pub(crate) fn start(&self) -> Savepoint {
+        self.start
+    }
+}
+
+impl Txn<'_> {
+    pub(crate) fn long_savepoint(&self) -> LongSavepoint {
+        LongSavepoint {
+            start: self.savepoint(),
+            bytes: self.bytes(),
+            saved: BTreeSet::new(),
+        }
+    }
+
+    /// Keeps only each key's first old value since `savepoint`, which voids later savepoints. Returns
+    /// by how many bytes the changes have grown since.
+    pub(crate) fn compact_undo(&mut self, savepoint: &mut LongSavepoint) -> usize {
+        let compacted = savepoint.start.undo + savepoint.saved.len();
+        self.undo
+            .extract_if(compacted.., |undo| {
+                !savepoint.saved.insert(undo.key.clone())
+            })
+            .for_each(drop);
+        self.bytes().saturating_sub(savepoint.bytes)
+    }
+}

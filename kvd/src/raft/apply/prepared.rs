@@ -1,0 +1,118 @@
+//! Entries whose scripts the leader has replaced by their results. Two commands occur only in them:
+//!
+//! ```text
+//! SCRIPT.EFFECTS reply effects [ONCE token, sequence number]     in place of each script
+//! META.PREPARED  index u64, expiry limit u64                     alone in the last batch
+//! ```
+//!
+//! The results hold only for the state that they were computed from. That state was committed, so
+//! it is the same in every log, and the entry's index identifies it.
+
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::batch::{GroupError, known_row};
+use crate::command::{self, Attempt, Call, Failure};
+use crate::keyspace::Txn;
+use crate::raft::codec::{Malformed, Reader};
+use crate::raft::entry::{Group, GroupBuilder};
+use crate::raft::reply_codec::{put_reply, read_reply};
+use crate::resp::Reply;
+use crate::scripting::ScriptEffect;
+
+/// Not in the command table, so no client can send it.
+pub(super) const SCRIPT_EFFECTS: &[u8] = b"SCRIPT.EFFECTS";
+
+const META_PREPARED: &[u8] = b"META.PREPARED";
+
+/// The conditions under which an entry's scripts ran.
+#[derive(Clone, Copy)]
+pub(super) struct Guard {
+    /// At any other index none of its batches runs.
+    pub(super) index: u64,
+    /// How many expired keys the entry removes at most. The usual limit depends on the number of
+    /// commands, which is not known until the scripts have run.
+    pub(super) expiry_limit: usize,
+}
+
+impl Guard {
+    pub(super) fn to_group(self) -> Group {
+        let mut group = GroupBuilder::internal();
+        group.command(&[
+            META_PREPARED,
+            &self.index.to_le_bytes(),
+            &(self.expiry_limit as u64).to_le_bytes(),
+        ]);
+        group.finish()
+    }
+
+    /// Removes the guard from an entry's batches, if there is one.
+    pub(super) fn take(groups: &mut Vec<Group>) -> Option<Self> {
+        let (last, mut args) = (
+            groups.last().filter(|group| group.is_internal())?,
+            Vec::new(),
+        );
+        last.commands().next_into(&mut args).ok()?;
+        let [META_PREPARED, index, expiry_limit] = args[..] else {
+            return None;
+        };
+        let number = |bytes: &[u8]| bytes.try_into().ok().map(u64::from_le_bytes);
+        let guard = Guard {
+            index: number(index)?,
+            expiry_limit: number(expiry_limit)? as usize,
+        };
+        groups.pop();
+        Some(guard)
+    }
+}
+
+/// `once` is empty, or the token and sequence number of the ONCE around the script.
+pub(super) fn put_effects(group: &mut GroupBuilder, reply: &Reply, effects: &[u8], once: &[&[u8]]) {
+    let mut encoded = Vec::new();
+    put_reply(&mut encoded, reply);
+    group.command(&[&[SCRIPT_EFFECTS, &encoded, effects], once].concat());
+}
+
+/// Calls `execute`, unless `once` names an execution that has happened or cannot be ruled out.
+pub(super) fn within_once(
+    once: &[&[u8]],
+    txn: &mut Txn<'_>,
+    execute: impl FnOnce(&mut Txn<'_>) -> Result<Reply, GroupError>,
+) -> Result<Reply, GroupError> {
+    let [token, sequence] = once else {
+        return execute(txn);
+    };
+    match Attempt::begin(token, sequence, txn) {
+        Ok(ControlFlow::Continue(attempt)) => {
+            execute(txn).inspect(|reply| attempt.finish(Some(reply), txn))
+        }
+        Ok(ControlFlow::Break(reply)) | Err(Failure::Answer(reply)) => Ok(reply),
+        Err(Failure::Engine(error)) => Err(GroupError::Engine(error)),
+    }
+}
+
+/// Applies a `SCRIPT.EFFECTS` command.
+pub(super) fn apply_effects(args: &[&[u8]], txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
+    const MALFORMED: Malformed = Malformed("script effects");
+    let [_, reply, effects, once @ ..] = args else {
+        return Err(MALFORMED.into());
+    };
+    within_once(once, txn, |txn| {
+        let (mut rest, mut savepoint) = (*effects, txn.long_savepoint());
+        while !rest.is_empty() {
+            match ScriptEffect::decode(&mut rest).ok_or(MALFORMED)? {
+                ScriptEffect::System { name, value } => txn.set_system(name, value),
+                ScriptEffect::Command { db, seed, args } => {
+                    let (spec, call) = (known_row(&args)?, Call::new(&args, seed));
+                    let reply = txn
+                        .in_database(db, |txn| command::run_write(spec, &call, txn))
+                        .map_err(GroupError::Engine)?;
+                    debug_assert!(!reply.is_error(), "it succeeded on the leader: {reply:?}");
+                }
+            }
+            txn.compact_undo(&mut savepoint);
+        }
+        Ok(read_reply(&mut Reader::new(Bytes::copy_from_slice(reply)))?)
+    })
+}

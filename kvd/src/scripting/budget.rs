@@ -1,0 +1,74 @@
+//! The limits of one script, and the reason for which it was aborted.
+
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::resp::Reply;
+
+/// The most bytes of Lua heap that a script may add. Its changes have the same limit.
+pub(super) const MEMORY_BYTES_MAX: usize = 256 << 20;
+
+/// The script must stop. The reason is in its [`Budget`].
+#[derive(Debug)]
+pub(super) struct Aborted;
+
+pub(super) struct Budget {
+    began: Instant,
+    time_limit: Duration,
+    /// What the time limit's error calls the work.
+    subject: &'static str,
+    /// Never cleared, so that a script cannot catch an abort.
+    abort: OnceLock<Reply>,
+}
+
+impl Budget {
+    pub(super) fn new(subject: &'static str, time_limit: Duration) -> Self {
+        Budget {
+            began: Instant::now(),
+            time_limit,
+            subject,
+            abort: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn elapsed(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    pub(super) fn check(&self) -> Result<(), Aborted> {
+        if self.elapsed() > self.time_limit {
+            self.abort(Reply::error(format!(
+                "ERR {} timeout: it exceeded the time limit of {} ms; nothing was written",
+                self.subject,
+                self.time_limit.as_millis()
+            )));
+        }
+        self.abort.get().map_or(Ok(()), |_| Err(Aborted))
+    }
+
+    /// Aborts the script if it needs `bytes` of memory for one purpose, and may not have them.
+    pub(super) fn check_memory(&self, bytes: usize) -> Result<(), Aborted> {
+        match bytes > MEMORY_BYTES_MAX {
+            true => Err(self.out_of_memory()),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn out_of_memory(&self) -> Aborted {
+        self.abort(Reply::error(format!(
+            "ERR script exceeded the memory limit of {MEMORY_BYTES_MAX} bytes; nothing was written"
+        )))
+    }
+
+    /// Stops the script at its next check. Any thread may call this; the first reason stays.
+    pub(super) fn abort(&self, reason: Reply) -> Aborted {
+        self.abort.get_or_init(|| reason);
+        Aborted
+    }
+
+    pub(super) fn abort_reason(&self) -> Option<&Reply> {
+        self.abort.get()
+    }
+}

@@ -1,0 +1,290 @@
+//! One interpreted command: finds or loads its program, runs it, and keeps or discards its effects.
+
+use std::sync::Arc;
+
+use super::budget::Budget;
+use super::lua::{Interpreter, Program};
+use super::{Allowance, Effects, Scripts, sha1_hex, shebang};
+use crate::command::scripting::{
+    self as catalog, Catalog, Library, Request, RestorePolicy, Source,
+};
+use crate::command::{Failure, Spec};
+use crate::keyspace::{Db, LongSavepoint, Txn, View};
+use crate::resp::Reply;
+use crate::{outcome, storage};
+
+pub(super) enum Data<'e, 'a> {
+    Txn(&'e mut Txn<'a>, Box<LongSavepoint>),
+    /// With the database that the script has selected.
+    View(&'e View<'a>, Db),
+}
+
+impl Data<'_, '_> {
+    pub(super) fn read<T>(
+        &self,
+        read: impl FnOnce(&View<'_>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        match self {
+            Data::Txn(txn, _) => read(&txn.view()),
+            Data::View(view, db) => view.in_database(*db, read)?,
+        }
+    }
+}
+
+pub(super) struct Execution<'e, 'a> {
+    pub(super) scripts: &'e Scripts,
+    pub(super) budget: Arc<Budget>,
+    pub(super) data: Data<'e, 'a>,
+    pub(super) seed: u64,
+    allowance: Allowance<'e>,
+    pub(super) read_only: bool,
+    pub(super) effects: Effects,
+    /// Some effect may grow the data.
+    pub(super) grows: bool,
+    /// The engine failed under one of the script's commands.
+    pub(super) fault: Option<storage::Error>,
+}
+
+fn refusal<T>(text: impl Into<String>) -> Result<T, Failure> {
+    Err(Reply::error(text.into()).into())
+}
+
+impl<'e, 'a> Execution<'e, 'a> {
+    pub(super) fn new(
+        scripts: &'e Scripts,
+        budget: Arc<Budget>,
+        data: Data<'e, 'a>,
+        seed: u64,
+        allowance: Allowance<'e>,
+    ) -> Self {
+        Execution {
+            scripts,
+            budget,
+            data,
+            seed,
+            allowance,
+            read_only: true,
+            effects: Effects::default(),
+            grows: false,
+            fault: None,
+        }
+    }
+
+    /// A script's own error is an `Ok`, since its earlier writes stay.
+    pub(super) fn run(
+        &mut self,
+        lua: &mut Interpreter,
+        spec: &Spec,
+        command: &[&[u8]],
+    ) -> Result<Reply, Failure> {
+        match Request::parse(spec, command)? {
+            Request::Invoke { source, keys, args } => {
+                let fcall = matches!(source, Source::Function(_)).then_some(command);
+                let _listed = self.scripts.running.list(self.budget.clone(), fcall);
+                let program = match source {
+                    Source::Body(body) => self.load_script(lua, body, false)?,
+                    Source::Sha(sha) => self.cached_script(lua, sha)?,
+                    Source::Function(name) => self.function(lua, name)?,
+                };
+                self.read_only = program
+                    .flags
+                    .map_or(spec.is_read(), |flags| flags.no_writes());
+                if spec.is_read() && !self.read_only {
+                    return refusal(
+                        "ERR Can not execute a script with write flag using *_ro command.",
+                    );
+                }
+                Ok(lua.call(&program, keys, args, self))
+            }
+            Request::LoadScript(body) => {
+                self.load_script(lua, body, true)?;
+                self.grows = !self.effects.encoded.is_empty();
+                Ok(Reply::bulk(sha1_hex(body)))
+            }
+            Request::LoadLibrary { code, replace } => {
+                let (name, _) = shebang::of_library(code)?;
+                if self.edit(|catalog| catalog.remove_library(&name))? && !replace {
+                    return refusal(format!("ERR Library '{name}' already exists"));
+                }
+                self.add_library(lua, code)?;
+                Ok(Reply::bulk(name))
+            }
+            Request::Restore { payload, policy } => self.restore(lua, payload, policy),
+            Request::Stats => self.stats(),
+        }
+    }
+
+    /// Keeps the effects, unless the command was refused or aborted.
+    pub(super) fn finish(
+        mut self,
+        result: Result<Reply, Failure>,
+        room: usize,
+    ) -> storage::Result<(Reply, Effects)> {
+        let result = match (self.fault.take(), result, self.budget.abort_reason()) {
+            (Some(error), ..) | (_, Err(Failure::Engine(error)), _) => return Err(error),
+            (_, _, Some(reason)) => Err(reason.clone()),
+            (_, Err(Failure::Answer(error)), _) => Err(error),
+            (_, Ok(reply), _) => Ok(reply),
+        };
+        let (Ok(reply) | Err(reply)) = &result;
+        let bytes = reply.bytes();
+        let error = match self.check_size(bytes).and(result) {
+            _ if bytes > room => Reply::error(format!(
+                "ERR script's reply exceeds {room} bytes; nothing was written"
+            )),
+            Ok(_)
+                if !(self.allowance.reserve)(self.effects.encoded.len() + bytes) && self.grows =>
+            {
+                outcome::disk_full()
+            }
+            Ok(reply) => return Ok((reply, self.effects)),
+            Err(error) => error,
+        };
+        if let Data::Txn(txn, savepoint) = self.data {
+            txn.rollback(savepoint.start());
+        }
+        Ok((error, Effects::default()))
+    }
+
+    pub(super) fn check_size(&self, reply_bytes: usize) -> Result<(), Reply> {
+        let limit = self.allowance.bytes;
+        match self.effects.bytes() + reply_bytes > limit {
+            true => Err(Reply::error(format!(
+                "ERR script's writes and reply exceed the size limit of {limit} bytes; nothing was written"
+            ))),
+            false => Ok(()),
+        }
+    }
+
+    fn edit<T>(
+        &mut self,
+        edit: impl FnOnce(&mut Catalog<'_, '_>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let Data::Txn(txn, _) = &mut self.data else {
+            unreachable!("a read does not change the catalog")
+        };
+        edit(&mut Catalog::new(txn, &mut |name, value| {
+            self.effects.system(name, value)
+        }))
+    }
+
+    fn load_script(
+        &mut self,
+        lua: &mut Interpreter,
+        body: &[u8],
+        pin: bool,
+    ) -> Result<Arc<Program>, Failure> {
+        let sha = sha1_hex(body);
+        let program = lua
+            .script(&sha)
+            .map_or_else(|| lua.compile_script(&sha, body), Ok)?;
+        // EVAL runs without being cached on a full disk, so that a script can still delete keys.
+        let may_store = matches!(&self.data, Data::Txn(txn, _) if body.len() as u64 <= txn.limits().value_bytes_max);
+        if may_store && (pin || (self.allowance.reserve)(0)) {
+            self.edit(|catalog| catalog.add_script(sha.as_bytes(), body, pin))?;
+        }
+        Ok(program)
+    }
+
+    fn cached_script(&self, lua: &mut Interpreter, sha: &[u8]) -> Result<Arc<Program>, Failure> {
+        self.data.read(|view| {
+            if !catalog::is_cached(view, sha)? {
+                return refusal("NOSCRIPT No matching script. Please use EVAL.");
+            }
+            let name = String::from_utf8_lossy(sha).to_ascii_lowercase();
+            match lua.script(&name) {
+                Some(program) => Ok(program),
+                None => Ok(lua.compile_script(&name, &catalog::script_body(view, sha)?)?),
+            }
+        })
+    }
+
+    fn function(&self, lua: &mut Interpreter, name: &[u8]) -> Result<Arc<Program>, Failure> {
+        let not_found = || Failure::from(Reply::error("ERR Function not found"));
+        let name = catalog::parse_name(name)
+            .map_err(|_| not_found())?
+            .to_ascii_lowercase();
+        self.data.read(|view| {
+            let (library, version) = catalog::function_owner(view, &name)?.ok_or_else(not_found)?;
+            if let Some(program) = lua.function(&library, version, &name) {
+                return Ok(program);
+            }
+            let code = catalog::library_code(view, &library)?;
+            lua.load_library(&library, version, shebang::of_library(&code)?.1)?;
+            lua.function(&library, version, &name).ok_or_else(not_found)
+        })
+    }
+
+    fn add_library(&mut self, lua: &mut Interpreter, body: &[u8]) -> Result<(), Failure> {
+        let (name, code) = shebang::of_library(body)?;
+        // Random rather than counted: interpreters also keep libraries that were never committed.
+        let version = self.next_seed();
+        let functions = lua.load_library(&name, version, code)?;
+        if functions.is_empty() {
+            return refusal("ERR No functions registered");
+        }
+        self.grows = true;
+        self.edit(|catalog| catalog.add_library(&Library { name, functions }, version, body))?;
+        Ok(self.check_size(0)?)
+    }
+
+    /// The seeds of a batch's commands are consecutive, so those of a script step away from them.
+    pub(super) fn next_seed(&mut self) -> u64 {
+        self.seed = self
+            .seed
+            .wrapping_mul(0x5851_f42d_4c95_7f2d)
+            .wrapping_add(1);
+        self.seed
+    }
+
+    fn restore(
+        &mut self,
+        lua: &mut Interpreter,
+        payload: &[u8],
+        policy: RestorePolicy,
+    ) -> Result<Reply, Failure> {
+        let codes = catalog::decode_libraries(payload, self.allowance.bytes as u64)?;
+        let names = codes.iter().map(|code| Ok(shebang::of_library(code)?.0));
+        let names = names.collect::<Result<Vec<_>, Reply>>()?;
+        // All old libraries go first, because a function may have moved from one to another.
+        self.edit(|catalog| match policy {
+            RestorePolicy::Append => Ok(()),
+            RestorePolicy::Replace => names
+                .iter()
+                .try_for_each(|name| catalog.remove_library(name).map(drop)),
+            RestorePolicy::Flush => catalog.remove_libraries(),
+        })?;
+        for (name, code) in names.iter().zip(&codes) {
+            if self.edit(|catalog| catalog.remove_library(name))? {
+                return refusal(format!("ERR Library {name} already exists"));
+            }
+            self.add_library(lua, code)?;
+        }
+        Ok(Reply::Ok)
+    }
+
+    fn stats(&self) -> Result<Reply, Failure> {
+        let libraries = self.data.read(catalog::libraries)?;
+        let functions: usize = libraries
+            .iter()
+            .map(|library| library.functions.len())
+            .sum();
+        let counts = Reply::Map(vec![
+            (
+                Reply::bulk("libraries_count"),
+                Reply::Int(libraries.len() as i64),
+            ),
+            (Reply::bulk("functions_count"), Reply::Int(functions as i64)),
+        ]);
+        Ok(Reply::Map(vec![
+            (
+                Reply::bulk("running_script"),
+                self.scripts.running.describe_function(),
+            ),
+            (
+                Reply::bulk("engines"),
+                Reply::Map(vec![(Reply::bulk("LUA"), counts)]),
+            ),
+        ]))
+    }
+}

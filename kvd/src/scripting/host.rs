@@ -1,0 +1,130 @@
+//! `redis.call`: which commands a script may run, and how they execute.
+
+use super::budget::{Aborted, MEMORY_BYTES_MAX};
+use super::execution::{Data, Execution};
+use super::lua::Host;
+use crate::command::{self, Action, Call, Effect, Failure, Flags, Kind, REDIS_VERSION, Spec};
+use crate::resp::{Protocol, Reply};
+
+impl Host for Execution<'_, '_> {
+    fn call(&mut self, args: &[&[u8]], protocol: Protocol) -> Result<Reply, Aborted> {
+        self.budget.check()?;
+        let reply = match self.command(args, protocol) {
+            Ok(reply) | Err(Failure::Answer(reply)) => reply,
+            Err(Failure::Engine(error)) => {
+                self.fault = Some(error);
+                return Err(self.budget.abort(Reply::error("ERR internal error")));
+            }
+        };
+        if let Data::Txn(txn, savepoint) = &mut self.data {
+            self.budget.check_memory(txn.compact_undo(savepoint))?;
+        }
+        self.check_size(0)
+            .map_err(|error| self.budget.abort(error))?;
+        Ok(reply)
+    }
+}
+
+impl Execution<'_, '_> {
+    fn command(&mut self, args: &[&[u8]], protocol: Protocol) -> Result<Reply, Failure> {
+        let spec = allowed(args)?;
+        let call = Call {
+            args,
+            seed: self.next_seed(),
+            room: MEMORY_BYTES_MAX,
+        };
+        let reply = match spec.kind {
+            Kind::Read(_) => self
+                .data
+                .read(|view| command::run_read(spec, &call, view).map_err(Failure::Engine))?,
+            Kind::Write(_) => self.write(spec, &call)?,
+            Kind::Session(_) => self.session(spec, args)?,
+        };
+        Ok(match protocol {
+            Protocol::Resp2 => spec.in_resp2(reply),
+            Protocol::Resp3 => reply,
+        })
+    }
+
+    fn write(&mut self, spec: &Spec, call: &Call<'_>) -> Result<Reply, Failure> {
+        let (Data::Txn(txn, _), false) = (&mut self.data, self.read_only) else {
+            return Err(read_only());
+        };
+        command::validate(spec, call.args, txn.limits())?;
+        let required = command::required_level(spec, call.args);
+        if required > txn.level() {
+            return Err(command::needs_level(required).into());
+        }
+        let before = txn.savepoint();
+        let reply = command::run_write(spec, call, txn).map_err(Failure::Engine)?;
+        if reply.is_error() {
+            // It is not logged, so nothing of it may stay.
+            txn.rollback(before);
+        } else {
+            self.effects.command(txn.db(), call);
+            self.grows |= spec.has(Flags::DENYOOM);
+        }
+        Ok(reply)
+    }
+
+    fn session(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<Reply, Failure> {
+        let audience = &self.scripts.audience;
+        Ok(match command::action(spec, args).ok_or_else(not_allowed)? {
+            Action::Effect(Effect::Reply(reply)) => reply,
+            Action::Select(db) => {
+                match &mut self.data {
+                    Data::Txn(txn, _) => txn.select(db),
+                    Data::View(_, selected) => *selected = db,
+                }
+                Reply::Ok
+            }
+            Action::Effect(Effect::Time) => {
+                let start_us = self.data.read(|view| Ok(view.now_ms() * 1000))?;
+                command::time_reply(
+                    self.scripts
+                        .unique_time_us(start_us + self.budget.elapsed().as_micros() as u64),
+                )
+            }
+            Action::Effect(Effect::Publish(_)) if self.read_only => return Err(read_only()),
+            Action::Effect(Effect::Publish(message)) => {
+                let receivers = audience.topics.receivers(&message);
+                self.effects.publish(message);
+                Reply::Int(receivers as i64)
+            }
+            Action::Effect(Effect::Topics(query)) => super::pubsub_reply(query, audience),
+            // Scripts ask for the version to detect features.
+            Action::Effect(Effect::Info { .. }) => {
+                Reply::text(format!("# Server\r\nredis_version:{REDIS_VERSION}\r\n"))
+            }
+            _ => return Err(not_allowed().into()),
+        })
+    }
+}
+
+fn allowed(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
+    let spec = command::lookup(args)
+        .map_err(|_| Reply::error("ERR Unknown Redis command called from script"))?;
+    if !spec.accepts(args.len()) {
+        return Err(Reply::error(
+            "ERR Wrong number of args calling Redis command from script",
+        ));
+    }
+    if spec.has(Flags::NOSCRIPT) || spec.has(Flags::DEBUG) || spec.name.starts_with("once") {
+        return Err(not_allowed());
+    }
+    if spec.name.starts_with("xread") && command::has_block_option(args) {
+        let name = String::from_utf8_lossy(args[0]);
+        return Err(Reply::error(format!(
+            "ERR {name} command is not allowed with BLOCK option from scripts"
+        )));
+    }
+    Ok(spec)
+}
+
+fn not_allowed() -> Reply {
+    Reply::error("ERR This Redis command is not allowed from script")
+}
+
+fn read_only() -> Failure {
+    Reply::error("ERR Write commands are not allowed from read-only scripts.").into()
+}

@@ -1,0 +1,230 @@
+//! A sandboxed Lua 5.1 interpreter with Redis's libraries. It knows no keyspace: commands go to a
+//! [`Host`].
+
+mod bit;
+mod compile;
+mod convert;
+mod errors;
+mod fuzz;
+mod json;
+mod msgpack;
+mod native;
+mod pattern;
+mod redis;
+mod registration;
+mod strings;
+mod structs;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Value, VmState};
+
+pub use self::fuzz::{fuzz_json, fuzz_msgpack, fuzz_patterns, fuzz_structs};
+use self::native::{Run, run};
+use super::budget::{Aborted, Budget, MEMORY_BYTES_MAX};
+use super::shebang;
+use crate::command::scripting::{FunctionInfo, ScriptFlags};
+use crate::resp::{Protocol, Reply};
+
+/// Instructions between two checks of the budget. Few, because one may copy a long string.
+const HOOK_INSTRUCTIONS: u32 = 100;
+
+/// An interpreter that keeps more heap than this between scripts is replaced.
+const RETAINED_BYTES_MAX: usize = 32 << 20;
+
+/// Executes the commands of a script.
+pub(super) trait Host {
+    /// Returns the reply in the shape of `protocol`.
+    fn call(&mut self, args: &[&[u8]], protocol: Protocol) -> Result<Reply, Aborted>;
+}
+
+/// A compiled script, or a function of a library.
+pub(super) struct Program {
+    /// The script's SHA-1, or the function's name.
+    name: String,
+    function: RegistryKey,
+    is_function: bool,
+    /// `None` for a script without a shebang.
+    pub(super) flags: Option<ScriptFlags>,
+}
+
+/// An interpreter and the programs compiled in it. After any call, an abort in the budget overrides
+/// the result.
+pub(super) struct Interpreter {
+    lua: Lua,
+    run_script: Function,
+    run_function: Function,
+    run_library: Function,
+    scripts: HashMap<String, Arc<Program>>,
+    /// By library name: its version, and its functions by lower-case name.
+    libraries: HashMap<String, (u64, HashMap<String, Arc<Program>>)>,
+}
+
+impl Interpreter {
+    pub(super) fn new() -> Self {
+        Self::build().expect("the sandbox is valid Lua, and no limit applies yet")
+    }
+
+    fn build() -> mlua::Result<Self> {
+        let lua = Lua::new_with(
+            StdLib::TABLE | StdLib::STRING | StdLib::MATH,
+            LuaOptions::new(),
+        )?;
+        let helpers = native::helpers(&lua)?;
+        compile::install(&lua, &helpers)?;
+        errors::install(&lua, &helpers)?;
+        registration::install(&lua, &helpers)?;
+        let libraries = lua.create_table_from([
+            ("bit", bit::library(&lua)?),
+            ("cjson", json::library(&lua, None)?),
+            ("cmsgpack", msgpack::library(&lua)?),
+            ("math", redis::math(&lua)?),
+            ("redis", redis::library(&lua)?),
+            ("string", strings::library(&lua, &helpers)?),
+            ("struct", structs::library(&lua)?),
+        ])?;
+        // See `compile` for why the collector must not run in the parser.
+        lua.gc_stop();
+        let sandbox = lua
+            .load(include_str!("sandbox.lua"))
+            .set_name(errors::SANDBOX_SOURCE);
+        let (run_script, run_function, run_library) = sandbox.call((helpers, libraries))?;
+        lua.gc_restart();
+        lua.set_global_hook(
+            HookTriggers::new().every_nth_instruction(HOOK_INSTRUCTIONS),
+            |lua, _| {
+                run(lua).budget.check()?;
+                Ok(VmState::Continue)
+            },
+        )?;
+        Ok(Interpreter {
+            lua,
+            run_script,
+            run_function,
+            run_library,
+            scripts: HashMap::new(),
+            libraries: HashMap::new(),
+        })
+    }
+
+    /// Starts the work for one command.
+    pub(super) fn begin(&mut self, budget: Arc<Budget>, seed: u64) {
+        self.lua.set_app_data(Run::new(budget, seed));
+        let limit = self.lua.used_memory() + MEMORY_BYTES_MAX;
+        self.lua
+            .set_memory_limit(limit)
+            .expect("mlua allocates for a vendored Lua");
+    }
+
+    /// Ends the work for one command, and returns the interpreter if it can serve another.
+    pub(super) fn end(self) -> Option<Self> {
+        let run: Run = self.lua.remove_app_data()?;
+        if run.retired || run.budget.abort_reason().is_some() {
+            return None;
+        }
+        if self.heap_bytes() > 2 * RETAINED_BYTES_MAX {
+            self.lua.gc_collect().ok()?;
+            return (self.heap_bytes() <= RETAINED_BYTES_MAX).then_some(self);
+        }
+        Some(self)
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.lua.used_memory()
+    }
+
+    pub(super) fn script(&self, sha: &str) -> Option<Arc<Program>> {
+        self.scripts.get(sha).cloned()
+    }
+
+    pub(super) fn compile_script(&mut self, sha: &str, body: &[u8]) -> Result<Arc<Program>, Reply> {
+        let (flags, code) = shebang::of_script(body)?;
+        let function = compile::compile(&self.lua, code, b"@user_script")
+            .and_then(|function| self.lua.create_registry_value(function))
+            .map_err(|error| self.failure("Error compiling script (new function): ", &error))?;
+        let program = Arc::new(Program {
+            name: sha.to_owned(),
+            function,
+            is_function: false,
+            flags,
+        });
+        self.scripts.insert(sha.to_owned(), program.clone());
+        Ok(program)
+    }
+
+    pub(super) fn function(&self, library: &str, version: u64, name: &str) -> Option<Arc<Program>> {
+        let (loaded, functions) = self.libraries.get(library)?;
+        functions.get(name).filter(|_| *loaded == version).cloned()
+    }
+
+    /// Runs a library's code, without its shebang, and returns the functions that it registers.
+    pub(super) fn load_library(
+        &mut self,
+        name: &str,
+        version: u64,
+        code: &[u8],
+    ) -> Result<Vec<FunctionInfo>, Reply> {
+        const CONTEXT: &str = "Error registering functions: ";
+        let chunk = compile::compile(&self.lua, code, b"@user_function")
+            .map_err(|error| self.failure("Error compiling function: ", &error))?;
+        run(&self.lua).registered = Some(Default::default());
+        let result = self.run_library.call::<(bool, Value)>(chunk);
+        let registered = run(&self.lua).registered.take().unwrap_or_default();
+        if let (false, problem) = result.map_err(|error| self.failure(CONTEXT, &error))? {
+            let text = errors::uncaught(&self.lua, &problem);
+            return Err(Reply::error(format!("ERR {CONTEXT}{text}")));
+        }
+        let (mut infos, mut programs) = (Vec::new(), HashMap::new());
+        for (key, (info, function)) in registered {
+            let program = Program {
+                name: info.name.clone(),
+                function,
+                is_function: true,
+                flags: Some(info.flags),
+            };
+            programs.insert(key, Arc::new(program));
+            infos.push(info);
+        }
+        self.libraries.insert(name.to_owned(), (version, programs));
+        self.lua.expire_registry_values();
+        Ok(infos)
+    }
+
+    pub(super) fn call(
+        &self,
+        program: &Program,
+        keys: &[&[u8]],
+        args: &[&[u8]],
+        host: &mut dyn Host,
+    ) -> Reply {
+        let lua = &self.lua;
+        let entry = if program.is_function {
+            &self.run_function
+        } else {
+            &self.run_script
+        };
+        let result = lua.scope(|scope| {
+            let dispatch = scope.create_function_mut(|lua, (args, count): (Table, usize)| {
+                redis::dispatch(lua, host, &args, count)
+            })?;
+            let (keys, args) = (convert::strings(lua, keys)?, convert::strings(lua, args)?);
+            entry.call::<(bool, Value)>((&program.function, dispatch, keys, args))
+        });
+        let reply = result.and_then(|(ok, value)| match ok {
+            true => convert::to_reply(lua, &value),
+            false => Ok(errors::script_failure(lua, &program.name, &value)),
+        });
+        reply.unwrap_or_else(|error| self.failure("", &error))
+    }
+
+    fn failure(&self, context: &str, error: &mlua::Error) -> Reply {
+        let message = errors::message(&self.lua, error);
+        Reply::error(format!(
+            "ERR {context}{}",
+            convert::line(message.as_bytes())
+        ))
+    }
+}

@@ -1,0 +1,191 @@
+//! Runs Lua scripts and functions.
+//!
+//! A script that may write runs once, on the leader, against a scratch transaction. Its reply and its
+//! [`Effects`] replace it in the log, so nothing here has to be deterministic. A read-only script
+//! runs on any node, against a view.
+
+mod budget;
+mod effects;
+mod execution;
+mod host;
+mod lua;
+mod pubsub;
+mod running;
+mod shebang;
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use sha1::{Digest as _, Sha1};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use self::budget::Budget;
+pub(crate) use self::effects::{Effects, ScriptEffect};
+use self::execution::{Data, Execution};
+use self::lua::Interpreter;
+pub use self::lua::{fuzz_json, fuzz_msgpack, fuzz_patterns, fuzz_structs};
+pub(crate) use self::pubsub::pubsub_reply;
+use self::running::Running;
+pub(crate) use self::running::not_busy;
+use crate::command::scripting::{decode_libraries, is_cached};
+use crate::command::{self, Call, Failure, Spec};
+use crate::keyspace::{Txn, View};
+use crate::push::Audience;
+use crate::resp::Reply;
+use crate::storage;
+
+/// The most read-only scripts that run at once on a node. Each has its own memory limit.
+const READERS_MAX: usize = 4;
+
+/// A node's interpreters and running scripts.
+pub struct Scripts {
+    time_limit: Duration,
+    pub(crate) audience: Arc<Audience>,
+    /// The most recently used is last.
+    idle: Mutex<Vec<Interpreter>>,
+    readers: Arc<Semaphore>,
+    pub(crate) running: Running,
+    /// The last reply of TIME, in microseconds.
+    last_time_us: Mutex<u64>,
+}
+
+/// What the log can take from one script.
+#[derive(Clone, Copy)]
+pub(crate) struct Allowance<'a> {
+    /// The most bytes of effects and reply.
+    pub(crate) bytes: usize,
+    /// Reserves disk space for this many bytes, and returns whether there is enough.
+    pub(crate) reserve: &'a dyn Fn(usize) -> bool,
+}
+
+impl Scripts {
+    pub(crate) fn new(time_limit: Duration, audience: Arc<Audience>) -> Self {
+        Scripts {
+            time_limit,
+            audience,
+            idle: Mutex::default(),
+            readers: Arc::new(Semaphore::new(READERS_MAX)),
+            running: Running::default(),
+            last_time_us: Mutex::new(0),
+        }
+    }
+
+    /// Executes an interpreted command on a scratch transaction, which afterwards holds exactly the
+    /// returned effects.
+    pub(crate) fn write(
+        &self,
+        spec: &Spec,
+        call: &Call<'_>,
+        txn: &mut Txn<'_>,
+        allowance: Allowance<'_>,
+    ) -> storage::Result<(Reply, Effects)> {
+        txn.in_database(txn.db(), |txn| {
+            let savepoint = Box::new(txn.long_savepoint());
+            self.execute(spec, call, Data::Txn(txn, savepoint), allowance)
+        })
+    }
+
+    /// Executes a read-only interpreted command.
+    pub(crate) fn read(
+        &self,
+        spec: &Spec,
+        call: &Call<'_>,
+        view: &View<'_>,
+    ) -> storage::Result<Reply> {
+        let allowance = Allowance {
+            bytes: call.room,
+            reserve: &|_| false,
+        };
+        Ok(self
+            .execute(spec, call, Data::View(view, view.db()), allowance)?
+            .0)
+    }
+
+    /// Waits for the right to run read-only scripts.
+    pub(crate) async fn reader(&self) -> OwnedSemaphorePermit {
+        self.readers
+            .clone()
+            .acquire_owned()
+            .await
+            .expect("the semaphore is never closed")
+    }
+
+    /// The heap of the idle interpreters.
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.idle
+            .lock()
+            .expect("no panic while held")
+            .iter()
+            .map(Interpreter::heap_bytes)
+            .sum()
+    }
+
+    fn execute(
+        &self,
+        spec: &Spec,
+        call: &Call<'_>,
+        data: Data<'_, '_>,
+        allowance: Allowance<'_>,
+    ) -> storage::Result<(Reply, Effects)> {
+        let subject = if spec.name.starts_with("function|") {
+            "FUNCTION LOAD"
+        } else {
+            "script"
+        };
+        let idle = self.idle.lock().expect("no panic while held").pop();
+        let mut interpreter = idle.unwrap_or_else(Interpreter::new);
+        let budget = Arc::new(Budget::new(subject, self.time_limit));
+        let mut execution = Execution::new(self, budget.clone(), data, call.seed, allowance);
+        let result = command::contained(spec, || {
+            interpreter.begin(budget, call.seed);
+            let result = execution.run(&mut interpreter, spec, call.args);
+            let reusable = interpreter.end();
+            let mut idle = self.idle.lock().expect("no panic while held");
+            if idle.len() <= READERS_MAX {
+                idle.extend(reusable);
+            }
+            result
+        });
+        execution.finish(result, call.room)
+    }
+
+    /// The time for a script's TIME. It never repeats, because scripts use it as a unique id, though
+    /// all scripts of an entry start from one millisecond.
+    fn unique_time_us(&self, now_us: u64) -> u64 {
+        // A longer step back is a reset of replicated time.
+        const STEP_BACK_US_MAX: u64 = 10_000_000;
+        let mut last = self.last_time_us.lock().expect("no panic while held");
+        *last = if (now_us..now_us + STEP_BACK_US_MAX).contains(&last) {
+            *last + 1
+        } else {
+            now_us
+        };
+        *last
+    }
+}
+
+/// Whether the request is an EVAL_RO whose script is not cached yet. Only the log can add it.
+pub(crate) fn adds_script(spec: &Spec, args: &[&[u8]], view: &View<'_>) -> storage::Result<bool> {
+    if spec.name != "eval_ro" {
+        return Ok(false);
+    }
+    match is_cached(view, sha1_hex(args[1]).as_bytes()) {
+        Err(Failure::Engine(error)) => Err(error),
+        cached => Ok(matches!(cached, Ok(false))),
+    }
+}
+
+fn sha1_hex(bytes: &[u8]) -> String {
+    crate::hex::text(&Sha1::digest(bytes))
+}
+
+/// Decodes `data` as logged effects, as a shebang and as the payload of FUNCTION RESTORE.
+pub fn fuzz_formats(data: &[u8]) {
+    let mut rest = data;
+    while ScriptEffect::decode(&mut rest).is_some() {}
+    drop((shebang::of_script(data), shebang::of_library(data)));
+    drop(decode_libraries(
+        &command::with_footer(data.to_vec()),
+        1 << 20,
+    ));
+}
