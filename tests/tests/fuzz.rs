@@ -17,6 +17,11 @@ const TARGETS: &[(&str, fn(&[u8]))] = &[
     ("peer_requests", kvd::node::fuzz_requests),
     ("resp_replies", kvd::resp::fuzz_replies),
     ("resp_requests", kvd::resp::fuzz_requests),
+    ("script_formats", kvd::scripting::fuzz_formats),
+    ("script_json", kvd::scripting::fuzz_json),
+    ("script_msgpack", kvd::scripting::fuzz_msgpack),
+    ("script_patterns", kvd::scripting::fuzz_patterns),
+    ("script_structs", kvd::scripting::fuzz_structs),
     ("snapshots", kvd::keyspace::stream::fuzz_stream),
 ];
 

@@ -49,6 +49,7 @@ mod release;
 mod remedies;
 mod replicas;
 mod rewrites;
+mod scripting;
 mod settings;
 mod starting;
 mod transactions;
