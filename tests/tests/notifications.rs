@@ -1,6 +1,6 @@
 //! Keyspace events and invalidations for all types and databases.
 
-use kvd_tests::{cluster, shared};
+use kvd_tests::{cluster, shared, until};
 
 use crate::dialogue::Dialogue as _;
 
@@ -70,4 +70,26 @@ fn tracking_skips_own_writes_and_groups_keys_by_prefix_on_every_node() {
         other.asks("MSET a1 v b1 v", "OK");
         client.hears("[invalidate [a1]]; [invalidate [b1]]");
     }
+}
+
+#[test]
+fn invalidations_come_per_key_after_replies_and_on_eviction() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["redb"]);
+    let (mut client, mut other) = (nodes[0].client(), nodes[0].client());
+    client.call(&["HELLO", "3"]);
+    client.asks("CLIENT TRACKING ON; FLUSHALL", "OK; OK; [invalidate nil]");
+    client.asks("EXISTS a b to; BLMOVE from to LEFT LEFT 0", "0");
+    until("the client waits", || {
+        nodes[0].info_number("blocked_clients") == 1
+    });
+    other.asks("MSET b 1 a 1", "OK");
+    client.hears("[invalidate [b]]; [invalidate [a]]");
+    other.asks("RPUSH from x", "1");
+    client.hears("x; [invalidate [to]]");
+    client.asks(
+        "EXISTS a b; CONFIG SET tracking-table-max-keys 1",
+        "2; OK; [invalidate [a]]",
+    );
 }

@@ -117,6 +117,7 @@ impl NodeConfig {
             tcp_backlog: values.tcp_backlog,
             query_buffer_bytes_max: values.client_query_buffer_limit,
             script_time_limit: values.script_time_limit,
+            tracked_keys_max: values.tracking_table_max_keys,
         };
         let config = Config::from_values(values.clone(), start.bootstrap, start.join);
         // As in Redis, CONFIG GET reports an absolute path.
@@ -171,6 +172,7 @@ impl Values {
             tcp_backlog: tuning.tcp_backlog,
             client_query_buffer_limit: tuning.query_buffer_bytes_max,
             script_time_limit: tuning.script_time_limit,
+            tracking_table_max_keys: tuning.tracked_keys_max,
             ..self
         }
     }

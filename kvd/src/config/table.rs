@@ -153,6 +153,9 @@ settings! {
         /// Maximum size of one client's buffered, unprocessed requests
         client_query_buffer_limit: usize = Tuning::default().query_buffer_bytes_max,
             Size(1 << 20..=I64_MAX), Live;
+        /// Maximum number of keys tracked for client-side caching; 0 leaves only the memory limit
+        tracking_table_max_keys: usize = Tuning::default().tracked_keys_max,
+            Integer(0..=I64_MAX), Live;
         /// Appear to clients as a Redis Cluster with one shard instead of a standalone server
         cluster_enabled: bool = true, Bool;
         /// Allow the DEBUG command; local allows it on loopback connections only

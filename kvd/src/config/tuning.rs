@@ -27,6 +27,8 @@ pub struct Tuning {
     pub query_buffer_bytes_max: usize,
     /// A script that runs for longer is aborted.
     pub script_time_limit: Duration,
+    /// The most keys that are tracked for client-side caching; 0 means no limit.
+    pub tracked_keys_max: usize,
 }
 
 impl Tuning {
@@ -43,6 +45,7 @@ impl Default for Tuning {
             clock_step_max: None,
             bootstrap_peers: Vec::new(),
             auto_compact: true,
+            tracked_keys_max: 1_000_000,
             tcp_keepalive: Some(Duration::from_secs(300)),
             tcp_backlog: 511,
             query_buffer_bytes_max: 1 << 30,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 pub(crate) use self::long_savepoint::LongSavepoint;
 use super::databases::Space;
 use super::encoding::{self, Place};
-use super::record::{State, Version};
+use super::record::{self, State, Version};
 use super::view::{Source, View};
 use super::watch::{self, History};
 use super::{Databases, Db, Failure, Limits, What};
@@ -53,6 +53,8 @@ pub struct Txn<'a> {
     events: Option<Vec<Event>>,
     /// Removals that are not in the history yet; `None` while no history is kept.
     removed: Option<Vec<(Db, Place)>>,
+    /// See [`Finished::flushed`].
+    flushed: bool,
 }
 
 struct Undo {
@@ -85,6 +87,26 @@ pub(crate) struct Finished {
     pub(crate) memtable: Layer,
     pub(crate) databases: Databases,
     pub(crate) events: Vec<Event>,
+    /// A flush was executed, even if it changed nothing.
+    pub(crate) flushed: bool,
+}
+
+impl Finished {
+    /// The keys that were removed, then the others in the order of their last writes.
+    pub(crate) fn changed_keys(&self) -> Vec<(Db, Vec<u8>)> {
+        let changes = self.memtable.points().filter_map(|(key, value)| {
+            let (space, _, key) = encoding::split_record(key)?;
+            let version =
+                value.and_then(|value| Some(record::decode(value).ok()?.0.meta.version()));
+            Some((version, self.databases.with_space(space)?, key))
+        });
+        let mut changes: Vec<_> = changes.collect();
+        changes.sort_unstable();
+        changes
+            .into_iter()
+            .map(|(_, db, key)| (db, key.to_vec()))
+            .collect()
+    }
 }
 
 impl<'a> Txn<'a> {
@@ -128,6 +150,7 @@ impl<'a> Txn<'a> {
             limits: Limits::default(),
             events: None,
             removed: None,
+            flushed: false,
         }
     }
 
@@ -265,6 +288,7 @@ impl<'a> Txn<'a> {
 
     /// Moves the selected database to a fresh space, unless it is empty.
     pub(crate) fn flush_database(&mut self) -> Result<(), Failure> {
+        self.flushed = true;
         if !self.view().is_bare()? {
             self.note_all_removed()?;
             self.databases.flush(self.db);
@@ -379,6 +403,7 @@ impl<'a> Txn<'a> {
         }
         Finished {
             memtable: self.layer,
+            flushed: self.flushed,
             databases: self.databases,
             events: self.events.unwrap_or_default(),
         }

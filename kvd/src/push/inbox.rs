@@ -65,6 +65,8 @@ pub struct Inbox {
     /// Checked for every request, so it avoids the lock.
     any: AtomicBool,
     waiting: Mutex<Waiting>,
+    /// The client has registered keys for a read whose reply is not complete yet.
+    pub(super) is_reading: AtomicBool,
     /// Wakes the connection.
     wake: Arc<AtomicWaker>,
 }
@@ -82,6 +84,7 @@ impl Inbox {
         Inbox {
             any: AtomicBool::new(false),
             waiting: Mutex::default(),
+            is_reading: AtomicBool::new(false),
             wake,
         }
     }
@@ -89,6 +92,11 @@ impl Inbox {
     /// Whether [`take`](Self::take) would return messages or an error.
     pub fn any(&self) -> bool {
         self.any.load(SeqCst)
+    }
+
+    /// Records that the replies of all tracked reads are complete.
+    pub(crate) fn reads_answered(&self) {
+        self.is_reading.store(false, SeqCst);
     }
 
     /// Queues a message and wakes the connection. Never waits for the client.

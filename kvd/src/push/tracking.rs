@@ -8,7 +8,7 @@ pub(super) mod probe;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
 use bytes::Bytes;
@@ -37,6 +37,14 @@ pub struct Reader {
     pub prefixes: Vec<Bytes>,
 }
 
+impl Reader {
+    /// Whether an invalidation could overtake a reply that has the new value. The key must then stay
+    /// tracked.
+    fn is_racing(&self) -> bool {
+        self.instead.is_some() && self.inbox.is_reading.load(SeqCst)
+    }
+}
+
 /// The size of the table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Noted {
@@ -56,6 +64,8 @@ pub struct Tracking {
     /// Checked for every applied batch, so it avoids the lock.
     any: AtomicBool,
     table: Mutex<Table>,
+    /// 0 means no limit.
+    keys_max: AtomicUsize,
     /// Kept here because the public [`Audience`](super::Audience) cannot gain a field.
     pub(super) awaited: super::AwaitedKeys,
 }
@@ -118,18 +128,24 @@ impl Tracking {
         }
     }
 
+    pub(crate) fn limit_keys(&self, keys_max: usize) {
+        self.keys_max.store(keys_max, SeqCst);
+        self.lock().evict(keys_max);
+    }
+
     /// Registers keys that a client is about to read.
     pub fn note<'k>(&self, client: u64, keys: impl Iterator<Item = &'k [u8]>) {
         let mut keys = keys.peekable();
         // Release the lock between steps, so that the apply worker is not held up.
         while keys.peek().is_some() {
             let mut table = self.lock();
+            if let Some(reader) = table.readers.get(&client) {
+                reader.inbox.is_reading.store(true, SeqCst);
+            }
             for key in keys.by_ref().take(NOTED_STEP) {
                 table.note(client, key);
             }
-            while table.bytes > NOTED_BYTES_MAX {
-                table.give_up_one();
-            }
+            table.evict(self.keys_max.load(SeqCst));
         }
     }
 
@@ -144,34 +160,15 @@ impl Tracking {
         // One message for each client and prefix.
         let mut messages: BTreeMap<(u64, &[u8]), Vec<Bytes>> = BTreeMap::new();
         for (key, author) in keys {
-            let (mut known, readers) = table.take(key).unzip();
-            let mut add = |client, prefix| {
-                let key = known.get_or_insert_with(|| Bytes::copy_from_slice(key));
-                messages
-                    .entry((client, prefix))
-                    .or_default()
-                    .push(key.clone());
-            };
-            for client in readers.into_iter().flatten() {
-                let is_own = table.is_author(client, author);
-                // The key stays tracked if the client may keep the new value: it wrote it, or its
-                // redirected invalidation can overtake a reply.
-                if is_own
-                    || table
-                        .readers
-                        .get(&client)
-                        .is_some_and(|reader| reader.instead.is_some())
-                {
-                    table.note(client, key);
-                }
-                if !is_own {
-                    add(client, &[][..]);
-                }
-            }
+            let mut known = table.invalidate(key, author);
             for prefix in table.lengths.keys().map_while(|length| key.get(..*length)) {
                 for &client in table.prefixes.get(prefix).into_iter().flatten() {
                     if !table.is_author(client, author) {
-                        add(client, prefix);
+                        let key = known.get_or_insert_with(|| Bytes::copy_from_slice(key));
+                        messages
+                            .entry((client, prefix))
+                            .or_default()
+                            .push(key.clone());
                     }
                 }
             }
@@ -184,11 +181,7 @@ impl Tracking {
     /// Invalidates all keys for all clients.
     pub fn all_changed(&self) {
         let mut table = self.lock();
-        if !table
-            .readers
-            .values()
-            .any(|reader| reader.instead.is_some())
-        {
+        if !table.readers.values().any(Reader::is_racing) {
             (table.keys, table.items, table.bytes) = (BTreeMap::new(), 0, 0);
         }
         for client in table.readers.keys() {
@@ -213,6 +206,29 @@ impl Tracking {
 }
 
 impl Table {
+    /// Invalidates `key` for the clients that have read it, and returns it if it was tracked.
+    fn invalidate(&mut self, key: &[u8], author: Option<u64>) -> Option<Bytes> {
+        let (key, clients) = self.take(key)?;
+        for client in clients {
+            let Some(reader) = self
+                .readers
+                .get(&client)
+                .filter(|reader| reader.prefixes.is_empty())
+            else {
+                continue;
+            };
+            // The author may cache the value that it wrote.
+            let is_author = self.is_author(client, author);
+            if is_author || reader.is_racing() {
+                self.note(client, &key);
+            }
+            if !is_author {
+                self.tell(client, Some(vec![key.clone()]));
+            }
+        }
+        Some(key)
+    }
+
     fn is_author(&self, client: u64, author: Option<u64>) -> bool {
         author.is_some() && self.authors.get(&client) == author.as_ref()
     }
@@ -269,6 +285,12 @@ impl Table {
         self.items -= readers.len();
         self.bytes -= bytes_of(&key, &readers);
         Some((key, readers))
+    }
+
+    fn evict(&mut self, keys_max: usize) {
+        while self.bytes > NOTED_BYTES_MAX || (keys_max > 0 && self.keys.len() > keys_max) {
+            self.give_up_one();
+        }
     }
 
     /// Evicts the next key in order by invalidating it.

@@ -116,7 +116,7 @@ impl<S: Service> Server<S> {
             run_id += &format!("{:016x}", env.random.next());
         }
         run_id.truncate(40);
-        service.audience().topics.tell_events(settings.events);
+        settings.configure(service.audience());
         Server {
             shared: Arc::new(Shared {
                 set_log_level,
@@ -182,8 +182,7 @@ impl<S: Service> Shared<S> {
         if changed.values.log_level != self.settings().values.log_level {
             (self.set_log_level)(changed.values.log_level);
         }
-        let topics = &self.service.audience().topics;
-        topics.tell_events(changed.events);
+        changed.configure(self.service.audience());
         *self.settings.lock().expect("no panic while held") = changed.into();
         self.settings_changes.fetch_add(1, SeqCst);
     }

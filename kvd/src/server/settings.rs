@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::config::{DebugCommand, InertParameters, ReadLevel, RedirectMode, Values};
-use crate::push::Events;
+use crate::push::{Audience, Events};
 
 /// The settings for serving clients.
 #[derive(Debug, Clone)]
@@ -63,6 +63,15 @@ pub(super) struct LiveSettings {
     server: ServerSettings,
     pub(super) values: Values,
     pub(super) inert: InertParameters,
+}
+
+impl LiveSettings {
+    pub(super) fn configure(&self, audience: &Audience) {
+        audience.topics.tell_events(self.events);
+        audience
+            .tracking
+            .limit_keys(self.values.tracking_table_max_keys);
+    }
 }
 
 impl From<Values> for LiveSettings {

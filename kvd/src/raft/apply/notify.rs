@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::keyspace::{Databases, Db, Event, Finished, encoding};
+use crate::keyspace::{Databases, Db, Event, Finished};
 use crate::push::Audience;
 
 /// The events of a command batch whose client tracks with NOLOOP.
@@ -26,10 +26,11 @@ impl<'a> Notifications<'a> {
         changes: &Finished,
     ) -> Self {
         let lists = (audience.tracking.any() || audience.awaited().any())
+            && !changes.flushed
             && before.map(Databases::generation) == Some(changes.databases.generation());
         Notifications {
             audience,
-            keys: lists.then(|| changed_keys(changes)),
+            keys: lists.then(|| changes.changed_keys()),
         }
     }
 
@@ -55,14 +56,6 @@ impl<'a> Notifications<'a> {
             topics.notify(event.db, event.name, &event.key);
         }
     }
-}
-
-fn changed_keys(changes: &Finished) -> Vec<(Db, Vec<u8>)> {
-    let keys = changes.memtable.points().filter_map(|(key, _)| {
-        let (space, _, key) = encoding::split_record(key)?;
-        Some((changes.databases.with_space(space)?, key.to_vec()))
-    });
-    keys.collect()
 }
 
 /// For each key with events, the author that caused all of them. An expiry has no author.

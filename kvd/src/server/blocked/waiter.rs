@@ -58,6 +58,11 @@ impl Waiter {
         self.command.keys().iter().map(|key| (self.db, key))
     }
 
+    /// Waits until the client has neither an attempt in flight nor a reply.
+    pub(crate) async fn idle(&self) {
+        self.until(|state| matches!(state, State::Waiting)).await;
+    }
+
     /// Waits for the reply.
     pub(crate) async fn served(&self) -> Served {
         let mut states = self.state.subscribe();

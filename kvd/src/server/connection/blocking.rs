@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep};
 
 use super::reads::TICKS_MAX;
@@ -149,7 +150,8 @@ impl<S: Service> Connection<S> {
                 biased;
                 served = &mut outcome => return served,
                 _ = self.socket.pump_until_eof() => return None,
-                () = pushed => {}
+                // The invalidations that an attempt causes must follow its reply.
+                () = pushed.then(|()| waiter.idle()) => {}
             }
             self.deliver().ok()?;
             self.socket.flush().await.ok()?;

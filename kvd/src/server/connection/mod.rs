@@ -137,6 +137,9 @@ impl<S: Service> Connection<S> {
             }
             self.update_input_limits();
             let needed = self.process_input().await?;
+            if self.tracking.is_some() {
+                self.entry.inbox.reads_answered();
+            }
             if !self.closing {
                 self.deliver().map_err(|_| Disconnected)?;
                 self.socket.flush().await?;
