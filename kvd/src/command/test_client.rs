@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Call, REPLY_BYTES_MAX, lookup, run_write};
-use crate::keyspace::{Event, Limits, Txn};
+use crate::keyspace::{DATA_TYPES_LEVEL, Event, Limits, Txn};
 use crate::resp::Reply;
 use crate::storage::{Mark, MemoryEngine, Store};
 
@@ -14,9 +14,13 @@ pub(super) struct TestClient {
     index: u64,
     pub(super) now_ms: u64,
     pub(super) room: usize,
+    pub(super) level: u16,
+    pub(super) limits: Limits,
+    /// The size of the results that each entry has stored before its command.
+    pub(super) derived_bytes: u64,
     /// The size of the last command's changes.
     pub(super) changed_bytes: usize,
-    events: Vec<String>,
+    pub(super) events: Vec<String>,
 }
 
 impl TestClient {
@@ -26,6 +30,9 @@ impl TestClient {
             index: 0,
             now_ms: 1_000_000,
             room: REPLY_BYTES_MAX,
+            level: DATA_TYPES_LEVEL,
+            limits: Limits::default(),
+            derived_bytes: 0,
             changed_bytes: 0,
             events: Vec::new(),
         }
@@ -33,18 +40,24 @@ impl TestClient {
 
     pub(super) fn run(&mut self, line: &str) -> Reply {
         let args: Vec<&[u8]> = line.split_whitespace().map(str::as_bytes).collect();
+        self.run_args(&args)
+    }
+
+    pub(super) fn run_args(&mut self, args: &[&[u8]]) -> Reply {
         let call = Call {
             room: self.room,
-            ..Call::new(&args, self.index + 1)
+            ..Call::new(args, self.index + 1)
         };
-        self.transact(|txn| run_write(lookup(&args).unwrap(), &call, txn).unwrap())
+        self.transact(|txn| run_write(lookup(args).unwrap(), &call, txn).unwrap())
     }
 
     /// Runs `work` as one entry.
     pub(super) fn transact<T>(&mut self, work: impl FnOnce(&mut Txn<'_>) -> T) -> T {
         self.index += 1;
         let base = self.store.read().unwrap();
-        let mut txn = Txn::new(&base, self.index, self.now_ms, 0, Limits::default()).unwrap();
+        let mut txn = Txn::new(&base, self.index, self.now_ms, 0, self.limits).unwrap();
+        txn.set_level(self.level);
+        txn.count_derived(self.derived_bytes);
         txn.note_events();
         let result = work(&mut txn);
         self.changed_bytes = txn.bytes();

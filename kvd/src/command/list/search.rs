@@ -6,9 +6,10 @@ use super::{Answer, End, length};
 use crate::command::args::{at_least, error, integer, is_word, syntax_error};
 use crate::command::bounded_array::BoundedArray;
 use crate::command::flag_sets::{COSTLY, GROWS};
+use crate::command::result_limit::ResultSize;
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
-use crate::keyspace::collection::{Collection, Tree};
+use crate::keyspace::collection::{Collection, PAGE_BYTES, Tree};
 use crate::keyspace::{Kind, Txn, View};
 use crate::resp::Reply;
 
@@ -48,6 +49,9 @@ pub(crate) const ROWS: &[Spec] = &[
 
 /// The number of matches that LREM finds before it removes them and resumes its search.
 const REMOVAL_BATCH: u64 = 1024;
+
+/// LREM may change as many pages as a write of one element. Further ones count as a stored result.
+const UNCHARGED_PAGES: u64 = 16;
 
 /// The distances from one end at which `element` occurs, among `distances`, nearest first.
 fn occurrences(
@@ -100,7 +104,7 @@ fn lrem(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (from, limit) = directed(integer(call.args[2])?);
     let mut list = txn.view().collection(key, Kind::List)?;
     let (mut removed, mut searched) = (0, 0);
-    loop {
+    let rewritten = loop {
         let wanted = REMOVAL_BATCH.min(unlimited_if_zero(limit) - removed);
         let found: Vec<u64> = occurrences(&list, element, from, searched..u64::MAX)
             .take(wanted as usize)
@@ -111,12 +115,16 @@ fn lrem(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
             list.remove_range(Tree::MAIN, ranks)?;
         }
         removed += found.len() as u64;
+        let pages = list.changed_pages().saturating_sub(UNCHARGED_PAGES);
+        let rewritten = ResultSize::new(0, pages * PAGE_BYTES as u64)?;
         match found.get(REMOVAL_BATCH as usize - 1) {
             Some(last) => searched = last + 1 - REMOVAL_BATCH,
-            None => break,
+            None => break rewritten,
         }
-    }
-    txn.save(key, list.finish(), &["lrem"])?;
+    };
+    let edit = list.finish();
+    rewritten.charge(txn)?;
+    txn.save(key, edit, &["lrem"])?;
     Ok(Reply::Int(removed as i64))
 }
 

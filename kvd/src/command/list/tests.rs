@@ -76,3 +76,14 @@ fn a_pop_whose_reply_does_not_fit_takes_nothing() {
     assert_eq!(client.run("RPOP l 100"), too_long());
     assert_eq!(client.run("LLEN l"), Reply::Int(100));
 }
+
+#[test]
+fn pages_that_lrem_rewrites_count_against_the_result_limits() {
+    let mut client = TestClient::new();
+    client.fill("RPUSH l", 500, |n| format!("x {n:0100}"));
+    client.derived_bytes = 512 << 20;
+    assert!(client.run("LREM l 0 x").is_error());
+    assert_eq!(client.run("LREM l 1 x"), Reply::Int(1));
+    client.derived_bytes = 0;
+    assert_eq!(client.run("LREM l 0 x"), Reply::Int(499));
+}

@@ -190,6 +190,11 @@ impl<'a> Collection<'a> {
         self.pager.bytes
     }
 
+    /// The number of pages written or freed since it was opened. Those changes are held in memory.
+    pub(crate) fn changed_pages(&self) -> u64 {
+        self.pager.dirty.len() as u64
+    }
+
     /// The type's own data beside the trees, at most a few dozen bytes.
     pub(crate) fn attributes(&self) -> &[u8] {
         &self.attributes
