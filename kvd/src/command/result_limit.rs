@@ -10,10 +10,17 @@ use crate::resp::Reply;
 pub(super) const RESULT_ELEMENTS_MAX: u64 = 1 << 21;
 
 /// The most bytes of such elements, or of a copied collection.
-const RESULT_BYTES_MAX: u64 = 256 << 20;
+pub(super) const RESULT_BYTES_MAX: u64 = 256 << 20;
 
 /// The most bytes of stored results in one log entry.
 const ENTRY_RESULT_BYTES_MAX: u64 = 512 << 20;
+
+/// The error for a result beyond the limits of one command.
+pub(super) fn too_large() -> Reply {
+    Reply::error(format!(
+        "ERR result is too large: the limit is {RESULT_ELEMENTS_MAX} elements and {RESULT_BYTES_MAX} bytes"
+    ))
+}
 
 /// The size of a result under construction.
 #[derive(Debug, Default, Clone, Copy)]
@@ -26,9 +33,7 @@ impl ResultSize {
     /// Checks a size that is known in advance.
     pub(super) fn new(elements: u64, bytes: u64) -> Result<Self, Reply> {
         if elements > RESULT_ELEMENTS_MAX || bytes > RESULT_BYTES_MAX {
-            return Err(Reply::error(format!(
-                "ERR result is too large: the limit is {RESULT_ELEMENTS_MAX} elements and {RESULT_BYTES_MAX} bytes"
-            )));
+            return Err(too_large());
         }
         Ok(ResultSize { elements, bytes })
     }

@@ -151,6 +151,8 @@ impl Flags {
     pub(crate) const SKIP_MONITOR: Flags = Flags::of(1 << 16);
     /// May be given no key.
     pub(crate) const NO_MANDATORY_KEYS: Flags = Flags::of(1 << 17);
+    /// Implies ASKING in Redis Cluster.
+    pub(crate) const ASKING: Flags = Flags::of(1 << 18);
 
     /// Dangerous but not administrative (KEYS, FLUSHALL). Not shown by COMMAND.
     pub const DANGEROUS: Flags = Flags::of(1 << 24);
@@ -177,6 +179,7 @@ impl Flags {
         (Flags::STALE, "stale"),
         (Flags::SKIP_MONITOR, "skip_monitor"),
         (Flags::SKIP_SLOWLOG, "skip_slowlog"),
+        (Flags::ASKING, "asking"),
         (Flags::FAST, "fast"),
         (Flags::NO_AUTH, "no_auth"),
         (Flags::NO_MANDATORY_KEYS, "no_mandatory_keys"),

@@ -77,6 +77,14 @@ impl<'a> Hash<'a> {
         Ok(ranks)
     }
 
+    /// The earliest deadline of a live field.
+    pub(crate) fn next_deadline(&self) -> Result<Option<u64>, Failure> {
+        let rank = self.expired()?;
+        (rank < self.collection.len(DEADLINES))
+            .then(|| Ok(self.deadline_at(rank)?.0))
+            .transpose()
+    }
+
     /// Sets a field and returns the old one. A deadline that has passed removes the field.
     pub(crate) fn set(
         &mut self,

@@ -240,6 +240,11 @@ impl<'a> View<'a> {
         Ok(self.meta(key)?.map(|meta| meta.kind))
     }
 
+    /// As [`Self::kind`], but not counted as a hit or miss, for a caller that then opens the key.
+    pub(crate) fn peek_kind(&self, key: &[u8]) -> Result<Option<Kind>, Failure> {
+        self.peek(key, &mut |header, _| header.meta.kind)
+    }
+
     /// Whether `key` exists.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use super::{
 use crate::command::args::{error, is_word, printable, wrong_subcommand};
 use crate::command::container::help;
 use crate::command::flag_sets::{COSTLY, GROWS, NOSCRIPT};
-use crate::command::key::dump::encode_libraries;
+use crate::command::rdb::libraries::encode_libraries;
 use crate::command::{Call, Failure, Flags, Group, Spec};
 use crate::keyspace::{Txn, View};
 use crate::resp::{Reply, glob};

@@ -26,14 +26,18 @@ impl Id {
     }
 
     /// Bytes that sort as ids do.
-    pub(super) fn encode(self) -> [u8; 16] {
+    pub(crate) fn encode(self) -> [u8; 16] {
         self.number().to_be_bytes()
+    }
+
+    pub(crate) fn decode(bytes: [u8; 16]) -> Id {
+        Id::from_number(u128::from_be_bytes(bytes))
     }
 
     /// Decodes the id at the end of `bytes`, and returns it after the bytes before it.
     pub(super) fn split_last(bytes: &[u8]) -> Result<(&[u8], Id), Failure> {
         let (rest, id) = bytes.split_last_chunk().ok_or_else(damaged)?;
-        Ok((rest, Id::from_number(u128::from_be_bytes(*id))))
+        Ok((rest, Id::decode(*id)))
     }
 
     fn number(self) -> u128 {

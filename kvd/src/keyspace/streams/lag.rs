@@ -50,7 +50,7 @@ impl Extent {
 
     /// The number of entries that were added up to `id`. It is known only at the ends of the
     /// stream.
-    fn added_through(&self, id: Id) -> Option<u64> {
+    pub(crate) fn added_through(&self, id: Id) -> Option<u64> {
         let History {
             last_id,
             entries_added,

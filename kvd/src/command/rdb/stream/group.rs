@@ -1,0 +1,114 @@
+//! A serialized consumer group.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{read_id, write_id};
+use crate::command::rdb::decode::counted;
+use crate::command::rdb::format::Revision;
+use crate::command::rdb::input::{non_negative, optional};
+use crate::command::rdb::{Error, Input, Item, Output, Result, Visitor, ensure};
+use crate::keyspace::streams::{Consumer, Group, Id, Pending, Stream};
+
+/// The delivery time and count of each pending entry that no consumer has listed yet.
+type Unowned = BTreeMap<Id, (u64, u64)>;
+
+pub(super) fn decode(
+    input: &mut Input<'_>,
+    revision: Revision,
+    visit: &mut Visitor<'_>,
+) -> Result<()> {
+    let (name, has_counter) = (&input.string()?, revision >= Revision::Counters);
+    let group = Group {
+        last_delivered_id: read_id(input)?,
+        entries_read: if has_counter {
+            optional(input.length()?)?
+        } else {
+            None
+        },
+    };
+    visit(Item::Group {
+        name,
+        group,
+        has_counter,
+    })?;
+    let mut unowned = Unowned::new();
+    counted(input, |input| {
+        let id = Id::decode(input.array()?);
+        let delivery = (
+            non_negative(input.fixed()?)?,
+            non_negative(input.length()?)?,
+        );
+        ensure(id != Id::ZERO && unowned.insert(id, delivery).is_none())?;
+        input.bounds.check_buffered(unowned.len())
+    })?;
+    counted(input, |input| {
+        consumer(input, revision, name, &mut unowned, visit)
+    })?;
+    if revision >= Revision::ReleasedEntries && input.length()? > 0 {
+        let reason = "pending entries released by XNACK are not supported; claim them first";
+        return Err(Error::Unsupported(reason.into()));
+    }
+    ensure(unowned.is_empty())
+}
+
+fn consumer(
+    input: &mut Input<'_>,
+    revision: Revision,
+    group: &[u8],
+    unowned: &mut Unowned,
+    visit: &mut Visitor<'_>,
+) -> Result<()> {
+    let (name, seen_ms) = (&Bytes::from(input.string()?), non_negative(input.fixed()?)?);
+    let active_ms = match revision >= Revision::ActiveTimes {
+        true => optional(input.fixed()?)?,
+        false => Some(seen_ms),
+    };
+    let consumer = Consumer { seen_ms, active_ms };
+    visit(Item::Consumer {
+        group,
+        name,
+        consumer,
+    })?;
+    counted(input, |input| {
+        let id = Id::decode(input.array()?);
+        let (delivered_ms, deliveries) = unowned.remove(&id).ok_or(Error::Malformed)?;
+        let pending = Pending {
+            id,
+            consumer: name.clone(),
+            delivered_ms,
+            deliveries,
+        };
+        visit(Item::Pending { group, pending })
+    })
+}
+
+pub(super) fn encode(
+    stream: &Stream<'_>,
+    group: &[u8],
+    position: Group,
+    out: &mut Output<'_>,
+) -> Result<()> {
+    out.string(group)?;
+    write_id(position.last_delivered_id, out)?;
+    out.length(position.entries_read.unwrap_or(u64::MAX))?;
+    out.length(stream.pending_count(group, None, ..)?)?;
+    for pending in stream.pending_range(group, None, .., false)? {
+        let pending = pending?;
+        out.raw(&pending.id.encode())?;
+        out.fixed(pending.delivered_ms)?;
+        out.length(pending.deliveries)?;
+    }
+    out.length(stream.consumer_count(group)?)?;
+    for consumer in stream.consumers(group)? {
+        let (name, consumer) = consumer?;
+        out.string(&name)?;
+        out.fixed(consumer.seen_ms)?;
+        out.length(stream.pending_count(group, Some(&name), ..)?)?;
+        for pending in stream.pending_range(group, Some(&name), .., false)? {
+            out.raw(&pending?.id.encode())?;
+        }
+    }
+    Ok(())
+}
