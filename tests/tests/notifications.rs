@@ -88,6 +88,9 @@ fn invalidations_come_per_key_after_replies_and_on_eviction() {
     client.hears("[invalidate [b]]; [invalidate [a]]");
     other.asks("RPUSH from x", "1");
     client.hears("x; [invalidate [to]]");
+    client.asks(r#"EVAL "return redis.call('get', KEYS[1])" 1 a"#, "1");
+    other.asks("INCR a", "2");
+    client.hears("[invalidate [a]]");
     client.asks(
         "EXISTS a b; CONFIG SET tracking-table-max-keys 1",
         "2; OK; [invalidate [a]]",

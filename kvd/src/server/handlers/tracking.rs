@@ -239,10 +239,11 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    /// Registers the keys of a read that is about to execute, if they are tracked.
+    /// Registers the keys of a read that is about to execute, if they are tracked. A script counts as
+    /// a read of its declared keys, since it may run on another node.
     pub(crate) fn track_read(&self, request: &Request) {
         if let Some(tracking) = &self.tracking
-            && request.spec.is_read()
+            && (request.spec.is_read() || request.spec.is_scripting())
             && tracking.tracks_reads()
         {
             let args = request.args.slices();
