@@ -4,6 +4,7 @@
 
 mod cleanup;
 mod closed_loop;
+mod data_types;
 mod engine_share;
 mod histogram;
 mod many_keys;
@@ -35,14 +36,15 @@ use clap::Parser;
 
 use self::cleanup::Workshop;
 use self::outcome::Report;
-use self::rows::{ROWS, Row};
+use self::rows::Row;
 use self::run::{Run, Sizes};
 use self::systems::Setup;
 
 /// Benchmarks kvd against redis-server and etcd on this machine, and prints the ratios
 #[derive(Debug, Parser)]
 struct Args {
-    /// Rows and sets of rows: table, more, tails (half an hour), scale, all
+    /// Rows and sets of rows: table, more, tails (half an hour), scale, commands, scripts, sizes,
+    /// queues, all
     #[arg(long, value_delimiter = ',', default_values = ["table", "more"])]
     rows: Vec<String>,
     /// Print the names of all rows and exit
@@ -60,9 +62,12 @@ struct Args {
     /// Duration of a tail-latency measurement, in seconds
     #[arg(long, default_value_t = 600.0, value_parser = seconds)]
     tail: f64,
-    /// Number of keys in the tail and scale rows
+    /// Number of keys in the tail and scale rows; also scales the sizes and queues
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..=1 << 32))]
     keys: u64,
+    /// Requests per measurement in the commands and scripts rows
+    #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(1_000..=1_000_000))]
+    requests: u64,
     /// Smoke test: one short round with few keys
     #[arg(long)]
     quick: bool,
@@ -100,6 +105,7 @@ impl Args {
                 short: time(0.5),
                 long: time(1.0),
                 tail: time(2.0),
+                requests: 1_000,
                 many: 20_000,
                 few: 2_000,
                 tries: 1,
@@ -110,6 +116,7 @@ impl Args {
             short: time(self.seconds),
             long: time(self.long),
             tail: time(self.tail),
+            requests: self.requests,
             many: self.keys,
             few: (self.keys / 100).max(1),
             tries: 4,
@@ -131,9 +138,9 @@ fn main() -> ExitCode {
 /// Whether every row could be measured.
 fn measure(args: &Args) -> Result<bool> {
     if args.list {
-        for row in ROWS {
+        for row in rows::all() {
             println!(
-                "{:16} {:6} {} against {}",
+                "{:16} {:8} {} against {}",
                 row.id,
                 row.set.name(),
                 row.what,

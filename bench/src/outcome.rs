@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::rows::{Goal, ROWS, Row};
+use crate::rows::{self, Goal, Row};
 use crate::sample::Sample;
 
 /// A run, or several that were merged.
@@ -79,7 +79,7 @@ impl Report {
             .filter(|outcome| !has(&outcome.id))
             .collect();
         self.outcomes.extend(kept);
-        let place = |outcome: &Outcome| ROWS.iter().position(|row| row.id == outcome.id);
+        let place = |outcome: &Outcome| rows::all().position(|row| row.id == outcome.id);
         self.outcomes.sort_by_key(place);
         if self.curves.is_empty() {
             self.curves = earlier.curves;

@@ -80,15 +80,25 @@ fn least(work: &Work) -> u64 {
 
 fn once(target: &Target<'_>, work: &Work, count: u64, time: Duration) -> Result<Load> {
     let test = if work.writes() { "set" } else { "get" };
+    let args = format!(
+        "-t {test} -c {} -P {} -r {} -d {}",
+        work.clients, work.pipeline, target.keys, work.value_bytes
+    );
+    run(target, &args, count, time)
+}
+
+/// Sends `count` requests of the one test that `args` describe, which should take about `time`.
+///
+/// # Errors
+///
+/// As for [`load`].
+pub(crate) fn run(target: &Target<'_>, args: &str, count: u64, time: Duration) -> Result<Load> {
     let output = cleanup::run(
         Command::new("redis-benchmark")
-            .args(["-h", "127.0.0.1", "--csv", "-t", test])
+            .args(["-h", "127.0.0.1", "--csv"])
             .args(["-p", &target.port.to_string()])
-            .args(["-c", &work.clients.to_string()])
-            .args(["-P", &work.pipeline.to_string()])
             .args(["-n", &count.to_string()])
-            .args(["-r", &target.keys.to_string()])
-            .args(["-d", &work.value_bytes.to_string()]),
+            .args(args.split_whitespace()),
         target.dir,
         PATIENCE_MIN.max(time * SLOWNESS_MAX),
     )?;

@@ -36,11 +36,12 @@ impl Client {
         })
     }
 
-    /// Sends a command and returns the text of its answer; none for a null.
+    /// Sends a command and returns the text of its answer, or of an array's last element; none
+    /// for a null or an empty array.
     ///
     /// # Errors
     ///
-    /// The answer is an error or a list, or there is none.
+    /// The answer is an error, or there is none.
     pub(crate) fn call(&mut self, args: &[&str]) -> Result<Option<String>> {
         let mut request = Vec::new();
         put(&mut request, args.iter().map(|arg| arg.as_bytes()));
@@ -71,6 +72,33 @@ impl Client {
         Ok(())
     }
 
+    /// Sends commands, `depth` at a time. Spaces separate their arguments.
+    ///
+    /// # Errors
+    ///
+    /// One of them fails.
+    pub(crate) fn pipeline(
+        &mut self,
+        mut commands: impl Iterator<Item = String>,
+        depth: usize,
+    ) -> Result<()> {
+        loop {
+            let (mut request, mut sent) = (Vec::new(), 0);
+            for command in commands.by_ref().take(depth) {
+                let args: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
+                put(&mut request, args);
+                sent += 1;
+            }
+            if sent == 0 {
+                return Ok(());
+            }
+            self.stream.get_mut().write_all(&request)?;
+            for _ in 0..sent {
+                self.answer()?;
+            }
+        }
+    }
+
     fn answer(&mut self) -> Result<Option<String>> {
         let mut line = String::new();
         if self.stream.read_line(&mut line)? == 0 {
@@ -92,6 +120,7 @@ impl Client {
                 bulk.truncate(bytes);
                 Ok(Some(String::from_utf8(bulk)?))
             }
+            "*" => (0..text.parse::<i64>()?).try_fold(None, |_, _| self.answer()),
             _ => bail!("unexpected reply type: {line}"),
         }
     }
@@ -144,6 +173,8 @@ mod tests {
             ("+PONG\r\n", Some("PONG")),
             (":12\r\n", Some("12")),
             ("$6\r\na:1\r\nb\r\n", Some("a:1\r\nb")),
+            ("*0\r\n", None),
+            ("*2\r\n:1\r\n*1\r\n:2\r\n", Some("2")),
             ("$-1\r\n", None),
         ] {
             let (mut client, server) = answering(request.len(), answer);
@@ -152,7 +183,7 @@ mod tests {
         }
         for (answer, why) in [
             ("-ERR no\r\n", "ERR no"),
-            ("*0\r\n", "unexpected reply type"),
+            ("%0\r\n", "unexpected reply type"),
             ("", "closed"),
         ] {
             let (mut client, _server) = answering(request.len(), answer);

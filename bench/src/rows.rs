@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::data_types::{self, commands, size};
 use crate::systems::{Kind, NO_LOG};
 use crate::work::{What, Work};
 
@@ -33,6 +34,14 @@ pub(crate) enum Set {
     Tail,
     /// Many keys against few.
     Scale,
+    /// The tests of redis-benchmark.
+    Commands,
+    /// A Lua script.
+    Scripts,
+    /// Collections with millions of elements.
+    Sizes,
+    /// A queue that has been in use for long.
+    Queues,
 }
 
 impl Set {
@@ -43,6 +52,10 @@ impl Set {
             Set::More => "more",
             Set::Tail => "tails",
             Set::Scale => "scale",
+            Set::Commands => "commands",
+            Set::Scripts => "scripts",
+            Set::Sizes => "sizes",
+            Set::Queues => "queues",
         }
     }
 }
@@ -59,7 +72,7 @@ pub(crate) struct Goal {
 }
 
 impl Goal {
-    const fn at_least(floor: f64, stretch: f64) -> Option<Self> {
+    pub(crate) const fn at_least(floor: f64, stretch: f64) -> Option<Self> {
         Some(Goal {
             less: false,
             floor,
@@ -67,7 +80,7 @@ impl Goal {
         })
     }
 
-    const fn at_most(floor: f64, stretch: f64) -> Option<Self> {
+    pub(crate) const fn at_most(floor: f64, stretch: f64) -> Option<Self> {
         Some(Goal {
             less: true,
             floor,
@@ -123,6 +136,12 @@ pub(crate) enum Method {
     Ready,
     /// Rates, memory and restarts over many keys against few.
     Scale,
+    /// A redis-benchmark test on kvd and on Redis.
+    Command(commands::Test),
+    /// Memory and latencies with one huge collection.
+    Size(&'static size::Collection),
+    /// A queue's final rate against its first, on this engine.
+    Queue(&'static str),
 }
 
 impl Method {
@@ -145,7 +164,7 @@ impl Method {
                     },
                 ..
             } => engine,
-            Method::EngineShare(engine) | Method::Tail(engine) => engine,
+            Method::EngineShare(engine) | Method::Tail(engine) | Method::Queue(engine) => engine,
             _ => "redb",
         }
     }
@@ -176,6 +195,7 @@ impl Method {
             Method::Memory | Method::Ready => 8,
             Method::Tail(_) => 9,
             Method::Scale => 10,
+            Method::Command(_) | Method::Size(_) | Method::Queue(_) => 11,
         }
     }
 }
@@ -256,7 +276,11 @@ const LOCAL: Work = Work {
 };
 
 /// Every row, in the order in which it is shown.
-pub(crate) const ROWS: &[Row] = &[
+pub(crate) fn all() -> impl Iterator<Item = &'static Row> {
+    STRING_ROWS.iter().chain(data_types::ROWS)
+}
+
+const STRING_ROWS: &[Row] = &[
     table(
         "set-c1",
         "SET, 1 node, c=1",
@@ -481,15 +505,11 @@ pub(crate) const ROWS: &[Row] = &[
     },
 ];
 
-/// The rows that are asked for by names of rows and sets, in the order of [`ROWS`]; none where a
+/// The rows that are asked for by names of rows and sets, in the order of [`all`]; none where a
 /// name is neither.
 pub(crate) fn chosen(names: &[String]) -> Option<Vec<Row>> {
-    let known = |name: &str| {
-        name == "all"
-            || ROWS
-                .iter()
-                .any(|row| row.id == name || row.set.name() == name)
-    };
+    let known =
+        |name: &str| name == "all" || all().any(|row| row.id == name || row.set.name() == name);
     if !names.iter().all(|name| known(name)) {
         return None;
     }
@@ -498,7 +518,7 @@ pub(crate) fn chosen(names: &[String]) -> Option<Vec<Row>> {
             .iter()
             .any(|name| name == "all" || name == row.id || name == row.set.name())
     };
-    Some(ROWS.iter().filter(wanted).copied().collect())
+    Some(all().filter(wanted).copied().collect())
 }
 
 #[cfg(test)]
@@ -509,15 +529,15 @@ mod tests {
 
     #[test]
     fn each_row_has_a_name_of_its_own() {
-        let ids: BTreeSet<_> = ROWS.iter().map(|row| row.id).collect();
-        assert_eq!(ids.len(), ROWS.len());
+        let ids: BTreeSet<_> = all().map(|row| row.id).collect();
+        assert_eq!(ids.len(), all().count());
     }
 
     #[test]
     fn the_page_has_every_row() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/benchmarks.md");
         let page = std::fs::read_to_string(page).unwrap();
-        for row in ROWS {
+        for row in all() {
             assert!(
                 page.contains(&format!("`{}`", row.id)),
                 "{} is not there",
@@ -535,7 +555,7 @@ mod tests {
         assert_eq!(ids(&["ready", "set-c1"]).unwrap(), ["set-c1", "ready"]);
         assert_eq!(ids(&["tail", "tail"]).unwrap(), ["tail"]);
         assert_eq!(ids(&["tails"]).unwrap(), ["tail", "tail-fjall"]);
-        assert_eq!(ids(&["all"]).unwrap().len(), ROWS.len());
+        assert_eq!(ids(&["all"]).unwrap().len(), all().count());
         assert_eq!(ids(&["set-c1", "set-c2"]), None);
         let table = ids(&["table"]).unwrap();
         assert!(

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use crate::data_types::{commands, queue, size};
 use crate::outcome::{Curve, Outcome};
 use crate::rows::{Method, Row, Side};
 use crate::sample::Sample;
@@ -24,6 +25,8 @@ pub(crate) struct Sizes {
     pub long: Duration,
     /// The measurement of the longest writes.
     pub tail: Duration,
+    /// Requests of a measurement that is not limited by time.
+    pub requests: u64,
     /// Many keys.
     pub many: u64,
     /// Few keys.
@@ -86,6 +89,9 @@ impl Run {
             Method::Tail(engine) => tail::measure(row, engine, &setup, &sizes),
             Method::Memory => memory::measure(row, &setup, &sizes),
             Method::Ready => ready::measure(row, &setup, &sizes),
+            Method::Command(test) => commands::measure(row, &test, &setup, &sizes),
+            Method::Size(collection) => size::measure(row, collection, &setup, &sizes),
+            Method::Queue(engine) => queue::measure(row, engine, &setup, &sizes),
             Method::Scale => many_keys::measure(row, &setup, &sizes),
         }
     }
@@ -114,36 +120,12 @@ impl Run {
         self.system(ours.kind)?;
         self.system(theirs.kind)?;
         let warm = [self.warm_up(ours)?, self.warm_up(theirs)?];
-        let mut samples = [Vec::new(), Vec::new()];
-        let mut figures = Vec::new();
-        let mut host = Host::new(self.sizes.tries);
-        for round in 0..self.sizes.rounds {
-            // Who goes first alternates, so that neither always has the other behind it.
-            let order = if round % 2 == 0 { [0, 1] } else { [1, 0] };
-            for side in order {
-                let kind = [ours.kind, theirs.kind][side];
-                let sample = host.undisturbed(|| {
-                    let system = self.system(kind)?;
-                    system.measure(&warm[side], time, long, &setup)
-                })?;
-                samples[side].push(sample);
-            }
-            let [our, their] = [0, 1].map(|side| samples[side][round as usize].rate);
-            figures.push(our / their);
-            eprintln!(
-                "  round {}: {}/s against {}/s, {:.2}",
-                round + 1,
-                grouped(our),
-                grouped(their),
-                our / their
-            );
-        }
-        let name = |side: usize, kind: Kind| format!("{kind}: {}", warm[side].0);
-        let sides = vec![
-            (name(0, ours.kind), Sample::median_of(&samples[0])),
-            (name(1, theirs.kind), Sample::median_of(&samples[1])),
-        ];
-        Ok(host.noted(Outcome::new(row, figures, sides)))
+        let kinds = [ours.kind, theirs.kind];
+        let names = [0, 1].map(|side| format!("{}: {}", kinds[side], warm[side].0));
+        alternate(row, &self.sizes.clone(), names, |side| {
+            self.system(kinds[side])?
+                .measure(&warm[side], time, long, &setup)
+        })
     }
 
     /// Measures each system under more and more clients that set values.
@@ -172,4 +154,39 @@ impl Run {
         self.systems.clear();
         Ok(curves)
     }
+}
+
+/// Measures kvd (side 0) and the baseline (side 1) in each round, and compares their rates.
+///
+/// # Errors
+///
+/// A measurement failed.
+pub(crate) fn alternate(
+    row: &Row,
+    sizes: &Sizes,
+    names: [String; 2],
+    mut measure: impl FnMut(usize) -> Result<Sample>,
+) -> Result<Outcome> {
+    let mut samples = [Vec::new(), Vec::new()];
+    let mut figures = Vec::new();
+    let mut host = Host::new(sizes.tries);
+    for round in 0..sizes.rounds {
+        // Who goes first alternates, so that neither always has the other behind it.
+        let order = if round % 2 == 0 { [0, 1] } else { [1, 0] };
+        for side in order {
+            samples[side].push(host.undisturbed(|| measure(side))?);
+        }
+        let [our, their] = [0, 1].map(|side| samples[side][round as usize].rate);
+        figures.push(our / their);
+        eprintln!(
+            "  round {}: {}/s against {}/s, {:.2}",
+            round + 1,
+            grouped(our),
+            grouped(their),
+            our / their
+        );
+    }
+    let medians = samples.map(|samples| Sample::median_of(&samples));
+    let sides = names.into_iter().zip(medians).collect();
+    Ok(host.noted(Outcome::new(row, figures, sides)))
 }

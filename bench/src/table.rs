@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use crate::outcome::{Outcome, Report};
-use crate::rows::ROWS;
+use crate::rows;
 use crate::sample::median;
 
 /// The whole report.
@@ -77,7 +77,7 @@ pub(crate) fn text(report: &Report) -> String {
 
 /// The line of one row.
 pub(crate) fn judged(outcome: &Outcome) -> String {
-    let row = ROWS.iter().find(|row| row.id == outcome.id);
+    let row = rows::all().find(|row| row.id == outcome.id);
     let (what, against) = row.map_or(("", ""), |row| (row.what, row.against));
     let (low, high) = outcome
         .figures
@@ -117,8 +117,7 @@ pub(crate) fn summary(report: &Report) -> String {
             .filter_map(|outcome| Some((outcome, outcome.goal?)))
     };
     let met = goals().filter(|(outcome, goal)| goal.verdict(median(&outcome.figures)) != "FAIL");
-    let lacking: Vec<&str> = ROWS
-        .iter()
+    let lacking: Vec<&str> = rows::all()
         .filter(|row| row.goal.is_some())
         .map(|row| row.id)
         .filter(|id| !report.outcomes.iter().any(|outcome| outcome.id == *id))

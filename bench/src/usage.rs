@@ -78,8 +78,21 @@ impl Sub for Usage {
 ///
 /// One does not run, or its files are not readable.
 pub(crate) fn resident_bytes(processes: &[u32]) -> Result<u64> {
+    memory_bytes(processes, "VmRSS:")
+}
+
+/// The sum of the most that each process ever had resident.
+///
+/// # Errors
+///
+/// As for [`resident_bytes`].
+pub(crate) fn peak_resident_bytes(processes: &[u32]) -> Result<u64> {
+    memory_bytes(processes, "VmHWM:")
+}
+
+fn memory_bytes(processes: &[u32], name: &str) -> Result<u64> {
     processes.iter().try_fold(0, |sum, process| {
-        let kib: u64 = field(&read(*process, "status")?, "VmRSS:")
+        let kib: u64 = field(&read(*process, "status")?, name)
             .and_then(|text| text.strip_suffix("kB")?.trim().parse().ok())
             .with_context(|| format!("process {process} has no resident memory"))?;
         Ok(sum + kib * 1024)

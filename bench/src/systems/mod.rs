@@ -238,7 +238,8 @@ impl System {
     }
 }
 
-fn sample(load: &Load, used: Usage, resident_bytes: u64) -> Sample {
+/// A load, with what each of its commands cost the servers.
+pub(crate) fn sample(load: &Load, used: Usage, resident_bytes: u64) -> Sample {
     let count = load.count.max(1) as f64;
     Sample {
         rate: load.rate(),
