@@ -21,12 +21,14 @@
 
 mod bugs;
 mod clients;
+mod collections;
 mod disk;
 mod engine;
 mod net;
 mod run;
 mod world;
 
+use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::process::{Child, Command, ExitCode, Stdio};
 use std::sync::Mutex;
@@ -136,7 +138,7 @@ fn all() -> ExitCode {
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicU64::new(first);
     let failed = Mutex::new(Vec::new());
-    let totals = Mutex::new((0_u64, 0_u64));
+    let totals = Mutex::new(BTreeMap::new());
     let began = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..threads {
@@ -151,16 +153,7 @@ fn all() -> ExitCode {
                     let reports: Vec<_> = (0..runs).map(|_| child(seed, None)).collect();
                     for report in &reports {
                         match report {
-                            Ok(report) => {
-                                let number = |name: &str| {
-                                    let mut words = report.split_whitespace();
-                                    let found = words.find_map(|word| word.strip_prefix(name));
-                                    found.and_then(|n| n.parse::<u64>().ok()).unwrap_or(0)
-                                };
-                                let mut totals = totals.lock().unwrap();
-                                totals.0 += number("done=");
-                                totals.1 += number("faults=");
-                            }
+                            Ok(report) => add_counts(&mut totals.lock().unwrap(), report),
                             Err(said) => fail(&failed, seed, said.clone()),
                         }
                     }
@@ -176,7 +169,8 @@ fn all() -> ExitCode {
     });
     let missed = find_planted(threads);
     let failed = failed.into_inner().unwrap();
-    let (done, faults) = totals.into_inner().unwrap();
+    let mut totals = totals.into_inner().unwrap();
+    let [done, faults] = ["done", "faults"].map(|name| totals.remove(name).unwrap_or(0));
     println!(
         "simulation: {count} seeds from {first} in {:.0} s, {done} calls done, {faults} faults, {} \
          failed",
@@ -186,10 +180,26 @@ fn all() -> ExitCode {
     for name in &missed {
         println!("the injected bug {name} was not detected");
     }
-    if failed.is_empty() && missed.is_empty() {
+    for (name, count) in &totals {
+        println!("{name} {count}");
+    }
+    let idle = totals.values().any(|count| *count == 0);
+    if idle {
+        println!("a workload was never exercised");
+    }
+    if failed.is_empty() && missed.is_empty() && !idle {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
+    }
+}
+
+/// Adds the calls, faults and workload counts of a run's report to `totals`.
+fn add_counts(totals: &mut BTreeMap<String, u64>, report: &str) {
+    for (name, count) in report.split(' ').filter_map(|word| word.split_once('=')) {
+        if matches!(name, "done" | "faults") || name.starts_with(run::EXERCISED) {
+            *totals.entry(name.to_owned()).or_default() += count.parse::<u64>().expect("a count");
+        }
     }
 }
 

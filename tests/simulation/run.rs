@@ -12,6 +12,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::clients::{self, Client};
+use crate::collections::Collections;
 use crate::net::Wires;
 use crate::world::{MEMBERS, World, client_addr, name, raft_addr, say};
 
@@ -28,6 +29,9 @@ const HEAL_TIME: Duration = Duration::from_secs(90);
 
 /// How often what must hold at all times is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
+
+/// In a run's report, the prefix of each workload's count.
+pub(crate) const EXERCISED: &str = "exercised:";
 
 type Shared = Arc<tokio::sync::Mutex<World>>;
 
@@ -129,6 +133,12 @@ async fn live(seed: u64) -> Result<String, String> {
     world.start_all().await?;
     world.look()?;
     let calm = Random::from_seed(random.next());
+    // Odd seeds leave the strings to one client, and run the other workloads instead.
+    let (string_clients, collections) = if seed.is_multiple_of(2) {
+        (CLIENTS, None)
+    } else {
+        (1, Some(Collections::create(&wires.at(ADMIN), 0).await?))
+    };
     for n in 1..MEMBERS - 1 {
         let mut first = Client::connect(&wires.at(ADMIN), &client_addr(0)).await;
         let first = first.as_mut().ok_or("node0 does not answer")?;
@@ -142,7 +152,7 @@ async fn live(seed: u64) -> Result<String, String> {
         Arc::<Mutex<Record>>::default(),
         Arc::new(AtomicBool::new(false)),
     );
-    let clients: Vec<_> = (0..CLIENTS)
+    let mut clients: Vec<_> = (0..string_clients)
         .map(|id| {
             tokio::spawn(clients::run(
                 id,
@@ -154,6 +164,12 @@ async fn live(seed: u64) -> Result<String, String> {
             ))
         })
         .collect();
+    if let Some(collections) = &collections {
+        clients.extend((0..CLIENTS).map(|id| {
+            let (net, random) = (wires.at(ADMIN + 1 + id), Random::from_seed(random.next()));
+            tokio::spawn(collections.clone().run(id, net, stop.clone(), random))
+        }));
+    }
     let asking = tokio::spawn(clients::ask_who_is_back(
         world.lock().await.back.subscribe(),
         wires.at(ADMIN + 1 + CLIENTS),
@@ -220,6 +236,13 @@ async fn live(seed: u64) -> Result<String, String> {
     }
     watch.abort();
     let mut world = world.lock().await;
+    let mut exercised = String::new();
+    if let Some(collections) = &collections {
+        let member = usize::from(world.outside == Some(0));
+        for (workload, count) in collections.check(&wires.at(ADMIN), member).await? {
+            exercised += &format!(" {EXERCISED}{workload}={count}");
+        }
+    }
     world.look()?;
     let record = record.lock().unwrap();
     record.check()?;
@@ -227,7 +250,7 @@ async fn live(seed: u64) -> Result<String, String> {
     let hash = *wires.hash.lock().unwrap();
     Ok(format!(
         "seed={seed} done={done} unknown={unknown} refused={} faults={} entries={} terms={} \
-         hash={hash:016x}",
+         hash={hash:016x}{exercised}",
         record.refused,
         world.faults,
         world.applied.len(),

@@ -186,7 +186,7 @@ pub fn fate(reply: Option<&Reply>) -> Option<Fate> {
     reply.map_or(Some(Fate::Unknown), outcome::fate)
 }
 
-fn text(reply: &Reply) -> Option<String> {
+pub(crate) fn text(reply: &Reply) -> Option<String> {
     match reply {
         Reply::Ok => Some("OK".to_owned()),
         Reply::Int(number) => Some(number.to_string()),

@@ -13,6 +13,7 @@ pub mod patience;
 pub mod proxy;
 mod schedule;
 pub mod scripts;
+pub mod workloads;
 
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -12,10 +12,11 @@ use kvd_tests::lease::Lease;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
+use super::collections::Collections;
 use super::report::Report;
 
 /// A client that hears nothing for so long goes to another node.
-const PATIENCE: Duration = Duration::from_secs(12);
+pub(super) const PATIENCE: Duration = Duration::from_secs(12);
 
 /// Large values are of so many keys, and up to eight times as long as the shortest.
 const BULK_KEYS: u64 = 12;
@@ -34,6 +35,8 @@ pub(super) enum Plant {
 pub(super) struct Shared<'a> {
     pub(super) addrs: Vec<String>,
     pub(super) record: Mutex<Record>,
+    /// The workloads on collections and scripts, if they run too.
+    pub(super) collections: Option<&'a Collections>,
     pub(super) report: &'a Mutex<Report>,
     pub(super) stop: AtomicBool,
     values: AtomicU64,
@@ -45,6 +48,7 @@ impl<'a> Shared<'a> {
         Shared {
             addrs,
             record: Mutex::default(),
+            collections: None,
             report,
             stop: AtomicBool::new(false),
             values: AtomicU64::new(0),
@@ -57,7 +61,7 @@ impl<'a> Shared<'a> {
         self
     }
 
-    fn stopped(&self) -> bool {
+    pub(super) fn stopped(&self) -> bool {
         self.stop.load(Ordering::Relaxed)
     }
 
@@ -66,7 +70,7 @@ impl<'a> Shared<'a> {
         self.values.fetch_add(1, Ordering::Relaxed).to_string()
     }
 
-    fn note(&self, kind: &'static str, writes: bool, fate: Option<Fate>) {
+    pub(super) fn note(&self, kind: &'static str, writes: bool, fate: Option<Fate>) {
         self.report.lock().unwrap().call(kind, writes, fate);
     }
 }

@@ -5,6 +5,7 @@
 mod bugs;
 mod clients;
 mod cluster;
+mod collections;
 mod disks;
 mod faults;
 mod membership;
@@ -27,6 +28,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use self::clients::{Shared, Worker};
 use self::cluster::Cluster;
+use self::collections::Collections;
 use self::disks::Mount;
 use self::faults::{Deck, FAULTS};
 use self::report::Report;
@@ -100,7 +102,9 @@ impl Stretch<'_> {
         let engines: Vec<&str> = self.engines.split(',').collect();
         let mut cluster = Cluster::start(temp.path(), &engines, self.report);
         let addrs = cluster.nodes.iter().map(Node::addr).collect();
-        let shared = Shared::new(addrs, self.report);
+        let collections = Collections::create(&mut cluster.nodes[0].client());
+        let mut shared = Shared::new(addrs, self.report);
+        shared.collections = Some(&collections);
         let done = catch_unwind(AssertUnwindSafe(|| {
             let workers = self.disturb(&mut cluster, &shared);
             self.judge(&mut cluster, &shared, workers);
@@ -112,7 +116,7 @@ impl Stretch<'_> {
         let evidence = format!("chaos-{}", self.seed);
         let evidence = Path::new(env!("CARGO_TARGET_TMPDIR")).join(evidence);
         cluster.keep_evidence(&evidence);
-        let history = shared.record.lock().unwrap().lines();
+        let history = shared.record.lock().unwrap().lines() + &collections.lines();
         std::fs::write(evidence.join("history"), history).unwrap();
         let mut report = self.report.lock().unwrap();
         report.found(format!("{}\n{}", self.command(), text(&*panic)));
@@ -176,6 +180,11 @@ impl Stretch<'_> {
         // Whoever fails keeps the history.
         drop(record);
         checked.unwrap_or_else(|error| panic!("{error}"));
+        if let Some(collections) = shared.collections {
+            let checked = collections.check(&mut cluster.nodes[count - 1].client());
+            let counts = checked.unwrap_or_else(|error| panic!("{error}"));
+            self.report.lock().unwrap().exercised(counts);
+        }
         cluster.verify();
     }
 }
@@ -203,6 +212,11 @@ fn work<'a>(shared: &'a Shared<'a>, seed: u64, meanwhile: impl FnOnce()) -> Vec<
         let _stop = Stop(shared);
         for worker in &mut workers {
             scope.spawn(|| worker.run());
+        }
+        if let Some(collections) = shared.collections {
+            for id in 0..collections::CLIENTS {
+                scope.spawn(move || collections.run(shared, id, seed * CLIENTS + id as u64));
+            }
         }
         meanwhile();
     });
@@ -277,6 +291,8 @@ fn histories_of_real_processes_under_faults_are_linearizable() {
     std::fs::write(&file, format!("{:#}\n", report.json())).unwrap();
     println!("the same as JSON: {}", file.display());
     assert!(report.is_clean(), "a consistency check failed");
+    let idle = report.idle_workloads();
+    assert!(idle.is_empty(), "never exercised: {idle:?}");
     let never: Vec<&&str> = { faults.iter() }
         .filter(|name| report.injected(name) == 0)
         .collect();

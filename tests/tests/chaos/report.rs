@@ -30,6 +30,8 @@ pub(super) struct Report {
     faults: BTreeMap<&'static str, Faults>,
     calls: BTreeMap<&'static str, Calls>,
     events: BTreeMap<&'static str, u64>,
+    /// How often the behaviour that each workload tests occurred.
+    exercised: BTreeMap<&'static str, usize>,
     /// Stretches by the engines of their members, and the seconds in which things went wrong.
     stretches: BTreeMap<String, (u64, u64)>,
     found: Vec<String>,
@@ -44,6 +46,7 @@ impl Report {
             faults: BTreeMap::new(),
             calls: BTreeMap::new(),
             events: BTreeMap::new(),
+            exercised: BTreeMap::new(),
             stretches: BTreeMap::new(),
             found: Vec::new(),
             last_write: Instant::now(),
@@ -81,6 +84,18 @@ impl Report {
     /// Something happened so many times.
     pub(super) fn happened(&mut self, what: &'static str, count: u64) {
         *self.events.entry(what).or_default() += count;
+    }
+
+    pub(super) fn exercised(&mut self, counts: Vec<(&'static str, usize)>) {
+        for (workload, count) in counts {
+            *self.exercised.entry(workload).or_default() += count;
+        }
+    }
+
+    /// The workloads whose checks had nothing to check.
+    pub(super) fn idle_workloads(&self) -> Vec<&'static str> {
+        let idle = self.exercised.iter().filter(|(_, count)| **count == 0);
+        idle.map(|(workload, _)| *workload).collect()
     }
 
     /// A promise was broken.
@@ -133,6 +148,7 @@ impl Report {
             "engines": stretches.collect::<serde_json::Map<_, _>>(),
             "faults": faults.collect::<serde_json::Map<_, _>>(),
             "calls": calls.collect::<serde_json::Map<_, _>>(),
+            "exercised": self.exercised,
             "events": self.events,
             "longest_without_a_write_ms": self.longest.as_millis() as u64,
             "found": self.found,
@@ -165,6 +181,10 @@ impl fmt::Display for Report {
                 unknown,
             } = calls;
             writeln!(f, "  {kind:<30} {answered:>9} {refused:>15} {unknown:>8}")?;
+        }
+        writeln!(f, "\nexercised")?;
+        for (workload, count) in &self.exercised {
+            writeln!(f, "  {workload:<40} {count:>9}")?;
         }
         writeln!(f, "\nevents")?;
         for (what, count) in &self.events {
