@@ -15,6 +15,24 @@ use kvd_tests::{Client, Node, built, join, leader, until};
 
 const HOLD: &str = "KVD_MAX_FEATURE_LEVEL";
 
+/// Writes that the release cannot apply.
+const NEW_WRITES: [&str; 14] = [
+    "HSET new:HSET field value",
+    "HSETEX new:HSETEX EX 86400 FIELDS 1 field value",
+    "RPUSH new:RPUSH element",
+    "BLPOP new:BLPOP 0.01",
+    "SADD new:SADD member",
+    "ZADD new:ZADD 1 member",
+    "GEOADD new:GEOADD 13 38 member",
+    "XADD new:XADD * field value",
+    "SETBIT new:SETBIT 100000 1",
+    "PFADD new:PFADD element",
+    "SET new:SET new IFEQ old",
+    "COPY transactions new:COPY DB 1",
+    "SWAPDB 2 3",
+    "EVAL return(redis.call('INCR',KEYS[1])) 1 new:EVAL",
+];
+
 /// A client that writes through one node and notes the keys that were acknowledged.
 struct Writer {
     count: Arc<AtomicU64>,
@@ -85,6 +103,33 @@ fn exercise(nodes: &[Node], writers: &[Writer], step: &str) {
     println!("{step}: replicas are equal");
 }
 
+/// Sends each new write through each node, alone and in a transaction.
+fn expect_new_writes(nodes: &[Node], accepted: bool) {
+    for node in nodes {
+        let mut client = node.client();
+        for line in NEW_WRITES {
+            let args: Vec<&str> = line.split(' ').collect();
+            let alone = client.call(&args);
+            client.call(&["MULTI"]);
+            client.call(&args);
+            let in_transaction = match client.call(&["EXEC"]) {
+                Reply::Array(mut replies) => replies.remove(0),
+                aborted => aborted,
+            };
+            for reply in [alone, in_transaction] {
+                let expected = match reply.error_prefix() {
+                    None => accepted,
+                    Some(prefix) => !accepted && matches!(prefix, "ERR" | "EXECABORT"),
+                };
+                assert!(expected, "{line} on {}: {reply:?}", node.addr());
+            }
+        }
+        if !accepted {
+            assert_eq!(client.call(&["KEYS", "new:*"]), Reply::Array(Vec::new()));
+        }
+    }
+}
+
 fn restart(node: &mut Node, build: &Path) {
     assert_eq!(node.terminate(), Some(0));
     node.run_from(build);
@@ -118,10 +163,12 @@ fn three_nodes_upgrade_under_load_and_can_roll_back_until_the_level_rises() {
             "a new command names the old members",
             || matches!(nodes[0].client().call(&["RAFT.RESETTIME"]), Reply::Error(text) if text.ends_with(old_members)),
         );
+        expect_new_writes(&nodes, false);
     }
     nodes[2].set_env(HOLD, Some("1"));
     restart(&mut nodes[2], new);
     exercise(&nodes, &writers, "node2 upgraded, level held");
+    expect_new_writes(&nodes, false);
 
     // Each is killed, misses part of the log, and comes back on the release with a snapshot.
     for n in 0..3 {
@@ -145,6 +192,7 @@ fn three_nodes_upgrade_under_load_and_can_roll_back_until_the_level_rises() {
             .iter()
             .all(|node| node.info_number("raft_feature_level") == u64::from(FEATURE_LEVEL))
     });
+    expect_new_writes(&nodes, true);
     exercise(&nodes, &writers, "level raised");
 
     let mut latecomer = old_node("node3", "redb");
@@ -167,6 +215,9 @@ fn three_nodes_upgrade_under_load_and_can_roll_back_until_the_level_rises() {
     stop.store(true, SeqCst);
     let keys = writers.map(|writer| writer.thread.join().unwrap()).concat();
     for node in &nodes {
+        // RPUSH and EVAL ran twice through each node.
+        assert_eq!(node.client().call(&["LLEN", "new:RPUSH"]), Reply::Int(6));
+        assert_eq!(node.client().call(&["GET", "new:EVAL"]), Reply::bulk("6"));
         let expected = keys.iter().cloned().map(Reply::bulk).collect();
         let found = node
             .client()
