@@ -1,11 +1,12 @@
-//! Tests against outside programs: redis-server, redis-cli, redis-benchmark, and the Python and
-//! Node.js clients. Run them with `tests/interop/run`. A missing program is a failure.
+//! Tests against outside programs: redis-server, redis-cli, redis-benchmark, client libraries
+//! and applications. Run them with `tests/interop/run`. A missing program is a failure.
 
 #![allow(
     clippy::disallowed_methods,
     reason = "tests of real processes live in real time"
 )]
 
+mod applications;
 mod benchmark;
 mod compare;
 mod defaults;

@@ -12,6 +12,8 @@ pub(crate) fn client_script(name: &str) -> Command {
     let installed = installed.expect("run this test through tests/interop/run");
     let mut command = if name.ends_with(".py") {
         Command::new(installed.join("venv/bin/python"))
+    } else if name.ends_with(".rb") {
+        Command::new("ruby")
     } else {
         Command::new("node")
     };

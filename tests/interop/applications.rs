@@ -1,0 +1,102 @@
+//! Job queues, caches, locks and rate limiters, unchanged, on one node and through a follower.
+
+use std::fs::{self, File};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+use std::time::Duration;
+
+use kvd_tests::patience::Patience;
+use kvd_tests::{Node, cluster, leader, level_digests, shared};
+use rustix::process::{Pid, Signal, kill_process_group};
+
+use crate::programs::client_script;
+
+/// The scripts in `clients/apps`. They mostly wait for their libraries' timers, so they run at once.
+const SCRIPTS: [&str; 7] = [
+    "bullmq_jobs.js",
+    "celery_jobs.py",
+    "django_cache.py",
+    "rate_limiter.js",
+    "redis_py_lock.py",
+    "rq_jobs.py",
+    "sidekiq_jobs.rb",
+];
+
+/// BullMQ alone takes a minute to notice a crashed worker.
+const TIMEOUT: Duration = Duration::from_secs(300);
+
+/// A running script. It has its own process group, so that no worker outlives it.
+struct Application {
+    process: Child,
+    log: PathBuf,
+}
+
+impl Application {
+    fn start(script: &str, node: &Node, dir: &Path) -> Self {
+        let log = dir.join(format!("{script}.log"));
+        let output = File::create(&log).unwrap();
+        let process = client_script(&format!("apps/{script}"))
+            .env("REDIS_URL", format!("redis://{}", node.addr()))
+            .env("PYTHONDONTWRITEBYTECODE", "1")
+            .stdin(Stdio::null())
+            .stdout(output.try_clone().unwrap())
+            .stderr(output)
+            .process_group(0)
+            .spawn()
+            .unwrap();
+        Application { process, log }
+    }
+
+    /// Waits for the script, and returns its output if it failed or timed out.
+    fn failure(mut self, patience: &mut Patience) -> Option<String> {
+        let status = loop {
+            match self.process.try_wait().unwrap() {
+                Some(status) if status.success() => return None,
+                Some(status) => break status.to_string(),
+                None if patience.is_over() => break "timed out".to_owned(),
+                None => std::thread::park_timeout(Duration::from_millis(100)),
+            }
+        };
+        let output = fs::read_to_string(&self.log).unwrap();
+        Some(format!("--- {}: {status}\n{output}", self.log.display()))
+    }
+}
+
+impl Drop for Application {
+    fn drop(&mut self) {
+        // The group may be empty already.
+        let _ = kill_process_group(Pid::from_child(&self.process), Signal::KILL);
+        let _ = self.process.wait();
+    }
+}
+
+fn run_all(node: &Node, dir: &Path) {
+    let mut patience = Patience::new(TIMEOUT);
+    let failures: String = SCRIPTS
+        .map(|script| Application::start(script, node, dir))
+        .into_iter()
+        .filter_map(|application| application.failure(&mut patience))
+        .collect();
+    assert!(failures.is_empty(), "{failures}");
+}
+
+#[test]
+fn applications_work_on_one_node() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    run_all(&cluster(temp.path(), &["redb"])[0], temp.path());
+}
+
+#[test]
+fn applications_work_through_a_follower() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["redb", "fjall", "sled"]);
+    run_all(&nodes[(leader(&nodes) + 1) % nodes.len()], temp.path());
+    let digests = level_digests(&nodes);
+    assert!(
+        digests.iter().all(|digest| *digest == digests[0]),
+        "{digests:?}"
+    );
+}

@@ -1,0 +1,47 @@
+"""What the Python applications share."""
+
+import os
+import signal
+import subprocess
+import sys
+import time
+from contextlib import contextmanager
+from pathlib import Path
+
+import redis
+
+URL = os.environ["REDIS_URL"]
+TIMEOUT = 120
+
+client = redis.Redis.from_url(URL)
+
+
+def until(what, done):
+    deadline = time.monotonic() + TIMEOUT
+    while not done():
+        assert time.monotonic() < deadline, f"timed out: {what}"
+        time.sleep(0.1)
+
+
+@contextmanager
+def worker(command, **env):
+    """Runs a program of the virtual environment."""
+    program, *args = command.split()
+    with subprocess.Popen(
+        [Path(sys.executable).with_name(program), *args],
+        cwd=Path(__file__).parent,
+        env=os.environ | env,
+    ) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+def crash_once(counter):
+    """Kills the job's process and the worker that forked it, on the first attempt."""
+    attempt = client.incr(counter)
+    if attempt == 1:
+        os.kill(os.getppid(), signal.SIGKILL)
+        os.kill(os.getpid(), signal.SIGKILL)
+    return attempt
