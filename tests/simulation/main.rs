@@ -133,7 +133,7 @@ fn one(seed: u64) -> ExitCode {
 fn all() -> ExitCode {
     let (first, count) = (
         told("KVD_SEED").unwrap_or(1),
-        repetitions("KVD_SEEDS", 7, 500),
+        repetitions("KVD_SEEDS", 6, 500),
     );
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicU64::new(first);
@@ -148,8 +148,12 @@ fn all() -> ExitCode {
                     if seed >= first + count {
                         return;
                     }
-                    // The first one twice: the same number gives the same run.
-                    let runs = if seed == first { 2 } else { 1 };
+                    // The first seed with all workloads runs twice, to check determinism.
+                    let runs = if seed == first.next_multiple_of(2) {
+                        2
+                    } else {
+                        1
+                    };
                     let reports: Vec<_> = (0..runs).map(|_| child(seed, None)).collect();
                     for report in &reports {
                         match report {

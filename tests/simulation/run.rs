@@ -133,11 +133,11 @@ async fn live(seed: u64) -> Result<String, String> {
     world.start_all().await?;
     world.look()?;
     let calm = Random::from_seed(random.next());
-    // Odd seeds leave the strings to one client, and run the other workloads instead.
+    // Even seeds leave the strings to one client, and run the other workloads instead.
     let (string_clients, collections) = if seed.is_multiple_of(2) {
-        (CLIENTS, None)
-    } else {
         (1, Some(Collections::create(&wires.at(ADMIN), 0).await?))
+    } else {
+        (CLIENTS, None)
     };
     for n in 1..MEMBERS - 1 {
         let mut first = Client::connect(&wires.at(ADMIN), &client_addr(0)).await;
