@@ -167,7 +167,7 @@ fn access(spec: &Spec) -> Reply {
         &["not_key"]
     } else if spec.has(Flags::READONLY) {
         &["RO", "access"]
-    } else if spec.has(Flags::WRITE) {
+    } else if spec.is_write() {
         &["RW", "access", "update"]
     } else {
         &["RO"]

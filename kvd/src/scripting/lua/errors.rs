@@ -72,11 +72,16 @@ fn locate(args: &Args<'_>) -> Result<Value> {
 }
 
 pub(super) fn with_position(lua: &Lua, error: Error) -> Error {
-    match (error, Location::of_caller(lua)) {
-        (Error::RuntimeError(text), Some(at)) => {
-            Error::runtime(format!("{}:{}: {text}", at.source, at.line))
-        }
-        (error, _) => error,
+    let Error::RuntimeError(text) = error else {
+        return error;
+    };
+    // mlua appends a traceback if the stack overflows inside one of its own calls.
+    let text = text.split("\nstack traceback:").next().unwrap_or_default();
+    // As in Lua, a function that `pcall` calls directly has no position.
+    let called_from_lua = lua.inspect_stack(1, |frame| frame.current_line()).flatten();
+    match called_from_lua.and_then(|_| Location::of_caller(lua)) {
+        Some(at) => Error::runtime(format!("{}:{}: {text}", at.source, at.line)),
+        None => Error::runtime(text),
     }
 }
 

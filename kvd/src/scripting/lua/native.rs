@@ -222,6 +222,8 @@ type Body = dyn Fn(&Args<'_>) -> Result<MultiValue> + Send;
 /// Not generic, so that mlua's glue is compiled once.
 fn function(lua: &Lua, function: &'static str, body: Box<Body>) -> Result<Function> {
     lua.create_function(move |lua, values| {
+        // One call on a long string can take as long as millions of instructions.
+        run(lua).budget.check()?;
         body(&Args {
             lua,
             values,
@@ -235,9 +237,8 @@ fn function(lua: &Lua, function: &'static str, body: Box<Body>) -> Result<Functi
 pub(super) fn helpers(lua: &Lua) -> Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("as_c_function", lua.create_function(as_c_function)?)?;
-    define(lua, &table, "check", |args| {
-        Ok(run(args.lua).budget.check()?)
-    })?;
+    // Calling any native function checks the budget.
+    define(lua, &table, "check", |_| Ok(()))?;
     define(lua, &table, "retire", |args| {
         run(args.lua).retired = true;
         Ok(())

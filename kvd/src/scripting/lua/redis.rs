@@ -97,7 +97,6 @@ fn call(lua: &Lua, host: &mut dyn Host, args: &Table, count: usize) -> Result<Re
 }
 
 fn sha1hex(args: &Args<'_>) -> Result<String> {
-    run(args.lua).budget.check()?;
     match args.len() {
         1 => Ok(sha1_hex(args.bytes(1).as_deref().unwrap_or_default())),
         _ => Err(api_error("wrong number of arguments")),

@@ -7,6 +7,12 @@ use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 use super::native::{Args, Meter, Output, define};
 use super::pattern::{Capture, Matcher, until_zero};
 
+const CONVERSIONS: [(&str, fn(&mut [u8])); 3] = [
+    ("lower", <[u8]>::make_ascii_lowercase),
+    ("upper", <[u8]>::make_ascii_uppercase),
+    ("reverse", <[u8]>::reverse),
+];
+
 /// `sandbox.lua` builds `gmatch` and `gsub` from the helpers.
 pub(super) fn library(lua: &Lua, helpers: &Table) -> Result<Table> {
     define(lua, helpers, "next_match", next_match)?;
@@ -15,6 +21,13 @@ pub(super) fn library(lua: &Lua, helpers: &Table) -> Result<Table> {
     define(lua, &table, "find", find)?;
     define(lua, &table, "match", first_match)?;
     define(lua, &table, "rep", rep)?;
+    for (name, convert) in CONVERSIONS {
+        define(lua, &table, name, move |args| {
+            let mut text = args.bytes(1)?.to_vec();
+            convert(&mut text);
+            args.lua.create_string(text)
+        })?;
+    }
     Ok(table)
 }
 

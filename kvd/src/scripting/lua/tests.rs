@@ -37,6 +37,7 @@ fn nothing_escapes_the_time_limit() {
         "string.gsub(('('):rep(1e6), '%b()', '')",
         "string.gsub('a', 'a', spin)",
         "table.sort({1, 2}, spin)",
+        "local s = ('x'):rep(1e6) while true do s:upper():find(s) end",
         "loadstring('local a return ' .. ('a and '):rep(1e6) .. 'a')",
         "local t = {} for _ = 1, 50 do t = {t, t} end return t",
         "local t = {} for _ = 1, 50 do t = {t, t} end cjson.encode(t)",
@@ -75,6 +76,10 @@ fn depth_limits_abort_unless_they_are_caught() {
         (
             "cjson.decode_max_depth(1e9) cjson.decode(('['):rep(1e5))",
             "nested",
+        ),
+        (
+            "local function f() cjson.encode(1) f() end f()",
+            "stack overflow; nothing",
         ),
         ("local t = {} t.t = t cjson.encode(t)", "nesting"),
         ("cmsgpack.unpack(('\\145'):rep(1e5))", "nested"),
