@@ -134,6 +134,8 @@ enum Aggregate {
 struct Input<'a> {
     key: &'a [u8],
     len: u64,
+    /// The size of its pages.
+    bytes: u64,
     weight: f64,
 }
 
@@ -198,9 +200,11 @@ fn split_keys(args: Args<'_>, count_at: usize) -> Result<(Args<'_>, Args<'_>), R
 /// Checks the types of the keys, which Redis does before it reads the options.
 fn inputs<'a>(sources: Sources<'_>, keys: Args<'a>) -> Result<Vec<Input<'a>>, Failure> {
     let input = |key| {
+        let set = sources.open(key)?;
         Ok(Input {
             key,
-            len: sources.open(key)?.len(Tree::MAIN),
+            len: set.len(Tree::MAIN),
+            bytes: set.page_bytes(),
             weight: 1.0,
         })
     };
@@ -266,7 +270,7 @@ impl<'a> Query<'a> {
     fn union(&self) -> Result<Vec<Scored>, Failure> {
         let largest = self.inputs.last().map_or(0, |input| input.len);
         ResultSize::new(largest, 0)?;
-        self.limit_repetitions(largest)?;
+        self.limit_repetitions(|input| (input.len, input.bytes))?;
         let (mut scores, mut size) = (BTreeMap::<Bytes, f64>::new(), ResultSize::default());
         for input in &self.inputs {
             let set = self.sources.open(input.key)?;
@@ -290,7 +294,8 @@ impl<'a> Query<'a> {
 
     /// Aggregates the scores of members that every input has.
     fn scored(&self, members: Vec<Bytes>) -> Result<Vec<Scored>, Failure> {
-        self.limit_repetitions(members.len() as u64)?;
+        let bytes = members.iter().map(|member| member.len() as u64).sum();
+        self.limit_repetitions(|_| (members.len() as u64, bytes))?;
         let mut result: Vec<_> = members
             .into_iter()
             .map(|member| Scored { member, score: 0.0 })
@@ -310,12 +315,14 @@ impl<'a> Query<'a> {
     }
 
     /// Each repetition of a key reads its members again, so the stored data would not bound the
-    /// time. Those reads count against the result limit.
-    fn limit_repetitions(&self, reads_per_input_max: u64) -> Result<(), Reply> {
+    /// time. Those reads count against the result limit. `reads` gives their number and bytes.
+    fn limit_repetitions(&self, reads: impl Fn(&Input<'_>) -> (u64, u64)) -> Result<(), Reply> {
         let mut seen = BTreeSet::new();
         let repeated = self.inputs.iter().filter(|input| !seen.insert(input.key));
-        let reads = repeated.map(|input| input.len.min(reads_per_input_max));
-        ResultSize::new(reads.sum(), 0).map(drop)
+        let (members, bytes) = repeated
+            .map(reads)
+            .fold((0, 0), |sum, read| (sum.0 + read.0, sum.1 + read.1));
+        ResultSize::new(members, bytes).map(drop)
     }
 }
 

@@ -120,3 +120,13 @@ fn oversized_requests_change_nothing() {
     assert_eq!(client.run("ZPOPMIN z 100"), too_long());
     assert_eq!(client.run("ZCARD z"), Reply::Int(1500));
 }
+
+#[test]
+fn repetitions_of_long_members_count_against_the_limit() {
+    let mut client = TestClient::new();
+    client.run(&format!("ZADD z 1 {}", "m".repeat(1 << 20)));
+    for command in ["ZUNIONSTORE", "ZINTERSTORE"] {
+        assert_eq!(client.run(&format!("{command} d 2 z z")), Reply::Int(1));
+        client.assert_too_large(&format!("{command} d 300 {}", "z ".repeat(300)));
+    }
+}
