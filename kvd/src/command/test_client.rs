@@ -1,12 +1,13 @@
 //! Runs commands on a memory engine, for tests of what replies alone do not show.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Call, REPLY_BYTES_MAX, lookup, run_write};
 use crate::keyspace::{DATA_TYPES_LEVEL, Event, Limits, Txn};
 use crate::resp::Reply;
-use crate::storage::{Mark, MemoryEngine, Store};
+use crate::storage::{self, Flow, KeyCount, Mark, MemoryEngine, Range, Read, Store};
 
 /// Each command gets its own entry and seed. Expired data is never removed.
 pub(super) struct TestClient {
@@ -20,6 +21,8 @@ pub(super) struct TestClient {
     pub(super) derived_bytes: u64,
     /// The size of the last command's changes.
     pub(super) changed_bytes: usize,
+    /// The size of the stored values that the last command looked up.
+    pub(super) read_bytes: usize,
     pub(super) events: Vec<String>,
 }
 
@@ -34,6 +37,7 @@ impl TestClient {
             limits: Limits::default(),
             derived_bytes: 0,
             changed_bytes: 0,
+            read_bytes: 0,
             events: Vec::new(),
         }
     }
@@ -54,7 +58,10 @@ impl TestClient {
     /// Runs `work` as one entry.
     pub(super) fn transact<T>(&mut self, work: impl FnOnce(&mut Txn<'_>) -> T) -> T {
         self.index += 1;
-        let base = self.store.read().unwrap();
+        let base = Metered {
+            inner: self.store.read().unwrap(),
+            bytes: Cell::new(0),
+        };
         let mut txn = Txn::new(&base, self.index, self.now_ms, 0, self.limits).unwrap();
         txn.set_level(self.level);
         txn.count_derived(self.derived_bytes);
@@ -62,6 +69,7 @@ impl TestClient {
         let result = work(&mut txn);
         self.changed_bytes = txn.bytes();
         let changes = txn.end();
+        self.read_bytes = base.bytes.get();
         drop(base);
         let events = changes.events.iter();
         self.events = events
@@ -108,6 +116,37 @@ impl TestClient {
         let reply = self.run(line);
         let refused = matches!(&reply, Reply::Error(text) if text.contains("result is too large"));
         assert!(refused && self.changed_bytes == 0, "{line}: {reply:?}");
+    }
+}
+
+/// Counts the bytes that point reads return.
+struct Metered<R> {
+    inner: R,
+    bytes: Cell<usize>,
+}
+
+impl<R: Read> Read for Metered<R> {
+    fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> storage::Result<bool> {
+        self.inner.get(key, &mut |value| {
+            self.bytes.set(self.bytes.get() + value.len());
+            out(value);
+        })
+    }
+
+    fn scan(
+        &self,
+        range: Range<'_>,
+        out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
+    ) -> storage::Result<()> {
+        self.inner.scan(range, out)
+    }
+
+    fn count_while(
+        &self,
+        count: &KeyCount,
+        goes_on: &mut dyn FnMut() -> bool,
+    ) -> storage::Result<i64> {
+        self.inner.count_while(count, goes_on)
     }
 }
 

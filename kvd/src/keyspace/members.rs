@@ -75,9 +75,9 @@ impl Collection<'_> {
         Ok(Some(old))
     }
 
-    /// The member at `rank` of the index, which must exist.
-    pub(crate) fn member_at(&self, rank: u64) -> Result<Entry, Failure> {
-        self.without_hash(self.entry(Tree::MAIN, rank)?)
+    /// The member at `rank` of the index, which must exist. Its value is not loaded.
+    pub(crate) fn member_at(&self, rank: u64) -> Result<Bytes, Failure> {
+        self.without_hash(self.key(Tree::MAIN, rank)?)
     }
 
     /// The members with these ranks in the index, as far as they exist.
@@ -85,8 +85,11 @@ impl Collection<'_> {
         &self,
         ranks: Range<u64>,
     ) -> impl Iterator<Item = Result<Entry, Failure>> {
-        self.entries(Tree::MAIN, ranks, false)
-            .map(|entry| self.without_hash(entry?))
+        self.entries(Tree::MAIN, ranks, false).map(|entry| {
+            let Entry { key, value } = entry?;
+            let key = self.without_hash(key)?;
+            Ok(Entry { key, value })
+        })
     }
 
     /// One step of a scan: the ranks of about `count` members from `cursor` on, and the next cursor,
@@ -105,7 +108,7 @@ impl Collection<'_> {
         if last >= len {
             return Ok((start..len, 0));
         }
-        let next = hash48(&self.member_at(last)?.key) + 1;
+        let next = hash48(&self.member_at(last)?) + 1;
         let end = rank_of(next)?;
         Ok((start..end, if end == len { 0 } else { next }))
     }
@@ -121,11 +124,11 @@ impl Collection<'_> {
         Ok(())
     }
 
-    fn without_hash(&self, mut entry: Entry) -> Result<Entry, Failure> {
+    fn without_hash(&self, mut key: Bytes) -> Result<Bytes, Failure> {
         if !self.is_small() {
-            entry.key.try_get_uint(HASH_BYTES).map_err(|_| damaged())?;
+            key.try_get_uint(HASH_BYTES).map_err(|_| damaged())?;
         }
-        Ok(entry)
+        Ok(key)
     }
 }
 

@@ -1,5 +1,7 @@
 //! Commands that read or write fields and also expire or delete them: HGETEX, HSETEX and HGETDEL.
 
+use std::collections::BTreeSet;
+
 use super::expire::deadline_ms;
 use super::{Answer, edit, field_list, per_field, value_or_null};
 use crate::command::args::{Unit, is_word, syntax_error};
@@ -99,7 +101,8 @@ impl<'a> Options<'a> {
 
     fn allows_fields(&self, hash: &Hash<'_>, pairs: &[&[u8]]) -> Result<bool, Failure> {
         if let Some(exists) = self.fields_exist {
-            for name in pairs.iter().step_by(2) {
+            // Each lookup loads a value, so a repeated name is looked up once.
+            for name in BTreeSet::from_iter(pairs.iter().step_by(2)) {
                 if hash.get(name)?.is_some() != exists {
                     return Ok(false);
                 }

@@ -1,5 +1,7 @@
 //! Commands that set, read and remove the expiry of fields. Replies and errors are Valkey 9's.
 
+use std::collections::BTreeMap;
+
 use super::{Answer, edit, field_list, per_field};
 use crate::command::args::{Unit, command_name, deadline, integer, syntax_error};
 use crate::command::expiry_condition::ExpiryCondition;
@@ -148,6 +150,23 @@ fn parse<'a>(args: &'a [&'a [u8]], unit: Unit, now_ms: u64) -> Result<Request<'a
     })
 }
 
+/// As [`per_field`], for short replies. Each visit loads the field's value, so the reply limit would
+/// not bound the time. Only the first visit changes a field, so the second reply serves all later ones.
+fn status_per_field(
+    call: &Call<'_>,
+    names: &[&[u8]],
+    mut visit: impl FnMut(&[u8]) -> Answer,
+) -> Answer {
+    let mut visited = BTreeMap::new();
+    per_field(call, names, |name| {
+        let (visits, reply) = visited.entry(name).or_insert((0, Reply::Null));
+        if *visits < 2 {
+            (*visits, *reply) = (*visits + 1, visit(name)?);
+        }
+        Ok(reply.clone())
+    })
+}
+
 fn expire(call: &Call<'_>, txn: &mut Txn<'_>, unit: Unit) -> Answer {
     let Request {
         at_ms,
@@ -159,7 +178,7 @@ fn expire(call: &Call<'_>, txn: &mut Txn<'_>, unit: Unit) -> Answer {
         false => ("hexpired", DELETED),
     };
     edit(call, txn, &[event], |hash| {
-        per_field(call, names, |name| {
+        status_per_field(call, names, |name| {
             Ok(Reply::Int(match hash.get(name)? {
                 None => TTL_ABSENT,
                 Some(field) if condition.allows(field.expires_at_ms, at_ms as i64) => {
@@ -175,7 +194,7 @@ fn expire(call: &Call<'_>, txn: &mut Txn<'_>, unit: Unit) -> Answer {
 fn hpersist(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let names = field_list::after_key(call.args)?;
     edit(call, txn, &["hpersist"], |hash| {
-        per_field(call, names, |name| {
+        status_per_field(call, names, |name| {
             Ok(Reply::Int(match hash.get(name)? {
                 None => TTL_ABSENT,
                 Some(field) if field.expires_at_ms.is_some() => {
@@ -197,7 +216,7 @@ fn expiries(call: &Call<'_>, view: &View<'_>, unit: Unit) -> Answer {
         Unit::ExAt => rounded_seconds(at_ms),
         Unit::PxAt => at_ms,
     };
-    per_field(call, names, |name| {
+    status_per_field(call, names, |name| {
         Ok(Reply::Int(match hash.get(name)? {
             None => TTL_ABSENT,
             Some(field) => field.expires_at_ms.map_or(TTL_NONE, |at| show(at as i64)),

@@ -156,7 +156,11 @@ fn edit(
 }
 
 /// An array with one reply for each of `names`.
-fn per_field(call: &Call<'_>, names: &[&[u8]], reply: impl FnMut(&[u8]) -> Answer) -> Answer {
+fn per_field<'n>(
+    call: &Call<'_>,
+    names: &[&'n [u8]],
+    reply: impl FnMut(&'n [u8]) -> Answer,
+) -> Answer {
     BoundedArray::collect(call, names.iter().copied().map(reply))
 }
 

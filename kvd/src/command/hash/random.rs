@@ -33,11 +33,11 @@ fn hrandfield(call: &Call<'_>, view: &View<'_>) -> Answer {
     let hash = Hash::open(view, call.args[1])?;
     let ranks = draw(&hash, sample.unwrap_or(Sample::ONE), Random::new(call.seed))?;
     let mut picks = ranks.into_iter().map(|rank| {
+        if !with_values {
+            return Ok(hash.index().member_at(rank)?.into());
+        }
         let (name, field) = hash.field_at(rank)?.ok_or_else(damaged)?;
-        Ok(match with_values {
-            true => Reply::Array(vec![name.into(), field.value.into()]),
-            false => name.into(),
-        })
+        Ok(Reply::Array(vec![name.into(), field.value.into()]))
     });
     match sample {
         Some(_) => BoundedArray::collect(call, picks),

@@ -80,3 +80,46 @@ fn a_write_over_an_expired_field_starts_afresh() {
     }
     assert_eq!(client.run("HLEN h"), Reply::Int(5));
 }
+
+const LONG_BYTES: usize = 100_000;
+
+/// A hash `h` whose field `f` has a long value.
+fn with_long_value() -> TestClient {
+    let mut client = TestClient::new();
+    client.run(&format!("HSET h f {}", "v".repeat(LONG_BYTES)));
+    client
+}
+
+#[test]
+fn repeating_a_field_does_not_multiply_reads_of_its_value() {
+    let mut client = with_long_value();
+    for (command, first, later) in [
+        ("HEXPIRE h 9 NX", 1, 0),
+        ("HEXPIRE h 9", 1, 1),
+        ("HTTL h", 9, 9),
+        ("HPERSIST h", 1, -1),
+        ("HPERSIST h", -1, -1),
+        ("HEXPIRE h 0", 2, -2),
+    ] {
+        let mut expected = vec![Reply::Int(later); 50];
+        expected[0] = Reply::Int(first);
+        let reply = client.run(&format!("{command} FIELDS 50 {}", "f ".repeat(50)));
+        assert_eq!(reply, Reply::Array(expected), "{command}");
+        assert!(client.read_bytes < 5 * LONG_BYTES, "{command}");
+    }
+}
+
+#[test]
+fn a_condition_reads_a_repeated_field_once() {
+    let mut client = with_long_value();
+    client.fill("HSETEX h FXX FIELDS 50", 50, |n| format!("f {n}"));
+    assert!(client.read_bytes < 3 * LONG_BYTES, "{}", client.read_bytes);
+    assert_eq!(client.strings("HGET h f"), ["49"]);
+}
+
+#[test]
+fn random_names_do_not_read_values() {
+    let mut client = with_long_value();
+    assert_eq!(client.strings("HRANDFIELD h -50"), ["f"; 50]);
+    assert!(client.read_bytes < LONG_BYTES, "{}", client.read_bytes);
+}

@@ -67,7 +67,7 @@ fn spop(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 
 fn pop_one(set: &mut Collection<'_>, random: &mut Random) -> Result<Bytes, Failure> {
     let rank = random.below(set.len(Tree::MAIN));
-    let member = set.member_at(rank)?.key;
+    let member = set.member_at(rank)?;
     set.remove_range(Tree::MAIN, rank..rank + 1)?;
     Ok(member)
 }
@@ -102,7 +102,7 @@ fn srandmember(call: &Call<'_>, view: &View<'_>) -> Answer {
     let sample = optional(call.args, Sample::parse)?;
     let set = view.collection(call.args[1], Kind::Set)?;
     let (len, mut random) = (set.len(Tree::MAIN), Random::new(call.seed));
-    let member = |rank| Ok(Reply::Bulk(set.member_at(rank)?.key));
+    let member = |rank| Ok(Reply::Bulk(set.member_at(rank)?));
     match sample {
         None if len == 0 => Ok(Reply::Null),
         None => member(random.below(len)),
