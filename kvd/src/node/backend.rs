@@ -35,6 +35,10 @@ impl Node {
         for (name, value) in [
             ("backend_disk_bytes", disk.engine),
             ("backend_live_bytes", compaction.live_bytes.load(Relaxed)),
+            (
+                "backend_deleted_collections_pending",
+                core.machine.garbage_backlog(),
+            ),
             ("backend_disk_reserve_bytes", disk.reserve),
             (
                 "backend_disk_available_bytes",
