@@ -99,6 +99,9 @@ KVD_SYMBOL const kvd_backend kvd_backend_v1 = {
     .caps = KVD_CAP_DURABLE | KVD_CAP_VIEW,
     .options = ROGUE_OPTIONS,
     .options_len = 2,
+#ifdef VALUE_BYTES_MAX
+    .value_bytes_max = VALUE_BYTES_MAX,
+#endif
     .open = rogue_open,
     .free = journal_free,
     .mark = rogue_mark,

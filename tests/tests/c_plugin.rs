@@ -396,3 +396,21 @@ fn a_node_hears_an_engine_in_c_and_ends_in_order_when_it_lies() {
     let last = node.log().lines().last().unwrap_or_default().to_owned();
     assert!(last.contains("the engine broke its contract"), "{last}");
 }
+
+#[test]
+fn an_engine_too_small_for_pages_serves_strings_and_holds_the_feature_level() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let library = compiled(
+        "tests/engines/rogue.c",
+        "kvd_no_pages",
+        &["-DVALUE_BYTES_MAX=2048"],
+    );
+    let mut node = Node::new(temp.path(), "node", library.to_str().unwrap())
+        .with(&["--max-entry-bytes", "1024"]);
+    node.start();
+    assert_eq!(node.client().call(&["SET", "a", "1"]), Reply::Ok);
+    assert!(node.client().call(&["RPUSH", "b", "1"]).is_error());
+    assert_eq!(node.info_number("raft_feature_level"), 2);
+    assert!(node.log().contains("which feature level 3 needs"));
+}

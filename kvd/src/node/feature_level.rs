@@ -14,11 +14,13 @@ use tokio::time::{sleep, timeout};
 use super::core::{Core, Leadership};
 use crate::command;
 use crate::config::{ReadLevel, Tuning};
+use crate::keyspace::collection::ENGINE_VALUE_BYTES;
 use crate::keyspace::{DATA_TYPES_LEVEL, Db};
 use crate::raft::NodeId;
 use crate::raft::apply::batch::logged_row;
 use crate::raft::entry::{FEATURE_LEVEL, FIRST_LEVEL, Group};
 use crate::resp::Reply;
+use crate::storage;
 
 /// How often members are asked for their offers, while the level can still rise.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
@@ -26,12 +28,20 @@ const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// The level that each reachable member offered in the last survey.
 pub(super) type Offers = Mutex<BTreeMap<NodeId, u16>>;
 
-/// The level that this node offers.
-pub(super) fn offered(tuning: &Tuning) -> u16 {
+/// The newest level whose data an engine with these limits can store.
+pub(super) fn storable(engine: &storage::Limits) -> u16 {
+    match engine.value_bytes_max {
+        ENGINE_VALUE_BYTES.. => FEATURE_LEVEL,
+        _ => DATA_TYPES_LEVEL - 1,
+    }
+}
+
+/// The level that this node offers, at most the one that is `storable`.
+pub(super) fn offered(tuning: &Tuning, storable: u16) -> u16 {
     tuning
         .feature_level_max
-        .unwrap_or(FEATURE_LEVEL)
-        .clamp(FIRST_LEVEL, FEATURE_LEVEL)
+        .unwrap_or(storable)
+        .clamp(FIRST_LEVEL, storable)
 }
 
 impl Core {
@@ -120,7 +130,7 @@ impl Core {
             self.raise_feature_level().await;
             sleep(SURVEY_INTERVAL).await;
         }
-        if offered(&self.tuning) < FEATURE_LEVEL {
+        if offered(&self.tuning, FEATURE_LEVEL) < FEATURE_LEVEL {
             tracing::warn!(
                 level = FEATURE_LEVEL,
                 "--max-feature-level has no effect: the level has risen already"
@@ -166,7 +176,10 @@ impl Core {
 
     fn offer_of(&self, id: NodeId) -> Option<u16> {
         if id == self.id {
-            return Some(offered(&self.tuning));
+            return Some(offered(
+                &self.tuning,
+                storable(&self.machine.store().engine().limits()),
+            ));
         }
         self.offers
             .lock()

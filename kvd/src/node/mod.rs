@@ -153,6 +153,8 @@ pub struct Node {
 
 struct Shared {
     tuning: Tuning,
+    /// The newest feature level that the engine can store, once it has been opened.
+    storable_level: std::sync::OnceLock<u16>,
     settings: Settings,
     env: Env,
     scope: Arc<NodeScope>,
@@ -247,6 +249,7 @@ impl Node {
             scripts: Arc::new(Scripts::new(tuning.script_time_limit, audience.clone())),
             wire: timeouts::transport_limits(&tuning),
             tuning,
+            storable_level: Default::default(),
             settings: parts.settings,
             env: parts.doors,
             scope: parts.scope,

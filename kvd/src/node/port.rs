@@ -40,7 +40,10 @@ impl transport::Gate for PeerPort {
             incarnations: identity.incarnations,
             name: identity.name,
             addr: shared.settings.raft_addr.clone(),
-            feature_level: u32::from(super::feature_level::offered(&shared.tuning)),
+            feature_level: u32::from(super::feature_level::offered(
+                &shared.tuning,
+                *shared.storable_level.get().unwrap_or(&FEATURE_LEVEL),
+            )),
         }
     }
 

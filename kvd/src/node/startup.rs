@@ -20,6 +20,8 @@ use super::time::Timekeeper;
 use super::timeouts::raft_config;
 use super::{Node, Settings, Shared, StartError};
 use crate::data_dir::{Addresses, Identity, Stage};
+use crate::keyspace::DATA_TYPES_LEVEL;
+use crate::keyspace::collection::ENGINE_VALUE_BYTES;
 use crate::raft::apply::executor::Executor;
 use crate::raft::apply::replay::{ReplayError, replay};
 use crate::raft::apply::state_machine::{self, StateMachine};
@@ -64,6 +66,28 @@ impl Shared {
         self.scope.spawn_on(&self.runtime, future).abort_handle()
     }
 
+    /// An engine whose values are too short for pages holds the feature level below the data types.
+    fn check_page_limit(&self, engine: &dyn storage::Engine, level: u16) -> Result<(), StartError> {
+        let storable = *self
+            .storable_level
+            .get_or_init(|| super::feature_level::storable(&engine.limits()));
+        if storable >= DATA_TYPES_LEVEL {
+            return Ok(());
+        }
+        let message = format!(
+            "'{}' does not take values of {ENGINE_VALUE_BYTES} bytes, which feature level {DATA_TYPES_LEVEL} needs",
+            engine.name()
+        );
+        if level > storable {
+            return Err(StartError::Engine(storage::Error::new(
+                storage::ErrorKind::TooLarge,
+                message,
+            )));
+        }
+        tracing::warn!("{message}");
+        Ok(())
+    }
+
     pub(super) async fn open(self: &Arc<Self>, gate: Arc<PeerPort>) -> Result<Running, StartError> {
         let (identity, log_dir, engine_dir, snapshot_dir) = {
             let dir = self.dir.lock().expect("no panic while held");
@@ -93,6 +117,7 @@ impl Shared {
         crash_point!("open_recovered");
         let executor = Executor::new(store.clone()).map_err(StartError::State)?;
         let mut executor = executor.with_audience(self.audience.clone());
+        self.check_page_limit(&**store.engine(), executor.position().level)?;
         let applied = executor.position().log_id;
         let fatal = self.fatal.clone();
         let log = (self.open_log)(

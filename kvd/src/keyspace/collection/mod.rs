@@ -30,6 +30,9 @@ use super::record::{FieldDeadlines, Header, Kind, Layout};
 use super::view::Source;
 use super::{Failure, View};
 
+/// No page, and no record of a collection, is longer.
+pub(crate) const ENGINE_VALUE_BYTES: u64 = 32 << 10;
+
 /// The number of a tree within its collection. A tree that was never written is empty.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Tree(pub(crate) usize);

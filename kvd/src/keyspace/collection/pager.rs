@@ -13,7 +13,7 @@ use crate::keyspace::{Failure, encoding};
 use crate::storage::Read;
 
 /// The size of a full overflow page. With its key it stays below a power of two.
-const OVERFLOW_BYTES: usize = (32 << 10) - 64;
+const OVERFLOW_BYTES: usize = super::ENGINE_VALUE_BYTES as usize - 64;
 
 /// Changed pages by number; `None` is a freed page.
 pub(in crate::keyspace) type DirtyPages = BTreeMap<u64, Option<Vec<u8>>>;

@@ -282,6 +282,12 @@ impl Core {
             Ok(_) => return Ok(()),
             Err(_) => return Err(ChangeError::StillPending),
         };
+        let level = self.feature_level();
+        if crate::node::feature_level::storable(&engine) < level {
+            return Err(ChangeError::because(format_args!(
+                "the engine of '{name}' has too low a value_bytes_max for feature level {level}"
+            )));
+        }
         let limits = self.settings.limits.keyspace();
         limits.fit(&engine).map_err(|misfit| {
             ChangeError::because(format_args!(
