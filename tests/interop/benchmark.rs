@@ -7,14 +7,15 @@ use kvd_tests::{Node, alone, cluster, leader, level_digests, repetitions, rounds
 
 /// Requests of each test of redis-benchmark.
 fn requests() -> String {
-    repetitions("KVD_REQUESTS", 1600, 40_000).to_string()
+    repetitions("KVD_REQUESTS", 800, 40_000).to_string()
 }
 
-/// Runs redis-benchmark with and without pipelining; it prints errors and warnings among the rest.
+/// Runs every default test with and without pipelining. redis-benchmark
+/// prints errors and warnings among the rest.
 fn benchmark(node: &Node) {
     for pipeline in ["1", "16"] {
         let output = Command::new("redis-benchmark")
-            .args(["-p", &node.port.to_string(), "-t", "ping,set,get,incr,mset"])
+            .args(["-p", &node.port.to_string()])
             .args(["-n", &requests(), "-c", "50", "-P", pipeline, "--csv"])
             .output()
             .expect("redis-benchmark is installed");
@@ -35,6 +36,14 @@ fn benchmark(node: &Node) {
             "SET",
             "GET",
             "INCR",
+            "LPUSH",
+            "RPOP",
+            "SADD",
+            "HSET",
+            "SPOP",
+            "ZADD",
+            "ZPOPMIN",
+            "LRANGE_600 (first 600 elements)",
             "MSET (10 keys)",
         ];
         for test in tests {

@@ -36,15 +36,20 @@ impl Redis {
     ///
     /// It is not installed, or does not answer.
     pub(crate) fn start(dir: &Path) -> Self {
+        Self::start_program("redis-server", dir)
+    }
+
+    /// The same for any server that takes Redis's flags.
+    pub(crate) fn start_program(program: &str, dir: &Path) -> Self {
         let port = free_port();
-        let process = Command::new("redis-server")
+        let process = Command::new(program)
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
             .args(["--save", ""])
             .args(["--enable-debug-command", "yes"])
             .current_dir(dir)
             .stdout(Stdio::null())
             .spawn()
-            .expect("redis-server is installed");
+            .expect("the server is installed");
         let addr = format!("127.0.0.1:{port}");
         let redis = Redis { process, addr };
         until("redis answers", || {
