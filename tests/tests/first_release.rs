@@ -12,6 +12,7 @@ use kvd_plugin_api::host::{Plugin, read_manifest};
 use kvd_tests::{Node, built, kvd, refused, repository, shared};
 
 use crate::c_plugin::journal;
+use crate::data_types::{assert_has_every_type, write_every_type};
 use crate::plugin_kit::{cargo, kit, succeeds};
 
 /// The frozen sources, where they can be built.
@@ -87,8 +88,10 @@ fn serves(library: &Path, more: &[&str]) -> (String, String) {
         assert_eq!(node.client().call(&["SET", &key, "value"]), Reply::Ok);
     }
     assert_eq!(node.client().call(&["DEL", "key:7"]), Reply::Int(1));
+    write_every_type(&node);
     node.kill();
     node.start();
+    assert_has_every_type(&node);
     assert_eq!(node.client().call(&["DBSIZE"]), Reply::Int(49));
     assert_eq!(node.client().call(&["GET", "key:8"]), Reply::bulk("value"));
     let info = format!("{:?}", node.client().call(&["INFO", "backend"]));

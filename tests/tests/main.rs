@@ -18,6 +18,7 @@ mod commands;
 mod compaction;
 mod connections;
 mod crash;
+mod data_types;
 mod databases;
 mod dialogue;
 mod disk;

@@ -1,0 +1,178 @@
+//! Every data type survives crashes, snapshots and backups on any engine, and returns its space.
+
+use kvd::resp::Reply;
+use kvd_tests::{Client, Node, cluster, done, join, leader, level_digests, shared, text, until};
+
+/// Enough elements for several pages.
+const ELEMENTS: i64 = 300;
+
+/// For each type: a write that adds element `#`, and the command that counts elements.
+const TYPES: [(&str, &str); 6] = [
+    ("RPUSH list element-#", "LLEN list"),
+    ("HSETEX hash EX 9000 FIELDS 1 field-# value", "HLEN hash"),
+    ("SADD set member-#", "SCARD set"),
+    ("ZADD zset # member-#", "ZCOUNT zset -inf +inf"),
+    ("XADD stream * field #", "XLEN stream"),
+    ("SETBIT bitmap #000 1", "BITCOUNT bitmap"),
+];
+
+fn words(command: &str) -> Vec<&str> {
+    command.split(' ').collect()
+}
+
+fn call(client: &mut Client, command: &str) -> Reply {
+    let reply = client.call(&words(command));
+    assert!(!reply.is_error(), "{command:.80}: {reply:?}");
+    reply
+}
+
+/// Writes one key of each type to database 3.
+pub(crate) fn write_every_type(node: &Node) {
+    let mut client = node.client();
+    call(&mut client, "SELECT 3");
+    for (write, _) in TYPES {
+        for n in 1..=ELEMENTS {
+            client
+                .send(&words(&write.replace('#', &n.to_string())))
+                .unwrap();
+        }
+        (0..ELEMENTS).for_each(|_| assert!(!client.receive().unwrap().is_error(), "{write}"));
+    }
+    call(&mut client, "XGROUP CREATE stream group 0");
+    call(
+        &mut client,
+        "XREADGROUP GROUP group worker STREAMS stream >",
+    );
+}
+
+pub(crate) fn assert_has_every_type(node: &Node) {
+    let mut client = node.client();
+    call(&mut client, "SELECT 3");
+    assert_eq!(call(&mut client, "DBSIZE"), Reply::Int(TYPES.len() as i64));
+    for (_, count) in TYPES {
+        assert_eq!(call(&mut client, count), Reply::Int(ELEMENTS), "{count}");
+    }
+    assert_eq!(
+        call(&mut client, "LINDEX list 149"),
+        Reply::bulk("element-150")
+    );
+    assert_eq!(call(&mut client, "ZRANK zset member-150"), Reply::Int(149));
+    let pending = call(&mut client, "XPENDING stream group");
+    assert!(
+        matches!(&pending, Reply::Array(summary) if summary[0] == Reply::Int(ELEMENTS)),
+        "{pending:?}"
+    );
+}
+
+#[test]
+fn every_type_survives_a_snapshot_a_crash_and_a_backup_on_mixed_engines() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes = ["redb", "fjall", "sled"]
+        .into_iter()
+        .enumerate()
+        .map(|(n, engine)| {
+            Node::new(temp.path(), &format!("node{n}"), engine).with(&["--max-log-bytes", "100000"])
+        })
+        .collect::<Vec<_>>();
+    join(&mut nodes);
+    nodes[2].kill();
+    write_every_type(&nodes[1]);
+    let (written, mut client) = (
+        nodes[1].info_number("raft_applied_index"),
+        nodes[0].client(),
+    );
+    until("the log is purged", || {
+        call(
+            &mut client,
+            &format!("RPUSH garbage {}", "x".repeat(40_000)),
+        );
+        call(&mut client, "DEL garbage");
+        nodes[leader(&nodes[..2])].info_number("raft_purged_index") > written
+    });
+    nodes[2].start();
+    let digest = level_digests(&nodes).remove(0);
+    assert!(nodes[2].info_number("raft_snapshots_installed") > 0);
+
+    nodes.iter_mut().for_each(Node::kill);
+    nodes.iter_mut().for_each(Node::start);
+    leader(&nodes);
+    nodes.iter().for_each(assert_has_every_type);
+    assert_eq!(level_digests(&nodes), [digest.as_str(); 3]);
+
+    let (file, mut restored) = (
+        temp.path().join("backup"),
+        Node::new(temp.path(), "restored", "memory"),
+    );
+    done(&["snapshot", "save", text(&file), "--addr", &nodes[2].addr()]);
+    done(&[
+        "snapshot",
+        "restore",
+        text(&file),
+        text(&restored.dir),
+        "--backend",
+        "memory",
+    ]);
+    restored.start();
+    assert_has_every_type(&restored);
+    assert_eq!(restored.digest(), digest);
+}
+
+#[test]
+fn the_space_of_a_collection_is_returned_however_its_key_went() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(temp.path(), &["redb"]);
+    let (mut client, element) = (nodes[0].client(), "x".repeat(3 << 20));
+    write_every_type(&nodes[0]);
+    for key in ["deleted", "overwritten", "replaced", "expired", "flushed"] {
+        assert_eq!(client.call(&["RPUSH", key, &element]), Reply::Int(1));
+    }
+    let disk_bytes = |node: &Node| node.info_number("backend_disk_bytes");
+    until("the lists are on disk", || disk_bytes(&nodes[0]) > 15 << 20);
+    for command in [
+        "DEL deleted",
+        "SET overwritten 1",
+        "RENAME overwritten replaced",
+        "PEXPIRE expired 1",
+        "MOVE flushed 1",
+        "SELECT 1",
+        "FLUSHDB",
+    ] {
+        call(&mut client, command);
+    }
+    nodes[0].kill();
+    nodes[0].start();
+    until("less than one list is left", || {
+        nodes[0].client().call(&["COMPACT"]);
+        disk_bytes(&nodes[0]) < 3 << 20
+    });
+    assert_eq!(
+        nodes[0].info_number("backend_deleted_collections_pending"),
+        0
+    );
+    assert_has_every_type(&nodes[0]);
+}
+
+#[test]
+fn hash_fields_expire_on_an_idle_cluster() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["redb", "memory"]);
+    let (mut client, mut subscriber) = (nodes[1].client(), nodes[1].client());
+    call(&mut subscriber, "SUBSCRIBE __keyevent@7__:hexpired");
+    for command in [
+        "CONFIG SET notify-keyspace-events EA",
+        "SELECT 7",
+        "HSET hash kept 1 gone 2",
+        "HPEXPIRE hash 50 FIELDS 1 gone",
+    ] {
+        call(&mut client, command);
+    }
+    let message = ["message", "__keyevent@7__:hexpired", "hash"].map(Reply::bulk);
+    assert_eq!(subscriber.receive().unwrap(), Reply::Array(message.into()));
+    assert_eq!(
+        call(&mut client, "HKEYS hash"),
+        Reply::Array(vec![Reply::bulk("kept")])
+    );
+}
