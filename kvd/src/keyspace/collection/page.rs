@@ -58,7 +58,7 @@ pub(super) struct Child {
 }
 
 impl<'p> Cell<'p> {
-    #[inline]
+    #[inline(always)]
     pub(super) fn at(page: &'p [u8], start: usize) -> Result<Self, Failure> {
         let mut end = start;
         let Some(key) = field(page, &mut end) else {
@@ -77,7 +77,7 @@ impl<'p> Cell<'p> {
         })
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn child(&self) -> Result<Child, Failure> {
         let (bytes, mut at) = (self.value.inline, 0);
         match (varint(bytes, &mut at), varint(bytes, &mut at)) {
@@ -145,6 +145,10 @@ fn field<'p>(page: &'p [u8], at: &mut usize) -> Option<Field<'p>> {
 /// Reads an unsigned LEB128 number and advances `at`.
 #[inline(always)]
 pub(crate) fn varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
+    if *at < bytes.len() && bytes[*at] < 0x80 {
+        *at += 1;
+        return Some(bytes[*at - 1] as u64);
+    }
     let (mut number, mut shift) = (0, 0);
     while *at < bytes.len() && shift < u64::BITS {
         let byte = bytes[*at];

@@ -68,23 +68,29 @@ impl<'a> Pager<'a> {
 
     /// Frees a child of `parent` and returns its contents. [`Self::put`] may then reuse the number.
     pub(super) fn take(&mut self, parent: &[u8], number: u64) -> Result<Vec<u8>, Failure> {
-        let page = match self.dirty.get_mut(&number) {
-            Some(page) => page.take().ok_or_else(damaged)?,
-            None => self.child(parent, number)?.into_owned(),
-        };
-        self.free(number..number + 1, page.len())?;
+        let (page, _) = self.check_out(parent, number)?;
+        self.release(number);
         Ok(page)
     }
 
-    /// Whether this command has changed the page.
-    pub(super) fn is_dirty(&self, number: u64) -> bool {
-        self.dirty.contains_key(&number)
+    /// Takes a child of `parent` for editing, and says whether this command has changed it before.
+    /// [`Self::put`], [`Self::put_unchanged`] or [`Self::release`] must follow.
+    pub(super) fn check_out(
+        &mut self,
+        parent: &[u8],
+        number: u64,
+    ) -> Result<(Vec<u8>, bool), Failure> {
+        let (page, dirty) = match self.dirty.get_mut(&number) {
+            Some(page) => (page.take().ok_or_else(damaged)?, true),
+            None => (self.child(parent, number)?.into_owned(), false),
+        };
+        self.subtract(page.len())?;
+        Ok((page, dirty))
     }
 
-    /// Undoes [`Self::take`] of a page that equals the stored one.
-    pub(super) fn put_unchanged(&mut self, number: u64, page: &[u8]) {
+    /// Returns a page that still equals the stored one.
+    pub(super) fn put_unchanged(&mut self, page: &[u8]) {
         self.bytes += page.len() as u64;
-        self.dirty.remove(&number);
     }
 
     pub(super) fn put(&mut self, number: u64, page: Vec<u8>) {
@@ -97,15 +103,17 @@ impl<'a> Pager<'a> {
         self.next - 1
     }
 
-    fn free(&mut self, numbers: Range<u64>, bytes: usize) -> Result<(), Failure> {
-        self.bytes = self.bytes.checked_sub(bytes as u64).ok_or_else(damaged)?;
-        for number in numbers {
-            if number < self.first_new {
-                self.dirty.insert(number, None);
-            } else {
-                self.dirty.remove(&number);
-            }
+    /// Frees a page whose size is no longer counted.
+    pub(super) fn release(&mut self, number: u64) {
+        if number < self.first_new {
+            self.dirty.insert(number, None);
+        } else {
+            self.dirty.remove(&number);
         }
+    }
+
+    fn subtract(&mut self, bytes: usize) -> Result<(), Failure> {
+        self.bytes = self.bytes.checked_sub(bytes as u64).ok_or_else(damaged)?;
         Ok(())
     }
 
@@ -124,11 +132,16 @@ impl<'a> Pager<'a> {
     }
 
     pub(super) fn free_field(&mut self, field: Field<'_>) -> Result<(), Failure> {
-        self.free(overflow_pages(field), field.len - field.inline.len())
+        self.subtract(field.len - field.inline.len())?;
+        overflow_pages(field).for_each(|number| self.release(number));
+        Ok(())
     }
 
     /// A copy of the whole field. Sharing the page instead would let a short reply pin much memory.
     pub(super) fn load(&self, field: Field<'_>) -> Result<Bytes, Failure> {
+        if field.overflow.is_none() {
+            return Ok(Bytes::copy_from_slice(field.inline));
+        }
         let mut bytes = field.inline.to_vec();
         for number in overflow_pages(field) {
             bytes.extend_from_slice(&self.read(number)?);
@@ -141,11 +154,20 @@ impl<'a> Pager<'a> {
     }
 
     /// Compares `field` with `key`, reading only the overflow pages that matter.
-    #[inline]
+    #[inline(always)]
     pub(super) fn compare(&self, field: Field<'_>, key: &[u8]) -> Result<Ordering, Failure> {
-        if field.overflow.is_none() {
-            return Ok(field.inline.cmp(key));
+        // Hashes, scores and ids differ early, where a loop is faster than a call of `memcmp`.
+        let (mut at, early) = (0, field.inline.len().min(key.len()).min(16));
+        while at < early {
+            if field.inline[at] != key[at] {
+                return Ok(field.inline[at].cmp(&key[at]));
+            }
+            at += 1;
         }
+        self.compare_whole(field, key)
+    }
+
+    fn compare_whole(&self, field: Field<'_>, key: &[u8]) -> Result<Ordering, Failure> {
         let (mut part, mut key) = (Cow::Borrowed(field.inline), key);
         for number in overflow_pages(field) {
             let Some(rest) = key.strip_prefix(&*part) else {

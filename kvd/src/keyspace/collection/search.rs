@@ -48,26 +48,32 @@ pub(super) struct Slot {
 
 impl Pager<'_> {
     pub(super) fn branch(&self, page: &[u8], target: Target<'_>) -> Result<Branch, Failure> {
-        let mut cell = Cell::at(page, FIRST_CELL)?;
-        let (mut previous, mut before, mut child) = (None, 0, cell.child()?);
-        while cell.end < page.len() {
-            let next = Cell::at(page, cell.end)?;
+        let first = Cell::at(page, FIRST_CELL)?;
+        let mut branch = Branch {
+            start: FIRST_CELL,
+            previous: None,
+            child: first.child()?,
+            before: 0,
+        };
+        let mut start = first.end;
+        while start < page.len() {
+            let (next, before) = (Cell::at(page, start)?, branch.before + branch.child.entries);
             let here = match target {
                 Target::Key(key) => self.compare(next.key, key)?.is_gt(),
-                Target::Rank(rank) => rank < before + child.entries,
+                Target::Rank(rank) => rank < before,
             };
             if here {
                 break;
             }
-            (previous, before) = (Some(cell.start), before + child.entries);
-            (cell, child) = (next, next.child()?);
+            branch = Branch {
+                start,
+                previous: Some(branch.start),
+                child: next.child()?,
+                before,
+            };
+            start = next.end;
         }
-        Ok(Branch {
-            start: cell.start,
-            previous,
-            child,
-            before,
-        })
+        Ok(branch)
     }
 
     pub(super) fn slot(&self, leaf: &[u8], target: Target<'_>) -> Result<Slot, Failure> {

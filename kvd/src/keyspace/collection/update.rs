@@ -158,6 +158,8 @@ impl Collection<'_> {
 impl Pager<'_> {
     fn insert_cell(&mut self, leaf: &mut Vec<u8>, slot: Slot, key: &[u8], value: &[u8]) -> Change {
         let end = leaf.len();
+        // Doubling would make a large command hold twice its pages.
+        leaf.reserve_exact((key.len() + value.len()).min(PAGE_BYTES) + 4);
         self.put_field(leaf, key);
         self.put_field(leaf, value);
         leaf[slot.start..].rotate_left(end - slot.start);
@@ -222,12 +224,11 @@ impl Pager<'_> {
         }
         let mut branch = self.branch(page, target)?;
         let number = branch.child.page;
-        let was_dirty = self.is_dirty(number);
-        let mut child = self.take(page, number)?;
+        let (mut child, was_dirty) = self.check_out(page, number)?;
         let old_bytes = child.len();
         let mut change = self.update(&mut child, target.within(&branch), write)?;
         if !change.rewritten && !was_dirty {
-            self.put_unchanged(number, &child);
+            self.put_unchanged(&child);
             return Ok(change);
         }
         branch.child.entries = branch
@@ -243,11 +244,12 @@ impl Pager<'_> {
             change.side = Side::Middle;
         }
         if branch.child.entries == 0 {
+            self.release(number);
             self.remove_child(page, branch.start)?;
         } else if child.len() < old_bytes.min(MERGE_BYTES) && !(is_first && is_last) {
             self.merge(page, &branch, child)?;
         } else {
-            let mut links = Vec::new();
+            let mut links = Vec::with_capacity(16);
             self.store(branch.child, child, change.side, &mut links)?;
             change.rewritten = page[value_start..end] != links;
             splice(page, value_start..end, &links);
