@@ -91,6 +91,7 @@ impl Txn<'_> {
 
     /// As [`Self::copy`], into any database. The caller limits the size.
     pub(crate) fn copy_to(&mut self, from: &[u8], db: Db, to: &[u8]) -> Result<bool, Failure> {
+        self.flatten_string(from)?;
         self.transfer(from, db, to, |txn, header| {
             header.layout.pages = header
                 .layout
@@ -146,6 +147,28 @@ impl Txn<'_> {
             txn.put(place, to, old, Value::of(&header, &payload));
             Ok(true)
         })
+    }
+
+    /// Stores a chunked string flat again. Repeated copies then overwrite one record, instead of
+    /// leaving a set of pages each. The record keeps its version, so WATCH sees no change.
+    fn flatten_string(&mut self, key: &[u8]) -> Result<(), Failure> {
+        let place = Place::of(key);
+        let chunked = |old: &Header| old.meta.kind == Kind::String && old.layout.structured;
+        if let Some(old) = self.old(place, key)?.filter(chunked)
+            && let Some(string) = self.view().get_string(key)?
+        {
+            self.check(What::Value, string.len())?;
+            let value = Value {
+                layout: Layout::default(),
+                ..Value::of(&old, &string)
+            };
+            let current = std::mem::replace(&mut self.version, old.meta.version());
+            // `put` takes the next ordinal.
+            self.version.ordinal -= 1;
+            self.put(place, key, Some(old), value);
+            self.version = current;
+        }
+        Ok(())
     }
 
     /// Copies the pages of a collection to a new id.
