@@ -1,7 +1,7 @@
 //! Runs Lua scripts and functions.
 //!
 //! A script that may write runs once, on the leader, against a scratch transaction. Its reply and its
-//! [`Effects`] replace it in the log, so nothing here has to be deterministic. A read-only script
+//! effects replace it in the log, so nothing here has to be deterministic. A read-only script
 //! runs on any node, against a view.
 
 mod budget;
