@@ -190,12 +190,10 @@ fn a_cluster_filled_by_short_commands_recovers_after_flushall() {
         .map(|(name, backend)| on_small_volume(temp.path(), name, backend));
     join(&mut nodes);
     let (mut client, mut key) = (nodes[0].client(), 0);
+    assert_eq!(client.call(&["SET", "0", &"\0".repeat(500_000)]), Reply::Ok);
     until("the volumes are full", || {
         key += 1;
-        client
-            .call(&["SETRANGE", &key.to_string(), "500000", "x"])
-            .error_prefix()
-            == Some("MISCONF")
+        client.call(&["COPY", "0", &key.to_string()]).error_prefix() == Some("MISCONF")
     });
     until("FLUSHALL is accepted", || {
         client.call(&["FLUSHALL"]) == Reply::Ok
