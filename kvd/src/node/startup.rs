@@ -239,7 +239,12 @@ impl Shared {
         if !identity.member {
             tasks.push(self.spawn(self.clone().become_member(core.clone())));
         }
-        if identity.stage == Stage::Founding || core.status().members.len() == 1 {
+        // Raft may not have published its membership yet.
+        let members = match core.status().members.len() {
+            0 => core.machine.position().membership.nodes().count(),
+            known => known,
+        };
+        if identity.stage == Stage::Founding || members == 1 {
             // A cluster of one must lead before it accepts clients.
             let mut changes = core.leadership_changes();
             let leads = async {
