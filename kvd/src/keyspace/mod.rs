@@ -42,6 +42,9 @@ use crate::storage;
 /// The feature level that brings further databases, collections and chunked strings.
 pub(crate) const DATA_TYPES_LEVEL: u16 = 3;
 
+/// The feature level that brings ACLs and imports.
+pub(crate) const OPERATIONS_LEVEL: u16 = 4;
+
 /// The subject of a size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum What {

@@ -28,7 +28,7 @@ pub const FORMAT: u8 = 2;
 const FORMAT_PLAIN: u8 = 1;
 
 /// The newest feature level that this version supports.
-pub const FEATURE_LEVEL: u16 = 3;
+pub const FEATURE_LEVEL: u16 = 4;
 
 /// The feature level of version 0.1.0, which every member supports.
 pub(crate) const FIRST_LEVEL: u16 = 1;
