@@ -21,6 +21,8 @@ pub mod metrics;
 pub mod node;
 pub mod offline;
 pub mod outcome;
+#[doc(hidden)]
+pub mod progress;
 pub mod push;
 pub mod raft;
 pub mod resp;
