@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fmt::Write as _;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Mutex, Weak};
 
 use tokio::time::{Duration, Instant};
 
@@ -49,6 +49,8 @@ pub struct Metrics {
     pub misses: AtomicU64,
     /// Keys that had expired when the counters were set to zero.
     expired_before: AtomicU64,
+    /// All error replies, including those whose prefix `errors` does not keep.
+    error_total: AtomicU64,
     errors: Mutex<BTreeMap<String, u64>>,
     /// One entry per row of the table, so counting needs no lock.
     per_command: HashMap<&'static str, CommandStat>,
@@ -82,6 +84,8 @@ const ERROR_PREFIXES_MAX: usize = 128;
 /// Rates are taken over at least this time.
 const RATE_WINDOW: Duration = Duration::from_millis(500);
 
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// A script chooses its own error prefix, which must not break the lines of INFO.
 fn is_field_name(prefix: &str) -> bool {
     prefix.len() <= 32
@@ -103,6 +107,7 @@ impl Default for Metrics {
             hits: AtomicU64::default(),
             misses: AtomicU64::default(),
             expired_before: AtomicU64::default(),
+            error_total: AtomicU64::default(),
             errors: Mutex::default(),
             per_command: command::all()
                 .map(|spec| (spec.name, CommandStat::default()))
@@ -137,6 +142,7 @@ impl Metrics {
 
     /// Records an error reply by its prefix.
     pub fn error(&self, prefix: &str) {
+        self.error_total.fetch_add(1, Relaxed);
         let mut errors = self.errors.lock().expect("no panic while held");
         if let Some(count) = errors.get_mut(prefix) {
             *count += 1;
@@ -164,6 +170,13 @@ impl Metrics {
         window.rates
     }
 
+    /// Keeps the rates current. Otherwise they would be averages since the previous INFO.
+    pub(crate) async fn sample_rates(metrics: Weak<Self>) {
+        while metrics.upgrade().map(|metrics| metrics.rates()).is_some() {
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+
     /// The keys expired since the last reset, given the node's total.
     pub fn expired(&self, since_start: u64) -> u64 {
         since_start.saturating_sub(self.expired_before.load(Relaxed))
@@ -171,11 +184,7 @@ impl Metrics {
 
     /// The total of error replies.
     pub fn error_total(&self) -> u64 {
-        self.errors
-            .lock()
-            .expect("no panic while held")
-            .values()
-            .sum()
+        self.error_total.load(Relaxed)
     }
 
     /// The lines of INFO's `# Errorstats`.
@@ -246,6 +255,7 @@ impl Metrics {
             &self.output_bytes,
             &self.hits,
             &self.misses,
+            &self.error_total,
         ] {
             counter.store(0, Relaxed);
         }

@@ -31,6 +31,7 @@ mod first_release;
 mod fuzz;
 mod hazards;
 mod identity;
+mod info;
 mod installed;
 mod io_errors;
 mod leave;

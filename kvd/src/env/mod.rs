@@ -46,6 +46,12 @@ pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {
         Ok(())
     }
 
+    /// The socket's file descriptor, for CLIENT LIST.
+    #[doc(hidden)]
+    fn descriptor(&self) -> Option<std::os::fd::RawFd> {
+        None
+    }
+
     /// Prepares a move to another runtime: the result registers the connection with the runtime
     /// that calls it. Returns the connection as the error if it cannot move.
     fn detach(self: Box<Self>) -> Result<Detached, Stream>;

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::{AsRawFd as _, RawFd};
 use std::time::Duration;
 
 use rustix::net::sockopt;
@@ -119,6 +120,10 @@ impl Io for TcpStream {
         sockopt::set_tcp_keepintvl(self, (idle / KEEPALIVE_PROBES).max(second))?;
         sockopt::set_tcp_keepcnt(self, KEEPALIVE_PROBES)?;
         Ok(sockopt::set_socket_keepalive(self, true)?)
+    }
+
+    fn descriptor(&self) -> Option<RawFd> {
+        Some(self.as_raw_fd())
     }
 
     fn detach(self: Box<Self>) -> Result<Detached, Stream> {

@@ -56,6 +56,7 @@ pub use self::types::{
 use crate::config::Tuning;
 use crate::data_dir::{Addresses, DataDir, Stage};
 use crate::env::{Env, NodeScope};
+use crate::metrics::Metrics;
 use crate::outcome;
 use crate::push::{Audience, Message};
 use crate::raft::entry::Group;
@@ -131,11 +132,12 @@ pub type OpenLog = Arc<
 /// Called once when the node cannot continue: an exit code and one line.
 pub type OnFatal = Arc<dyn Fn(i32, &str) + Send + Sync>;
 
-/// Proposal counters.
+/// A node's counters.
 #[derive(Debug, Default)]
 pub struct NodeMetrics {
     entries: AtomicU64,
     commands: AtomicU64,
+    clients: Arc<Metrics>,
 }
 
 impl NodeMetrics {
@@ -274,6 +276,8 @@ impl Node {
             stopping: watch::Sender::new(false),
             stopped: watch::Sender::new(false),
         });
+        let sampler = Metrics::sample_rates(Arc::downgrade(&shared.metrics.clients));
+        shared.scope.spawn_on(&shared.io, sampler);
         let node = Node { shared };
         if node.identity().addresses.is_none() {
             let addresses = node.shared.settings.addresses();
@@ -367,6 +371,11 @@ impl Node {
     pub(crate) fn client_capacity(&self) -> usize {
         let log_files = crate::raft::log::open_files_max(self.shared.settings.log_bytes_max);
         crate::env::DescriptorBudget::current().clients(log_files)
+    }
+
+    /// The counters of this node's server.
+    pub(crate) fn client_metrics(&self) -> &Arc<Metrics> {
+        &self.shared.metrics.clients
     }
 
     /// This node's identity.

@@ -94,6 +94,13 @@ impl Inbox {
         self.any.load(SeqCst)
     }
 
+    /// The number and the total size of the pending messages.
+    pub(crate) fn backlog(&self) -> (usize, usize) {
+        let waiting = self.lock();
+        let first = waiting.pushes.front().map_or(0, Push::bytes);
+        (waiting.pushes.len(), first + waiting.bytes)
+    }
+
     /// Records that the replies of all tracked reads are complete.
     pub(crate) fn reads_answered(&self) {
         self.is_reading.store(false, SeqCst);

@@ -71,6 +71,11 @@ impl OutputBuffer {
         self.len() == 0
     }
 
+    /// The bytes that can be added without allocating.
+    pub(crate) fn spare_capacity(&self) -> usize {
+        self.tail.capacity() - self.tail.len()
+    }
+
     /// Whether all that waits is one slice.
     pub fn is_one_piece(&self) -> bool {
         self.chained.len() + usize::from(!self.tail.is_empty()) == 1

@@ -1,5 +1,6 @@
 //! The state of a client that other connections can see, for CLIENT LIST, KILL and UNBLOCK.
 
+use std::os::fd::RawFd;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -20,10 +21,7 @@ pub(super) struct ClientEntry {
     pub(super) local_addr: String,
     since: Instant,
     info: Mutex<ClientInfo>,
-    /// Requests that were read ahead.
-    pub(super) query_bytes: AtomicUsize,
-    /// Replies that the socket has not accepted yet.
-    pub(super) output_bytes: AtomicUsize,
+    pub(super) buffers: Buffers,
     /// Unblocks the client. It counts as blocked while the receiver exists.
     blocked: Mutex<Option<oneshot::Sender<Unblocked>>>,
     /// CLIENT KILL.
@@ -34,6 +32,17 @@ pub(super) struct ClientEntry {
     pub(super) waker: Arc<AtomicWaker>,
 }
 
+/// The sizes of a socket's buffers, in bytes.
+#[derive(Default)]
+pub(super) struct Buffers {
+    /// Input that has not been executed.
+    pub(super) query: AtomicUsize,
+    pub(super) query_free: AtomicUsize,
+    /// Replies that the socket has not accepted yet.
+    pub(super) output: AtomicUsize,
+    pub(super) output_free: AtomicUsize,
+}
+
 /// The mutable fields of a CLIENT LIST line.
 #[derive(Clone)]
 pub(super) struct ClientInfo {
@@ -42,9 +51,16 @@ pub(super) struct ClientInfo {
     pub(super) library_version: String,
     pub(super) last: Instant,
     pub(super) command: &'static str,
+    /// The size of a command that is running on its own or is blocked.
+    pub(super) command_bytes: usize,
     pub(super) protocol: i64,
     pub(super) db: Db,
-    pub(super) queued: Option<usize>,
+    /// The number and the total size of the commands in an open transaction.
+    pub(super) queued: Option<(usize, usize)>,
+    /// CLIENT PAUSE holds its command.
+    pub(super) paused: bool,
+    pub(super) monitor: bool,
+    pub(super) descriptor: Option<RawFd>,
     pub(super) readonly: bool,
     /// The numbers of subscribed channels, patterns and shard channels.
     pub(super) subscriptions: [usize; 3],
@@ -73,15 +89,18 @@ impl ClientEntry {
                 library_version: String::new(),
                 last: now,
                 command: "NULL",
+                command_bytes: 0,
                 protocol: 2,
                 db: Db::FIRST,
                 queued: None,
+                paused: false,
+                monitor: false,
+                descriptor: None,
                 readonly: false,
                 subscriptions: [0; 3],
                 tracking: None,
             }),
-            query_bytes: AtomicUsize::new(0),
-            output_bytes: AtomicUsize::new(0),
+            buffers: Buffers::default(),
             blocked: Mutex::default(),
             killed: AtomicBool::new(false),
             inbox: Arc::new(Inbox::new(waker.clone())),
@@ -91,6 +110,12 @@ impl ClientEntry {
 
     pub(super) fn info(&self) -> MutexGuard<'_, ClientInfo> {
         self.info.lock().expect("no panic while held")
+    }
+
+    /// Records that all replies so far are written.
+    pub(super) fn record_flush(&self) {
+        let mut info = self.info();
+        (info.last, info.command_bytes) = (Instant::now(), 0);
     }
 
     /// Ends the connection as soon as it waits for something.
@@ -110,9 +135,11 @@ impl ClientEntry {
         told
     }
 
+    /// Whether it waits in a blocking command or for the end of a pause.
     pub(super) fn is_blocked(&self) -> bool {
+        let paused = self.info().paused;
         let blocked = self.blocked.lock().expect("no panic while held");
-        blocked.as_ref().is_some_and(|told| !told.is_closed())
+        paused || blocked.as_ref().is_some_and(|told| !told.is_closed())
     }
 
     /// Unblocks the client. Returns whether it was blocked.
@@ -128,12 +155,35 @@ impl ClientEntry {
         }
     }
 
+    /// The fields from `qbuf` to `events`. `rbp` and `obl` describe Redis's fixed reply buffer,
+    /// which kvd does not have.
+    fn buffer_fields(&self, info: &ClientInfo) -> String {
+        let Buffers {
+            query,
+            query_free,
+            output,
+            output_free,
+        } = &self.buffers;
+        let [query, query_free, output, output_free] =
+            [query, query_free, output, output_free].map(|bytes| bytes.load(Relaxed));
+        let (pushes, push_bytes) = self.inbox.backlog();
+        let (command, (_, queued)) = (info.command_bytes, info.queued.unwrap_or_default());
+        let (allocated, pending) = (output + output_free, output + push_bytes);
+        let total = query + query_free + command + queued + allocated + push_bytes;
+        let events = if output > 0 { "rw" } else { "r" };
+        format!(
+            "qbuf={query} qbuf-free={query_free} argv-mem={command} multi-mem={queued} \
+             rbs={allocated} rbp=0 obl=0 oll={pushes} omem={pending} tot-mem={total} events={events}"
+        )
+    }
+
     pub(super) fn line(&self) -> String {
         let info = self.info().clone();
         let now = Instant::now();
         let [channels, patterns, shards] = info.subscriptions;
         let tracking = info.tracking;
         let flags = [
+            (info.monitor, 'O'),
             (info.subscriptions != [0; 3], 'P'),
             (info.queued.is_some(), 'x'),
             (self.is_blocked(), 'b'),
@@ -148,20 +198,19 @@ impl ClientEntry {
             flags.push('N');
         }
         format!(
-            "id={} addr={} laddr={} fd=0 name={} age={} idle={} flags={flags} db={} sub={channels} \
-             psub={patterns} ssub={shards} multi={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 \
-             rbp=0 obl=0 oll=0 omem={} tot-mem=0 events=r cmd={} user=default redir={} resp={} \
+            "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={channels} \
+             psub={patterns} ssub={shards} multi={} {} cmd={} user=default redir={} resp={} \
              lib-name={} lib-ver={}",
             self.id,
             self.addr,
             self.local_addr,
+            info.descriptor.unwrap_or(-1),
             info.name,
             now.saturating_duration_since(self.since).as_secs(),
             now.saturating_duration_since(info.last).as_secs(),
             info.db,
-            info.queued.map_or(-1, |queued| queued as i64),
-            self.query_bytes.load(Relaxed),
-            self.output_bytes.load(Relaxed),
+            info.queued.map_or(-1, |(count, _)| count as i64),
+            self.buffer_fields(&info),
             info.command,
             tracking.map_or(-1, |tracking| tracking.redirection),
             info.protocol,

@@ -8,6 +8,7 @@ mod clients;
 mod cluster;
 mod connection;
 mod handlers;
+mod info;
 mod listener;
 mod monitor;
 mod pause;
@@ -121,11 +122,11 @@ impl<S: Service> Server<S> {
             shared: Arc::new(Shared {
                 set_log_level,
                 scripts: service.scripts(),
+                metrics: service.client_metrics(),
                 service,
                 settings: Mutex::new(Arc::new(settings)),
                 changing: Mutex::default(),
                 settings_changes: AtomicU64::new(0),
-                metrics: Arc::default(),
                 env,
                 next_id: AtomicU64::new(1),
                 clients: Mutex::default(),

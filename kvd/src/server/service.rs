@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::config::Tuning;
+use crate::metrics::Metrics;
 use crate::node::{ConfigLimits, Early, JoinRequest, Node, ReadLevel, Reading, Status, Written};
 use crate::push::{Audience, Message};
 use crate::raft::entry::Group;
@@ -102,6 +103,11 @@ pub trait Service: Clone + Send + Sync + 'static {
             Arc::default(),
         ))
     }
+    /// The counters that the server updates. It asks once.
+    #[doc(hidden)]
+    fn client_metrics(&self) -> Arc<Metrics> {
+        Arc::default()
+    }
     /// Aborts a running script, or a running function.
     fn kill_script(&self, _function: bool) -> impl Future<Output = Reply> + Send {
         async { not_busy() }
@@ -117,6 +123,10 @@ pub trait Service: Clone + Send + Sync + 'static {
 }
 
 impl Service for Node {
+    fn client_metrics(&self) -> Arc<Metrics> {
+        Node::client_metrics(self).clone()
+    }
+
     fn scripts(&self) -> Arc<Scripts> {
         Node::scripts(self)
     }

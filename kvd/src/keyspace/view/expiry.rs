@@ -1,8 +1,14 @@
 //! Reads of the expiry index.
 
+use std::ops::ControlFlow;
+
 use super::View;
 use crate::keyspace::{Failure, encoding};
 use crate::storage::{Flow, Range};
+
+/// The most keys, and bytes of their values, that are read to estimate the average TTL.
+const SAMPLE_KEYS: usize = 1024;
+const SAMPLE_BYTES: usize = 1 << 20;
 
 impl View<'_> {
     /// The number of keys that have an expiry, or a field with one.
@@ -12,6 +18,39 @@ impl View<'_> {
     /// An engine error.
     pub fn expires_len(&self) -> Result<u64, Failure> {
         Ok(self.state.expiring.saturating_sub(self.due()?))
+    }
+
+    /// The mean time to live of the keys that expire; an estimate beyond [`SAMPLE_KEYS`] of them.
+    pub(crate) fn average_ttl_ms(&self) -> Result<u64, Failure> {
+        let mut deadlines = Vec::new();
+        if self.state.expiring > SAMPLE_KEYS as u64 {
+            // The index starts with the shortest TTLs. Records are in hash order, which is unbiased.
+            let (mut keys, mut bytes) = (0, 0);
+            self.for_each(|_, meta| {
+                deadlines.extend(meta.expires_at_ms);
+                (keys, bytes) = (keys + 1, bytes + meta.payload_len);
+                match keys < SAMPLE_KEYS && bytes < SAMPLE_BYTES {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
+            })?;
+        }
+        if deadlines.is_empty() && self.state.expiring > 0 {
+            self.expiries(self.now_ms, None, &mut |_, gone_at, _| {
+                deadlines.push(gone_at);
+                match deadlines.len() < SAMPLE_KEYS {
+                    true => Flow::Continue,
+                    false => Flow::Stop,
+                }
+            })?;
+        }
+        // A hash that only loses some fields is in the index too.
+        deadlines.retain(|at| (self.now_ms..u64::MAX).contains(at));
+        let total: u128 = deadlines
+            .iter()
+            .map(|at| u128::from(at - self.now_ms))
+            .sum();
+        Ok((total / deadlines.len().max(1) as u128) as u64)
     }
 
     /// Counts the expired records that are still stored; few, as each entry removes some. Updates

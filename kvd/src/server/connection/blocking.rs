@@ -34,7 +34,7 @@ impl<S: Service> Connection<S> {
         command: Blocking,
     ) -> Result<(), Disconnected> {
         self.execute_batch().await?;
-        self.entry.info().command = request.spec.name;
+        self.report_running(&request);
         self.track_read(&request);
         self.reset_caching_flag(request.spec.name);
         let redirect = self.redirect_target();

@@ -93,7 +93,7 @@ impl<S: Service> Connection<S> {
     /// The rare waits are boxed, because this future is created for every request.
     async fn route(&mut self, request: Request) -> Result<(), Disconnected> {
         let spec = request.spec;
-        if self.shared.pause.any() && !Box::pin(self.wait_for_pause(spec)).await? {
+        if self.shared.pause.any() && !Box::pin(self.wait_for_pause(&request)).await? {
             return Ok(());
         }
         if request.level > self.level && !Box::pin(self.check_level(&request)).await {
@@ -108,7 +108,7 @@ impl<S: Service> Connection<S> {
             && Transaction::queues(spec)
         {
             self.batch.push_reply(transaction.push(request, bytes_max));
-            self.entry.info().queued = Some(transaction.len());
+            self.report_state(spec.name);
         } else if spec.is_write() || spec.is_read() {
             self.feed_monitors(&request);
             if let Some(command) = request.blocking() {
@@ -127,7 +127,8 @@ impl<S: Service> Connection<S> {
     }
 
     /// Waits while CLIENT PAUSE holds this command. Returns false if the connection is to close.
-    async fn wait_for_pause(&mut self, spec: &'static Spec) -> Result<bool, Disconnected> {
+    async fn wait_for_pause(&mut self, request: &Request) -> Result<bool, Disconnected> {
+        let spec = request.spec;
         let is_write =
             |spec: &Spec| spec.is_write() || ["publish", "spublish"].contains(&spec.name);
         let writes = match &self.transaction {
@@ -140,9 +141,13 @@ impl<S: Service> Connection<S> {
         }
         self.execute_batch().await?;
         let shared = self.shared.clone();
+        self.report_running(request);
+        self.entry.info().paused = true;
         // No grace: the write of a client that gave up must not run when the pause ends.
         let over = self.wait_with_grace(shared.pause.over(writes), Duration::ZERO);
-        Ok(over.await.is_some())
+        let resumed = over.await.is_some();
+        self.entry.info().paused = false;
+        Ok(resumed)
     }
 
     /// Executes a command about the connection, the node or the cluster.
@@ -162,7 +167,7 @@ impl<S: Service> Connection<S> {
             action => action,
         };
         self.execute_batch().await?;
-        self.entry.info().command = request.spec.name;
+        self.report_running(&request);
         let started = Instant::now();
         let reply = Box::pin(self.perform(action)).await;
         if is_exec {
@@ -170,7 +175,6 @@ impl<S: Service> Connection<S> {
         }
         self.settings = self.shared.settings();
         self.update_input_limits();
-        self.entry.info().queued = self.transaction.as_ref().map(Transaction::len);
         let failed = reply.as_ref().is_some_and(Reply::is_error);
         self.finish_session(&request, failed, started.elapsed());
         if let Some(reply) = reply {
@@ -180,6 +184,7 @@ impl<S: Service> Connection<S> {
     }
 
     fn finish_session(&mut self, request: &Request, failed: bool, took: Duration) {
+        self.report_state(request.spec.name);
         let metrics = &self.shared.metrics;
         metrics.ran(request.spec, 1, usize::from(failed), took);
         self.record_slow(std::slice::from_ref(request), took);
@@ -209,7 +214,7 @@ impl<S: Service> Connection<S> {
         if needs_leader && let Some(leader) = self.redirect_target() {
             batch.resolve(|request| self.redirected(request, &leader));
         }
-        if let Some(last) = batch.requests.last() {
+        if let (Some(last), Some(None)) = (batch.requests.last(), batch.order.last()) {
             self.entry.info().command = last.spec.name;
         }
         match batch.has_writes() {

@@ -86,6 +86,7 @@ enum Progress {
 
 impl Socket {
     pub(super) fn new(stream: Stream, entry: Arc<ClientEntry>, metrics: Arc<Metrics>) -> Self {
+        entry.info().descriptor = stream.descriptor();
         Socket {
             stream,
             entry,
@@ -134,7 +135,19 @@ impl Socket {
 
     fn set_read_ahead_bytes(&mut self, bytes: usize) {
         self.read_ahead_bytes = bytes;
-        self.entry.query_bytes.store(bytes, Relaxed);
+        self.report_buffers();
+    }
+
+    /// Updates the sizes that CLIENT LIST shows.
+    pub(super) fn report_buffers(&self) {
+        let buffers = &self.entry.buffers;
+        let free = self.input.capacity() - self.input.len();
+        buffers.query.store(self.unprocessed_bytes(), Relaxed);
+        buffers.query_free.store(free, Relaxed);
+        buffers.output.store(self.out.len(), Relaxed);
+        buffers
+            .output_free
+            .store(self.out.spare_capacity(), Relaxed);
     }
 
     fn unprocessed_bytes(&self) -> usize {
@@ -167,6 +180,7 @@ impl Socket {
             (self.input, self.input_peak) = (BytesMut::new(), 0);
         }
         self.input.reserve(needed.clamp(INPUT_STEP / 4, INPUT_STEP));
+        self.report_buffers();
         let read = ready!(pin!(self.stream.read_buf(&mut self.input)).poll(cx));
         let Ok(count @ 1..) = read else {
             return Poll::Ready(Err(Disconnected));
@@ -207,7 +221,7 @@ impl Socket {
             return Poll::Ready(Err(Disconnected));
         };
         self.out.advance(count);
-        self.entry.output_bytes.store(self.out.len(), Relaxed);
+        self.report_buffers();
         self.metrics.output_bytes.fetch_add(count as u64, Relaxed);
         Poll::Ready(Ok(()))
     }
@@ -253,7 +267,7 @@ impl Socket {
         while !self.out.is_empty() {
             Box::pin(self.send_blocked()).await?;
         }
-        self.entry.info().last = Instant::now();
+        self.entry.record_flush();
         self.stream.flush().await.map_err(|_| Disconnected)
     }
 
@@ -266,7 +280,7 @@ impl Socket {
 
     /// Waits until some output is written, reading ahead meanwhile.
     async fn send_blocked(&mut self) -> Result<(), Disconnected> {
-        self.entry.output_bytes.store(self.out.len(), Relaxed);
+        self.report_buffers();
         if let Ok(sent) = timeout(READ_AHEAD_AFTER, self.transfer(false)).await {
             return sent.map(|_| ());
         }

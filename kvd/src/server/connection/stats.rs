@@ -1,9 +1,10 @@
-//! Reports executed commands to the metrics, the slow log and MONITOR clients.
+//! Reports executed commands to the metrics, the slow log, CLIENT LIST and MONITOR clients.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::transaction::Transaction;
 use crate::command::{self, Flags};
 use crate::resp::Reply;
 use crate::server::Service;
@@ -68,6 +69,22 @@ impl<S: Service> Connection<S> {
                 );
             }
         }
+    }
+
+    /// Updates CLIENT LIST for a command that may take long.
+    pub(super) fn report_running(&self, request: &Request) {
+        self.socket.report_buffers();
+        let mut info = self.entry.info();
+        (info.command, info.command_bytes) = (request.spec.name, request.bytes());
+        info.last = Instant::now();
+    }
+
+    /// Updates CLIENT LIST after a command that may have changed the connection's state.
+    pub(super) fn report_state(&self, command: &'static str) {
+        let mut info = self.entry.info();
+        info.command = command;
+        info.queued = self.transaction.as_ref().map(Transaction::size);
+        info.monitor = self.monitor.is_some();
     }
 
     /// Shows a request to MONITOR clients, unless it is administrative or may hold a password.

@@ -62,8 +62,9 @@ impl Transaction {
         self.failed = true;
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.requests.len()
+    /// The number of commands, and their bytes.
+    pub(super) fn size(&self) -> (usize, usize) {
+        (self.requests.len(), self.bytes)
     }
 
     pub(super) fn specs(&self) -> impl Iterator<Item = &'static Spec> {

@@ -1,0 +1,236 @@
+//! The sections of INFO. docs/monitoring.md lists the fields whose meaning differs from Redis's.
+
+mod usage;
+
+use std::fmt::Display;
+use std::sync::LazyLock;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use self::usage::{Usage, human};
+use super::{Service, Shared, cluster};
+use crate::command::REDIS_VERSION;
+use crate::command::scripting::cached_scripts;
+use crate::env;
+use crate::keyspace::{Failure, View};
+use crate::metrics::{LOG_LINES_DROPPED, line};
+use crate::node::{ReadLevel, Status};
+use crate::push::Family;
+
+/// The time that INFO spends counting unflushed keys before it falls back to a recent count. DBSIZE
+/// is always exact.
+const COUNTED_FOR: Duration = Duration::from_millis(500);
+
+/// The text of one INFO reply, while it is built.
+pub(super) struct Info<'a, S> {
+    shared: &'a Shared<S>,
+    status: Status,
+    port: i64,
+    usage: LazyLock<Usage>,
+    /// `None` while the data cannot be read.
+    cached_scripts: Option<u64>,
+    out: String,
+}
+
+impl<'a, S: Service> Info<'a, S> {
+    /// `status` and `port` are as the asking client is to see them.
+    pub(super) fn new(shared: &'a Shared<S>, status: Status, port: i64) -> Self {
+        Info {
+            shared,
+            status,
+            port,
+            usage: LazyLock::new(Usage::now),
+            cached_scripts: None,
+            out: String::new(),
+        }
+    }
+
+    /// Renders the sections whose lower-case names are `wanted`.
+    pub(super) async fn render(mut self, wanted: impl Fn(&str) -> bool) -> String {
+        if wanted("memory") {
+            self.cached_scripts = self
+                .shared
+                .read_locally(|view| cached_scripts(view).ok())
+                .await;
+        }
+        let sections: &[(&str, fn(&mut Self))] = &[
+            ("Server", Self::server),
+            ("Clients", Self::clients),
+            ("Memory", Self::memory),
+            ("Persistence", Self::persistence),
+            ("Stats", Self::stats),
+            ("Replication", |info| {
+                info.fields(cluster::replication(&info.status))
+            }),
+            ("CPU", Self::cpu),
+            ("Commandstats", |info| {
+                info.shared.metrics.command_lines(&mut info.out)
+            }),
+            ("Latencystats", |info| {
+                info.shared.metrics.latency_lines(&mut info.out)
+            }),
+            ("Errorstats", |info| {
+                info.shared.metrics.error_lines(&mut info.out)
+            }),
+            ("Cluster", Self::cluster),
+            ("Raft", |info| info.fields(info.shared.service.raft_info())),
+            ("Backend", |info| {
+                info.fields(info.shared.service.backend_info())
+            }),
+        ];
+        for (title, section) in sections {
+            if wanted(&title.to_ascii_lowercase()) {
+                self.heading(title);
+                section(&mut self);
+            }
+        }
+        if wanted("keyspace") {
+            self.heading("Keyspace");
+            let databases = self.shared.read_locally(|view| keyspace(view).ok()).await;
+            self.fields(databases.unwrap_or_default());
+        }
+        self.out
+    }
+
+    fn heading(&mut self, title: &str) {
+        let gap = if self.out.is_empty() { "" } else { "\r\n" };
+        self.out.extend([gap, "# ", title, "\r\n"]);
+    }
+
+    fn field(&mut self, name: &str, value: impl Display) {
+        line(&mut self.out, name, &value.to_string());
+    }
+
+    fn fields(&mut self, fields: impl IntoIterator<Item = (impl AsRef<str>, impl Display)>) {
+        for (name, value) in fields {
+            self.field(name.as_ref(), value);
+        }
+    }
+
+    fn server(&mut self) {
+        let shared = self.shared;
+        self.field("redis_version", REDIS_VERSION);
+        self.field("kvd_version", env!("CARGO_PKG_VERSION"));
+        self.field("redis_mode", shared.settings().mode());
+        self.field("os", std::env::consts::OS);
+        self.field("arch_bits", usize::BITS);
+        self.field("process_id", std::process::id());
+        self.field("run_id", &shared.run_id);
+        self.field("tcp_port", self.port);
+        let uptime = shared.metrics.started.elapsed().as_secs();
+        self.field("uptime_in_seconds", uptime);
+        self.field("uptime_in_days", uptime / 86_400);
+    }
+
+    fn clients(&mut self) {
+        let shared = self.shared;
+        let (connected, blocked) = {
+            let clients = shared.clients();
+            let blocked = clients.values().filter(|entry| entry.is_blocked());
+            (clients.len(), blocked.count())
+        };
+        let tracking = shared.service.audience().tracking.noted();
+        self.field("connected_clients", connected);
+        self.field("maxclients", shared.settings().clients_max);
+        self.field("blocked_clients", blocked);
+        self.field("tracking_clients", tracking.clients);
+    }
+
+    fn memory(&mut self) {
+        for (name, bytes) in [
+            ("used_memory", self.usage.resident_bytes),
+            ("used_memory_rss", self.usage.resident_bytes),
+            ("used_memory_peak", self.usage.resident_peak_bytes),
+            ("total_system_memory", self.usage.machine_bytes),
+            ("maxmemory", 0),
+        ] {
+            self.field(name, bytes);
+            self.field(&format!("{name}_human"), human(bytes));
+        }
+        self.field("used_memory_lua", self.shared.scripts.heap_bytes());
+        if let Some(count) = self.cached_scripts {
+            self.field("number_of_cached_scripts", count);
+        }
+        self.field("maxmemory_policy", "noeviction");
+        // `used_memory` is the resident size, so the ratio is 1 by definition.
+        self.field("mem_fragmentation_ratio", "1.00");
+    }
+
+    fn persistence(&mut self) {
+        self.field("loading", u8::from(self.status.loading));
+        // As LASTSAVE says, all that was acknowledged is on disk now.
+        self.field("rdb_changes_since_last_save", 0);
+        self.field("rdb_bgsave_in_progress", 0);
+        self.field("rdb_last_save_time", self.shared.env.clock.wall_ms() / 1000);
+        self.field("rdb_last_bgsave_status", "ok");
+        self.field("aof_enabled", 1);
+        self.field("aof_rewrite_in_progress", 0);
+        self.field("aof_last_bgrewrite_status", "ok");
+        let writes = if self.status.disk_full { "err" } else { "ok" };
+        self.field("aof_last_write_status", writes);
+    }
+
+    fn stats(&mut self) {
+        let (metrics, audience) = (&self.shared.metrics, self.shared.service.audience());
+        let [commands, input, output] = metrics.rates();
+        let kbps = |bytes: f64| format!("{:.2}", bytes / 1024.0);
+        self.field(
+            "total_connections_received",
+            metrics.connections.load(Relaxed),
+        );
+        self.field("total_commands_processed", metrics.commands.load(Relaxed));
+        self.field("instantaneous_ops_per_sec", commands as u64);
+        self.field("total_net_input_bytes", metrics.input_bytes.load(Relaxed));
+        self.field("total_net_output_bytes", metrics.output_bytes.load(Relaxed));
+        self.field("instantaneous_input_kbps", kbps(input));
+        self.field("instantaneous_output_kbps", kbps(output));
+        self.field("rejected_connections", metrics.rejected.load(Relaxed));
+        self.field("expired_keys", metrics.expired(self.status.expired));
+        self.field("evicted_keys", 0);
+        self.field("keyspace_hits", metrics.hits.load(Relaxed));
+        self.field("keyspace_misses", metrics.misses.load(Relaxed));
+        self.field("pubsub_channels", audience.topics.count(Family::Channel));
+        self.field("pubsub_patterns", audience.topics.count(Family::Pattern));
+        self.field("pubsubshard_channels", audience.topics.count(Family::Shard));
+        let tracking = audience.tracking.noted();
+        self.field("tracking_total_keys", tracking.keys);
+        self.field("tracking_total_items", tracking.items);
+        self.field("tracking_total_prefixes", tracking.prefixes);
+        self.field("total_error_replies", metrics.error_total());
+        self.field("log_lines_dropped", LOG_LINES_DROPPED.load(Relaxed));
+    }
+
+    fn cpu(&mut self) {
+        self.field("used_cpu_sys", format!("{:.6}", self.usage.system_seconds));
+        self.field("used_cpu_user", format!("{:.6}", self.usage.user_seconds));
+    }
+
+    fn cluster(&mut self) {
+        let enabled = self.shared.settings().cluster_enabled;
+        self.field("cluster_enabled", u8::from(enabled));
+    }
+}
+
+impl<S: Service> Shared<S> {
+    /// Reads on a worker and without a barrier, so that INFO works without a leader.
+    async fn read_locally<T: Send + 'static>(&self, read: fn(&View<'_>) -> Option<T>) -> Option<T> {
+        let reading = self.service.read(ReadLevel::Local, 0).await.ok()?;
+        env::blocking(&*self.env.workers, move || read(&reading.view().ok()?)).await?
+    }
+}
+
+/// A field for each database that holds keys.
+fn keyspace(view: &View<'_>) -> Result<Vec<(String, String)>, Failure> {
+    let (mut fields, began) = (Vec::new(), Instant::now());
+    for view in view.databases_in_use()? {
+        let keys = view.records_len_while(&mut || began.elapsed() < COUNTED_FOR)?;
+        if keys > 0 {
+            let (expires, ttl) = (view.state().expiring, view.average_ttl_ms()?);
+            let text = format!("keys={keys},expires={expires},avg_ttl={ttl}");
+            fields.push((format!("db{}", view.db()), text));
+        }
+    }
+    Ok(fields)
+}

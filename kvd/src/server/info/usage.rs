@@ -1,0 +1,94 @@
+//! The process's use of memory and CPU.
+
+/// Memory and CPU use; zero where the operating system does not report it.
+#[derive(Default)]
+pub(super) struct Usage {
+    pub(super) resident_bytes: u64,
+    pub(super) resident_peak_bytes: u64,
+    pub(super) machine_bytes: u64,
+    pub(super) user_seconds: f64,
+    pub(super) system_seconds: f64,
+}
+
+/// Units of `/proc/self/stat` in a second, on every Linux.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+impl Usage {
+    /// From Linux's `/proc`; see proc(5).
+    pub(super) fn now() -> Self {
+        let read = |file: &str| std::fs::read_to_string(file).unwrap_or_default();
+        Self::parse(
+            &read("/proc/self/status"),
+            &read("/proc/self/stat"),
+            &read("/proc/meminfo"),
+        )
+    }
+
+    fn parse(status: &str, stat: &str, machine: &str) -> Self {
+        let bytes = |text: &str, field: &str| {
+            let line = text.lines().find_map(|line| line.strip_prefix(field))?;
+            let kib = line
+                .trim()
+                .strip_suffix(" kB")?
+                .trim()
+                .parse::<u64>()
+                .ok()?;
+            Some(kib * 1024)
+        };
+        // The name, in parentheses, may hold blanks.
+        let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields);
+        let seconds = |nth| {
+            let ticks: f64 = fields.split_ascii_whitespace().nth(nth)?.parse().ok()?;
+            Some(ticks / TICKS_PER_SECOND)
+        };
+        Usage {
+            resident_bytes: bytes(status, "VmRSS:").unwrap_or_default(),
+            resident_peak_bytes: bytes(status, "VmHWM:").unwrap_or_default(),
+            machine_bytes: bytes(machine, "MemTotal:").unwrap_or_default(),
+            user_seconds: seconds(11).unwrap_or_default(),
+            system_seconds: seconds(12).unwrap_or_default(),
+        }
+    }
+}
+
+/// A size as Redis shows it to people: `1.50M`.
+pub(super) fn human(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
+    let (mut value, mut unit) = (bytes as f64, 0);
+    while value >= 1024.0 && unit + 1 < UNITS.len() {
+        (value, unit) = (value / 1024.0, unit + 1);
+    }
+    match unit {
+        0 => format!("{bytes}B"),
+        _ => format!("{value:.2}{}", UNITS[unit]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usage_is_read_from_proc() {
+        let status = "Name:\tkvd\nVmHWM:\t    2048 kB\nVmRSS:\t    1024 kB\n";
+        let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 75 0 0 20 0 8 0 100 1 1";
+        let machine = "MemTotal:       8388608 kB\nMemFree:         1048576 kB\n";
+        let usage = Usage::parse(status, stat, machine);
+        assert_eq!(usage.resident_bytes, 1 << 20);
+        assert_eq!(usage.resident_peak_bytes, 2 << 20);
+        assert_eq!(usage.machine_bytes, 8 << 30);
+        assert_eq!((usage.user_seconds, usage.system_seconds), (2.5, 0.75));
+        assert_eq!(Usage::parse("", "", "").resident_bytes, 0);
+        if cfg!(target_os = "linux") {
+            assert!(Usage::now().resident_bytes > 0);
+        }
+    }
+
+    #[test]
+    fn sizes_are_shown_as_redis_shows_them() {
+        assert_eq!(human(0), "0B");
+        assert_eq!(human(1023), "1023B");
+        assert_eq!(human(1536), "1.50K");
+        assert_eq!(human(3 << 30), "3.00G");
+    }
+}
