@@ -14,6 +14,8 @@ pub mod exit;
 mod exit_code;
 mod fs;
 mod hex;
+#[doc(hidden)]
+pub mod http;
 mod ids;
 pub mod incarnation;
 pub mod keyspace;
@@ -29,6 +31,8 @@ pub mod resp;
 #[doc(hidden)]
 pub mod scripting;
 pub mod server;
+#[doc(hidden)]
+pub mod status;
 pub mod storage;
 pub mod timing;
 

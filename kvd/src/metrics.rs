@@ -9,7 +9,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::command::{self, Spec};
 use crate::keyspace::Lookups;
-use crate::timing::{Timing, percentile};
+use crate::timing::{Histogram, Timing, percentile};
 
 /// Log lines that this process could not write.
 pub(crate) static LOG_LINES_DROPPED: AtomicU64 = AtomicU64::new(0);
@@ -229,6 +229,20 @@ impl Metrics {
                 Some((spec.name, calls, bounds))
             })
             .collect()
+    }
+
+    /// The latencies of reads, writes and all other commands, with the name of each kind.
+    pub(crate) fn latencies(&self) -> [(&'static str, Histogram); 3] {
+        let [mut read, mut write, mut other]: [Histogram; 3] = Default::default();
+        for spec in command::all() {
+            let kind = match (spec.is_write(), spec.is_read()) {
+                (true, _) => &mut write,
+                (false, true) => &mut read,
+                (false, false) => &mut other,
+            };
+            kind.add(&self.per_command[spec.name].times);
+        }
+        [("read", read), ("write", write), ("other", other)]
     }
 
     /// The lines of INFO's `# Latencystats`: upper bounds of the percentiles.

@@ -69,6 +69,28 @@ impl Timing {
     }
 }
 
+/// A copy of one [`Timing`], or the sum of several.
+#[derive(Debug, Default)]
+pub(crate) struct Histogram {
+    pub(crate) sum_us: u64,
+    pub(crate) buckets: [u64; BUCKETS],
+}
+
+impl Histogram {
+    pub(crate) fn of(timing: &Timing) -> Self {
+        let mut histogram = Histogram::default();
+        histogram.add(timing);
+        histogram
+    }
+
+    pub(crate) fn add(&mut self, timing: &Timing) {
+        self.sum_us += timing.us();
+        for (sum, count) in self.buckets.iter_mut().zip(&timing.buckets) {
+            *sum += count.load(Relaxed);
+        }
+    }
+}
+
 /// The upper bound, in microseconds, of the quantile `share` in the bounds of a [`Timing`].
 pub fn percentile(bounds: &[(u64, u64)], share: f64) -> u64 {
     let total = bounds.last().map_or(0, |(_, total)| *total);

@@ -4,7 +4,7 @@
 //! gets a row here and a variant of the private [`NodeRequest`] instead.
 
 use crate::command::args::{error, printable};
-use crate::command::flag_sets::NOSCRIPT;
+use crate::command::flag_sets::{ALWAYS, NOSCRIPT};
 use crate::command::{Effect, Flags, Group, Spec};
 use crate::resp::Reply;
 
@@ -19,6 +19,15 @@ pub(crate) const ROWS: &[Spec] = &[
             "kvd 0.2.0",
             "",
             "Compacts this node's engine to release disk space, and replies when it is done",
+        ),
+    Spec::session("raft.status", 1, needs_node)
+        .flags(ALWAYS.with(NOSCRIPT).with(Flags::DANGEROUS))
+        .complexity("O(N) with N members")
+        .docs(
+            Group::Cluster,
+            "kvd 0.2.0",
+            "",
+            "Returns the health of the cluster and the state of each member, as JSON",
         ),
     Spec::session("raft.resettime", 1, needs_node)
         .flags(MAINTENANCE)
@@ -35,6 +44,7 @@ pub(crate) const ROWS: &[Spec] = &[
 pub(crate) enum NodeRequest {
     Compact,
     ResetTime,
+    Status,
     KillScript { function: bool },
 }
 
@@ -43,6 +53,7 @@ pub(super) fn request(spec: &Spec) -> Option<NodeRequest> {
     match spec.name {
         "compact" => Some(NodeRequest::Compact),
         "raft.resettime" => Some(NodeRequest::ResetTime),
+        "raft.status" => Some(NodeRequest::Status),
         "script|kill" => Some(NodeRequest::KillScript { function: false }),
         "function|kill" => Some(NodeRequest::KillScript { function: true }),
         _ => None,

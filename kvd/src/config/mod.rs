@@ -18,6 +18,7 @@
 mod address;
 mod file;
 mod flags;
+mod http;
 mod inert;
 mod members;
 mod policy;

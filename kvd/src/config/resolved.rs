@@ -106,6 +106,7 @@ impl NodeConfig {
             values.announce_addr = reachable(&values.addr, &values.announce_raft_addr);
         }
         scale_timeouts(&mut values, &given)?;
+        values.check_http()?;
         let tuning = Tuning {
             heartbeat: values.heartbeat_interval,
             election_timeout: values.election_timeout,

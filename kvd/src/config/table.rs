@@ -173,6 +173,14 @@ settings! {
         busy_reply_threshold: Duration = Duration::from_secs(5), Time(MILLISECOND, 0..=I64_MAX),
             Live;
     }
+    "Monitoring" {
+        /// Address to serve the status page, /metrics, /livez, /readyz and /v1/status on. Unless
+        /// it is a loopback address, all but the two probes need a password
+        http_addr: Option<String> = None, OffAt("", ADDRESS), Defaults("off");
+        /// Serve a non-loopback --http-addr without authentication. It reveals names, addresses
+        /// and statistics, but no keys or values
+        insecure_http: bool = false, Bool, Switch;
+    }
     "Diagnostics" {
         /// Minimum severity of the lines logged to standard error
         log_level: LogLevel = LogLevel::Info, LOG_LEVELS, Live;

@@ -37,6 +37,11 @@ impl DescriptorBudget {
         (self.limit / 16).clamp(16, 512)
     }
 
+    /// The most connections on the HTTP port. They come out of the clients' share.
+    pub(crate) fn http_connections(self) -> usize {
+        (self.limit / 16).clamp(8, 256)
+    }
+
     /// The most clients, given the most chunk files that the log keeps open. It is at least
     /// one, so that an operator can connect.
     pub(crate) fn clients(self, log_chunks: usize) -> usize {

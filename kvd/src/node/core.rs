@@ -1,6 +1,7 @@
 //! A node's Raft instance, log and state machine. They live from the opening of the data directory
 //! until the node stops or joins another cluster.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
@@ -30,6 +31,7 @@ use crate::raft::transport::{CallError, RaftSlot, RequestClient};
 use crate::raft::{Member, NodeId, Raft, TypeConfig};
 use crate::resp::Reply;
 use crate::scripting::Scripts;
+use crate::status::Election;
 
 /// The most bytes that a sole member syncs inline on the Raft thread. A longer sync is better
 /// overlapped with the next batch.
@@ -91,6 +93,8 @@ pub(super) struct Core {
     /// One membership change at a time; whether a JOIN may have been begun that has not ended.
     pub(super) change: tokio::sync::Mutex<bool>,
     pub(super) leadership: watch::Sender<Leadership>,
+    /// The most recent elections, newest first.
+    pub(super) elections: Mutex<VecDeque<Election>>,
     /// Raft's latest report of leader and membership.
     pub(super) raft_state: ServerMetricsWatch,
     /// The applied state was current at this time.
@@ -195,6 +199,7 @@ impl Core {
                 }
                 changed
             });
+            self.record_election();
             if metrics.changed().await.is_err() {
                 self.leadership.send_replace(Leadership::Nobody);
                 return;

@@ -82,6 +82,8 @@ impl Node {
             }
             line(format!("raft_member{n}"), text);
         }
+        let changes = self.shared.metrics.leader_changes.load(Ordering::Relaxed);
+        line("raft_leader_changes".to_owned(), changes.to_string());
         let entries = self.shared.metrics.entries.load(Ordering::Relaxed);
         let commands = self.shared.metrics.commands.load(Ordering::Relaxed);
         line("raft_proposed_entries".to_owned(), entries.to_string());

@@ -13,6 +13,7 @@ pub(crate) mod error;
 mod feature_level;
 mod fence;
 mod greeting;
+mod health;
 mod info;
 mod leader_time;
 mod linger;
@@ -137,6 +138,7 @@ pub type OnFatal = Arc<dyn Fn(i32, &str) + Send + Sync>;
 pub struct NodeMetrics {
     entries: AtomicU64,
     commands: AtomicU64,
+    leader_changes: AtomicU64,
     clients: Arc<Metrics>,
 }
 

@@ -26,6 +26,8 @@ pub(super) enum Request {
     Barrier { term: u64 },
     /// Asks the member to confirm that it has not voted in a term above `term`.
     Stand { term: u64 },
+    /// Asks for the member's part of the cluster status.
+    Status,
     /// Adds a member.
     Join(JoinRequest),
     /// Removes a member.
@@ -119,6 +121,10 @@ const PUBLISH: u8 = 15;
 const COMPACTING: u8 = 20;
 const KILL_SCRIPT: u8 = 21;
 
+/// [`Request::Status`] travels as a `Stand` for this term. Release 0.1.0 answers that quietly, but
+/// logs a warning for each request of an unknown kind.
+const STATUS_TERM: u64 = u64::MAX;
+
 const DONE: u8 = 1;
 const REFUSED: u8 = 2;
 const UNKNOWN: u8 = 3;
@@ -153,6 +159,7 @@ impl Request {
                 out.push(STAND);
                 out.extend_from_slice(&term.to_le_bytes());
             }
+            Request::Status => return Request::Stand { term: STATUS_TERM }.encode(),
             Request::Join(JoinRequest {
                 name,
                 raft_addr,
@@ -232,8 +239,9 @@ impl Request {
             BARRIER => Request::Barrier {
                 term: r.u64("request")?,
             },
-            STAND => Request::Stand {
-                term: r.u64("request")?,
+            STAND => match r.u64("request")? {
+                STATUS_TERM => Request::Status,
+                term => Request::Stand { term },
             },
             JOIN => Request::Join(JoinRequest {
                 name: r.text("request")?,
@@ -479,6 +487,7 @@ mod tests {
             },
             Request::Barrier { term: 3 },
             Request::Stand { term: 4 },
+            Request::Status,
             Request::Join(JoinRequest {
                 name: "node1".to_owned(),
                 raft_addr: "h:1".to_owned(),

@@ -433,6 +433,7 @@ async fn answer(core: &Arc<Core>, asker: NodeId, request: Request) -> Response {
             true => Response::Stands,
             false => Response::Refused,
         },
+        Request::Status => core.answer_status(),
         Request::Absent if leads => Response::Absent(core.absent()),
         Request::Absent => Response::Refused,
         Request::Barrier { term } => match core.confirm(Some((asker, term))).await {

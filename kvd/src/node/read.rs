@@ -159,7 +159,7 @@ impl Core {
     }
 
     /// Waits until the entry at `index` is applied.
-    async fn applied(&self, index: u64, deadline: Instant) -> Option<Progress> {
+    pub(super) async fn applied(&self, index: u64, deadline: Instant) -> Option<Progress> {
         let mut progress = self.machine.progress();
         if progress.borrow().index >= index {
             return Some(*progress.borrow());
@@ -289,7 +289,7 @@ impl Core {
     }
 
     /// One round, tried again until a leader confirms.
-    async fn round(&self) -> ReadPoint {
+    pub(super) async fn round(&self) -> ReadPoint {
         let mut leadership = self.leadership_changes();
         loop {
             match self.leadership() {

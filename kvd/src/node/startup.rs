@@ -206,6 +206,7 @@ impl Shared {
             compaction: Default::default(),
             fatal: self.fatal.clone(),
             offers: Mutex::default(),
+            elections: Mutex::default(),
             moved: self.moved.clone(),
             last_index_at_start,
         });

@@ -36,7 +36,7 @@ use self::settings::LiveSettings;
 pub use self::settings::ServerSettings;
 use self::slow_log::{SlowLog, Spikes};
 use crate::config::{LogLevel, NodeConfig, Values};
-use crate::env::{Env, Stream};
+use crate::env::{DescriptorBudget, Env, Stream};
 use crate::metrics::Metrics;
 use crate::scripting::Scripts;
 
@@ -102,7 +102,7 @@ impl<S: Service> Server<S> {
     }
 
     fn with_values(service: S, mut values: Values, env: Env, set_log_level: fn(LogLevel)) -> Self {
-        let capacity = service.client_capacity();
+        let capacity = client_capacity(&service, &values);
         if values.maxclients > capacity {
             tracing::warn!(
                 requested = values.maxclients,
@@ -166,10 +166,19 @@ impl<S: Service> Server<S> {
     }
 }
 
+/// The most clients that leave descriptors for the node and its HTTP listener.
+fn client_capacity(service: &impl Service, values: &Values) -> usize {
+    let http = match values.http_addr {
+        Some(_) => DescriptorBudget::current().http_connections(),
+        None => 0,
+    };
+    service.client_capacity().saturating_sub(http).max(1)
+}
+
 impl<S: Service> Shared<S> {
     /// Checks a new `maxclients` against the limit on open files. The error is Redis's text.
     fn check_clients_max(&self, wanted: usize) -> Result<(), String> {
-        let capacity = self.service.client_capacity();
+        let capacity = client_capacity(&self.service, &self.settings().values);
         if wanted > capacity {
             return Err(format!(
                 "The operating system is not able to handle the specified number of clients, try \

@@ -83,6 +83,10 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn compact(&self) -> impl Future<Output = Reply> + Send {
         async { Reply::error("ERR this service does not support COMPACT") }
     }
+    /// The state of all members, as JSON.
+    fn status_json(&self) -> impl Future<Output = Reply> + Send {
+        async { Reply::error("ERR this service does not support RAFT.STATUS") }
+    }
     /// Sets replicated time back to the voters' clocks.
     fn reset_time(&self) -> impl Future<Output = Reply> + Send {
         async { Reply::error("ERR this service does not support RAFT.RESETTIME") }
@@ -209,6 +213,10 @@ impl Service for Node {
 
     async fn transfer(&self, to: Option<NodeId>) -> Reply {
         Node::transfer(self, to).await
+    }
+
+    async fn status_json(&self) -> Reply {
+        Reply::text(self.cluster_status().await.to_json())
     }
 
     async fn reset_time(&self) -> Reply {

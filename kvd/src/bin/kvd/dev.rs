@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
+use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -24,6 +25,9 @@ const START_TIME: Duration = Duration::from_secs(30);
 
 /// The timeout of a JOIN.
 const ANSWER_TIME: Duration = Duration::from_secs(90);
+
+/// The default distance of a node's HTTP port from its client port.
+const HTTP_PORT_OFFSET: u16 = 2000;
 
 /// Variables that describe a single node, or that would keep the nodes from forming a cluster.
 const NOT_INHERITED: [&str; 10] = [
@@ -57,6 +61,10 @@ pub(crate) struct DevFlags {
     /// Raft port of the first node; the others use the following ports
     #[arg(long, default_value_t = 19000)]
     raft_port: u16,
+    /// HTTP port of the first node; the others use the following ports [default: 2000 above each
+    /// client port, or any free port]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    http_port: Option<u16>,
     /// Storage engine of all nodes [default: the engine that wrote their data, or redb]
     #[arg(long, value_name = "NAME_OR_PATH")]
     backend: Option<String>,
@@ -73,6 +81,7 @@ struct Node {
     name: String,
     port: u16,
     raft_port: u16,
+    http_addr: String,
 }
 
 /// Runs the cluster until a signal.
@@ -139,6 +148,12 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
         nodes.len(),
         ports.join(", ")
     );
+    for Node {
+        name, http_addr, ..
+    } in &nodes
+    {
+        print_line!(out, "dev   | status page of {name}: http://{http_addr}/");
+    }
     print_line!(
         out,
         "dev   | Ctrl-C stops it; a node that is killed can be started again by hand"
@@ -177,13 +192,35 @@ fn nodes_of(flags: &DevFlags) -> Result<Vec<Node>, Failed> {
     };
     (0..flags.nodes)
         .map(|n| {
+            let client_port = port("port", flags.port, n)?;
+            let http_port = match flags.http_port {
+                Some(first) => port("http-port", first, n)?,
+                None => default_http_port(flags, client_port)?,
+            };
             Ok(Node {
+                http_addr: format!("{}:{http_port}", Ipv4Addr::LOCALHOST),
                 name: format!("node{n}"),
-                port: port("port", flags.port, n)?,
+                port: client_port,
                 raft_port: port("raft-port", flags.raft_port, n)?,
             })
         })
         .collect()
+}
+
+/// A port that the user did not choose must not keep the cluster from starting.
+fn default_http_port(flags: &DevFlags, client_port: u16) -> Result<u16, Failed> {
+    let is_for_raft = |port: &u16| port.wrapping_sub(flags.raft_port) < flags.nodes;
+    let usual = client_port
+        .checked_add(HTTP_PORT_OFFSET)
+        .filter(|port| !is_for_raft(port));
+    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port))?.local_addr();
+    match bind(usual.unwrap_or(0)).or_else(|_| bind(0)) {
+        Ok(addr) => Ok(addr.port()),
+        Err(error) => Err(Failed::new(
+            exit::ADDRESS,
+            format!("no free HTTP port: {error}"),
+        )),
+    }
 }
 
 fn start(node: &Node, flags: &DevFlags, out: Arc<LineQueue>) -> Result<Child, Failed> {
@@ -197,6 +234,7 @@ fn start(node: &Node, flags: &DevFlags, out: Arc<LineQueue>) -> Result<Child, Fa
     let mut child = command
         .args(["--addr", &format!("localhost:{}", node.port)])
         .args(["--raft-addr", &format!("localhost:{}", node.raft_port)])
+        .args(["--http-addr", &node.http_addr])
         .args(flags.backend.iter().flat_map(|name| ["--backend", name]))
         .arg(directory.join(&node.name))
         .stdin(Stdio::null())

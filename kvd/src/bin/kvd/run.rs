@@ -85,6 +85,10 @@ async fn serve(
     let backlog = node_config.tuning().tcp_backlog;
     let clients = bind(&config.addr, "--addr or --port", backlog)?;
     let mut peers = bind(&config.raft_addr, "--raft-addr", RAFT_BACKLOG)?;
+    let http = node_config
+        .http_addr()
+        .map(|addr| bind(addr, "--http-addr", backlog))
+        .transpose()?;
     let dir = DataDir::open(&config.directory, &birth, &env.random).map_err(data_dir_failed)?;
     let name = dir.identity().name.clone();
     if node_config.is_set("name") && name != config.name {
@@ -151,6 +155,14 @@ async fn serve(
     let (stop, hangup) = (StopSignals::new()?, listen(SignalKind::hangup())?);
     for listener in clients {
         kvd::env::spawn(server::serve(server.clone(), listener));
+    }
+    if let Some(listeners) = http {
+        kvd::env::spawn(kvd::http::serve(
+            node.clone(),
+            server.clone(),
+            &node_config,
+            listeners,
+        ));
     }
     tracing::info!("Ready to accept connections");
     wait_for_stop(&node, stop, hangup).await;

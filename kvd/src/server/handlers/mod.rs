@@ -149,6 +149,7 @@ async fn perform_on_node(service: &impl Service, request: NodeRequest) -> Reply 
     match request {
         NodeRequest::Compact => service.compact().await,
         NodeRequest::KillScript { function } => service.kill_script(function).await,
+        NodeRequest::Status => service.status_json().await,
         NodeRequest::ResetTime => service.reset_time().await,
     }
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use self::usage::{Usage, human};
-use super::{Service, Shared, cluster};
+use super::{Server, Service, Shared, cluster};
 use crate::command::REDIS_VERSION;
 use crate::command::scripting::cached_scripts;
 use crate::env;
@@ -119,6 +119,7 @@ impl<'a, S: Service> Info<'a, S> {
         self.field("process_id", std::process::id());
         self.field("run_id", &shared.run_id);
         self.field("tcp_port", self.port);
+        self.field("server_time_usec", shared.env.clock.wall_us());
         let uptime = shared.metrics.started.elapsed().as_secs();
         self.field("uptime_in_seconds", uptime);
         self.field("uptime_in_days", uptime / 86_400);
@@ -210,6 +211,29 @@ impl<'a, S: Service> Info<'a, S> {
     fn cluster(&mut self) {
         let enabled = self.shared.settings().cluster_enabled;
         self.field("cluster_enabled", u8::from(enabled));
+    }
+}
+
+impl<S: Service> Server<S> {
+    /// All sections of INFO.
+    pub(crate) async fn info(&self) -> String {
+        let shared = &self.shared;
+        let (_, port) = cluster::host_port(&shared.settings().values.addr);
+        Info::new(shared, shared.service.status(), port)
+            .render(|_| true)
+            .await
+    }
+
+    /// Whether these credentials may read INFO.
+    pub(crate) fn may_observe(&self, user: &[u8], password: &[u8], client: &str) -> bool {
+        let settings = self.shared.settings();
+        let matches =
+            |known: &String| subtle::ConstantTimeEq::ct_eq(known.as_bytes(), password).into();
+        let allowed = user == b"default" && settings.password.as_ref().is_some_and(matches);
+        if !allowed {
+            tracing::warn!(%client, "authentication failed");
+        }
+        allowed
     }
 }
 

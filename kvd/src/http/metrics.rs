@@ -1,0 +1,194 @@
+//! The metrics of `/metrics`. They are read at each scrape from the counters that INFO keeps, so
+//! they add no work to a command and the two always agree.
+
+use std::collections::BTreeMap;
+
+use super::exposition::Exposition;
+use crate::node::{Node, Status};
+use crate::server::Server;
+
+/// Metric, INFO field and help. The metric has no series while the field is absent.
+#[rustfmt::skip]
+const FIELDS: &[(&str, &str, &str)] = &[
+    ("kvd_uptime_seconds", "uptime_in_seconds", "Time since the node started"),
+    ("kvd_connections", "connected_clients", "Open client connections"),
+    ("kvd_connections_max", "maxclients", "Limit on client connections"),
+    ("kvd_connections_blocked", "blocked_clients", "Clients that are blocked or paused"),
+    ("kvd_connections_accepted_total", "total_connections_received", "Clients accepted"),
+    ("kvd_connections_rejected_total", "rejected_connections", "Clients turned away"),
+    ("kvd_net_input_bytes_total", "total_net_input_bytes", "Bytes read from clients"),
+    ("kvd_net_output_bytes_total", "total_net_output_bytes", "Bytes written to clients"),
+    ("kvd_error_replies_total", "total_error_replies", "Error replies"),
+    ("kvd_keyspace_hits_total", "keyspace_hits", "Reads that found their key"),
+    ("kvd_keyspace_misses_total", "keyspace_misses", "Reads that did not find their key"),
+    ("kvd_expired_keys_total", "expired_keys", "Keys removed by expiry"),
+    ("kvd_pubsub_channels", "pubsub_channels", "Channels with a subscriber on this node"),
+    ("kvd_raft_term", "raft_term", "Current term"),
+    ("kvd_raft_leader_changes_total", "raft_leader_changes", "Elections won, as seen by this node"),
+    ("kvd_raft_members", "raft_members", "Voters and learners"),
+    ("kvd_raft_voters", "raft_num_voting_nodes", "Voters"),
+    ("kvd_raft_last_log_index", "raft_last_log_index", "Last entry in the log"),
+    ("kvd_raft_commit_index", "raft_commit_index", "Last entry known to be committed"),
+    ("kvd_raft_applied_index", "raft_applied_index", "Last entry applied"),
+    ("kvd_raft_proposals_total", "raft_proposed_entries", "Entries proposed as the leader"),
+    ("kvd_raft_snapshots_installed_total", "raft_snapshots_installed", "Snapshots installed"),
+    ("kvd_raft_feature_level", "raft_feature_level", "Feature level of the cluster"),
+    ("kvd_log_bytes", "raft_log_bytes", "Size of the Raft log"),
+    ("kvd_disk_free_bytes", "raft_disk_free_bytes", "Free space on the data volume"),
+    ("kvd_disk_available_bytes", "backend_disk_available_bytes", "Room for the data to grow"),
+    ("kvd_engine_disk_bytes", "backend_disk_bytes", "Size of the engine's files"),
+    ("kvd_engine_compactions_total", "backend_compactions", "Completed compactions"),
+    ("kvd_memtable_bytes", "backend_waiting_bytes", "Changes not yet flushed to the engine"),
+    ("kvd_read_cache_hits_total", "backend_read_cache_hits", "Hits of the read cache"),
+    ("kvd_read_cache_misses_total", "backend_read_cache_misses", "Misses of the read cache"),
+    ("kvd_backup_bytes", "backup_last_bytes", "Size of the newest backup"),
+    ("kvd_backup_interval_seconds", "backup_interval_seconds", "Backup schedule; 0 if none"),
+    ("kvd_backup_failures_total", "backup_failures", "Failed backups"),
+    ("kvd_tls_cert_expiry_timestamp_seconds", "tls_cert_not_after", "End of the certificate's validity"),
+    ("process_resident_memory_bytes", "used_memory_rss", "Resident memory"),
+];
+
+/// The same for the items of each `cmdstat_` field.
+#[rustfmt::skip]
+const PER_COMMAND: &[(&str, &str, &str)] = &[
+    ("kvd_commands_total", "calls", "Commands executed for this node's clients"),
+    ("kvd_commands_failed_total", "failed_calls", "Executed commands that returned an error"),
+    ("kvd_commands_rejected_total", "rejected_calls", "Commands refused before execution"),
+    ("kvd_command_seconds_total", "usec", "Time spent in commands"),
+];
+
+/// The same for the items of each `db` field.
+const PER_DATABASE: &[(&str, &str, &str)] = &[
+    ("kvd_keys", "keys", "Keys in each database that has any"),
+    ("kvd_expiring_keys", "expires", "Keys with an expiry"),
+];
+
+/// In the order of [`Node::phase_latencies`].
+#[rustfmt::skip]
+const PHASES: [(&str, &str); 4] = [
+    ("kvd_log_fsync_duration_seconds", "Time of one sync of the Raft log"),
+    ("kvd_raft_commit_duration_seconds", "Time from appending entries to their commit"),
+    ("kvd_raft_apply_duration_seconds", "Time to apply a batch of committed entries"),
+    ("kvd_engine_write_duration_seconds", "Time of one background write to the engine"),
+];
+
+pub(super) async fn render(node: &Node, server: &Server<Node>) -> String {
+    let (info, ready) = tokio::join!(server.info(), node.check_ready());
+    let info = Info(
+        info.lines()
+            .filter_map(|line| line.split_once(':'))
+            .collect(),
+    );
+    let mut out = Exposition::default();
+    out.family("kvd_ready", "Whether /readyz succeeds")
+        .number(&[], ready.is_ok());
+    for (name, field, help) in FIELDS {
+        let family = out.family(name, help);
+        if let Some(number) = info.number(field) {
+            family.number(&[], number);
+        }
+    }
+    process(&mut out, &info);
+    backup_age(&mut out, &info);
+    labelled(&mut out, &info);
+    replication(&mut out, &node.status());
+    let family = out.family("kvd_command_duration_seconds", "Time to execute a command");
+    for (kind, histogram) in server.metrics().latencies() {
+        family.latencies(&[("kind", kind)], histogram);
+    }
+    for ((name, help), histogram) in PHASES.into_iter().zip(node.phase_latencies()) {
+        out.family(name, help).latencies(&[], histogram);
+    }
+    out.into_text()
+}
+
+/// The fields of INFO.
+struct Info<'a>(BTreeMap<&'a str, &'a str>);
+
+impl Info<'_> {
+    fn text(&self, field: &str) -> &str {
+        self.0.get(field).unwrap_or(&"")
+    }
+
+    fn number(&self, field: &str) -> Option<f64> {
+        self.text(field).parse().ok()
+    }
+
+    /// NAME and N of each field of the form `<prefix>NAME:...,<item>=N,...`.
+    fn items(&self, prefix: &str, item: &str) -> impl Iterator<Item = (&str, f64)> {
+        self.0.iter().filter_map(move |(field, value)| {
+            let name = field.strip_prefix(prefix)?;
+            let mut items = value.split(',').filter_map(|pair| pair.split_once('='));
+            Some((name, items.find(|(key, _)| *key == item)?.1.parse().ok()?))
+        })
+    }
+}
+
+fn process(out: &mut Exposition, info: &Info<'_>) {
+    let labels = [
+        ("version", info.text("kvd_version")),
+        ("name", info.text("raft_name")),
+        ("engine", info.text("backend_name")),
+        ("engine_version", info.text("backend_version")),
+    ];
+    out.family("kvd_build_info", "The node's name and versions")
+        .number(&labels, 1);
+    let cpu = ["used_cpu_user", "used_cpu_sys"].map(|field| info.number(field));
+    out.family("process_cpu_seconds_total", "User and system CPU time")
+        .number(&[], cpu.iter().flatten().sum::<f64>());
+}
+
+/// Without a backup the age counts from the start, so that one that never succeeds raises an alert.
+fn backup_age(out: &mut Exposition, info: &Info<'_>) {
+    let number = |field| info.number(field).unwrap_or_default();
+    let age = match number("backup_last_success_time") {
+        0.0 => number("uptime_in_seconds"),
+        time => (number("server_time_usec") / 1e6 - time).floor().max(0.0),
+    };
+    let help = "Age of the newest backup, or the uptime if there is none";
+    out.family("kvd_backup_age_seconds", help).number(&[], age);
+}
+
+fn labelled(out: &mut Exposition, info: &Info<'_>) {
+    for (metrics, prefix, label) in [(PER_COMMAND, "cmdstat_", "cmd"), (PER_DATABASE, "db", "db")] {
+        for (name, item, help) in metrics {
+            let family = out.family(name, help);
+            let divisor = if *item == "usec" { 1e6 } else { 1.0 };
+            for (value, number) in info.items(prefix, item) {
+                family.number(&[(label, value)], number / divisor);
+            }
+        }
+    }
+}
+
+fn replication(out: &mut Exposition, status: &Status) {
+    let leads = status.leader == Some(status.id);
+    out.family("kvd_raft_is_leader", "Whether this node leads a quorum")
+        .number(&[], leads);
+    out.family(
+        "kvd_raft_has_leader",
+        "Whether this node is in contact with a leader",
+    )
+    .number(&[], status.leader.is_some());
+    out.family(
+        "kvd_disk_full",
+        "Whether disk space is too low for the data to grow",
+    )
+    .number(&[], status.disk_full);
+    let peers = status
+        .members
+        .iter()
+        .filter(|peer| leads && peer.id != status.id);
+    let family = out.family("kvd_raft_peer_up", "On the leader: whether a peer answers");
+    for peer in peers.clone() {
+        family.number(&[("peer", &peer.member.name)], !peer.is_down);
+    }
+    let family = out.family(
+        "kvd_raft_peer_lag_entries",
+        "On the leader: entries that a peer lacks",
+    );
+    for (peer, matched) in peers.filter_map(|peer| Some((peer, peer.matched?))) {
+        let lag = status.last_log.saturating_sub(matched);
+        family.number(&[("peer", &peer.member.name)], lag as f64);
+    }
+}

@@ -1,0 +1,92 @@
+// Polls /v1/status and renders it.
+
+import { byId, html, update } from "./dom.js";
+import { UNKNOWN, bytes, seconds } from "./format.js";
+import { addSample } from "./plots.js";
+
+const INTERVAL_MS = 1000;
+/** Longer than a node waits for the other members. */
+const TIMEOUT_MS = 4000;
+/** Relative, to work behind a proxy. `fetch` refuses a base URL that contains credentials. */
+const STATUS_URL = new URL("v1/status", location.origin + location.pathname);
+
+const detail = (/** @type {string} */ text) => html("small", {}, text);
+const badge = (/** @type {string} */ word) => html("span", { class: `badge ${word}` }, word);
+
+/** @type {Record<string, (member: Member) => import("./dom.js").Content[]>} */
+const COLUMNS = {
+  Name: ({ name, client_addr }) => [html("b", {}, name), detail(client_addr)],
+  Role: ({ role, reachable }) => [badge(reachable ? role : "unreachable")],
+  Engine: ({ engine, engine_version }) => [engine ?? UNKNOWN, detail(engine_version ?? "")],
+  Version: ({ version }) => [version ?? UNKNOWN],
+  "Lag (entries)": ({ lag }) => [lag?.toLocaleString() ?? UNKNOWN],
+  "Disk used": ({ disk }) => [disk ? bytes(disk.used_bytes) : UNKNOWN],
+  "Disk free": ({ disk }) => [disk ? bytes(disk.free_bytes) : UNKNOWN, " ", disk?.low ? badge("low") : ""],
+  Uptime: ({ uptime_ms }) => [uptime_ms === null ? UNKNOWN : seconds(Math.floor(uptime_ms / 1000))],
+};
+
+/** @type {Date | undefined} */
+let updated;
+
+/** @param {Member} member */
+function memberRow(member) {
+  const cells = Object.entries(COLUMNS).map(([title, content]) =>
+    html("td", { "data-title": title }, ...content(member)),
+  );
+  return html("tr", {}, ...cells);
+}
+
+/** @param {ClusterStatus["elections"][number]} election */
+function electionItem({ time_ms, leader, term }) {
+  const text = html("span", {}, html("b", {}, leader), ` became leader in term ${term}`);
+  return html("li", {}, html("time", {}, new Date(time_ms).toLocaleString()), text);
+}
+
+/**
+ * @param {ClusterStatus["health"] | "unreachable"} state
+ * @param {string} text
+ */
+function showBanner(state, text) {
+  byId("banner").className = state;
+  update(byId("banner"), text);
+  document.title = `kvd: ${state.replace("_", " ")}`;
+}
+
+/** @param {ClusterStatus} status */
+function showStatus(status) {
+  const voters = status.members.filter((member) => member.role !== "learner");
+  showBanner(status.health, status.summary);
+  byId("content").hidden = status.health === "no_cluster";
+  update(byId("origin"), `cluster ${status.cluster_id.slice(0, 8)}, seen from ${status.node}`);
+  update(byId("leader"), status.leader ?? "none");
+  update(byId("voters"), `${voters.filter((voter) => voter.reachable).length} of ${voters.length}`);
+  update(byId("term"), status.term.toLocaleString());
+  update(byId("commit"), status.commit_index.toLocaleString());
+  update(byId("members"), ...status.members.map(memberRow));
+  update(byId("elections"), ...status.elections.map(electionItem));
+  addSample(status.members);
+  updated = new Date();
+}
+
+/** @param {string} reason */
+function showFailure(reason) {
+  const age = updated ? ` The data below is from ${updated.toLocaleString()}.` : "";
+  showBanner("unreachable", `This page's node ${reason}; the cluster may still be up.${age}`);
+  addSample([]);
+}
+
+async function refresh() {
+  const began = performance.now();
+  try {
+    const response = await fetch(STATUS_URL, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+    if (response.ok) showStatus(await response.json());
+    else showFailure(`answers with HTTP status ${response.status}`);
+  } catch (error) {
+    console.warn(error);
+    showFailure("is unreachable");
+  }
+  setTimeout(refresh, began + INTERVAL_MS - performance.now());
+}
+
+update(byId("columns"), ...Object.keys(COLUMNS).map((title) => html("th", {}, title)));
+refresh();

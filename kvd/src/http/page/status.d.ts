@@ -1,0 +1,28 @@
+// The parts of /v1/status that the page uses. kvd/src/status.rs defines them.
+
+interface ClusterStatus {
+  cluster_id: string;
+  node: string;
+  health: "healthy" | "degraded" | "no_quorum" | "no_cluster";
+  summary: string;
+  leader: string | null;
+  term: number;
+  commit_index: number;
+  members: Member[];
+  elections: { term: number; leader: string; time_ms: number }[];
+}
+
+interface Member {
+  id: string;
+  name: string;
+  role: "leader" | "follower" | "learner";
+  reachable: boolean;
+  client_addr: string;
+  lag: number | null;
+  version: string | null;
+  engine: string | null;
+  engine_version: string | null;
+  uptime_ms: number | null;
+  disk: { used_bytes: number; free_bytes: number; low: boolean } | null;
+  commands: Record<"read" | "write" | "other", number[]> | null;
+}

@@ -1,0 +1,119 @@
+//! Maps requests to responses.
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+use hyper::header::{self, HeaderName, HeaderValue};
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode};
+use prometheus_client::encoding::prometheus_text;
+
+use super::metrics;
+use crate::node::Node;
+use crate::server::Server;
+
+type Response = hyper::Response<String>;
+
+const SCRIPT: &str = "text/javascript; charset=utf-8";
+
+/// The files of the status page: path, content type and content.
+const PAGE: [(&str, &str, &str); 6] = [
+    (
+        "/",
+        "text/html; charset=utf-8",
+        include_str!("page/index.html"),
+    ),
+    ("/style.css", "text/css", include_str!("page/style.css")),
+    ("/main.js", SCRIPT, include_str!("page/main.js")),
+    ("/dom.js", SCRIPT, include_str!("page/dom.js")),
+    ("/format.js", SCRIPT, include_str!("page/format.js")),
+    ("/plots.js", SCRIPT, include_str!("page/plots.js")),
+];
+
+const CONTENT_POLICY: &str =
+    "default-src 'self'; img-src data:; base-uri 'none'; form-action 'none'";
+
+#[derive(Clone)]
+pub(super) struct Routes {
+    pub(super) node: Node,
+    pub(super) server: Server<Node>,
+    /// Whether all paths but the probes need credentials.
+    pub(super) authenticates: bool,
+}
+
+impl Routes {
+    pub(super) async fn respond(&self, request: &Parts, client: &str) -> Response {
+        if ![Method::GET, Method::HEAD].contains(&request.method) {
+            let refusal = text(StatusCode::METHOD_NOT_ALLOWED, "this port is read-only");
+            return with_header(refusal, header::ALLOW, "GET, HEAD");
+        }
+        match request.uri.path() {
+            "/livez" => text(StatusCode::OK, "ok"),
+            "/readyz" => match self.node.check_ready().await {
+                Ok(()) => text(StatusCode::OK, "ok"),
+                Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
+            },
+            _ if !self.admits(request, client) => {
+                let reason = "give the name and password of a user who may run INFO";
+                let refusal = text(StatusCode::UNAUTHORIZED, reason);
+                let challenge = r#"Basic realm="kvd", charset="UTF-8""#;
+                with_header(refusal, header::WWW_AUTHENTICATE, challenge)
+            }
+            "/metrics" => {
+                let metrics = metrics::render(&self.node, &self.server).await;
+                content(prometheus_text::CONTENT_TYPE, metrics)
+            }
+            "/v1/status" => {
+                let status = self.node.cluster_status().await;
+                content("application/json", status.to_json() + "\n")
+            }
+            path => match PAGE.iter().find(|(known, ..)| *known == path) {
+                Some((_, kind, file)) => content(kind, (*file).to_owned()),
+                None => text(
+                    StatusCode::NOT_FOUND,
+                    "try /, /metrics, /livez, /readyz or /v1/status",
+                ),
+            },
+        }
+    }
+
+    fn admits(&self, request: &Parts, client: &str) -> bool {
+        !self.authenticates
+            || basic_credentials(request)
+                .is_some_and(|(user, password)| self.server.may_observe(&user, &password, client))
+    }
+}
+
+/// The user and the password of RFC 7617. As in a `redis://` URL, no user means `default`.
+fn basic_credentials(request: &Parts) -> Option<(Vec<u8>, Vec<u8>)> {
+    let value = request.headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, encoded) = value.split_once(' ')?;
+    if !scheme.eq_ignore_ascii_case("basic") {
+        return None;
+    }
+    let decoded = BASE64_STANDARD.decode(encoded.trim()).ok()?;
+    let mut parts = decoded.splitn(2, |byte| *byte == b':');
+    let user = parts.next().filter(|user| !user.is_empty());
+    Some((user.unwrap_or(b"default").to_vec(), parts.next()?.to_vec()))
+}
+
+fn content(kind: &'static str, body: String) -> Response {
+    hyper::Response::builder()
+        .header(header::CONTENT_TYPE, kind)
+        .header(header::CACHE_CONTROL, "no-store")
+        .header(header::CONTENT_SECURITY_POLICY, CONTENT_POLICY)
+        .header(header::X_CONTENT_TYPE_OPTIONS, "nosniff")
+        .body(body)
+        .expect("the headers are valid")
+}
+
+fn text(status: StatusCode, line: &str) -> Response {
+    let mut response = content("text/plain; charset=utf-8", format!("{line}\n"));
+    *response.status_mut() = status;
+    response
+}
+
+fn with_header(mut response: Response, name: HeaderName, value: &'static str) -> Response {
+    response
+        .headers_mut()
+        .insert(name, HeaderValue::from_static(value));
+    response
+}

@@ -1,0 +1,153 @@
+//! The state of a cluster as one node sees it: the JSON of `/v1/status` and `RAFT.STATUS`, which
+//! the status page and `kvd status` display.
+//!
+//! Fields may be added but never removed, and new ones must be optional: members and subcommands
+//! of different versions read each other's JSON.
+
+use serde::{Deserialize, Serialize};
+
+/// A member that is more entries behind than this makes the cluster degraded.
+const HEALTHY_LAG_MAX: u64 = 5000;
+
+/// The whole cluster.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ClusterStatus {
+    pub cluster_id: String,
+    /// The name of the node that answered.
+    pub node: String,
+    pub health: Health,
+    /// The health and its causes, for display.
+    pub summary: String,
+    /// Whether a majority has just confirmed a leader to this node.
+    pub quorum: bool,
+    pub leader: Option<String>,
+    pub term: u64,
+    pub commit_index: u64,
+    /// Sorted by name.
+    pub members: Vec<Member>,
+    /// Newest first.
+    pub elections: Vec<Election>,
+}
+
+/// The overall verdict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Health {
+    Healthy,
+    /// There is a quorum, but a member is unreachable, far behind or short of disk space.
+    Degraded,
+    NoQuorum,
+    /// The node has not joined a cluster, or was removed from it.
+    NoCluster,
+}
+
+/// One member.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Member {
+    pub name: String,
+    pub id: String,
+    pub role: Role,
+    /// Whether it answered this node.
+    pub reachable: bool,
+    pub client_addr: String,
+    pub raft_addr: String,
+    /// Committed entries that it has not applied or, if it does not say, not received.
+    pub lag: Option<u64>,
+    #[serde(flatten)]
+    pub details: Details,
+}
+
+/// A member's part in the cluster. Without a quorum there is no leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    Leader,
+    Follower,
+    Learner,
+}
+
+/// What a member says about itself; nothing if it is unreachable or runs release 0.1.0.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Details {
+    pub version: Option<String>,
+    pub engine: Option<String>,
+    pub engine_version: Option<String>,
+    pub uptime_ms: Option<u64>,
+    pub applied_index: Option<u64>,
+    pub disk: Option<Disk>,
+    pub commands: Option<Commands>,
+}
+
+/// A member's disk space.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct Disk {
+    /// The engine's files and the log.
+    pub used_bytes: u64,
+    pub free_bytes: u64,
+    /// Whether it is too low for the data to grow.
+    pub low: bool,
+}
+
+/// The commands that a member's clients ran. Element `n` counts those that took up to 2^n
+/// microseconds, and more than half of that.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Commands {
+    pub read: Vec<u64>,
+    pub write: Vec<u64>,
+    pub other: Vec<u64>,
+}
+
+/// The start of a leader's term.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Election {
+    pub term: u64,
+    pub leader: String,
+    /// When the first of the reachable members learned of it, since the Unix epoch.
+    pub time_ms: u64,
+}
+
+impl ClusterStatus {
+    /// One line of JSON.
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("plain data serializes")
+    }
+}
+
+impl Health {
+    /// The verdict on a cluster, and its summary.
+    pub(crate) fn assess(quorum: bool, members: &[Member]) -> (Health, String) {
+        if !quorum {
+            let voters = members.iter().filter(|member| member.role != Role::Learner);
+            let all = voters.clone().count();
+            let (reached, needed) = (voters.filter(|voter| voter.reachable).count(), all / 2 + 1);
+            let cause = match reached < needed {
+                true => format!("this node reaches {reached} of {all} voters and needs {needed}"),
+                false => "this node has no confirmed leader".to_owned(),
+            };
+            let summary = format!("No quorum: {cause}. Writes and linearizable reads fail.");
+            return (Health::NoQuorum, summary);
+        }
+        let problems: Vec<String> = members.iter().filter_map(Member::problem).collect();
+        match problems.is_empty() {
+            true => (Health::Healthy, "Healthy: all members are up.".to_owned()),
+            false => (
+                Health::Degraded,
+                format!("Degraded: {}.", problems.join("; ")),
+            ),
+        }
+    }
+}
+
+impl Member {
+    fn problem(&self) -> Option<String> {
+        let name = &self.name;
+        if !self.reachable {
+            Some(format!("{name} is unreachable"))
+        } else if self.details.disk.is_some_and(|disk| disk.low) {
+            Some(format!("{name} is short of disk space"))
+        } else {
+            let lag = self.lag.filter(|lag| *lag > HEALTHY_LAG_MAX)?;
+            Some(format!("{name} is {lag} entries behind"))
+        }
+    }
+}
