@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Output};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,10 +15,12 @@ use tokio::signal::unix::{SignalKind, signal};
 /// The exit code of a run that a signal ended, as shells have it for Ctrl-C.
 const INTERRUPTED: i32 = 130;
 
-/// Between two looks at a process.
-const LOOK: Duration = Duration::from_millis(5);
+/// The usual time limit for [`run`].
+pub(crate) const RUN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Whoever holds it starts or ends a process; a signal holds it to the end.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Locked to start or reap a process. The signal handler keeps the lock until the exit.
 static LIVE: Mutex<Live> = Mutex::new(Live {
     processes: BTreeSet::new(),
     directories: BTreeSet::new(),
@@ -35,10 +37,6 @@ fn live() -> MutexGuard<'static, Live> {
 
 /// From here on SIGINT, SIGTERM and SIGHUP end every process, remove every directory, and then end
 /// this one.
-///
-/// # Errors
-///
-/// The system refuses a thread or the handlers.
 pub(crate) fn on_signals() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
@@ -71,7 +69,7 @@ pub(crate) fn on_signals() -> Result<()> {
                 end(*process);
             }
             for directory in &live.directories {
-                // What cannot be removed is nothing that can be helped now.
+                // Best effort: the process is about to exit.
                 let _ = std::fs::remove_dir_all(directory);
             }
             eprintln!("\ninterrupted; the servers are stopped and their data is removed");
@@ -97,10 +95,6 @@ pub(crate) struct Process {
 
 impl Process {
     /// Starts one.
-    ///
-    /// # Errors
-    ///
-    /// It cannot be started.
     pub(crate) fn start(command: &mut Command) -> Result<Self> {
         let mut live = live();
         let child = command
@@ -110,16 +104,12 @@ impl Process {
         Ok(Process { child })
     }
 
-    /// Its number.
+    /// The process id.
     pub(crate) fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// How it ended, if it did.
-    ///
-    /// # Errors
-    ///
-    /// The system does not say.
+    /// The exit status, if it has exited.
     pub(crate) fn ended(&mut self) -> Result<Option<ExitStatus>> {
         let mut live = live();
         let ended = self.child.try_wait()?;
@@ -129,17 +119,13 @@ impl Process {
         Ok(ended)
     }
 
-    /// SIGTERM, and `kill -9` to what does not end within `patience`.
-    ///
-    /// # Errors
-    ///
-    /// The system does not say whether it ended.
-    pub(crate) fn terminate(&mut self, patience: Duration) -> Result<()> {
+    /// Sends SIGTERM, and SIGKILL after `timeout`.
+    pub(crate) fn terminate(&mut self, timeout: Duration) -> Result<()> {
         if self.ended()?.is_some() {
             return Ok(());
         }
         kill_process(Pid::from_child(&self.child), Signal::TERM)?;
-        if self.wait(patience)?.is_none() {
+        if self.wait(timeout)?.is_none() {
             self.kill();
         }
         Ok(())
@@ -155,14 +141,14 @@ impl Process {
         }
     }
 
-    fn wait(&mut self, patience: Duration) -> Result<Option<ExitStatus>> {
-        let deadline = Instant::now() + patience;
+    fn wait(&mut self, timeout: Duration) -> Result<Option<ExitStatus>> {
+        let deadline = Instant::now() + timeout;
         loop {
             let ended = self.ended()?;
             if ended.is_some() || Instant::now() > deadline {
                 return Ok(ended);
             }
-            thread::sleep(LOOK);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }
@@ -173,23 +159,29 @@ impl Drop for Process {
     }
 }
 
-/// Runs a program to its end, which must be a success and come within `patience`.
+/// Runs a program that must succeed within `timeout`.
 ///
 /// Its outputs go to files of `dir`, so that it never waits for this process.
-///
-/// # Errors
-///
-/// It fails, or takes longer.
-pub(crate) fn run(command: &mut Command, dir: &Path, patience: Duration) -> Result<Output> {
+pub(crate) fn run(command: &mut Command, dir: &Path, timeout: Duration) -> Result<Output> {
+    run_with_input(command, Stdio::null(), dir, timeout)
+}
+
+/// Like [`run`], with a standard input.
+pub(crate) fn run_with_input(
+    command: &mut Command,
+    input: Stdio,
+    dir: &Path,
+    timeout: Duration,
+) -> Result<Output> {
     let name = command.get_program().display().to_string();
     let (mut stdout, mut stderr) = (tempfile::tempfile_in(dir)?, tempfile::tempfile_in(dir)?);
     command
-        .stdin(std::process::Stdio::null())
+        .stdin(input)
         .stdout(stdout.try_clone()?)
         .stderr(stderr.try_clone()?);
     let mut process = Process::start(command)?;
-    let Some(status) = process.wait(patience)? else {
-        bail!("{name} took longer than {} s", patience.as_secs());
+    let Some(status) = process.wait(timeout)? else {
+        bail!("{name} took longer than {} s", timeout.as_secs());
     };
     let output = Output {
         status,
@@ -213,16 +205,12 @@ fn all_of(file: &mut std::fs::File) -> io::Result<Vec<u8>> {
 
 /// A new directory that is removed when this is dropped.
 #[derive(Debug)]
-pub(crate) struct Workshop {
+pub(crate) struct RunDir {
     path: PathBuf,
 }
 
-impl Workshop {
+impl RunDir {
     /// Makes one within `parent`.
-    ///
-    /// # Errors
-    ///
-    /// It cannot be made.
     pub(crate) fn new(parent: &Path) -> Result<Self> {
         let mut live = live();
         let made = tempfile::Builder::new()
@@ -231,7 +219,7 @@ impl Workshop {
             .with_context(|| format!("no directory in {}", parent.display()))?;
         let path = made.keep();
         live.directories.insert(path.clone());
-        Ok(Workshop { path })
+        Ok(RunDir { path })
     }
 
     /// Where it is.
@@ -240,7 +228,7 @@ impl Workshop {
     }
 }
 
-impl Drop for Workshop {
+impl Drop for RunDir {
     fn drop(&mut self) {
         let mut live = live();
         if let Err(error) = std::fs::remove_dir_all(&self.path) {
@@ -277,26 +265,22 @@ mod tests {
     #[test]
     fn a_directory_goes_with_all_that_is_in_it() {
         let parent = tempfile::tempdir().unwrap();
-        let workshop = Workshop::new(parent.path()).unwrap();
-        let path = workshop.path().to_owned();
+        let run_dir = RunDir::new(parent.path()).unwrap();
+        let path = run_dir.path().to_owned();
         std::fs::write(path.join("file"), "text").unwrap();
-        drop(workshop);
+        drop(run_dir);
         assert!(!path.exists());
     }
 
     #[test]
     fn a_program_that_fails_or_hangs_is_an_error() {
         let dir = tempfile::tempdir().unwrap();
-        let shell = |script: &str, patience| {
-            run(
-                Command::new("sh").args(["-c", script]),
-                dir.path(),
-                patience,
-            )
+        let shell = |script: &str, timeout| {
+            run(Command::new("sh").args(["-c", script]), dir.path(), timeout)
         };
-        let patience = Duration::from_secs(60);
-        assert_eq!(shell("echo out", patience).unwrap().stdout, b"out\n");
-        let error = shell("echo why >&2; exit 3", patience).unwrap_err();
+        let timeout = Duration::from_secs(60);
+        assert_eq!(shell("echo out", timeout).unwrap().stdout, b"out\n");
+        let error = shell("echo why >&2; exit 3", timeout).unwrap_err();
         assert!(error.to_string().contains("why"), "{error}");
         let error = shell("sleep 1000", Duration::ZERO).unwrap_err();
         assert!(error.to_string().contains("took longer"), "{error}");

@@ -1,71 +1,74 @@
-//! Benchmarks kvd against redis-server and etcd on this machine, and prints the ratios.
+//! Benchmarks kvd against Redis or Valkey and etcd on this machine, and prints the ratios.
 //!
 //! `docs/benchmarks.md` has the method, the targets and the current result.
 
+mod certificates;
 mod cleanup;
-mod closed_loop;
-mod data_types;
-mod engine_share;
 mod histogram;
-mod many_keys;
-mod memory;
-mod outcome;
-mod plot;
+mod load;
+mod methods;
+mod peer;
 mod programs;
-mod ready;
-mod redis_benchmark;
+mod random;
+mod report;
 mod resp;
 mod rows;
 mod run;
 mod sample;
-mod stalls;
+mod setup;
 mod steal;
 mod systems;
-mod table;
-mod tail;
+mod template;
+mod turn;
 mod usage;
 mod work;
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, bail, ensure};
 use clap::Parser;
 
-use self::cleanup::Workshop;
-use self::outcome::Report;
+use self::cleanup::RunDir;
+use self::report::{Report, curves, ratios, table};
 use self::rows::Row;
-use self::run::{Run, Sizes};
-use self::systems::Setup;
+use self::setup::{Setup, Sizes};
+use self::systems::Kind;
 
-/// Benchmarks kvd against redis-server and etcd on this machine, and prints the ratios
+/// Benchmarks kvd against Redis or Valkey and etcd on this machine, and prints the ratios
 #[derive(Debug, Parser)]
 struct Args {
-    /// Rows and sets of rows: table, more, tails (half an hour), scale, commands, scripts, sizes,
-    /// queues, all
-    #[arg(long, value_delimiter = ',', default_values = ["table", "more"])]
+    /// Rows and sets of rows: table, operations, layout, more, sustained, tails, scale, commands,
+    /// scripts, sizes, queues, all
+    #[arg(long, value_delimiter = ',', default_value = "table")]
     rows: Vec<String>,
     /// Print the names of all rows and exit
     #[arg(long)]
     list: bool,
-    /// Rounds per row, alternating between kvd and the baseline
-    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+    /// Storage engine of the rows that name none
+    #[arg(long, default_value = "redb", value_name = "NAME")]
+    engine: String,
+    /// The server to compare with [default: the faster of redis-server and valkey-server]
+    #[arg(long, value_name = "PROGRAM")]
+    peer: Option<String>,
+    /// Rounds per row
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Duration of a measurement, in seconds
-    #[arg(long, default_value_t = 3.0, value_parser = seconds)]
+    /// Duration of a round of writes, in seconds; reads take half
+    #[arg(long, default_value_t = 2.5, value_parser = seconds)]
     seconds: f64,
-    /// Duration of a sustained-write measurement, in seconds
+    /// Duration of a round in the sustained rows, in seconds
     #[arg(long, default_value_t = 60.0, value_parser = seconds)]
     long: f64,
-    /// Duration of a tail-latency measurement, in seconds
+    /// Duration of a measurement in the tails rows, in seconds
     #[arg(long, default_value_t = 600.0, value_parser = seconds)]
     tail: f64,
     /// Number of keys in the tail and scale rows; also scales the sizes and queues
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..=1 << 32))]
     keys: u64,
-    /// Requests per measurement in the commands and scripts rows
+    /// Requests per round in the commands, scripts and layout rows
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(1_000..=1_000_000))]
     requests: u64,
     /// Smoke test: one short round with few keys
@@ -83,6 +86,9 @@ struct Args {
     /// Add the rows of an earlier run's JSON that this run lacks
     #[arg(long, value_name = "FILE")]
     merge: Option<PathBuf>,
+    /// Draw the main table's ratios and targets as SVG
+    #[arg(long, value_name = "FILE")]
+    ratios: Option<PathBuf>,
     /// Measure throughput against latency, and draw it as SVG
     #[arg(long, value_name = "FILE")]
     plot: Option<PathBuf>,
@@ -102,13 +108,15 @@ impl Args {
         if self.quick {
             return Sizes {
                 rounds: 1,
-                short: time(0.5),
+                short: time(0.2),
                 long: time(1.0),
-                tail: time(2.0),
+                tail: time(1.0),
                 requests: 1_000,
                 many: 20_000,
                 few: 2_000,
-                tries: 1,
+                keys: 10_000,
+                etcd_keys: 1_000,
+                repeats: 0,
             };
         }
         Sizes {
@@ -119,13 +127,15 @@ impl Args {
             requests: self.requests,
             many: self.keys,
             few: (self.keys / 100).max(1),
-            tries: 4,
+            keys: 1_000_000,
+            etcd_keys: 100_000,
+            repeats: 4,
         }
     }
 }
 
 fn main() -> ExitCode {
-    match measure(&Args::parse()) {
+    match benchmark(&Args::parse()) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(error) => {
@@ -135,28 +145,21 @@ fn main() -> ExitCode {
     }
 }
 
-/// Whether every row could be measured.
-fn measure(args: &Args) -> Result<bool> {
+/// Returns whether every row could be measured.
+fn benchmark(args: &Args) -> Result<bool> {
     if args.list {
-        for row in rows::all() {
-            println!(
-                "{:16} {:8} {} against {}",
-                row.id,
-                row.set.name(),
-                row.what,
-                row.against
-            );
+        for (set, rows) in rows::SETS {
+            for row in *rows {
+                println!("{:18} {set:10} {:54} {}", row.id, row.what, row.against);
+            }
         }
         return Ok(true);
     }
-    let Some(rows) = rows::chosen(&args.rows) else {
+    let Some(mut rows) = rows::chosen(&args.rows) else {
         bail!("--rows {}: --list shows the names", args.rows.join(","));
     };
     let earlier = match &args.merge {
-        Some(file) => {
-            let text = fs::read_to_string(file).with_context(|| file.display().to_string())?;
-            serde_json::from_str(&text).with_context(|| file.display().to_string())?
-        }
+        Some(file) => read_json(file).with_context(|| file.display().to_string())?,
         None => Report::default(),
     };
     cleanup::on_signals()?;
@@ -164,81 +167,120 @@ fn measure(args: &Args) -> Result<bool> {
         Some(built) => fs::canonicalize(built).with_context(|| built.display().to_string())?,
         None => programs::build()?,
     };
-    let rows: Vec<Row> = rows
-        .into_iter()
-        .filter(|row| can_be_measured(row, &built))
-        .collect();
-    let etcd = args.plot.is_some() || rows.iter().any(|row| row.method.has_etcd());
-    programs::install(etcd)?;
-    let parent = match &args.dir {
-        Some(dir) => dir.clone(),
-        None => programs::target()?,
-    };
+    ensure!(
+        programs::has_engine(&built, &args.engine),
+        "there is no plugin for {} in {}",
+        args.engine,
+        built.display()
+    );
+    rows.retain(|row| has_plugin(row, &built));
+    let parent = args.dir.clone().map_or_else(programs::target, Ok)?;
     fs::create_dir_all(&parent)?;
-    let workshop = Workshop::new(&fs::canonicalize(parent)?)?;
-    let (keys, etcd_keys) = if args.quick {
-        (10_000, 1_000)
-    } else {
-        (1_000_000, 100_000)
+    let dir = RunDir::new(&fs::canonicalize(parent)?)?;
+    let mut setup = Setup {
+        built,
+        dir: dir.path().to_owned(),
+        engine: args.engine.clone(),
+        peer: programs::REDIS.to_owned(),
+        sizes: args.sizes(),
     };
-    let setup = Setup {
-        built: built.clone(),
-        dir: workshop.path().to_owned(),
-        keys,
-        etcd_keys,
+    let mut report = prepare(args, &rows, &mut setup)?;
+    let complete = measure(args, &rows, &setup, &mut report);
+    report.merge(earlier);
+    print!("{}", table::text(&report));
+    save(args, &report)?;
+    if let Some(file) = &args.plot {
+        report.curves = methods::rates::curves(&setup)?;
+        write(file, &curves::svg(&report.curves))?;
+        save(args, &report)?;
+    }
+    Ok(complete)
+}
+
+/// Installs what the rows need, chooses the peer, and returns a report without results.
+fn prepare(args: &Args, rows: &[Row], setup: &mut Setup) -> Result<Report> {
+    let needs = |wanted: fn(Kind) -> bool| {
+        args.plot.is_some()
+            || rows
+                .iter()
+                .filter_map(|row| row.method.baseline())
+                .any(wanted)
     };
+    let etcd = needs(|kind| matches!(kind, Kind::Etcd(_)));
+    let bullmq = rows.iter().any(|row| row.method.runs_bullmq());
+    programs::install(etcd, bullmq)?;
+    if bullmq {
+        load::jobs::install(&setup.dir)?;
+    }
     let mut report = Report {
-        machine: programs::machine(workshop.path()),
-        versions: programs::versions(&built, etcd),
+        machine: programs::machine(&setup.dir),
+        engine: setup.engine.clone(),
+        versions: programs::versions(&setup.built, etcd),
         date: programs::first_line("date", &["-u", "+%F %H:%M"]).unwrap_or_default(),
         command: std::env::args()
             .skip(1)
             .fold("kvd-bench".to_owned(), |line, arg| line + " " + &arg),
         ..Report::default()
     };
-    let mut run = Run::new(setup, args.sizes());
-    let mut all = true;
-    run.rows(&rows, |row, outcome| match outcome {
+    if needs(|kind| matches!(kind, Kind::Peer(_))) {
+        let (program, reason) = match args.peer.as_deref() {
+            Some(program) => (program, "set by --peer".to_owned()),
+            None => peer::choose(setup)?,
+        };
+        setup.peer = program.to_owned();
+        report.peer = programs::server_version(program)
+            .with_context(|| format!("{program} is not a Redis or Valkey executable"))?;
+        let choice = format!("the peer is {} ({reason})", report.peer);
+        eprintln!("{choice}");
+        report.versions.push(choice);
+    }
+    Ok(report)
+}
+
+/// Prints and saves each result at once, so that an interrupted run keeps them. Returns whether
+/// every row could be measured.
+fn measure(args: &Args, rows: &[Row], setup: &Setup, report: &mut Report) -> bool {
+    run::rows(rows, setup, |row, outcome| match outcome {
         Ok(mut outcome) => {
             outcome.date.clone_from(&report.date);
-            eprintln!("{}", table::judged(&outcome));
+            eprint!("{}", table::row_text(&outcome));
             report.outcomes.push(outcome);
-            // A run of hours that fails at its end has found something all the same.
-            if let Err(error) = write_json(args, &report) {
+            if let Err(error) = save(args, report) {
                 eprintln!("kvd-bench: {error:#}");
             }
         }
-        Err(error) => {
-            eprintln!("{} could not be measured: {error:#}", row.id);
-            all = false;
-        }
+        Err(error) => eprintln!("{} could not be measured: {error:#}", row.id),
     });
-    if let Some(file) = &args.plot {
-        report.curves = run.curves()?;
-        fs::write(file, plot::svg(&report.curves)).with_context(|| file.display().to_string())?;
-    }
-    report.merge(earlier);
-    write_json(args, &report)?;
-    print!("{}", table::text(&report));
-    println!("\n{}", table::summary(&report));
-    Ok(all)
+    report.outcomes.len() == rows.len()
 }
 
-/// Whether kvd has what the row needs; says so where it has not.
-fn can_be_measured(row: &Row, built: &std::path::Path) -> bool {
-    let engine = row.method.engine();
-    let can = programs::has_engine(built, engine);
-    if !can {
+/// Whether the row's engine is built. Warns if it is not.
+fn has_plugin(row: &Row, built: &Path) -> bool {
+    let missing = row
+        .method
+        .engine()
+        .filter(|engine| !programs::has_engine(built, engine));
+    if let Some(engine) = missing {
         eprintln!("{} is skipped: there is no plugin for {engine}", row.id);
     }
-    can
+    missing.is_none()
 }
 
-fn write_json(args: &Args, report: &Report) -> Result<()> {
-    let Some(file) = &args.json else {
-        return Ok(());
-    };
-    let text = serde_json::to_string_pretty(report)? + "\n";
+fn read_json(file: &Path) -> Result<Report> {
+    Ok(serde_json::from_str(&fs::read_to_string(file)?)?)
+}
+
+fn save(args: &Args, report: &Report) -> Result<()> {
+    if let Some(file) = &args.json {
+        write(file, &(serde_json::to_string_pretty(report)? + "\n"))?;
+    }
+    if let Some(file) = &args.ratios {
+        write(file, &ratios::svg(report))?;
+    }
+    Ok(())
+}
+
+fn write(file: &Path, text: &str) -> Result<()> {
     fs::write(file, text).with_context(|| file.display().to_string())
 }
 
@@ -254,7 +296,7 @@ mod tests {
         let args = Args::parse_from(["kvd-bench"]);
         assert_eq!(
             (args.rows.join(","), args.sizes().rounds),
-            ("table,more".to_owned(), 5)
+            ("table".to_owned(), 3)
         );
         assert!(Args::try_parse_from(["kvd-bench", "--seconds", "0"]).is_err());
         let quick = Args::parse_from(["kvd-bench", "--quick"]).sizes();

@@ -1,4 +1,4 @@
-//! Builds kvd, and installs redis-server and etcd if they are missing.
+//! Builds kvd, and installs the other programs if they are missing.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -6,13 +6,8 @@ use std::process::{Command, Stdio};
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 
-/// A program, and Debian's package with it.
-const PEERS: [(&str, &str); 2] = [
-    ("redis-server", "redis-server"),
-    ("redis-benchmark", "redis-tools"),
-];
-
-const ETCD: (&str, &str) = ("etcd", "etcd-server");
+pub(crate) const REDIS: &str = "redis-server";
+pub(crate) const VALKEY: &str = "valkey-server";
 
 /// The root of the repository.
 pub(crate) fn repository() -> PathBuf {
@@ -23,10 +18,6 @@ pub(crate) fn repository() -> PathBuf {
 }
 
 /// Builds kvd and its plugins as the README's command does, and returns their folder.
-///
-/// # Errors
-///
-/// The build fails.
 pub(crate) fn build() -> Result<PathBuf> {
     let folder = target()?.join("release");
     let built = cargo(&["build", "--release", "--locked"])
@@ -37,11 +28,7 @@ pub(crate) fn build() -> Result<PathBuf> {
     Ok(folder)
 }
 
-/// Where cargo puts what it builds of the workspace.
-///
-/// # Errors
-///
-/// Cargo does not say.
+/// The workspace's target directory.
 pub(crate) fn target() -> Result<PathBuf> {
     let metadata = cargo(&["metadata", "--no-deps", "--format-version", "1", "--locked"])
         .stderr(Stdio::inherit())
@@ -60,17 +47,20 @@ fn cargo(args: &[&str]) -> Command {
     command
 }
 
-/// Installs the peers that are missing, from Debian's packages.
-///
-/// # Errors
-///
-/// They cannot be installed.
-pub(crate) fn install(etcd: bool) -> Result<()> {
-    let missing: Vec<&str> = PEERS
+/// Installs the missing programs from Debian's packages.
+pub(crate) fn install(etcd: bool, node: bool) -> Result<()> {
+    let programs = [
+        (true, REDIS, "redis-server"),
+        (true, "redis-benchmark", "redis-tools"),
+        (true, "openssl", "openssl"),
+        (etcd, "etcd", "etcd-server"),
+        (node, "node", "nodejs"),
+        (node, "npm", "npm"),
+    ];
+    let missing: Vec<&str> = programs
         .into_iter()
-        .chain(etcd.then_some(ETCD))
-        .filter(|(program, _)| !is_there(program))
-        .map(|(_, package)| package)
+        .filter(|(needed, program, _)| *needed && !is_installed(program))
+        .map(|(.., package)| package)
         .collect();
     if missing.is_empty() {
         return Ok(());
@@ -94,7 +84,7 @@ pub(crate) fn install(etcd: bool) -> Result<()> {
     Ok(())
 }
 
-fn is_there(program: &str) -> bool {
+pub(crate) fn is_installed(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).any(|dir| dir.join(program).is_file())
 }
@@ -106,11 +96,7 @@ pub(crate) fn has_engine(built: &Path, engine: &str) -> bool {
 
 /// The first line that a program prints.
 pub(crate) fn first_line(program: impl AsRef<std::ffi::OsStr>, args: &[&str]) -> Option<String> {
-    let output = Command::new(program)
-        .args(args)
-        .current_dir(repository())
-        .output()
-        .ok()?;
+    let output = Command::new(program).args(args).output().ok()?;
     let text = String::from_utf8(output.stdout).ok()?;
     let line = text.lines().next()?.trim();
     (output.status.success() && !line.is_empty()).then(|| line.to_owned())
@@ -120,20 +106,26 @@ pub(crate) fn first_line(program: impl AsRef<std::ffi::OsStr>, args: &[&str]) ->
 pub(crate) fn versions(built: &Path, etcd: bool) -> Vec<String> {
     let mut versions = Vec::new();
     let mut add = |line: Option<String>| versions.extend(line);
-    let commit = first_line("git", &["log", "-1", "--format=%h"]);
+    let commit = first_line(
+        "git",
+        &["-C", env!("CARGO_MANIFEST_DIR"), "log", "-1", "--format=%h"],
+    );
     add(first_line(built.join("kvd"), &["--version"])
         .map(|version| format!("{version} at {}", commit.as_deref().unwrap_or("no commit"))));
-    // The numbers of the build behind it say nothing to anyone.
-    add(first_line("redis-server", &["--version"]).and_then(|line| {
-        Some(format!(
-            "redis-server {}",
-            line.split("v=").nth(1)?.split(' ').next()?
-        ))
-    }));
+    add(server_version(REDIS));
     if etcd {
         add(first_line("etcd", &["--version"]));
     }
     versions
+}
+
+/// The name and version of a Redis or Valkey executable, such as `Valkey 9.1.0`.
+pub(crate) fn server_version(program: &str) -> Option<String> {
+    let line = first_line(program, &["--version"])?;
+    let mut words = line.split(' ');
+    let name = words.next()?;
+    let version = words.find_map(|word| word.strip_prefix("v="))?;
+    Some(format!("{name} {version}"))
 }
 
 /// The machine, in a line.
@@ -160,7 +152,7 @@ mod tests {
 
     #[test]
     fn programs_are_found_and_asked() {
-        assert!(is_there("sh") && !is_there("no-such-program"));
+        assert!(is_installed("sh") && !is_installed("no-such-program"));
         assert_eq!(first_line("echo", &["one"]).as_deref(), Some("one"));
         assert_eq!(first_line("false", &[]), None);
         assert_eq!(first_line("no-such-program", &[]), None);

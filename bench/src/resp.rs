@@ -6,13 +6,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 
-/// How long an answer may take: JOIN waits until the new member is caught up.
-const PATIENCE: Duration = Duration::from_secs(120);
+use crate::template::Template;
 
-/// Keys that are set between two looks at the replies.
+/// How long an answer may take: JOIN waits until the new member is caught up.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The pipeline depth for loading data.
 const PIPELINE: u64 = 1000;
 
-/// No reply that is asked for here is longer.
+/// The longest accepted bulk string.
 const BULK_BYTES_MAX: usize = 1 << 20;
 
 /// A connection.
@@ -22,15 +24,11 @@ pub(crate) struct Client {
 
 impl Client {
     /// Connects to a port of this machine.
-    ///
-    /// # Errors
-    ///
-    /// Nobody listens there.
     pub(crate) fn connect(port: u16) -> Result<Self> {
         let stream = TcpStream::connect(("127.0.0.1", port))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.set_write_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
         Ok(Client {
             stream: BufReader::new(stream),
         })
@@ -38,10 +36,6 @@ impl Client {
 
     /// Sends a command and returns the text of its answer, or of an array's last element; none
     /// for a null or an empty array.
-    ///
-    /// # Errors
-    ///
-    /// The answer is an error, or there is none.
     pub(crate) fn call(&mut self, args: &[&str]) -> Result<Option<String>> {
         let mut request = Vec::new();
         put(&mut request, args.iter().map(|arg| arg.as_bytes()));
@@ -49,23 +43,27 @@ impl Client {
         self.answer().with_context(|| args.join(" "))
     }
 
-    /// Sets the keys of these numbers, many at a time.
-    ///
-    /// # Errors
-    ///
-    /// One of them was not set.
-    pub(crate) fn fill(&mut self, numbers: std::ops::Range<u64>, value: &[u8]) -> Result<()> {
+    /// Sends a command whose reply is a count. Spaces separate its arguments.
+    pub(crate) fn number(&mut self, command: &str) -> Result<u64> {
+        let reply = self.call(&command.split(' ').collect::<Vec<_>>())?;
+        reply
+            .and_then(|text| text.parse().ok())
+            .with_context(|| format!("{command} returned no count"))
+    }
+
+    /// Sends the command once for each number, pipelined.
+    pub(crate) fn fill(&mut self, command: &Template, numbers: std::ops::Range<u64>) -> Result<()> {
         let mut at = numbers.start;
         let mut request = Vec::new();
         while at < numbers.end {
             let end = numbers.end.min(at + PIPELINE);
             request.clear();
             for number in at..end {
-                put(&mut request, [&b"SET"[..], key(number).as_bytes(), value]);
+                command.put(&mut request, number);
             }
             self.stream.get_mut().write_all(&request)?;
             for _ in at..end {
-                self.answer().context("SET")?;
+                self.answer().context("loading data")?;
             }
             at = end;
         }
@@ -73,10 +71,6 @@ impl Client {
     }
 
     /// Sends commands, `depth` at a time. Spaces separate their arguments.
-    ///
-    /// # Errors
-    ///
-    /// One of them fails.
     pub(crate) fn pipeline(
         &mut self,
         mut commands: impl Iterator<Item = String>,
@@ -194,12 +188,13 @@ mod tests {
 
     #[test]
     fn filling_sets_the_keys_that_redis_benchmark_asks_for() {
+        let set = Template::new("SET key:__rand_int__ v", 0);
         let expected = "*3\r\n$3\r\nSET\r\n$16\r\nkey:000000000007\r\n$1\r\nv\r\n\
                         *3\r\n$3\r\nSET\r\n$16\r\nkey:000000000008\r\n$1\r\nv\r\n";
         let (mut client, server) = answering(expected.len(), "+OK\r\n+OK\r\n");
-        client.fill(7..9, b"v").unwrap();
+        client.fill(&set, 7..9).unwrap();
         assert_eq!(server.join().unwrap(), expected.as_bytes());
         let (mut client, _server) = answering(expected.len(), "+OK\r\n-OOM\r\n");
-        assert!(client.fill(7..9, b"v").is_err());
+        assert!(client.fill(&set, 7..9).is_err());
     }
 }

@@ -2,96 +2,109 @@
 
 use serde::{Deserialize, Serialize};
 
-/// What a load generator has seen.
+use crate::usage::Usage;
+
+/// One run of a load generator. A latency that it does not report is zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Load {
-    /// Commands that were answered.
+    /// Completed requests.
     pub count: u64,
-    /// How long that took.
     pub seconds: f64,
-    /// Half of them took at most this.
     pub p50_ms: f64,
-    /// 99 of 100 took at most this.
     pub p99_ms: f64,
-    /// The longest of them.
+    pub p999_ms: f64,
     pub max_ms: f64,
 }
 
 impl Load {
-    /// Commands a second.
+    /// Requests per second.
     pub(crate) fn rate(&self) -> f64 {
         self.count as f64 / self.seconds
     }
+
+    /// Adds another run's requests and time.
+    pub(crate) fn extend(&mut self, other: &Load) {
+        self.count += other.count;
+        self.seconds += other.seconds;
+    }
 }
 
-/// The log's counters of a kvd leader.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The log counters of a kvd leader.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct LogCounters {
-    /// Entries that were proposed.
+    /// The leader's index among the nodes.
+    pub leader: usize,
+    /// Proposed entries.
     pub entries: u64,
-    /// Commands in them.
+    /// Commands in those entries.
     pub commands: u64,
-    /// Entries that were written to the log.
+    /// Entries written to the log.
     pub logged: u64,
-    /// Syncs of the log.
     pub syncs: u64,
 }
 
-/// The load, and what it cost.
+/// Throughput, latency and cost. A figure that was not measured is zero.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub(crate) struct Sample {
-    /// Commands a second.
+    /// Requests per second.
     pub rate: f64,
-    /// Half of them took at most this; of a pipeline redis-benchmark times its first reply.
     pub p50_ms: f64,
-    /// 99 of 100 took at most this.
     pub p99_ms: f64,
-    /// The longest of them.
     pub max_ms: f64,
-    /// Processor time of all servers for one command, in microseconds.
+    /// CPU time of all nodes per request.
     pub cpu_us: f64,
-    /// Bytes that all servers wrote to the disk for one command.
+    /// Disk writes of all nodes per request.
     pub written_bytes: f64,
-    /// Resident memory of all servers behind it, in bytes.
+    /// Resident memory of all nodes after the last round.
     pub resident_bytes: u64,
-    /// Commands in an entry of the log; kvd's writes only.
+    /// The time from the last reply until the system was idle.
+    pub settle_seconds: f64,
+    /// Commands per log entry; kvd's writes only.
     pub commands_per_entry: Option<f64>,
-    /// Entries in a sync of the log; kvd's writes only.
+    /// Entries per log sync; kvd's writes only.
     pub entries_per_sync: Option<f64>,
 }
 
 impl Sample {
-    /// The sample whose every figure is the median of that figure.
-    ///
-    /// # Panics
-    ///
-    /// There is none.
-    pub(crate) fn median_of(samples: &[Sample]) -> Sample {
-        let each =
-            |figure: fn(&Sample) -> f64| median(&samples.iter().map(figure).collect::<Vec<_>>());
-        let some = |figure: fn(&Sample) -> Option<f64>| {
-            let figures: Vec<f64> = samples.iter().filter_map(figure).collect();
-            (!figures.is_empty()).then(|| median(&figures))
-        };
+    pub(crate) fn of_rate(rate: f64) -> Self {
         Sample {
-            rate: each(|sample| sample.rate),
-            p50_ms: each(|sample| sample.p50_ms),
-            p99_ms: each(|sample| sample.p99_ms),
-            max_ms: each(|sample| sample.max_ms),
-            cpu_us: each(|sample| sample.cpu_us),
-            written_bytes: each(|sample| sample.written_bytes),
-            resident_bytes: each(|sample| sample.resident_bytes as f64) as u64,
-            commands_per_entry: some(|sample| sample.commands_per_entry),
-            entries_per_sync: some(|sample| sample.entries_per_sync),
+            rate,
+            ..Sample::default()
+        }
+    }
+
+    /// The medians of the rounds' rates and latencies.
+    pub(crate) fn median_of(rounds: &[Load]) -> Self {
+        let each =
+            |figure: fn(&Load) -> f64| median(&rounds.iter().map(figure).collect::<Vec<_>>());
+        Sample {
+            p50_ms: each(|load| load.p50_ms),
+            p99_ms: each(|load| load.p99_ms),
+            max_ms: each(|load| load.max_ms),
+            ..Sample::of_rate(each(Load::rate))
+        }
+    }
+
+    pub(crate) fn set_cost(&mut self, used: Usage, requests: u64) {
+        self.cpu_us = used.cpu.as_secs_f64() * 1e6 / requests as f64;
+        self.written_bytes = used.written_bytes as f64 / requests as f64;
+    }
+
+    /// Does nothing if the leader has changed, since each node has its own counters.
+    pub(crate) fn set_batching(&mut self, before: LogCounters, after: LogCounters) {
+        if before.leader == after.leader {
+            let per = |of: u64, to: u64| (to > 0).then(|| of as f64 / to as f64);
+            self.commands_per_entry = per(
+                after.commands - before.commands,
+                after.entries - before.entries,
+            );
+            self.entries_per_sync = per(after.logged - before.logged, after.syncs - before.syncs);
         }
     }
 }
 
-/// The middle one, or the mean of the two in the middle.
-///
-/// # Panics
-///
-/// There is none.
+/// The median. Panics if there are no figures.
 pub(crate) fn median(figures: &[f64]) -> f64 {
     assert!(!figures.is_empty(), "the median of nothing");
     let mut sorted = figures.to_vec();
@@ -116,21 +129,26 @@ mod tests {
 
     #[test]
     fn each_figure_has_its_own_median() {
-        let sample = |rate, max_ms, commands_per_entry| Sample {
-            rate,
+        let load = |count, max_ms| Load {
+            count,
+            seconds: 1.0,
             max_ms,
-            commands_per_entry,
-            ..Sample::default()
+            ..Load::default()
         };
-        let median = Sample::median_of(&[
-            sample(1.0, 30.0, Some(4.0)),
-            sample(2.0, 20.0, None),
-            sample(3.0, 10.0, Some(6.0)),
-        ]);
+        let median = Sample::median_of(&[load(1, 20.0), load(2, 30.0), load(3, 10.0)]);
         assert_eq!((median.rate, median.max_ms), (2.0, 20.0));
-        assert_eq!(
-            (median.commands_per_entry, median.entries_per_sync),
-            (Some(5.0), None)
+    }
+
+    #[test]
+    fn costs_are_per_request() {
+        let (mut sample, cpu) = (Sample::default(), std::time::Duration::from_secs(1));
+        sample.set_cost(
+            Usage {
+                cpu,
+                written_bytes: 64_000,
+            },
+            1000,
         );
+        assert_eq!((sample.cpu_us, sample.written_bytes), (1000.0, 64.0));
     }
 }

@@ -1,6 +1,7 @@
 //! CPU, memory and disk use of processes, from Linux's `/proc`; see proc(5).
 
 use std::ops::{Add, Sub};
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -16,10 +17,6 @@ pub(crate) struct Usage {
 
 impl Usage {
     /// Of one process.
-    ///
-    /// # Errors
-    ///
-    /// It does not run, or its files are not readable.
     pub(crate) fn of(process: u32) -> Result<Self> {
         Self::parse(&read(process, "stat")?, &read(process, "io")?)
             .with_context(|| format!("/proc/{process} has an unexpected format"))
@@ -38,11 +35,7 @@ impl Usage {
         })
     }
 
-    /// Of all of them.
-    ///
-    /// # Errors
-    ///
-    /// As for [`of`](Self::of).
+    /// The sum over several processes.
     pub(crate) fn of_all(processes: &[u32]) -> Result<Self> {
         processes.iter().try_fold(Usage::default(), |sum, process| {
             Ok(sum + Usage::of(*process)?)
@@ -72,20 +65,26 @@ impl Sub for Usage {
     }
 }
 
-/// The bytes of memory that are resident, of all these processes.
-///
-/// # Errors
-///
-/// One does not run, or its files are not readable.
+/// Waits until the processes use at most a tenth of a core, but no longer than ten seconds.
+pub(crate) fn wait_until_idle(processes: &[u32]) -> Result<()> {
+    const WINDOW: Duration = Duration::from_millis(100);
+    for _ in 0..100 {
+        let before = Usage::of_all(processes)?;
+        thread::sleep(WINDOW);
+        if (Usage::of_all(processes)? - before).cpu <= WINDOW / 10 {
+            return Ok(());
+        }
+    }
+    eprintln!("  a server is still busy, and may disturb the next measurement");
+    Ok(())
+}
+
+/// The processes' total resident memory.
 pub(crate) fn resident_bytes(processes: &[u32]) -> Result<u64> {
     memory_bytes(processes, "VmRSS:")
 }
 
-/// The sum of the most that each process ever had resident.
-///
-/// # Errors
-///
-/// As for [`resident_bytes`].
+/// The sum of the processes' peak resident memory.
 pub(crate) fn peak_resident_bytes(processes: &[u32]) -> Result<u64> {
     memory_bytes(processes, "VmHWM:")
 }

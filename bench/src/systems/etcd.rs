@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use http::uri::PathAndQuery;
 use prost::Message;
 use tokio::runtime::Runtime;
@@ -14,24 +14,19 @@ use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
 
 use super::ports::free_port;
-use super::{Setup, until};
+use super::until;
 use crate::cleanup::Process;
-use crate::closed_loop::{self, Caller};
-use crate::resp;
+use crate::load::driver::{self, Caller, Schedule};
 use crate::sample::Load;
-use crate::work::{What, Work};
+use crate::setup::Setup;
+use crate::work::{Route, Work};
+use crate::{resp, template, usage};
 
 /// Clients share this many HTTP/2 connections.
 const CONNECTIONS: usize = 10;
 
-/// Clients that are tried where it shall have as many as suit it best.
-const CLIENTS_TRIED: [u32; 4] = [50, 100, 200, 500];
-
-/// How long an clean shutdown may take.
-const STOP_TIME: Duration = Duration::from_secs(30);
-
-/// Clients that fill it.
-const FILL_CLIENTS: u64 = 200;
+/// Clients that load the keys.
+const FILL_CLIENTS: u32 = 500;
 
 /// Room for every version of every key that a run puts.
 const QUOTA_BYTES: &str = "8589934592";
@@ -78,7 +73,7 @@ struct KeyValue {
 #[derive(Clone, PartialEq, Message)]
 struct StatusRequest {}
 
-/// `etcdserverpb.StatusResponse`, as far as it tells who leads.
+/// `etcdserverpb.StatusResponse`, reduced to the leader's id.
 #[derive(Clone, PartialEq, Message)]
 struct StatusResponse {
     #[prost(message, tag = "1")]
@@ -87,7 +82,7 @@ struct StatusResponse {
     leader: u64,
 }
 
-/// `etcdserverpb.ResponseHeader`, as far as it tells who answers.
+/// `etcdserverpb.ResponseHeader`, reduced to the member's id.
 #[derive(Clone, PartialEq, Message)]
 struct ResponseHeader {
     #[prost(uint64, tag = "2")]
@@ -108,14 +103,16 @@ where
     Ok(answer.context(path)?.into_inner())
 }
 
-/// A client that puts or reads.
-struct Asking {
+/// A client that puts `value`, or reads if it has none.
+struct KvClient<K> {
+    key: K,
     client: Grpc<Channel>,
     value: Option<Vec<u8>>,
 }
 
-impl Caller for Asking {
-    async fn call(&mut self, number: u64) -> Result<()> {
+impl<K: Fn(u64) -> u64> Caller for KvClient<K> {
+    async fn call(&mut self, index: u64) -> Result<()> {
+        let number = (self.key)(index);
         let key = resp::key(number).into_bytes();
         match &self.value {
             Some(value) => {
@@ -138,10 +135,6 @@ impl Caller for Asking {
 pub(crate) struct Etcd {
     members: Vec<Member>,
     runtime: Runtime,
-    /// How many keys are there to be read.
-    filled: u64,
-    /// How many keys are put.
-    keys: u64,
 }
 
 struct Member {
@@ -153,10 +146,6 @@ struct Member {
 
 impl Etcd {
     /// Starts a cluster of `nodes`.
-    ///
-    /// # Errors
-    ///
-    /// One does not answer.
     pub(crate) fn start(setup: &Setup, nodes: u8) -> Result<Self> {
         let ports = (0..nodes)
             .map(|_| Ok((free_port()?, free_port()?)))
@@ -193,9 +182,7 @@ impl Etcd {
         }
         let mut etcd = Etcd {
             members,
-            runtime: closed_loop::runtime()?,
-            filled: 0,
-            keys: setup.keys,
+            runtime: driver::runtime()?,
         };
         etcd.spawn()?;
         Ok(etcd)
@@ -213,27 +200,13 @@ impl Etcd {
         self.leader().map(drop)
     }
 
-    /// Stops all members and starts them again.
-    ///
-    /// # Errors
-    ///
-    /// One does not come back.
-    pub(crate) fn restart(&mut self) -> Result<()> {
-        for member in &mut self.members {
-            if let Some(mut process) = member.process.take() {
-                process.terminate(STOP_TIME)?;
-            }
-        }
-        self.spawn()
-    }
-
     /// The index of the leader, once every member knows it.
     fn leader(&self) -> Result<usize> {
         until("etcd has a leader", Duration::from_millis(20), || {
             let mut leader = None;
             for (n, member) in self.members.iter().enumerate() {
                 let status: StatusResponse = self.runtime.block_on(async {
-                    let mut client = Grpc::new(member.endpoint()?.connect().await?);
+                    let mut client = Grpc::new(connect(member.port).await?);
                     ask(
                         &mut client,
                         "/etcdserverpb.Maintenance/Status",
@@ -253,85 +226,50 @@ impl Etcd {
         })
     }
 
-    /// Puts keys to be read.
-    ///
-    /// # Errors
-    ///
-    /// One was refused.
-    pub(crate) fn fill(&mut self, keys: u64) -> Result<()> {
-        let leader = self.leader()?;
-        self.runtime.block_on(async {
-            let mut tasks = tokio::task::JoinSet::new();
-            let channels = self.members[leader].channels().await?;
-            for n in 0..FILL_CLIENTS {
-                let mut client = Asking {
-                    client: Grpc::new(channels[n as usize % channels.len()].clone()),
-                    value: Some(vec![b'v'; 3]),
-                };
-                tasks.spawn(async move {
-                    for number in (n..keys).step_by(FILL_CLIENTS as usize) {
-                        client.call(number).await?;
-                    }
-                    anyhow::Ok(())
-                });
-            }
-            while let Some(ended) = tasks.join_next().await {
-                ended??;
-            }
-            anyhow::Ok(())
-        })?;
-        self.filled = keys;
-        Ok(())
+    /// The client port of the leader or of a follower.
+    pub(crate) fn port(&self, route: Route) -> Result<u16> {
+        let offset = usize::from(route != Route::Leader);
+        Ok(self.members[(self.leader()? + offset) % self.members.len()].port)
     }
 
-    /// Warms up, and finds out how many clients suit it best where `work` has none.
-    ///
-    /// # Errors
-    ///
-    /// A call failed.
-    pub(crate) fn warm_up(&self, work: &Work, time: Duration) -> Result<(Work, f64)> {
-        let tried: &[u32] = match work.clients {
-            0 => &CLIENTS_TRIED,
-            _ => &[work.clients],
-        };
-        let mut best: Option<(Work, f64)> = None;
-        for clients in tried {
-            let clients = *clients;
-            let work = Work { clients, ..*work };
-            let rate = self.load(&work, time)?.rate();
-            if best.is_none_or(|(_, before)| rate > before) {
-                best = Some((work, rate));
-            }
+    /// Loads the keys, then restarts the members: many puts halve the read rate until a restart.
+    pub(crate) fn fill(&mut self, keys: u64, value_bytes: u32) -> Result<()> {
+        let work = Work::SET.clients(FILL_CLIENTS).values(value_bytes);
+        self.run(
+            self.port(Route::Leader)?,
+            &work,
+            Schedule::closed(keys),
+            |index| index,
+        )?;
+        for member in &mut self.members {
+            member.process = None;
         }
-        best.context("a number of clients")
+        self.spawn()?;
+        usage::wait_until_idle(&self.processes())
     }
 
-    /// Runs `work` for `time`; a pipeline has no meaning here.
-    ///
-    /// # Errors
-    ///
-    /// A call failed.
-    pub(crate) fn load(&self, work: &Work, time: Duration) -> Result<Load> {
-        let leader = self.leader()?;
-        let at = match work.what {
-            What::Set | What::Get => leader,
-            What::FollowerGet => (leader + 1) % self.members.len(),
-            What::LocalGet => bail!("etcd is read linearizably here"),
-        };
-        let keys = if work.writes() {
-            self.keys
-        } else {
-            self.filled
-        };
+    /// Sends puts or ranges, without pipelining. `key` maps a call's index to its key's number.
+    pub(crate) fn run(
+        &self,
+        port: u16,
+        work: &Work,
+        schedule: Schedule,
+        key: impl Fn(u64) -> u64 + Copy + 'static,
+    ) -> Result<Load> {
+        let value = work
+            .writes()
+            .then(|| template::value(work.value_bytes).into_bytes());
         self.runtime.block_on(async {
-            let channels = self.members[at].channels().await?;
-            let clients = (0..work.clients as usize)
-                .map(|n| Asking {
-                    client: Grpc::new(channels[n % channels.len()].clone()),
-                    value: work.writes().then(|| vec![b'v'; work.value_bytes as usize]),
-                })
-                .collect();
-            Ok(closed_loop::drive(clients, keys, time).await?.load())
+            let mut channels = Vec::new();
+            for _ in 0..CONNECTIONS {
+                channels.push(connect(port).await?);
+            }
+            let clients = (0..work.clients as usize).map(|n| KvClient {
+                client: Grpc::new(channels[n % CONNECTIONS].clone()),
+                key,
+                value: value.clone(),
+            });
+            driver::drive(clients.collect(), schedule).await
         })
     }
 
@@ -344,21 +282,12 @@ impl Etcd {
     }
 }
 
-impl Member {
-    fn endpoint(&self) -> Result<Endpoint> {
-        Ok(
-            Endpoint::from_shared(format!("http://127.0.0.1:{}", self.port))?
-                .connect_timeout(Duration::from_secs(5)),
-        )
-    }
-
-    async fn channels(&self) -> Result<Vec<Channel>> {
-        let mut channels = Vec::new();
-        for _ in 0..CONNECTIONS {
-            channels.push(self.endpoint()?.connect().await?);
-        }
-        Ok(channels)
-    }
+async fn connect(port: u16) -> Result<Channel> {
+    let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}"))?;
+    Ok(endpoint
+        .connect_timeout(Duration::from_secs(5))
+        .connect()
+        .await?)
 }
 
 #[cfg(test)]

@@ -9,24 +9,26 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 
 use super::ports::free_port;
-use super::{Setup, until};
+use super::until;
 use crate::cleanup::Process;
 use crate::resp::Client;
 use crate::sample::LogCounters;
+use crate::setup::Setup;
+use crate::template::Template;
 use crate::usage::field;
+use crate::work::{SET, VALUE_BYTES};
 
-/// How long an clean shutdown may take.
+/// How long a clean shutdown may take.
 const STOP_TIME: Duration = Duration::from_secs(30);
 
-/// Between two looks at a node that works.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A cluster.
 pub(crate) struct Kvd {
     nodes: Vec<Node>,
 }
 
-/// One of its nodes; its process comes and goes, its directory and ports stay.
+/// A node. It keeps its directory and ports across restarts.
 pub(crate) struct Node {
     name: String,
     command: Command,
@@ -38,11 +40,7 @@ pub(crate) struct Node {
 
 impl Kvd {
     /// Starts `nodes` nodes with an engine and more flags, and makes a cluster of them.
-    ///
-    /// # Errors
-    ///
-    /// One does not answer, or is not added.
-    pub(crate) fn start(setup: &Setup, nodes: u8, engine: &str, flags: &[&str]) -> Result<Self> {
+    pub(crate) fn start(setup: &Setup, nodes: u8, engine: &str, flags: &[String]) -> Result<Self> {
         let nodes = (0..nodes)
             .map(|n| Node::new(setup, format!("node{n}"), engine, flags))
             .collect::<Result<_>>()?;
@@ -55,7 +53,7 @@ impl Kvd {
         for node in others {
             let addr = format!("127.0.0.1:{}", node.raft_port);
             // The first may not lead yet.
-            until("a node has joined", LOOK, || {
+            until("a node has joined", POLL_INTERVAL, || {
                 first.client()?.call(&["JOIN", &node.name, &addr])
             })?;
         }
@@ -63,19 +61,11 @@ impl Kvd {
     }
 
     /// The node that leads.
-    ///
-    /// # Errors
-    ///
-    /// There is none for long.
     pub(crate) fn leader(&self) -> Result<&Node> {
         self.leader_index().map(|leader| &self.nodes[leader])
     }
 
     /// A node that does not lead.
-    ///
-    /// # Errors
-    ///
-    /// There is none.
     pub(crate) fn follower(&self) -> Result<&Node> {
         let leader = self.leader_index()?;
         let follower = self.nodes.iter().enumerate().find(|(n, _)| *n != leader);
@@ -83,7 +73,7 @@ impl Kvd {
     }
 
     fn leader_index(&self) -> Result<usize> {
-        until("there is a leader", LOOK, || {
+        until("there is a leader", POLL_INTERVAL, || {
             for (n, node) in self.nodes.iter().enumerate() {
                 if node.info()?.text("raft_role") == Some("leader") {
                     return Ok(Some(n));
@@ -98,29 +88,21 @@ impl Kvd {
         &mut self.nodes
     }
 
-    /// Sets the keys of these numbers.
-    ///
-    /// # Errors
-    ///
-    /// One was refused.
-    pub(crate) fn fill(&self, numbers: Range<u64>, value_bytes: u32) -> Result<()> {
+    /// Sets the keys with these numbers, and waits until the engines have them.
+    pub(crate) fn fill(&self, numbers: Range<u64>) -> Result<()> {
         let leader = self.leader()?;
         leader
             .client()?
-            .fill(numbers, &vec![b'v'; value_bytes as usize])?;
+            .fill(&Template::new(SET, VALUE_BYTES), numbers)?;
         self.drain()
     }
 
-    /// Waits until what was acknowledged is executed on all nodes, and on disk in engines that
-    /// can be.
-    ///
-    /// # Errors
-    ///
-    /// It does not get there.
+    /// Waits until every node has applied all acknowledged writes and, if its engine is durable,
+    /// synced them. Also waits for a running compaction.
     pub(crate) fn drain(&self) -> Result<()> {
         let last = self.leader()?.info()?.number("raft_last_log_index")?;
         for node in &self.nodes {
-            until("a node has flushed all writes", LOOK, || {
+            until("a node has flushed all writes", POLL_INTERVAL, || {
                 let info = node.info()?;
                 let durable = match info.text("backend_capabilities") {
                     Some(caps) if caps.split(',').any(|cap| cap == "durable") => {
@@ -129,27 +111,24 @@ impl Kvd {
                     _ => u64::MAX,
                 };
                 let stored = info.number("raft_applied_index")?.min(durable);
-                Ok((stored >= last).then_some(()))
+                let compacting = info.text("backend_compacting") == Some("1");
+                Ok((stored >= last && !compacting).then_some(()))
             })?;
         }
         Ok(())
     }
 
-    /// Which node leads, and its counters.
-    ///
-    /// # Errors
-    ///
-    /// There is no leader, or INFO has no such fields.
-    pub(crate) fn log_counters(&self) -> Result<(usize, LogCounters)> {
+    /// The leader's log counters.
+    pub(crate) fn log_counters(&self) -> Result<LogCounters> {
         let leader = self.leader_index()?;
         let info = self.nodes[leader].info()?;
-        let counters = LogCounters {
+        Ok(LogCounters {
+            leader,
             entries: info.number("raft_proposed_entries")?,
             commands: info.number("raft_proposed_commands")?,
             logged: info.number("raft_log_entries")?,
             syncs: info.number("raft_log_syncs")?,
-        };
-        Ok((leader, counters))
+        })
     }
 
     /// The processes of its nodes.
@@ -162,7 +141,7 @@ impl Kvd {
 }
 
 impl Node {
-    fn new(setup: &Setup, name: String, engine: &str, flags: &[&str]) -> Result<Self> {
+    fn new(setup: &Setup, name: String, engine: &str, flags: &[String]) -> Result<Self> {
         let (port, raft_port) = (free_port()?, free_port()?);
         let dir = setup.dir.join(format!("kvd-{port}"));
         let mut command = Command::new(setup.built.join("kvd"));
@@ -185,10 +164,6 @@ impl Node {
     }
 
     /// Starts the process and does not wait for it.
-    ///
-    /// # Errors
-    ///
-    /// It cannot be started.
     pub(crate) fn spawn(&mut self) -> Result<()> {
         let log = File::options().create(true).append(true).open(self.log())?;
         self.process = Some(Process::start(self.command.stderr(log))?);
@@ -200,19 +175,11 @@ impl Node {
     }
 
     /// Waits until it answers PING.
-    ///
-    /// # Errors
-    ///
-    /// It ended, or does not answer.
     pub(crate) fn ready(&mut self) -> Result<()> {
         self.answers(&["PING"])
     }
 
-    /// Waits until it gives this command an answer that is no error.
-    ///
-    /// # Errors
-    ///
-    /// It ended, or does not.
+    /// Waits until this command succeeds. Fails with the log if the node exits.
     pub(crate) fn answers(&mut self, args: &[&str]) -> Result<()> {
         let mut ended = None;
         until("a node answers", Duration::from_millis(1), || {
@@ -237,11 +204,7 @@ impl Node {
         self.process = None;
     }
 
-    /// An clean shutdown.
-    ///
-    /// # Errors
-    ///
-    /// The system does not say whether it ended.
+    /// Shuts it down cleanly.
     pub(crate) fn stop(&mut self) -> Result<()> {
         match self.process.take() {
             Some(mut process) => process.terminate(STOP_TIME),
@@ -260,30 +223,18 @@ impl Node {
     }
 
     /// A connection.
-    ///
-    /// # Errors
-    ///
-    /// There is none to be had.
     pub(crate) fn client(&self) -> Result<Client> {
         Client::connect(self.port)
     }
 
     /// Changes a setting.
-    ///
-    /// # Errors
-    ///
-    /// It is refused.
     pub(crate) fn set(&self, name: &str, value: &str) -> Result<()> {
         self.client()?
             .call(&["CONFIG", "SET", name, value])
             .map(drop)
     }
 
-    /// What INFO says.
-    ///
-    /// # Errors
-    ///
-    /// It does not answer.
+    /// All sections of INFO.
     pub(crate) fn info(&self) -> Result<Info> {
         let text = self.client()?.call(&["INFO", "everything"])?;
         Ok(Info(text.unwrap_or_default()))
@@ -300,10 +251,6 @@ impl Info {
     }
 
     /// A field that is a number.
-    ///
-    /// # Errors
-    ///
-    /// It is absent, or no number.
     pub(crate) fn number(&self, name: &str) -> Result<u64> {
         let text = self
             .text(name)

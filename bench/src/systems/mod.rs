@@ -2,264 +2,203 @@
 
 mod etcd;
 mod kvd;
+mod pool;
 mod ports;
 mod redis;
+mod spec;
 
-use std::fmt;
-use std::path::PathBuf;
+use std::collections::HashMap;
+use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 
-pub(crate) use self::etcd::Etcd;
+use self::etcd::Etcd;
 pub(crate) use self::kvd::Kvd;
+pub(crate) use self::pool::Pool;
 pub(crate) use self::redis::Redis;
-use crate::redis_benchmark::{self, Target};
-use crate::sample::{Load, Sample};
-use crate::usage::{self, Usage};
-use crate::work::{What, Work};
+pub(crate) use self::spec::{Kind, Profile, Spec};
+use crate::load::driver::Schedule;
+use crate::load::{self, pipeline};
+use crate::random::Random;
+use crate::resp::Client;
+use crate::sample::{Load, LogCounters};
+use crate::setup::Setup;
+use crate::template::Template;
+use crate::usage;
+use crate::work::{Fill, Requests, Route, SET, Work};
 
-/// How long anything may take that is no measurement: a start, an election, a sync.
-const PATIENCE: Duration = Duration::from_secs(120);
-
-/// A kind of system.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// kvd on so many nodes, with this storage engine.
-    Kvd(u8, &'static str),
-    /// redis-server with this `appendfsync`, or without a log.
-    Redis(&'static str),
-    /// etcd on so many nodes.
-    Etcd(u8),
-}
-
-/// redis-server without a log.
-pub(crate) const NO_LOG: &str = "off";
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Kind::Kvd(1, engine) => write!(f, "kvd, {engine}"),
-            Kind::Kvd(nodes, engine) => write!(f, "kvd, {engine}, {nodes} nodes"),
-            Kind::Redis(NO_LOG) => write!(f, "redis without AOF"),
-            Kind::Redis(fsync) => write!(f, "redis, {fsync}"),
-            Kind::Etcd(1) => write!(f, "etcd"),
-            Kind::Etcd(nodes) => write!(f, "etcd, {nodes} nodes"),
-        }
-    }
-}
-
-/// What a system is started with.
-#[derive(Clone, Debug)]
-pub(crate) struct Setup {
-    /// The folder with kvd and its plugins.
-    pub built: PathBuf,
-    /// Where data goes.
-    pub dir: PathBuf,
-    /// How many keys what speaks RESP is filled with.
-    pub keys: u64,
-    /// How many keys etcd is filled with: it takes a hundred times longer.
-    pub etcd_keys: u64,
-}
+/// The time limit for a start, an election or a sync.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A running system.
-pub(crate) enum System {
-    /// kvd.
-    Kvd(Kvd),
-    /// redis-server.
+pub(crate) struct System {
+    pub name: String,
+    server: Server,
+    /// How many requests of each kind it has had.
+    sent: HashMap<Requests, u64>,
+}
+
+enum Server {
+    Kvd { kvd: Kvd, tls_port: u16 },
     Redis(Redis),
-    /// etcd.
     Etcd(Etcd),
 }
 
 impl System {
-    /// Starts one in fresh directories, and fills it with values of 3 bytes.
-    ///
-    /// # Errors
-    ///
-    /// It does not start, or refuses its keys.
-    pub(crate) fn start(kind: Kind, setup: &Setup) -> Result<Self> {
-        eprintln!("starting and filling {kind}");
-        Ok(match kind {
-            Kind::Kvd(nodes, engine) => {
-                let kvd = Kvd::start(setup, nodes, engine, &[])?;
-                kvd.fill(0..setup.keys, 3)?;
-                System::Kvd(kvd)
+    /// Starts it in new directories, loads its keys, and waits until it is idle.
+    pub(crate) fn start(spec: Spec, setup: &Setup) -> Result<Self> {
+        let name = spec.name(setup);
+        eprintln!("  starting {name}");
+        let server = match spec.kind {
+            Kind::Kvd(nodes, profile) => {
+                let (engine, tls_port) =
+                    (spec.engine.unwrap_or(&setup.engine), ports::free_port()?);
+                let kvd = Kvd::start(
+                    setup,
+                    nodes,
+                    engine,
+                    &profile.flags(engine, tls_port, setup)?,
+                )?;
+                Server::Kvd { kvd, tls_port }
             }
-            Kind::Redis(fsync) => {
-                let redis = Redis::start(setup, fsync)?;
-                redis.fill(0..setup.keys, 3)?;
-                System::Redis(redis)
-            }
-            Kind::Etcd(nodes) => {
-                let mut etcd = Etcd::start(setup, nodes)?;
-                etcd.fill(setup.etcd_keys)?;
-                System::Etcd(etcd)
-            }
-        })
+            Kind::Peer(fsync) => Server::Redis(Redis::start(&setup.peer, fsync, &setup.dir)?),
+            Kind::Etcd(nodes) => Server::Etcd(Etcd::start(setup, nodes)?),
+        };
+        let mut system = System {
+            name,
+            server,
+            sent: HashMap::new(),
+        };
+        match (&mut system.server, spec.value_bytes) {
+            (_, None) => {}
+            (Server::Etcd(etcd), Some(bytes)) => etcd.fill(setup.sizes.etcd_keys, bytes)?,
+            (_, Some(bytes)) => system.load(SET, bytes, 0..setup.sizes.keys)?,
+        }
+        Ok(system)
     }
 
-    /// The processes of its servers.
-    pub(crate) fn processes(&self) -> Vec<u32> {
-        match self {
-            System::Kvd(kvd) => kvd.processes(),
-            System::Redis(redis) => redis.processes(),
-            System::Etcd(etcd) => etcd.processes(),
+    /// Loads the workload's data up to `wanted` keys or elements, and returns how many there are.
+    pub(crate) fn fill(&mut self, work: &Work, wanted: u64) -> Result<u64> {
+        match work.fill {
+            Some(Fill::Elements(add, length)) => {
+                let present = Client::connect(self.port(Route::Leader)?)?.number(length)?;
+                self.load(add, work.value_bytes, present..wanted)?;
+                Ok(present.max(wanted))
+            }
+            Some(Fill::Keys(command)) if !self.sent.contains_key(&Requests::Command(command)) => {
+                self.load(command, work.value_bytes, 0..wanted)?;
+                self.sent.insert(Requests::Command(command), wanted);
+                Ok(wanted)
+            }
+            _ => Ok(wanted),
         }
     }
 
-    /// Gets it ready for `work`, for `time` at least, and returns the work that is measured with
-    /// the commands a second that were seen. etcd is started anew before it is read from: after
-    /// many puts its reads are slow until then.
-    ///
-    /// # Errors
-    ///
-    /// A command failed, or the system does not come to rest.
-    pub(crate) fn warm_up(
+    fn load(&self, command: &str, value_bytes: u32, numbers: Range<u64>) -> Result<()> {
+        if numbers.is_empty() {
+            return Ok(());
+        }
+        let mut client = Client::connect(self.port(Route::Leader)?)?;
+        client.fill(&Template::new(command, value_bytes), numbers)?;
+        self.settle()
+    }
+
+    /// The port for a route. Sets the read level of a kvd follower to match.
+    pub(crate) fn port(&self, route: Route) -> Result<u16> {
+        match (&self.server, route) {
+            (Server::Kvd { kvd, .. }, Route::Leader) => Ok(kvd.leader()?.port()),
+            (Server::Kvd { tls_port, .. }, Route::LeaderTls) => Ok(*tls_port),
+            (Server::Kvd { kvd, .. }, Route::Follower | Route::FollowerLocal) => {
+                let (follower, local) = (kvd.follower()?, route == Route::FollowerLocal);
+                follower.set("read-level", if local { "local" } else { "linearizable" })?;
+                Ok(follower.port())
+            }
+            (Server::Redis(redis), _) => Ok(redis.port()),
+            (Server::Etcd(etcd), _) => etcd.port(route),
+        }
+    }
+
+    /// Sends `count` requests in a closed loop.
+    pub(crate) fn send(
         &mut self,
+        port: u16,
         work: &Work,
-        time: Duration,
+        count: u64,
         setup: &Setup,
-    ) -> Result<(Work, f64)> {
-        match self {
-            System::Etcd(etcd) => {
-                if !work.writes() {
-                    etcd.restart()?;
-                }
-                etcd.warm_up(work, time)
+    ) -> Result<Load> {
+        let sent = self.sent.entry(work.requests).or_default();
+        let load = match &self.server {
+            Server::Etcd(etcd) => {
+                let keys = if work.writes() {
+                    setup.sizes.keys
+                } else {
+                    setup.sizes.etcd_keys
+                };
+                etcd.run(port, work, Schedule::closed(count), uniform(keys, *sent))?
             }
-            _ => {
-                let target = self.target(work, setup)?;
-                let rate = redis_benchmark::warm_up(&target, work, time)?;
-                self.end_of(work)?;
-                Ok((*work, rate))
-            }
-        }
-    }
-
-    /// Measures `work` for about `time` after everything has come to rest. Where it is `drained`,
-    /// the time counts until what was written is in the engine, on disk.
-    ///
-    /// # Errors
-    ///
-    /// A command failed, or the system does not come to rest.
-    pub(crate) fn measure(
-        &mut self,
-        (work, rate): &(Work, f64),
-        time: Duration,
-        drained: bool,
-        setup: &Setup,
-    ) -> Result<Sample> {
-        self.settle()?;
-        let processes = self.processes();
-        let (usage, log) = (Usage::of_all(&processes)?, self.log_counters()?);
-        let mut load = match self {
-            System::Etcd(etcd) => etcd.load(work, time)?,
-            _ => redis_benchmark::load(&self.target(work, setup)?, work, time, *rate)?,
+            _ => load::send(port, work, *sent, count, setup)?,
         };
-        if drained {
-            let ended = Instant::now();
-            self.drain()?;
-            load.seconds += ended.elapsed().as_secs_f64();
-        }
-        let used = Usage::of_all(&processes)? - usage;
-        let mut sample = sample(&load, used, usage::resident_bytes(&processes)?);
-        if work.writes()
-            && let (Some((leader, before)), Some((same, after))) = (log, self.log_counters()?)
-            && leader == same
-        {
-            let per = |of: u64, to: u64| (to > 0).then(|| of as f64 / to as f64);
-            sample.commands_per_entry = per(
-                after.commands - before.commands,
-                after.entries - before.entries,
-            );
-            sample.entries_per_sync = per(after.logged - before.logged, after.syncs - before.syncs);
-        }
-        self.end_of(work)?;
-        Ok(sample)
+        *sent += load.count;
+        Ok(load)
     }
 
-    fn log_counters(&self) -> Result<Option<(usize, crate::sample::LogCounters)>> {
-        match self {
-            System::Kvd(kvd) => kvd.log_counters().map(Some),
-            _ => Ok(None),
-        }
-    }
-
-    /// Where `work` goes.
-    fn target<'a>(&self, work: &Work, setup: &'a Setup) -> Result<Target<'a>> {
-        let port = match self {
-            System::Kvd(kvd) => match work.what {
-                What::Set | What::Get => kvd.leader()?.port(),
-                What::FollowerGet => kvd.follower()?.port(),
-                What::LocalGet => {
-                    let follower = kvd.follower()?;
-                    follower.set("read-level", "local")?;
-                    follower.port()
-                }
-            },
-            System::Redis(redis) => redis.port(),
-            System::Etcd(_) => bail!("etcd does not speak RESP"),
+    /// Sets random keys on the leader, with the same driver for every system.
+    pub(crate) fn set_on_schedule(&mut self, schedule: Schedule, setup: &Setup) -> Result<Load> {
+        let (work, port) = (Work::SET, self.port(Route::Leader)?);
+        let sent = self.sent.entry(work.requests).or_default();
+        let (key, set) = (
+            uniform(setup.sizes.keys, *sent),
+            Template::new(SET, work.value_bytes),
+        );
+        let load = match &self.server {
+            Server::Etcd(etcd) => etcd.run(port, &work, schedule, key)?,
+            _ => pipeline::run(port, &work, schedule, move |out, n| set.put(out, key(n)))?,
         };
-        Ok(Target {
-            port,
-            keys: setup.keys,
-            dir: &setup.dir,
-        })
+        *sent += load.count;
+        Ok(load)
     }
 
-    /// Takes back what [`target`](Self::target) has set.
-    fn end_of(&self, work: &Work) -> Result<()> {
-        match self {
-            System::Kvd(kvd) if work.what == What::LocalGet => {
-                kvd.follower()?.set("read-level", "linearizable")
-            }
-            _ => Ok(()),
+    /// Waits until its background work has ended: flushes, syncs, compactions, AOF rewrites.
+    pub(crate) fn settle(&self) -> Result<()> {
+        match &self.server {
+            Server::Kvd { kvd, .. } => kvd.drain()?,
+            Server::Redis(redis) => redis.settle()?,
+            Server::Etcd(_) => {}
+        }
+        usage::wait_until_idle(&self.processes())
+    }
+
+    /// The process ids of its servers.
+    pub(crate) fn processes(&self) -> Vec<u32> {
+        match &self.server {
+            Server::Kvd { kvd, .. } => kvd.processes(),
+            Server::Redis(redis) => redis.processes(),
+            Server::Etcd(etcd) => etcd.processes(),
         }
     }
 
-    /// Waits until all that was acknowledged is in the engine, on disk.
-    fn drain(&self) -> Result<()> {
-        match self {
-            System::Kvd(kvd) => kvd.drain(),
-            // Redis's log is its storage, and etcd's log is purged by snapshots of its storage alone.
-            System::Redis(_) | System::Etcd(_) => Ok(()),
+    pub(crate) fn kvd(&mut self) -> Option<&mut Kvd> {
+        match &mut self.server {
+            Server::Kvd { kvd, .. } => Some(kvd),
+            _ => None,
         }
     }
 
-    /// Waits until nothing goes on behind the clients' backs.
-    fn settle(&self) -> Result<()> {
-        match self {
-            System::Kvd(kvd) => kvd.drain(),
-            System::Redis(redis) => redis.settle(),
-            System::Etcd(_) => Ok(()),
-        }
+    pub(crate) fn log_counters(&mut self) -> Result<Option<LogCounters>> {
+        self.kvd().map(|kvd| kvd.log_counters()).transpose()
     }
 }
 
-/// A load, with what each of its commands cost the servers.
-pub(crate) fn sample(load: &Load, used: Usage, resident_bytes: u64) -> Sample {
-    let count = load.count.max(1) as f64;
-    Sample {
-        rate: load.rate(),
-        p50_ms: load.p50_ms,
-        p99_ms: load.p99_ms,
-        max_ms: load.max_ms,
-        cpu_us: used.cpu.as_secs_f64() * 1e6 / count,
-        written_bytes: used.written_bytes as f64 / count,
-        resident_bytes,
-        ..Sample::default()
-    }
+/// Maps a request's index to a random key, without repeating the `earlier` requests' sequence.
+fn uniform(keys: u64, earlier: u64) -> impl Fn(u64) -> u64 + Copy {
+    move |index| Random(earlier + index).below(keys)
 }
 
-/// Asks again and again until there is an answer, for [`PATIENCE`] at most.
-pub(crate) fn until<T>(
-    what: &str,
-    pause: Duration,
-    mut ask: impl FnMut() -> Result<Option<T>>,
-) -> Result<T> {
-    let deadline = Instant::now() + PATIENCE;
+/// Polls until `ask` returns a value, for at most [`TIMEOUT`].
+fn until<T>(what: &str, pause: Duration, mut ask: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let last = ask();
         if let Ok(Some(answer)) = last {
@@ -278,23 +217,6 @@ pub(crate) fn until<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn what_a_command_costs_is_what_was_used_over_what_was_answered() {
-        let load = Load {
-            count: 1000,
-            seconds: 2.0,
-            ..Load::default()
-        };
-        let used = Usage {
-            cpu: Duration::from_millis(30),
-            written_bytes: 64_000,
-        };
-        let sample = sample(&load, used, 7);
-        assert_eq!((sample.rate, sample.resident_bytes), (500.0, 7));
-        assert!((sample.cpu_us - 30.0).abs() < 1e-9);
-        assert_eq!(sample.written_bytes, 64.0);
-    }
 
     #[test]
     fn waiting_ends_with_the_first_answer() {

@@ -1,14 +1,14 @@
-//! redis-server, which speaks RESP and keeps everything in memory.
+//! Redis or Valkey.
 
 use std::fs::{self, File};
-use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 
 use super::ports::free_port;
-use super::{NO_LOG, Setup, until};
+use super::until;
 use crate::cleanup::Process;
 use crate::resp::Client;
 use crate::usage::field;
@@ -17,56 +17,48 @@ use crate::usage::field;
 pub(crate) struct Redis {
     process: Process,
     port: u16,
+    dir: PathBuf,
 }
 
 impl Redis {
-    /// Starts one with this `appendfsync`, or with [`NO_LOG`].
-    ///
-    /// # Errors
-    ///
-    /// It does not answer.
-    pub(crate) fn start(setup: &Setup, fsync: &str) -> Result<Self> {
+    /// Starts `program` with this `appendfsync`, or without an AOF.
+    pub(crate) fn start(program: &str, fsync: Option<&str>, parent: &Path) -> Result<Self> {
         let port = free_port()?;
-        let dir = setup.dir.join(format!("redis-{port}"));
+        let dir = parent.join(format!("redis-{port}"));
         fs::create_dir(&dir)?;
-        let mut command = Command::new("redis-server");
+        let mut command = Command::new(program);
         command
             .args(["--bind", "127.0.0.1", "--save", "", "--databases", "1"])
             .args(["--port", &port.to_string()])
-            .current_dir(&dir)
+            .arg("--dir")
+            .arg(&dir)
             .stdin(Stdio::null())
             .stdout(File::create(dir.join("log"))?);
         match fsync {
-            NO_LOG => command.args(["--appendonly", "no"]),
-            _ => command.args(["--appendonly", "yes", "--appendfsync", fsync]),
+            None => command.args(["--appendonly", "no"]),
+            Some(fsync) => command.args(["--appendonly", "yes", "--appendfsync", fsync]),
         };
         let mut redis = Redis {
             process: Process::start(&mut command)?,
             port,
+            dir,
         };
         until("redis answers", Duration::from_millis(5), || {
             if let Some(status) = redis.process.ended()? {
-                bail!("redis-server exited with {status}");
+                bail!("{program} exited with {status}");
             }
             Client::connect(port)?.call(&["PING"])
         })?;
         Ok(redis)
     }
 
-    /// Sets the keys of these numbers.
-    ///
-    /// # Errors
-    ///
-    /// One was refused.
-    pub(crate) fn fill(&self, numbers: Range<u64>, value_bytes: u32) -> Result<()> {
-        Client::connect(self.port)?.fill(numbers, &vec![b'v'; value_bytes as usize])
+    /// Writes an RDB file and returns its path.
+    pub(crate) fn save(&self) -> Result<PathBuf> {
+        Client::connect(self.port)?.call(&["SAVE"])?;
+        Ok(self.dir.join("dump.rdb"))
     }
 
-    /// Waits until it does not rewrite its log.
-    ///
-    /// # Errors
-    ///
-    /// It does not end.
+    /// Waits until no AOF rewrite is running or scheduled.
     pub(crate) fn settle(&self) -> Result<()> {
         let mut client = Client::connect(self.port)?;
         until(

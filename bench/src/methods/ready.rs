@@ -1,42 +1,36 @@
 //! Restart time of a node that was killed under write load.
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Result, ensure};
 
-use crate::outcome::Outcome;
+use crate::report::Outcome;
 use crate::resp;
 use crate::rows::Row;
-use crate::run::Sizes;
-use crate::systems::{Kvd, Setup};
+use crate::setup::Setup;
+use crate::systems::Kvd;
+use crate::template::Template;
+use crate::work::{SET, VALUE_BYTES};
 
-/// Bytes of a value.
-const VALUE_BYTES: u32 = 100;
-
-/// How long a node writes before it is killed: its engine is synced after so many changes, and each
-/// round dies at another place in between.
-const WRITES: Duration = Duration::from_millis(2100);
-
-/// See [`WRITES`].
-const WRITES_MORE: Duration = Duration::from_millis(400);
-
-/// Kills and starts one node again and again.
-pub(crate) fn measure(row: &Row, setup: &Setup, sizes: &Sizes) -> Result<Outcome> {
-    let mut kvd = Kvd::start(setup, 1, "redb", &[])?;
-    kvd.fill(0..setup.keys, VALUE_BYTES)?;
+/// Kills and restarts one node in each round.
+pub(crate) fn measure(row: &Row, setup: &Setup) -> Result<Outcome> {
+    let sizes = setup.sizes;
+    let mut kvd = Kvd::start(setup, 1, &setup.engine, &[])?;
+    kvd.fill(0..sizes.keys)?;
     let (mut figures, mut behind) = (Vec::new(), Vec::new());
     let node = &mut kvd.nodes()[0];
     for round in 0..sizes.rounds {
         let mut writer = node.client()?;
-        let keys = setup.keys;
+        let keys = sizes.keys;
         thread::scope(|scope| {
             scope.spawn(move || {
-                let value = vec![b'w'; VALUE_BYTES as usize];
-                // Until it is killed.
-                while writer.fill(0..keys, &value).is_ok() {}
+                let set = Template::new(SET, VALUE_BYTES);
+                // Until the node is killed.
+                while writer.fill(&set, 0..keys).is_ok() {}
             });
-            thread::sleep(WRITES + WRITES_MORE * (round % 5));
+            // Each round stops at another point of the engine's sync cycle.
+            thread::sleep(sizes.short * (5 + round % 5) / 6);
             let info = node.info();
             node.kill();
             let info = info?;
@@ -59,9 +53,9 @@ pub(crate) fn measure(row: &Row, setup: &Setup, sizes: &Sizes) -> Result<Outcome
         .iter()
         .fold(0.0_f64, |longest, took| longest.max(*took));
     let note = format!(
-        "redb, {} keys of {VALUE_BYTES} bytes, the longest {longest:.3} s; entries of up to 1000 \
+        "{} keys of {VALUE_BYTES} bytes, the longest {longest:.3} s; entries of up to 1000 \
          commands not yet durable in the engine before the kill: {behind:?}",
-        setup.keys
+        sizes.keys
     );
     Ok(Outcome::new(row, figures, Vec::new()).with_note(note))
 }

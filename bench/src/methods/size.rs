@@ -5,14 +5,14 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use crate::closed_loop::Random;
 use crate::histogram::Histogram;
-use crate::outcome::Outcome;
+use crate::random::Random;
+use crate::report::Outcome;
+use crate::report::table::grouped;
 use crate::resp::Client;
 use crate::rows::Row;
-use crate::run::Sizes;
-use crate::systems::{Kvd, Setup};
-use crate::table::grouped;
+use crate::setup::Setup;
+use crate::systems::Kvd;
 use crate::usage;
 
 /// Elements in flight while loading.
@@ -33,7 +33,7 @@ pub(crate) struct Collection {
     reads: &'static [&'static str],
 }
 
-pub(super) const LIST: Collection = Collection {
+pub(crate) const LIST: Collection = Collection {
     divisor: 1,
     add: "RPUSH big",
     element: " element:#",
@@ -42,7 +42,7 @@ pub(super) const LIST: Collection = Collection {
     reads: &["LINDEX big -#", "LRANGE big -# -#"],
 };
 
-pub(super) const HASH: Collection = Collection {
+pub(crate) const HASH: Collection = Collection {
     divisor: 2,
     add: "HSET big",
     element: " field:# value:#",
@@ -51,7 +51,7 @@ pub(super) const HASH: Collection = Collection {
     reads: &["HGET big field:#", "HRANDFIELD big"],
 };
 
-pub(super) const SORTED_SET: Collection = Collection {
+pub(crate) const SORTED_SET: Collection = Collection {
     divisor: 2,
     add: "ZADD big",
     element: " # member:#",
@@ -60,7 +60,7 @@ pub(super) const SORTED_SET: Collection = Collection {
     reads: &["ZRANK big member:#", "ZRANGE big -# -#", "ZRANDMEMBER big"],
 };
 
-pub(super) const STREAM: Collection = Collection {
+pub(crate) const STREAM: Collection = Collection {
     divisor: 2,
     add: "XADD big",
     element: " #-0 field value:#",
@@ -69,15 +69,11 @@ pub(super) const STREAM: Collection = Collection {
     reads: &["XRANGE big # + COUNT 1"],
 };
 
-/// Runs once, on redb with default settings. The figure is the peak resident memory in MiB.
-pub(crate) fn measure(
-    row: &Row,
-    collection: &Collection,
-    setup: &Setup,
-    sizes: &Sizes,
-) -> Result<Outcome> {
+/// Runs once, with default settings. The figure is the peak resident memory in MiB.
+pub(crate) fn measure(row: &Row, collection: &Collection, setup: &Setup) -> Result<Outcome> {
+    let sizes = setup.sizes;
     let count = sizes.many.div_ceil(collection.divisor);
-    let kvd = Kvd::start(setup, 1, "redb", &[])?;
+    let kvd = Kvd::start(setup, 1, &setup.engine, &[])?;
     let mut client = kvd.leader()?.client()?;
     let mut notes = vec![load(&mut client, collection, count)?];
     kvd.drain()?;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::outcome::Curve;
+use super::Curve;
 
 const WIDTH: f64 = 760.0;
 const HEIGHT: f64 = 440.0;
@@ -51,7 +51,7 @@ impl Axis {
     }
 }
 
-/// The drawing.
+/// One line per system.
 pub(crate) fn svg(curves: &[Curve]) -> String {
     let points = || curves.iter().flat_map(|curve| &curve.points);
     let across = Axis::over(points().map(|(_, rate, ..)| *rate), WIDTH - LEFT - RIGHT);
@@ -137,7 +137,7 @@ fn label(figure: f64) -> String {
     }
 }
 
-fn escaped(text: &str) -> String {
+pub(super) fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;")
 }
 

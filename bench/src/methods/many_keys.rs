@@ -7,43 +7,39 @@ use std::time::Instant;
 
 use anyhow::{Context as _, Result};
 
-use crate::outcome::Outcome;
-use crate::redis_benchmark::{self, Target};
+use crate::report::Outcome;
+use crate::report::table::grouped;
 use crate::resp;
 use crate::rows::Row;
-use crate::run::Sizes;
 use crate::sample::median;
-use crate::systems::{Kvd, Setup};
-use crate::table::grouped;
+use crate::setup::Setup;
+use crate::systems::{Kvd, Spec, System};
+use crate::turn::{self, Extent};
 use crate::usage;
-use crate::work::Work;
-
-/// Bytes of a value.
-const VALUE_BYTES: u32 = 100;
+use crate::work::{VALUE_BYTES, Work};
 
 /// What is measured with few keys and with many.
 const WORKS: [Work; 4] = [
-    Work {
-        value_bytes: VALUE_BYTES,
-        ..Work::set(50, 1)
-    },
-    Work {
-        value_bytes: VALUE_BYTES,
-        ..Work::set(50, 16)
-    },
-    Work::get(50, 1),
-    Work::get(50, 16),
+    Work::SET,
+    Work::SET.pipeline(16),
+    Work::GET,
+    Work::GET.pipeline(16),
 ];
 
 /// Fills three nodes with few keys and measures, fills them with many and measures again.
-pub(crate) fn measure(row: &Row, setup: &Setup, sizes: &Sizes) -> Result<Outcome> {
-    let mut kvd = Kvd::start(setup, 3, "redb", &[])?;
-    kvd.fill(0..sizes.few, VALUE_BYTES)?;
-    let few = rates(&kvd, sizes.few, setup, sizes)?;
+pub(crate) fn measure(row: &Row, setup: &Setup) -> Result<Outcome> {
+    let sizes = setup.sizes;
+    let (small, large) = (setup.with_keys(sizes.few), setup.with_keys(sizes.many));
+    let mut system = System::start(Spec::KVD3, &small)?;
+    let few = rates(&mut system, &small)?;
     let filling = Instant::now();
-    kvd.fill(sizes.few..sizes.many, VALUE_BYTES)?;
+    system
+        .kvd()
+        .expect("started as kvd")
+        .fill(sizes.few..sizes.many)?;
     let filled = filling.elapsed().as_secs_f64();
-    let many = rates(&kvd, sizes.many, setup, sizes)?;
+    let many = rates(&mut system, &large)?;
+    let kvd = system.kvd().expect("started as kvd");
     let resident = usage::resident_bytes(&kvd.processes())? / 3;
     let disk = bytes_of(kvd.leader()?.dir())?;
     let mut notes = vec![format!(
@@ -66,7 +62,7 @@ pub(crate) fn measure(row: &Row, setup: &Setup, sizes: &Sizes) -> Result<Outcome
         ));
     }
     let began = Instant::now();
-    // At once: who stays behind alone has no majority to hand anything to.
+    // In parallel, because the last node would have no majority to transfer leadership to.
     thread::scope(|scope| -> Result<()> {
         let stops: Vec<_> = kvd
             .nodes()
@@ -81,12 +77,12 @@ pub(crate) fn measure(row: &Row, setup: &Setup, sizes: &Sizes) -> Result<Outcome
     let stopped = began.elapsed().as_secs_f64();
     notes.push(format!(
         "all three shut down in {stopped:.2} s, {}",
-        restart(&mut kvd)?
+        restart(kvd)?
     ));
     for node in kvd.nodes() {
         node.kill();
     }
-    notes.push(format!("`kill -9` of all three, {}", restart(&mut kvd)?));
+    notes.push(format!("`kill -9` of all three, {}", restart(kvd)?));
     let figures = many[0]
         .iter()
         .zip(&few[0])
@@ -97,21 +93,12 @@ pub(crate) fn measure(row: &Row, setup: &Setup, sizes: &Sizes) -> Result<Outcome
 }
 
 /// The rates of each of [`WORKS`], round by round.
-fn rates(kvd: &Kvd, keys: u64, setup: &Setup, sizes: &Sizes) -> Result<Vec<Vec<f64>>> {
-    let mut all = Vec::new();
-    for work in WORKS {
-        let (port, dir) = (kvd.leader()?.port(), &*setup.dir);
-        let target = Target { port, keys, dir };
-        let rate = redis_benchmark::warm_up(&target, &work, sizes.short)?;
-        let mut rates = Vec::new();
-        for _ in 0..sizes.rounds {
-            kvd.drain()?;
-            rates.push(redis_benchmark::load(&target, &work, sizes.short, rate)?.rate());
-        }
-        eprintln!("  {keys} keys, {work}: {}/s", grouped(median(&rates)));
-        all.push(rates);
-    }
-    Ok(all)
+fn rates(system: &mut System, setup: &Setup) -> Result<Vec<Vec<f64>>> {
+    let extent = Extent::Time(setup.sizes.short);
+    WORKS
+        .iter()
+        .map(|work| Ok(turn::take(system, work, &extent, setup)?.rates))
+        .collect()
 }
 
 /// Starts all nodes, and says when the first of them gave a linearizable answer.
@@ -129,7 +116,7 @@ fn restart(kvd: &mut Kvd) -> Result<String> {
     ))
 }
 
-/// What the files of a directory take of the disk.
+/// The disk space of a directory's files.
 fn bytes_of(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(dir)? {

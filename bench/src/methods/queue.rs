@@ -4,11 +4,11 @@ use std::time::Instant;
 
 use anyhow::{Result, ensure};
 
-use crate::outcome::Outcome;
+use crate::report::Outcome;
+use crate::report::table::grouped;
 use crate::rows::Row;
-use crate::run::Sizes;
-use crate::systems::{Kvd, Setup};
-use crate::table::grouped;
+use crate::setup::Setup;
+use crate::systems::Kvd;
 
 /// The run is timed in this many equal parts.
 const PARTS: u64 = 10;
@@ -17,7 +17,8 @@ const PARTS: u64 = 10;
 const PIPELINE: usize = 2000;
 
 /// Pushes and pops through one list, and compares the rates of the last part and the first.
-pub(crate) fn measure(row: &Row, engine: &str, setup: &Setup, sizes: &Sizes) -> Result<Outcome> {
+pub(crate) fn measure(row: &Row, engine: &str, setup: &Setup) -> Result<Outcome> {
+    let sizes = setup.sizes;
     // With a backlog, elements reach the engine before they are popped.
     let (backlog, pairs) = (sizes.few, (sizes.many / 2).div_ceil(PARTS));
     let push = |n: u64| format!("RPUSH queue job:{n:012}");

@@ -1,16 +1,26 @@
 //! The results of a run, as saved to JSON.
 
+pub(crate) mod curves;
+pub(crate) mod ratios;
+pub(crate) mod table;
+
 use serde::{Deserialize, Serialize};
 
 use crate::rows::{self, Goal, Row};
-use crate::sample::Sample;
+use crate::sample::{Sample, median};
 
 /// A run, or several that were merged.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Report {
     /// The machine.
     pub machine: String,
-    /// The programs.
+    /// The engine of the rows that name none.
+    #[serde(default)]
+    pub engine: String,
+    /// The peer's name and version.
+    #[serde(default)]
+    pub peer: String,
+    /// The programs' versions.
     pub versions: Vec<String>,
     /// When, as `YYYY-MM-DD HH:MM` in UTC.
     pub date: String,
@@ -22,18 +32,18 @@ pub(crate) struct Report {
     pub curves: Vec<Curve>,
 }
 
-/// What came of a row.
+/// A row's result.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Outcome {
     /// The row.
     pub id: String,
-    /// What is wanted.
+    /// Its target.
     pub goal: Option<Goal>,
     /// The figure of each round.
     pub figures: Vec<f64>,
-    /// What was seen of each side: medians of the rounds.
+    /// Each side's name and measurements.
     pub sides: Vec<(String, Sample)>,
-    /// What else there is to say.
+    /// Further findings, as text.
     pub notes: Vec<String>,
     /// When, as in [`Report::date`].
     pub date: String,
@@ -49,7 +59,6 @@ pub(crate) struct Curve {
 }
 
 impl Outcome {
-    /// The figures of a row, and what was seen of each side.
     pub(crate) fn new(row: &Row, figures: Vec<f64>, sides: Vec<(String, Sample)>) -> Self {
         Outcome {
             id: row.id.to_owned(),
@@ -61,7 +70,27 @@ impl Outcome {
         }
     }
 
-    /// Says something more.
+    /// The ratio of each of kvd's `rates` to the baseline's median.
+    pub(crate) fn of_rates(
+        row: &Row,
+        rates: &[f64],
+        ours: (String, Sample),
+        theirs: (String, Sample),
+    ) -> Self {
+        let figures = rates.iter().map(|rate| rate / theirs.1.rate).collect();
+        Outcome::new(row, figures, vec![ours, theirs])
+    }
+
+    /// The median of the rounds.
+    fn figure(&self) -> f64 {
+        median(&self.figures)
+    }
+
+    /// `None` if it has no target.
+    fn meets_target(&self) -> Option<bool> {
+        Some(self.goal?.is_met_by(self.figure()))
+    }
+
     #[must_use]
     pub(crate) fn with_note(mut self, note: String) -> Self {
         self.notes.push(note);
@@ -70,17 +99,23 @@ impl Outcome {
 }
 
 impl Report {
-    /// Takes over from an earlier run what this one has not.
+    fn outcome(&self, id: &str) -> Option<&Outcome> {
+        self.outcomes.iter().find(|outcome| outcome.id == id)
+    }
+
+    /// Adds the results of an earlier run that this one lacks.
     pub(crate) fn merge(&mut self, earlier: Report) {
-        let has = |id: &str| self.outcomes.iter().any(|outcome| outcome.id == id);
         let kept: Vec<_> = earlier
             .outcomes
             .into_iter()
-            .filter(|outcome| !has(&outcome.id))
+            .filter(|outcome| self.outcome(&outcome.id).is_none())
             .collect();
         self.outcomes.extend(kept);
         let place = |outcome: &Outcome| rows::all().position(|row| row.id == outcome.id);
         self.outcomes.sort_by_key(place);
+        if self.peer.is_empty() {
+            self.peer = earlier.peer;
+        }
         if self.curves.is_empty() {
             self.curves = earlier.curves;
         }
@@ -91,14 +126,10 @@ impl Report {
 mod tests {
     use super::*;
 
-    fn report(ids: &[(&str, f64)]) -> Report {
-        let outcome = |(id, figure): &(&str, f64)| Outcome {
-            id: (*id).to_owned(),
-            goal: None,
-            figures: vec![*figure],
-            sides: Vec::new(),
-            notes: Vec::new(),
-            date: String::new(),
+    pub(super) fn report(ids: &[(&str, f64)]) -> Report {
+        let outcome = |(id, figure): &(&str, f64)| {
+            let row = rows::all().find(|row| row.id == *id).unwrap();
+            Outcome::new(row, vec![*figure], Vec::new())
         };
         Report {
             outcomes: ids.iter().map(outcome).collect(),
@@ -115,6 +146,6 @@ mod tests {
             .iter()
             .map(|outcome| (outcome.id.as_str(), outcome.figures[0]))
             .collect();
-        assert_eq!(merged, [("set-c1", 1.0), ("set-c50", 2.0), ("ready", 2.0)]);
+        assert_eq!(merged, [("ready", 2.0), ("set-c1", 1.0), ("set-c50", 2.0)]);
     }
 }

@@ -1,0 +1,102 @@
+//! A RESP load generator for what redis-benchmark cannot send. It allocates nothing per command.
+
+use std::rc::Rc;
+
+use anyhow::{Result, bail, ensure};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+
+use super::driver::{self, Caller, Schedule};
+use crate::sample::Load;
+use crate::work::Work;
+
+/// Sends one pipeline per call of the schedule. `put` appends the command with the given index.
+pub(crate) fn run(
+    port: u16,
+    work: &Work,
+    schedule: Schedule,
+    put: impl Fn(&mut Vec<u8>, u64) + 'static,
+) -> Result<Load> {
+    let (put, depth) = (Rc::new(put), u64::from(work.pipeline));
+    driver::runtime()?.block_on(async {
+        let mut clients = Vec::new();
+        for _ in 0..work.clients {
+            let stream = TcpStream::connect(("127.0.0.1", port)).await?;
+            stream.set_nodelay(true)?;
+            clients.push(Connection {
+                stream,
+                depth,
+                put: put.clone(),
+                buffer: Vec::with_capacity(16 << 10),
+            });
+        }
+        let mut load = driver::drive(clients, schedule).await?;
+        load.count *= depth;
+        Ok(load)
+    })
+}
+
+struct Connection<F> {
+    stream: TcpStream,
+    depth: u64,
+    put: Rc<F>,
+    buffer: Vec<u8>,
+}
+
+impl<F: Fn(&mut Vec<u8>, u64)> Caller for Connection<F> {
+    async fn call(&mut self, index: u64) -> Result<()> {
+        self.buffer.clear();
+        for n in 0..self.depth {
+            (self.put)(&mut self.buffer, index * self.depth + n);
+        }
+        self.stream.write_all(&self.buffer).await?;
+        self.buffer.clear();
+        let (mut parsed, mut replies) = (0, 0);
+        while replies < self.depth {
+            let read = self.stream.read_buf(&mut self.buffer).await?;
+            ensure!(read > 0, "the connection was closed");
+            while let Some(bytes) = reply_bytes(&self.buffer[parsed..])? {
+                parsed += bytes;
+                replies += 1;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The length of the first reply, if it is complete. A null is an error, since every workload
+/// reads data that should exist.
+fn reply_bytes(input: &[u8]) -> Result<Option<usize>> {
+    let Some(end) = input.iter().position(|byte| *byte == b'\n') else {
+        return Ok(None);
+    };
+    let bytes = match input[..end].trim_ascii_end() {
+        [b'+' | b':', ..] => end + 1,
+        b"$-1" => bail!("a key or element is missing"),
+        [b'$', length @ ..] => end + 1 + str::from_utf8(length)?.parse::<usize>()? + 2,
+        line => bail!("unexpected reply: {}", line.escape_ascii()),
+    };
+    Ok((bytes <= input.len()).then_some(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reply_counts_once_it_is_complete() {
+        for reply in ["+OK\r\n", ":12\r\n", "$3\r\na\nb\r\n"] {
+            let input = reply.repeat(2).into_bytes();
+            for end in 0..input.len() {
+                let expected = (end >= reply.len()).then_some(reply.len());
+                assert_eq!(reply_bytes(&input[..end]).unwrap(), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn errors_and_nulls_are_not_throughput() {
+        assert!(reply_bytes(b"-ERR no\r\n").is_err());
+        assert!(reply_bytes(b"$-1\r\n").is_err());
+    }
+}

@@ -1,0 +1,11 @@
+//! The ways to measure a row.
+
+pub(crate) mod engine_share;
+pub(crate) mod import;
+pub(crate) mod latency;
+pub(crate) mod many_keys;
+pub(crate) mod memory;
+pub(crate) mod queue;
+pub(crate) mod rates;
+pub(crate) mod ready;
+pub(crate) mod size;

@@ -1,0 +1,194 @@
+//! The report as text: tables in Markdown.
+
+use super::{Outcome, Report};
+use crate::rows::{self, Method};
+
+const RESULTS_HEADER: &str = "\
+| row | work | against | kvd, /s | baseline, /s | result | range | target | |
+| --- | --- | --- | --- | --- | --- | --- | --- | --- |";
+
+const DETAILS_HEADER: &str = "\
+Latencies are in ms. CPU time and bytes written are per request, and include the background work \
+until the system has settled. They and the resident memory are sums over all nodes.
+
+| row | system | /s | p50 | p99 | max | CPU, µs | bytes | MiB | settled, s | commands/entry | \
+entries/sync |
+| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |";
+
+/// The whole report.
+pub(crate) fn text(report: &Report) -> String {
+    let each =
+        |lines: fn(&Outcome) -> String| report.outcomes.iter().map(lines).collect::<String>();
+    let mut parts = vec![
+        format!("{}, {} UTC\n", report.machine, report.date),
+        format!("{}.\n", report.versions.join("; ")),
+        format!("`{}`\n", report.command),
+        format!("{RESULTS_HEADER}\n{}", each(result)),
+    ];
+    let details = each(details);
+    if !details.is_empty() {
+        parts.push(format!("{DETAILS_HEADER}\n{details}"));
+    }
+    parts.extend([each(notes), summary(report)]);
+    parts.retain(|part| !part.is_empty());
+    parts.join("\n")
+}
+
+/// All lines about one row, without headers.
+pub(crate) fn row_text(outcome: &Outcome) -> String {
+    result(outcome) + &details(outcome) + &notes(outcome)
+}
+
+fn line(outcome: &Outcome, cells: &[String]) -> String {
+    format!("| `{}` | {} |\n", outcome.id, cells.join(" | "))
+}
+
+fn result(outcome: &Outcome) -> String {
+    let row = rows::all().find(|row| row.id == outcome.id);
+    let (what, against) = row.map_or(("", ""), |row| (row.what, row.against));
+    let shows_rates = row.is_some_and(|row| !matches!(row.method, Method::Memory));
+    let rate = |side: usize| match outcome.sides.get(side) {
+        Some((_, sample)) if shows_rates => grouped(sample.rate),
+        _ => String::new(),
+    };
+    let mut figures = outcome.figures.clone();
+    figures.sort_by(f64::total_cmp);
+    let range = match figures[..] {
+        [low, .., high] => format!("{} to {}", short(low), short(high)),
+        _ => String::new(),
+    };
+    let target = outcome
+        .goal
+        .map(|goal| format!("{} {}", if goal.less { '≤' } else { '≥' }, goal.target));
+    let verdict = outcome
+        .meets_target()
+        .map_or("", |met| if met { "met" } else { "**missed**" });
+    let cells = [
+        what.to_owned(),
+        against.to_owned(),
+        rate(0),
+        rate(1),
+        format!("**{}**", short(outcome.figure())),
+        range,
+        target.unwrap_or_default(),
+        verdict.to_owned(),
+    ];
+    line(outcome, &cells)
+}
+
+fn details(outcome: &Outcome) -> String {
+    let measured = |figure: f64, decimals: usize| match figure > 0.0 {
+        true => format!("{figure:.decimals$}"),
+        false => String::new(),
+    };
+    let lines = outcome.sides.iter().map(|(system, sample)| {
+        let cells = [
+            system.clone(),
+            grouped(sample.rate),
+            measured(sample.p50_ms, 2),
+            measured(sample.p99_ms, 2),
+            measured(sample.max_ms, 1),
+            measured(sample.cpu_us, 1),
+            measured(sample.written_bytes, 0),
+            measured((sample.resident_bytes >> 20) as f64, 0),
+            measured(sample.settle_seconds, 1),
+            measured(sample.commands_per_entry.unwrap_or_default(), 1),
+            measured(sample.entries_per_sync.unwrap_or_default(), 1),
+        ];
+        line(outcome, &cells)
+    });
+    lines.collect()
+}
+
+fn notes(outcome: &Outcome) -> String {
+    let item = |note| format!("- `{}`: {note}\n", outcome.id);
+    outcome.notes.iter().map(item).collect()
+}
+
+/// How many targets are met, and how much of the main table is missing.
+fn summary(report: &Report) -> String {
+    let verdicts = report.outcomes.iter().filter_map(Outcome::meets_target);
+    let met = verdicts.clone().filter(|met| *met).count();
+    let measured = rows::TABLE.iter().filter_map(|row| report.outcome(row.id));
+    format!(
+        "{met} of {} targets are met. {} of the main table's {} rows were measured.\n",
+        verdicts.count(),
+        measured.count(),
+        rows::TABLE.len()
+    )
+}
+
+/// About three significant digits.
+fn short(figure: f64) -> String {
+    match figure.abs() {
+        100.0.. => format!("{figure:.0}"),
+        10.0.. => format!("{figure:.1}"),
+        1.0.. => format!("{figure:.2}"),
+        _ => format!("{figure:.3}"),
+    }
+}
+
+/// A whole number, in groups of three digits.
+pub(crate) fn grouped(figure: f64) -> String {
+    let digits = format!("{figure:.0}");
+    let mut out = String::new();
+    for (n, digit) in digits.chars().enumerate() {
+        if n > 0 && (digits.len() - n).is_multiple_of(3) {
+            out.push(',');
+        }
+        out.push(digit);
+    }
+    out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::tests::report;
+    use crate::sample::Sample;
+
+    #[test]
+    fn a_row_is_judged_by_the_ratio_of_the_medians() {
+        let side = |rate| (String::new(), Sample::of_rate(rate));
+        let outcome = Outcome::of_rates(
+            &rows::TABLE[0],
+            &[200.0, 50.0, 90.0],
+            side(90.0),
+            side(100.0),
+        );
+        assert_eq!(
+            result(&outcome),
+            "| `set-p16` | SET, P=16 | peer | 90 | 100 | **0.900** | 0.500 to 2.00 | ≥ 0.8 | met |\n"
+        );
+    }
+
+    #[test]
+    fn the_report_shows_misses_details_and_notes() {
+        let mut report = report(&[("ready", 2.0), ("get-10x", 0.1), ("set-c1", 0.9)]);
+        report.outcomes[0].notes.push("one thing".to_owned());
+        report.outcomes[1]
+            .sides
+            .push(("kvd".to_owned(), Sample::of_rate(7.0)));
+        let text = text(&report);
+        for part in [
+            "≤ 1 | **missed**",
+            "| `get-10x` | kvd | 7 |",
+            "- `ready`: one thing",
+            "1 of 2 targets are met. 2 of the main",
+        ] {
+            assert!(text.contains(part), "{text}");
+        }
+    }
+
+    #[test]
+    fn numbers_are_short() {
+        assert_eq!(
+            [0.4567, 4.567, 45.67, 456.7].map(short),
+            ["0.457", "4.57", "45.7", "457"]
+        );
+        assert_eq!(
+            [7.0, 999.6, 1234567.0].map(grouped),
+            ["7", "1,000", "1,234,567"]
+        );
+    }
+}

@@ -1,0 +1,278 @@
+//! The benchmark rows: workload, baseline and target.
+
+mod data_types;
+mod strings;
+mod table;
+
+use serde::{Deserialize, Serialize};
+
+use crate::methods::size;
+use crate::systems::{Kind, Spec};
+use crate::work::{Requests, Work};
+
+/// The main table.
+pub(crate) const TABLE: &[Row] = table::ROWS;
+
+/// The sets by name, in the order in which they run.
+pub(crate) const SETS: &[(&str, &[Row])] = &[
+    ("table", TABLE),
+    ("operations", strings::OPERATIONS),
+    ("layout", data_types::LAYOUT),
+    ("more", strings::MORE),
+    ("sustained", strings::SUSTAINED),
+    ("tails", strings::TAILS),
+    ("scale", strings::SCALE),
+    ("commands", data_types::COMMANDS),
+    ("scripts", data_types::SCRIPTS),
+    ("sizes", data_types::SIZES),
+    ("queues", data_types::QUEUES),
+];
+
+/// One line of the report.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Row {
+    /// Its name on the command line.
+    pub id: &'static str,
+    /// The workload's description.
+    pub what: &'static str,
+    /// The baseline's description.
+    pub against: &'static str,
+    pub goal: Option<Goal>,
+    pub method: Method,
+}
+
+/// The bound that a row's figure should keep.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Goal {
+    /// Whether less is better.
+    pub less: bool,
+    #[serde(rename = "floor")]
+    pub target: f64,
+}
+
+/// How a row is measured. A string names an engine.
+#[derive(Clone, Copy, Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "rows are constants, which cannot box"
+)]
+pub(crate) enum Method {
+    /// Throughput against a baseline's.
+    Rates(Comparison),
+    /// Tail latency against etcd's.
+    Latency,
+    /// The same for minutes, on a large data set.
+    Tail(Option<&'static str>),
+    /// Sustained write throughput against the bare engine's.
+    EngineShare(&'static str),
+    /// Resident memory against Redis's.
+    Memory,
+    /// The time from a start after `kill -9` to the first reply.
+    Ready,
+    /// A large data set against a small one.
+    Scale,
+    /// Memory and latencies with one huge collection.
+    Size(&'static size::Collection),
+    /// A queue's final rate against its first.
+    Queue(&'static str),
+    /// `kvd import` against `redis-cli --pipe`.
+    Import,
+}
+
+/// The two sides of a throughput row. Sides with equal specs use one server.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Comparison {
+    pub ours: (Spec, Work),
+    pub theirs: (Spec, Work),
+    pub round: Round,
+    /// Whether the previous row's servers are replaced even if they would fit.
+    new_servers: bool,
+}
+
+/// The length of a round.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Round {
+    /// `--seconds`.
+    Short,
+    /// `--long`.
+    Sustained,
+    /// This multiple of `--requests`.
+    Requests(f64),
+}
+
+impl Row {
+    const fn new(
+        id: &'static str,
+        what: &'static str,
+        against: &'static str,
+        method: Method,
+    ) -> Self {
+        Row {
+            id,
+            what,
+            against,
+            goal: None,
+            method,
+        }
+    }
+
+    const fn against(self, against: &'static str) -> Self {
+        Row { against, ..self }
+    }
+
+    const fn at_least(mut self, target: f64) -> Self {
+        self.goal = Some(Goal {
+            less: false,
+            target,
+        });
+        self
+    }
+
+    const fn at_most(mut self, target: f64) -> Self {
+        self.goal = Some(Goal { less: true, target });
+        self
+    }
+}
+
+impl Goal {
+    pub(crate) fn is_met_by(&self, figure: f64) -> bool {
+        match self.less {
+            true => figure <= self.target,
+            false => figure >= self.target,
+        }
+    }
+}
+
+impl Comparison {
+    const fn new(kvd: Spec, baseline: Spec, work: Work) -> Self {
+        Comparison {
+            ours: (kvd, work),
+            theirs: (baseline, work),
+            round: Round::Short,
+            new_servers: false,
+        }
+    }
+
+    const fn baseline_runs(mut self, work: Work) -> Self {
+        self.theirs.1 = work;
+        self
+    }
+
+    const fn round(self, round: Round) -> Self {
+        Comparison { round, ..self }
+    }
+
+    const fn row(self, id: &'static str, what: &'static str) -> Row {
+        let against = match self.theirs.0.kind {
+            Kind::Kvd(..) => "kvd",
+            Kind::Peer(_) => "peer",
+            Kind::Etcd(_) => "etcd",
+        };
+        Row::new(id, what, against, Method::Rates(self))
+    }
+}
+
+impl Method {
+    /// The systems that it may take over from the previous row, kvd first.
+    pub(crate) fn shared(&self) -> Vec<Spec> {
+        match self {
+            Method::Rates(rates) if !rates.new_servers => vec![rates.ours.0, rates.theirs.0],
+            Method::Latency => vec![Spec::KVD3, Spec::ETCD3],
+            _ => Vec::new(),
+        }
+    }
+
+    /// Its engine, if that is not the run's.
+    pub(crate) fn engine(&self) -> Option<&'static str> {
+        match *self {
+            Method::Rates(rates) => rates.ours.0.engine,
+            Method::Tail(engine) => engine,
+            Method::EngineShare(engine) | Method::Queue(engine) => Some(engine),
+            _ => None,
+        }
+    }
+
+    /// The system that it compares kvd with.
+    pub(crate) fn baseline(&self) -> Option<Kind> {
+        match self {
+            Method::Rates(rates) => Some(rates.theirs.0.kind),
+            Method::Latency | Method::Tail(_) => Some(Spec::ETCD3.kind),
+            Method::Memory => Some(Spec::PEER.kind),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn runs_bullmq(&self) -> bool {
+        matches!(self, Method::Rates(rates) if rates.ours.1.requests == Requests::Jobs)
+    }
+}
+
+/// Every row, in order.
+pub(crate) fn all() -> impl Iterator<Item = &'static Row> {
+    SETS.iter().flat_map(|(_, rows)| *rows)
+}
+
+/// The rows that these names of rows and sets select, in order; `None` if a name is unknown.
+pub(crate) fn chosen(names: &[String]) -> Option<Vec<Row>> {
+    let named = SETS
+        .iter()
+        .flat_map(|(set, rows)| rows.iter().map(|row| (["all", *set, row.id], *row)));
+    let known = |name: &String| named.clone().any(|(own, _)| own.contains(&name.as_str()));
+    let wanted = named
+        .clone()
+        .filter(|(own, _)| names.iter().any(|name| own.contains(&name.as_str())));
+    names
+        .iter()
+        .all(known)
+        .then(|| wanted.map(|(_, row)| row).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn each_row_has_a_name_of_its_own() {
+        let ids: BTreeSet<_> = all().map(|row| row.id).collect();
+        assert_eq!(ids.len(), all().count());
+    }
+
+    #[test]
+    fn the_page_has_every_row() {
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/benchmarks.md");
+        let page = std::fs::read_to_string(page).unwrap();
+        for row in all() {
+            assert!(
+                page.contains(&format!("`{}`", row.id)),
+                "{} is not there",
+                row.id
+            );
+        }
+    }
+
+    #[test]
+    fn rows_are_chosen_by_name_and_by_set() {
+        let ids = |names: &[&str]| -> Option<Vec<&str>> {
+            let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
+            Some(chosen(&names)?.iter().map(|row| row.id).collect())
+        };
+        assert_eq!(ids(&["set-c1", "ready"]).unwrap(), ["ready", "set-c1"]);
+        assert_eq!(ids(&["tail", "tail"]).unwrap(), ["tail"]);
+        assert_eq!(ids(&["tails"]).unwrap(), ["tail", "tail-fjall"]);
+        assert_eq!(ids(&["all"]).unwrap().len(), all().count());
+        assert_eq!(ids(&["set-c1", "set-c2"]), None);
+        let table = ids(&["table"]).unwrap();
+        assert!(
+            table.contains(&"get-p16") && !table.contains(&"tail") && !table.contains(&"set-sled")
+        );
+    }
+
+    #[test]
+    fn a_target_is_an_inclusive_bound() {
+        let met = |less| [0.6, 0.7, 0.8].map(|figure| Goal { less, target: 0.7 }.is_met_by(figure));
+        assert_eq!(met(false), [false, true, true]);
+        assert_eq!(met(true), [true, true, false]);
+    }
+}

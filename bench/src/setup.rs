@@ -1,0 +1,50 @@
+//! The parameters of a run.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// The programs, the data directory and the sizes.
+#[derive(Clone, Debug)]
+pub(crate) struct Setup {
+    /// The folder with kvd and its plugins.
+    pub built: PathBuf,
+    /// Where the servers keep their data.
+    pub dir: PathBuf,
+    /// The engine of the rows that name none.
+    pub engine: String,
+    /// The Redis or Valkey executable that kvd is compared with.
+    pub peer: String,
+    pub sizes: Sizes,
+}
+
+/// How long and on how much data the rows run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sizes {
+    pub rounds: u32,
+    /// A round of writes.
+    pub short: Duration,
+    /// A round of sustained writes.
+    pub long: Duration,
+    /// A tail-latency measurement on many keys.
+    pub tail: Duration,
+    /// Requests in a round that is not limited by time.
+    pub requests: u64,
+    /// Keys in a RESP server.
+    pub keys: u64,
+    /// Keys in etcd, which loads far more slowly.
+    pub etcd_keys: u64,
+    /// Keys in a large data set.
+    pub many: u64,
+    /// Keys in a small data set.
+    pub few: u64,
+    /// How many rows may be repeated because of CPU steal time.
+    pub repeats: u32,
+}
+
+impl Setup {
+    pub(crate) fn with_keys(&self, keys: u64) -> Self {
+        let mut setup = self.clone();
+        setup.sizes.keys = keys;
+        setup
+    }
+}

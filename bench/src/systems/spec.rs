@@ -1,0 +1,122 @@
+//! Describes the servers that a row needs.
+
+use anyhow::Result;
+
+use crate::certificates::{self, CA, CERTIFICATE, KEY};
+use crate::setup::Setup;
+use crate::work::{SHORT_VALUE_BYTES, VALUE_BYTES};
+
+/// The smallest cache that the engines accept.
+const ENGINE_CACHE_BYTES_MIN: u64 = 1 << 20;
+
+/// A system and its initial data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Spec {
+    pub kind: Kind,
+    /// kvd's engine, if it is not the run's.
+    pub engine: Option<&'static str>,
+    /// The size of the initial keys' values; `None` for an empty server.
+    pub value_bytes: Option<u32>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// kvd on this many nodes.
+    Kvd(u8, Profile),
+    /// Redis or Valkey with this `appendfsync`, or without an AOF.
+    Peer(Option<&'static str>),
+    /// etcd on this many nodes.
+    Etcd(u8),
+}
+
+/// kvd's settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Profile {
+    Default,
+    /// An engine cache of this many bytes.
+    EngineCache(u64),
+    /// The read cache and the engine's together hold a tenth of the keys and values.
+    SmallCaches,
+    /// A TLS listener beside the plain one; for a single node.
+    Tls,
+}
+
+impl Spec {
+    pub(crate) const KVD: Spec = Spec::kvd(1, Profile::Default);
+    pub(crate) const KVD3: Spec = Spec::kvd(3, Profile::Default);
+    pub(crate) const PEER: Spec = Spec::new(Kind::Peer(Some("always")));
+    pub(crate) const ETCD3: Spec = Spec::new(Kind::Etcd(3));
+
+    pub(crate) const fn new(kind: Kind) -> Self {
+        Spec {
+            kind,
+            engine: None,
+            value_bytes: Some(VALUE_BYTES),
+        }
+    }
+
+    pub(crate) const fn kvd(nodes: u8, profile: Profile) -> Self {
+        Spec::new(Kind::Kvd(nodes, profile))
+    }
+
+    pub(crate) const fn on(mut self, engine: &'static str) -> Self {
+        self.engine = Some(engine);
+        self
+    }
+
+    pub(crate) const fn short_values(mut self) -> Self {
+        self.value_bytes = Some(SHORT_VALUE_BYTES);
+        self
+    }
+
+    pub(crate) const fn empty(mut self) -> Self {
+        self.value_bytes = None;
+        self
+    }
+
+    pub(super) fn name(&self, setup: &Setup) -> String {
+        let engine = self.engine.unwrap_or(&setup.engine);
+        let program = setup.peer.rsplit('/').next().unwrap_or_default();
+        let peer = program.trim_end_matches("-server");
+        match self.kind {
+            Kind::Kvd(1, _) => format!("kvd, {engine}"),
+            Kind::Kvd(nodes, _) => format!("kvd, {engine}, {nodes} nodes"),
+            Kind::Peer(Some(fsync)) => format!("{peer}, {fsync}"),
+            Kind::Peer(None) => format!("{peer} without AOF"),
+            Kind::Etcd(1) => "etcd".to_owned(),
+            Kind::Etcd(nodes) => format!("etcd, {nodes} nodes"),
+        }
+    }
+}
+
+impl Profile {
+    /// kvd's flags. Creates the files that they name.
+    pub(super) fn flags(self, engine: &str, tls_port: u16, setup: &Setup) -> Result<Vec<String>> {
+        let engine_cache = |bytes: u64| match engine {
+            "redb" | "fjall" => vec![format!("--backend-opt=cache_size={bytes}")],
+            "sled" => vec![format!("--backend-opt=cache_capacity={bytes}")],
+            _ => Vec::new(),
+        };
+        Ok(match self {
+            Profile::Default => Vec::new(),
+            Profile::EngineCache(bytes) => engine_cache(bytes),
+            Profile::SmallCaches => {
+                let pair_bytes = crate::resp::key(0).len() as u64 + u64::from(VALUE_BYTES);
+                let each = setup.sizes.keys * pair_bytes / 20;
+                let mut flags = engine_cache(each.max(ENGINE_CACHE_BYTES_MIN));
+                flags.push(format!("--read-cache-bytes={each}"));
+                flags
+            }
+            Profile::Tls => {
+                certificates::create(&setup.dir)?;
+                let dir = setup.dir.display();
+                vec![
+                    format!("--tls-addr=127.0.0.1:{tls_port}"),
+                    format!("--tls-cert-file={dir}/{CERTIFICATE}"),
+                    format!("--tls-key-file={dir}/{KEY}"),
+                    format!("--tls-ca-cert-file={dir}/{CA}"),
+                ]
+            }
+        })
+    }
+}
