@@ -4,6 +4,8 @@
 #[macro_use]
 pub mod failpoints;
 
+#[doc(hidden)]
+pub mod client;
 mod codec;
 pub mod command;
 mod compat;
@@ -35,6 +37,7 @@ pub mod server;
 pub mod status;
 pub mod storage;
 pub mod timing;
+mod tls;
 
 #[doc(hidden)]
 pub use self::compat::{clock, doors, net};

@@ -56,12 +56,12 @@ pub(super) fn parse_host(text: &str) -> Result<String, Invalid> {
 }
 
 /// The host, without brackets, and the port.
-pub(super) fn split(addr: &str) -> (&str, &str) {
+pub(crate) fn split(addr: &str) -> (&str, &str) {
     let (host, port) = addr.rsplit_once(':').unwrap_or((addr, "0"));
     (host.trim_matches(['[', ']']), port)
 }
 
-pub(super) fn join(host: &str, port: impl Display) -> String {
+pub(crate) fn join(host: &str, port: impl Display) -> String {
     match host.contains(':') {
         true => format!("[{host}]:{port}"),
         false => format!("{host}:{port}"),

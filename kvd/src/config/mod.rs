@@ -15,7 +15,7 @@
 //! # Ok::<(), kvd::config::ConfigError>(())
 //! ```
 
-mod address;
+pub(crate) mod address;
 mod file;
 mod flags;
 mod http;

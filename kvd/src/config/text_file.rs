@@ -40,7 +40,7 @@ impl TextFile {
     }
 
     /// Like [`text`](Self::text), with U+FFFD in place of invalid sequences.
-    pub(super) fn text_lossy(&self) -> String {
+    pub(crate) fn text_lossy(&self) -> String {
         let utf16 = |unit: fn([u8; 2]) -> u16| {
             let units: Vec<u16> = self.0.as_chunks().0.iter().copied().map(unit).collect();
             String::from_utf16_lossy(&units)

@@ -187,6 +187,11 @@ impl ReplyDecoder {
             && self.open.is_empty()
     }
 
+    /// The bytes that were fed after the last complete reply, if decoding them has not begun.
+    pub(crate) fn into_undecoded(self) -> bytes::Bytes {
+        self.buffer.freeze()
+    }
+
     fn advance(&mut self) -> Result<Option<Reply>, DecodeError> {
         loop {
             let mut reply = if let Some((kind, len)) = self.blob {

@@ -9,13 +9,13 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd::client::Endpoint;
 use kvd::data_dir::DataDir;
 use kvd::exit;
 use kvd::resp::Reply;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::client::Client;
 use crate::line_queue::LineQueue;
 use crate::signals::StopSignals;
 use crate::{Failed, bare_words, logging};
@@ -308,7 +308,9 @@ fn join(nodes: &[Node], pids: &[u32]) -> Result<(), Failed> {
 
 /// One command to a node of this machine.
 fn call(port: u16, args: &[&str], timeout: Duration) -> std::io::Result<Reply> {
-    Client::connect(&format!("127.0.0.1:{port}"), timeout)?.call(args)
+    Endpoint::new(&format!("127.0.0.1:{port}"))
+        .connect(timeout)?
+        .call(args)
 }
 
 /// SIGTERM to all, then waits for them.

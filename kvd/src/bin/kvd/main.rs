@@ -3,7 +3,6 @@
 mod allocator;
 mod bare_words;
 mod cli;
-mod client;
 mod dev;
 mod line_queue;
 mod logging;

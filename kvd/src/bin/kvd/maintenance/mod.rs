@@ -9,6 +9,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kvd::client::Endpoint;
 use kvd::config::{Config, EngineFlags, RecoverFlags, SnapshotCommand, default_name};
 use kvd::data_dir::{Birth, DataDir, DataDirError};
 use kvd::env::Random;
@@ -22,7 +23,6 @@ use kvd::resp::Reply;
 pub(crate) use self::backend::backend;
 pub(crate) use self::log::log;
 use crate::cli::DataCommand;
-use crate::client::Client;
 use crate::output::say;
 use crate::run::data_dir_failed;
 use crate::{Failed, plugin};
@@ -182,7 +182,7 @@ fn fetch(file: &Path, addr: &str, password: Option<&str>) -> Result<(), Failed> 
     let at = |error: std::io::Error| Failed::new(exit::IO, format!("{addr}: {error}"));
     let in_file =
         |error: std::io::Error| Failed::new(exit::IO, format!("{}: {error}", file.display()));
-    let mut client = Client::connect(addr, BACKUP_TIME).map_err(at)?;
+    let mut client = Endpoint::new(addr).connect(BACKUP_TIME).map_err(at)?;
     let refused = |reply: &Reply| {
         let text = match reply {
             Reply::Error(text) => text.to_string(),

@@ -1,0 +1,59 @@
+//! The fields of an X.509 certificate that rustls does not expose.
+
+use std::time::Duration;
+
+use rustls::CertificateError;
+use rustls::pki_types::{SubjectPublicKeyInfoDer, UnixTime};
+use x509_cert::der::{DateTime, Decode as _, Encode as _};
+use x509_cert::ext::pkix::SubjectAltName;
+use x509_cert::ext::pkix::name::GeneralName;
+
+/// A parsed certificate, not necessarily a trusted one.
+pub(super) struct Certificate(x509_cert::Certificate);
+
+impl Certificate {
+    pub(super) fn parse(der: &[u8]) -> Result<Self, CertificateError> {
+        let parsed = x509_cert::Certificate::from_der(der);
+        parsed
+            .map(Certificate)
+            .map_err(|_| CertificateError::BadEncoding)
+    }
+
+    pub(super) fn not_after(&self) -> UnixTime {
+        UnixTime::since_unix_epoch(self.0.tbs_certificate.validity.not_after.to_unix_duration())
+    }
+
+    pub(super) fn check_validity(&self, time: UnixTime) -> Result<(), CertificateError> {
+        let start = self.0.tbs_certificate.validity.not_before;
+        let not_before = UnixTime::since_unix_epoch(start.to_unix_duration());
+        let not_after = self.not_after();
+        if time < not_before {
+            return Err(CertificateError::NotValidYetContext { time, not_before });
+        }
+        if time > not_after {
+            return Err(CertificateError::ExpiredContext { time, not_after });
+        }
+        Ok(())
+    }
+
+    /// Whether its subjectAltName has a DNS name or an IP address.
+    pub(super) fn names_a_host(&self) -> bool {
+        let Ok(Some((_, SubjectAltName(names)))) = self.0.tbs_certificate.get() else {
+            return false;
+        };
+        names
+            .iter()
+            .any(|name| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_)))
+    }
+
+    pub(super) fn public_key(&self) -> SubjectPublicKeyInfoDer<'static> {
+        let encoded = self.0.tbs_certificate.subject_public_key_info.to_der();
+        encoded.unwrap_or_default().into()
+    }
+}
+
+/// Formats a time as in RFC 3339.
+pub(super) fn date(time: UnixTime) -> String {
+    DateTime::from_unix_duration(Duration::from_secs(time.as_secs()))
+        .map_or_else(|_| time.as_secs().to_string(), |date| date.to_string())
+}

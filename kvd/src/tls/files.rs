@@ -1,0 +1,85 @@
+//! Reads certificates and private keys from PEM files.
+
+use std::fmt::Display;
+use std::path::Path;
+use std::sync::Arc;
+
+use rustls::pki_types::pem::{self, PemObject};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
+
+use super::PROVIDER;
+use super::certificate::Certificate;
+use super::explain::certificate_problem;
+use crate::config::{ConfigError, TextFile};
+
+/// A currently valid certificate, with its chain and its private key.
+pub(super) struct Identity {
+    key: Arc<CertifiedKey>,
+}
+
+impl Identity {
+    pub(super) fn read(cert_file: &Path, key_file: &Path) -> Result<Self, ConfigError> {
+        let invalid = |reason: String| file_error("certificate", cert_file, reason);
+        let unusable = |error| invalid(format!("it {}", certificate_problem(&error)));
+        let mut chain = certificates(cert_file).map_err(invalid)?;
+        let key = private_key(key_file).map_err(|reason| file_error("key", key_file, reason))?;
+        let parsed = chain.iter().map(|der| Certificate::parse(der));
+        let parsed: Vec<_> = parsed.collect::<Result<_, _>>().map_err(unusable)?;
+        let leaf = parsed
+            .iter()
+            .position(|certificate| key.public_key() == Some(certificate.public_key()))
+            .ok_or_else(|| invalid(format!("it does not match the key {}", key_file.display())))?;
+        parsed[leaf]
+            .check_validity(UnixTime::now())
+            .map_err(unusable)?;
+        // Some tools export a chain with the root first.
+        chain[..=leaf].reverse();
+        Ok(Identity {
+            key: Arc::new(CertifiedKey::new(chain, key)),
+        })
+    }
+
+    pub(super) fn resolver(&self) -> Arc<SingleCertAndKey> {
+        Arc::new(self.key.clone().into())
+    }
+}
+
+pub(super) fn file_error(role: &str, path: &Path, reason: impl Display) -> ConfigError {
+    ConfigError(format!("TLS {role} {}: {reason}", path.display()))
+}
+
+/// The certificates in a file; at least one.
+pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+    sections(&read_pem(path)?, "CERTIFICATE")
+}
+
+fn private_key(path: &Path) -> Result<Arc<dyn SigningKey>, String> {
+    let text = read_pem(path)?;
+    if text.contains("BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") {
+        return Err("it is encrypted; remove the passphrase with `openssl pkey`".to_owned());
+    }
+    let key = sections::<PrivateKeyDer<'_>>(&text, "PRIVATE KEY")?.swap_remove(0);
+    PROVIDER.key_provider.load_private_key(key).map_err(|_| {
+        "not a supported key: RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519".to_owned()
+    })
+}
+
+/// Undoes what pasting and concatenating do to PEM: indentation, byte order marks, joined lines.
+fn read_pem(path: &Path) -> Result<String, String> {
+    let file = TextFile::read(path).map_err(|error| format!("cannot read it: {error}"))?;
+    let text = file.text_lossy().replace('\u{feff}', "");
+    let text = text.replace("-----BEGIN ", "\n-----BEGIN ");
+    Ok(text.lines().flat_map(|line| [line.trim(), "\n"]).collect())
+}
+
+fn sections<T: PemObject>(text: &str, label: &str) -> Result<Vec<T>, String> {
+    match T::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
+        Ok(found) if found.is_empty() => Err(format!(
+            "expected a PEM file with a -----BEGIN {label}----- line"
+        )),
+        Ok(found) => Ok(found),
+        Err(pem::Error::MissingSectionEnd { .. }) => Err("the PEM data is truncated".to_owned()),
+        Err(_) => Err("the PEM data is malformed".to_owned()),
+    }
+}

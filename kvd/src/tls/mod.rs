@@ -1,0 +1,63 @@
+//! TLS, on rustls.
+
+mod certificate;
+mod explain;
+mod files;
+mod trust;
+
+use std::io;
+use std::path::Path;
+use std::sync::{Arc, LazyLock};
+
+use rustls::ClientConfig;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::ServerName;
+
+pub(crate) use self::explain::explain;
+use self::files::Identity;
+use self::trust::Trust;
+use crate::config::{ConfigError, address};
+
+#[expect(
+    deprecated,
+    reason = "ring lacks post-quantum key exchange, but aws-lc is a far larger C build"
+)]
+static PROVIDER: LazyLock<Arc<CryptoProvider>> =
+    LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
+
+/// The settings of a subcommand's connections. Without `ca`, the system's CAs verify the server.
+pub(crate) fn client_config(
+    ca: Option<&Path>,
+    cert: Option<&Path>,
+    key: Option<&Path>,
+) -> Result<Arc<ClientConfig>, ConfigError> {
+    let trust = ca.map_or_else(|| Ok(Trust::system()), Trust::read)?;
+    let identity = match (cert, key) {
+        (Some(cert), key) => Some(Identity::read(cert, key.unwrap_or(cert))?),
+        (None, Some(_)) => return Err(ConfigError("a TLS key needs its certificate".to_owned())),
+        (None, None) => None,
+    };
+    Ok(dialing(Arc::new(trust), identity.as_ref()))
+}
+
+fn dialing(trust: Arc<Trust>, identity: Option<&Identity>) -> Arc<ClientConfig> {
+    let builder = ClientConfig::builder_with_provider(PROVIDER.clone())
+        .with_safe_default_protocol_versions()
+        .expect("ring supports the default versions")
+        .dangerous()
+        .with_custom_certificate_verifier(trust);
+    Arc::new(match identity {
+        Some(identity) => builder.with_client_cert_resolver(identity.resolver()),
+        None => builder.with_no_client_auth(),
+    })
+}
+
+/// The name that the certificate at `HOST:PORT` must have.
+pub(crate) fn server_name(addr: &str) -> io::Result<ServerName<'static>> {
+    let host = address::split(addr).0;
+    let without_zone = host.split('%').next().unwrap_or(host);
+    ServerName::try_from(without_zone.to_owned()).map_err(|_| {
+        let text = format!("TLS: {host:?} is neither a DNS name nor an IP address");
+        io::Error::new(io::ErrorKind::InvalidInput, text)
+    })
+}
