@@ -32,6 +32,8 @@ pub const PREFIXES: &[(&str, Fate)] = &[
     ("BUSY", Fate::NotDone),
     ("NOSCRIPT", Fate::NotDone),
     ("NOTBUSY", Fate::NotDone),
+    ("NOQUORUM", Fate::NotDone),
+    ("NOGOODSLAVE", Fate::NotDone),
     ("EXECABORT", Fate::NotDone),
     ("WRONGTYPE", Fate::Refused),
     ("BUSYKEY", Fate::Refused),

@@ -49,6 +49,7 @@ mod scan;
 #[doc(hidden)]
 pub mod script;
 pub(crate) mod scripting;
+pub(crate) mod sentinel;
 mod server;
 mod set;
 mod sort;
@@ -256,6 +257,8 @@ pub fn session(spec: &Spec, args: &[&[u8]]) -> Option<Result<Effect, Reply>> {
 #[derive(Debug)]
 pub(crate) enum Action {
     Effect(Effect),
+    BackgroundSave,
+    Sentinel(sentinel::Request),
     Node(NodeRequest),
     Select(Db),
 }
@@ -265,6 +268,12 @@ pub(crate) enum Action {
 pub(crate) fn action(spec: &Spec, args: &[&[u8]]) -> Option<Action> {
     if let Some(db) = selected(spec, args) {
         return Some(Action::Select(db));
+    }
+    if let Some(request) = sentinel::request(spec, args) {
+        return Some(Action::Sentinel(request));
+    }
+    if spec.name == "bgsave" {
+        return Some(server::bgsave(args));
     }
     Some(match node::request(spec) {
         Some(request) => Action::Node(request),

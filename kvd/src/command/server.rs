@@ -3,7 +3,8 @@
 use crate::command::args::{error, integer, is_word, owned, printable, syntax_error};
 use crate::command::effect::{Backup, Config, Effect, Shutdown, ok};
 use crate::command::flag_sets::{ADMIN, ALWAYS, FAST, NOSCRIPT};
-use crate::command::{Flags, Group, Spec, container};
+use crate::command::node::needs_node;
+use crate::command::{Action, Flags, Group, Spec, container};
 use crate::resp::Reply;
 
 /// The Redis version whose behaviour clients may expect.
@@ -30,13 +31,21 @@ pub(crate) const ROWS: &[Spec] = &[
             "",
             "Returns the time in seconds and microseconds",
         ),
+    Spec::session("bgsave", -1, needs_node)
+        .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_ASYNC_LOADING))
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "[SCHEDULE]",
+            "Starts a backup to this node's backup directory",
+        ),
     Spec::session("lastsave", 1, lastsave)
         .flags(ALWAYS.with(FAST))
         .docs(
             Group::Server,
             "1.0.0",
             "",
-            "Returns the current time, since every acknowledged write is on disk",
+            "Returns the time of this node's last backup, or of its start if it has none",
         ),
     Spec::session("lolwut", -1, lolwut).flags(FAST).docs(
         Group::Server,
@@ -178,6 +187,15 @@ fn config_rewrite(_: &[&[u8]]) -> Answer {
 
 fn time(_: &[&[u8]]) -> Answer {
     Ok(Effect::Time)
+}
+
+/// In Redis, SCHEDULE waits for an AOF rewrite. kvd has none to wait for.
+pub(super) fn bgsave(args: &[&[u8]]) -> Action {
+    match args {
+        [_] => Action::BackgroundSave,
+        [_, option] if is_word(option, "SCHEDULE") => Action::BackgroundSave,
+        _ => Action::Effect(Effect::Reply(syntax_error())),
+    }
 }
 
 fn lastsave(_: &[&[u8]]) -> Answer {

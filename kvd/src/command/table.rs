@@ -56,6 +56,7 @@ const FAMILIES: &[&[Spec]] = &[
     super::unsupported::ROWS,
     super::membership::ROWS,
     super::cluster::ROWS,
+    super::sentinel::ROWS,
     super::node::ROWS,
 ];
 

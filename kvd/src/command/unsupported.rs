@@ -84,14 +84,6 @@ pub(crate) const ROWS: &[Spec] = &[
             "",
             "Refused: writes are always durable; take backups with `kvd snapshot save`",
         ),
-    Spec::session("bgsave", -1, refuse_save)
-        .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_ASYNC_LOADING))
-        .docs(
-            Group::Server,
-            "1.0.0",
-            "[SCHEDULE]",
-            "Refused: writes are always durable; take backups with `kvd snapshot save`",
-        ),
     Spec::session("bgrewriteaof", 1, refuse_rewrite)
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_ASYNC_LOADING))
         .docs(
@@ -134,12 +126,11 @@ fn refuse_replication(args: &[&[u8]]) -> Answer {
     ))
 }
 
-fn refuse_save(args: &[&[u8]]) -> Answer {
-    error(format!(
-        "ERR {} is not supported: every write is on disk on a majority before its reply; to take \
+fn refuse_save(_: &[&[u8]]) -> Answer {
+    error(
+        "ERR SAVE is not supported: every write is on disk on a majority before its reply; to take \
          a backup, run `kvd snapshot save FILE`",
-        printable(args[0]).to_ascii_uppercase()
-    ))
+    )
 }
 
 fn refuse_rewrite(_: &[&[u8]]) -> Answer {

@@ -10,9 +10,9 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use serde::Deserialize;
 
 use crate::config::{
-    BACKEND, BackendCommand, Config, ConfigError, DebugCommand, EngineFlags, LogCommand, LogLevel,
-    NodeConfig, PluginBenchFlags, PluginCheckFlags, PluginNewFlags, PluginTrialFlags, RecoverFlags,
-    Setting, SnapshotCommand, Sources,
+    ADDR, BACKEND, BackendCommand, Config, ConfigError, DebugCommand, EngineFlags, LogCommand,
+    LogLevel, NodeConfig, PluginBenchFlags, PluginCheckFlags, PluginNewFlags, PluginTrialFlags,
+    RecoverFlags, Setting, Sources,
 };
 
 #[derive(Debug, Parser)]
@@ -56,6 +56,37 @@ pub enum PluginCommand {
     New(PluginNewFlags),
     #[command(hide = true)]
     Trial(PluginTrialFlags),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum SnapshotCommand {
+    Save {
+        file: PathBuf,
+        #[arg(long, env = "KVD_ADDR", value_name = "HOST:PORT", default_value = ADDR)]
+        addr: String,
+        #[arg(
+            long,
+            env = "KVD_REQUIREPASS",
+            hide_env_values = true,
+            value_name = "PASSWORD"
+        )]
+        requirepass: Option<String>,
+        #[arg(long, value_name = "DIRECTORY")]
+        from: Option<PathBuf>,
+        #[command(flatten)]
+        engine: EngineFlags,
+    },
+    Restore {
+        file: PathBuf,
+        directory: PathBuf,
+        #[arg(long, env = "KVD_NAME")]
+        name: Option<String>,
+        #[command(flatten)]
+        engine: EngineFlags,
+    },
+    Verify {
+        file: PathBuf,
+    },
 }
 
 #[derive(Debug, Subcommand)]

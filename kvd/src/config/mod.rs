@@ -40,14 +40,14 @@ pub use self::address::{is_loopback, is_wildcard, reachable};
 pub use self::flags::{node_flags, rewrite_arguments};
 pub(crate) use self::inert::InertParameters;
 pub use self::policy::{
-    ConfigLimits, DebugCommand, LogLevel, ReadLevel, RedirectMode, entry_bytes_within,
+    ConfigLimits, DebugCommand, LogFormat, LogLevel, ReadLevel, RedirectMode, entry_bytes_within,
 };
 pub use self::resolved::{Config, NodeConfig, default_name};
 pub(crate) use self::setting::Setting;
 pub use self::sources::Sources;
 pub use self::subcommands::{
     BackendCommand, EngineFlags, LogCommand, MigrateFlags, PluginBenchFlags, PluginCheckFlags,
-    PluginNewFlags, PluginTrialFlags, RecoverFlags, SnapshotCommand,
+    PluginNewFlags, PluginTrialFlags, RecoverFlags,
 };
 pub use self::syntax::engine_option;
 pub(crate) use self::table::Values;
@@ -57,7 +57,7 @@ pub use self::units::parse_bool;
 #[doc(hidden)]
 pub use crate::compat::config::{
     Cli, Command, DataCommand, DevFlags, FollowerWritesFlag, PluginCommand, ReadLevelFlag,
-    RunFlags, YesNo,
+    RunFlags, SnapshotCommand, YesNo,
 };
 
 /// The default client address.

@@ -62,6 +62,16 @@ pub enum LogLevel {
     Trace,
 }
 
+/// The format of log lines.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LogFormat {
+    /// Time, level, message and `name=value` fields.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
 /// Sizes that are checked before a command enters the log, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConfigLimits {

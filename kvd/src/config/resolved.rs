@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::sources::Merged;
 use super::{
-    ConfigError, ConfigLimits, DebugCommand, LogLevel, ReadLevel, RedirectMode, Sources, Tuning,
-    Values, engine_option, members, reachable,
+    ConfigError, ConfigLimits, DebugCommand, LogFormat, LogLevel, ReadLevel, RedirectMode, Sources,
+    Tuning, Values, engine_option, members, reachable,
 };
 use crate::push::Events;
 
@@ -152,6 +152,11 @@ impl NodeConfig {
     pub fn set_name(&mut self, name: String) {
         self.values.name.clone_from(&name);
         self.config.name = name;
+    }
+
+    /// The format of the node's log.
+    pub fn log_format(&self) -> LogFormat {
+        self.values.log_format
     }
 
     /// Whether a flag, a variable or the file set the setting with this canonical name.

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::policy::ENTRY_BYTES;
+use super::policy::{ENTRY_BYTES, LogFormat};
 use super::setting::Attribute::{
     Defaults, Live, Positional, Saturating, Secret, ShorthandFor, Switch,
 };
@@ -92,6 +92,15 @@ settings! {
         /// Compact the engine's files when most of their space is dead
         auto_compact: bool = Tuning::default().auto_compact, Bool, Switch;
     }
+    "Backups" {
+        /// Directory for scheduled backups and BGSAVE, created if it does not exist
+        backup_dir: Option<PathBuf> = None, Optional(Path("DIRECTORY")),
+            Defaults("backups in the data directory");
+        /// Time between this node's backups; 0 disables the schedule
+        backup_interval: Option<Duration> = None, OffAt("0", Time(SECOND, 0..=I32_MAX)), Live;
+        /// Number of this node's backups to keep; 0 keeps all
+        backup_keep: Option<usize> = Some(7), OffAt("0", Integer(0..=I32_MAX)), Live;
+    }
     "Cluster" {
         /// Name of a new node; an existing data directory keeps its name
         name: String = String::new(), Text("NAME", members::parse_name),
@@ -158,6 +167,8 @@ settings! {
             Integer(0..=I64_MAX), Live;
         /// Appear to clients as a Redis Cluster with one shard instead of a standalone server
         cluster_enabled: bool = true, Bool;
+        /// Master name that Sentinel clients ask for. Use the same on every member
+        sentinel_name: String = "mymaster".to_owned(), Text("NAME", members::parse_name);
         /// Allow the DEBUG command; local allows it on loopback connections only
         enable_debug_command: DebugCommand = DebugCommand::Local, DEBUG_ACCESS;
         /// Keyspace notifications to publish, as Redis's class letters, for example KEA
@@ -184,6 +195,8 @@ settings! {
     "Diagnostics" {
         /// Minimum severity of the lines logged to standard error
         log_level: LogLevel = LogLevel::Info, LOG_LEVELS, Live;
+        /// Format of the log; json is one object per line
+        log_format: LogFormat = LogFormat::Text, LOG_FORMATS;
         /// Record commands slower than this in SLOWLOG; -1 disables it
         slowlog_log_slower_than: Option<Duration> = Some(Duration::from_millis(10)),
             OffAt("-1", Time(MICROSECOND, -1..=I64_MAX)), Live;
@@ -278,6 +291,9 @@ const LOG_LEVELS: Choice<LogLevel> = Choice(&[
     (LogLevel::Debug, &["debug"]),
     (LogLevel::Trace, &["trace"]),
 ]);
+
+const LOG_FORMATS: Choice<LogFormat> =
+    Choice(&[(LogFormat::Text, &["text"]), (LogFormat::Json, &["json"])]);
 
 fn non_empty(text: &str) -> Result<String, Invalid> {
     (!text.is_empty())

@@ -9,7 +9,7 @@ use crate::node::{MemberStatus, Role, Status};
 use crate::resp::Reply;
 
 /// The Redis Cluster node id: 40 hex digits.
-fn node_name(cluster: u128, node: u64) -> String {
+pub(super) fn node_name(cluster: u128, node: u64) -> String {
     let mut digest = Sha256::new();
     digest.update(cluster.to_le_bytes());
     digest.update(node.to_le_bytes());

@@ -3,6 +3,7 @@
 //! A connection parses pipelined requests, batches them into one proposal or one read barrier, and
 //! replies in request order. It sees the node only as a [`Service`].
 
+mod backups;
 mod blocked;
 mod clients;
 mod cluster;
@@ -25,6 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::watch;
 
+use self::backups::Backups;
 use self::blocked::BlockedClients;
 use self::clients::ClientEntry;
 use self::connection::LastClient;
@@ -76,6 +78,7 @@ struct Shared<S> {
     shutdown_waiters: Mutex<Vec<Stream>>,
     /// Whether a connection has a backup open.
     backup_open: Arc<AtomicBool>,
+    backups: Mutex<Backups>,
     monitors: Monitors,
     slow_log: SlowLog,
     spikes: Spikes,
@@ -127,6 +130,7 @@ impl<S: Service> Server<S> {
                 settings: Mutex::new(Arc::new(settings)),
                 changing: Mutex::default(),
                 settings_changes: AtomicU64::new(0),
+                backups: Mutex::new(Backups::new(env.clock.wall_ms())),
                 env,
                 next_id: AtomicU64::new(1),
                 clients: Mutex::default(),
@@ -143,6 +147,14 @@ impl<S: Service> Server<S> {
                 run_id,
             }),
         }
+    }
+
+    /// Starts scheduled backups and Sentinel events, which run until [`stop`](Self::stop).
+    #[doc(hidden)]
+    pub async fn start_background_tasks(&self) {
+        self.shared.find_last_backup().await;
+        crate::env::spawn(self.shared.clone().schedule_backups());
+        crate::env::spawn(self.shared.clone().announce_leaders());
     }
 
     /// Stops accepting, and closes each connection after its pending replies.

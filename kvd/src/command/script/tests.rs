@@ -23,6 +23,8 @@ fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     command::validate(spec, args, &Limits::default())?;
     match command::action(spec, args) {
         None => Ok(spec),
+        Some(Action::BackgroundSave) => Err(Reply::simple("background save")),
+        Some(Action::Sentinel(request)) => Err(Reply::simple(format!("sentinel {request:?}"))),
         Some(Action::Select(_)) => Ok(&command::LOGGED_SELECT),
         Some(Action::Effect(Effect::Reply(reply))) => Err(reply),
         // Cluster mode is the default.

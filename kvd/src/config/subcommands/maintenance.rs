@@ -1,56 +1,11 @@
-//! Arguments of `kvd snapshot`, `kvd recover` and `kvd log`.
+//! Arguments of `kvd recover` and `kvd log`, and the engine flags of all offline subcommands.
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
 use super::entry_bytes;
-use crate::config::{ADDR, Config, ConfigError, NodeConfig, Sources};
-
-/// `kvd snapshot`.
-#[derive(Debug, Subcommand)]
-pub enum SnapshotCommand {
-    /// Back up a running cluster or a stopped node to a file
-    Save {
-        /// Backup file to create
-        file: PathBuf,
-        /// Client address of any member of a running cluster
-        #[arg(long, env = "KVD_ADDR", value_name = "HOST:PORT", default_value = ADDR)]
-        addr: String,
-        /// Client password of that member
-        #[arg(
-            long,
-            env = "KVD_REQUIREPASS",
-            hide_env_values = true,
-            value_name = "PASSWORD"
-        )]
-        requirepass: Option<String>,
-        /// Back up this stopped node's data directory instead
-        #[arg(long, value_name = "DIRECTORY")]
-        from: Option<PathBuf>,
-        /// Engine settings for --from
-        #[command(flatten)]
-        engine: EngineFlags,
-    },
-    /// Restore a backup as the only member of a new cluster
-    Restore {
-        /// Backup file
-        file: PathBuf,
-        /// Data directory to create; must be absent or empty
-        directory: PathBuf,
-        /// Name of the node [default: the last component of the data directory]
-        #[arg(long, env = "KVD_NAME")]
-        name: Option<String>,
-        /// Engine settings
-        #[command(flatten)]
-        engine: EngineFlags,
-    },
-    /// Check the integrity of a backup file
-    Verify {
-        /// Backup file
-        file: PathBuf,
-    },
-}
+use crate::config::{Config, ConfigError, NodeConfig, Sources};
 
 /// Flags of `kvd recover`.
 #[derive(Debug, Args)]

@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub use self::backend::{BackendCommand, MigrateFlags};
-pub use self::maintenance::{EngineFlags, LogCommand, RecoverFlags, SnapshotCommand};
+pub use self::maintenance::{EngineFlags, LogCommand, RecoverFlags};
 pub use self::plugin::{PluginBenchFlags, PluginCheckFlags, PluginNewFlags, PluginTrialFlags};
 use super::syntax::{Invalid, Size, Syntax, Time};
 use super::units::SECOND;

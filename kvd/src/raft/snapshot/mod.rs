@@ -196,6 +196,22 @@ pub fn export(store: &Store, path: &Path) -> io::Result<Position> {
     Ok(position)
 }
 
+/// Moves a temporary file to `path`, which may be on another file system, and syncs its contents.
+pub(crate) fn relocate(spool: Spool, path: PathBuf) -> io::Result<Spool> {
+    let moved = Spool::temporary(path, spool.bytes);
+    match fs::rename(&spool.path, &moved.path) {
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {
+            // If an existing file cannot be removed, `create` reports it.
+            let _ = fs::remove_file(&moved.path);
+            let mut input = BufReader::with_capacity(BUFFER, File::open(&spool.path)?);
+            io::copy(&mut input, &mut WritebackFile::new(create(&moved.path)?))?;
+        }
+        renamed => renamed?,
+    }
+    File::open(&moved.path)?.sync_all()?;
+    Ok(moved)
+}
+
 /// Verifies a snapshot file and replaces the contents of `store` by it.
 ///
 /// # Errors
@@ -203,7 +219,7 @@ pub fn export(store: &Store, path: &Path) -> io::Result<Position> {
 /// The file is damaged (nothing is replaced then), or the engine failed.
 pub fn install(path: &Path, store: &Store) -> io::Result<Position> {
     let mark = verify(path)?;
-    replace(path, &mark, store)
+    replace(File::open(path)?, &mark, store)
 }
 
 /// As [`install`], where the snapshot goes further than the state, which ends at `own`; none where
@@ -228,13 +244,13 @@ pub fn install_beyond(
             "a snapshot that ends at {offered:?} contradicts the state, which ends at {own:?}"
         )));
     }
-    replace(path, &mark, store).map(Some)
+    replace(File::open(path)?, &mark, store).map(Some)
 }
 
 /// Replaces the contents of `store` by those of a file that was verified.
-fn replace(path: &Path, mark: &Mark, store: &Store) -> io::Result<Position> {
+pub(crate) fn replace(file: impl io::Read, mark: &Mark, store: &Store) -> io::Result<Position> {
     let position = Position::from_mark(mark).map_err(io::Error::other)?;
-    let file = BufReader::with_capacity(BUFFER, File::open(path)?);
+    let file = BufReader::with_capacity(BUFFER, file);
     let mut feed = stream::Entries::open(file).map_err(io::Error::other)?;
     store.replace(&mut feed, mark).map_err(io::Error::other)?;
     Ok(position)
@@ -246,7 +262,15 @@ fn replace(path: &Path, mark: &Mark, store: &Store) -> io::Result<Position> {
 ///
 /// It is damaged, or could not be read.
 pub fn verify(path: &Path) -> io::Result<Mark> {
-    let file = File::open(path).map_err(|error| named(path, &error))?;
+    verify_through(path, |file| file)
+}
+
+/// As [`verify`], reading through an adapter such as a progress bar.
+pub(crate) fn verify_through<R: io::Read>(
+    path: &Path,
+    adapter: impl FnOnce(File) -> R,
+) -> io::Result<Mark> {
+    let file = adapter(File::open(path).map_err(|error| named(path, &error))?);
     let verified = stream::verify(&mut BufReader::with_capacity(BUFFER, file));
     verified.map(|header| header.mark).map_err(|error| {
         let error = io::Error::new(io::ErrorKind::InvalidData, error.to_string());

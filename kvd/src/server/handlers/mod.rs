@@ -7,6 +7,7 @@ mod diagnostics;
 mod handshake;
 mod info;
 mod replication;
+mod sentinel;
 mod subscriptions;
 mod tracking;
 
@@ -35,6 +36,8 @@ impl<S: Service> Connection<S> {
         let service = self.shared.service.clone();
         let effect = match action {
             Action::Effect(effect) => effect,
+            Action::BackgroundSave => return Some(self.shared.start_backup()),
+            Action::Sentinel(request) => return Some(self.sentinel(request).await),
             Action::Select(db) => {
                 self.select(db);
                 return Some(Reply::Ok);
@@ -93,7 +96,7 @@ impl<S: Service> Connection<S> {
             Effect::Info { sections } => self.info(&sections).await,
             Effect::Time => time_reply(self.shared.env.clock.wall_us()),
             Effect::Role => cluster::role(&self.shown_status()),
-            Effect::LastSave => Reply::Int((self.shared.env.clock.wall_ms() / 1000) as i64),
+            Effect::LastSave => Reply::Int(self.shared.backups().last_save() as i64),
             Effect::SlowLog(what) => self.slow_log(what),
             Effect::Latency(what) => self.latency(what),
             Effect::Monitor => {

@@ -161,11 +161,7 @@ impl<'a, S: Service> Info<'a, S> {
 
     fn persistence(&mut self) {
         self.field("loading", u8::from(self.status.loading));
-        // As LASTSAVE says, all that was acknowledged is on disk now.
-        self.field("rdb_changes_since_last_save", 0);
-        self.field("rdb_bgsave_in_progress", 0);
-        self.field("rdb_last_save_time", self.shared.env.clock.wall_ms() / 1000);
-        self.field("rdb_last_bgsave_status", "ok");
+        self.fields(self.shared.backup_info(self.status.applied));
         self.field("aof_enabled", 1);
         self.field("aof_rewrite_in_progress", 0);
         self.field("aof_last_bgrewrite_status", "ok");

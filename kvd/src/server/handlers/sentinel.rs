@@ -1,0 +1,222 @@
+//! Presents the cluster to Sentinel clients: every member is a Sentinel, and the leader is the
+//! master that they monitor.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use crate::command::sentinel::{Request, Subcommand};
+use crate::node::{MemberStatus, Status};
+use crate::push::Message;
+use crate::raft::{Member, NodeId};
+use crate::resp::Reply;
+use crate::server::cluster::{host_port, node_name};
+use crate::server::connection::Connection;
+use crate::server::{Service, Shared};
+
+/// How often the node's status is checked for a new leader.
+const POLL: Duration = Duration::from_millis(50);
+
+/// The election timeouts that a query waits for a leader: enough for a failover. After that, the
+/// client should ask another node.
+const WAIT_TIMEOUTS: u32 = 6;
+
+type Fields = Vec<(&'static str, String)>;
+
+impl<S: Service> Connection<S> {
+    pub(super) async fn sentinel(&self, request: Request) -> Reply {
+        let (service, name) = (&self.shared.service, &self.settings.values.sentinel_name);
+        if request.master.is_some_and(|given| given != name.as_bytes()) {
+            return match request.subcommand {
+                Subcommand::MasterAddr => Reply::NullArray,
+                _ => Reply::error("ERR No such master with that name"),
+            };
+        }
+        let status = match request.subcommand {
+            Subcommand::MyId | Subcommand::Failover => service.status(),
+            _ => self.status_after_election().await,
+        };
+        match request.subcommand {
+            Subcommand::MasterAddr => master_addr(&status),
+            Subcommand::Masters => Reply::Array(vec![master(&status, name)]),
+            Subcommand::Master => master(&status, name),
+            Subcommand::Replicas => replicas(&status),
+            Subcommand::Sentinels => sentinels(&status),
+            Subcommand::CheckQuorum => check_quorum(&status),
+            Subcommand::MyId => Reply::bulk(node_name(status.cluster, status.id)),
+            Subcommand::Failover if voters(&status).count() < 2 => {
+                Reply::error("NOGOODSLAVE No suitable replica to promote")
+            }
+            Subcommand::Failover => service.transfer(None).await,
+        }
+    }
+
+    /// The status with a live leader or, after a wait, with none. The latter is not an error,
+    /// because some clients do not try their next Sentinel after an error reply.
+    async fn status_after_election(&self) -> Status {
+        let (service, values) = (&self.shared.service, &self.settings.values);
+        let deadline = Instant::now() + values.hold.min(WAIT_TIMEOUTS * values.election_timeout);
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let Ok(status) = service.topology(left).await else {
+                return Status {
+                    leader: None,
+                    ..service.status()
+                };
+            };
+            // A killed leader keeps its lease for a moment, but not its connections.
+            let is_live =
+                |leader: &MemberStatus| leader.id == status.id || leader.connected_ms.is_some();
+            if left.is_zero() || leader(&status).is_some_and(is_live) {
+                return status;
+            }
+            sleep(POLL).await;
+        }
+    }
+}
+
+impl<S: Service> Shared<S> {
+    /// Publishes `+switch-master` to this node's subscribers whenever the leader changes.
+    pub(in crate::server) async fn announce_leaders(self: Arc<Self>) {
+        let mut known: Option<Member> = None;
+        while !self.is_stopping() {
+            if let Some(new) = leader(&self.service.status())
+                && let Some(old) = known.replace(new.member.clone())
+                && old.client_addr != new.member.client_addr
+            {
+                self.publish_switch(&old, &new.member);
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    fn publish_switch(&self, old: &Member, new: &Member) {
+        let name = &self.settings().values.sentinel_name;
+        let [(old_host, old_port), (host, port)] =
+            [old, new].map(|member| host_port(&member.client_addr));
+        self.service.audience().topics.publish(&Message {
+            shard: false,
+            channel: Bytes::from_static(b"+switch-master"),
+            payload: format!("{name} {old_host} {old_port} {host} {port}").into(),
+        });
+    }
+}
+
+fn leader(status: &Status) -> Option<&MemberStatus> {
+    status
+        .members
+        .iter()
+        .find(|member| Some(member.id) == status.leader)
+}
+
+fn voters(status: &Status) -> impl Iterator<Item = &MemberStatus> {
+    status.members.iter().filter(|member| member.voter)
+}
+
+fn master_addr(status: &Status) -> Reply {
+    leader(status).map_or(Reply::NullArray, |leader| {
+        let (host, port) = host_port(&leader.member.client_addr);
+        Reply::Array(vec![Reply::bulk(host), Reply::bulk(port.to_string())])
+    })
+}
+
+/// Clients need an address even if there is no leader. They get this node's, marked as down.
+fn master(status: &Status, name: &str) -> Reply {
+    let mut fields = vec![("name", name.to_owned())];
+    fields.extend(match leader(status) {
+        Some(leader) => instance(status, leader.id, &leader.member, "master", false),
+        None => instance(status, status.id, &status.member, "o_down,master", true),
+    });
+    let others = status.members.len().saturating_sub(1);
+    fields.extend([
+        ("role-reported", "master".to_owned()),
+        ("config-epoch", status.term.to_string()),
+        ("num-slaves", others.to_string()),
+        ("num-other-sentinels", others.to_string()),
+        ("quorum", (voters(status).count() / 2 + 1).to_string()),
+    ]);
+    map(fields)
+}
+
+fn replicas(status: &Status) -> Reply {
+    let (link, (master_host, master_port)) = match leader(status) {
+        Some(leader) => ("ok", host_port(&leader.member.client_addr)),
+        None => ("err", ("?".to_owned(), 0)),
+    };
+    let describe = |replica: &MemberStatus| {
+        let mut fields = vec![("name", replica.member.client_addr.clone())];
+        fields.extend(instance(
+            status,
+            replica.id,
+            &replica.member,
+            "slave",
+            replica.is_down,
+        ));
+        // Priority 0 marks a replica that is never promoted.
+        let priority = if replica.voter { 100 } else { 0 };
+        fields.extend([
+            ("role-reported", "slave".to_owned()),
+            ("master-link-status", link.to_owned()),
+            ("master-host", master_host.clone()),
+            ("master-port", master_port.to_string()),
+            ("slave-priority", priority.to_string()),
+        ]);
+        map(fields)
+    };
+    let replicas = status
+        .members
+        .iter()
+        .filter(|member| Some(member.id) != status.leader);
+    Reply::Array(replicas.map(describe).collect())
+}
+
+fn sentinels(status: &Status) -> Reply {
+    let describe = |peer: &MemberStatus| {
+        let mut fields = vec![("name", node_name(status.cluster, peer.id))];
+        fields.extend(instance(
+            status,
+            peer.id,
+            &peer.member,
+            "sentinel",
+            peer.is_down,
+        ));
+        map(fields)
+    };
+    let peers = status
+        .members
+        .iter()
+        .filter(|member| member.id != status.id);
+    Reply::Array(peers.map(describe).collect())
+}
+
+fn check_quorum(status: &Status) -> Reply {
+    if status.leader.is_none() {
+        return Reply::error("NOQUORUM this node does not reach a majority of the voters");
+    }
+    let usable = voters(status).filter(|voter| !voter.is_down).count();
+    Reply::simple(format!(
+        "OK {usable} usable Sentinels. Quorum and failover authorization can be reached"
+    ))
+}
+
+/// The fields that masters, replicas and Sentinels share.
+fn instance(status: &Status, id: NodeId, member: &Member, role: &str, is_down: bool) -> Fields {
+    let (host, port) = host_port(&member.client_addr);
+    let flags = match is_down {
+        true => format!("s_down,{role},disconnected"),
+        false => role.to_owned(),
+    };
+    vec![
+        ("ip", host),
+        ("port", port.to_string()),
+        ("runid", node_name(status.cluster, id)),
+        ("flags", flags),
+    ]
+}
+
+fn map(fields: Fields) -> Reply {
+    let pair = |(name, value)| (Reply::bulk(name), Reply::bulk(value));
+    Reply::Map(fields.into_iter().map(pair).collect())
+}
