@@ -9,6 +9,14 @@ use indicatif::{ProgressBar, ProgressStyle};
 /// A bar is redrawn this often even without progress, to show that the command is alive.
 const REDRAW: Duration = Duration::from_millis(100);
 
+/// Creates the bar for each step of an operation, from its label and total: [`bytes`], or `hidden`.
+pub type Bars = fn(&str, Option<u64>) -> ProgressBar;
+
+/// A bar that is never drawn, for callers of the library.
+pub(crate) fn hidden(_: &str, _: Option<u64>) -> ProgressBar {
+    ProgressBar::hidden()
+}
+
 /// A bar that counts bytes; without a total, a spinner.
 pub fn bytes(label: &str, total: Option<u64>) -> ProgressBar {
     let counts = match total {

@@ -132,7 +132,7 @@ impl Core {
         }
         if offered(&self.tuning, FEATURE_LEVEL) < FEATURE_LEVEL {
             tracing::warn!(
-                level = FEATURE_LEVEL,
+                feature_level = FEATURE_LEVEL,
                 "--max-feature-level has no effect: the level has risen already"
             );
         }
@@ -161,7 +161,7 @@ impl Core {
             biased;
             raised = self.propose_level(term, level) => {
                 if raised {
-                    tracing::info!(level, "feature level raised");
+                    tracing::info!(feature_level = level, "feature level raised");
                 }
             }
             _ = leadership.changed() => {}

@@ -3,12 +3,14 @@
 use std::io;
 use std::path::Path;
 
+use indicatif::ProgressBar;
 use sha2::{Digest, Sha256};
 
 use super::{Error, State, engine_failed, fits, undamaged, verify};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::keyspace::{Limits, View, stream};
 use crate::node::OpenEngine;
+use crate::progress::{self, Bars};
 use crate::raft::log::{self, Scan};
 use crate::storage::Store;
 
@@ -48,6 +50,17 @@ pub struct Place<'a> {
 /// Before any change: a directory is in use, `from` is damaged or has no data, or `to` is not
 /// empty. Later: an I/O error, or a copy that fails verification.
 pub fn migrate(from: &Place<'_>, to: &Place<'_>, limits: Limits) -> Result<Migrated, Error> {
+    migrate_with_progress(from, to, limits, progress::hidden)
+}
+
+/// As [`migrate`], with progress bars.
+#[doc(hidden)]
+pub fn migrate_with_progress(
+    from: &Place<'_>,
+    to: &Place<'_>,
+    limits: Limits,
+    bars: Bars,
+) -> Result<Migrated, Error> {
     let source = DataDir::open_stopped(from.path)?;
     if source.identity().backend != from.backend {
         return Err(DataDirError::Backend {
@@ -76,9 +89,12 @@ pub fn migrate(from: &Place<'_>, to: &Place<'_>, limits: Limits) -> Result<Migra
     crash_point!("migrate_begun");
     log::copy(&source.log(), &copy.log())?;
     crash_point!("migrate_log_copied");
-    let written = fill(&copy, to.open_engine, &state.store, &scan, limits)?;
+    let bar = bars("copying", None);
+    let written = fill(&copy, to.open_engine, &state.store, &scan, limits, &bar)?;
+    bar.finish_and_clear();
     crash_point!("migrate_filled");
-    let migrated = check(&copy, to.open_engine, &state, &scan, &written)?;
+    let bar = bars("verifying", Some(bar.position()));
+    let migrated = check(&copy, to.open_engine, &state, &scan, &written, &bar)?;
     crash_point!("migrate_checked");
     copy.end_copy()?;
     crash_point!("migrate_after");
@@ -112,6 +128,7 @@ fn fill(
     source: &Store,
     log: &Scan,
     limits: Limits,
+    bar: &ProgressBar,
 ) -> Result<[u8; 32], Error> {
     let mut state = State::open(dir, open_engine)?;
     let engine = state.store.engine();
@@ -123,7 +140,7 @@ fn fill(
     let (receiver, sender) = io::pipe()?;
     let sum = std::thread::scope(|scope| {
         let sent = scope.spawn(move || {
-            let mut out = Summed::over(sender);
+            let mut out = Summed::over(bar.wrap_write(sender));
             stream::write(&read, &read.mark().clone(), &mut out).map(|_| out.sum())
         });
         let replaced = stream::Entries::open(receiver)
@@ -162,6 +179,7 @@ fn check(
     source: &State,
     log: &Scan,
     read: &[u8; 32],
+    bar: &ProgressBar,
 ) -> Result<Migrated, Error> {
     let differs = |what: &str| {
         Error::Refused(format!(
@@ -177,7 +195,7 @@ fn check(
     if state.store.mark()? != source.store.mark()? {
         return Err(differs("position is"));
     }
-    let (keys, sum) = verify::verify_contents(&state.store)?;
+    let (keys, sum) = verify::verify_contents(&state.store, bar)?;
     if sum != *read {
         return Err(differs("contents are"));
     }

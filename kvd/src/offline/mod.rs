@@ -1,6 +1,7 @@
 //! Maintenance of a stopped node: verification, backup, restore, repair and engine migration.
 //!
-//! Each operation locks the data directory, so it fails while the node runs. None of them prints.
+//! Each operation locks the data directory, so it fails while the node runs. None of them prints,
+//! except through the progress bars that its caller supplies.
 
 mod compact;
 mod migrate;
@@ -13,10 +14,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use self::compact::{Compacted, compact_data};
-pub use self::migrate::{Migrated, Place, migrate};
-pub use self::new_cluster::{Reborn, force_new_cluster, restore_snapshot};
+pub use self::migrate::{Migrated, Place, migrate, migrate_with_progress};
+pub use self::new_cluster::{Reborn, force_new_cluster, restore_snapshot, restore_with_progress};
 pub use self::repair::{Repaired, drop_from, drop_tail};
-pub use self::verify::{DataReport, Saved, save_snapshot, verify_data};
+pub use self::verify::{DataReport, Saved, save_snapshot, verify_data, write_snapshot};
 use crate::data_dir::{DataDir, DataDirError, Stage};
 use crate::keyspace::Failure;
 use crate::node::OpenEngine;

@@ -1,5 +1,6 @@
 //! Forces a new single-member cluster from a surviving member's directory or from a backup.
 
+use std::fs::File;
 use std::path::Path;
 
 use openraft::EntryPayload;
@@ -10,6 +11,7 @@ use crate::data_dir::{Addresses, Birth, DataDir, Stage, new_ids};
 use crate::env::Random;
 use crate::keyspace::{Limits, View};
 use crate::node::{JOIN_INTENTS, OpenEngine};
+use crate::progress::{self, Bars};
 use crate::raft::apply::executor::META_DELETE;
 use crate::raft::entry::{self, GroupBuilder, Stamp};
 use crate::raft::log::{self, Contents, JournalState, RestartError};
@@ -103,10 +105,25 @@ pub fn restore_snapshot(
     open_engine: &OpenEngine,
     random: &Random,
 ) -> Result<Reborn, Error> {
-    snapshot::verify(file)?;
+    restore_with_progress(file, path, birth, open_engine, random, progress::hidden)
+}
+
+/// As [`restore_snapshot`], with progress bars.
+#[doc(hidden)]
+pub fn restore_with_progress(
+    file: &Path,
+    path: &Path,
+    birth: &Birth,
+    open_engine: &OpenEngine,
+    random: &Random,
+    bars: Bars,
+) -> Result<Reborn, Error> {
+    let bytes = file.metadata().ok().map(|metadata| metadata.len());
+    let mark = snapshot::verify_through(file, |file| bars("verifying", bytes).wrap_read(file))?;
     let dir = DataDir::create(path, birth, random)?;
     let mut state = State::open(&dir, open_engine)?;
-    snapshot::install(file, &state.store)?;
+    let bar = bars("restoring", bytes);
+    snapshot::replace(bar.wrap_read(File::open(file)?), &mark, &state.store)?;
     state.executor.reload().map_err(std::io::Error::other)?;
     bootstrap(dir, state, placeholder(&birth.name), 0, random)
 }

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use indicatif::ProgressBar;
+
 use super::migrate::Summed;
 use super::{Error, State, engine_failed, fits, scan_log, undamaged};
 use crate::keyspace::{View, stream};
@@ -45,7 +47,7 @@ pub fn verify_data(path: &Path, open_engine: &OpenEngine) -> Result<DataReport, 
         }
         _ => {}
     }
-    let (keys, _) = verify_contents(&state.store)?;
+    let (keys, _) = verify_contents(&state.store, &ProgressBar::hidden())?;
     let mut snapshots = Vec::new();
     let complete = state.snapshots.complete()?;
     for (_, file) in &complete {
@@ -74,12 +76,12 @@ pub fn verify_data(path: &Path, open_engine: &OpenEngine) -> Result<DataReport, 
 /// Reads the whole keyspace as a snapshot would, and checks it as a receiver would. Returns the
 /// number of keys and the checksum of the stream, which is the same for the same contents and
 /// position on any engine.
-pub(super) fn verify_contents(store: &Store) -> Result<(u64, [u8; 32]), Error> {
+pub(super) fn verify_contents(store: &Store, bar: &ProgressBar) -> Result<(u64, [u8; 32]), Error> {
     let (mut receiver, sender) = io::pipe()?;
     let read = store.read().map_err(io::Error::other)?;
     std::thread::scope(|scope| {
         let sent = scope.spawn(move || {
-            let mut out = Summed::over(sender);
+            let mut out = Summed::over(bar.wrap_write(sender));
             stream::write(&read, &read.mark().clone(), &mut out).map(|_| out.sum())
         });
         let verified = stream::verify(&mut receiver);
@@ -108,12 +110,39 @@ pub struct Saved {
 ///
 /// The file exists, the log is damaged, or something could not be read or written.
 pub fn save_snapshot(path: &Path, to: &Path, open_engine: &OpenEngine) -> Result<Saved, Error> {
+    save(path, open_engine, |store| {
+        snapshot::export(store, to).map(drop)
+    })
+}
+
+/// As [`save_snapshot`], to a stream.
+#[doc(hidden)]
+pub fn write_snapshot(
+    path: &Path,
+    out: &mut dyn io::Write,
+    open_engine: &OpenEngine,
+) -> Result<Saved, Error> {
+    save(path, open_engine, |store| {
+        let view = store.read().map_err(io::Error::other)?;
+        match stream::write(&view, view.mark(), out) {
+            Err(stream::StreamError::Io(error)) => Err(error),
+            written => written.map(drop).map_err(io::Error::other),
+        }
+    })
+}
+
+fn save(
+    path: &Path,
+    open_engine: &OpenEngine,
+    write: impl FnOnce(&Store) -> io::Result<()>,
+) -> Result<Saved, Error> {
     let (dir, log) = scan_log(path, &mut |_| {})?;
     undamaged(&log)?;
     let mut state = State::open(&dir, open_engine)?;
     fits(&dir, &log, &state)?;
     state.catch_up(&log, log.state.committed.map_or(0, |id| id.index))?;
-    let index = snapshot::export(&state.store, to)?.index();
+    write(&state.store)?;
+    let index = state.position().index();
     state.close()?;
     Ok(Saved {
         index,

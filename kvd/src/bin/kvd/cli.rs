@@ -7,12 +7,12 @@ use clap::error::ErrorKind;
 use clap::{FromArgMatches as _, Subcommand};
 use clap_complete::Shell;
 use kvd::config::{
-    self, BackendCommand, EngineFlags, LogCommand, NodeConfig, RecoverFlags, SnapshotCommand,
-    Sources,
+    self, BackendCommand, EngineFlags, LogCommand, NodeConfig, RecoverFlags, Sources,
 };
 use kvd::exit;
 
 use crate::dev::DevFlags;
+use crate::maintenance::SaveFlags;
 use crate::plugin::PluginCommand;
 use crate::{Failed, bare_words, output};
 
@@ -64,6 +64,29 @@ pub(crate) enum Command {
     },
     /// Print the version
     Version,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum SnapshotCommand {
+    /// Back up a running cluster or a stopped node to a file
+    Save(SaveFlags),
+    /// Restore a backup as the only member of a new cluster
+    Restore {
+        /// Backup file
+        file: PathBuf,
+        /// Data directory to create; must be absent or empty
+        directory: PathBuf,
+        /// Name of the node [default: the last component of the data directory]
+        #[arg(long, env = "KVD_NAME")]
+        name: Option<String>,
+        #[command(flatten)]
+        engine: EngineFlags,
+    },
+    /// Check the integrity of a backup file
+    Verify {
+        /// Backup file
+        file: PathBuf,
+    },
 }
 
 #[derive(Debug, Subcommand)]

@@ -7,22 +7,25 @@ use std::io::{self, IsTerminal as _, Write};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, ThreadId};
 
-use kvd::config::LogLevel;
+use kvd::config::{LogFormat, LogLevel};
 use kvd::exit;
 use kvd::metrics::count_dropped_log_line;
 use rustix::fs::FileType;
+use serde_json::json;
 use tracing::Level;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::{Registry, reload};
+use tracing_subscriber::{Layer as _, Registry, reload};
 
 use crate::line_queue::LineQueue;
 use crate::plugin::built_in;
 
 static FILTER: OnceLock<reload::Handle<Targets, Registry>> = OnceLock::new();
+
+static FORMAT: OnceLock<LogFormat> = OnceLock::new();
 
 static QUEUE: OnceLock<Arc<LineQueue>> = OnceLock::new();
 
@@ -30,17 +33,25 @@ static QUEUE: OnceLock<Arc<LineQueue>> = OnceLock::new();
 static EXITING: OnceLock<ThreadId> = OnceLock::new();
 
 /// Installs the log subscriber and the panic hook.
-pub(crate) fn start(level: LogLevel) -> io::Result<()> {
+pub(crate) fn start(level: LogLevel, format: LogFormat) -> io::Result<()> {
+    FORMAT.get_or_init(|| format);
     detach_stderr()?;
     let (filter, handle) = reload::Layer::new(targets(level));
     FILTER.get_or_init(|| handle);
-    let format = tracing_subscriber::fmt::layer()
+    let lines = tracing_subscriber::fmt::layer()
         .with_writer(|| Stderr)
-        .with_target(false)
-        .with_ansi(io::stderr().is_terminal());
+        .with_target(false);
+    let lines = match is_json() {
+        true => lines
+            .json()
+            .flatten_event(true)
+            .with_span_list(false)
+            .boxed(),
+        false => lines.with_ansi(io::stderr().is_terminal()).boxed(),
+    };
     tracing_subscriber::registry()
         .with(filter)
-        .with(format)
+        .with(lines)
         .init();
     exit_on_panic();
     Ok(())
@@ -81,6 +92,16 @@ pub(crate) fn print(lines: impl AsRef<[u8]>) {
     }
 }
 
+/// Writes the reason for an exit, in the format of the log.
+pub(crate) fn print_failure(message: &str, hint: Option<&str>) {
+    if is_json() {
+        let line = json!({"timestamp": now(), "level": "ERROR", "message": message, "hint": hint});
+        return print(format!("{line}\n"));
+    }
+    let hint = hint.map_or(String::new(), |hint| format!("     hint: {hint}\n"));
+    print(format!("kvd: {message}\n{hint}"));
+}
+
 /// Ends the process after `report` has logged the reason.
 ///
 /// One failure causes others, so the first caller sets the exit code and writes the last line.
@@ -112,12 +133,23 @@ impl Write for Stderr {
 }
 
 fn dropped_notice(lines: u64) -> String {
+    let message = "log lines were dropped because standard error was blocked";
+    if is_json() {
+        let line = json!({"timestamp": now(), "level": "WARN", "message": message, "lines": lines});
+        return format!("{line}\n");
+    }
+    format!("{}  WARN {message} lines={lines}\n", now())
+}
+
+fn is_json() -> bool {
+    FORMAT.get() == Some(&LogFormat::Json)
+}
+
+fn now() -> String {
     let mut time = String::new();
     // Writing to a string cannot fail.
     let _ = SystemTime.format_time(&mut Writer::new(&mut time));
-    format!(
-        "{time}  WARN log lines were dropped because standard error was blocked lines={lines}\n"
-    )
+    time
 }
 
 /// The log level of each library.
@@ -155,7 +187,9 @@ fn exit_on_panic() {
             // As in a library, the plugin interface turns this panic into an engine error.
             tracing::error!("panic in the plugin: {info}");
         } else if !kvd::command::panic_is_contained() {
-            exit_with(exit::PANIC, || print(format!("kvd: a bug: {info}\n")));
+            exit_with(exit::PANIC, || {
+                print_failure(&format!("a bug: {info}"), None)
+            });
         }
     }));
 }

@@ -8,10 +8,12 @@ mod line_queue;
 mod logging;
 mod maintenance;
 mod output;
+mod partial_file;
 mod plugin;
 mod run;
 mod secret;
 mod signals;
+mod supervisor;
 
 use std::path::Path;
 
@@ -67,8 +69,7 @@ fn main() {
     };
     // Without a writer thread the message is written directly.
     let _ = logging::detach_stderr();
-    let hint = hint.map_or(String::new(), |hint| format!("     hint: {hint}\n"));
-    logging::exit_with(code, || logging::print(format!("kvd: {message}\n{hint}")));
+    logging::exit_with(code, || logging::print_failure(&message, hint.as_deref()));
 }
 
 fn execute(command: Command) -> Result<(), Failed> {

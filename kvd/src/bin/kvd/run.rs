@@ -18,7 +18,7 @@ use tokio::signal::unix::{Signal, SignalKind};
 use tokio::time::Instant;
 
 use crate::signals::{StopSignals, listen};
-use crate::{Failed, logging, plugin, secret};
+use crate::{Failed, logging, plugin, secret, supervisor};
 
 /// The time that clients get to read their last replies at shutdown.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ const RAFT_BACKLOG: u32 = 511;
 /// Runs a node.
 pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
     let config = node_config.config();
-    logging::start(config.log_level).map_err(Failed::no_thread)?;
+    logging::start(config.log_level, node_config.log_format()).map_err(Failed::no_thread)?;
     for warning in &node_config.warnings {
         tracing::warn!("{warning}");
     }
@@ -151,6 +151,7 @@ async fn serve(
         .map_err(start_failed)?;
     node_config.set_name(name);
     let server = Server::with_config(node.clone(), &node_config, env, logging::set_level);
+    server.start_background_tasks().await;
     // Handle signals before the first client gets a reply.
     let (stop, hangup) = (StopSignals::new()?, listen(SignalKind::hangup())?);
     for listener in clients {
@@ -165,6 +166,7 @@ async fn serve(
         ));
     }
     tracing::info!("Ready to accept connections");
+    supervisor::ready();
     wait_for_stop(&node, stop, hangup).await;
     // Transfer leadership while peers are still connected, so that requests in flight reach the new
     // leader.
@@ -208,6 +210,7 @@ async fn wait_for_stop(node: &Node, mut stop: StopSignals, mut hangup: Signal) {
         }
     }
     tracing::info!("stopping");
+    supervisor::stopping();
     node.shutdown();
     let told = Instant::now();
     kvd::env::spawn(async move {
@@ -215,7 +218,7 @@ async fn wait_for_stop(node: &Node, mut stop: StopSignals, mut hangup: Signal) {
             stop.recv().await;
             if told.elapsed() >= SIGNAL_DEBOUNCE {
                 logging::exit_with(exit::OK, || {
-                    logging::print("kvd: stopped immediately by a second signal\n")
+                    logging::print_failure("stopped immediately by a second signal", None)
                 });
             }
         }

@@ -28,7 +28,8 @@ fn migrate(flags: &MigrateFlags) -> Result<(), Failed> {
         backend: &new.name,
         open_engine: &new.open,
     };
-    let migrated = offline::migrate(&from, &to, new.limits).map_err(failed)?;
+    let migrated = offline::migrate_with_progress(&from, &to, new.limits, kvd::progress::bytes)
+        .map_err(failed)?;
     say!(
         "{} is in {} on {}, was {}: log up to entry {}, contents up to entry {}",
         migrated.name,

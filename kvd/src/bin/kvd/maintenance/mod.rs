@@ -2,15 +2,12 @@
 
 mod backend;
 mod log;
+mod remote;
+mod save;
 
-use std::fs::OpenOptions;
-use std::io::Write as _;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
-use kvd::client::Endpoint;
-use kvd::config::{Config, EngineFlags, RecoverFlags, SnapshotCommand, default_name};
+use kvd::config::{Config, EngineFlags, RecoverFlags, default_name};
 use kvd::data_dir::{Birth, DataDir, DataDirError};
 use kvd::env::Random;
 use kvd::exit;
@@ -18,17 +15,14 @@ use kvd::keyspace::Limits;
 use kvd::node::OpenEngine;
 use kvd::offline::{self, Error, Reborn};
 use kvd::raft::snapshot;
-use kvd::resp::Reply;
 
 pub(crate) use self::backend::backend;
 pub(crate) use self::log::log;
-use crate::cli::DataCommand;
+pub(crate) use self::save::SaveFlags;
+use crate::cli::{DataCommand, SnapshotCommand};
 use crate::output::say;
 use crate::run::data_dir_failed;
 use crate::{Failed, plugin};
-
-/// A node may write its whole data to a file before it answers.
-const BACKUP_TIME: Duration = Duration::from_secs(3600);
 
 fn failed(error: Error) -> Failed {
     match error {
@@ -95,31 +89,7 @@ fn engine_of(flags: &EngineFlags, flag: &str, directory: &Path) -> Result<Engine
 /// `kvd snapshot`.
 pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
     match command {
-        SnapshotCommand::Save {
-            file,
-            addr,
-            requirepass,
-            from: None,
-            ..
-        } => fetch(&file, &addr, requirepass.as_deref()),
-        SnapshotCommand::Save {
-            file,
-            from: Some(directory),
-            engine,
-            ..
-        } => {
-            let engine = engine_of(&engine, "--backend", &directory)?;
-            let saved = offline::save_snapshot(&directory, &file, &engine.open).map_err(failed)?;
-            say!("saved {} up to entry {}", file.display(), saved.index);
-            if saved.behind > 0 {
-                say!(
-                    "{} later entries are in the node's log, but it does not know that they are \
-                     committed; a running cluster does",
-                    saved.behind
-                );
-            }
-            Ok(())
-        }
+        SnapshotCommand::Save(flags) => save::save(&flags),
         SnapshotCommand::Restore {
             file,
             directory,
@@ -133,9 +103,15 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
                 found: true,
             };
             let random = Random::from_os();
-            let reborn =
-                offline::restore_snapshot(&file, &directory, &birth, &engine.open, &random)
-                    .map_err(failed)?;
+            let reborn = offline::restore_with_progress(
+                &file,
+                &directory,
+                &birth,
+                &engine.open,
+                &random,
+                kvd::progress::bytes,
+            )
+            .map_err(failed)?;
             report_new_cluster(&reborn, &directory, &engine.spec);
             Ok(())
         }
@@ -175,82 +151,6 @@ fn report_new_cluster(reborn: &Reborn, directory: &Path, backend: &str) {
         "start it: kvd --backend {backend} {}; then JOIN empty nodes to it",
         directory.display()
     );
-}
-
-/// Downloads a backup from a running node.
-fn fetch(file: &Path, addr: &str, password: Option<&str>) -> Result<(), Failed> {
-    let at = |error: std::io::Error| Failed::new(exit::IO, format!("{addr}: {error}"));
-    let in_file =
-        |error: std::io::Error| Failed::new(exit::IO, format!("{}: {error}", file.display()));
-    let mut client = Endpoint::new(addr).connect(BACKUP_TIME).map_err(at)?;
-    let refused = |reply: &Reply| {
-        let text = match reply {
-            Reply::Error(text) => text.to_string(),
-            other => format!("unexpected answer {other:?}"),
-        };
-        Failed::new(exit::CONFIG, format!("{addr}: {text}"))
-    };
-    if let Some(password) = password {
-        match client.call(&["AUTH", password]).map_err(at)? {
-            Reply::Ok => {}
-            other => return Err(refused(&other)),
-        }
-    }
-    let opened = client.call(&["BACKUP", "OPEN"]).map_err(at)?;
-    let bytes = match &opened {
-        Reply::Array(parts) => match parts[..] {
-            [Reply::Int(_), Reply::Int(bytes)] => bytes as u64,
-            _ => return Err(refused(&opened)),
-        },
-        other => return Err(refused(other)),
-    };
-    let partial = with_suffix(file, ".part");
-    if file.exists() {
-        return Err(in_file(std::io::ErrorKind::AlreadyExists.into()));
-    }
-    let mut out = OpenOptions::new()
-        .create(true)
-        .truncate(true)
-        .write(true)
-        .mode(0o600)
-        .open(&partial)
-        .map_err(in_file)?;
-    let mut got = 0;
-    while got < bytes {
-        let piece = client
-            .call(&["BACKUP", "READ", &got.to_string()])
-            .map_err(at)?;
-        let Reply::Bulk(piece) = piece else {
-            return Err(refused(&piece));
-        };
-        if piece.is_empty() {
-            return Err(Failed::new(
-                exit::IO,
-                format!("{addr}: the backup is truncated"),
-            ));
-        }
-        out.write_all(&piece).map_err(in_file)?;
-        got += piece.len() as u64;
-    }
-    out.sync_all().map_err(in_file)?;
-    let mark = snapshot::verify(&partial).map_err(|error| failed(error.into()))?;
-    std::fs::rename(&partial, file).map_err(in_file)?;
-    let folder = file
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty());
-    kvd::data_dir::sync_dir(folder.unwrap_or(Path::new("."))).map_err(in_file)?;
-    say!(
-        "saved {} up to entry {}, {bytes} bytes",
-        file.display(),
-        mark.index
-    );
-    Ok(())
-}
-
-fn with_suffix(file: &Path, suffix: &str) -> PathBuf {
-    let mut name = file.as_os_str().to_owned();
-    name.push(suffix);
-    name.into()
 }
 
 /// `kvd data`.

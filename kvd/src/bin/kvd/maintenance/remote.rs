@@ -1,0 +1,59 @@
+//! A connection to a running node whose errors are a subcommand's failures.
+
+use std::io;
+use std::time::Duration;
+
+use kvd::client::{Client, ConnectFlags, Endpoint};
+use kvd::exit;
+use kvd::resp::Reply;
+
+use crate::Failed;
+
+/// A node that does not answer a trivial command in this time is hung.
+const GREETING_TIME: Duration = Duration::from_secs(10);
+
+pub(super) struct Remote {
+    pub(super) endpoint: Endpoint,
+    client: Client,
+}
+
+impl Remote {
+    /// Connects and authenticates. `timeout` limits the wait for each later reply.
+    pub(super) fn connect(flags: &ConnectFlags, timeout: Duration) -> Result<Self, Failed> {
+        let endpoint = flags
+            .endpoint()
+            .map_err(|error| Failed::new(exit::USAGE, error))?;
+        let client = endpoint
+            .connect(GREETING_TIME)
+            .and_then(|mut probe| probe.call(&["PING"]))
+            .and_then(|_| endpoint.connect(timeout))
+            .map_err(|error| connection_failed(&endpoint, &error))?;
+        Ok(Remote { endpoint, client })
+    }
+
+    /// Sends a command. The reply may be an error.
+    pub(super) fn call(&mut self, args: &[&str]) -> Result<Reply, Failed> {
+        self.client
+            .call(args)
+            .map_err(|error| connection_failed(&self.endpoint, &error))
+    }
+
+    /// The failure for an error reply, or for a reply of the wrong type.
+    pub(super) fn refused(&self, reply: &Reply) -> Failed {
+        let text = match reply {
+            Reply::Error(text) => text.replace(char::is_control, " "),
+            _ => "unexpected reply; is this a kvd node?".to_owned(),
+        };
+        let hint = (reply.error_prefix() == Some("NOAUTH"))
+            .then_some("use --password-file or --password, and --user");
+        Failed::new(exit::CONFIG, format!("{}: {text}", self.endpoint)).with_hint(hint)
+    }
+}
+
+fn connection_failed(endpoint: &Endpoint, error: &io::Error) -> Failed {
+    let code = match error.kind() {
+        io::ErrorKind::PermissionDenied => exit::CONFIG,
+        _ => exit::IO,
+    };
+    Failed::new(code, format!("{endpoint}: {error}"))
+}
