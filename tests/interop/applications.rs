@@ -1,4 +1,5 @@
-//! Job queues, caches, locks and rate limiters, unchanged, on one node and through a follower.
+//! Job queues, caches, locks and rate limiters, unchanged: on one node, through a follower and
+//! through Sentinel discovery.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt as _;
@@ -7,7 +8,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use kvd_tests::patience::Patience;
-use kvd_tests::{Node, cluster, leader, level_digests, shared};
+use kvd_tests::{Node, cluster, leader, level_digests, shared, until};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::programs::client_script;
@@ -33,13 +34,16 @@ struct Application {
 }
 
 impl Application {
-    fn start(script: &str, node: &Node, dir: &Path) -> Self {
+    /// Starts a script that connects to the first node, or uses all as its Sentinels.
+    fn start(script: &str, nodes: &[Node], dir: &Path) -> Self {
+        let ports: Vec<_> = nodes.iter().map(|node| node.port.to_string()).collect();
         let log = dir.join(format!("{script}.log"));
         let output = File::create(&log).unwrap();
         let process = client_script(&format!("apps/{script}"))
-            .env("REDIS_URL", format!("redis://{}", node.addr()))
+            .env("REDIS_URL", format!("redis://{}", nodes[0].addr()))
+            .env("SENTINEL_PORTS", ports.join(" "))
             .env("PYTHONDONTWRITEBYTECODE", "1")
-            .stdin(Stdio::null())
+            .stdin(Stdio::piped())
             .stdout(output.try_clone().unwrap())
             .stderr(output)
             .process_group(0)
@@ -72,9 +76,14 @@ impl Drop for Application {
 }
 
 fn run_all(node: &Node, dir: &Path) {
+    assert_succeed(
+        SCRIPTS.map(|script| Application::start(script, std::slice::from_ref(node), dir)),
+    );
+}
+
+fn assert_succeed(applications: impl IntoIterator<Item = Application>) {
     let mut patience = Patience::new(TIMEOUT);
-    let failures: String = SCRIPTS
-        .map(|script| Application::start(script, node, dir))
+    let failures: String = applications
         .into_iter()
         .filter_map(|application| application.failure(&mut patience))
         .collect();
@@ -99,4 +108,32 @@ fn applications_work_through_a_follower() {
         digests.iter().all(|digest| *digest == digests[0]),
         "{digests:?}"
     );
+}
+
+#[test]
+fn sentinel_clients_survive_the_leaders_death() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(temp.path(), &["redb"; 3]);
+    let first = leader(&nodes);
+    nodes.swap(0, first);
+    let mut applications = [
+        "sentinel_celery.py",
+        "sentinel_ioredis.js",
+        "sentinel_redis_py.py",
+    ]
+    .map(|script| Application::start(script, &nodes, temp.path()));
+    for Application { process, log } in &mut applications {
+        until("the script is ready, or has failed", || {
+            fs::read_to_string(&log)
+                .unwrap()
+                .contains("ready for the kill")
+                || process.try_wait().unwrap().is_some()
+        });
+    }
+    nodes[0].kill();
+    for application in &mut applications {
+        application.process.stdin = None;
+    }
+    assert_succeed(applications);
 }

@@ -6,6 +6,7 @@
 )]
 
 mod backend_info;
+mod backups;
 mod blocking;
 mod bootstrap;
 mod c_plugin;
@@ -52,6 +53,8 @@ mod remedies;
 mod replicas;
 mod rewrites;
 mod scripting;
+mod sentinel;
 mod settings;
 mod starting;
+mod supervision;
 mod transactions;

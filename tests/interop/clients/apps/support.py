@@ -11,6 +11,7 @@ from pathlib import Path
 import redis
 
 URL = os.environ["REDIS_URL"]
+SENTINELS = [("127.0.0.1", int(port)) for port in os.environ["SENTINEL_PORTS"].split()]
 TIMEOUT = 120
 
 client = redis.Redis.from_url(URL)
@@ -21,6 +22,12 @@ def until(what, done):
     while not done():
         assert time.monotonic() < deadline, f"timed out: {what}"
         time.sleep(0.1)
+
+
+def await_leader_kill():
+    """Tells the test that this script is connected. It closes stdin after the kill."""
+    print("ready for the kill", flush=True)
+    sys.stdin.read()
 
 
 @contextmanager

@@ -1,0 +1,107 @@
+//! Sentinel discovery through a failover and the loss of the quorum.
+
+use kvd::resp::Reply;
+use kvd_tests::{Node, alone, cluster, leader, shared, until};
+
+fn master_addr(node: &Node, name: &str) -> Reply {
+    node.client()
+        .call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", name])
+}
+
+fn addr_of(node: &Node) -> Reply {
+    Reply::Array(vec![
+        Reply::bulk("127.0.0.1"),
+        Reply::bulk(node.port.to_string()),
+    ])
+}
+
+/// The sorted flags of the instances that a query lists.
+fn flags(node: &Node, query: &[&str]) -> Vec<String> {
+    let mut client = node.client();
+    client.call(&["HELLO", "3"]);
+    let Reply::Array(instances) = client.call(&[&["SENTINEL"], query].concat()) else {
+        panic!("{query:?} is not a list");
+    };
+    let mut flags = Vec::new();
+    for instance in instances {
+        if let Reply::Map(fields) = instance
+            && let Some((_, Reply::Bulk(value))) = fields
+                .iter()
+                .find(|(name, _)| *name == Reply::bulk("flags"))
+        {
+            flags.push(String::from_utf8_lossy(value).into_owned());
+        }
+    }
+    flags.sort();
+    flags
+}
+
+#[test]
+fn every_node_names_the_leader_and_announces_its_successor() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(temp.path(), &["memory"; 3]);
+    for node in &nodes {
+        until("the node describes a healthy cluster", || {
+            master_addr(node, "mymaster") == addr_of(&nodes[leader(&nodes)])
+                && flags(node, &["MASTERS"]) == ["master"]
+                && flags(node, &["REPLICAS", "mymaster"]) == ["slave"; 2]
+                && flags(node, &["SENTINELS", "mymaster"]) == ["sentinel"; 2]
+        });
+    }
+
+    let mut old = nodes.remove(leader(&nodes));
+    let mut subscribers: Vec<_> = nodes.iter().map(Node::client).collect();
+    for subscriber in &mut subscribers {
+        subscriber.call(&["SUBSCRIBE", "+switch-master"]);
+    }
+    old.kill();
+    let event = |new: &Node| {
+        let text = format!("mymaster 127.0.0.1 {} 127.0.0.1 {}", old.port, new.port);
+        Reply::Array(
+            ["message", "+switch-master", &text]
+                .map(Reply::bulk_from)
+                .into(),
+        )
+    };
+    for subscriber in &mut subscribers {
+        let message = subscriber.receive().unwrap();
+        assert!(nodes.iter().any(|new| event(new) == message), "{message:?}");
+    }
+    until("the old leader is listed as down", || {
+        flags(&nodes[0], &["SLAVES", "mymaster"]) == ["s_down,slave,disconnected", "slave"]
+    });
+
+    nodes[1].kill();
+    until("no master is named", || {
+        master_addr(&nodes[0], "mymaster") == Reply::NullArray
+    });
+    until("the master is listed as down", || {
+        flags(&nodes[0], &["MASTERS"]) == ["s_down,o_down,master,disconnected"]
+    });
+}
+
+#[test]
+fn the_master_name_is_configurable() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut node = Node::new(temp.path(), "node", "memory")
+        .with(&["--sentinel-name=jobs", "--cluster-enabled=no"]);
+    node.start();
+    until("the node names itself", || {
+        master_addr(&node, "jobs") == addr_of(&node)
+    });
+    assert_eq!(master_addr(&node, "mymaster"), Reply::NullArray);
+    let mut client = node.client();
+    assert_eq!(
+        client.call(&["SENTINEL", "MASTER", "mymaster"]),
+        Reply::error("ERR No such master with that name")
+    );
+    assert!(!client.call(&["SENTINEL", "CKQUORUM", "jobs"]).is_error());
+    assert_eq!(
+        client
+            .call(&["SENTINEL", "FAILOVER", "jobs"])
+            .error_prefix(),
+        Some("NOGOODSLAVE")
+    );
+}
