@@ -1,0 +1,133 @@
+# Three nodes. deploy/README.md shows how to create the Secret and the image.
+
+# Stable names for the members. They must resolve before a pod is ready, which needs a quorum.
+apiVersion: v1
+kind: Service
+metadata:
+  name: kvd-peers
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    app.kubernetes.io/name: kvd
+  ports:
+    - { name: raft, port: 19000 }
+    - { name: http, port: 8379 }
+---
+# For clients: any ready member serves reads and writes.
+apiVersion: v1
+kind: Service
+metadata:
+  name: kvd
+spec:
+  selector:
+    app.kubernetes.io/name: kvd
+  ports:
+    - { name: client, port: 6379 }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: kvd
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: kvd
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: kvd
+spec:
+  serviceName: kvd-peers
+  replicas: 3
+  # No pod becomes ready alone. Updates still go one pod at a time.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: kvd
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: kvd
+    spec:
+      automountServiceAccountToken: false
+      # The links' variables would start with KVD_, like kvd's settings.
+      enableServiceLinks: false
+      # On SIGTERM a leader transfers leadership before it stops.
+      terminationGracePeriodSeconds: 60
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 10001
+        runAsGroup: 10001
+        fsGroup: 10001
+        seccompProfile: { type: RuntimeDefault }
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: kvd
+      containers:
+        - name: kvd
+          image: kvd:local
+          args:
+            - --name=$(POD)
+            - --addr=0.0.0.0:6379
+            - --announce-addr=$(POD).kvd-peers.$(NAMESPACE).svc:6379
+            - --http-addr=0.0.0.0:8379
+            - --raft-addr=0.0.0.0:19000
+            - --initial-members=kvd-0=kvd-0.kvd-peers:19000
+            - --initial-members=kvd-1=kvd-1.kvd-peers:19000
+            - --initial-members=kvd-2=kvd-2.kvd-peers:19000
+            - --cluster-secret-file=/etc/kvd/cluster-secret
+            - --log-format=json
+            - /data/node
+          env:
+            - name: POD
+              valueFrom:
+                fieldRef: { fieldPath: metadata.name }
+            - name: NAMESPACE
+              valueFrom:
+                fieldRef: { fieldPath: metadata.namespace }
+            # As a variable, it also serves subcommands under `kubectl exec`.
+            - name: KVD_REQUIREPASS_FILE
+              value: /etc/kvd/password
+          ports:
+            - { name: client, containerPort: 6379 }
+            - { name: http, containerPort: 8379 }
+            - { name: raft, containerPort: 19000 }
+          # After a crash, an engine may check its files first.
+          startupProbe:
+            httpGet: { path: /livez, port: http }
+            periodSeconds: 2
+            failureThreshold: 900
+          livenessProbe:
+            httpGet: { path: /livez, port: http }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: { path: /readyz, port: http }
+            periodSeconds: 2
+            timeoutSeconds: 4
+          resources:
+            requests: { cpu: 500m, memory: 1Gi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: data, mountPath: /data }
+            - { name: secrets, mountPath: /etc/kvd, readOnly: true }
+      volumes:
+        - name: secrets
+          secret: { secretName: kvd }
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: { storage: 10Gi }
