@@ -7,7 +7,7 @@ use anyhow::Result;
 
 use crate::cleanup::{self, RUN_TIMEOUT};
 
-/// File names in the run's directory. Servers and clients share one certificate.
+/// File names in the run's directory.
 pub(crate) const CA: &str = "ca.crt";
 pub(crate) const CERTIFICATE: &str = "node.crt";
 pub(crate) const KEY: &str = "node.key";

@@ -68,7 +68,7 @@ struct Args {
     /// Number of keys in the tail and scale rows; also scales the sizes and queues
     #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..=1 << 32))]
     keys: u64,
-    /// Requests per round in the commands, scripts and layout rows
+    /// Requests per round in the commands and scripts rows; also scales the layout and TLS rows
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(1_000..=1_000_000))]
     requests: u64,
     /// Smoke test: one short round with few keys

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result};
 
-use crate::certificates::{CA, CERTIFICATE, KEY};
+use crate::certificates::CA;
 use crate::cleanup::{self, RUN_TIMEOUT};
 use crate::sample::Load;
 use crate::setup::Setup;
@@ -24,7 +24,7 @@ pub(super) fn run(port: u16, work: &Work, test: &str, count: u64, setup: &Setup)
     let mut command = Command::new("redis-benchmark");
     command.args(flags.split(' ')).current_dir(&setup.dir);
     if work.route == Route::LeaderTls {
-        command.args(["--tls", "--cacert", CA, "--cert", CERTIFICATE, "--key", KEY]);
+        command.args(["--tls", "--cacert", CA]);
     }
     command.args(template::arguments(test, work.value_bytes));
     let timeout = RUN_TIMEOUT.max(5 * setup.sizes.long.max(setup.sizes.short));

@@ -58,10 +58,10 @@ pub(super) const SCALE: &[Row] = &[Row::new(
 
 #[rustfmt::skip]
 pub(super) const OPERATIONS: &[Row] = &[
-    tls("tls-get", "GET over TLS", Work::GET),
-    tls("tls-get-p16", "GET over TLS, P=16", Work::GET.pipeline(16)),
-    tls("tls-set", "SET over TLS", Work::SET),
-    tls("tls-set-p16", "SET over TLS, P=16", Work::SET.pipeline(16)),
+    tls("tls-get", "GET over TLS", Work::GET, 2.5),
+    tls("tls-get-p16", "GET over TLS, P=16", Work::GET.pipeline(16), 20.0),
+    tls("tls-set", "SET over TLS", Work::SET, 2.0),
+    tls("tls-set-p16", "SET over TLS, P=16", Work::SET.pipeline(16), 7.0),
     Row::new("import", "`kvd import`", "`redis-cli --pipe`", Method::Import).at_least(1.0),
 ];
 
@@ -85,10 +85,12 @@ const fn tail(id: &'static str, what: &'static str, engine: Option<&'static str>
     Row::new(id, what, "etcd", Method::Tail(engine)).at_most(1.0)
 }
 
-const fn tls(id: &'static str, what: &'static str, work: Work) -> Row {
+/// The rounds have fixed sizes, since handshakes would dominate the short runs that estimate a rate.
+const fn tls(id: &'static str, what: &'static str, work: Work, factor: f64) -> Row {
     let kvd = Spec::kvd(1, Profile::Tls);
     Comparison::new(kvd, kvd, work.via(Route::LeaderTls))
         .baseline_runs(work)
+        .round(Round::Requests(factor))
         .row(id, what)
         .against("plain TCP")
         .at_least(0.75)
