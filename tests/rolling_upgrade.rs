@@ -229,3 +229,18 @@ fn three_nodes_upgrade_under_load_and_can_roll_back_until_the_level_rises() {
     }
     println!("{} acknowledged keys are on every node", keys.len());
 }
+
+#[test]
+fn a_member_on_the_release_takes_part_while_the_others_prefer_tls() {
+    let old = PathBuf::from(std::env::var_os("KVD_RELEASE_BUILT").expect("run tests/upgrade"));
+    let temp = tempfile::tempdir().unwrap();
+    let node = |name| Node::new(temp.path(), name, "redb");
+    let secure = |name| node(name).with_tls().with(&["--tls-raft", "prefer"]);
+    let mut nodes = [node("node0"), secure("node1"), secure("node2")];
+    nodes[0].run_from(&old);
+    join(&mut nodes);
+    let stop = Arc::default();
+    let writers = nodes.each_ref().map(|node| Writer::start(node, &stop));
+    exercise(&nodes, &writers, "two members prefer TLS");
+    stop.store(true, SeqCst);
+}

@@ -21,6 +21,7 @@ pub mod http;
 mod ids;
 pub mod incarnation;
 pub mod keyspace;
+mod log_throttle;
 pub mod metrics;
 pub mod node;
 pub mod offline;
@@ -37,7 +38,8 @@ pub mod server;
 pub mod status;
 pub mod storage;
 pub mod timing;
-mod tls;
+#[doc(hidden)]
+pub mod tls;
 
 #[doc(hidden)]
 pub use self::compat::{clock, doors, net};

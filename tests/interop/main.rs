@@ -18,3 +18,4 @@ mod push;
 mod readme;
 mod scripts;
 mod sequences;
+mod tls;

@@ -2,33 +2,52 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::TcpStream;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kvd::resp::{Protocol, Reply, ReplyDecoder};
+use rustls::{ClientConfig, ClientConnection};
 
-use crate::PATIENCE;
+use crate::{PATIENCE, tls};
 
 /// A connection that speaks RESP.
 pub struct Client {
     stream: TcpStream,
+    session: Option<Box<ClientConnection>>,
     decoder: ReplyDecoder,
 }
 
 impl Client {
-    /// Connects.
+    /// Connects to `HOST:PORT`, or to `rediss://HOST:PORT` as a client of [`tls::authority`].
     ///
     /// # Errors
     ///
     /// Nobody listens there.
     pub fn connect(addr: &str) -> io::Result<Self> {
+        if let Some(addr) = addr.strip_prefix("rediss://") {
+            return Self::connect_tls(addr, tls::default_client());
+        }
         let stream = TcpStream::connect(addr)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(PATIENCE))?;
         stream.set_write_timeout(Some(PATIENCE))?;
         Ok(Client {
             stream,
+            session: None,
             decoder: ReplyDecoder::default(),
         })
+    }
+
+    /// Connects with TLS. The handshake is part of the first write.
+    ///
+    /// # Errors
+    ///
+    /// Nobody listens there.
+    pub fn connect_tls(addr: &str, config: Arc<ClientConfig>) -> io::Result<Self> {
+        let mut client = Self::connect(addr)?;
+        let session = ClientConnection::new(config, client.stream.peer_addr()?.ip().into());
+        client.session = Some(Box::new(session.map_err(io::Error::other)?));
+        Ok(client)
     }
 
     /// How long a reply may take; [`PATIENCE`] unless told.
@@ -66,7 +85,7 @@ impl Client {
     ///
     /// The connection was closed.
     pub fn send<A: AsRef<[u8]>>(&mut self, args: &[A]) -> io::Result<()> {
-        self.stream.write_all(&request(args))
+        self.send_raw(&request(args))
     }
 
     /// Sends bytes as they are.
@@ -75,7 +94,12 @@ impl Client {
     ///
     /// The connection was closed.
     pub fn send_raw(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.write_all(bytes)
+        let Some(session) = self.session.as_deref_mut() else {
+            return self.stream.write_all(bytes);
+        };
+        let mut stream = rustls::Stream::new(session, &mut self.stream);
+        stream.write_all(bytes)?;
+        stream.flush()
     }
 
     /// A second handle on the connection, for sending while replies are read.
@@ -98,7 +122,11 @@ impl Client {
             if let Some(reply) = self.decoder.next().map_err(io::Error::other)? {
                 return Ok(reply);
             }
-            match self.stream.read(&mut chunk)? {
+            let read = match self.session.as_deref_mut() {
+                Some(session) => rustls::Stream::new(session, &mut self.stream).read(&mut chunk),
+                None => self.stream.read(&mut chunk),
+            };
+            match read? {
                 0 => return Err(io::ErrorKind::UnexpectedEof.into()),
                 n => self.decoder.feed(&chunk[..n]),
             }

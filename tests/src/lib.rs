@@ -13,6 +13,7 @@ pub mod patience;
 pub mod proxy;
 mod schedule;
 pub mod scripts;
+pub mod tls;
 pub mod workloads;
 
 use std::fs::File;
@@ -206,6 +207,7 @@ pub struct Node {
     pub port: u16,
     /// Its Raft port.
     pub raft_port: u16,
+    tls_port: Option<u16>,
     backend: String,
     build: Option<PathBuf>,
     log: PathBuf,
@@ -224,6 +226,7 @@ impl Node {
             dir,
             port: free_port(),
             raft_port: free_port(),
+            tls_port: None,
             backend: backend.to_owned(),
             build: None,
             extra: Vec::new(),
@@ -398,7 +401,8 @@ impl Node {
         self.signal(rustix::process::Signal::CONT);
     }
 
-    fn signal(&self, signal: rustix::process::Signal) {
+    /// Sends a signal to the running process.
+    pub fn signal(&self, signal: rustix::process::Signal) {
         let child = self.process.as_ref().expect("a process that was started");
         let pid = rustix::process::Pid::from_child(child);
         rustix::process::kill_process(pid, signal).expect("a live process");

@@ -3,11 +3,11 @@
 //!
 //! A node is reached through its proxy, which it announces as its own address. Who dials is read
 //! from the first frame of a connection (see docs/peer-protocol.md), so what is held can be told
-//! by both ends.
+//! by both ends. TLS hides that frame, so such a node dials from its own [`source_address`].
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
+use std::net::{IpAddr, Shutdown, TcpListener, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::time::{Duration, Instant};
 
@@ -40,10 +40,17 @@ pub const CHUNK_BYTES: usize = 64 << 10;
 /// Chunks that a wire holds in each direction.
 const CHUNKS_IN_FLIGHT: usize = 32;
 
+/// The loopback address that identifies the node with this Raft port, for `preload/source.c`.
+pub fn source_address(port: u16) -> IpAddr {
+    let [high, low] = port.to_be_bytes();
+    [127, 1, high, low].into()
+}
+
 /// All wires of a cluster.
 #[derive(Default)]
 pub struct Wires {
     troubles: Mutex<BTreeMap<(Id, Id), Trouble>>,
+    sources: Mutex<BTreeMap<IpAddr, Arc<Mutex<Id>>>>,
     changed: Condvar,
 }
 
@@ -79,6 +86,10 @@ impl Wires {
     /// A proxy for a node that listens on `port`; returns its own port. The node's identity is
     /// known once it runs: until then nothing to it is cut.
     pub fn proxy(self: &Arc<Self>, port: u16, node: Arc<Mutex<Id>>) -> io::Result<u16> {
+        self.sources
+            .lock()
+            .unwrap()
+            .insert(source_address(port), node.clone());
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let own = listener.local_addr()?.port();
         let wires = self.clone();
@@ -100,7 +111,11 @@ impl Wires {
         let mut first = [0; HEAD_BYTES + ID_AT + 8];
         dialer.read_exact(&mut first)?;
         let id = first[HEAD_BYTES + ID_AT..].try_into().expect("eight bytes");
-        let (from, to) = (Id::from_le_bytes(id), *node.lock().unwrap());
+        let from = match self.sources.lock().unwrap().get(&dialer.peer_addr()?.ip()) {
+            Some(source) => *source.lock().unwrap(),
+            None => Id::from_le_bytes(id),
+        };
+        let to = *node.lock().unwrap();
         // A new connection has nothing yet that could be late or lost.
         self.wait(from, to);
         let mut acceptor = TcpStream::connect(("127.0.0.1", port))?;

@@ -57,4 +57,5 @@ mod sentinel;
 mod settings;
 mod starting;
 mod supervision;
+mod tls;
 mod transactions;

@@ -3,10 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use super::Endpoint;
-use crate::config::{ConfigError, NodeConfig, Sources, TextFile, reachable};
+use crate::config::{ConfigError, Sources, TextFile, reachable};
 
 /// The variables from which a node takes its client address.
-const ADDRESS_VARIABLES: &[&str] = &["KVD_ADDR", "KVD_BIND", "KVD_PORT"];
+const ADDRESS_VARIABLES: &[&str] = &[
+    "KVD_ADDR",
+    "KVD_BIND",
+    "KVD_PORT",
+    "KVD_TLS_ADDR",
+    "KVD_TLS_PORT",
+];
 
 const HEADING: &str = "Connection";
 
@@ -16,7 +22,7 @@ const HEADING: &str = "Connection";
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct ConnectFlags {
     /// Client address of any member, or a redis:// or rediss:// URL [env: KVD_ADDR, KVD_BIND,
-    /// KVD_PORT] [default: localhost:6379]
+    /// KVD_PORT, KVD_TLS_ADDR, KVD_TLS_PORT] [default: localhost:6379]
     #[arg(long, value_name = "HOST:PORT", help_heading = HEADING)]
     pub addr: Option<String>,
     /// ACL user to authenticate as
@@ -51,10 +57,10 @@ impl ConnectFlags {
             &self.tls_key_file,
         ];
         let tls = self.tls || files.iter().any(|file| file.is_some());
-        let endpoint = match &self.addr {
-            Some(url) if url.contains("://") => Endpoint::from_url(url)?,
-            Some(addr) => Endpoint::new(addr),
-            None => local_node()?,
+        let (endpoint, tls) = match &self.addr {
+            Some(url) if url.contains("://") => (Endpoint::from_url(url)?, tls),
+            Some(addr) => (Endpoint::new(addr), tls),
+            None => local_node(tls)?,
         };
         let endpoint = endpoint.or_login(self.user.as_deref(), self.password()?.as_deref());
         if !tls && !endpoint.is_tls() {
@@ -82,17 +88,16 @@ impl ConnectFlags {
     }
 }
 
-/// Where a node that was started with this process's environment listens.
-fn local_node() -> Result<Endpoint, ConfigError> {
+/// Where a node that was started with this process's environment listens, and whether to use TLS.
+fn local_node(wants_tls: bool) -> Result<(Endpoint, bool), ConfigError> {
     let mut sources = Sources::default();
     sources.read_environment(
         std::env::vars_os().filter(|(name, _)| ADDRESS_VARIABLES.iter().any(|known| name == known)),
     );
-    let node = NodeConfig::load(sources)?;
-    Ok(Endpoint::new(&reachable(
-        &node.config().addr,
-        "localhost:0",
-    )))
+    let node = sources.into_values()?;
+    let tls = wants_tls || node.is_tls_only();
+    let addr = node.tls_addr.filter(|_| tls).unwrap_or(node.addr);
+    Ok((Endpoint::new(&reachable(&addr, "localhost:0")), tls))
 }
 
 fn path_variable(name: &str) -> Option<PathBuf> {

@@ -5,6 +5,9 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use super::syntax::Invalid;
 
+/// The value that turns a client port off. It reads as port 0 of the default host.
+pub(super) const OFF: &str = "off";
+
 /// Whether the host is `0.0.0.0` or `::`, which can be listened on but not advertised.
 pub fn is_wildcard(addr: &str) -> bool {
     ip(addr).is_some_and(|ip| ip.is_unspecified())
@@ -36,6 +39,18 @@ pub(super) fn parse(text: &str) -> Result<String, Invalid> {
     })
 }
 
+/// Checks the address of a client port, which may be off.
+pub(super) fn parse_or_off(text: &str) -> Result<String, Invalid> {
+    match &*text.trim().to_ascii_lowercase() {
+        OFF | "no" | "none" | "false" => Ok(OFF.to_owned()),
+        _ => parse(text),
+    }
+}
+
+pub(super) fn is_off(addr: &str) -> bool {
+    split(addr).1 == "0"
+}
+
 /// Checks a host without a port, as Redis's `bind` spells it.
 pub(super) fn parse_host(text: &str) -> Result<String, Invalid> {
     let invalid = |reason: &str| Err(Invalid::Other(reason.to_owned()));
@@ -57,6 +72,7 @@ pub(super) fn parse_host(text: &str) -> Result<String, Invalid> {
 
 /// The host, without brackets, and the port.
 pub(crate) fn split(addr: &str) -> (&str, &str) {
+    let addr = if addr == OFF { "localhost" } else { addr };
     let (host, port) = addr.rsplit_once(':').unwrap_or((addr, "0"));
     (host.trim_matches(['[', ']']), port)
 }

@@ -33,6 +33,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod text_file;
+mod tls;
 mod tuning;
 mod units;
 
@@ -52,6 +53,7 @@ pub use self::subcommands::{
 pub use self::syntax::engine_option;
 pub(crate) use self::table::Values;
 pub use self::text_file::TextFile;
+pub(crate) use self::tls::{ClientAuth, RaftTls, TlsFiles};
 pub use self::tuning::Tuning;
 pub use self::units::parse_bool;
 #[doc(hidden)]

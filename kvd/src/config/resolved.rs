@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::sources::Merged;
 use super::{
-    ConfigError, ConfigLimits, DebugCommand, LogFormat, LogLevel, ReadLevel, RedirectMode, Sources,
-    Tuning, Values, engine_option, members, reachable,
+    ConfigError, ConfigLimits, DebugCommand, LogFormat, LogLevel, RaftTls, ReadLevel, RedirectMode,
+    Sources, Tuning, Values, engine_option, members, reachable, tls,
 };
 use crate::push::Events;
 
@@ -93,7 +93,7 @@ impl NodeConfig {
         let Merged {
             mut values,
             given,
-            warnings,
+            mut warnings,
         } = sources.merge()?;
         if values.name.is_empty() {
             values.name = default_name(&values.directory);
@@ -102,6 +102,7 @@ impl NodeConfig {
         if values.announce_raft_addr.is_empty() {
             values.announce_raft_addr = start.listed_addr.unwrap_or(values.raft_addr.clone());
         }
+        tls::resolve(&mut values, &given, &mut warnings)?;
         if values.announce_addr.is_empty() {
             values.announce_addr = reachable(&values.addr, &values.announce_raft_addr);
         }
@@ -113,6 +114,7 @@ impl NodeConfig {
             feature_level_max: values.max_feature_level,
             clock_step_max: values.max_clock_step,
             bootstrap_peers: start.bootstrap_peers,
+            announce_tls_addr: values.announce_tls_addr.clone(),
             auto_compact: values.auto_compact,
             tcp_keepalive: values.tcp_keepalive,
             tcp_backlog: values.tcp_backlog,
@@ -140,6 +142,24 @@ impl NodeConfig {
     /// Timeouts, bootstrap and upgrade policy, and connection limits.
     pub fn tuning(&self) -> &Tuning {
         &self.tuning
+    }
+
+    /// The address to listen on for clients without TLS, unless that port is off.
+    #[doc(hidden)]
+    pub fn plain_addr(&self) -> Option<&str> {
+        (!self.values.is_tls_only()).then_some(&self.values.addr)
+    }
+
+    /// The address to listen on for TLS clients.
+    #[doc(hidden)]
+    pub fn tls_addr(&self) -> Option<&str> {
+        self.values.tls_addr.as_deref()
+    }
+
+    /// Whether every peer must have a certificate from a CA that is reserved for members.
+    #[doc(hidden)]
+    pub fn certificates_prove_membership(&self) -> bool {
+        self.values.tls_raft == RaftTls::Require && self.values.tls_raft_ca_cert_file.is_some()
     }
 
     /// Replaces the backend, for example with the one that the data directory records.

@@ -111,6 +111,13 @@ impl Sources {
         }
     }
 
+    /// The values alone, for a caller that needs the addresses but starts no node.
+    pub(crate) fn into_values(self) -> Result<Values, ConfigError> {
+        let mut values = self.merge()?.values;
+        values.resolve_tls_addr();
+        Ok(values)
+    }
+
     pub(super) fn merge(self) -> Result<Merged, ConfigError> {
         let Sources {
             flags,

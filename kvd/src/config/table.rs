@@ -13,8 +13,8 @@ use super::syntax::{
 };
 use super::units::{MICROSECOND, MILLISECOND, SECOND};
 use super::{
-    ADDR, BACKEND, DIRECTORY, DebugCommand, LOG_BYTES, LogLevel, RAFT_ADDR, ReadLevel,
-    RedirectMode, Tuning, address, engine_option, members,
+    ADDR, BACKEND, ClientAuth, DIRECTORY, DebugCommand, LOG_BYTES, LogLevel, RAFT_ADDR, RaftTls,
+    ReadLevel, RedirectMode, Tuning, address, engine_option, members,
 };
 use crate::push::Events;
 
@@ -59,8 +59,8 @@ macro_rules! settings {
 
 settings! {
     "Addresses" {
-        /// Address to listen on for clients
-        addr: String = ADDR.to_owned(), ADDRESS;
+        /// Address to listen on for clients without TLS; off leaves only --tls-addr
+        addr: String = ADDR.to_owned(), CLIENT_ADDRESS;
         /// Address to listen on for other nodes
         raft_addr: String = RAFT_ADDR.to_owned(), ADDRESS;
         /// Client address to advertise in redirects and CLUSTER replies
@@ -174,6 +174,36 @@ settings! {
         /// Keyspace notifications to publish, as Redis's class letters, for example KEA
         notify_keyspace_events: Events = Events::default(), Text("LETTERS", events), Live;
     }
+    "TLS" {
+        /// Address to listen on for TLS clients
+        tls_addr: Option<String> = None, OffAt("", CLIENT_ADDRESS);
+        /// Client address to advertise on TLS connections
+        announce_tls_addr: Option<String> = None, OffAt("", ADDRESS),
+            Defaults("--tls-addr, with the host of --announce-addr if that is set");
+        /// PEM file with the node's certificate and any intermediate CAs
+        tls_cert_file: Option<PathBuf> = None, Optional(Path("FILE")), Live;
+        /// PEM file with the certificate's private key
+        tls_key_file: Option<PathBuf> = None, Optional(Path("FILE")), Live,
+            Defaults("--tls-cert-file");
+        /// PEM file with the CAs that verify clients and members
+        tls_ca_cert_file: Option<PathBuf> = None, Optional(Path("FILE")), Live;
+        /// Whether TLS clients must present a certificate; optional verifies it if they do
+        tls_auth_clients: ClientAuth = ClientAuth::No, CLIENT_AUTH, Live;
+        /// Close a client that has not finished its TLS handshake after this long
+        tls_handshake_timeout: Duration = Duration::from_secs(10),
+            Time(MILLISECOND, 1..=3_600_000), Live;
+        /// Mutual TLS between members. With prefer, a member without TLS can still take part
+        tls_raft: RaftTls = RaftTls::Off, RAFT_TLS;
+        /// Certificate to present to other members
+        tls_raft_cert_file: Option<PathBuf> = None, Optional(Path("FILE")), Live,
+            Defaults("--tls-cert-file");
+        /// Private key of --tls-raft-cert-file
+        tls_raft_key_file: Option<PathBuf> = None, Optional(Path("FILE")), Live;
+        /// CAs that sign only members' certificates. With --tls-raft require, they make the cluster
+        /// secret optional
+        tls_raft_ca_cert_file: Option<PathBuf> = None, Optional(Path("FILE")), Live,
+            Defaults("--tls-ca-cert-file");
+    }
     "Scripts" {
         /// Abort a Lua script that runs for longer, and discard its writes. All writes wait for a
         /// running script
@@ -208,19 +238,52 @@ settings! {
 }
 
 /// Redis's names for parts of other settings. They have no field of their own.
-fn shorthands() -> [Setting; 4] {
+fn shorthands() -> [Setting; 6] {
     const SECTION: &str = "Redis shorthands";
     [
         Setting {
             name: "port".to_owned(),
             section: SECTION,
-            help: "Port of --addr",
+            help: "Port of --addr; 0 leaves only the TLS port",
             form: Form::Integer,
             attributes: &[ShorthandFor("addr")],
             get: |values| address::split(&values.addr).1.to_owned(),
             set: |values, items| {
-                let port: u16 = Integer(1..=65_535).parse_items(items)?;
+                let port: u16 = Integer(0..=65_535).parse_items(items)?;
                 values.addr = address::join(address::split(&values.addr).0, port);
+                Ok(())
+            },
+        },
+        Setting {
+            name: "tls-port".to_owned(),
+            section: SECTION,
+            help: "Port of --tls-addr, by default on the host of --addr; 0 means no TLS port",
+            form: Form::Integer,
+            attributes: &[ShorthandFor("tls-addr")],
+            get: |values| {
+                address::split(values.tls_addr.as_deref().unwrap_or(""))
+                    .1
+                    .to_owned()
+            },
+            set: |values, items| {
+                let port: u16 = Integer(0..=65_535).parse_items(items)?;
+                let host = address::split(values.tls_addr.as_deref().unwrap_or("")).0;
+                values.tls_addr = Some(address::join(host, port));
+                Ok(())
+            },
+        },
+        Setting {
+            name: "tls-cluster".to_owned(),
+            section: SECTION,
+            help: "Whether --tls-raft is require",
+            form: Form::Bool,
+            attributes: &[ShorthandFor("tls-raft")],
+            get: |values| Bool.show(&(values.tls_raft == RaftTls::Require)),
+            set: |values, items| {
+                values.tls_raft = match Bool.parse_items(items)? {
+                    true => RaftTls::Require,
+                    false => RaftTls::Off,
+                };
                 Ok(())
             },
         },
@@ -266,6 +329,20 @@ fn shorthands() -> [Setting; 4] {
 }
 
 const ADDRESS: Text<String> = Text("HOST:PORT", address::parse);
+
+const CLIENT_ADDRESS: Text<String> = Text("HOST:PORT", address::parse_or_off);
+
+const CLIENT_AUTH: Choice<ClientAuth> = Choice(&[
+    (ClientAuth::No, &["no"]),
+    (ClientAuth::Optional, &["optional"]),
+    (ClientAuth::Required, &["yes", "require", "required"]),
+]);
+
+const RAFT_TLS: Choice<RaftTls> = Choice(&[
+    (RaftTls::Off, &["off", "no"]),
+    (RaftTls::Prefer, &["prefer"]),
+    (RaftTls::Require, &["require", "required", "yes"]),
+]);
 
 const READ_LEVELS: Choice<ReadLevel> = Choice(&[
     (ReadLevel::Linearizable, &["linearizable"]),

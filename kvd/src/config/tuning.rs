@@ -17,6 +17,8 @@ pub struct Tuning {
     /// Raft addresses of the other initial members, on the node that bootstraps the cluster. It
     /// does so once all of them confirm that they have no cluster.
     pub bootstrap_peers: Vec<String>,
+    /// The address advertised to TLS clients, if the node has a TLS port.
+    pub(crate) announce_tls_addr: Option<String>,
     /// Whether the engine is compacted when most of its space is dead.
     pub auto_compact: bool,
     /// The idle time before TCP keepalive probes are sent to a client; `None` turns them off.
@@ -44,6 +46,7 @@ impl Default for Tuning {
             feature_level_max: None,
             clock_step_max: None,
             bootstrap_peers: Vec::new(),
+            announce_tls_addr: None,
             auto_compact: true,
             tracked_keys_max: 1_000_000,
             tcp_keepalive: Some(Duration::from_secs(300)),

@@ -37,6 +37,11 @@ pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {
         None
     }
 
+    /// Whether the connection is encrypted.
+    fn is_tls(&self) -> bool {
+        false
+    }
+
     /// Probes the peer after `idle` without traffic, if the transport can.
     ///
     /// # Errors
@@ -97,6 +102,21 @@ pub trait Net: Send + Sync {
 
     /// Connects to `addr`, `host:port`; Nagle's delay is off.
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
+
+    /// Completes an accepted peer connection, for example with a TLS handshake. The caller bounds
+    /// the time.
+    #[doc(hidden)]
+    fn negotiate(&self, stream: Stream) -> BoxFuture<'_, io::Result<Incoming>> {
+        Box::pin(async { Ok(Incoming::Ready(stream)) })
+    }
+}
+
+/// The outcome of [`Net::negotiate`].
+#[doc(hidden)]
+pub enum Incoming {
+    Ready(Stream),
+    /// A plain connection where TLS is required. It is good only for saying so.
+    LacksTls(Stream),
 }
 
 /// A bound address.

@@ -80,6 +80,9 @@ impl Node {
             {
                 text += &format!(",heard_ms={heard_ms}");
             }
+            if let Some(addr) = self.client_addr(member.id, &member.member, true) {
+                text += &format!(",tls={addr}");
+            }
             line(format!("raft_member{n}"), text);
         }
         let changes = self.shared.metrics.leader_changes.load(Ordering::Relaxed);

@@ -5,6 +5,7 @@
 mod announce;
 mod backend;
 mod bootstrap;
+mod client_addrs;
 mod compaction;
 mod compare;
 mod core;
@@ -175,6 +176,7 @@ struct Shared {
     lacking: Mutex<Option<(u64, Instant)>>,
     /// Announced addresses that the membership does not have yet.
     moved: Arc<Moved>,
+    tls_addrs: client_addrs::TlsAddrs,
     /// This node's subscribers and tracking clients.
     audience: Arc<Audience>,
     scripts: Arc<Scripts>,
@@ -268,6 +270,7 @@ impl Node {
             disk: Arc::new(disk),
             lacking: Mutex::default(),
             moved: Arc::default(),
+            tls_addrs: Default::default(),
             audience,
             publishing: Arc::default(),
             running: RwLock::new(None),
@@ -477,10 +480,14 @@ impl Node {
 
     /// The leader, when that is another node.
     pub fn redirect(&self) -> Option<Member> {
+        Some(self.other_leader()?.1)
+    }
+
+    fn other_leader(&self) -> Option<(NodeId, Member)> {
         let core = self.core().ok()?;
         match core.leadership() {
             // Do not redirect to a dead leader; wait for the next one.
-            Leadership::Other { term, member, .. } if core.hears_leader(term) => Some(member),
+            Leadership::Other { term, id, member } if core.hears_leader(term) => Some((id, member)),
             _ => None,
         }
     }
@@ -491,8 +498,13 @@ impl Node {
     ///
     /// `CLUSTERDOWN` when there is no leader for `hold`, `NOCLUSTER`.
     pub async fn topology(&self, hold: Duration) -> Result<Status, Reply> {
-        let topology = self.core()?.topology(hold).await;
-        topology.ok_or_else(outcome::cluster_down)
+        let core = self.core()?;
+        let status = core
+            .topology(hold)
+            .await
+            .ok_or_else(outcome::cluster_down)?;
+        self.learn_tls_addrs(&core, &status).await;
+        Ok(status)
     }
 
     /// Reports a failed engine read, which may stop the node.

@@ -127,6 +127,14 @@ impl transport::Gate for PeerPort {
         Some(core.moved.of(peer, member.raft_addr))
     }
 
+    fn tls_addr(&self) -> Option<&str> {
+        self.node.shared.tuning.announce_tls_addr.as_deref()
+    }
+
+    fn learn_tls_addr(&self, peer: NodeId, addr: Option<String>) {
+        self.node.shared.tls_addrs.record(peer, addr);
+    }
+
     fn has_room(&self, bytes: usize) -> bool {
         self.node.shared.disk.spend_as_follower(bytes)
     }

@@ -3,7 +3,9 @@
 
 use sha2::{Digest as _, Sha256};
 
+use super::Service;
 use crate::command::effect::Cluster;
+use crate::config::address;
 use crate::hex;
 use crate::node::{MemberStatus, Role, Status};
 use crate::resp::Reply;
@@ -18,9 +20,33 @@ pub(super) fn node_name(cluster: u128, node: u64) -> String {
 
 /// Splits `host:port`, and removes the brackets of an IPv6 host.
 pub(super) fn host_port(addr: &str) -> (String, i64) {
-    let (host, port) = addr.rsplit_once(':').unwrap_or((addr, "0"));
-    let host = host.trim_start_matches('[').trim_end_matches(']');
+    let (host, port) = address::split(addr);
     (host.to_owned(), port.parse().unwrap_or(0))
+}
+
+/// `status` as a client on a TLS connection, or else on a plain one, should see it: each member's
+/// `client_addr` is its address for that kind of connection.
+///
+/// A member without such a port is down, with port 0. If that member leads, this node appears as
+/// the primary, since it forwards commands.
+pub(super) fn for_transport(service: &impl Service, mut status: Status, tls: bool) -> Status {
+    let mut stands_in = false;
+    for peer in &mut status.members {
+        let addr = service.client_addr(peer.id, &peer.member, tls);
+        peer.member.client_addr = addr.unwrap_or_else(|| {
+            stands_in |= std::mem::take(&mut peer.leader);
+            peer.is_down = true;
+            address::join(address::split(&peer.member.client_addr).0, 0)
+        });
+    }
+    if let Some(own) = status.members.iter_mut().find(|peer| peer.id == status.id) {
+        own.leader |= stands_in;
+        status.member.clone_from(&own.member);
+    }
+    if stands_in {
+        (status.role, status.leader) = (Role::Leader, Some(status.id));
+    }
+    status
 }
 
 /// The reachable members other than the leader. A leader that has lost its quorum is listed in
@@ -38,11 +64,11 @@ fn members(status: &Status) -> Vec<&MemberStatus> {
     members
 }
 
-pub(super) fn reply(what: &Cluster, status: &Status, wall_ms: u64) -> Reply {
+pub(super) fn reply(what: &Cluster, status: &Status, wall_ms: u64, tls: bool) -> Reply {
     match what {
         Cluster::MyId => Reply::bulk(node_name(status.cluster, status.id)),
         Cluster::Slots => slots(status),
-        Cluster::Shards => shards(status),
+        Cluster::Shards => shards(status, tls),
         Cluster::Nodes => Reply::text(nodes(status)),
         Cluster::Info => Reply::text(info(status)),
         Cluster::Links => links(status, wall_ms),
@@ -99,11 +125,11 @@ fn slots(status: &Status) -> Reply {
     Reply::Array(vec![Reply::Array(shard)])
 }
 
-fn shards(status: &Status) -> Reply {
+fn shards(status: &Status, tls: bool) -> Reply {
     let text = |text: &str| Reply::bulk_from(text);
     let nodes = members(status).into_iter().map(|member| {
         let (host, port) = host_port(&member.member.client_addr);
-        Reply::Map(vec![
+        let mut fields = vec![
             (
                 text("id"),
                 Reply::bulk(node_name(status.cluster, member.id)),
@@ -123,7 +149,12 @@ fn shards(status: &Status) -> Reply {
                 text("health"),
                 text(if member.is_down { "fail" } else { "online" }),
             ),
-        ])
+        ];
+        // Some clients read only `port`, so it has the TLS port too.
+        if tls {
+            fields.insert(2, (text("tls-port"), Reply::Int(port)));
+        }
+        Reply::Map(fields)
     });
     Reply::Array(vec![Reply::Map(vec![
         (

@@ -11,6 +11,7 @@ use super::clients::ClientEntry;
 use super::connection::Connection;
 use super::{Server, Service};
 use crate::env::{self, Listener, Stream};
+use crate::tls::Tls;
 
 /// How long accepting pauses after an error, such as too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -32,7 +33,21 @@ default user. NOTE: You only need to do one of the above things in order for the
 accepting connections from the outside.\r\n";
 
 /// Serves clients of one listener until the server stops; returns when no more are accepted.
-pub async fn serve<S: Service>(server: Server<S>, mut listener: Box<dyn Listener>) {
+pub async fn serve<S: Service>(server: Server<S>, listener: Box<dyn Listener>) {
+    accept_clients(server, listener, None).await;
+}
+
+/// Like [`serve`], for clients that use TLS.
+#[doc(hidden)]
+pub async fn serve_tls<S: Service>(server: Server<S>, listener: Box<dyn Listener>, tls: Arc<Tls>) {
+    accept_clients(server, listener, Some(tls)).await;
+}
+
+async fn accept_clients<S: Service>(
+    server: Server<S>,
+    mut listener: Box<dyn Listener>,
+    tls: Option<Arc<Tls>>,
+) {
     let mut stopping = server.shared.stopping.subscribe();
     let local_addr = listener.local_addr();
     loop {
@@ -42,11 +57,14 @@ pub async fn serve<S: Service>(server: Server<S>, mut listener: Box<dyn Listener
         };
         match accepted {
             Ok((stream, addr)) => {
-                // Awaited here, so that rejected clients hold one descriptor at a time. The short
-                // error fits into the buffer of a new socket.
-                if let Some(rejected) = begin(&server, stream, addr, &local_addr) {
+                if let Some(tls) = &tls {
+                    server.start_handshake(tls.clone(), stream, addr, local_addr.clone());
+                } else if let Some(rejected) = begin(&server, stream, addr, &local_addr) {
+                    // Awaited here, so that rejected clients hold one descriptor at a time. The
+                    // short error fits into the buffer of a new socket.
                     rejected.close().await;
                 }
+                server.limit_handshakes().await;
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to accept a client");

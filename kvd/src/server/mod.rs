@@ -19,10 +19,11 @@ mod settings;
 mod slow_log;
 #[cfg(test)]
 mod tests;
+mod tls_handshakes;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use tokio::sync::watch;
 
@@ -30,17 +31,19 @@ use self::backups::Backups;
 use self::blocked::BlockedClients;
 use self::clients::ClientEntry;
 use self::connection::LastClient;
-pub use self::listener::serve;
+pub use self::listener::{serve, serve_tls};
 use self::monitor::Monitors;
 use self::pause::Pause;
 pub use self::service::Service;
 use self::settings::LiveSettings;
 pub use self::settings::ServerSettings;
 use self::slow_log::{SlowLog, Spikes};
+use self::tls_handshakes::Handshakes;
 use crate::config::{LogLevel, NodeConfig, Values};
 use crate::env::{DescriptorBudget, Env, Stream};
 use crate::metrics::Metrics;
 use crate::scripting::Scripts;
+use crate::tls::Tls;
 
 /// The client-facing server of one node. Cheap to clone.
 pub struct Server<S> {
@@ -71,6 +74,8 @@ struct Shared<S> {
     stopping: watch::Sender<bool>,
     /// A copy of `stopping` that is cheap enough to check for every request.
     stops: AtomicBool,
+    tls: OnceLock<Arc<Tls>>,
+    handshakes: Handshakes,
     pause: Pause,
     blocked: Mutex<BlockedClients>,
     last_client: LastClient,
@@ -136,6 +141,8 @@ impl<S: Service> Server<S> {
                 clients: Mutex::default(),
                 stopping: watch::Sender::new(false),
                 stops: AtomicBool::new(false),
+                tls: OnceLock::new(),
+                handshakes: Handshakes::default(),
                 pause: Pause::default(),
                 blocked: Mutex::default(),
                 last_client: LastClient::default(),
@@ -155,6 +162,12 @@ impl<S: Service> Server<S> {
         self.shared.find_last_backup().await;
         crate::env::spawn(self.shared.clone().schedule_backups());
         crate::env::spawn(self.shared.clone().announce_leaders());
+    }
+
+    /// Lets CONFIG SET reload the node's certificates, and INFO report their expiry.
+    #[doc(hidden)]
+    pub fn attach_tls(&self, tls: Arc<Tls>) {
+        self.shared.tls.get_or_init(|| tls);
     }
 
     /// Stops accepting, and closes each connection after its pending replies.

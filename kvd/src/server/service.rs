@@ -120,6 +120,16 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn tuning(&self) -> Tuning {
         Tuning::default()
     }
+    /// Where a member serves TLS clients, or else plain ones; `None` if it has no such port.
+    #[doc(hidden)]
+    fn client_addr(&self, _id: NodeId, member: &Member, tls: bool) -> Option<String> {
+        (!tls).then(|| member.client_addr.clone())
+    }
+    /// The same for the leader, when that is known to be another node.
+    #[doc(hidden)]
+    fn redirect_addr(&self, tls: bool) -> Option<String> {
+        Some(self.redirect().filter(|_| !tls)?.client_addr)
+    }
     /// The most clients that leave the node enough file descriptors.
     fn client_capacity(&self) -> usize {
         usize::MAX
@@ -141,6 +151,14 @@ impl Service for Node {
 
     async fn require_level(&self, command: &str, level: u16) -> Result<(), Reply> {
         self.await_level(command, level).await
+    }
+
+    fn client_addr(&self, id: NodeId, member: &Member, tls: bool) -> Option<String> {
+        Node::client_addr(self, id, member, tls)
+    }
+
+    fn redirect_addr(&self, tls: bool) -> Option<String> {
+        Node::redirect_addr(self, tls)
     }
 
     fn tuning(&self) -> Tuning {

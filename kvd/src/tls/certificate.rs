@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use rustls::CertificateError;
-use rustls::pki_types::{SubjectPublicKeyInfoDer, UnixTime};
-use x509_cert::der::{DateTime, Decode as _, Encode as _};
-use x509_cert::ext::pkix::SubjectAltName;
+use rustls::pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
+use x509_cert::der::{DateTime, Decode as _, Encode as _, EncodeValue};
 use x509_cert::ext::pkix::name::GeneralName;
+use x509_cert::ext::pkix::{NameConstraints, SubjectAltName};
 
 /// A parsed certificate, not necessarily a trusted one.
 pub(super) struct Certificate(x509_cert::Certificate);
@@ -50,6 +50,50 @@ impl Certificate {
         let encoded = self.0.tbs_certificate.subject_public_key_info.to_der();
         encoded.unwrap_or_default().into()
     }
+
+    pub(super) fn is_v1(&self) -> bool {
+        let fields = &self.0.tbs_certificate;
+        fields.version == x509_cert::Version::V1 && fields.extensions.is_none()
+    }
+
+    pub(super) fn constrains_names(&self) -> bool {
+        !matches!(self.0.tbs_certificate.get::<NameConstraints>(), Ok(None))
+    }
+
+    /// Whether `other` names this certificate as its issuer and has its signature.
+    pub(super) fn issued(
+        &self,
+        other: &Self,
+        algorithms: &[&dyn SignatureVerificationAlgorithm],
+    ) -> bool {
+        let fields = &other.0.tbs_certificate;
+        let (Ok(message), Some(signature)) = (fields.to_der(), other.0.signature.as_bytes()) else {
+            return false;
+        };
+        fields.issuer == self.0.tbs_certificate.subject
+            && algorithms.iter().any(|algorithm| {
+                encodes_as(&fields.signature, &algorithm.signature_alg_id())
+                    && self.signed(&message, signature, *algorithm)
+            })
+    }
+
+    /// Whether this certificate's key made `signature` over `message`.
+    pub(super) fn signed(
+        &self,
+        message: &[u8],
+        signature: &[u8],
+        algorithm: &dyn SignatureVerificationAlgorithm,
+    ) -> bool {
+        let key = &self.0.tbs_certificate.subject_public_key_info;
+        let bits = key.subject_public_key.raw_bytes();
+        encodes_as(&key.algorithm, &algorithm.public_key_alg_id())
+            && algorithm.verify_signature(bits, message, signature).is_ok()
+    }
+}
+
+fn encodes_as(value: &impl EncodeValue, expected: &[u8]) -> bool {
+    let mut encoded = Vec::new();
+    value.encode_value(&mut encoded).is_ok() && encoded == expected
 }
 
 /// Formats a time as in RFC 3339.

@@ -71,7 +71,9 @@ pub(super) fn certificate_problem(error: &CertificateError) -> String {
             "CaUsedAsEndEntity" => {
                 "is self-signed or a CA's, and not among the trusted CAs".to_owned()
             }
-            "UnsupportedCertVersion" => "is X.509 version 1; reissue it with extensions".to_owned(),
+            "UnsupportedCertVersion" => {
+                "is X.509 version 1 and not signed directly by a trusted CA".to_owned()
+            }
             name => format!("is invalid: {name}"),
         },
         other => format!("is invalid: {other}"),

@@ -16,6 +16,7 @@ use crate::config::{ConfigError, TextFile};
 /// A currently valid certificate, with its chain and its private key.
 pub(super) struct Identity {
     key: Arc<CertifiedKey>,
+    pub(super) expires: UnixTime,
 }
 
 impl Identity {
@@ -37,7 +38,13 @@ impl Identity {
         chain[..=leaf].reverse();
         Ok(Identity {
             key: Arc::new(CertifiedKey::new(chain, key)),
+            expires: parsed[leaf].not_after(),
         })
+    }
+
+    /// The certificate, followed by its intermediates.
+    pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
+        &self.key.cert
     }
 
     pub(super) fn resolver(&self) -> Arc<SingleCertAndKey> {

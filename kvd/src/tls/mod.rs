@@ -1,8 +1,17 @@
-//! TLS, on rustls.
+//! TLS on rustls: for a node's clients, between members, and for the subcommands.
+//!
+//! `files` reads PEM, `trust` and `client_auth` verify the other side, and `credentials` combines
+//! them for each port. [`Tls`] holds the current credentials. The rest of the node sees only
+//! [`Stream`](crate::env::Stream)s.
 
 mod certificate;
+mod client_auth;
+mod credentials;
 mod explain;
 mod files;
+mod members;
+mod reload;
+mod stream;
 mod trust;
 
 use std::io;
@@ -13,8 +22,11 @@ use rustls::ClientConfig;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 
+pub(crate) use self::credentials::Credentials;
 pub(crate) use self::explain::explain;
 use self::files::Identity;
+pub use self::members::member_net;
+pub use self::reload::Tls;
 use self::trust::Trust;
 use crate::config::{ConfigError, address};
 

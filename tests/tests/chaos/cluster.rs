@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use kvd::exit;
 use kvd::resp::Reply;
-use kvd_tests::proxy::{Id, Wires};
-use kvd_tests::{Client, Node, PATIENCE, until};
+use kvd_tests::proxy::{Id, Wires, source_address};
+use kvd_tests::{Client, Node, PATIENCE, told, until};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
@@ -94,7 +94,14 @@ impl<'a> Cluster<'a> {
             .with(&["--hold", HOLD_MS, "--max-log-bytes", LOG_BYTES])
             .with(&["--min-free-bytes", &floor])
             .log_in(&self.root);
-        let shims = ["fail_io", "lose_unsynced", "clock"].map(preload);
+        if told("KVD_CHAOS_TLS").is_some_and(|tls| tls != 0) {
+            let source = source_address(node.raft_port).to_string();
+            node = node
+                .with_tls()
+                .with(&["--tls-raft", "require", "--tls-auth-clients", "yes"])
+                .env("SOURCE_ADDRESS", &source);
+        }
+        let shims = ["fail_io", "lose_unsynced", "clock", "source"].map(preload);
         let shims = shims.map(|shim| shim.to_str().unwrap().to_owned());
         let dir = node.dir.clone();
         node.set_env("LD_PRELOAD", Some(&shims.join(":")));

@@ -101,7 +101,7 @@ impl Stretch<'_> {
         let temp = tempfile::tempdir().unwrap();
         let engines: Vec<&str> = self.engines.split(',').collect();
         let mut cluster = Cluster::start(temp.path(), &engines, self.report);
-        let addrs = cluster.nodes.iter().map(Node::addr).collect();
+        let addrs = cluster.nodes.iter().map(Node::preferred_addr).collect();
         let collections = Collections::create(&mut cluster.nodes[0].client());
         let mut shared = Shared::new(addrs, self.report);
         shared.collections = Some(&collections);

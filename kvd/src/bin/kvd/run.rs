@@ -14,6 +14,7 @@ use kvd::raft::log::LogStore;
 use kvd::raft::transport::Auth;
 use kvd::server::{self, Server};
 use kvd::storage::Calls;
+use kvd::tls::{self, Tls};
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::time::Instant;
 
@@ -37,7 +38,7 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
         tracing::warn!("{warning}");
     }
     kvd::env::raise_descriptor_limit();
-    let auth = secret::peer_auth(config)?;
+    let auth = secret::peer_auth(&node_config)?;
     let io_runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_name("kvd-io")
         .enable_all()
@@ -61,8 +62,9 @@ async fn serve(
     io_runtime: tokio::runtime::Handle,
     raft_runtime: tokio::runtime::Handle,
 ) -> Result<(), Failed> {
+    let tls = Tls::load(&node_config).map_err(|error| Failed::new(exit::CONFIG, error))?;
     let env = Env {
-        net: Arc::new(Tcp),
+        net: tls::member_net(tls.as_ref()),
         workers: Arc::new(Threads),
         clock: Arc::new(SystemClock),
         random: Random::from_os(),
@@ -83,7 +85,7 @@ async fn serve(
     };
     // Bind first, so that a second process reports the port conflict rather than the lock.
     let backlog = node_config.tuning().tcp_backlog;
-    let clients = bind(&config.addr, "--addr or --port", backlog)?;
+    let clients = ClientPorts::bind(&node_config, backlog)?;
     let mut peers = bind(&config.raft_addr, "--raft-addr", RAFT_BACKLOG)?;
     let http = node_config
         .http_addr()
@@ -107,7 +109,8 @@ async fn serve(
         %name,
         backend = %format!("{} {}", description.name, description.version),
         backend_file = %plugin.path().display(),
-        addr = %config.addr,
+        addr = %node_config.plain_addr().unwrap_or("off"),
+        tls_addr = node_config.tls_addr().map(tracing::field::display),
         raft_addr = %config.raft_addr,
         directory = %config.directory.display(),
         "kvd starts"
@@ -154,9 +157,7 @@ async fn serve(
     server.start_background_tasks().await;
     // Handle signals before the first client gets a reply.
     let (stop, hangup) = (StopSignals::new()?, listen(SignalKind::hangup())?);
-    for listener in clients {
-        kvd::env::spawn(server::serve(server.clone(), listener));
-    }
+    clients.serve(&server, tls.as_ref());
     if let Some(listeners) = http {
         kvd::env::spawn(kvd::http::serve(
             node.clone(),
@@ -167,7 +168,7 @@ async fn serve(
     }
     tracing::info!("Ready to accept connections");
     supervisor::ready();
-    wait_for_stop(&node, stop, hangup).await;
+    wait_for_stop(&node, stop, hangup, tls.as_deref()).await;
     // Transfer leadership while peers are still connected, so that requests in flight reach the new
     // leader.
     kvd::crash_point!("stop_begun");
@@ -199,13 +200,15 @@ async fn serve(
 const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(500);
 
 /// Waits for a signal or for SHUTDOWN. A second signal, a moment later, ends the process at once.
-async fn wait_for_stop(node: &Node, mut stop: StopSignals, mut hangup: Signal) {
+async fn wait_for_stop(node: &Node, mut stop: StopSignals, mut hangup: Signal, tls: Option<&Tls>) {
     let mut stopping = node.stopping();
     loop {
         tokio::select! {
             () = stop.recv() => break,
             // A terminal that goes away is no reason to stop.
-            _ = hangup.recv() => {}
+            _ = hangup.recv() => if let Some(tls) = tls {
+                tls.request_reload();
+            },
             _ = stopping.wait_for(|stop| *stop) => break,
         }
     }
@@ -223,6 +226,37 @@ async fn wait_for_stop(node: &Node, mut stop: StopSignals, mut hangup: Signal) {
             }
         }
     });
+}
+
+/// The listeners for clients.
+struct ClientPorts {
+    plain: Vec<Box<dyn Listener>>,
+    tls: Vec<Box<dyn Listener>>,
+}
+
+impl ClientPorts {
+    fn bind(config: &NodeConfig, backlog: u32) -> Result<Self, Failed> {
+        let bind = |addr: Option<&str>, flag| {
+            addr.map_or(Ok(Vec::new()), |addr| bind(addr, flag, backlog))
+        };
+        Ok(ClientPorts {
+            plain: bind(config.plain_addr(), "--addr or --port")?,
+            tls: bind(config.tls_addr(), "--tls-addr or --tls-port")?,
+        })
+    }
+
+    fn serve(self, server: &Server<Node>, tls: Option<&Arc<Tls>>) {
+        if let Some(tls) = tls {
+            server.attach_tls(tls.clone());
+            kvd::env::spawn(tls.clone().watch(Arc::new(Threads)));
+            for listener in self.tls {
+                kvd::env::spawn(server::serve_tls(server.clone(), listener, tls.clone()));
+            }
+        }
+        for listener in self.plain {
+            kvd::env::spawn(server::serve(server.clone(), listener));
+        }
+    }
 }
 
 /// Binds every address of `addr`; a name may have several, and one is enough.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvd::config::{self, Config, TextFile};
+use kvd::config::{self, NodeConfig, TextFile};
 use kvd::env::Random;
 use kvd::exit;
 use kvd::raft::transport::{Auth, NoAuth, Secret};
@@ -11,17 +11,21 @@ use crate::Failed;
 
 const SECRET_BYTES_MIN: usize = 16;
 
-pub(crate) fn peer_auth(config: &Config) -> Result<Arc<dyn Auth>, Failed> {
+pub(crate) fn peer_auth(node: &NodeConfig) -> Result<Arc<dyn Auth>, Failed> {
+    let config = node.config();
     let Some(path) = &config.cluster_secret_file else {
-        if config::is_loopback(&config.raft_addr) || config.insecure_raft {
+        if config::is_loopback(&config.raft_addr)
+            || config.insecure_raft
+            || node.certificates_prove_membership()
+        {
             return Ok(Arc::new(NoAuth));
         }
         let message = format!(
             "raft-addr {} can be reached from elsewhere, and there is no cluster secret",
             config.raft_addr
         );
-        let hint =
-            "--cluster-secret-file FILE, or --insecure-raft if only members can reach the port";
+        let hint = "--cluster-secret-file FILE, --tls-raft require with --tls-raft-ca-cert-file, or \
+             --insecure-raft if only members can reach the port";
         return Err(Failed::new(exit::USAGE, message).with_hint(Some(hint)));
     };
     let failed = |reason: String| {

@@ -85,6 +85,10 @@ pub enum WireError {
 impl WireError {
     /// Whether the peer sent something it must not send.
     pub fn is_violation(&self) -> bool {
+        if let WireError::Io(error) = self {
+            // Only TLS reports this, for a bad certificate or record.
+            return error.kind() == io::ErrorKind::InvalidData;
+        }
         matches!(
             self,
             WireError::TooLong { .. }

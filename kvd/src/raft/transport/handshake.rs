@@ -9,19 +9,19 @@
 //!                                      <-  WELCOME    cluster node ...            (or REFUSED)
 //! ```
 //!
-//! `nonce` and `proof` are blobs of the [`Auth`] and empty without one.
+//! `nonce` and `proof` are blobs of the [`Auth`](super::Auth) and empty without one. HELLO and WELCOME end with
+//! the sender's TLS client address, if it has one.
 
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use hmac::{Hmac, KeyInit as _, Mac as _};
-use sha2::Sha256;
 use tokio::io::{ReadHalf, WriteHalf, split};
 
+use super::auth::Secret;
 use super::frame::{Burst, FrameReader, WireError};
 use super::{ConnKind, Context, HANDSHAKE_FRAME_BYTES_MAX, Limits, PROTOCOL_VERSION};
-use crate::env::{Random, Stream};
+use crate::env::{Incoming, Random, Stream};
 use crate::incarnation::Incarnations;
 use crate::raft::NodeId;
 use crate::raft::codec::{Malformed, Reader, put_blob, put_text};
@@ -69,7 +69,7 @@ pub struct Hello {
     pub sender: Identity,
     /// The expected acceptor; 0 on first contact.
     pub target: NodeId,
-    /// The nonce of the sender's [`Auth`].
+    /// The nonce of the sender's [`Auth`](super::Auth).
     pub nonce: Bytes,
 }
 
@@ -197,6 +197,14 @@ pub trait Gate: Send + Sync {
 
     /// Called when an authenticated peer refuses this node.
     fn refused(&self, _refusal: &Refusal) {}
+
+    /// Where this node serves TLS clients.
+    fn tls_addr(&self) -> Option<&str> {
+        None
+    }
+
+    /// Called after each handshake, with the address where the peer serves TLS clients.
+    fn learn_tls_addr(&self, _peer: NodeId, _addr: Option<String>) {}
 }
 
 fn same_cluster(own: u128, other: u128) -> Result<(), Refusal> {
@@ -205,69 +213,6 @@ fn same_cluster(own: u128, other: u128) -> Result<(), Refusal> {
         return Err(Refusal::new(RefusalCode::Cluster, text));
     }
     Ok(())
-}
-
-/// Proves knowledge of the cluster secret without revealing it.
-pub trait Auth: Send + Sync {
-    /// A value that was never used before.
-    fn nonce(&self) -> Vec<u8>;
-
-    /// The proof over a handshake transcript.
-    fn prove(&self, said: &[u8]) -> Vec<u8>;
-
-    /// Whether a peer's proof over the same is right.
-    fn verify(&self, said: &[u8], proof: &[u8]) -> bool;
-}
-
-/// No authentication: every peer reaches the gate.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct NoAuth;
-
-impl Auth for NoAuth {
-    fn nonce(&self) -> Vec<u8> {
-        Vec::new()
-    }
-
-    fn prove(&self, _said: &[u8]) -> Vec<u8> {
-        Vec::new()
-    }
-
-    fn verify(&self, _said: &[u8], proof: &[u8]) -> bool {
-        // A peer with a secret would believe that it was checked.
-        proof.is_empty()
-    }
-}
-
-/// HMAC-SHA-256 with a shared secret.
-pub struct Secret {
-    mac: Hmac<Sha256>,
-    random: Random,
-}
-
-impl Secret {
-    /// Uses `secret`, of any length; nonces come from `random`.
-    pub fn new(secret: &[u8], random: Random) -> Self {
-        let mac = Hmac::new_from_slice(secret).expect("HMAC takes a key of any length");
-        Secret { mac, random }
-    }
-}
-
-impl Auth for Secret {
-    fn nonce(&self) -> Vec<u8> {
-        (0..4)
-            .flat_map(|_| self.random.next().to_le_bytes())
-            .collect()
-    }
-
-    fn prove(&self, said: &[u8]) -> Vec<u8> {
-        let mac = self.mac.clone().chain_update(said);
-        mac.finalize().into_bytes().to_vec()
-    }
-
-    fn verify(&self, said: &[u8], proof: &[u8]) -> bool {
-        let mac = self.mac.clone().chain_update(said);
-        mac.verify_slice(proof).is_ok()
-    }
 }
 
 /// A connection whose handshake is over.
@@ -311,7 +256,7 @@ pub(super) async fn dial(
         target,
         nonce: ctx.auth.nonce().into(),
     };
-    let said_hello = encode_hello(&hello);
+    let said_hello = encode_hello(&hello, ctx.gate.tls_addr());
     send(&mut writer, &ctx.limits, HELLO, &said_hello).await?;
 
     let challenge = receive(&mut reader, CHALLENGE).await?;
@@ -345,6 +290,7 @@ pub(super) async fn dial(
     let welcome = read_identity(&mut r)?;
     // Trailing fields of a later version are ignored.
     ctx.gate.confirm(&hello, &welcome)?;
+    ctx.gate.learn_tls_addr(welcome.node, read_tls_addr(&mut r));
     reader.set_limit(frame_limit(&ctx.limits, kind));
     Ok((
         Conn {
@@ -358,6 +304,10 @@ pub(super) async fn dial(
 
 /// The accepting side. The caller bounds the time.
 pub(super) async fn accept(ctx: &Context, stream: Stream) -> Result<Conn> {
+    let stream = match ctx.net.negotiate(stream).await.map_err(WireError::Io)? {
+        Incoming::Ready(stream) => stream,
+        Incoming::LacksTls(stream) => return Err(refuse_plain(ctx, stream).await?.into()),
+    };
     let (read, mut writer) = split(stream);
     let mut reader = FrameReader::new(read, HANDSHAKE_FRAME_BYTES_MAX);
     match greet(ctx, &mut reader, &mut writer).await {
@@ -377,13 +327,26 @@ pub(super) async fn accept(ctx: &Context, stream: Stream) -> Result<Conn> {
     }
 }
 
+async fn refuse_plain(ctx: &Context, stream: Stream) -> Result<Refusal> {
+    let (read, mut writer) = split(stream);
+    // Closing with the HELLO unread would reset the connection and lose the refusal.
+    receive(
+        &mut FrameReader::new(read, HANDSHAKE_FRAME_BYTES_MAX),
+        HELLO,
+    )
+    .await?;
+    let refusal = Refusal::new(RefusalCode::Auth, "members must use TLS; see --tls-raft");
+    refuse(&mut writer, &ctx.limits, &refusal).await?;
+    Ok(refusal)
+}
+
 async fn greet(
     ctx: &Context,
     reader: &mut FrameReader<ReadHalf<Stream>>,
     writer: &mut WriteHalf<Stream>,
 ) -> Result<Hello> {
     let said_hello = receive(reader, HELLO).await?;
-    let hello = decode_hello(said_hello.clone())?;
+    let (hello, tls_addr) = decode_hello(said_hello.clone())?;
 
     let mut challenge = Vec::new();
     challenge.extend_from_slice(MAGIC);
@@ -406,8 +369,10 @@ async fn greet(
     }
 
     let welcome = ctx.gate.admit(&hello)?;
+    ctx.gate.learn_tls_addr(hello.sender.node, tls_addr);
     let mut said = Vec::new();
     put_identity(&mut said, &welcome);
+    put_tls_addr(&mut said, ctx.gate.tls_addr());
     send(writer, &ctx.limits, WELCOME, &said).await?;
     Ok(hello)
 }
@@ -473,7 +438,7 @@ fn transcript(role: &[u8], said_hello: &[u8], challenge: &[u8]) -> Vec<u8> {
     out
 }
 
-fn encode_hello(hello: &Hello) -> Bytes {
+fn encode_hello(hello: &Hello, tls_addr: Option<&str>) -> Bytes {
     let mut out = Vec::new();
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&PROTOCOL_VERSION.to_le_bytes());
@@ -482,24 +447,36 @@ fn encode_hello(hello: &Hello) -> Bytes {
     out.extend_from_slice(&hello.target.to_le_bytes());
     put_identity(&mut out, &hello.sender);
     put_blob(&mut out, &hello.nonce);
+    put_tls_addr(&mut out, tls_addr);
     out.into()
 }
 
-pub(super) fn decode_hello(body: Bytes) -> Result<Hello> {
+pub(super) fn decode_hello(body: Bytes) -> Result<(Hello, Option<String>)> {
     let mut r = Reader::new(body);
     read_magic(&mut r)?;
     let kind = r.u8("connection kind")?;
     let kind = ConnKind::from_byte(kind).ok_or(Malformed("connection kind"))?;
     let (group, target) = (r.u32("group")?, r.u64("target")?);
     let sender = read_identity(&mut r)?;
-    // Fields that a later version adds after the nonce are ignored, but covered by the proof.
-    Ok(Hello {
+    // Fields that a later version adds are ignored, but covered by the proof.
+    let hello = Hello {
         kind,
         group,
         sender,
         target,
         nonce: blob(&mut r)?,
-    })
+    };
+    Ok((hello, read_tls_addr(&mut r)))
+}
+
+fn put_tls_addr(out: &mut Vec<u8>, addr: Option<&str>) {
+    if let Some(addr) = addr {
+        put_text(out, cut(addr));
+    }
+}
+
+fn read_tls_addr(r: &mut Reader) -> Option<String> {
+    r.text("TLS address").ok().filter(|addr| !addr.is_empty())
 }
 
 fn read_magic(r: &mut Reader) -> Result<()> {
@@ -595,20 +572,4 @@ pub fn fuzz_handshake(data: &[u8]) {
         assert!(accept(&context, peer()).await.is_err());
         assert!(dial(&context, peer(), ConnKind::Request, 2).await.is_err());
     });
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Test case 2 of RFC 4231.
-    #[test]
-    fn proofs_are_hmac_sha_256() {
-        let secret = Secret::new(b"Jefe", Random::from_seed(1));
-        let message = b"what do ya want for nothing?";
-        let proof = secret.prove(message);
-        let expected = "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843";
-        assert_eq!(crate::hex::text(&proof), expected);
-        assert!(secret.verify(message, &proof) && !secret.verify(message, &proof[..31]));
-    }
 }

@@ -17,6 +17,7 @@
 //! is [`serve`]. Connections are made, and snapshots sent and received, on the runtime given as
 //! `io`; everything else runs where it is awaited: on Raft's, but for requests of this node.
 
+mod auth;
 mod client;
 mod frame;
 mod handshake;
@@ -28,20 +29,20 @@ mod transfer;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use tokio::time::Instant;
 
+pub use auth::{Auth, NoAuth, Secret};
 pub use client::{PeerConn, Peers, RequestClient};
 pub use frame::WireError;
-pub use handshake::{Auth, Gate, Hello, Identity, NoAuth, Refusal, RefusalCode, Secret, Welcome};
+pub use handshake::{Gate, Hello, Identity, Refusal, RefusalCode, Welcome};
 pub use link::CallError;
 pub use server::{PeerIdentity, PortError, RaftPort, RaftSlot, RequestHandler, Service, serve};
 
 use crate::env::{Net, Workers};
+use crate::log_throttle::Throttle;
 
 #[doc(hidden)]
 pub use handshake::fuzz_handshake;
@@ -172,57 +173,4 @@ pub struct Context {
     pub raft: Handle,
     /// Where a received snapshot is verified and made durable, which may take long.
     pub workers: Arc<dyn Workers>,
-}
-
-/// Rate-limits log lines: the same line once a minute, different ones a few times a second.
-struct Throttle {
-    per_second: u32,
-    state: Mutex<Said>,
-}
-
-#[derive(Default)]
-struct Said {
-    since: Option<Instant>,
-    count: u32,
-    held_back: u64,
-    lines: VecDeque<(Instant, String)>,
-}
-
-impl Throttle {
-    /// How long a repeated line is suppressed.
-    const REPEAT_AFTER: Duration = Duration::from_secs(60);
-    /// Lines that are remembered.
-    const LINES_MAX: usize = 64;
-
-    fn new(per_second: u32) -> Self {
-        Throttle {
-            per_second,
-            state: Mutex::default(),
-        }
-    }
-
-    /// `None` to suppress the line, or the number of lines suppressed since the last one.
-    fn pass(&self, line: String) -> Option<u64> {
-        let now = Instant::now();
-        let said = &mut *self.state.lock().expect("no panic while held");
-        said.lines
-            .retain(|(at, _)| now.duration_since(*at) < Self::REPEAT_AFTER);
-        let repeated = said.lines.iter().any(|(_, known)| *known == line);
-        if said
-            .since
-            .is_none_or(|since| now.duration_since(since) >= Duration::from_secs(1))
-        {
-            (said.since, said.count) = (Some(now), 0);
-        }
-        if repeated || said.count >= self.per_second {
-            said.held_back += 1;
-            return None;
-        }
-        said.count += 1;
-        if said.lines.len() == Self::LINES_MAX {
-            said.lines.pop_front();
-        }
-        said.lines.push_back((now, line));
-        Some(std::mem::take(&mut said.held_back))
-    }
 }

@@ -54,6 +54,7 @@ pub(super) struct Connection<S: Service> {
     settings_changes: u64,
     pub(super) entry: Arc<ClientEntry>,
     pub(super) socket: Socket,
+    pub(super) is_tls: bool,
     parser: RequestParser,
     pub(super) protocol: Protocol,
     pub(super) authenticated: bool,
@@ -94,6 +95,7 @@ impl<S: Service> Connection<S> {
         let settings_changes = shared.settings_changes.load(SeqCst);
         let settings = shared.settings();
         Connection {
+            is_tls: stream.is_tls(),
             socket: Socket::new(stream, entry.clone(), shared.metrics.clone()),
             authenticated: settings.password.is_none(),
             shared,

@@ -25,9 +25,9 @@ impl<S: Service> Connection<S> {
         if !redirects {
             return None;
         }
-        let leader = self.shared.service.redirect()?;
+        let leader = self.shared.service.redirect_addr(self.is_tls)?;
         // Clients split at the last colon and do not expect brackets around an IPv6 host.
-        let (host, port) = cluster::host_port(&leader.client_addr);
+        let (host, port) = cluster::host_port(&leader);
         Some(Redirect {
             addr: format!("{host}:{port}"),
             whole: self.redirectable && !self.cluster_aware,

@@ -68,6 +68,8 @@ pub(crate) struct Socket {
     /// The client has closed its writing side. It may still read.
     eof: bool,
     pub(crate) out: OutputBuffer,
+    /// The stream has taken all of `out` but not sent it yet, as happens with TLS.
+    unflushed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -99,6 +101,7 @@ impl Socket {
             mode: InputMode::Keep,
             eof: false,
             out: OutputBuffer::new(),
+            unflushed: false,
         }
     }
 
@@ -207,7 +210,28 @@ impl Socket {
         Poll::Ready(Ok(()))
     }
 
+    fn has_output(&self) -> bool {
+        !self.out.is_empty() || self.unflushed
+    }
+
+    /// Ready once some output has moved on. The flush is part of it, so that a blocked flush also
+    /// reads ahead, times out and notices a kill.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Disconnected>> {
+        let writes = !self.out.is_empty();
+        if writes {
+            ready!(self.poll_write(cx))?;
+        }
+        if self.out.is_empty() {
+            let flushed = Pin::new(&mut self.stream).poll_flush(cx);
+            self.unflushed = flushed.map_err(|_| Disconnected)?.is_pending();
+        }
+        match writes || !self.unflushed {
+            true => Poll::Ready(Ok(())),
+            false => Poll::Pending,
+        }
+    }
+
+    fn poll_write(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Disconnected>> {
         let stream = Pin::new(&mut self.stream);
         // Most output is one slice, and a plain write is cheaper than a vectored one.
         let written = if self.out.is_one_piece() {
@@ -233,7 +257,7 @@ impl Socket {
             if self.entry.is_killed() {
                 return Poll::Ready(Err(Disconnected));
             }
-            if !self.out.is_empty() && self.poll_send(cx)?.is_ready() {
+            if self.has_output() && self.poll_send(cx)?.is_ready() {
                 return Poll::Ready(Ok(Progress::Sent));
             }
             if read_ahead && !self.eof {
@@ -259,16 +283,16 @@ impl Socket {
     /// Writes all pending output.
     pub(super) async fn flush(&mut self) -> Result<(), Disconnected> {
         // Most replies fit into the kernel's buffer and need no timer.
-        if !self.out.is_empty() {
+        if self.has_output() {
             poll_fn(|cx| self.poll_send(cx))
                 .now_or_never()
                 .transpose()?;
         }
-        while !self.out.is_empty() {
+        while self.has_output() {
             Box::pin(self.send_blocked()).await?;
         }
         self.entry.record_flush();
-        self.stream.flush().await.map_err(|_| Disconnected)
+        Ok(())
     }
 
     pub(super) async fn flush_if_large(&mut self) -> Result<(), Disconnected> {
@@ -325,7 +349,10 @@ impl Socket {
             self.discard_input(InputMode::Closing);
         }
         self.flush().await?;
-        self.stream.shutdown().await.map_err(|_| Disconnected)?;
+        // TLS writes a last record, which can block.
+        let Ok(Ok(())) = timeout(LINGER, self.stream.shutdown()).await else {
+            return Err(Disconnected);
+        };
         let deadline = Instant::now() + LINGER;
         while was_writing && !self.eof && Instant::now() < deadline {
             match timeout(LINGER_SILENCE, self.transfer(true)).await {

@@ -13,6 +13,7 @@ use crate::resp::{Reply, glob};
 use crate::server::Service;
 use crate::server::connection::Connection;
 use crate::server::settings::LiveSettings;
+use crate::tls::Credentials;
 
 /// The setting that the engine applies, one `name=value` at a time. It may be repeated.
 const BACKEND_OPTION: &str = "backend-opt";
@@ -52,6 +53,7 @@ impl<S: Service> Connection<S> {
             }
             names.push(name);
         }
+        let tls_name = names.iter().copied().find(|name| name.starts_with("tls-"));
         let mut inert = before.inert.clone();
         let (mut values, mut options) = (before.values.clone(), Vec::new());
         for (name, (given, value)) in names.into_iter().zip(pairs) {
@@ -76,6 +78,11 @@ impl<S: Service> Connection<S> {
                 .check_clients_max(values.maxclients)
                 .map_err(|reason| set_failed("maxclients", &reason))?;
         }
+        // As in Redis, setting a file to its current name reloads it.
+        let credentials = match tls_name {
+            Some(name) => Credentials::load(&values).map_err(|error| set_failed(name, &error.0))?,
+            None => None,
+        };
         // Last, because an engine option cannot be rolled back.
         for option in options {
             self.shared
@@ -86,6 +93,9 @@ impl<S: Service> Connection<S> {
                 .backend_opt
                 .retain(|old| option_name(old) != option_name(&option));
             values.backend_opt.push(option.into_owned());
+        }
+        if let Some((tls, credentials)) = self.shared.tls.get().zip(credentials) {
+            tls.install(credentials);
         }
         let mut changed = LiveSettings::from(values);
         changed.inert = inert;

@@ -21,15 +21,20 @@ impl<S: Service> Connection<S> {
         };
         let wall_ms = self.shared.env.clock.wall_ms();
         match status {
-            Ok(status) => cluster::reply(&what, &status, wall_ms),
+            Ok(status) => cluster::reply(&what, &self.localize(status), wall_ms, self.is_tls),
             Err(reply) => reply,
         }
+    }
+
+    /// `status` with each member's client address for this connection.
+    pub(super) fn localize(&self, status: Status) -> Status {
+        cluster::for_transport(&self.shared.service, status, self.is_tls)
     }
 
     /// The status that clients see. In standalone mode every node accepts writes, so each appears
     /// as a primary.
     pub(super) fn shown_status(&self) -> Status {
-        let mut status = self.shared.service.status();
+        let mut status = self.localize(self.shared.service.status());
         if !self.settings.cluster_enabled {
             status.role = Role::Leader;
             status.members.clear();

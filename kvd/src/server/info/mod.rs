@@ -123,6 +123,9 @@ impl<'a, S: Service> Info<'a, S> {
         let uptime = shared.metrics.started.elapsed().as_secs();
         self.field("uptime_in_seconds", uptime);
         self.field("uptime_in_days", uptime / 86_400);
+        if let Some(tls) = shared.tls.get() {
+            self.field("tls_cert_not_after", tls.expiry_time());
+        }
     }
 
     fn clients(&mut self) {
