@@ -10,6 +10,7 @@ mod applications;
 mod benchmark;
 mod compare;
 mod defaults;
+mod export;
 mod failover;
 mod grammar;
 mod once;

@@ -25,6 +25,7 @@ mod dialogue;
 mod disk;
 mod engine_hosting;
 mod engine_power;
+mod export;
 mod failover;
 mod failpoints;
 mod feature_level;

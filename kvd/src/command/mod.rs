@@ -57,6 +57,7 @@ mod sorted_set;
 pub mod spec;
 pub(crate) mod stream;
 mod string;
+pub(crate) mod sync;
 mod syntax;
 mod table;
 #[cfg(test)]
@@ -71,6 +72,9 @@ pub use effect::Effect;
 pub(crate) use key::database::{LOGGED_SELECT, selected};
 pub(crate) use node::NodeRequest;
 pub(crate) use once::{Attempt, REPLY_BYTES_MAX as ONCE_REPLY_BYTES_MAX, unwrapped};
+pub(crate) use rdb::export;
+#[doc(hidden)]
+pub use rdb::export::ChecksumWriter;
 pub(crate) use rdb::libraries::with_footer;
 pub use reference::reference;
 pub(crate) use server::{REDIS_VERSION, time_reply};
@@ -261,6 +265,8 @@ pub(crate) enum Action {
     Sentinel(sentinel::Request),
     Node(NodeRequest),
     Select(Db),
+    ConfigureSync(Vec<sync::SyncOption>),
+    Sync,
 }
 
 /// Like [`session()`], but also covers the commands that have no [`Effect`]. An error in the
@@ -274,6 +280,9 @@ pub(crate) fn action(spec: &Spec, args: &[&[u8]]) -> Option<Action> {
     }
     if spec.name == "bgsave" {
         return Some(server::bgsave(args));
+    }
+    if let Some(action) = sync::action(spec, args) {
+        return Some(action);
     }
     Some(match node::request(spec) {
         Some(request) => Action::Node(request),

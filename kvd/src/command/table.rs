@@ -53,6 +53,7 @@ const FAMILIES: &[&[Spec]] = &[
     super::introspect::ROWS,
     super::server::ROWS,
     super::diagnostics::ROWS,
+    super::sync::ROWS,
     super::unsupported::ROWS,
     super::membership::ROWS,
     super::cluster::ROWS,

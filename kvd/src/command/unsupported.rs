@@ -2,7 +2,7 @@
 
 use crate::command::args::{error, printable};
 use crate::command::effect::Effect;
-use crate::command::flag_sets::{ADMIN, NOSCRIPT};
+use crate::command::flag_sets::NOSCRIPT;
 use crate::command::{Flags, Group, Spec};
 use crate::resp::Reply;
 
@@ -37,7 +37,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]",
             "Refused: Raft elects the leader",
         ),
-    Spec::session("psync", -3, refuse_replication)
+    Spec::session("psync", -3, refuse_psync)
         .flags(
             Flags::ADMIN
                 .with(NOSCRIPT)
@@ -48,27 +48,6 @@ pub(crate) const ROWS: &[Spec] = &[
             Group::Server,
             "2.8.0",
             "replicationid offset",
-            "Refused: nodes replicate by Raft",
-        ),
-    Spec::session("sync", 1, refuse_replication)
-        .flags(
-            Flags::ADMIN
-                .with(NOSCRIPT)
-                .with(Flags::NO_ASYNC_LOADING)
-                .with(Flags::NO_MULTI),
-        )
-        .docs(
-            Group::Server,
-            "1.0.0",
-            "",
-            "Refused: nodes replicate by Raft",
-        ),
-    Spec::session("replconf", -1, refuse_replication)
-        .flags(ADMIN.with(Flags::ALLOW_BUSY))
-        .docs(
-            Group::Server,
-            "3.0.0",
-            "",
             "Refused: nodes replicate by Raft",
         ),
     Spec::session("save", 1, refuse_save)
@@ -119,10 +98,13 @@ fn refuse_failover(_: &[&[u8]]) -> Answer {
     })
 }
 
-fn refuse_replication(args: &[&[u8]]) -> Answer {
-    error(format!(
-        "ERR {} is not supported: nodes replicate by Raft, add one with JOIN",
-        printable(args[0]).to_ascii_uppercase()
+fn refuse_psync(_: &[&[u8]]) -> Answer {
+    Err(no_replication("PSYNC"))
+}
+
+pub(super) fn no_replication(command: &str) -> Reply {
+    Reply::error(format!(
+        "ERR {command} is not supported: nodes replicate by Raft, add one with JOIN"
     ))
 }
 

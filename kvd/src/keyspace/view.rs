@@ -1,6 +1,7 @@
 //! Reads of the keyspace.
 
 mod expiry;
+mod scan;
 mod system;
 
 use std::cell::Cell;
@@ -288,44 +289,6 @@ impl<'a> View<'a> {
         Ok(self
             .peek(key, &mut |header, _| header.meta.version())?
             .unwrap_or_default())
-    }
-
-    /// One step of an iteration over all keys: visits keys from `cursor` on, 0 at first, and
-    /// returns the cursor of the next step, 0 at the end.
-    ///
-    /// `count` bounds the records that are looked at, expired ones too, except that keys of one
-    /// cursor are always visited in one step. A key that exists throughout the iteration is
-    /// visited.
-    ///
-    /// # Errors
-    ///
-    /// An engine error.
-    pub fn scan(
-        &self,
-        cursor: u64,
-        count: usize,
-        mut out: impl FnMut(&[u8], &RecordMeta),
-    ) -> Result<u64, Failure> {
-        let Some(from) = Place::of_cursor(cursor) else {
-            return Ok(0);
-        };
-        let mut next = 0;
-        let mut looked_at = 0;
-        let mut last = None;
-        self.records(from, None, &mut |place, key, header, _, live| {
-            let at = place.cursor();
-            if looked_at >= count.max(1) && last != Some(at) {
-                next = at;
-                return Flow::Stop;
-            }
-            looked_at += 1;
-            last = Some(at);
-            if live {
-                out(key, &header.meta);
-            }
-            Flow::Continue
-        })?;
-        Ok(next)
     }
 
     /// Visits all keys in stored order, until `out` breaks.

@@ -11,6 +11,7 @@ mod compare;
 mod core;
 mod disk;
 pub(crate) mod error;
+mod export;
 mod feature_level;
 mod fence;
 mod greeting;
@@ -182,6 +183,8 @@ struct Shared {
     scripts: Arc<Scripts>,
     /// Held while a peer's Pub/Sub messages are delivered.
     publishing: Arc<tokio::sync::Mutex<()>>,
+    /// Held while an RDB file is written.
+    exporting: tokio::sync::Mutex<()>,
     /// Absent while the node belongs to no cluster or is being taken over.
     running: RwLock<Option<Running>>,
     /// Where the transport finds Raft.
@@ -273,6 +276,7 @@ impl Node {
             tls_addrs: Default::default(),
             audience,
             publishing: Arc::default(),
+            exporting: Default::default(),
             running: RwLock::new(None),
             slot: transport::RaftSlot::default(),
             auth: parts.auth,

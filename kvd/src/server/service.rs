@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::command::export;
 use crate::config::Tuning;
 use crate::metrics::Metrics;
 use crate::node::{ConfigLimits, Early, JoinRequest, Node, ReadLevel, Reading, Status, Written};
@@ -112,6 +113,14 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn client_metrics(&self) -> Arc<Metrics> {
         Arc::default()
     }
+    /// Writes an RDB file that holds everything acknowledged so far, and describes it in a line.
+    #[doc(hidden)]
+    fn export(
+        &self,
+        _options: export::Options,
+    ) -> impl Future<Output = Result<(String, Spool), Reply>> + Send {
+        async { Err(Reply::error("ERR this service does not support SYNC")) }
+    }
     /// Aborts a running script, or a running function.
     fn kill_script(&self, _function: bool) -> impl Future<Output = Reply> + Send {
         async { not_busy() }
@@ -143,6 +152,10 @@ impl Service for Node {
 
     fn scripts(&self) -> Arc<Scripts> {
         Node::scripts(self)
+    }
+
+    async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply> {
+        Node::export(self, options).await
     }
 
     async fn kill_script(&self, function: bool) -> Reply {

@@ -13,6 +13,7 @@ use kvd::exit;
 
 use crate::dev::DevFlags;
 use crate::maintenance::SaveFlags;
+use crate::export::ExportFlags;
 use crate::plugin::PluginCommand;
 use crate::{Failed, bare_words, output};
 
@@ -42,6 +43,8 @@ pub(crate) enum Command {
     /// Save, verify and restore backups
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Write a running cluster's data to an RDB file that Redis loads
+    Export(ExportFlags),
     /// Force a new cluster from a surviving member after quorum is lost for good
     Recover(RecoverFlags),
     /// Inspect, verify and repair the Raft log of a stopped node

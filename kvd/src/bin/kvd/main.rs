@@ -4,6 +4,7 @@ mod allocator;
 mod bare_words;
 mod cli;
 mod dev;
+mod export;
 mod line_queue;
 mod logging;
 mod maintenance;
@@ -78,6 +79,7 @@ fn execute(command: Command) -> Result<(), Failed> {
         Command::Plugin(command) => plugin::command(command)?,
         Command::Backend(command) => maintenance::backend(command)?,
         Command::Snapshot(command) => maintenance::snapshot(command)?,
+        Command::Export(flags) => export::run(&flags)?,
         Command::Recover(flags) => maintenance::recover(&flags)?,
         Command::Log(command) => maintenance::log(command)?,
         Command::Data(command) => maintenance::data(command)?,

@@ -18,6 +18,7 @@ pub(super) const SET: u8 = 2;
 pub(super) const HASH: u8 = 4;
 pub(super) const SORTED_SET: u8 = 5;
 pub(super) const STREAM: u8 = 19;
+pub(super) const VALKEY_EXPIRING_HASH: u8 = 22;
 pub(super) const EXPIRING_HASH: u8 = 24;
 
 /// The version of Redis 7.0.
@@ -27,7 +28,7 @@ pub(super) const VERSION: u16 = 10;
 pub(super) const FIELD_EXPIRY_VERSION: u16 = 12;
 
 /// Valkey's own versions start here. From 22 on, their type numbers differ from Redis's.
-const VALKEY_VERSION: u16 = 80;
+pub(super) const VALKEY_VERSION: u16 = 80;
 
 /// How a collection is serialized.
 #[derive(Clone, Copy)]
@@ -85,7 +86,7 @@ impl Encoding {
             (HASH, _) => (Kind::Hash, Layout::Plain),
             (13, _) => (Kind::Hash, Layout::Ziplist),
             (16, _) => (Kind::Hash, Layout::Listpack),
-            (22, true) => (Kind::Hash, Layout::AbsoluteDeadlines),
+            (VALKEY_EXPIRING_HASH, true) => (Kind::Hash, Layout::AbsoluteDeadlines),
             (EXPIRING_HASH, false) => (Kind::Hash, Layout::RelativeDeadlines),
             (25, false) => (Kind::Hash, Layout::ListpackDeadlines),
             (15, _) => stream(Revision::Original),
@@ -107,7 +108,7 @@ impl Encoding {
 pub(in crate::command) fn seal(mut body: Vec<u8>, version: u16) -> Vec<u8> {
     body.reserve_exact(size_of::<u16>() + size_of::<u64>());
     body.extend(version.to_le_bytes());
-    body.extend(crc64(&body).to_le_bytes());
+    body.extend(CRC.checksum(&body).to_le_bytes());
     body
 }
 
@@ -115,14 +116,11 @@ pub(in crate::command) fn seal(mut body: Vec<u8>, version: u16) -> Vec<u8> {
 pub(in crate::command) fn unseal(payload: &[u8]) -> Result<(&[u8], u16), Reply> {
     if let Some((rest, crc)) = payload.split_last_chunk()
         && let Some((body, version)) = rest.split_last_chunk()
-        && crc64(rest) == u64::from_le_bytes(*crc)
+        && CRC.checksum(rest) == u64::from_le_bytes(*crc)
     {
         return Ok((body, u16::from_le_bytes(*version)));
     }
     error("ERR DUMP payload version or checksum are wrong")
 }
 
-fn crc64(bytes: &[u8]) -> u64 {
-    static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
-    CRC.checksum(bytes)
-}
+pub(super) static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);

@@ -5,7 +5,7 @@ use super::{Bounds, Input, Output, seal, unseal};
 use crate::command::args::error;
 use crate::resp::Reply;
 
-const LIBRARY: u8 = 245;
+pub(super) const LIBRARY: u8 = 245;
 
 pub(crate) fn encode_libraries(codes: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut body = Vec::new();

@@ -8,6 +8,7 @@
 
 mod decode;
 mod encode;
+pub(crate) mod export;
 mod format;
 mod input;
 pub(super) mod libraries;

@@ -25,6 +25,8 @@ fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
         None => Ok(spec),
         Some(Action::BackgroundSave) => Err(Reply::simple("background save")),
         Some(Action::Sentinel(request)) => Err(Reply::simple(format!("sentinel {request:?}"))),
+        Some(Action::ConfigureSync(_)) => Err(Reply::Ok),
+        Some(Action::Sync) => Err(command::sync::refusal()),
         Some(Action::Select(_)) => Ok(&command::LOGGED_SELECT),
         Some(Action::Effect(Effect::Reply(reply))) => Err(reply),
         // Cluster mode is the default.

@@ -2,7 +2,7 @@
 
 use super::{
     Catalog, FunctionInfo, Request, SCRIPTING, is_flush_mode, kill, libraries, library_code,
-    on_any_node, on_leader, parse_name,
+    library_codes, on_any_node, on_leader, parse_name,
 };
 use crate::command::args::{error, is_word, printable, wrong_subcommand};
 use crate::command::container::help;
@@ -155,12 +155,7 @@ fn flush(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 }
 
 fn dump(_: &Call<'_>, view: &View<'_>) -> Answer {
-    let codes = libraries(view)?
-        .into_iter()
-        .map(|library| library_code(view, &library.name));
-    Ok(Reply::bulk(encode_libraries(
-        &codes.collect::<Result<Vec<_>, _>>()?,
-    )))
+    Ok(Reply::bulk(encode_libraries(&library_codes(view)?)))
 }
 
 fn list(call: &Call<'_>, view: &View<'_>) -> Answer {

@@ -141,6 +141,15 @@ pub(crate) fn library_code(view: &View<'_>, name: &str) -> Result<Bytes, Failure
     view.system(&[CODE, name].concat())?.ok_or_else(damaged)
 }
 
+/// The code of all libraries, by name.
+pub(crate) fn library_codes(view: &View<'_>) -> Result<Vec<Bytes>, keyspace::Failure> {
+    Ok(view
+        .systems(CODE)?
+        .into_iter()
+        .map(|(_, code)| code)
+        .collect())
+}
+
 /// All libraries, by name.
 pub(crate) fn libraries(view: &View<'_>) -> Result<Vec<Library>, Failure> {
     let stored = view.systems(FUNCTIONS)?;

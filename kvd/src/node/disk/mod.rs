@@ -133,6 +133,23 @@ impl DiskGuard {
         })
     }
 
+    /// Admits `bytes` of a temporary file, if the free space stays above the floor.
+    pub(super) fn spend_on_file(&self, bytes: usize) -> bool {
+        let mut budget = self.lock();
+        let free = budget.free.saturating_sub(bytes as u64);
+        let fits = Budget {
+            free,
+            reusable: 0,
+            ..*budget
+        }
+        .available(0)
+            >= budget.floor;
+        if fits {
+            budget.free = free;
+        }
+        fits
+    }
+
     fn spend_if(&self, bytes: usize, fits: fn(&Budget, u64) -> bool) -> bool {
         let mut budget = self.lock();
         let fits = fits(&budget, bytes as u64);

@@ -96,6 +96,18 @@ impl SnapshotDir {
         write(view, &self.temporary("out"))
     }
 
+    /// Lets `write` fill an unbuffered temporary file.
+    pub(crate) fn spool_with<T>(
+        &self,
+        write: impl FnOnce(&mut dyn Write) -> io::Result<T>,
+    ) -> io::Result<(T, Spool)> {
+        let mut spool = Spool::temporary(self.temporary("out"), 0);
+        let mut file = WritebackFile::new(create(&spool.path)?);
+        let result = write(&mut file)?;
+        spool.bytes = file.len();
+        Ok((result, spool))
+    }
+
     /// Makes a temporary file of a state durable under its final name, and drops older ones.
     ///
     /// # Errors

@@ -13,6 +13,7 @@ mod reads;
 mod redirect;
 mod socket;
 mod stats;
+mod sync;
 mod transaction;
 mod writes;
 
@@ -29,6 +30,7 @@ use self::affinity::Affinity;
 pub(super) use self::affinity::LastClient;
 use self::batch::Batch;
 use self::socket::{Disconnected, Socket};
+use self::sync::SyncSettings;
 use self::transaction::{Transaction, Watched};
 use crate::command::effect::ReplyMode;
 use crate::env::{self, BoxFuture, Stream};
@@ -65,6 +67,7 @@ pub(super) struct Connection<S: Service> {
     pub(super) redirectable: bool,
     pub(super) monitor: Option<broadcast::Receiver<String>>,
     pub(super) backup: Option<OpenBackup>,
+    pub(super) sync: SyncSettings,
     pub(super) subscriptions: Subscriptions,
     pub(super) tracking: Option<Box<TrackingState>>,
     /// The log index of this connection's last write.
@@ -109,6 +112,7 @@ impl<S: Service> Connection<S> {
             redirectable: false,
             monitor: None,
             backup: None,
+            sync: SyncSettings::default(),
             subscriptions: Subscriptions::default(),
             tracking: None,
             last_write: 0,

@@ -76,16 +76,17 @@ impl<S: Service> Connection<S> {
         let Some(copy) = &self.backup else {
             return Reply::error("ERR this connection has no backup open");
         };
-        let spool = copy.spool.clone();
-        let piece = move || read_at(&spool, offset);
-        match env::blocking(&*self.shared.env.workers, piece).await {
-            Some(Ok(piece)) => Reply::bulk(piece),
-            Some(Err(error)) => {
-                tracing::error!(%error, "failed to read the backup file");
-                internal()
-            }
-            None => internal(),
-        }
+        let piece = self.read_piece(&copy.spool, offset).await;
+        piece.map_or_else(internal, Reply::bulk)
+    }
+
+    /// The next part of a file, from `offset` on; `None` if reading fails.
+    pub(crate) async fn read_piece(&self, spool: &Arc<Spool>, offset: u64) -> Option<Vec<u8>> {
+        let spool = spool.clone();
+        env::blocking(&*self.shared.env.workers, move || read_at(&spool, offset))
+            .await?
+            .inspect_err(|error| tracing::error!(%error, "failed to read a spooled file"))
+            .ok()
     }
 }
 

@@ -38,6 +38,11 @@ impl<S: Service> Connection<S> {
             Action::Effect(effect) => effect,
             Action::BackgroundSave => return Some(self.shared.start_backup()),
             Action::Sentinel(request) => return Some(self.sentinel(request).await),
+            Action::ConfigureSync(options) => {
+                self.sync.set(&options);
+                return Some(Reply::Ok);
+            }
+            Action::Sync => return Box::pin(self.sync()).await,
             Action::Select(db) => {
                 self.select(db);
                 return Some(Reply::Ok);

@@ -1,0 +1,72 @@
+//! Iteration over the keys with a cursor.
+
+use super::View;
+use crate::keyspace::encoding::Place;
+use crate::keyspace::{Failure, RecordMeta};
+use crate::storage::Flow;
+
+impl View<'_> {
+    /// One step of an iteration over all keys: visits keys from `cursor` on, 0 at first, and
+    /// returns the cursor of the next step, 0 at the end.
+    ///
+    /// `count` bounds the records that are looked at, expired ones too, except that keys of one
+    /// cursor are always visited in one step. A key that exists throughout the iteration is
+    /// visited.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        mut out: impl FnMut(&[u8], &RecordMeta),
+    ) -> Result<u64, Failure> {
+        self.scan_with_strings(cursor, count, |key, meta, _| out(key, meta))
+    }
+
+    /// As [`Self::scan`], with the value of each string that is stored flat.
+    pub(crate) fn scan_with_strings(
+        &self,
+        cursor: u64,
+        count: usize,
+        mut out: impl FnMut(&[u8], &RecordMeta, Option<&[u8]>),
+    ) -> Result<u64, Failure> {
+        let Some(from) = Place::of_cursor(cursor) else {
+            return Ok(0);
+        };
+        let mut next = 0;
+        let mut looked_at = 0;
+        let mut last = None;
+        self.records(from, None, &mut |place, key, header, payload, live| {
+            let at = place.cursor();
+            if looked_at >= count.max(1) && last != Some(at) {
+                next = at;
+                return Flow::Stop;
+            }
+            looked_at += 1;
+            last = Some(at);
+            if live {
+                out(
+                    key,
+                    &header.meta,
+                    (!header.layout.structured).then_some(payload),
+                );
+            }
+            Flow::Continue
+        })?;
+        Ok(next)
+    }
+
+    /// Whether a hash has a field with a deadline. May read all records.
+    pub(crate) fn has_expiring_fields(&self) -> Result<bool, Failure> {
+        let mut found = false;
+        if self.state.expiring > 0 {
+            self.records(Place::first_of(0), None, &mut |_, _, header, _, live| {
+                found = live && header.layout.fields.is_some();
+                if found { Flow::Stop } else { Flow::Continue }
+            })?;
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,93 @@
+//! SYNC: sends an RDB file as `$length\r\n` and its bytes, then closes the connection.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::Connection;
+use super::socket::Disconnected;
+use crate::command::export;
+use crate::command::sync::{self, SyncOption};
+use crate::raft::snapshot::spool::Spool;
+use crate::resp::Reply;
+use crate::server::Service;
+
+/// While the file is written, the client gets a newline this often, so that it does not time out.
+const KEEPALIVE: Duration = Duration::from_secs(1);
+
+/// The options that REPLCONF has set.
+#[derive(Default)]
+pub(crate) struct SyncSettings {
+    rdb_only: bool,
+    wants_summary: bool,
+    file: export::Options,
+}
+
+impl SyncSettings {
+    pub(crate) fn set(&mut self, options: &[SyncOption]) {
+        for option in options {
+            match *option {
+                SyncOption::RdbOnly(on) => self.rdb_only = on,
+                SyncOption::Summary => self.wants_summary = true,
+                SyncOption::Valkey => self.file.dialect = export::Dialect::Valkey,
+                SyncOption::Filter { functions } => {
+                    self.file.omit_keys = true;
+                    self.file.omit_functions = !functions;
+                }
+            }
+        }
+    }
+}
+
+impl<S: Service> Connection<S> {
+    /// Returns a reply only if there is no file to send.
+    pub(crate) async fn sync(&mut self) -> Option<Reply> {
+        if !self.sync.rdb_only {
+            return Some(sync::refusal());
+        }
+        let service = self.shared.service.clone();
+        let mut export = pin!(service.export(self.sync.file));
+        let (summary, spool) = loop {
+            match self
+                .while_connected(timeout(KEEPALIVE, &mut export))
+                .await?
+            {
+                Ok(Ok(written)) => break written,
+                Ok(Err(reply)) => return Some(reply),
+                Err(_) => self.socket.out.put(b"\n"),
+            }
+            if self.socket.flush().await.is_err() {
+                self.closing = true;
+                return None;
+            }
+        };
+        if self.sync.wants_summary {
+            self.put(&Reply::simple(summary));
+        }
+        let bytes = spool.bytes;
+        let complete = self.send_file(Arc::new(spool)).await.is_ok();
+        tracing::info!(client = %self.entry.addr, bytes, complete, "RDB transfer ended");
+        self.socket.out.clear();
+        self.closing = true;
+        None
+    }
+
+    async fn send_file(&mut self, spool: Arc<Spool>) -> Result<(), Disconnected> {
+        self.socket
+            .out
+            .put(format!("${}\r\n", spool.bytes).as_bytes());
+        let mut offset = 0;
+        while offset < spool.bytes {
+            if self.shared.is_stopping() || self.entry.is_killed() {
+                return Err(Disconnected);
+            }
+            let piece = self.read_piece(&spool, offset).await.ok_or(Disconnected)?;
+            offset += piece.len() as u64;
+            self.socket.out.put_shared(&piece.into());
+            self.socket.flush().await?;
+        }
+        Ok(())
+    }
+}

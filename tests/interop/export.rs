@@ -1,0 +1,119 @@
+//! Redis and Valkey load exported files.
+
+use std::process::Command;
+
+use kvd::resp::Reply;
+use kvd_tests::{Client, cluster, done, shared, text};
+
+use crate::programs::Redis;
+
+/// Each runs 300 times, with `#` as the round.
+const REPEATED: &[&str] = &[
+    "SET string-# #",
+    "RPUSH list element-#",
+    "HSET hash field-# -#000",
+    "SADD set member-#",
+    "ZADD zset #.1 member-#",
+    "XADD stream #-1 field #",
+    "SETBIT bitmap #000 1",
+    "SADD small-# a b",
+];
+
+const SINGLE: &[&str] = &[
+    r##"FUNCTION LOAD "#!lua name=library\nredis.register_function('f', function() return 7 end)""##,
+    "XGROUP CREATE stream group 0",
+    "XREADGROUP GROUP group worker COUNT 9 STREAMS stream >",
+    "XDEL stream 2-1",
+    "PEXPIREAT list 9000000000123",
+    "SELECT 15",
+    "SET '' '' PXAT 9000000000456",
+    "XGROUP CREATE empty group $ MKSTREAM",
+];
+
+const READS: &[&str] = &[
+    "DEBUG DIGEST",
+    "FCALL f 0",
+    "XPENDING stream group",
+    "XINFO GROUPS stream",
+    "PEXPIRETIME list",
+];
+
+fn run(addr: &str, commands: &[impl AsRef<str>]) -> Vec<Reply> {
+    let mut client = Client::connect(addr).unwrap();
+    for command in commands {
+        client
+            .send_raw(format!("{}\r\n", command.as_ref()).as_bytes())
+            .unwrap();
+    }
+    let replies = commands.iter().map(|_| client.receive().unwrap());
+    replies
+        .inspect(|reply| assert!(!reply.is_error(), "{reply:?}"))
+        .collect()
+}
+
+fn fill(addr: &str) {
+    for command in REPEATED {
+        run(
+            addr,
+            &Vec::from_iter((1..=300).map(|n| command.replace('#', &n.to_string()))),
+        );
+    }
+    run(addr, SINGLE);
+}
+
+/// Starts `server` on the file that `export` writes, and runs `reads` there.
+fn loaded(server: &str, reads: &[&str], export: impl FnOnce(&str)) -> Vec<Reply> {
+    let temp = tempfile::tempdir().unwrap();
+    export(text(&temp.path().join("dump.rdb")));
+    run(&Redis::start_program(server, temp.path()).addr, reads)
+}
+
+#[test]
+fn redis_loads_the_files_of_kvd_export_and_redis_cli() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let (nodes, control) = (
+        cluster(temp.path(), &["redb", "sled"]),
+        Redis::start(temp.path()),
+    );
+    fill(&nodes[0].addr());
+    fill(&control.addr);
+    let expected = run(&control.addr, READS);
+    let export = |file: &str| drop(done(&["export", file, "--addr", &nodes[0].addr()]));
+    assert_eq!(loaded("redis-server", READS, export), expected);
+
+    let redis_cli = |flag: &str, file: &str| {
+        let port = nodes[1].port.to_string();
+        let output = Command::new("redis-cli")
+            .args(["-p", &port, flag, file])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+    };
+    assert_eq!(
+        loaded("redis-server", READS, |file| redis_cli("--rdb", file)),
+        expected
+    );
+    assert_eq!(
+        loaded("redis-server", &["DBSIZE", "FCALL f 0"], |file| redis_cli(
+            "--functions-rdb",
+            file
+        )),
+        [Reply::Int(0), Reply::Int(7)]
+    );
+}
+
+#[test]
+fn valkey_loads_field_ttls() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["fjall"]);
+    let addr = nodes[0].addr();
+    run(
+        &addr,
+        &["HSET h a 1 b 2", "HPEXPIREAT h 9000000000123 FIELDS 1 b"],
+    );
+    let reads = ["HMGET h a b", "HPEXPIRETIME h FIELDS 2 a b"];
+    let export = |file: &str| drop(done(&["export", file, "--valkey", "--addr", &addr]));
+    assert_eq!(loaded("valkey-server", &reads, export), run(&addr, &reads));
+}
