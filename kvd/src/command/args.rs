@@ -44,6 +44,25 @@ pub(super) fn take<'a, const N: usize>(args: &mut &[&'a [u8]]) -> Result<[&'a [u
     Ok(*values)
 }
 
+/// Parses the one argument that may follow the key.
+pub(super) fn optional<T>(
+    args: &[&[u8]],
+    parse: fn(&[u8]) -> Result<T, Reply>,
+) -> Result<Option<T>, Reply> {
+    match &args[2..] {
+        [] => Ok(None),
+        [arg] => parse(arg).map(Some),
+        _ => Err(syntax_error()),
+    }
+}
+
+/// The arguments from position `first` on, which must come in pairs.
+pub(super) fn pairs<'a, 'b>(args: &'a [&'b [u8]], first: usize) -> Result<&'a [&'b [u8]], Reply> {
+    Some(&args[first..])
+        .filter(|pairs| pairs.len().is_multiple_of(2))
+        .ok_or_else(|| wrong_arity_of(args))
+}
+
 /// A count: an integer that is not negative.
 pub(super) fn count(arg: &[u8]) -> Result<u64, Reply> {
     at_least(0, arg, "ERR value is out of range, must be positive")

@@ -10,7 +10,7 @@ mod tests;
 
 use bytes::Bytes;
 
-use crate::command::args::wrong_arity_of;
+use crate::command::args::pairs;
 use crate::command::bounded_array::BoundedArray;
 use crate::command::flag_sets::{COSTLY, FAST, GROWS};
 use crate::command::scan::{self, ScanOptions};
@@ -24,7 +24,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write("hset", -4, hset)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
-        .check(check_pairs)
+        .check(|args| pairs(args, 2).map(drop))
         .about(
             Family::Hash,
             "2.0.0",
@@ -35,7 +35,7 @@ pub(super) const ROWS: &[Spec] = &[
     Spec::write("hmset", -4, hmset)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
-        .check(check_pairs)
+        .check(|args| pairs(args, 2).map(drop))
         .about(
             Family::Hash,
             "2.0.0",
@@ -168,18 +168,11 @@ fn value_or_null(field: Option<Field>) -> Reply {
     field.map(|field| field.value).into()
 }
 
-fn check_pairs(args: &[&[u8]]) -> Result<(), Reply> {
-    match args.len() % 2 {
-        0 => Ok(()),
-        _ => Err(wrong_arity_of(args)),
-    }
-}
-
 fn hset(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    check_pairs(call.args)?;
+    let pairs = pairs(call.args, 2)?;
     edit(call, txn, &["hset"], |hash| {
         let mut added = 0;
-        for pair in call.args[2..].chunks(2) {
+        for pair in pairs.chunks(2) {
             added += i64::from(hash.set(pair[0], pair[1], None)?.is_none());
         }
         Ok(Reply::Int(added))

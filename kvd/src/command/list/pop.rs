@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Answer, End, elements};
-use crate::command::args::{count, timeout_seconds, wrong_arity_of};
+use crate::command::args::{count, optional, timeout_seconds, wrong_arity_of};
 use crate::command::flag_sets::{FAST, GROWS, NOSCRIPT};
 use crate::command::multi_pop::{MultiPop, last_timeout};
 use crate::command::traits::{Family, MovableKeys};
@@ -123,11 +123,12 @@ pub(crate) const ROWS: &[Spec] = &[
         .complexity("O(log N)"),
 ];
 
+/// Unlike for the other types, a surplus argument is an arity error.
 fn pop_count(args: &[&[u8]]) -> Result<Option<u64>, Reply> {
     if args.len() > 3 {
         return Err(wrong_arity_of(args));
     }
-    args.get(2).copied().map(count).transpose()
+    optional(args, count)
 }
 
 fn lpop(call: &Call<'_>, txn: &mut Txn<'_>, end: End) -> Answer {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{Answer, listed, members, ordered};
-use crate::command::args::{count, syntax_error};
+use crate::command::args::{count, optional};
 use crate::command::bounded_array::BoundedArray;
 use crate::command::flag_sets::{COSTLY, FAST};
 use crate::command::random::{Random, Sample};
@@ -40,15 +40,6 @@ pub(crate) const ROWS: &[Spec] = &[
 
 /// A pop that leaves at most one member in this many copies them instead of removing the rest.
 const REBUILD_RATIO: u64 = 8;
-
-/// Parses the one argument that may follow the key.
-fn optional<T>(args: &[&[u8]], parse: fn(&[u8]) -> Result<T, Reply>) -> Result<Option<T>, Reply> {
-    match &args[2..] {
-        [] => Ok(None),
-        [arg] => parse(arg).map(Some),
-        _ => Err(syntax_error()),
-    }
-}
 
 fn spop(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (key, count) = (call.args[1], optional(call.args, count)?);

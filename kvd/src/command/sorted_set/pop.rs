@@ -2,7 +2,7 @@
 
 use super::output;
 use super::remove::Removal;
-use crate::command::args::{count, is_word, syntax_error};
+use crate::command::args::{count, is_word, optional, syntax_error};
 use crate::command::flag_sets::{FAST, NOSCRIPT};
 use crate::command::multi_pop::{MultiPop, last_timeout};
 use crate::command::traits::{Family, MovableKeys, Shape};
@@ -16,7 +16,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zpopmin", -2, |call, txn| zpop(call, txn, End::Min))
         .keys(1, 1, 1)
         .shape(Shape::FlatPairs)
-        .check(|args| pop_count(args).map(drop))
+        .check(|args| optional(args, count).map(drop))
         .flags(FAST)
         .complexity("O(log N) for each member popped")
         .about(
@@ -28,7 +28,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zpopmax", -2, |call, txn| zpop(call, txn, End::Max))
         .keys(1, 1, 1)
         .shape(Shape::FlatPairs)
-        .check(|args| pop_count(args).map(drop))
+        .check(|args| optional(args, count).map(drop))
         .flags(FAST)
         .complexity("O(log N) for each member popped")
         .about(
@@ -97,16 +97,8 @@ impl End {
     }
 }
 
-fn pop_count(args: &[&[u8]]) -> Result<Option<u64>, Reply> {
-    match args[2..] {
-        [] => Ok(None),
-        [arg] => count(arg).map(Some),
-        _ => Err(syntax_error()),
-    }
-}
-
 fn zpop(call: &Call<'_>, txn: &mut Txn<'_>, end: End) -> Result<Reply, Failure> {
-    let popped = pop(call, txn, call.args[1], end, pop_count(call.args)?)?;
+    let popped = pop(call, txn, call.args[1], end, optional(call.args, count)?)?;
     Ok(popped.unwrap_or(Reply::Array(Vec::new())))
 }
 

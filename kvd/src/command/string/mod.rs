@@ -10,7 +10,7 @@ mod tests;
 
 pub(super) use self::options::is_set_ifeq;
 use self::options::{Condition, SetOptions, expiry_option};
-use crate::command::args::{Unit, deadline, error, integer, is_word, syntax_error};
+use crate::command::args::{Unit, deadline, error, integer, is_word, pairs, syntax_error};
 use crate::command::bounded_array::BoundedArray;
 use crate::command::flag_sets::{FAST, GROWS};
 use crate::command::key::expire;
@@ -108,7 +108,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("mset", -3, mset)
         .keys(1, -1, 2)
         .flags(GROWS)
-        .check(check_mset)
+        .check(|args| pairs(args, 1).map(drop))
         .complexity("O(N) with N keys")
         .docs(
             Group::String,
@@ -119,7 +119,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("msetnx", -3, msetnx)
         .keys(1, -1, 2)
         .flags(GROWS)
-        .check(check_msetnx)
+        .check(|args| pairs(args, 1).map(drop))
         .complexity("O(N) with N keys")
         .docs(
             Group::String,
@@ -333,32 +333,13 @@ fn getex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     Ok(value)
 }
 
-fn check_mset(args: &[&[u8]]) -> Result<(), Reply> {
-    check_pairs(args, "mset")
-}
-
-fn check_msetnx(args: &[&[u8]]) -> Result<(), Reply> {
-    check_pairs(args, "msetnx")
-}
-
-fn check_pairs(args: &[&[u8]], command: &str) -> Result<(), Reply> {
-    if args.len().is_multiple_of(2) {
-        return error(format!(
-            "ERR wrong number of arguments for '{command}' command"
-        ));
-    }
-    Ok(())
-}
-
 fn mset(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    check_mset(call.args)?;
-    set_pairs(txn, &call.args[1..], Condition::Any, Expire::Clear)?;
+    set_pairs(txn, pairs(call.args, 1)?, Condition::Any, Expire::Clear)?;
     Ok(Reply::Ok)
 }
 
 fn msetnx(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    check_msetnx(call.args)?;
-    set_pairs(txn, &call.args[1..], Condition::Absent, Expire::Clear)
+    set_pairs(txn, pairs(call.args, 1)?, Condition::Absent, Expire::Clear)
 }
 
 /// The keys and values of MSETEX, and its options.
