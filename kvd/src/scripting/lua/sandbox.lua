@@ -23,7 +23,7 @@ local env = {}
 for name, value in pairs(_G) do
   env[name] = value
 end
-env.dofile, env.loadfile, env.newproxy, env.print = nil
+env.dofile, env.loadfile, env.newproxy, env.print = nil, nil, nil, nil
 for name, library in pairs(libraries) do
   env[name] = env[name] or {}
   for key, value in pairs(library) do
