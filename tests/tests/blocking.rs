@@ -5,6 +5,7 @@ use std::net::Shutdown;
 use kvd_tests::{Client, Node, cluster, leader, shared, until};
 
 use crate::dialogue::{Dialogue as _, shown};
+use crate::hazards::proxied::{SMALL_LOG, Wired};
 
 /// The first node is the leader.
 fn with_cluster(size: usize, test: impl FnOnce(&mut [Node])) {
@@ -217,4 +218,45 @@ fn once_stores_the_final_reply_and_a_transaction_never_waits() {
             "2; [a 1 b 2]; [a 1 b 2]",
         );
     });
+}
+
+#[test]
+fn a_stored_timeout_ends_every_try_of_its_request() {
+    with_cluster(1, |nodes| {
+        let mut client = nodes[0].client();
+        let once = format!("ONCE {} 1", shown(&client.call(&["ONCE.TOKEN"])));
+        let mut earlier = blocked(&nodes[0], &format!("{once} BLPOP q 600"));
+        client.asks(&format!("{once} BLPOP q 0.01"), "*nil");
+        let mut younger = blocked(&nodes[0], "BLPOP q 0");
+        let before = log_length(&nodes[0]);
+        client.asks("RPUSH q x", "1");
+        younger.hears("[q x]");
+        earlier.hears("*nil");
+        assert!(log_length(&nodes[0]) <= before + 3);
+        client.asks(&format!("{once} BLPOP q 600"), "*nil");
+    });
+}
+
+#[test]
+fn an_element_that_arrives_in_a_snapshot_wakes_a_waiter() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let flags = [SMALL_LOG, ["--hold", "60s"]].concat();
+    let wired = Wired::start(temp.path(), 3, 3, &flags);
+    wired.lead(0);
+    let (nodes, mut client) = (&wired.nodes, wired.nodes[0].client());
+    let mut waiter = blocked(&nodes[2], "BLPOP q 0");
+    let installed = nodes[2].info_number("raft_snapshots_installed");
+    wired.cut_off(2);
+    client.asks("RPUSH q x", "1");
+    let pushed = log_length(&nodes[0]);
+    until("the push is purged from the log", || {
+        client.call(&["SET", "filler", &"x".repeat(40_000)]);
+        nodes[..2]
+            .iter()
+            .all(|node| node.info_number("raft_purged_index") > pushed)
+    });
+    wired.wires.heal();
+    waiter.hears("[q x]");
+    assert!(nodes[2].info_number("raft_snapshots_installed") > installed);
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::args::{count, owned, timeout_seconds};
-use super::{Call, Failure, Flags, Spec, run_read, stream, unwrapped};
+use super::{Call, Failure, Flags, Spec, once, run_read, stream, unwrapped};
 use crate::keyspace::collection::Tree;
 use crate::keyspace::{self, Db, Kind, View};
 use crate::resp::Reply;
@@ -130,6 +130,10 @@ impl Blocking {
 
     /// The step for a request that has just arrived. Fixes the meaning of XREAD's `$`.
     pub(crate) fn first_step(&mut self, view: &View<'_>) -> Result<Step, Failure> {
+        // From an attempt, a stored timeout would look like an empty key.
+        if let Some(timeout) = self.stored_reply(view)?.filter(came_too_late) {
+            return Ok(Step::Reply(timeout));
+        }
         let args = slices(&self.args);
         let is_useful = match self.form {
             // The reply may be stored already, and the token must be renewed.
@@ -162,6 +166,9 @@ impl Blocking {
         view: &View<'_>,
         supplies: &mut Supplies<'a>,
     ) -> Result<Step, Failure> {
+        if let Some(reply) = self.stored_reply(view)? {
+            return Ok(Step::Reply(reply));
+        }
         for at in self.keys.clone() {
             let group = match self.form {
                 Form::GroupRead(name) => Some(&self.args[name][..]),
@@ -196,6 +203,14 @@ impl Blocking {
             return Ok(self.attempt(&args));
         }
         Ok(Step::Wait)
+    }
+
+    /// The reply that another try of the same ONCE request has stored.
+    fn stored_reply(&self, view: &View<'_>) -> Result<Option<Reply>, Failure> {
+        match &self.once[..] {
+            [_, token, sequence] => once::stored_reply(view, token, sequence),
+            _ => Ok(None),
+        }
     }
 
     fn kind(&self) -> Kind {

@@ -250,6 +250,22 @@ fn check(args: &[&[u8]]) -> Result<(), Reply> {
     wrapped(args).map(|_| ())
 }
 
+/// The reply of an earlier execution under a token and a sequence number.
+pub(super) fn stored_reply(
+    view: &View<'_>,
+    token: &[u8],
+    sequence: &[u8],
+) -> Result<Option<Reply>, Failure> {
+    let (name, sequence) = identity(token, sequence)?;
+    read_reply(view, name, sequence)
+}
+
+fn read_reply(view: &View<'_>, name: &str, sequence: u64) -> Result<Option<Reply>, Failure> {
+    view.system(&reply_key(name, sequence))?
+        .map(|stored| decode(&stored).ok_or_else(|| Reply::error("ERR internal error").into()))
+        .transpose()
+}
+
 /// The first execution under a token and a sequence number.
 pub(crate) struct Attempt<'a> {
     name: &'a str,
@@ -274,14 +290,13 @@ impl<'a> Attempt<'a> {
             return Err(forgotten("the sequence number is below the window"));
         }
         token.used_ms = now_ms;
-        let Some(kept) = txn.view().system(&reply_key(name, sequence))? else {
+        let Some(reply) = read_reply(&txn.view(), name, sequence)? else {
             return Ok(ControlFlow::Continue(Attempt {
                 name,
                 sequence,
                 token,
             }));
         };
-        let reply = decode(&kept).ok_or_else(|| Reply::error("ERR internal error"))?;
         token.write(txn, name);
         Ok(ControlFlow::Break(reply))
     }

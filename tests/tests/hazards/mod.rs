@@ -2,6 +2,6 @@
 
 mod openraft;
 mod page;
-mod proxied;
+pub(crate) mod proxied;
 mod redisraft;
 mod slow_links;

@@ -7,24 +7,24 @@ use kvd::resp::Reply;
 use kvd_tests::proxy::{Id, Trouble, Wires};
 use kvd_tests::{Node, leader, until};
 
-pub(super) struct Wired {
-    pub(super) nodes: Vec<Node>,
-    pub(super) wires: Arc<Wires>,
+pub(crate) struct Wired {
+    pub(crate) nodes: Vec<Node>,
+    pub(crate) wires: Arc<Wires>,
     ids: Vec<Arc<Mutex<Id>>>,
     /// Where others reach them.
     addrs: Vec<String>,
 }
 
 /// A small log, so that it is cut all the time.
-pub(super) const SMALL_LOG: [&str; 2] = ["--max-log-bytes", "100000"];
+pub(crate) const SMALL_LOG: [&str; 2] = ["--max-log-bytes", "100000"];
 
-pub(super) fn name(n: usize) -> String {
+pub(crate) fn name(n: usize) -> String {
     format!("node{n}")
 }
 
 impl Wired {
     /// `count` nodes that run, of which the first `members` are a cluster.
-    pub(super) fn start(root: &Path, count: usize, members: usize, flags: &[&str]) -> Self {
+    pub(crate) fn start(root: &Path, count: usize, members: usize, flags: &[&str]) -> Self {
         let mut wired = Wired {
             nodes: Vec::new(),
             wires: Arc::default(),
@@ -55,7 +55,7 @@ impl Wired {
     }
 
     /// `n` restarts with an empty disk with an empty disk.
-    pub(super) fn renew(&mut self, n: usize) {
+    pub(crate) fn renew(&mut self, n: usize) {
         self.nodes[n].kill();
         std::fs::remove_dir_all(&self.nodes[n].dir).unwrap();
         self.nodes[n].start();
@@ -63,12 +63,12 @@ impl Wired {
     }
 
     /// Has `via` take `n` in.
-    pub(super) fn join(&self, via: usize, n: usize) -> Reply {
+    pub(crate) fn join(&self, via: usize, n: usize) -> Reply {
         let call = ["JOIN", &name(n), self.addr(n)];
         self.nodes[via].client().call(&call)
     }
 
-    pub(super) fn addr(&self, n: usize) -> &str {
+    pub(crate) fn addr(&self, n: usize) -> &str {
         &self.addrs[n]
     }
 
@@ -77,25 +77,25 @@ impl Wired {
     }
 
     /// Something is wrong with the wire from one to another.
-    pub(super) fn trouble(&self, from: usize, to: usize, trouble: Trouble) {
+    pub(crate) fn trouble(&self, from: usize, to: usize, trouble: Trouble) {
         self.wires.trouble(self.id(from), self.id(to), trouble);
     }
 
     /// Nothing gets from one to the other, nor back.
-    pub(super) fn cut(&self, a: usize, b: usize) {
+    pub(crate) fn cut(&self, a: usize, b: usize) {
         self.trouble(a, b, Trouble::Cut);
         self.trouble(b, a, Trouble::Cut);
     }
 
     /// Nothing gets from or to `n`.
-    pub(super) fn cut_off(&self, n: usize) {
+    pub(crate) fn cut_off(&self, n: usize) {
         for other in (0..self.nodes.len()).filter(|other| *other != n) {
             self.cut(n, other);
         }
     }
 
     /// Has `n` lead.
-    pub(super) fn lead(&self, n: usize) {
+    pub(crate) fn lead(&self, n: usize) {
         until("leadership has moved", || {
             // One that is not caught up yet is refused.
             let mut client = self.nodes[n].client();
@@ -104,13 +104,13 @@ impl Wired {
         });
     }
 
-    pub(super) fn term(&self, n: usize) -> u64 {
+    pub(crate) fn term(&self, n: usize) -> u64 {
         self.nodes[n].info_number("raft_current_term")
     }
 }
 
 /// Writes through a node until its log is purged beyond entry `index`.
-pub(super) fn write_beyond(node: &Node, index: u64) {
+pub(crate) fn write_beyond(node: &Node, index: u64) {
     let mut client = node.client();
     let value = "x".repeat(40_000);
     let mut n = 0;
@@ -125,7 +125,7 @@ pub(super) fn write_beyond(node: &Node, index: u64) {
 }
 
 /// Waits until each of `nodes` knows so many members, and so many that vote.
-pub(super) fn members_are(nodes: &[&Node], members: u64, voters: u64) {
+pub(crate) fn members_are(nodes: &[&Node], members: u64, voters: u64) {
     until("the members are known", || {
         nodes.iter().all(|node| {
             node.info_number("raft_num_nodes") == members
