@@ -87,15 +87,23 @@ impl Memtable {
         }
     }
 
+    /// Removes and returns the puts and tombstones in `from..to`.
+    pub(crate) fn take_points(&mut self, from: &[u8], to: &[u8]) -> Vec<(LayerKey, Option<Bytes>)> {
+        let points = between(&self.points, from, Some(to));
+        let taken: Vec<_> = points
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect();
+        for (key, _) in &taken {
+            self.restore(key.clone(), None);
+        }
+        taken
+    }
+
     fn delete_range(&mut self, from: &[u8], to: &[u8]) {
         if from >= to {
             return;
         }
-        let hidden = between(&self.points, from, Some(to));
-        let hidden: Vec<LayerKey> = hidden.map(|(key, _)| key.clone()).collect();
-        for key in hidden {
-            self.restore(key, None);
-        }
+        self.take_points(from, to);
         let mut from: LayerKey = from.into();
         let mut to: LayerKey = to.into();
         // The one range that begins before this one and reaches it, then those that begin in it.

@@ -57,3 +57,20 @@ fn strings_stay_flat_below_the_new_feature_level() {
         assert_eq!(txn.view().value_bytes(b"s").unwrap(), Some(10_000));
     });
 }
+
+#[test]
+fn an_entry_keeps_no_pages_of_a_value_that_it_replaced() {
+    let mut client = TestClient::new();
+    client.run(&format!("SET s {}", "x".repeat(50_000)));
+    client.transact(|txn| {
+        for _ in 0..20 {
+            txn.copy(b"s", b"copy").unwrap();
+            txn.patch_string(b"s", &[(7, b"y")]).unwrap();
+        }
+        let savepoint = txn.savepoint();
+        txn.delete(b"s").unwrap();
+        txn.rollback(savepoint);
+    });
+    assert!(client.changed_bytes < 150_000, "{}", client.changed_bytes);
+    assert_eq!(client.run("GET s"), client.run("GET copy"));
+}

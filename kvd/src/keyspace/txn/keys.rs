@@ -150,7 +150,7 @@ impl Txn<'_> {
     }
 
     /// Stores a chunked string flat again. Repeated copies then overwrite one record, instead of
-    /// leaving a set of pages each. The record keeps its version, so WATCH sees no change.
+    /// writing a set of pages each. The record keeps its version, so WATCH sees no change.
     fn flatten_string(&mut self, key: &[u8]) -> Result<(), Failure> {
         let place = Place::of(key);
         let chunked = |old: &Header| old.meta.kind == Kind::String && old.layout.structured;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Savepoint, Txn};
+use super::{Savepoint, Txn, Undo};
 use crate::storage::LayerKey;
 
 pub(crate) struct LongSavepoint {
@@ -29,7 +29,7 @@ impl Txn<'_> {
     }
 
     /// Keeps only each key's first old value since `savepoint`, which voids later savepoints. Returns
-    /// by how many bytes the changes have grown since.
+    /// by how many bytes the changes have grown since, or the undo log if that is more.
     pub(crate) fn compact_undo(&mut self, savepoint: &mut LongSavepoint) -> usize {
         let compacted = savepoint.start.undo + savepoint.saved.len();
         self.undo
@@ -37,6 +37,7 @@ impl Txn<'_> {
                 !savepoint.saved.insert(undo.key.clone())
             })
             .for_each(drop);
-        self.bytes().saturating_sub(savepoint.bytes)
+        let undo_bytes = savepoint.saved.len() * size_of::<(LayerKey, Undo)>();
+        self.bytes().saturating_sub(savepoint.bytes).max(undo_bytes)
     }
 }

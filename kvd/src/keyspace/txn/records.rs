@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::Txn;
+use super::{Txn, Undo};
 use crate::keyspace::collection::{self, Edit};
 use crate::keyspace::encoding::{self, Place};
 use crate::keyspace::record::{self, Header, Kind, Layout};
@@ -221,10 +221,18 @@ impl Txn<'_> {
         header
     }
 
-    /// Queues a record's pages for garbage collection.
+    /// Queues a record's pages for garbage collection. Those that this transaction wrote go at once,
+    /// or an entry that replaces a large value many times would hold every version.
     fn discard(&mut self, header: Header) {
         if let Some(id) = header.layout.pages {
             self.disown(header);
+            let (from, to) = (encoding::page_key(id, 0), encoding::page_key(id + 1, 0));
+            for (key, page) in self.layer.take_points(&from, &to) {
+                self.undo.push(Undo {
+                    key,
+                    old: Some(page),
+                });
+            }
             self.change(
                 encoding::garbage_key(self.databases.discarded, id).as_slice(),
                 Some(Bytes::new()),
