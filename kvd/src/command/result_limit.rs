@@ -3,7 +3,8 @@
 //! All writes wait while one is applied, and its changes stay in memory until the entry ends. The
 //! limits decide the outcome of logged commands, so changing them needs a feature level.
 
-use crate::keyspace::Txn;
+use crate::keyspace::collection::PAGE_BYTES;
+use crate::keyspace::{OPERATIONS_LEVEL, Txn};
 use crate::resp::Reply;
 
 /// The most elements that one command may generate, sort or store.
@@ -14,6 +15,9 @@ pub(super) const RESULT_BYTES_MAX: u64 = 256 << 20;
 
 /// The most bytes of stored results in one log entry.
 const ENTRY_RESULT_BYTES_MAX: u64 = 512 << 20;
+
+/// Removing up to this many elements is an ordinary write.
+const SMALL_REMOVAL_MAX: u64 = 1024;
 
 /// The error for a result beyond the limits of one command.
 pub(super) fn too_large() -> Reply {
@@ -38,6 +42,11 @@ impl ResultSize {
         Ok(ResultSize { elements, bytes })
     }
 
+    /// Checks the pages that change when `elements` are removed from all over a tree.
+    pub(super) fn scattered(elements: u64, tree_bytes: u64) -> Result<Self, Reply> {
+        Self::new(elements, (elements * PAGE_BYTES as u64).min(tree_bytes))
+    }
+
     /// Counts one more element of `bytes` bytes.
     pub(super) fn add(&mut self, bytes: usize) -> Result<(), Reply> {
         *self = ResultSize::new(self.elements + 1, self.bytes + bytes as u64)?;
@@ -54,5 +63,49 @@ impl ResultSize {
             )));
         }
         Ok(())
+    }
+}
+
+/// Whether a removal by SPOP or XGROUP DELCONSUMER is subject to the limits.
+pub(super) fn limits_removal(txn: &Txn<'_>, elements: u64) -> bool {
+    txn.level() >= OPERATIONS_LEVEL && elements > SMALL_REMOVAL_MAX
+}
+
+/// Counts a copied string against the entry's limit. The limit on values bounds a single one.
+pub(super) fn charge_string(txn: &mut Txn<'_>, bytes: u64) -> Result<(), Reply> {
+    ResultSize { elements: 0, bytes }.charge(txn)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::test_client::TestClient;
+
+    #[test]
+    fn large_removals_and_copies_of_strings_count_against_the_entry() {
+        let mut client = TestClient::new();
+        client.run(&format!("SET string {}", "x".repeat(100_000)));
+        client.fill("SADD set", 3000, |n| n.to_string());
+        for _ in 0..1100 {
+            client.run("XADD s * f v");
+        }
+        client.run("XGROUP CREATE s g 0");
+        client.run("XREADGROUP GROUP g c STREAMS s >");
+        client.derived_bytes = ENTRY_RESULT_BYTES_MAX;
+        for line in [
+            "COPY string copy",
+            "SPOP set 1100",
+            "XGROUP DELCONSUMER s g c",
+            "SPOP set 1800",
+        ] {
+            client.level = OPERATIONS_LEVEL;
+            assert!(!client.run("SPOP set 2").is_error());
+            assert!(
+                client.run(line).is_error() && client.changed_bytes == 0,
+                "{line}"
+            );
+            client.level -= 1;
+            assert!(!client.run(line).is_error(), "{line}");
+        }
     }
 }

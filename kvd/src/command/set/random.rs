@@ -7,7 +7,7 @@ use crate::command::args::{count, optional};
 use crate::command::bounded_array::BoundedArray;
 use crate::command::flag_sets::{COSTLY, FAST};
 use crate::command::random::{Random, Sample};
-use crate::command::result_limit::ResultSize;
+use crate::command::result_limit::{ResultSize, limits_removal};
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree};
@@ -45,15 +45,33 @@ fn spop(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (key, count) = (call.args[1], optional(call.args, count)?);
     let mut set = txn.view().collection(key, Kind::Set)?;
     let len = set.len(Tree::MAIN);
-    let reply = match count.map(|count| count.min(len)) {
+    let count = count.map(|count| count.min(len));
+    let limited = count.filter(|count| *count < len && limits_removal(txn, *count));
+    let size = limited.map(|count| rewritten(&set, count)).transpose()?;
+    let reply = match count {
         None if len == 0 => Reply::Null,
         None => pop_one(&mut set, &mut Random::new(call.seed))?.into(),
         Some(0) => Reply::Set(Vec::new()),
-        Some(count) if len - count <= len / REBUILD_RATIO => pop_most(call, &mut set, count)?,
+        Some(count) if leaves_few(len, count) => pop_most(call, &mut set, count)?,
         Some(count) => pop_each(call, &mut set, count)?,
     };
-    txn.save(key, set.finish(), &["spop"])?;
+    let edit = set.finish();
+    size.map_or(Ok(()), |size| size.charge(txn))?;
+    txn.save(key, edit, &["spop"])?;
     Ok(reply)
+}
+
+fn leaves_few(len: u64, count: u64) -> bool {
+    len - count <= len / REBUILD_RATIO
+}
+
+/// Estimates the pages that popping `count` members writes.
+fn rewritten(set: &Collection<'_>, count: u64) -> Result<ResultSize, Reply> {
+    let (len, bytes) = (set.len(Tree::MAIN), set.page_bytes());
+    match leaves_few(len, count) {
+        true => ResultSize::new(len - count, bytes / len * (len - count)),
+        false => ResultSize::scattered(count, bytes),
+    }
 }
 
 fn pop_one(set: &mut Collection<'_>, random: &mut Random) -> Result<Bytes, Failure> {

@@ -9,7 +9,7 @@ use crate::command::result_limit::ResultSize;
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::Txn;
-use crate::keyspace::collection::{Edit, PAGE_BYTES};
+use crate::keyspace::collection::Edit;
 use crate::keyspace::sorted_set::SortedSet;
 use crate::resp::Reply;
 
@@ -83,8 +83,7 @@ impl Removal {
             (set, size) = output::fill(set.index().replacement(), survivors)?;
         } else {
             // The members are scattered over the index, which has about half of the pages.
-            let rewritten = (removed * PAGE_BYTES as u64).min(set.index().page_bytes() / 2);
-            ResultSize::new(removed, rewritten)?;
+            ResultSize::scattered(removed, set.index().page_bytes() / 2)?;
             set.remove_range(ranks)?;
         }
         Ok(Removal {

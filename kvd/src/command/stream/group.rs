@@ -3,6 +3,7 @@
 use super::{Answer, ids, number, require_group};
 use crate::command::args::{error, integer, is_word, wrong_subcommand};
 use crate::command::flag_sets::GROWS;
+use crate::command::result_limit::{ResultSize, limits_removal};
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec, container};
 use crate::keyspace::Txn;
@@ -204,7 +205,16 @@ fn delete_consumer(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (key, group, name) = (call.args[2], call.args[3], call.args[4]);
     let mut stream = open(txn, key)?;
     require_group(&stream, key, group)?;
-    let pending = stream.remove_consumer(group, name)?;
-    txn.save(key, stream.finish(), &["xgroup-delconsumer"])?;
+    let pending = stream.pending_count(group, Some(name), ..)?;
+    // A row of the group's pending list has both names, an id and two counters.
+    let list_bytes =
+        stream.pending_count(group, None, ..)? * (group.len() + name.len() + 32) as u64;
+    let size = limits_removal(txn, pending)
+        .then(|| ResultSize::scattered(pending, list_bytes))
+        .transpose()?;
+    stream.remove_consumer(group, name)?;
+    let edit = stream.finish();
+    size.map_or(Ok(()), |size| size.charge(txn))?;
+    txn.save(key, edit, &["xgroup-delconsumer"])?;
     Ok(number(pending))
 }

@@ -108,8 +108,8 @@ impl Stream<'_> {
             .map(drop)
     }
 
-    /// Removes a consumer with its pending entries, and returns their number.
-    pub(crate) fn remove_consumer(&mut self, group: &[u8], name: &[u8]) -> Result<u64, Failure> {
+    /// Removes a consumer with its pending entries.
+    pub(crate) fn remove_consumer(&mut self, group: &[u8], name: &[u8]) -> Result<(), Failure> {
         let Range { start, end } = self.ranks_under(PENDING_BY_CONSUMER, &[group, name])?;
         for rank in start..end {
             let id = Id::split_last(&self.trees.key(PENDING_BY_CONSUMER, rank)?)?.1;
@@ -117,7 +117,7 @@ impl Stream<'_> {
         }
         self.trees.remove_range(PENDING_BY_CONSUMER, start..end)?;
         self.trees.remove(CONSUMERS, &key(&[group], name))?;
-        Ok(end - start)
+        Ok(())
     }
 
     /// The number of entries that [`Self::pending_range`] returns.
