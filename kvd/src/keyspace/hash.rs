@@ -26,6 +26,12 @@ pub(crate) struct Field {
     pub(crate) expires_at_ms: Option<u64>,
 }
 
+/// What is known of a field without loading its value.
+pub(crate) struct FieldMeta {
+    pub(crate) value_len: usize,
+    pub(crate) expires_at_ms: Option<u64>,
+}
+
 impl<'a> Hash<'a> {
     /// Opens the hash at `key`, or an empty one if the key is absent. Fails with `WrongType`.
     pub(crate) fn open(view: &View<'a>, key: &[u8]) -> Result<Self, Failure> {
@@ -49,6 +55,26 @@ impl<'a> Hash<'a> {
         Ok(stored.filter(|field| self.is_live(field)))
     }
 
+    /// As [`Self::get`], at a cost that does not depend on the value's length.
+    pub(crate) fn meta(&self, name: &[u8]) -> Result<Option<FieldMeta>, Failure> {
+        let Some((head, stored_len)) = self.collection.member_head(name)? else {
+            return Ok(None);
+        };
+        let (unread, field) = (stored_len - head.len(), decode(head)?);
+        Ok(self.is_live(&field).then_some(FieldMeta {
+            value_len: field.value.len() + unread,
+            expires_at_ms: field.expires_at_ms,
+        }))
+    }
+
+    /// The names that [`Self::fields`] gives, without loading the values.
+    pub(crate) fn names(&self, ranks: Range<u64>) -> impl Iterator<Item = Result<Bytes, Failure>> {
+        let if_live = |(name, head)| Ok(self.is_live(&decode(head)?).then_some(name));
+        self.collection
+            .member_heads(ranks)
+            .filter_map(move |entry| entry.and_then(if_live).transpose())
+    }
+
     /// The live fields among these ranks of the index, with their names.
     pub(crate) fn fields(
         &self,
@@ -69,8 +95,8 @@ impl<'a> Hash<'a> {
     /// The index ranks of the live fields. Reads the whole index.
     pub(crate) fn live_ranks(&self) -> Result<Vec<u64>, Failure> {
         let mut ranks = Vec::new();
-        for (entry, rank) in self.collection.members(0..u64::MAX).zip(0..) {
-            if self.is_live(&decode(entry?.value)?) {
+        for (entry, rank) in self.collection.member_heads(0..u64::MAX).zip(0..) {
+            if self.is_live(&decode(entry?.1)?) {
                 ranks.push(rank);
             }
         }
@@ -106,7 +132,7 @@ impl<'a> Hash<'a> {
     /// Removes a field and returns it.
     pub(crate) fn remove(&mut self, name: &[u8]) -> Result<Option<Field>, Failure> {
         // Removing an expired field would count as a change.
-        if self.collection.len(DEADLINES) > 0 && self.get(name)?.is_none() {
+        if self.collection.len(DEADLINES) > 0 && self.meta(name)?.is_none() {
             return Ok(None);
         }
         let old = self.collection.remove_member(name)?;

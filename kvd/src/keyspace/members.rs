@@ -33,6 +33,16 @@ impl Collection<'_> {
             .transpose()
     }
 
+    /// The first bytes and the length of that value.
+    pub(super) fn member_head(&self, member: &[u8]) -> Result<Option<(Bytes, usize)>, Failure> {
+        match self.is_small() {
+            true => Ok(self
+                .member(member)?
+                .map(|value| (value.clone(), value.len()))),
+            false => self.head(Tree::MAIN, &hashed(member)),
+        }
+    }
+
     /// The rank of `member` in the index.
     pub(crate) fn member_rank(&self, member: &[u8]) -> Result<Option<u64>, Failure> {
         if self.is_small() {
@@ -90,6 +100,16 @@ impl Collection<'_> {
             let key = self.without_hash(key)?;
             Ok(Entry { key, value })
         })
+    }
+
+    /// The same members, each with the first bytes of its value.
+    pub(super) fn member_heads(
+        &self,
+        ranks: Range<u64>,
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), Failure>> {
+        let entries = self.entries(Tree::MAIN, ranks, false).heads();
+        entries
+            .map(|entry| entry.and_then(|entry| Ok((self.without_hash(entry.key)?, entry.value))))
     }
 
     /// One step of a scan: the ranks of about `count` members from `cursor` on, and the next cursor,

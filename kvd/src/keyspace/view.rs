@@ -463,7 +463,7 @@ impl<'a> View<'a> {
     }
 
     /// Maps the record of `key` through `f`, if the key exists.
-    fn peek<T>(
+    pub(super) fn peek<T>(
         &self,
         key: &[u8],
         f: &mut dyn FnMut(&Header, &[u8]) -> T,

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use super::encoding::{self, HISTORY_KEY, Place};
 use super::view::ABSENT;
-use super::{Databases, Db, Failure, KEY_BYTES_MAX, View};
+use super::{Databases, Db, Failure, KEY_BYTES_MAX, OPERATIONS_LEVEL, Txn, View};
 use crate::storage::{Flow, Layer, Op};
 
 /// A watch on an absent key that is older than so many removals may abort needlessly.
@@ -51,6 +51,17 @@ fn count_in(token: u64) -> Option<u64> {
     (token & COUNTED != 0).then_some(token & (EXPIRED - 1))
 }
 
+impl Txn<'_> {
+    /// [`View::unchanged`] by the rules of this entry's feature level.
+    pub(crate) fn unchanged<K: AsRef<[u8]>>(
+        &self,
+        watched: impl IntoIterator<Item = (K, u64)>,
+    ) -> Result<bool, Failure> {
+        self.view()
+            .check_tokens(watched, self.level() >= OPERATIONS_LEVEL)
+    }
+}
+
 impl View<'_> {
     /// The token that WATCH keeps for `key`. It names this view's database.
     pub(crate) fn watch(&self, key: &[u8]) -> Result<u64, Failure> {
@@ -60,6 +71,8 @@ impl View<'_> {
     fn token(&self, key: &[u8]) -> Result<u64, Failure> {
         let modified = self.modified(key)?;
         if modified < ABSENT {
+            // Makes WATCH wait for the removal of fields that are due.
+            self.has_expired_field(key)?;
             return Ok(modified);
         }
         let Some(history) = History::read(self)? else {
@@ -74,6 +87,15 @@ impl View<'_> {
         &self,
         watched: impl IntoIterator<Item = (K, u64)>,
     ) -> Result<bool, Failure> {
+        self.check_tokens(watched, true)
+    }
+
+    /// With `field_expiry`, a hash counts as changed while it stores an expired field.
+    fn check_tokens<K: AsRef<[u8]>>(
+        &self,
+        watched: impl IntoIterator<Item = (K, u64)>,
+        field_expiry: bool,
+    ) -> Result<bool, Failure> {
         let mut by_database: BTreeMap<Option<Db>, Vec<(K, u64)>> = BTreeMap::new();
         for (key, token) in watched {
             let db = Db::new((token & DB_BITS) >> DB_SHIFT);
@@ -84,7 +106,7 @@ impl View<'_> {
         }
         for (db, watched) in by_database {
             let view = self.select(db.expect("four bits name a database"))?;
-            let unchanged = view.unchanged_here(watched)?;
+            let unchanged = view.unchanged_here(watched, field_expiry)?;
             if view.met_due() {
                 self.meet_deadline(self.now_ms());
             }
@@ -95,13 +117,17 @@ impl View<'_> {
         Ok(true)
     }
 
-    fn unchanged_here<K: AsRef<[u8]>>(&self, watched: Vec<(K, u64)>) -> Result<bool, Failure> {
+    fn unchanged_here<K: AsRef<[u8]>>(
+        &self,
+        watched: Vec<(K, u64)>,
+        field_expiry: bool,
+    ) -> Result<bool, Failure> {
         let mut suspects: BTreeMap<Place, Vec<Suspect>> = BTreeMap::new();
         for (key, token) in watched {
             let key = key.as_ref();
             let now = self.modified(key)?;
             let Some(since) = count_in(token).filter(|_| now >= ABSENT) else {
-                if now == token {
+                if now == token && !(field_expiry && self.has_expired_field(key)?) {
                     continue;
                 }
                 return Ok(false);
@@ -119,6 +145,18 @@ impl View<'_> {
             }
         }
         Ok(suspects.is_empty() || History::expect(self)?.clears(self, suspects)?)
+    }
+
+    /// Whether `key` is a hash with an expired field that is still stored. Updates [`Self::met_due`].
+    fn has_expired_field(&self, key: &[u8]) -> Result<bool, Failure> {
+        if self.state().expiring == 0 {
+            return Ok(false);
+        }
+        let fields = self.peek(key, &mut |header, _| header.layout.fields)?;
+        Ok(fields.flatten().is_some_and(|fields| {
+            self.meet_deadline(fields.first_ms);
+            fields.first_ms <= self.replicated_ms()
+        }))
     }
 
     /// Whether the absent `key` still has an expired record.

@@ -1,7 +1,5 @@
 //! Commands that read or write fields and also expire or delete them: HGETEX, HSETEX and HGETDEL.
 
-use std::collections::BTreeSet;
-
 use super::expire::deadline_ms;
 use super::{Answer, edit, field_list, per_field, value_or_null};
 use crate::command::args::{Unit, is_word, syntax_error};
@@ -101,9 +99,8 @@ impl<'a> Options<'a> {
 
     fn allows_fields(&self, hash: &Hash<'_>, pairs: &[&[u8]]) -> Result<bool, Failure> {
         if let Some(exists) = self.fields_exist {
-            // Each lookup loads a value, so a repeated name is looked up once.
-            for name in BTreeSet::from_iter(pairs.iter().step_by(2)) {
-                if hash.get(name)?.is_some() != exists {
+            for name in pairs.iter().step_by(2) {
+                if hash.meta(name)?.is_some() != exists {
                     return Ok(false);
                 }
             }
@@ -166,7 +163,7 @@ fn hsetex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     }
     for pair in pairs.chunks(2) {
         let at_ms = match options.expiry {
-            Some(Expiry::Keep) => hash.get(pair[0])?.and_then(|old| old.expires_at_ms),
+            Some(Expiry::Keep) => hash.meta(pair[0])?.and_then(|old| old.expires_at_ms),
             _ => at_ms,
         };
         hash.set(pair[0], pair[1], at_ms)?;

@@ -216,8 +216,8 @@ fn expiries(call: &Call<'_>, view: &View<'_>, unit: Unit) -> Answer {
         Unit::ExAt => rounded_seconds(at_ms),
         Unit::PxAt => at_ms,
     };
-    status_per_field(call, names, |name| {
-        Ok(Reply::Int(match hash.get(name)? {
+    per_field(call, names, |name| {
+        Ok(Reply::Int(match hash.meta(name)? {
             None => TTL_ABSENT,
             Some(field) => field.expires_at_ms.map_or(TTL_NONE, |at| show(at as i64)),
         }))

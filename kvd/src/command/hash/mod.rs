@@ -16,7 +16,7 @@ use crate::command::flag_sets::{COSTLY, FAST, GROWS};
 use crate::command::scan::{self, ScanOptions};
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
-use crate::keyspace::hash::{Field, Hash};
+use crate::keyspace::hash::{Field, FieldMeta, Hash};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
@@ -185,7 +185,7 @@ fn hmset(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 
 fn hsetnx(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     edit(call, txn, &["hset"], |hash| {
-        let is_new = hash.get(call.args[2])?.is_none();
+        let is_new = hash.meta(call.args[2])?.is_none();
         if is_new {
             hash.set(call.args[2], call.args[3], None)?;
         }
@@ -203,12 +203,13 @@ fn hdel(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     })
 }
 
-fn named_field(call: &Call<'_>, view: &View<'_>) -> Result<Option<Field>, Failure> {
-    Ok(Hash::open(view, call.args[1])?.get(call.args[2])?)
+fn named_field(call: &Call<'_>, view: &View<'_>) -> Result<Option<FieldMeta>, Failure> {
+    Ok(Hash::open(view, call.args[1])?.meta(call.args[2])?)
 }
 
 fn hget(call: &Call<'_>, view: &View<'_>) -> Answer {
-    named_field(call, view).map(value_or_null)
+    let hash = Hash::open(view, call.args[1])?;
+    Ok(value_or_null(hash.get(call.args[2])?))
 }
 
 fn hmget(call: &Call<'_>, view: &View<'_>) -> Answer {
@@ -223,7 +224,7 @@ fn hexists(call: &Call<'_>, view: &View<'_>) -> Answer {
 }
 
 fn hstrlen(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let bytes = named_field(call, view)?.map_or(0, |field| field.value.len());
+    let bytes = named_field(call, view)?.map_or(0, |field| field.value_len);
     Ok(Reply::Int(bytes as i64))
 }
 
@@ -249,7 +250,12 @@ fn listed<const N: usize>(
 }
 
 fn hkeys(call: &Call<'_>, view: &View<'_>) -> Answer {
-    listed(call, view, |name, _| [name]).map(Reply::Array)
+    let hash = Hash::open(view, call.args[1])?;
+    let mut names = BoundedArray::expecting(call, hash.len()?)?;
+    for name in hash.names(0..u64::MAX) {
+        names.add(name?)?;
+    }
+    names.finish()
 }
 
 fn hvals(call: &Call<'_>, view: &View<'_>) -> Answer {
@@ -271,11 +277,18 @@ fn hscan(call: &Call<'_>, view: &View<'_>) -> Answer {
     let options = ScanOptions::parse(&call.args[3..], &["NOVALUES"])?;
     let (ranks, next) = hash.index().scan_step(cursor, options.count)?;
     let mut found = BoundedArray::new(call);
-    for field in hash.fields(ranks) {
-        let (name, field) = field?;
-        if options.matches(&name) {
-            found.add(name)?;
-            if !options.names_only {
+    if options.names_only {
+        for name in hash.names(ranks) {
+            let name = name?;
+            if options.matches(&name) {
+                found.add(name)?;
+            }
+        }
+    } else {
+        for field in hash.fields(ranks) {
+            let (name, field) = field?;
+            if options.matches(&name) {
+                found.add(name)?;
                 found.add(field.value)?;
             }
         }

@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 
 use crate::command::test_client::{TestClient, assert_uniform};
+use crate::keyspace::OPERATIONS_LEVEL;
 use crate::resp::Reply;
 
 /// A hash `h` that still stores its expired fields.
@@ -122,4 +123,43 @@ fn random_names_do_not_read_values() {
     let mut client = with_long_value();
     assert_eq!(client.strings("HRANDFIELD h -50"), ["f"; 50]);
     assert!(client.read_bytes < LONG_BYTES, "{}", client.read_bytes);
+}
+
+#[test]
+fn questions_about_a_field_do_not_read_its_value() {
+    let mut client = with_long_value();
+    client.run("HEXPIRE h 9 FIELDS 1 f");
+    let one = |reply| Reply::Array(vec![reply]);
+    for (line, reply) in [
+        ("HEXISTS h f", Reply::Int(1)),
+        ("HSETNX h f v", Reply::Int(0)),
+        ("HSTRLEN h f", Reply::Int(LONG_BYTES as i64)),
+        ("HTTL h FIELDS 1 f", one(Reply::Int(9))),
+        ("HKEYS h", one(Reply::bulk("f"))),
+        (
+            "HSCAN h 0 NOVALUES",
+            Reply::Array(vec![Reply::bulk("0"), one(Reply::bulk("f"))]),
+        ),
+    ] {
+        assert_eq!(client.run(line), reply, "{line}");
+        assert!(client.read_bytes < LONG_BYTES / 10, "{line}");
+    }
+}
+
+#[test]
+fn watch_sees_an_expired_field_before_it_is_removed() {
+    let mut client = partly_expired(1, 1);
+    client.now_ms -= 1;
+    let token = client.transact(|txn| txn.view().watch(b"h").unwrap());
+    for (later_ms, level, holds) in [
+        (0, OPERATIONS_LEVEL, true),
+        (1, OPERATIONS_LEVEL, false),
+        (0, OPERATIONS_LEVEL - 1, true),
+    ] {
+        (client.now_ms, client.level) = (client.now_ms + later_ms, level);
+        assert_eq!(
+            client.transact(|txn| txn.unchanged([("h", token)]).unwrap()),
+            holds
+        );
+    }
 }

@@ -122,6 +122,20 @@ impl Collection<'_> {
         slot.found.then(load).transpose()
     }
 
+    /// As [`Self::get`], but reads no overflow pages: the value's first bytes, and its length.
+    pub(in crate::keyspace) fn head(
+        &self,
+        tree: Tree,
+        key: &[u8],
+    ) -> Result<Option<(Bytes, usize)>, Failure> {
+        let (leaf, slot) = self.descend(tree, Target::Key(key))?;
+        let cell = slot
+            .found
+            .then(|| Cell::at(&leaf, slot.start))
+            .transpose()?;
+        Ok(cell.map(|Cell { value, .. }| (Bytes::copy_from_slice(value.inline), value.len)))
+    }
+
     /// The number of keys below `key` in a sorted tree.
     pub(crate) fn rank(&self, tree: Tree, key: &[u8]) -> Result<u64, Failure> {
         Ok(self.descend(tree, Target::Key(key))?.1.rank)
@@ -148,7 +162,7 @@ impl Collection<'_> {
     pub(crate) fn entry(&self, tree: Tree, rank: u64) -> Result<Entry, Failure> {
         assert!(rank < self.len(tree), "the rank is in the tree");
         let (leaf, slot) = self.descend(tree, Target::Rank(rank))?;
-        self.load(&leaf, slot.start)
+        self.load(&leaf, slot.start, false)
     }
 
     /// The key at `rank`, which must exist. Its value is not loaded.
@@ -165,16 +179,20 @@ impl Collection<'_> {
             collection: self,
             ranks: ranks.start..ranks.end.min(len),
             reverse,
+            heads_only: false,
             path: vec![(Cow::Borrowed(self.root(tree)), 0..len)],
             starts: vec![FIRST_CELL],
         }
     }
 
-    fn load(&self, leaf: &[u8], start: usize) -> Result<Entry, Failure> {
+    fn load(&self, leaf: &[u8], start: usize, head_only: bool) -> Result<Entry, Failure> {
         let cell = Cell::at(leaf, start)?;
         Ok(Entry {
             key: self.pager.load(cell.key)?,
-            value: self.pager.load(cell.value)?,
+            value: match head_only {
+                true => Bytes::copy_from_slice(cell.value.inline),
+                false => self.pager.load(cell.value)?,
+            },
         })
     }
 }
@@ -184,6 +202,7 @@ pub(crate) struct Entries<'c> {
     collection: &'c Collection<'c>,
     ranks: Range<u64>,
     reverse: bool,
+    heads_only: bool,
     /// The pages from the root to the current leaf, with the ranks under each.
     path: Vec<(Cow<'c, [u8]>, Range<u64>)>,
     /// The offsets of the current leaf's cells, as far as they are parsed.
@@ -191,6 +210,14 @@ pub(crate) struct Entries<'c> {
 }
 
 impl Entries<'_> {
+    /// Truncates the values as [`Collection::head`] does.
+    pub(in crate::keyspace) fn heads(self) -> Self {
+        Entries {
+            heads_only: true,
+            ..self
+        }
+    }
+
     fn at(&mut self, rank: u64) -> Result<Entry, Failure> {
         while self
             .path
@@ -207,7 +234,9 @@ impl Entries<'_> {
                 for parsed in self.starts.len() - 1..within as usize {
                     self.starts.push(Cell::at(page, self.starts[parsed])?.end);
                 }
-                return self.collection.load(page, self.starts[within as usize]);
+                return self
+                    .collection
+                    .load(page, self.starts[within as usize], self.heads_only);
             }
             let Branch { child, before, .. } = pager.branch(page, Target::Rank(within))?;
             let first = ranks.start + before;

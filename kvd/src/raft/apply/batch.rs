@@ -64,7 +64,7 @@ pub(super) fn run_group(
     txn.select(group.db);
     let mut watched = Vec::new();
     group.preconditions(|key, token| watched.push((key.to_vec(), token)))?;
-    if !watched.is_empty() && !txn.view().unchanged(watched)? {
+    if !watched.is_empty() && !txn.unchanged(watched)? {
         return Ok(vec![Reply::NullArray]);
     }
     if !group.is_empty() {
