@@ -96,3 +96,33 @@ fn invalidations_come_per_key_after_replies_and_on_eviction() {
         "2; OK; [invalidate [a]]",
     );
 }
+
+#[test]
+fn a_script_tracks_its_declared_keys_only_if_it_reads() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    for node in &cluster(temp.path(), &["redb"; 2]) {
+        let mut client = node.client();
+        client.call(&["HELLO", "3"]);
+        client.asks("DBSIZE; CLIENT TRACKING ON", "0; OK");
+        // The first EVAL_RO of a script is logged, and the second is not.
+        for eval in ["EVAL", "EVAL_RO", "EVAL_RO"] {
+            client.asks(
+                &format!(r#"{eval} "redis.call('ping') --{eval}" 1 unread"#),
+                "nil",
+            );
+            client.asks(
+                &format!(r#"{eval} "redis.call('get', 'x') --{eval}" 1 read"#),
+                "nil",
+            );
+            node.client().asks("SET unread 1; DEL unread", "OK; 1");
+            node.client().asks("SET read 1; DEL read", "OK; 1");
+            client.hears("[invalidate [read]]");
+            client.asks("PING", "PONG");
+        }
+        client.asks(
+            r#"EVAL "redis.call('set', 'k', 1) redis.call('get', 'k') redis.call('del', 'k')" 1 k"#,
+            "nil; [invalidate [k]]",
+        );
+    }
+}

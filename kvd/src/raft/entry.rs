@@ -165,6 +165,7 @@ pub struct Group {
     /// The database that the batch starts in.
     pub(crate) db: Db,
     /// A random number by which the node of a client that tracks with NOLOOP recognizes its writes.
+    /// Other tracking clients send 0 with their scripts; see `apply::prepared`.
     pub(crate) author: Option<u64>,
     /// The node that a client gave the batch to; 0 for none.
     pub origin: NodeId,

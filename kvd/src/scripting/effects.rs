@@ -24,6 +24,8 @@ pub(crate) struct Effects {
     /// To publish once the entry is committed. They are not logged.
     pub(crate) messages: Vec<Message>,
     message_bytes: usize,
+    /// The script ran a read command, so client tracking covers its declared keys.
+    pub(crate) has_read: bool,
 }
 
 impl Effects {

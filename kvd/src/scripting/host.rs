@@ -33,6 +33,7 @@ impl Execution<'_, '_> {
             seed: self.next_seed(),
             room: MEMORY_BYTES_MAX,
         };
+        self.effects.has_read |= spec.is_read();
         let reply = match spec.kind {
             Kind::Read(_) => self
                 .data

@@ -85,20 +85,19 @@ impl Scripts {
         })
     }
 
-    /// Executes a read-only interpreted command.
+    /// Executes a read-only interpreted command. Also returns [`Effects::has_read`].
     pub(crate) fn read(
         &self,
         spec: &Spec,
         call: &Call<'_>,
         view: &View<'_>,
-    ) -> storage::Result<Reply> {
+    ) -> storage::Result<(Reply, bool)> {
         let allowance = Allowance {
             bytes: call.room,
             reserve: &|_| false,
         };
-        Ok(self
-            .execute(spec, call, Data::View(view, view.db()), allowance)?
-            .0)
+        let (reply, effects) = self.execute(spec, call, Data::View(view, view.db()), allowance)?;
+        Ok((reply, effects.has_read))
     }
 
     /// Waits for the right to run read-only scripts.

@@ -1,4 +1,4 @@
-//! Provisional tracking for a transaction that may turn tracking on.
+//! Provisional tracking for a transaction that may turn tracking on, and for scripts that may read.
 
 use std::sync::Arc;
 
@@ -19,14 +19,20 @@ pub(crate) struct Probe<'t> {
 }
 
 impl<'t> Probe<'t> {
-    pub(crate) fn start(tracking: &'t Tracking, client: u64, keys: Vec<Bytes>) -> Self {
+    /// The changes of `author` are not collected.
+    pub(crate) fn start(
+        tracking: &'t Tracking,
+        client: u64,
+        author: Option<u64>,
+        keys: Vec<Bytes>,
+    ) -> Self {
         let inbox = Arc::new(Inbox::new(Arc::default()));
         let reader = Reader {
             inbox: inbox.clone(),
             instead: None,
             prefixes: Vec::new(),
         };
-        tracking.begin(FIRST_ID + client, reader);
+        tracking.begin_as(FIRST_ID + client, reader, author);
         tracking.note(FIRST_ID + client, keys.iter().map(|key| &key[..]));
         Probe {
             tracking,
@@ -34,6 +40,13 @@ impl<'t> Probe<'t> {
             keys,
             inbox,
         }
+    }
+
+    /// Makes the client track all of the keys, from the start of the probe on.
+    pub(crate) fn adopt(self) {
+        self.tracking
+            .note(self.client, self.keys.iter().map(|key| &key[..]));
+        self.commit();
     }
 
     /// Sends the client the collected invalidations of the keys that it tracks by now.

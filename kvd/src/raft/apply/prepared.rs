@@ -5,6 +5,9 @@
 //! META.PREPARED  index u64, expiry limit u64                     alone in the last batch
 //! ```
 //!
+//! From feature level 4, a batch with an author ends with one more, empty `SCRIPT.EFFECTS` if none of
+//! its scripts ran a read command. The surplus reply tells the client's node not to track their keys.
+//!
 //! The results hold only for the state that they were computed from. That state was committed, so
 //! it is the same in every log, and the entry's index identifies it.
 

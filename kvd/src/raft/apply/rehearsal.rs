@@ -13,7 +13,7 @@ use super::position::Position;
 use super::prepared::{Guard, put_effects, within_once};
 use crate::command::scripting::is_interpreted;
 use crate::command::{self, Call};
-use crate::keyspace::{Databases, Txn};
+use crate::keyspace::{Databases, OPERATIONS_LEVEL, Txn};
 use crate::push::Message;
 use crate::raft::entry::{Group, GroupBuilder, Rule, Stamp};
 use crate::resp::Reply;
@@ -59,6 +59,8 @@ struct Rewrite {
     /// The bytes that scripts may still add.
     room: usize,
     began: Instant,
+    /// Whether a script ran a read command; `None` before the first script.
+    has_read: Option<bool>,
 }
 
 /// Whether any of the batches needs the interpreter.
@@ -145,6 +147,7 @@ impl Rehearsal<'_> {
             messages: Vec::new(),
             room: self.allowance.bytes.saturating_sub(group.bytes()),
             began: Instant::now(),
+            has_read: None,
         };
         let replies = run_group(group, txn, seed, &mut false, |call, txn| {
             if is_interpreted(call.args) {
@@ -155,6 +158,12 @@ impl Rehearsal<'_> {
         })?;
         if group.rule() == Rule::All && replies.last().is_some_and(Reply::is_error) {
             rewrite.messages.clear();
+        }
+        if rewrite.has_read == Some(false)
+            && group.author.is_some()
+            && txn.level() >= OPERATIONS_LEVEL
+        {
+            put_effects(&mut rewrite.commands, &Reply::Null, &[], &[]);
         }
         // A batch whose WATCH failed keeps only its preconditions, and fails the same way at apply.
         let group = if group.is_internal() {
@@ -221,6 +230,7 @@ impl Rehearsal<'_> {
         put_effects(&mut rewrite.commands, logged, &effects.encoded, once);
         let used = rewrite.commands.bytes() - before + effects.bytes() - effects.encoded.len();
         rewrite.room = rewrite.room.saturating_sub(used);
+        *rewrite.has_read.get_or_insert(false) |= effects.has_read;
         rewrite.messages.extend(effects.messages);
         Ok(reply)
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use tokio::time::Instant;
 
+use super::batch::Batch;
 use super::socket::Disconnected;
 use super::transaction::Transaction;
 use crate::command::{self, Action, Effect, Spec};
@@ -117,7 +118,7 @@ impl<S: Service> Connection<S> {
             if !self.batch.accepts(&request, bytes, bytes_max) {
                 Box::pin(self.execute_batch()).await?;
             }
-            self.track_read(&request);
+            self.track_batched(&request);
             self.reset_caching_flag(spec.name);
             self.batch.push(request, bytes);
         } else {
@@ -217,6 +218,22 @@ impl<S: Service> Connection<S> {
         if let (Some(last), Some(None)) = (batch.requests.last(), batch.order.last()) {
             self.entry.info().command = last.spec.name;
         }
+        if self.has_tracked_scripts() {
+            return Box::pin(self.execute_tracked_scripts(batch)).await;
+        }
+        self.execute_requests(batch).await
+    }
+
+    /// Whether scripts read is known only afterwards, so a probe covers their keys meanwhile.
+    async fn execute_tracked_scripts(&mut self, batch: Batch) -> Result<(), Disconnected> {
+        let shared = self.shared.clone();
+        let probe = self.probe_scripts(&shared.service.audience().tracking);
+        let result = self.execute_requests(batch).await;
+        self.settle_scripts(probe);
+        result
+    }
+
+    async fn execute_requests(&mut self, batch: Batch) -> Result<(), Disconnected> {
         match batch.has_writes() {
             true => self.execute_writes(batch).await,
             false => self.execute_reads(batch).await,

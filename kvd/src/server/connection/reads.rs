@@ -300,6 +300,7 @@ impl<S: Service> Connection<S> {
                 }
                 Ok(seen) if seen.aborted => return (requests, Err(Reply::NullArray)),
                 Ok(seen) => {
+                    self.note_script_reads(seen.script_has_read);
                     self.shared.metrics.looked_up(seen.lookups);
                     for (db, key) in &seen.missed {
                         self.shared
@@ -335,6 +336,7 @@ struct Seen {
     aborted: bool,
     /// The first request, or the transaction, has to cache a script.
     needs_log: bool,
+    script_has_read: bool,
     missed: Vec<(Db, Bytes)>,
     replies: Vec<Reply>,
     lookups: Lookups,
@@ -389,7 +391,9 @@ fn run_reads(
             seen.needs_log = together || n == 0;
             break;
         } else {
-            scripts.read(request.spec, &call, &view)?
+            let (reply, has_read) = scripts.read(request.spec, &call, &view)?;
+            seen.script_has_read |= has_read;
+            reply
         };
         bytes += reply.bytes();
         seen.replies.push(reply);

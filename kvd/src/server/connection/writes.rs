@@ -56,6 +56,9 @@ impl<S: Service> Connection<S> {
             return Err(written.replies.into_iter().next().unwrap_or_else(internal));
         }
         self.last_write = self.last_write.max(written.index);
+        // A surplus reply says that no script has read; see `raft::apply::prepared`.
+        self.note_script_reads(written.replies.len() <= commands);
+        written.replies.truncate(commands);
         if !watched.is_empty() && written.replies == [Reply::NullArray] {
             return Err(Reply::NullArray);
         }

@@ -32,6 +32,14 @@ pub(crate) struct TrackingState {
     author: Option<u64>,
     /// CLIENT CACHING applies to the next command.
     caching_flag: bool,
+    scripts: BatchedScripts,
+}
+
+/// The scripts of the pending batch. Their declared keys are tracked if one of them reads.
+#[derive(Default)]
+struct BatchedScripts {
+    keys: Vec<Bytes>,
+    have_read: bool,
 }
 
 impl TrackingState {
@@ -169,6 +177,7 @@ impl<S: Service> Connection<S> {
             no_loop: options.no_loop,
             author: names_author.then(|| self.shared.env.random.next()),
             caching_flag: false,
+            scripts: BatchedScripts::default(),
         };
         let reader = Reader {
             inbox: self.entry.inbox.clone(),
@@ -185,9 +194,12 @@ impl<S: Service> Connection<S> {
         Reply::Ok
     }
 
-    /// The number that marks this client's writes for NOLOOP.
+    /// See [`Group::author`](crate::raft::entry::Group::author).
     pub(crate) fn author(&self) -> Option<u64> {
-        self.tracking.as_ref()?.author
+        self.tracking
+            .as_ref()?
+            .author
+            .or(self.has_tracked_scripts().then_some(0))
     }
 
     /// CLIENT TRACKING OFF.
@@ -240,7 +252,7 @@ impl<S: Service> Connection<S> {
     }
 
     /// Registers the keys of a read that is about to execute, if they are tracked. A script counts as
-    /// a read of its declared keys, since it may run on another node.
+    /// a read of its declared keys.
     pub(crate) fn track_read(&self, request: &Request) {
         if let Some(tracking) = &self.tracking
             && (request.spec.is_read() || request.spec.is_scripting())
@@ -253,6 +265,48 @@ impl<S: Service> Connection<S> {
                 .audience()
                 .tracking
                 .note(self.entry.id, keys);
+        }
+    }
+
+    /// As [`Self::track_read`], but the keys of a script wait for [`Self::settle_scripts`].
+    pub(crate) fn track_batched(&mut self, request: &Request) {
+        match &mut self.tracking {
+            Some(tracking) if request.spec.is_scripting() && tracking.tracks_reads() => {
+                let args = request.args.slices();
+                let keys = request.spec.keys_of(&args).map(Bytes::copy_from_slice);
+                tracking.scripts.keys.extend(keys);
+            }
+            _ => self.track_read(request),
+        }
+    }
+
+    pub(crate) fn has_tracked_scripts(&self) -> bool {
+        !self.script_keys().is_empty()
+    }
+
+    fn script_keys(&self) -> &[Bytes] {
+        self.tracking
+            .as_ref()
+            .map_or(&[], |tracking| &tracking.scripts.keys)
+    }
+
+    pub(crate) fn probe_scripts<'t>(&self, table: &'t Tracking) -> Probe<'t> {
+        let author = self.tracking.as_ref().and_then(|tracking| tracking.author);
+        Probe::start(table, self.entry.id, author, self.script_keys().to_vec())
+    }
+
+    pub(crate) fn note_script_reads(&mut self, have_read: bool) {
+        if let Some(TrackingState { scripts, .. }) = self.tracking.as_deref_mut() {
+            scripts.have_read |= have_read && !scripts.keys.is_empty();
+        }
+    }
+
+    /// Tracks the keys of the batch's scripts, if one of them has read.
+    pub(crate) fn settle_scripts(&mut self, probe: Probe<'_>) {
+        if let Some(tracking) = &mut self.tracking
+            && std::mem::take(&mut tracking.scripts).have_read
+        {
+            probe.adopt();
         }
     }
 
@@ -274,7 +328,7 @@ impl<S: Service> Connection<S> {
             let positions = spec.all_key_positions(&args.slices());
             positions.map(|position| Bytes::copy_from_slice(&args[position]))
         });
-        Some(Probe::start(table, self.entry.id, keys.collect()))
+        Some(Probe::start(table, self.entry.id, None, keys.collect()))
     }
 
     /// CLIENT GETREDIR.
