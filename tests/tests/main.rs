@@ -42,6 +42,7 @@ mod limits;
 mod logging;
 mod migrate;
 mod modules;
+mod node_commands;
 mod notifications;
 mod offline;
 mod plugin_kit;

@@ -4,7 +4,7 @@ use crate::command::args::{error, integer, is_word, printable, syntax_error};
 use crate::command::bounded_array::BoundedArray;
 use crate::command::effect::{Cluster, Effect, Successor, ok};
 use crate::command::flag_sets::{ADMIN, ALWAYS, COSTLY};
-use crate::command::{Call, Failure, Flags, Group, Spec, container};
+use crate::command::{Call, Failure, Flags, Group, Spec, container, node};
 use crate::keyspace::{self, View};
 use crate::resp::Reply;
 
@@ -45,6 +45,14 @@ const CLUSTER: &[Spec] = &[
     Spec::session("cluster|myid", 2, cluster_myid)
         .flags(Flags::STALE)
         .docs(Group::Cluster, "3.0.0", "", "Returns this node's id"),
+    Spec::session("cluster|myshardid", 2, node::needs_node)
+        .flags(Flags::STALE)
+        .docs(
+            Group::Cluster,
+            "7.2.0",
+            "",
+            "Returns the id of the only shard",
+        ),
     Spec::session("cluster|keyslot", 3, cluster_keyslot)
         .flags(Flags::STALE)
         .complexity("O(N) with N bytes of the key")

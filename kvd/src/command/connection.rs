@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::command::args::{error, integer, is_word, owned, printable, syntax_error};
+use crate::command::args::{count, error, integer, is_word, owned, printable, syntax_error};
 use crate::command::client::client_name;
 use crate::command::effect::{Credentials, Effect, Hello, ok};
 use crate::command::flag_sets::{ALWAYS, FAST, NOSCRIPT};
@@ -65,6 +65,12 @@ pub(crate) const ROWS: &[Spec] = &[
         "3.0.0",
         "numreplicas timeout",
         "Waits until other members hold the last write, and returns how many do",
+    ),
+    Spec::session("waitaof", 4, waitaof).flags(NOSCRIPT).docs(
+        Group::Connection,
+        "7.2.0",
+        "numlocal numreplicas timeout",
+        "As WAIT, since members sync what they hold; returns 1 for the leader, then the count",
     ),
     Spec::session("readonly", 1, readonly)
         .flags(ALWAYS.with(FAST))
@@ -179,6 +185,15 @@ fn wait(args: &[&[u8]]) -> Answer {
         replicas: u64::try_from(replicas).unwrap_or(0),
         timeout: (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms)),
     })
+}
+
+/// The leader has synced every acknowledged write, so only the wait for other members remains.
+fn waitaof(args: &[&[u8]]) -> Answer {
+    if !(0..=1).contains(&integer(args[1])?) {
+        return error("ERR value is out of range, value must between 0 and 1");
+    }
+    count(args[2])?;
+    wait(&args[1..])
 }
 
 fn readonly(_: &[&[u8]]) -> Answer {

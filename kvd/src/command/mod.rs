@@ -13,6 +13,7 @@
 
 use std::cell::Cell;
 use std::panic::{self, AssertUnwindSafe};
+use std::time::Duration;
 
 use crate::keyspace::{self, Db, Limits, Txn, View, What};
 use crate::resp::Reply;
@@ -267,6 +268,10 @@ pub(crate) enum Action {
     Select(Db),
     ConfigureSync(Vec<sync::SyncOption>),
     Sync,
+    WaitAof {
+        replicas: u64,
+        timeout: Option<Duration>,
+    },
 }
 
 /// Like [`session()`], but also covers the commands that have no [`Effect`]. An error in the
@@ -286,7 +291,12 @@ pub(crate) fn action(spec: &Spec, args: &[&[u8]]) -> Option<Action> {
     }
     Some(match node::request(spec) {
         Some(request) => Action::Node(request),
-        None => Action::Effect(session(spec, args)?.unwrap_or_else(Effect::Reply)),
+        None => match session(spec, args)?.unwrap_or_else(Effect::Reply) {
+            Effect::Wait { replicas, timeout } if spec.name == "waitaof" => {
+                Action::WaitAof { replicas, timeout }
+            }
+            effect => Action::Effect(effect),
+        },
     })
 }
 

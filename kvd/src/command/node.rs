@@ -42,6 +42,7 @@ pub(crate) const ROWS: &[Spec] = &[
 /// An operation on the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum NodeRequest {
+    ShardId,
     Compact,
     ResetTime,
     Status,
@@ -51,6 +52,7 @@ pub(crate) enum NodeRequest {
 /// The operation that a row of this family asks for; `None` for other rows.
 pub(super) fn request(spec: &Spec) -> Option<NodeRequest> {
     match spec.name {
+        "cluster|myshardid" => Some(NodeRequest::ShardId),
         "compact" => Some(NodeRequest::Compact),
         "raft.resettime" => Some(NodeRequest::ResetTime),
         "raft.status" => Some(NodeRequest::Status),

@@ -76,6 +76,11 @@ pub(super) fn reply(what: &Cluster, status: &Status, wall_ms: u64, tls: bool) ->
     }
 }
 
+/// The id of the only shard. No node has the id 0.
+pub(super) fn shard_id(status: &Status) -> Reply {
+    Reply::bulk(node_name(status.cluster, 0))
+}
+
 fn links(status: &Status, wall_ms: u64) -> Reply {
     let text = |text: &str| Reply::bulk_from(text);
     let links = status.members.iter().filter_map(|member| {

@@ -231,7 +231,9 @@ impl<S: Service> Connection<S> {
     async fn perform_queued(&mut self, request: &Request, replies: &mut Vec<Reply>) {
         let mut action = self.action(request);
         // As in Redis, WAIT does not block inside a transaction.
-        if let Action::Effect(Effect::Wait { timeout, .. }) = &mut action {
+        if let Action::Effect(Effect::Wait { timeout, .. }) | Action::WaitAof { timeout, .. } =
+            &mut action
+        {
             *timeout = Some(Duration::ZERO);
         }
         match action {

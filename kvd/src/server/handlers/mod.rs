@@ -43,6 +43,7 @@ impl<S: Service> Connection<S> {
                 return Some(Reply::Ok);
             }
             Action::Sync => return Box::pin(self.sync()).await,
+            Action::WaitAof { replicas, timeout } => return self.wait_aof(replicas, timeout).await,
             Action::Select(db) => {
                 self.select(db);
                 return Some(Reply::Ok);
@@ -158,6 +159,7 @@ async fn perform_on_node(service: &impl Service, request: NodeRequest) -> Reply 
         NodeRequest::Compact => service.compact().await,
         NodeRequest::KillScript { function } => service.kill_script(function).await,
         NodeRequest::Status => service.status_json().await,
+        NodeRequest::ShardId => cluster::shard_id(&service.status()),
         NodeRequest::ResetTime => service.reset_time().await,
     }
 }

@@ -70,6 +70,17 @@ impl<S: Service> Connection<S> {
         Some(Reply::Int(holders as i64))
     }
 
+    pub(super) async fn wait_aof(
+        &mut self,
+        replicas: u64,
+        timeout: Option<Duration>,
+    ) -> Option<Reply> {
+        Some(match self.wait(replicas, timeout).await? {
+            holders @ Reply::Int(_) => Reply::Array(vec![Reply::Int(1), holders]),
+            error => error,
+        })
+    }
+
     pub(super) async fn transfer_leader(&self, to: Successor) -> Reply {
         let service = &self.shared.service;
         let status = service.status();

@@ -1,0 +1,20 @@
+//! Commands about the node whose replies a golden script cannot show.
+
+use kvd_tests::{cluster, shared};
+
+use crate::dialogue::{Dialogue as _, shown};
+
+#[test]
+fn all_members_report_synced_writes_and_one_shard() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["redb"; 2]);
+    let shard = shown(&nodes[0].client().call(&["CLUSTER", "MYSHARDID"]));
+    assert_eq!(shard.len(), 40);
+    for node in &nodes {
+        let mut client = node.client();
+        client.asks("SET k v; WAITAOF 1 1 0; WAITAOF 0 2 1", "OK; [1 1]; [1 1]");
+        client.asks("MULTI; WAITAOF 1 2 0; EXEC", "OK; QUEUED; [[1 1]]");
+        client.asks("CLUSTER MYSHARDID", &shard);
+    }
+}
