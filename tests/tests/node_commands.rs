@@ -18,3 +18,17 @@ fn all_members_report_synced_writes_and_one_shard() {
         client.asks("CLUSTER MYSHARDID", &shard);
     }
 }
+
+#[test]
+fn memory_stats_counts_the_keys_of_all_databases() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["memory"]);
+    let mut client = nodes[0].client();
+    client.asks("SET k v; COPY k k DB 1", "OK; 1");
+    let stats = shown(&client.call(&["MEMORY", "STATS"]));
+    assert!(
+        stats.contains("keys.count 2 ") && !stats.contains("allocated 0"),
+        "{stats}"
+    );
+}

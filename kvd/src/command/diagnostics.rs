@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::command::args::{error, integer, is_word, printable, syntax_error};
 use crate::command::effect::{Effect, Latency, SlowLog, ok};
 use crate::command::flag_sets::{ADMIN, COSTLY};
-use crate::command::{Call, Failure, Flags, Group, Spec, container};
+use crate::command::{Call, Failure, Flags, Group, Spec, container, node};
 use crate::keyspace::View;
 use crate::resp::Reply;
 
@@ -50,6 +50,12 @@ const MEMORY: &[Spec] = &[
             "key [SAMPLES count]",
             "Returns how many bytes a key and its value take in the store",
         ),
+    Spec::session("memory|stats", 2, node::needs_node).docs(
+        Group::Server,
+        "4.0.0",
+        "",
+        "Returns the memory use of this node",
+    ),
     Spec::session("memory|doctor", 2, memory_doctor).docs(
         Group::Server,
         "4.0.0",

@@ -42,6 +42,7 @@ pub(crate) const ROWS: &[Spec] = &[
 /// An operation on the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum NodeRequest {
+    MemoryStats,
     ShardId,
     Compact,
     ResetTime,
@@ -53,6 +54,7 @@ pub(crate) enum NodeRequest {
 pub(super) fn request(spec: &Spec) -> Option<NodeRequest> {
     match spec.name {
         "cluster|myshardid" => Some(NodeRequest::ShardId),
+        "memory|stats" => Some(NodeRequest::MemoryStats),
         "compact" => Some(NodeRequest::Compact),
         "raft.resettime" => Some(NodeRequest::ResetTime),
         "raft.status" => Some(NodeRequest::Status),

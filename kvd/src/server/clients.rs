@@ -155,6 +155,20 @@ impl ClientEntry {
         }
     }
 
+    /// The size of its buffers and queues.
+    pub(super) fn memory_bytes(&self) -> usize {
+        let (buffers, (_, pushes)) = (&self.buffers, self.inbox.backlog());
+        let sizes = [
+            &buffers.query,
+            &buffers.query_free,
+            &buffers.output,
+            &buffers.output_free,
+        ];
+        let buffered: usize = sizes.iter().map(|bytes| bytes.load(Relaxed)).sum();
+        let info = self.info();
+        buffered + pushes + info.command_bytes + info.queued.unwrap_or_default().1
+    }
+
     /// The fields from `qbuf` to `events`. `rbp` and `obl` describe Redis's fixed reply buffer,
     /// which kvd does not have.
     fn buffer_fields(&self, info: &ClientInfo) -> String {
@@ -169,7 +183,7 @@ impl ClientEntry {
         let (pushes, push_bytes) = self.inbox.backlog();
         let (command, (_, queued)) = (info.command_bytes, info.queued.unwrap_or_default());
         let (allocated, pending) = (output + output_free, output + push_bytes);
-        let total = query + query_free + command + queued + allocated + push_bytes;
+        let total = self.memory_bytes();
         let events = if output > 0 { "rw" } else { "r" };
         format!(
             "qbuf={query} qbuf-free={query_free} argv-mem={command} multi-mem={queued} \

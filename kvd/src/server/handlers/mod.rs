@@ -20,7 +20,7 @@ use crate::node::JoinRequest;
 use crate::resp::Reply;
 use crate::scripting::pubsub_reply;
 use crate::server::connection::{Connection, internal};
-use crate::server::{Service, cluster};
+use crate::server::{Service, Shared, cluster};
 
 impl<S: Service> Connection<S> {
     /// Performs a session command and returns its reply, if it has one.
@@ -48,7 +48,7 @@ impl<S: Service> Connection<S> {
                 self.select(db);
                 return Some(Reply::Ok);
             }
-            Action::Node(request) => return Some(perform_on_node(&service, request).await),
+            Action::Node(request) => return Some(perform_on_node(&self.shared, request).await),
         };
         Some(match effect {
             Effect::Reply(reply) => reply,
@@ -154,11 +154,13 @@ impl<S: Service> Connection<S> {
 }
 
 /// These operations run to completion even if the client disconnects.
-async fn perform_on_node(service: &impl Service, request: NodeRequest) -> Reply {
+async fn perform_on_node(shared: &Shared<impl Service>, request: NodeRequest) -> Reply {
+    let service = &shared.service;
     match request {
         NodeRequest::Compact => service.compact().await,
         NodeRequest::KillScript { function } => service.kill_script(function).await,
         NodeRequest::Status => service.status_json().await,
+        NodeRequest::MemoryStats => shared.memory_stats().await,
         NodeRequest::ShardId => cluster::shard_id(&service.status()),
         NodeRequest::ResetTime => service.reset_time().await,
     }

@@ -1,5 +1,6 @@
 //! The sections of INFO. docs/monitoring.md lists the fields whose meaning differs from Redis's.
 
+mod memory_stats;
 mod usage;
 
 use std::fmt::Display;

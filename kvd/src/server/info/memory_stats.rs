@@ -1,0 +1,43 @@
+//! MEMORY STATS: those of Redis's fields that have a meaning in kvd.
+
+use super::usage::Usage;
+use crate::keyspace::View;
+use crate::resp::Reply;
+use crate::server::{Service, Shared};
+
+impl<S: Service> Shared<S> {
+    /// As in INFO, allocated memory is the resident size.
+    pub(crate) async fn memory_stats(&self) -> Reply {
+        let keys = self.read_locally(count_keys).await;
+        let usage = Usage::now();
+        let clients: usize = self
+            .clients()
+            .values()
+            .map(|entry| entry.memory_bytes())
+            .sum();
+        let share = usage.resident_bytes as f64 / usage.resident_peak_bytes.max(1) as f64;
+        let fields = [
+            (
+                "peak.allocated",
+                Reply::Int(usage.resident_peak_bytes as i64),
+            ),
+            ("total.allocated", Reply::Int(usage.resident_bytes as i64)),
+            ("clients.normal", Reply::Int(clients as i64)),
+            ("lua.caches", Reply::Int(self.scripts.heap_bytes() as i64)),
+            ("keys.count", Reply::Int(keys.unwrap_or(0) as i64)),
+            ("peak.percentage", Reply::Double(100.0 * share)),
+        ];
+        Reply::Map(
+            fields
+                .map(|(name, value)| (Reply::bulk(name), value))
+                .into(),
+        )
+    }
+}
+
+fn count_keys(view: &View<'_>) -> Option<u64> {
+    view.databases_in_use()
+        .ok()?
+        .map(|view| view.len().ok())
+        .sum()
+}
