@@ -321,3 +321,38 @@ fn effects_apply_once_and_in_place_through_leader_and_membership_changes() {
     }
     assert_equal_replicas(&nodes);
 }
+
+#[test]
+fn a_monitor_sees_the_commands_of_a_script() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let nodes = start(temp.path(), 1, &PATIENT);
+    let mut monitor = nodes[0].client();
+    monitor.asks("MONITOR", "OK");
+    nodes[0].client().call(&["EVAL", INCR, "1", "n"]);
+    for part in [r#""EVAL""#, r#"[0 lua] "incr" "n""#] {
+        assert!(shown(&monitor.receive().unwrap()).contains(part), "{part}");
+    }
+}
+
+#[test]
+fn a_pause_of_writes_holds_only_scripts_that_may_write() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let nodes = start(temp.path(), 1, &PATIENT);
+    let (mut client, mut writer) = (nodes[0].client(), nodes[0].client());
+    let library = "#!lua name=lib
+        redis.register_function{function_name='Two', callback=function() return 2 end, flags={'no-writes'}}";
+    client.call(&["FUNCTION", "LOAD", library]);
+    client.asks("CLIENT PAUSE 600000 WRITE", "OK");
+    writer.say("EVAL 'return 3' 0");
+    until("the script is held", || {
+        nodes[0].info_number("blocked_clients") == 1
+    });
+    let body = "#!lua flags=no-writes\nreturn 1";
+    assert_eq!(client.call(&["EVAL", body, "0"]), Reply::Int(1));
+    let sha = load(&mut client, body);
+    client.asks(
+        &format!("MULTI; EVALSHA {sha} 0; FCALL two 0; EXEC; CLIENT UNPAUSE"),
+        "OK; QUEUED; QUEUED; [1 2]; OK",
+    );
+    writer.hears("3");
+}

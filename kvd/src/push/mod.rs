@@ -5,10 +5,12 @@
 mod awaited;
 mod events;
 mod inbox;
+mod monitor;
 mod topics;
 mod tracking;
 
 pub(crate) use self::awaited::AwaitedKeys;
+pub(crate) use self::monitor::Monitors;
 pub(crate) use self::tracking::probe::Probe;
 pub use events::Events;
 pub use inbox::{INBOX_BYTES_MAX, Inbox, Overflow, Push};

@@ -33,6 +33,10 @@ impl Execution<'_, '_> {
             seed: self.next_seed(),
             room: MEMORY_BYTES_MAX,
         };
+        if self.scripts.monitors.any() {
+            let db = self.data.read(|view| Ok(view.db()))?;
+            self.scripts.monitors.show(self.now_us()?, db, "lua", args);
+        }
         self.effects.has_read |= spec.is_read();
         let reply = match spec.kind {
             Kind::Read(_) => self
@@ -68,6 +72,11 @@ impl Execution<'_, '_> {
         Ok(reply)
     }
 
+    fn now_us(&self) -> Result<u64, Failure> {
+        let start_us = self.data.read(|view| Ok(view.now_ms() * 1000))?;
+        Ok(start_us + self.budget.elapsed().as_micros() as u64)
+    }
+
     fn session(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<Reply, Failure> {
         let audience = &self.scripts.audience;
         Ok(match command::action(spec, args).ok_or_else(not_allowed)? {
@@ -80,11 +89,7 @@ impl Execution<'_, '_> {
                 Reply::Ok
             }
             Action::Effect(Effect::Time) => {
-                let start_us = self.data.read(|view| Ok(view.now_ms() * 1000))?;
-                command::time_reply(
-                    self.scripts
-                        .unique_time_us(start_us + self.budget.elapsed().as_micros() as u64),
-                )
+                command::time_reply(self.scripts.unique_time_us(self.now_us()?))
             }
             Action::Effect(Effect::Publish(_)) if self.read_only => return Err(read_only()),
             Action::Effect(Effect::Publish(message)) => {

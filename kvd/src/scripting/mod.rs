@@ -27,10 +27,10 @@ pub use self::lua::{fuzz_json, fuzz_msgpack, fuzz_patterns, fuzz_structs};
 pub(crate) use self::pubsub::pubsub_reply;
 use self::running::Running;
 pub(crate) use self::running::not_busy;
-use crate::command::scripting::{decode_libraries, is_cached};
+use crate::command::scripting::{decode_libraries, function_flags, is_cached, script_body};
 use crate::command::{self, Call, Failure, Spec};
 use crate::keyspace::{Txn, View};
-use crate::push::Audience;
+use crate::push::{Audience, Monitors};
 use crate::resp::Reply;
 use crate::storage;
 
@@ -45,6 +45,8 @@ pub struct Scripts {
     idle: Mutex<Vec<Interpreter>>,
     readers: Arc<Semaphore>,
     pub(crate) running: Running,
+    /// The node's MONITOR clients, which also see the commands of scripts.
+    pub(crate) monitors: Monitors,
     /// The last reply of TIME, in microseconds.
     last_time_us: Mutex<u64>,
 }
@@ -66,6 +68,7 @@ impl Scripts {
             idle: Mutex::default(),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
             running: Running::default(),
+            monitors: Monitors::default(),
             last_time_us: Mutex::new(0),
         }
     }
@@ -172,6 +175,21 @@ pub(crate) fn adds_script(spec: &Spec, args: &[&[u8]], view: &View<'_>) -> stora
         Err(Failure::Engine(error)) => Err(error),
         cached => Ok(matches!(cached, Ok(false))),
     }
+}
+
+/// Whether the program that EVAL, EVALSHA or FCALL names by `source` has the flag `no-writes`.
+pub(crate) fn declares_no_writes(
+    command: &str,
+    source: &[u8],
+    view: &View<'_>,
+) -> Result<bool, Failure> {
+    let flags = match command {
+        "eval" => shebang::of_script(source)?.0,
+        "evalsha" if is_cached(view, source)? => shebang::of_script(&script_body(view, source)?)?.0,
+        "fcall" => function_flags(view, source)?,
+        _ => None,
+    };
+    Ok(flags.is_some_and(|flags| flags.no_writes()))
 }
 
 fn sha1_hex(bytes: &[u8]) -> String {

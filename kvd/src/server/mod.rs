@@ -11,7 +11,6 @@ mod connection;
 mod handlers;
 mod info;
 mod listener;
-mod monitor;
 mod pause;
 mod request;
 mod service;
@@ -32,7 +31,6 @@ use self::blocked::BlockedClients;
 use self::clients::ClientEntry;
 use self::connection::LastClient;
 pub use self::listener::{serve, serve_tls};
-use self::monitor::Monitors;
 use self::pause::Pause;
 pub use self::service::Service;
 use self::settings::LiveSettings;
@@ -84,7 +82,6 @@ struct Shared<S> {
     /// Whether a connection has a backup open.
     backup_open: Arc<AtomicBool>,
     backups: Mutex<Backups>,
-    monitors: Monitors,
     slow_log: SlowLog,
     spikes: Spikes,
     run_id: String,
@@ -148,7 +145,6 @@ impl<S: Service> Server<S> {
                 last_client: LastClient::default(),
                 shutdown_waiters: Mutex::default(),
                 backup_open: Arc::default(),
-                monitors: Monitors::default(),
                 slow_log: SlowLog::default(),
                 spikes: Spikes::default(),
                 run_id,

@@ -12,8 +12,8 @@ use kvd::config::{
 use kvd::exit;
 
 use crate::dev::DevFlags;
-use crate::maintenance::SaveFlags;
 use crate::export::ExportFlags;
+use crate::maintenance::SaveFlags;
 use crate::plugin::PluginCommand;
 use crate::{Failed, bare_words, output};
 

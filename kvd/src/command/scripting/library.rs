@@ -136,6 +136,22 @@ pub(crate) fn function_owner(
     )))
 }
 
+/// The flags of a function, if it exists.
+pub(crate) fn function_flags(view: &View<'_>, name: &[u8]) -> Result<Option<ScriptFlags>, Failure> {
+    let name = parse_name(name).unwrap_or_default();
+    let Some((library, _)) = function_owner(view, name)? else {
+        return Ok(None);
+    };
+    let stored = view
+        .system(&[FUNCTIONS, &library].concat())?
+        .ok_or_else(damaged)?;
+    let functions = Library::decode(&library, &stored)?.functions;
+    let named = functions
+        .iter()
+        .find(|function| function.name.eq_ignore_ascii_case(name));
+    Ok(named.map(|function| function.flags))
+}
+
 /// The code of a library that exists.
 pub(crate) fn library_code(view: &View<'_>, name: &str) -> Result<Bytes, Failure> {
     view.system(&[CODE, name].concat())?.ok_or_else(damaged)

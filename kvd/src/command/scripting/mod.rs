@@ -10,8 +10,8 @@ mod library;
 pub(crate) use self::cache::{cached_scripts, is_cached, script_body};
 pub(crate) use self::function::RestorePolicy;
 pub(crate) use self::library::{
-    FunctionInfo, Library, ScriptFlags, function_owner, libraries, library_code, library_codes,
-    parse_name,
+    FunctionInfo, Library, ScriptFlags, function_flags, function_owner, libraries, library_code,
+    library_codes, parse_name,
 };
 use super::args::{error, integer, is_word};
 use super::container::{help, missing_subcommand};

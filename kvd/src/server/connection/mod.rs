@@ -8,6 +8,7 @@ mod affinity;
 mod authorization;
 mod batch;
 mod blocking;
+mod pause;
 mod pipeline;
 mod reads;
 mod redirect;

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::batch::Batch;
 use super::socket::Disconnected;
 use super::transaction::Transaction;
-use crate::command::{self, Action, Effect, Spec};
+use crate::command::{self, Action, Effect};
 use crate::node::ReadLevel;
 use crate::resp::{Parsed, Reply};
 use crate::server::Service;
@@ -125,30 +125,6 @@ impl<S: Service> Connection<S> {
             Box::pin(self.execute_session(request)).await?;
         }
         Ok(())
-    }
-
-    /// Waits while CLIENT PAUSE holds this command. Returns false if the connection is to close.
-    async fn wait_for_pause(&mut self, request: &Request) -> Result<bool, Disconnected> {
-        let spec = request.spec;
-        let is_write =
-            |spec: &Spec| spec.is_write() || ["publish", "spublish"].contains(&spec.name);
-        let writes = match &self.transaction {
-            Some(transaction) if spec.name == "exec" => transaction.specs().any(is_write),
-            _ => is_write(spec),
-        };
-        // CLIENT is exempt, so that a pause can be ended.
-        if spec.name.starts_with("client|") || !self.shared.pause.holds(writes) {
-            return Ok(true);
-        }
-        self.execute_batch().await?;
-        let shared = self.shared.clone();
-        self.report_running(request);
-        self.entry.info().paused = true;
-        // No grace: the write of a client that gave up must not run when the pause ends.
-        let over = self.wait_with_grace(shared.pause.over(writes), Duration::ZERO);
-        let resumed = over.await.is_some();
-        self.entry.info().paused = false;
-        Ok(resumed)
     }
 
     /// Executes a command about the connection, the node or the cluster.

@@ -89,7 +89,7 @@ impl<S: Service> Connection<S> {
 
     /// Shows a request to MONITOR clients, unless it is administrative or may hold a password.
     pub(super) fn feed_monitors(&self, request: &Request) {
-        let (monitors, spec) = (&self.shared.monitors, request.spec);
+        let (monitors, spec) = (&self.shared.scripts.monitors, request.spec);
         if monitors.any() && !spec.has(Flags::ADMIN) && !["auth", "hello"].contains(&spec.name) {
             let at_us = self.shared.env.clock.wall_us();
             let args = request.args.slices();

@@ -67,8 +67,8 @@ impl Transaction {
         (self.requests.len(), self.bytes)
     }
 
-    pub(super) fn specs(&self) -> impl Iterator<Item = &'static Spec> {
-        self.requests.iter().map(|request| request.spec)
+    pub(super) fn requests(&self) -> &[Request] {
+        &self.requests
     }
 }
 

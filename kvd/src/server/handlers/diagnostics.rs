@@ -51,7 +51,7 @@ impl<S: Service> Connection<S> {
 
     pub(crate) fn stop_monitoring(&mut self) {
         if self.monitor.take().is_some() {
-            self.shared.monitors.left();
+            self.shared.scripts.monitors.left();
         }
     }
 }

@@ -107,7 +107,7 @@ impl<S: Service> Connection<S> {
             Effect::Latency(what) => self.latency(what),
             Effect::Monitor => {
                 if self.monitor.is_none() {
-                    self.monitor = Some(self.shared.monitors.subscribe());
+                    self.monitor = Some(self.shared.scripts.monitors.subscribe());
                 }
                 Reply::Ok
             }

@@ -132,7 +132,7 @@ async fn a_monitor_sees_what_others_ask_for_and_no_passwords() {
     }
     // It is still a client: RESET makes it an ordinary one.
     monitor.says("RESET\r\n", "+RESET\r\n").await;
-    assert!(!world.server.shared.monitors.any());
+    assert!(!world.server.shared.scripts.monitors.any());
     monitor.says("PING\r\n", "+PONG\r\n").await;
 }
 

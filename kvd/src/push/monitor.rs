@@ -16,7 +16,7 @@ const ARG_BYTES_MAX: usize = 1024;
 const LINE_BYTES_MAX: usize = 8 << 10;
 
 /// The broadcast channel to all monitors.
-pub(super) struct Monitors {
+pub(crate) struct Monitors {
     lines: broadcast::Sender<String>,
     /// Checked for every command, so it avoids the channel's lock.
     count: AtomicUsize,
@@ -32,21 +32,21 @@ impl Default for Monitors {
 }
 
 impl Monitors {
-    pub(super) fn any(&self) -> bool {
+    pub(crate) fn any(&self) -> bool {
         self.count.load(Relaxed) > 0
     }
 
-    pub(super) fn subscribe(&self) -> broadcast::Receiver<String> {
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<String> {
         self.count.fetch_add(1, Relaxed);
         self.lines.subscribe()
     }
 
     /// A subscriber has gone.
-    pub(super) fn left(&self) {
+    pub(crate) fn left(&self) {
         self.count.fetch_sub(1, Relaxed);
     }
 
-    pub(super) fn show(&self, at_us: u64, db: Db, client: &str, args: &[&[u8]]) {
+    pub(crate) fn show(&self, at_us: u64, db: Db, client: &str, args: &[&[u8]]) {
         // The last monitor may have just left.
         let _ = self.lines.send(line(at_us, db, client, args));
     }

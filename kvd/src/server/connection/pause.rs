@@ -1,0 +1,64 @@
+//! Holds a connection's commands during CLIENT PAUSE.
+
+use std::time::Duration;
+
+use super::Connection;
+use super::socket::Disconnected;
+use crate::node::ReadLevel;
+use crate::server::request::Request;
+use crate::server::{Service, Shared};
+use crate::{env, scripting};
+
+impl<S: Service> Connection<S> {
+    /// Waits while a pause holds this command. Returns false if the connection is to close.
+    pub(super) async fn wait_for_pause(&mut self, request: &Request) -> Result<bool, Disconnected> {
+        let (shared, name) = (self.shared.clone(), request.spec.name);
+        // CLIENT is exempt, so that a pause can be ended.
+        if name.starts_with("client|") || !shared.pause.holds(true) {
+            return Ok(true);
+        }
+        let requests = match &self.transaction {
+            Some(transaction) if name == "exec" => transaction.requests(),
+            _ => std::slice::from_ref(request),
+        };
+        let mut writes = false;
+        for request in requests {
+            writes = writes || counts_as_write(&shared, request, self.last_write).await;
+        }
+        if !shared.pause.holds(writes) {
+            return Ok(true);
+        }
+        self.execute_batch().await?;
+        self.report_running(request);
+        self.entry.info().paused = true;
+        // No grace: the write of a client that gave up must not run when the pause ends.
+        let over = self.wait_with_grace(shared.pause.over(writes), Duration::ZERO);
+        let resumed = over.await.is_some();
+        self.entry.info().paused = false;
+        Ok(resumed)
+    }
+}
+
+/// Whether CLIENT PAUSE WRITE holds a request. The exceptions are those of Redis.
+async fn counts_as_write<S: Service>(shared: &Shared<S>, request: &Request, after: u64) -> bool {
+    match request.spec.name {
+        "publish" | "spublish" | "pfcount" => true,
+        "script|load" => false,
+        "eval" | "evalsha" | "fcall" => {
+            declares_no_writes(shared, request, after).await != Some(true)
+        }
+        _ => request.spec.is_write(),
+    }
+}
+
+async fn declares_no_writes<S: Service>(
+    shared: &Shared<S>,
+    request: &Request,
+    after: u64,
+) -> Option<bool> {
+    let reading = shared.service.read(ReadLevel::Local, after).await.ok()?;
+    let (command, source) = (request.spec.name, request.args[1].to_vec());
+    let look_up =
+        move || scripting::declares_no_writes(command, &source, &reading.view().ok()?).ok();
+    env::blocking(&*shared.env.workers, look_up).await?
+}
