@@ -1,6 +1,6 @@
 //! Redis persistence and replication commands that Raft replaces. Each error names the remedy.
 
-use crate::command::args::{error, printable};
+use crate::command::args::error;
 use crate::command::effect::Effect;
 use crate::command::flag_sets::NOSCRIPT;
 use crate::command::{Flags, Group, Spec};
