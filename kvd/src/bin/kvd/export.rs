@@ -1,7 +1,7 @@
 //! `kvd export`: downloads an RDB file with SYNC, as `redis-cli --rdb` does, and verifies it.
 
 use std::io::{self, BufRead, BufReader, ErrorKind, Read as _, Write};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use indicatif::HumanBytes;
@@ -9,10 +9,10 @@ use kvd::client::{ConnectFlags, Endpoint, Stream};
 use kvd::command::ChecksumWriter;
 use kvd::resp::Reply;
 use kvd::{exit, progress};
-use tempfile::NamedTempFile;
 
 use crate::Failed;
 use crate::output::say;
+use crate::partial_file::PartialFile;
 
 /// The longest silence. A node sends a newline every second while it writes the file.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -51,14 +51,15 @@ pub(crate) fn run(flags: &ExportFlags) -> Result<(), Failed> {
         .endpoint()
         .map_err(|error| Failed::new(exit::USAGE, error))?;
     let in_file = |error| Failed::io(&flags.file, &error);
-    let mut file = PartialFile::create(&flags.file).map_err(in_file)?;
-    let result = request(&endpoint, flags.valkey).and_then(|stream| download(stream, &mut file.0));
+    let file = PartialFile::create(&flags.file).map_err(in_file)?;
+    let result =
+        request(&endpoint, flags.valkey).and_then(|stream| download(stream, file.as_file()));
     let preamble = result.map_err(|error| match error {
         Error::Network(error) => Failed::new(exit::IO, format!("{endpoint}: {}", describe(&error))),
         Error::Node(text) => Failed::new(exit::CONFIG, format!("{endpoint}: {text}")),
         Error::File(error) => in_file(error),
     })?;
-    file.publish(&flags.file).map_err(in_file)?;
+    file.publish().map_err(in_file)?;
     say!(
         "exported {} to {}, checksum verified",
         HumanBytes(preamble.bytes),
@@ -145,31 +146,4 @@ fn read_line(stream: &mut impl BufRead) -> io::Result<String> {
         0 => Err(ErrorKind::UnexpectedEof.into()),
         _ => Ok(String::from_utf8_lossy(&line).replace(char::is_control, "")),
     }
-}
-
-/// A file beside its destination, which is removed unless it is published.
-struct PartialFile(NamedTempFile);
-
-impl PartialFile {
-    fn create(destination: &Path) -> io::Result<Self> {
-        // Renaming over a device such as /dev/stdout would replace it.
-        if destination
-            .symlink_metadata()
-            .is_ok_and(|found| !found.is_file())
-        {
-            return Err(io::Error::other("not a regular file"));
-        }
-        let folder = folder_of(destination).canonicalize()?;
-        NamedTempFile::with_prefix_in("kvd-export-partial-", folder).map(PartialFile)
-    }
-
-    fn publish(self, destination: &Path) -> io::Result<()> {
-        self.0.as_file().sync_all()?;
-        self.0.persist(destination)?;
-        kvd::data_dir::sync_dir(&folder_of(destination))
-    }
-}
-
-fn folder_of(file: &Path) -> PathBuf {
-    file.with_file_name(".")
 }
