@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use kvd::exit;
 use kvd::resp::Reply;
-use kvd_tests::{Node, done, kvd, refused, shared, text, until};
+use kvd_tests::{Node, done, free_bytes, kvd, refused, shared, text, until};
 
 fn start(root: &Path, name: &str, flags: &[&str]) -> Node {
     let mut node = Node::new(root, name, "redb").with(flags);
@@ -126,4 +126,19 @@ fn a_running_or_stopped_node_is_saved_to_standard_output() {
         fs::write(&file, output.stdout).unwrap();
         assert_restores(temp.path(), &file);
     }
+}
+
+#[test]
+fn a_backup_does_not_take_the_last_disk_space() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let floor = (free_bytes(temp.path()) / 2 * 3).to_string();
+    let mut node = Node::new(temp.path(), "node", "memory").with(&["--min-free-bytes", &floor]);
+    node.start();
+    bgsave(&node);
+    assert!(
+        node.info("backup_last_error")
+            .unwrap()
+            .contains("too little disk space")
+    );
 }

@@ -1,4 +1,4 @@
-//! Writes an RDB file of this node's state for a client to fetch.
+//! Writes this node's state to a file: an RDB file for a client to fetch, or a backup.
 //!
 //! The file is spooled to disk first. Streaming it would let a slow client hold a view of the
 //! engine, which pins dead space and delays compaction and snapshot installs.
@@ -10,7 +10,7 @@ use super::disk::DiskGuard;
 use super::{Node, ReadLevel};
 use crate::command::export;
 use crate::env;
-use crate::keyspace::View;
+use crate::keyspace::{View, stream};
 use crate::raft::apply::position::Position;
 use crate::raft::snapshot::spool::Spool;
 use crate::resp::Reply;
@@ -21,6 +21,25 @@ impl Node {
     /// the future stops the work and removes the file.
     pub(crate) async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply> {
         let _one_at_a_time = self.shared.exporting.lock().await;
+        self.spool_guarded("RDB file", move |store, file| write(store, options, file))
+            .await
+    }
+
+    /// As [`backup`](Self::backup), but fails rather than make the node refuse writes.
+    pub(crate) async fn guarded_backup(&self) -> Result<(u64, Spool), Reply> {
+        self.spool_guarded("snapshot", |store, file| {
+            let read = store.read_at_length().map_err(io::Error::other)?;
+            stream::write(&read, read.mark(), file).map_err(io::Error::other)?;
+            Ok(read.mark().index)
+        })
+        .await
+    }
+
+    async fn spool_guarded<T: Send + 'static>(
+        &self,
+        what: &str,
+        write: impl FnOnce(&Store, &mut dyn Write) -> io::Result<T> + Send + 'static,
+    ) -> Result<(T, Spool), Reply> {
         let core = self.core()?;
         drop(core.read(ReadLevel::Linearizable, 0).await?);
         let waiting = Arc::new(());
@@ -29,7 +48,6 @@ impl Node {
             core.machine.snapshot_dir().spool_with(|file| {
                 write(
                     core.machine.store(),
-                    options,
                     &mut GuardedFile { file, disk, caller },
                 )
             })
@@ -38,8 +56,8 @@ impl Node {
         written
             .unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()))
             .map_err(|error| {
-                tracing::warn!(%error, "cannot write an RDB file");
-                Reply::error(format!("ERR cannot write the RDB file: {error}"))
+                tracing::warn!(%error, "cannot write the {what}");
+                Reply::error(format!("ERR cannot write the {what}: {error}"))
             })
     }
 }
@@ -67,7 +85,7 @@ impl Write for GuardedFile<'_> {
         if !self.disk.spend_on_file(bytes.len()) {
             return Err(io::Error::new(
                 io::ErrorKind::StorageFull,
-                "too little disk space on this node; free some, or export from another member",
+                "too little disk space on this node; free some, or use another member",
             ));
         }
         self.file.write(bytes)

@@ -80,6 +80,11 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn shutdown(&self);
     /// Sizes that are checked before a command enters the log.
     fn limits(&self) -> ConfigLimits;
+    /// As [`backup`](Self::backup), but fails rather than fill the disk.
+    #[doc(hidden)]
+    fn guarded_backup(&self) -> impl Future<Output = Result<(u64, Spool), Reply>> + Send {
+        self.backup()
+    }
     /// Compacts this node's engine, and replies when it is done.
     fn compact(&self) -> impl Future<Output = Reply> + Send {
         async { Reply::error("ERR this service does not support COMPACT") }
@@ -260,6 +265,10 @@ impl Service for Node {
 
     async fn backup(&self) -> Result<(u64, Spool), Reply> {
         Node::backup(self).await
+    }
+
+    async fn guarded_backup(&self) -> Result<(u64, Spool), Reply> {
+        Node::guarded_backup(self).await
     }
 
     async fn topology(&self, hold: Duration) -> Result<Status, Reply> {

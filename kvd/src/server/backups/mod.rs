@@ -132,13 +132,8 @@ impl<S: Service> Shared<S> {
     }
 
     async fn write_backup(&self) -> io::Result<BackupFile> {
-        // The snapshot is spooled in the data directory, whose last space the log needs.
-        if self.service.status().disk_full {
-            return Err(io::Error::other(
-                "the data directory is short of disk space",
-            ));
-        }
-        let (index, spool) = self.service.backup().await.map_err(|reply| match reply {
+        let spooled = self.service.guarded_backup().await;
+        let (index, spool) = spooled.map_err(|reply| match reply {
             Reply::Error(text) => io::Error::other(text),
             other => io::Error::other(format!("{other:?}")),
         })?;
