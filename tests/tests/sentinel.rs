@@ -1,7 +1,7 @@
 //! Sentinel discovery through a failover and the loss of the quorum.
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, cluster, leader, shared, until};
+use kvd_tests::{Client, Node, alone, cluster, join, leader, shared, until};
 
 fn master_addr(node: &Node, name: &str) -> Reply {
     node.client()
@@ -13,6 +13,15 @@ fn addr_of(node: &Node) -> Reply {
         Reply::bulk("127.0.0.1"),
         Reply::bulk(node.port.to_string()),
     ])
+}
+
+fn switch_event(from: &str, to: &str) -> Reply {
+    let text = format!("mymaster {from} {to}").replace(':', " ");
+    Reply::Array(
+        ["message", "+switch-master", &text]
+            .map(Reply::bulk_from)
+            .into(),
+    )
 }
 
 /// The sorted flags of the instances that a query lists.
@@ -56,14 +65,7 @@ fn every_node_names_the_leader_and_announces_its_successor() {
         subscriber.call(&["SUBSCRIBE", "+switch-master"]);
     }
     old.kill();
-    let event = |new: &Node| {
-        let text = format!("mymaster 127.0.0.1 {} 127.0.0.1 {}", old.port, new.port);
-        Reply::Array(
-            ["message", "+switch-master", &text]
-                .map(Reply::bulk_from)
-                .into(),
-        )
-    };
+    let event = |new: &Node| switch_event(&old.addr(), &new.addr());
     for subscriber in &mut subscribers {
         let message = subscriber.receive().unwrap();
         assert!(nodes.iter().any(|new| event(new) == message), "{message:?}");
@@ -104,4 +106,38 @@ fn the_master_name_is_configurable() {
             .error_prefix(),
         Some("NOGOODSLAVE")
     );
+}
+
+#[test]
+fn tls_clients_are_told_tls_ports() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes =
+        ["node0", "node1"].map(|name| Node::new(temp.path(), name, "memory").with_tls());
+    join(&mut nodes);
+    let first = leader(&nodes);
+    let (old, new) = (&nodes[first], &nodes[1 - first]);
+    let mut views = [
+        (
+            Client::connect(&old.addr()).unwrap(),
+            old.addr(),
+            new.addr(),
+        ),
+        (old.tls_client(), old.tls_addr(), new.tls_addr()),
+    ];
+    for (client, from, _) in &mut views {
+        let addr = Reply::Array(from.split(':').map(Reply::bulk_from).collect());
+        assert_eq!(
+            client.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"]),
+            addr
+        );
+        client.call(&["SUBSCRIBE", "+switch-master"]);
+    }
+    assert_eq!(
+        old.client().call(&["SENTINEL", "FAILOVER", "mymaster"]),
+        Reply::Ok
+    );
+    for (client, from, to) in &mut views {
+        assert_eq!(client.receive().unwrap(), switch_event(from, to));
+    }
 }

@@ -92,7 +92,12 @@ impl Topics {
 
     /// Delivers a message, and returns the number of matching subscriptions.
     pub fn publish(&self, message: &Message) -> usize {
-        self.for_each_receiver(message, |inbox, pattern| {
+        self.publish_to(message, |_| true)
+    }
+
+    /// As [`Self::publish`], for the clients whose id is `wanted`.
+    pub(crate) fn publish_to(&self, message: &Message, wanted: impl Fn(u64) -> bool) -> usize {
+        self.for_each_receiver(message, wanted, |inbox, pattern| {
             inbox.put(Push::Message {
                 pattern: pattern.cloned(),
                 message: message.clone(),
@@ -102,10 +107,15 @@ impl Topics {
 
     /// What [`Self::publish`] would return.
     pub(crate) fn receivers(&self, message: &Message) -> usize {
-        self.for_each_receiver(message, |_, _| {})
+        self.for_each_receiver(message, |_| true, |_, _| {})
     }
 
-    fn for_each_receiver(&self, message: &Message, each: impl Fn(&Inbox, Option<&Bytes>)) -> usize {
+    fn for_each_receiver(
+        &self,
+        message: &Message,
+        wanted: impl Fn(u64) -> bool,
+        each: impl Fn(&Inbox, Option<&Bytes>),
+    ) -> usize {
         let patterns = match message.shard {
             true => Arc::default(),
             false => self.patterns(),
@@ -124,7 +134,11 @@ impl Topics {
         let mut heard = 0;
         for (family, name, pattern) in named.chain(matched) {
             let subscribers = subscriptions.names[family as usize].get(name);
-            for inbox in subscribers.into_iter().flat_map(BTreeMap::values) {
+            for (_, inbox) in subscribers
+                .into_iter()
+                .flatten()
+                .filter(|(id, _)| wanted(**id))
+            {
                 each(inbox, pattern);
                 heard += 1;
             }

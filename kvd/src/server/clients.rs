@@ -54,6 +54,7 @@ pub(super) struct ClientInfo {
     /// The size of a command that is running on its own or is blocked.
     pub(super) command_bytes: usize,
     pub(super) protocol: i64,
+    pub(super) is_tls: bool,
     pub(super) db: Db,
     /// The number and the total size of the commands in an open transaction.
     pub(super) queued: Option<(usize, usize)>,
@@ -91,6 +92,7 @@ impl ClientEntry {
                 command: "NULL",
                 command_bytes: 0,
                 protocol: 2,
+                is_tls: false,
                 db: Db::FIRST,
                 queued: None,
                 paused: false,

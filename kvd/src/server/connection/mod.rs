@@ -98,6 +98,7 @@ impl<S: Service> Connection<S> {
     pub(super) fn new(shared: Arc<Shared<S>>, stream: Stream, entry: Arc<ClientEntry>) -> Self {
         let settings_changes = shared.settings_changes.load(SeqCst);
         let settings = shared.settings();
+        entry.info().is_tls = stream.is_tls();
         Connection {
             is_tls: stream.is_tls(),
             socket: Socket::new(stream, entry.clone(), shared.metrics.clone()),

@@ -1,6 +1,7 @@
 //! Presents the cluster to Sentinel clients: every member is a Sentinel, and the leader is the
 //! master that they monitor.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use crate::node::{MemberStatus, Status};
 use crate::push::Message;
 use crate::raft::{Member, NodeId};
 use crate::resp::Reply;
-use crate::server::cluster::{host_port, node_name};
+use crate::server::cluster::{for_transport, host_port, node_name};
 use crate::server::connection::Connection;
 use crate::server::{Service, Shared};
 
@@ -36,7 +37,7 @@ impl<S: Service> Connection<S> {
         }
         let status = match request.subcommand {
             Subcommand::MyId | Subcommand::Failover => service.status(),
-            _ => self.status_after_election().await,
+            _ => self.localize(self.status_after_election().await),
         };
         match request.subcommand {
             Subcommand::MasterAddr => master_addr(&status),
@@ -80,27 +81,40 @@ impl<S: Service> Connection<S> {
 impl<S: Service> Shared<S> {
     /// Publishes `+switch-master` to this node's subscribers whenever the leader changes.
     pub(in crate::server) async fn announce_leaders(self: Arc<Self>) {
-        let mut known: Option<Member> = None;
+        // Plain and TLS clients know the leader by different addresses.
+        let mut known = [(false, None), (true, None)];
         while !self.is_stopping() {
-            if let Some(new) = leader(&self.service.status())
-                && let Some(old) = known.replace(new.member.clone())
-                && old.client_addr != new.member.client_addr
-            {
-                self.publish_switch(&old, &new.member);
+            let status = self.service.status();
+            for (tls, known) in &mut known {
+                let status = for_transport(&self.service, status.clone(), *tls);
+                if let Some(new) = leader(&status).map(|leader| &leader.member.client_addr)
+                    && let Some(old) = known.replace(new.clone())
+                    && old != *new
+                {
+                    self.publish_switch(&old, new, *tls);
+                }
             }
             sleep(POLL).await;
         }
     }
 
-    fn publish_switch(&self, old: &Member, new: &Member) {
+    fn publish_switch(&self, old: &str, new: &str, tls: bool) {
         let name = &self.settings().values.sentinel_name;
-        let [(old_host, old_port), (host, port)] =
-            [old, new].map(|member| host_port(&member.client_addr));
-        self.service.audience().topics.publish(&Message {
+        let [(old_host, old_port), (host, port)] = [old, new].map(host_port);
+        let message = Message {
             shard: false,
             channel: Bytes::from_static(b"+switch-master"),
             payload: format!("{name} {old_host} {old_port} {host} {port}").into(),
-        });
+        };
+        let clients: BTreeSet<u64> = self
+            .clients()
+            .iter()
+            .filter_map(|(id, client)| (client.info().is_tls == tls).then_some(*id))
+            .collect();
+        self.service
+            .audience()
+            .topics
+            .publish_to(&message, |id| clients.contains(&id));
     }
 }
 
