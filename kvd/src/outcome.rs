@@ -25,6 +25,7 @@ pub const PREFIXES: &[(&str, Fate)] = &[
     ("LOADING", Fate::NotDone),
     ("MASTERDOWN", Fate::NotDone),
     ("MISCONF", Fate::NotDone),
+    ("READONLY", Fate::NotDone),
     ("NOAUTH", Fate::NotDone),
     ("WRONGPASS", Fate::NotDone),
     ("NOPROTO", Fate::NotDone),

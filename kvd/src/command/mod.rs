@@ -34,6 +34,7 @@ mod flag_sets;
 mod geo;
 mod hash;
 mod hyperloglog;
+pub(crate) mod import;
 mod introspect;
 mod key;
 mod list;
@@ -43,7 +44,7 @@ mod node;
 mod once;
 mod pubsub;
 mod random;
-mod rdb;
+pub(crate) mod rdb;
 mod reference;
 mod result_limit;
 mod scan;
@@ -70,6 +71,8 @@ mod window;
 
 pub use bounded_array::too_long;
 pub use effect::Effect;
+#[doc(hidden)]
+pub use import::fuzz_rdb;
 pub(crate) use key::database::{LOGGED_SELECT, selected};
 pub(crate) use node::NodeRequest;
 pub(crate) use once::{Attempt, REPLY_BYTES_MAX as ONCE_REPLY_BYTES_MAX, unwrapped};
@@ -234,6 +237,9 @@ pub fn run_write(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Repl
     };
     if !spec.accepts(call.args.len()) {
         return Ok(args::wrong_arity(spec));
+    }
+    if let Err(refusal) = import::check_writable(spec, txn) {
+        return Ok(refusal);
     }
     let savepoint = txn.savepoint();
     match contained(spec, || function(call, txn)) {

@@ -8,12 +8,17 @@
 //!
 //! ```text
 //! format = 1 | databases in use, as bits | collections | discarded | swaps
+//! with format = 2, after the first import: its phase | imports begun | last hidden space
 //! each database in use: page bytes | paged keys | swapped at | except for 0: space | keys | expiring
 //! ```
+
+mod staging;
 
 use std::fmt;
 use std::ops::{Index, IndexMut, Range};
 
+pub(crate) use self::staging::ImportPhase;
+use self::staging::Imports;
 use super::collection::{put_varint, varint};
 use super::encoding::{self, Place};
 use super::{Failure, State};
@@ -26,6 +31,7 @@ pub(crate) const DATABASES: usize = 16;
 const INITIAL_SPACES: u32 = 0xffff_ff00;
 
 const FORMAT: u64 = 1;
+const IMPORTS_FORMAT: u64 = 2;
 
 /// The number of a database. The default is 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -116,6 +122,7 @@ pub(crate) struct Databases {
     /// The number of collections that were ever queued for garbage collection.
     pub(super) discarded: u64,
     swaps: u64,
+    pub(crate) imports: Imports,
 }
 
 impl Databases {
@@ -129,6 +136,7 @@ impl Databases {
             collections: 0,
             discarded: 0,
             swaps: 0,
+            imports: Imports::default(),
         }
     }
 
@@ -158,9 +166,10 @@ impl Databases {
         self.in_use().find(|db| self[*db].id() == space)
     }
 
-    /// The spaces of the databases in use, in ascending order.
+    /// The spaces of the databases in use and the hidden ones, in ascending order.
     pub(super) fn live_spaces(&self) -> Vec<u32> {
         let mut ids: Vec<u32> = self.in_use().map(|db| self[db].id()).collect();
+        ids.extend(self.imports.hidden_spaces());
         ids.sort_unstable();
         ids
     }
@@ -180,10 +189,11 @@ impl Databases {
         self[db].state
     }
 
-    /// The last id given out. Only a newer one replaces it, so it is always live.
+    /// The last id given out. Only a newer one replaces it, so it is live or was hidden.
     fn newest_space(&self) -> u32 {
         let ids = self.in_use().map(|db| self[db].id());
-        ids.filter(|id| *id < INITIAL_SPACES).max().unwrap_or(0)
+        ids.filter(|id| *id < INITIAL_SPACES)
+            .fold(self.imports.last_space, u32::max)
     }
 
     pub(super) fn flush(&mut self, db: Db) {
@@ -214,6 +224,7 @@ impl Databases {
     pub(super) fn dead_spaces(&self) -> Vec<Range<u32>> {
         let live = self.live_spaces();
         let fresh = live.iter().copied().filter(|id| *id < INITIAL_SPACES);
+        let fresh = fresh.chain([self.newest_space() + 1]);
         let gaps = fresh.scan(0, |from, id| Some(std::mem::replace(from, id + 1)..id));
         let initial = self
             .in_use()
@@ -247,13 +258,17 @@ impl Databases {
                 .iter()
                 .for_each(|number| put_varint(&mut bytes, *number))
         };
+        let has_imports = self.imports != Imports::default();
         put(&[
-            FORMAT,
+            if has_imports { IMPORTS_FORMAT } else { FORMAT },
             self.in_use.into(),
             self.collections,
             self.discarded,
             self.swaps,
         ]);
+        if has_imports {
+            put(&self.imports.encode());
+        }
         for db in self.in_use() {
             let space = &self[db];
             put(&[space.page_bytes, space.paged_keys, space.swapped_at]);
@@ -267,12 +282,17 @@ impl Databases {
     pub(super) fn decode(first: State, bytes: &[u8]) -> Option<Self> {
         let mut at = 0;
         let mut next = || varint(bytes, &mut at);
-        next().filter(|format| *format == FORMAT)?;
+        let format = next()?;
         let mut databases = Databases {
             in_use: u16::try_from(next()?).ok()? | 1,
             collections: next()?,
             discarded: next()?,
             swaps: next()?,
+            imports: match format {
+                FORMAT => Imports::default(),
+                IMPORTS_FORMAT => Imports::decode([next()?, next()?, next()?])?,
+                _ => return None,
+            },
             ..Self::only(first)
         };
         for db in databases.in_use() {

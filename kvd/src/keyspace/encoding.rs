@@ -9,6 +9,7 @@
 //! | `0x01` meta | `0x01`, name | cluster metadata (see [`View::system`](super::View::system)) |
 //! | `0x01` meta | `0x02`, then nothing or block u16 | the history of removals (see `watch`) |
 //! | `0x01` meta | `0x03` | the epoch of each database (see `databases`) |
+//! | `0x01` meta | `0x04` | the hidden epochs of an import |
 //! | `0x10` record | epoch u32, slot u16, hash 48 bits, key | header and payload (see `record`) |
 //! | `0x20` expiry | epoch u32, expires at ms u64, slot u16, hash 48 bits, key | empty, or u64, little-endian: when a hash expires that loses a field earlier |
 //! | `0x31` page | collection u64, page u48 | a page (see `collection`) |
@@ -57,6 +58,9 @@ pub(super) const HISTORY_KEY: &[u8] = &[META, 0x02];
 
 /// The key of the table of databases.
 pub(super) const DATABASES_KEY: &[u8] = &[META, 0x03];
+
+/// The key of the table of an import's hidden spaces.
+pub(super) const STAGED_KEY: &[u8] = &[META, 0x04];
 
 /// The number of slots.
 pub const SLOTS: u16 = 16384;

@@ -35,10 +35,15 @@ pub(crate) struct FieldMeta {
 impl<'a> Hash<'a> {
     /// Opens the hash at `key`, or an empty one if the key is absent. Fails with `WrongType`.
     pub(crate) fn open(view: &View<'a>, key: &[u8]) -> Result<Self, Failure> {
-        Ok(Hash {
-            collection: view.collection(key, Kind::Hash)?,
+        Ok(Self::new(view, view.collection(key, Kind::Hash)?))
+    }
+
+    /// Wraps a collection of `view`, which must be a hash.
+    pub(crate) fn new(view: &View<'a>, collection: Collection<'a>) -> Self {
+        Hash {
+            collection,
             replicated_ms: view.replicated_ms(),
-        })
+        }
     }
 
     /// The member index, which also counts expired fields.

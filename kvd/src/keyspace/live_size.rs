@@ -26,9 +26,17 @@ struct Scanned {
 /// Estimates the live bytes from the key count and a few samples, chosen by `seed`. Rare large
 /// values are missed, so the estimate tends to be low.
 pub(crate) fn estimate_live_bytes(read: &dyn Read, seed: u64) -> Result<u64, Failure> {
-    let databases = Databases::read(read)?;
+    let tables = [Some(Databases::read(read)?), Databases::read_staged(read)?];
+    tables
+        .iter()
+        .flatten()
+        .map(|databases| estimate_table(read, databases, seed))
+        .sum()
+}
+
+fn estimate_table(read: &dyn Read, databases: &Databases, seed: u64) -> Result<u64, Failure> {
     let estimate = |db| {
-        let records = View::of_database(read, &databases, db, 0, 0).records_len()?;
+        let records = View::of_database(read, databases, db, 0, 0).records_len()?;
         Ok(databases[db].page_bytes + estimate_records(read, databases[db].id(), records, seed)?)
     };
     databases.in_use().map(estimate).sum()

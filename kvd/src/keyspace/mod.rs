@@ -26,7 +26,7 @@ mod txn;
 mod view;
 mod watch;
 
-pub(crate) use databases::{DATABASES, Databases, Db};
+pub(crate) use databases::{DATABASES, Databases, Db, ImportPhase};
 pub use encoding::{hash48, slot};
 pub use limits::{KEY_BYTES_MAX, Limits, Misfit};
 pub(crate) use live_size::{estimate_live_bytes, measure_live_bytes};

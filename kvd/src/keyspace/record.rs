@@ -33,7 +33,20 @@ pub enum Kind {
 }
 
 impl Kind {
-    fn code(self) -> u8 {
+    #[inline]
+    pub(crate) fn from_code(code: u8) -> Option<Kind> {
+        Some(match code {
+            1 => Kind::String,
+            2 => Kind::List,
+            3 => Kind::Set,
+            4 => Kind::SortedSet,
+            5 => Kind::Hash,
+            6 => Kind::Stream,
+            _ => return None,
+        })
+    }
+
+    pub(crate) fn code(self) -> u8 {
         match self {
             Kind::String => 1,
             Kind::List => 2,
@@ -201,15 +214,7 @@ pub(super) fn decode(record: &[u8]) -> storage::Result<(Header, &[u8])> {
 #[inline]
 fn decode_known(record: &[u8]) -> Option<(Header, &[u8])> {
     let (&[kind, flags], rest) = record.split_first_chunk()?;
-    let kind = match kind {
-        1 => Kind::String,
-        2 => Kind::List,
-        3 => Kind::Set,
-        4 => Kind::SortedSet,
-        5 => Kind::Hash,
-        6 => Kind::Stream,
-        _ => return None,
-    };
+    let kind = Kind::from_code(kind)?;
     let structured = flags & FLAG_STRUCTURED != 0;
     let needs_structure = kind != Kind::String || flags & (FLAG_PAGES | FLAG_FIELDS) != 0;
     if flags & !ALL_FLAGS != 0 || needs_structure && !structured {

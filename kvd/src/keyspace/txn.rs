@@ -1,5 +1,6 @@
 //! Keyspace writes: a transaction over one batch of log entries.
 
+mod import;
 mod keys;
 mod long_savepoint;
 mod records;
@@ -55,6 +56,9 @@ pub struct Txn<'a> {
     removed: Option<Vec<(Db, Place)>>,
     /// See [`Finished::flushed`].
     flushed: bool,
+    /// The time of the imported write that is running; see [`Self::as_replica`].
+    replica_ms: Option<u64>,
+    ended_import: bool,
 }
 
 struct Undo {
@@ -151,6 +155,8 @@ impl<'a> Txn<'a> {
             events: None,
             removed: None,
             flushed: false,
+            replica_ms: None,
+            ended_import: false,
         }
     }
 
@@ -241,7 +247,7 @@ impl<'a> Txn<'a> {
             &self.databases,
             self.db,
             self.replicated_ms,
-            self.replicated_ms,
+            self.now_ms(),
         )
     }
 
@@ -253,6 +259,11 @@ impl<'a> Txn<'a> {
     /// Replicated time, in milliseconds since the Unix epoch.
     pub fn replicated_ms(&self) -> u64 {
         self.replicated_ms
+    }
+
+    /// The time at which relative times start: replicated time, except for an imported write.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.replica_ms.unwrap_or(self.replicated_ms)
     }
 
     /// The random number of the entry, the same on every node.

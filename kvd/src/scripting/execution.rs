@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::budget::Budget;
 use super::lua::{Interpreter, Program};
 use super::{Allowance, Effects, Scripts, sha1_hex, shebang};
+use crate::command::import::check_writable;
 use crate::command::scripting::{
     self as catalog, Catalog, Library, Request, RestorePolicy, Source,
 };
@@ -77,6 +78,9 @@ impl<'e, 'a> Execution<'e, 'a> {
         spec: &Spec,
         command: &[&[u8]],
     ) -> Result<Reply, Failure> {
+        if let Data::Txn(txn, _) = &self.data {
+            check_writable(spec, txn)?;
+        }
         match Request::parse(spec, command)? {
             Request::Invoke { source, keys, args } => {
                 let fcall = matches!(source, Source::Function(_)).then_some(command);

@@ -27,7 +27,9 @@ pub use self::lua::{fuzz_json, fuzz_msgpack, fuzz_patterns, fuzz_structs};
 pub(crate) use self::pubsub::pubsub_reply;
 use self::running::Running;
 pub(crate) use self::running::not_busy;
-use crate::command::scripting::{decode_libraries, function_flags, is_cached, script_body};
+use crate::command::scripting::{
+    Library, decode_libraries, function_flags, is_cached, script_body,
+};
 use crate::command::{self, Call, Failure, Spec};
 use crate::keyspace::{Txn, View};
 use crate::push::{Audience, Monitors};
@@ -190,6 +192,16 @@ pub(crate) fn declares_no_writes(
         _ => None,
     };
     Ok(flags.is_some_and(|flags| flags.no_writes()))
+}
+
+/// Runs a library's code outside a node, to find its name and functions.
+pub(crate) fn inspect_library(body: &[u8]) -> Result<Library, Reply> {
+    const TIME_LIMIT: Duration = Duration::from_secs(5);
+    let (name, code) = shebang::of_library(body)?;
+    let mut lua = Interpreter::new();
+    lua.begin(Arc::new(Budget::new("FUNCTION LOAD", TIME_LIMIT)), 0);
+    let functions = lua.load_library(&name, 0, code)?;
+    Ok(Library { name, functions })
 }
 
 fn sha1_hex(bytes: &[u8]) -> String {

@@ -94,6 +94,11 @@ fn union(view: &View<'_>, keys: &[&[u8]]) -> Result<(Ranks, bool), Failure> {
     Ok((ranks, has_dense))
 }
 
+/// The registers in `value`, if it is a sketch.
+pub(super) fn registers(value: &[u8]) -> Option<Vec<u8>> {
+    Some(Sketch::decode(value).ok()?.ranks().into())
+}
+
 fn pfadd(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let key = call.args[1];
     let stored = load(&txn.view(), key)?;

@@ -111,7 +111,7 @@ fn restore(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let expires_at_ms = match ttl_ms {
         0 => None,
         at if options.absolute => Some(at),
-        after => Some(now_ms.saturating_add(after).min(i64::MAX as u64)),
+        after => Some(txn.now_ms().saturating_add(after).min(i64::MAX as u64)),
     };
     if expires_at_ms.is_none_or(|at| at > now_ms) && value.store(txn, key, expires_at_ms)? {
         txn.tell("restore", key);

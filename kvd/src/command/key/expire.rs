@@ -161,7 +161,7 @@ impl ExpireForm {
         if !request.condition.allows(meta.expires_at_ms, at_ms) {
             return Ok(Reply::Int(0));
         }
-        if at_ms <= now_ms {
+        if at_ms <= txn.replicated_ms() as i64 {
             txn.delete(key)?;
             txn.tell("del", key);
         } else {

@@ -19,11 +19,11 @@ use crate::command::REDIS_VERSION;
 use crate::command::scripting::library_codes;
 use crate::keyspace::View;
 
-const AUX: u8 = 250;
-const RESIZE_DB: u8 = 251;
-const EXPIRES_MS: u8 = 252;
-const SELECT_DB: u8 = 254;
-const END: u8 = 255;
+pub(super) const AUX: u8 = 250;
+pub(super) const RESIZE_DB: u8 = 251;
+pub(super) const EXPIRES_MS: u8 = 252;
+pub(super) const SELECT_DB: u8 = 254;
+pub(super) const END: u8 = 255;
 
 /// The records per step of a scan. The names of their collections are held in memory.
 const SCAN_STEP: usize = 256;

@@ -113,7 +113,7 @@ pub(in crate::command) fn seal(mut body: Vec<u8>, version: u16) -> Vec<u8> {
 }
 
 /// The payload without its footer, and its version, if the checksum matches.
-pub(in crate::command) fn unseal(payload: &[u8]) -> Result<(&[u8], u16), Reply> {
+pub(crate) fn unseal(payload: &[u8]) -> Result<(&[u8], u16), Reply> {
     if let Some((rest, crc)) = payload.split_last_chunk()
         && let Some((body, version)) = rest.split_last_chunk()
         && CRC.checksum(rest) == u64::from_le_bytes(*crc)

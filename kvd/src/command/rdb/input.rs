@@ -3,11 +3,17 @@
 //! Lengths are big-endian, other numbers little-endian. A string is length-prefixed, an integer or
 //! LZF-compressed.
 
-use std::io::Read;
+use std::io::{self, Read};
 
 use super::{Error, Result, ensure, lzf};
-use crate::keyspace::{Failure, What};
+use crate::keyspace::{Failure, Limits, What};
 use crate::resp::number;
+
+/// By how much a node of an imported collection may exceed the limit on values. It is held in memory.
+const NODE_ROOM_BYTES: u64 = 64 << 20;
+
+/// A string up to this length gets its buffer before its bytes have arrived.
+const SHORT_BYTES: u64 = 4096;
 
 /// Limits on one value. Sizes are those after decompression.
 #[derive(Clone, Copy)]
@@ -25,6 +31,10 @@ pub(in crate::command) struct Input<'r> {
     reader: &'r mut dyn Read,
     pub(super) bounds: Bounds,
     total_bytes: u64,
+    /// See [`Self::importing`].
+    pub(super) is_import: bool,
+    /// A string was too long, and was read as empty.
+    pub(super) has_skipped: bool,
 }
 
 enum Prefix {
@@ -34,6 +44,15 @@ enum Prefix {
 }
 
 impl Bounds {
+    /// An imported collection may have any size.
+    pub(in crate::command) fn importing(limits: Limits) -> Self {
+        Bounds {
+            string_bytes_max: limits.value_bytes_max,
+            total_bytes_max: u64::MAX,
+            buffered_items_max: 1 << 24,
+        }
+    }
+
     pub(super) fn check_string(&self, len: u64) -> Result<()> {
         let (what, limit) = (What::Value, self.string_bytes_max);
         if len > limit {
@@ -56,15 +75,35 @@ impl<'r> Input<'r> {
             reader,
             bounds,
             total_bytes: 0,
+            is_import: false,
+            has_skipped: false,
+        }
+    }
+
+    /// An input that skips strings beyond the limit, so that a dry run can continue after them.
+    pub(super) fn importing(reader: &'r mut dyn Read, limits: Limits) -> Self {
+        Input {
+            is_import: true,
+            ..Input::new(reader, Bounds::importing(limits))
         }
     }
 
     pub(in crate::command) fn string(&mut self) -> Result<Vec<u8>> {
+        if self.is_import {
+            let string = self.string_within(self.bounds.string_bytes_max)?;
+            self.has_skipped |= string.is_none();
+            return Ok(string.unwrap_or_default());
+        }
         self.checked_string(Bounds::check_string)
     }
 
     /// A string that packs many elements, so the limit of one does not apply.
     pub(super) fn node(&mut self) -> Result<Vec<u8>> {
+        if self.is_import {
+            return self
+                .string_within(self.bounds.string_bytes_max + NODE_ROOM_BYTES)?
+                .ok_or(Error::TooLarge);
+        }
         self.checked_string(|_, _| Ok(()))
     }
 
@@ -106,7 +145,30 @@ impl<'r> Input<'r> {
         }
     }
 
+    /// Skips a longer string without buffering it: the length in a corrupt file may cover all the rest.
+    fn string_within(&mut self, limit: u64) -> Result<Option<Vec<u8>>> {
+        let (stored_len, decompressed_len) = match self.prefix()? {
+            Prefix::Integer(value) => return Ok(Some(number::format_int(value).into_bytes())),
+            Prefix::Length(len) => (len, None),
+            Prefix::Compressed => (self.length()?, Some(self.length()?)),
+        };
+        if stored_len > limit || decompressed_len > Some(limit) {
+            let skipped = io::copy(&mut (&mut self.reader).take(stored_len), &mut io::sink())?;
+            return ensure(skipped == stored_len).map(|()| None);
+        }
+        let stored = self.bytes(stored_len)?;
+        Ok(Some(match decompressed_len {
+            Some(len) => lzf::decompress(&stored, len as usize).ok_or(Error::Malformed)?,
+            None => stored,
+        }))
+    }
+
     fn bytes(&mut self, len: u64) -> Result<Vec<u8>> {
+        if len <= SHORT_BYTES {
+            let mut bytes = vec![0; len as usize];
+            self.reader.read_exact(&mut bytes)?;
+            return Ok(bytes);
+        }
         let mut bytes = Vec::new();
         (&mut self.reader).take(len).read_to_end(&mut bytes)?;
         ensure(bytes.len() as u64 == len)?;
@@ -133,7 +195,7 @@ impl<'r> Input<'r> {
 }
 
 /// Checks a time or counter, which is signed in Redis and in replies.
-pub(super) fn non_negative(number: u64) -> Result<u64> {
+pub(in crate::command) fn non_negative(number: u64) -> Result<u64> {
     ensure(i64::try_from(number).is_ok()).map(|()| number)
 }
 

@@ -7,7 +7,7 @@ use crate::command::result_limit::ResultSize;
 use crate::keyspace::collection::{Collection, Edit, Tree};
 use crate::keyspace::hash::Hash;
 use crate::keyspace::sorted_set::SortedSet;
-use crate::keyspace::streams::{NAME_BYTES_MAX, Stream};
+use crate::keyspace::streams::{Id, NAME_BYTES_MAX, Stream};
 use crate::keyspace::{Kind, View};
 
 /// Reads a collection to save at `key`, which must be absent. A hash whose fields have all expired
@@ -18,7 +18,7 @@ pub(in crate::command) fn load(
     encoding: Encoding,
     input: &mut Input<'_>,
 ) -> Result<(Edit, ResultSize)> {
-    let mut builder = Builder::new(view, key, encoding.kind)?;
+    let mut builder = Builder::new(view, view.collection(key, encoding.kind)?)?;
     let (bounds, mut size, mut is_empty) = (input.bounds, ResultSize::default(), true);
     decode::items(input, encoding, &mut |item| {
         is_empty = false;
@@ -32,7 +32,7 @@ pub(in crate::command) fn load(
 }
 
 /// Checks the strings that `item` stores, and returns their total length.
-fn stored_bytes(item: &Item<'_>, bounds: &Bounds) -> Result<usize> {
+pub(in crate::command) fn stored_bytes(item: &Item<'_>, bounds: &Bounds) -> Result<usize> {
     let strings: &[&[u8]] = match item {
         Item::Element(name) | Item::Scored(name, _) | Item::Group { name, .. } => &[name],
         Item::Field(name, value, _) => &[name, value],
@@ -50,7 +50,18 @@ fn stored_bytes(item: &Item<'_>, bounds: &Bounds) -> Result<usize> {
     strings.iter().map(checked_len).sum()
 }
 
-enum Builder<'a> {
+/// Checks the name of a group or consumer.
+pub(super) fn check_name(item: &Item<'_>) -> Result<()> {
+    match item {
+        Item::Group { name, .. } | Item::Consumer { name, .. } if name.len() > NAME_BYTES_MAX => {
+            let reason = format!("a group or consumer name is longer than {NAME_BYTES_MAX} bytes");
+            Err(Error::Unsupported(reason))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(in crate::command) enum Builder<'a> {
     List(Collection<'a>),
     Set(Collection<'a>),
     SortedSet(SortedSet<'a>),
@@ -63,21 +74,22 @@ enum Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    fn new(view: &View<'a>, key: &[u8], kind: Kind) -> Result<Self> {
-        Ok(match kind {
-            Kind::List => Builder::List(view.collection(key, kind)?),
-            Kind::Set => Builder::Set(view.collection(key, kind)?),
-            Kind::SortedSet => Builder::SortedSet(SortedSet::open(view, key)?),
+    /// Appends to a collection of `view`.
+    pub(in crate::command) fn new(view: &View<'a>, collection: Collection<'a>) -> Result<Self> {
+        Ok(match collection.kind() {
+            Kind::List => Builder::List(collection),
+            Kind::Set => Builder::Set(collection),
+            Kind::SortedSet => Builder::SortedSet(SortedSet::new(collection)),
             Kind::Hash => Builder::Hash {
-                hash: Hash::open(view, key)?,
+                hash: Hash::new(view, collection),
                 expired: BTreeSet::new(),
             },
-            Kind::Stream => Builder::Stream(Stream::open(view, key)?),
-            Kind::String => unreachable!("encodings describe collections"),
+            Kind::Stream => Builder::Stream(Stream::new(collection)?),
+            Kind::String => unreachable!("a string has no items"),
         })
     }
 
-    fn add(&mut self, item: Item<'_>) -> Result<()> {
+    pub(in crate::command) fn add(&mut self, item: Item<'_>) -> Result<()> {
         match (self, item) {
             (Builder::List(list), Item::Element(element)) => {
                 Ok(list.insert(Tree::MAIN, list.len(Tree::MAIN), b"", element)?)
@@ -97,11 +109,11 @@ impl<'a> Builder<'a> {
                 Ok(())
             }
             (Builder::Stream(stream), item) => add_to_stream(stream, item),
-            _ => unreachable!("an encoding yields items of its type"),
+            _ => Err(Error::Malformed),
         }
     }
 
-    fn finish(self) -> Result<Edit> {
+    pub(in crate::command) fn finish(self) -> Result<Edit> {
         Ok(match self {
             Builder::List(collection) | Builder::Set(collection) => collection.finish(),
             Builder::SortedSet(set) => set.finish(),
@@ -112,6 +124,7 @@ impl<'a> Builder<'a> {
 }
 
 fn add_to_stream(stream: &mut Stream<'_>, item: Item<'_>) -> Result<()> {
+    check_name(&item)?;
     match item {
         Item::Entry(id, fields) => {
             ensure(id > stream.history.last_id)?;
@@ -122,10 +135,6 @@ fn add_to_stream(stream: &mut Stream<'_>, item: Item<'_>) -> Result<()> {
             ensure(history.last_id >= stream.history.last_id)?;
             ensure(history.entries_added >= stream.len())?;
             stream.history = history;
-        }
-        Item::Group { name, .. } | Item::Consumer { name, .. } if name.len() > NAME_BYTES_MAX => {
-            let reason = format!("a group or consumer name is longer than {NAME_BYTES_MAX} bytes");
-            return Err(Error::Unsupported(reason));
         }
         Item::Group {
             name,
@@ -143,13 +152,14 @@ fn add_to_stream(stream: &mut Stream<'_>, item: Item<'_>) -> Result<()> {
             name,
             consumer,
         } => {
-            ensure(stream.consumer(group, name)?.is_none())?;
+            ensure(stream.group(group)?.is_some() && stream.consumer(group, name)?.is_none())?;
             stream.put_consumer(group, name, consumer)?;
         }
-        Item::Pending { group, pending } => stream.put_pending(group, &pending)?,
-        Item::Element(_) | Item::Scored(..) | Item::Field(..) => {
-            unreachable!("an encoding yields items of its type")
+        Item::Pending { group, pending } => {
+            ensure(pending.id != Id::ZERO && stream.consumer(group, &pending.consumer)?.is_some())?;
+            stream.put_pending(group, &pending)?;
         }
+        Item::Element(_) | Item::Scored(..) | Item::Field(..) => return Err(Error::Malformed),
     }
     Ok(())
 }

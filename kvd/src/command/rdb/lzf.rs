@@ -21,8 +21,9 @@ pub(super) fn decompress(mut packed: &[u8], len: usize) -> Option<Vec<u8>> {
             let back = ((head & 0x1f) << 8 | usize::from(*low)) + 1;
             let from = out.len().checked_sub(back)?;
             // A back-reference may overlap its own output.
-            for at in from..from + (head >> 5) + more + 2 {
-                out.push(out[at]);
+            let end = out.len() + (head >> 5) + more + 2;
+            while out.len() < end {
+                out.extend_from_within(from..out.len().min(from + end - out.len()));
             }
             packed = rest;
         }

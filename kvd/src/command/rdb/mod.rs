@@ -1,7 +1,7 @@
 //! Values in Redis's RDB serialization format.
 //!
-//! Both directions stream. [`decode`] reads from an [`Input`] and hands each [`Item`] to a visitor,
-//! such as the one in [`load()`], which builds a collection. [`encode()`] writes a stored value to
+//! Both directions stream. `decode` reads from an [`Input`] and hands each [`Item`] to a visitor,
+//! such as the one in `load`, which builds a collection. `encode` writes a stored value to
 //! an [`Output`]. Memory grows with the bytes that are present, never with a declared length.
 //!
 //! RESTORE decodes when its entry is applied, so accepting or refusing more needs a feature level.
@@ -9,6 +9,7 @@
 mod decode;
 mod encode;
 pub(crate) mod export;
+pub(crate) mod file;
 mod format;
 mod input;
 pub(super) mod libraries;
@@ -19,24 +20,34 @@ mod output;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod value;
 mod ziplist;
 
 use std::borrow::Cow;
 use std::io;
 
 pub(super) use self::encode::encode;
-pub(super) use self::format::{Encoding, STRING, seal, unseal};
-pub(super) use self::input::{Bounds, Input};
-pub(super) use self::load::load;
+pub(crate) use self::format::unseal;
+pub(super) use self::format::{Encoding, STRING, seal};
+pub(super) use self::input::{Bounds, Input, non_negative};
+pub(super) use self::load::{Builder, load, stored_bytes};
 pub(super) use self::output::Output;
+pub(crate) use self::value::{ITEM_ROOM_BYTES, Value};
 use super::{Failure, result_limit, too_long};
 use crate::keyspace;
 use crate::keyspace::streams::{Consumer, Group, History, Id, Pending};
 use crate::resp::{Reply, number};
 
+/// XNACK of Redis 8.8 leaves pending entries without an owner. An import gives them to this consumer,
+/// under the empty name, which is how Redis's XPENDING shows them. Anyone can claim them at once.
+pub(super) const RELEASED: Consumer = Consumer {
+    seen_ms: 0,
+    active_ms: None,
+};
+
 /// Why a value was not read or written.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Error {
+pub(crate) enum Error {
     #[error("the value is malformed")]
     Malformed,
     #[error("{0}")]
@@ -51,10 +62,10 @@ pub(super) enum Error {
     Io(#[from] io::Error),
 }
 
-type Result<T> = std::result::Result<T, Error>;
+pub(crate) type Result<T> = std::result::Result<T, Error>;
 
 /// A part of a collection. Decoding checks each alone; the visitor checks that they fit together.
-enum Item<'a> {
+pub(crate) enum Item<'a> {
     /// Of a list or a set.
     Element(&'a [u8]),
     /// The score is not NaN.
@@ -80,7 +91,7 @@ enum Item<'a> {
     Pending { group: &'a [u8], pending: Pending },
 }
 
-type Visitor<'v> = dyn FnMut(Item<'_>) -> Result<()> + 'v;
+pub(super) type Visitor<'v> = dyn FnMut(Item<'_>) -> Result<()> + 'v;
 
 /// An element of a ziplist or listpack.
 #[derive(Clone, Copy)]
@@ -128,7 +139,7 @@ impl From<Error> for Failure {
     }
 }
 
-fn ensure(is_valid: bool) -> Result<()> {
+pub(super) fn ensure(is_valid: bool) -> Result<()> {
     if is_valid {
         Ok(())
     } else {

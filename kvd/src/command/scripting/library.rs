@@ -94,7 +94,16 @@ pub(crate) struct Library {
 }
 
 impl Library {
-    fn decode(name: &str, mut rest: &[u8]) -> Result<Self, Failure> {
+    /// Its functions, as they are stored.
+    pub(in crate::command) fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        self.functions
+            .iter()
+            .for_each(|function| function.encode(&mut bytes));
+        bytes
+    }
+
+    pub(in crate::command) fn decode(name: &str, mut rest: &[u8]) -> Result<Self, Failure> {
         let mut functions = Vec::new();
         while !rest.is_empty() {
             functions.push(FunctionInfo::decode(&mut rest).ok_or_else(damaged)?);
@@ -184,7 +193,7 @@ impl Catalog<'_, '_> {
         code: &[u8],
     ) -> Result<(), Failure> {
         let owner = [&version.to_le_bytes(), library.name.as_bytes()].concat();
-        let mut functions = Vec::new();
+        let functions = library.encode();
         for function in &library.functions {
             if function_owner(&self.txn.view(), &function.name)?.is_some() {
                 return Err(
@@ -192,7 +201,6 @@ impl Catalog<'_, '_> {
                 );
             }
             self.set(&owner_key(&function.name), Some(&owner));
-            function.encode(&mut functions);
         }
         let limit = self.txn.limits().value_bytes_max;
         if functions.len().max(code.len()) as u64 > limit {

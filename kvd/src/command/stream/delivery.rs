@@ -45,7 +45,7 @@ impl<'a> Delivery<'a> {
             group_name,
             group,
             consumer_name: owned(checked_name(consumer_name)?),
-            now_ms: view.replicated_ms(),
+            now_ms: view.now_ms(),
             assigned: 0,
         })
     }

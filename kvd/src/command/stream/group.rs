@@ -193,7 +193,7 @@ fn create_consumer(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         return Ok(Reply::Int(0));
     }
     let consumer = Consumer {
-        seen_ms: txn.replicated_ms(),
+        seen_ms: txn.now_ms(),
         active_ms: None,
     };
     stream.put_consumer(group, name, consumer)?;

@@ -10,7 +10,7 @@ use crate::resp::Reply;
 const ID_BYTES_MAX: usize = 127;
 
 /// `ms-sequence`, or `ms` for sequence 0.
-pub(super) fn exact(arg: &[u8]) -> Result<Id, Reply> {
+pub(in crate::command) fn exact(arg: &[u8]) -> Result<Id, Reply> {
     parse(arg, 0)
 }
 
@@ -35,7 +35,7 @@ pub(super) fn range(start: &[u8], end: &[u8]) -> Result<RangeInclusive<Id>, Repl
 }
 
 /// The ids greater than `id`.
-pub(super) fn after(id: Id) -> (Bound<Id>, Bound<Id>) {
+pub(in crate::command) fn after(id: Id) -> (Bound<Id>, Bound<Id>) {
     (Bound::Excluded(id), Bound::Unbounded)
 }
 

@@ -4,7 +4,7 @@ pub(super) mod claim;
 mod delivery;
 pub(super) mod entries;
 pub(super) mod group;
-mod ids;
+pub(super) mod ids;
 pub(super) mod info;
 pub(super) mod pending;
 pub(super) mod read;

@@ -208,7 +208,7 @@ fn check_set(args: &[&[u8]]) -> Result<(), Reply> {
 fn set(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let options = SetOptions::parse(&call.args[3..], "set")?;
     let (key, value) = (call.args[1], call.args[2]);
-    let expire = options.expire(txn.replicated_ms())?;
+    let expire = options.expire(txn.now_ms())?;
     let old = if options.get {
         Some(bulk_of(&txn.view(), key)?)
     } else {
@@ -355,7 +355,7 @@ fn parse_msetex<'a>(args: &'a [&'a [u8]]) -> Result<(&'a [&'a [u8]], SetOptions<
 
 fn msetex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (pairs, options) = parse_msetex(call.args)?;
-    let expire = options.expire(txn.replicated_ms())?;
+    let expire = options.expire(txn.now_ms())?;
     set_pairs(txn, pairs, options.condition, expire)
 }
 

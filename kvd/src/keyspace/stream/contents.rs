@@ -115,6 +115,8 @@ impl Writer<'_> {
 /// Compares a snapshot's entries with its counters, in constant memory.
 pub(super) struct Checker {
     databases: Databases,
+    /// The hidden spaces of an import.
+    staged: Option<Databases>,
     spaces: BTreeMap<u32, Counted>,
     /// The sum of the page bytes that records declare minus those found, weighted by collection.
     missing_pages: u64,
@@ -139,6 +141,7 @@ impl Checker {
     pub(super) fn new() -> Self {
         Checker {
             databases: Databases::only(State::default()),
+            staged: None,
             spaces: BTreeMap::new(),
             missing_pages: 0,
         }
@@ -153,6 +156,11 @@ impl Checker {
             encoding::DATABASES_KEY => {
                 let databases = Databases::decode(self.databases.state(Default::default()), value);
                 self.databases = databases.ok_or("the table of databases has an unknown format")?;
+            }
+            encoding::STAGED_KEY => {
+                let staged = Databases::decode_staged(value);
+                self.staged =
+                    Some(staged.ok_or("the table of hidden spaces has an unknown format")?);
             }
             [META, ..] => {}
             [RECORD, ..] => self.record(key, value)?,
@@ -207,10 +215,14 @@ impl Checker {
 
     fn space_of(&mut self, key: &[u8]) -> Result<&mut Counted, &'static str> {
         let space = u32::from_be_bytes(*key[1..].first_chunk().ok_or(TOO_SHORT)?);
-        self.databases
-            .with_space(space)
+        self.tables()
+            .find_map(|table| table.with_space(space))
             .ok_or("a key of another epoch")?;
         Ok(self.spaces.entry(space).or_default())
+    }
+
+    fn tables(&self) -> impl Iterator<Item = &Databases> {
+        std::iter::once(&self.databases).chain(&self.staged)
     }
 
     pub(super) fn keys(&self) -> u64 {
@@ -218,8 +230,8 @@ impl Checker {
     }
 
     pub(super) fn counters_match(&self) -> bool {
-        let matches = |db| {
-            let space = &self.databases[db];
+        let matches = |table: &Databases, db| {
+            let space = &table[db];
             let counted = self.spaces.get(&space.id()).copied().unwrap_or_default();
             counted
                 == Counted {
@@ -232,7 +244,10 @@ impl Checker {
                     missing_owners: 0,
                 }
         };
-        self.missing_pages == 0 && self.databases.in_use().all(matches)
+        self.missing_pages == 0
+            && self
+                .tables()
+                .all(|table| table.in_use().all(|db| matches(table, db)))
     }
 }
 

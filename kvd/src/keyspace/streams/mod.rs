@@ -65,7 +65,11 @@ pub(crate) struct StreamEntry {
 impl<'a> Stream<'a> {
     /// Opens the stream at `key`, or an empty one if the key is absent. Fails with `WrongType`.
     pub(crate) fn open(view: &View<'a>, key: &[u8]) -> Result<Self, Failure> {
-        let trees = view.collection(key, Kind::Stream)?;
+        Self::new(view.collection(key, Kind::Stream)?)
+    }
+
+    /// Wraps a collection, which must be a stream.
+    pub(crate) fn new(trees: Collection<'a>) -> Result<Self, Failure> {
         let history = match trees.exists() {
             true => History::decode(trees.attributes())?,
             false => History::default(),

@@ -204,6 +204,9 @@ impl Txn<'_> {
     ///
     /// An engine error; an index that does not fit the records is one.
     pub fn remove_due(&mut self, from_ms: u64, max: usize) -> Result<(usize, u64), Failure> {
+        if self.databases.imports.phase.is_running() {
+            return Ok((0, 0));
+        }
         // Nothing that is set later expires at a time that has passed.
         let (mut budget, mut left_ms) = (max, self.replicated_ms + 1);
         for db in self.databases.in_use() {

@@ -387,6 +387,9 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
         }
         outcome.origins.push((group.origin, group.sequence));
     }
+    if txn.take_ended_import() {
+        (progress.expired_ms, progress.due_left) = (0, true);
+    }
     Ok(outcome)
 }
 

@@ -8,7 +8,7 @@ use super::{read_id, write_id};
 use crate::command::rdb::decode::counted;
 use crate::command::rdb::format::Revision;
 use crate::command::rdb::input::{non_negative, optional};
-use crate::command::rdb::{Error, Input, Item, Output, Result, Visitor, ensure};
+use crate::command::rdb::{Error, Input, Item, Output, RELEASED, Result, Visitor, ensure};
 use crate::keyspace::streams::{Consumer, Group, Id, Pending, Stream};
 
 /// The delivery time and count of each pending entry that no consumer has listed yet.
@@ -43,23 +43,43 @@ pub(super) fn decode(
         ensure(id != Id::ZERO && unowned.insert(id, delivery).is_none())?;
         input.bounds.check_buffered(unowned.len())
     })?;
+    let mut has_unnamed = false;
     counted(input, |input| {
-        consumer(input, revision, name, &mut unowned, visit)
+        has_unnamed |= consumer(input, revision, name, &mut unowned, visit)?.is_empty();
+        Ok(())
     })?;
-    if revision >= Revision::ReleasedEntries && input.length()? > 0 {
-        let reason = "pending entries released by XNACK are not supported; claim them first";
-        return Err(Error::Unsupported(reason.into()));
+    if revision >= Revision::ReleasedEntries {
+        counted(input, |input| {
+            if !input.is_import {
+                let reason =
+                    "pending entries released by XNACK are not supported; claim them first";
+                return Err(Error::Unsupported(reason.into()));
+            }
+            if !std::mem::replace(&mut has_unnamed, true) {
+                visit(Item::Consumer {
+                    group: name,
+                    name: b"",
+                    consumer: RELEASED,
+                })?;
+            }
+            let pending = assign(input, &Bytes::new(), &mut unowned)?;
+            visit(Item::Pending {
+                group: name,
+                pending,
+            })
+        })?;
     }
     ensure(unowned.is_empty())
 }
 
+/// Returns its name.
 fn consumer(
     input: &mut Input<'_>,
     revision: Revision,
     group: &[u8],
     unowned: &mut Unowned,
     visit: &mut Visitor<'_>,
-) -> Result<()> {
+) -> Result<Bytes> {
     let (name, seen_ms) = (&Bytes::from(input.string()?), non_negative(input.fixed()?)?);
     let active_ms = match revision >= Revision::ActiveTimes {
         true => optional(input.fixed()?)?,
@@ -72,15 +92,21 @@ fn consumer(
         consumer,
     })?;
     counted(input, |input| {
-        let id = Id::decode(input.array()?);
-        let (delivered_ms, deliveries) = unowned.remove(&id).ok_or(Error::Malformed)?;
-        let pending = Pending {
-            id,
-            consumer: name.clone(),
-            delivered_ms,
-            deliveries,
-        };
+        let pending = assign(input, name, unowned)?;
         visit(Item::Pending { group, pending })
+    })?;
+    Ok(name.clone())
+}
+
+/// Reads the id of a pending entry, and gives that to a consumer.
+fn assign(input: &mut Input<'_>, consumer: &Bytes, unowned: &mut Unowned) -> Result<Pending> {
+    let id = Id::decode(input.array()?);
+    let (delivered_ms, deliveries) = unowned.remove(&id).ok_or(Error::Malformed)?;
+    Ok(Pending {
+        id,
+        consumer: consumer.clone(),
+        delivered_ms,
+        deliveries,
     })
 }
 
