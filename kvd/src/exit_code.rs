@@ -9,6 +9,9 @@ pub const OK: i32 = 0;
 /// `kvd log verify` or a similar command found a torn record at the end of the log.
 pub const TORN: i32 = 1;
 
+/// `kvd import` found misfits in a dry run, or differences.
+pub(crate) const FINDINGS: i32 = 1;
+
 /// A wrong flag, key or subcommand.
 pub const USAGE: i32 = 2;
 
@@ -26,6 +29,10 @@ pub const LOCKED: i32 = 75;
 
 /// The plugin or the data directory cannot be used as it is.
 pub const CONFIG: i32 = 78;
+
+/// A signal ended `kvd import`. Shells report the same code for SIGINT.
+#[doc(hidden)]
+pub const INTERRUPTED: i32 = 130;
 
 /// Standard output was closed early. Shells report the same code for SIGPIPE.
 pub const UNREAD: i32 = 141;

@@ -19,6 +19,8 @@ mod hex;
 #[doc(hidden)]
 pub mod http;
 mod ids;
+#[doc(hidden)]
+pub mod import;
 pub mod incarnation;
 pub mod keyspace;
 mod log_throttle;

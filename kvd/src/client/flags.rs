@@ -105,7 +105,8 @@ fn path_variable(name: &str) -> Option<PathBuf> {
     value.map(PathBuf::from)
 }
 
-fn read_password(path: &Path) -> Result<String, ConfigError> {
+/// The password in a file, without its line end.
+pub fn read_password(path: &Path) -> Result<String, ConfigError> {
     let failed = |reason: &str| ConfigError(format!("password file {}: {reason}", path.display()));
     let file = TextFile::read(path).map_err(|error| failed(&error.to_string()))?;
     let text = file.text().ok_or_else(|| failed("not a text file"))?;

@@ -10,7 +10,7 @@ mod stream;
 use std::io::{self, Read as _, Write as _};
 
 pub use self::endpoint::Endpoint;
-pub use self::flags::ConnectFlags;
+pub use self::flags::{ConnectFlags, read_password};
 pub use self::stream::Stream;
 use crate::resp::{Reply, ReplyDecoder};
 

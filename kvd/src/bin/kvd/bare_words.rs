@@ -16,10 +16,7 @@ use crate::Failed;
 /// Words that people try as commands, with the way to do it in kvd.
 const GUESSES: &[(&str, &str)] = &[
     ("backup bgsave dump save", "use `kvd snapshot save FILE`"),
-    (
-        "import load restore",
-        "use `kvd snapshot restore FILE DIRECTORY`",
-    ),
+    ("load restore", "use `kvd snapshot restore FILE DIRECTORY`"),
     (
         "bootstrap daemon init launch run serve server start up",
         "`kvd DIRECTORY` runs a node",
@@ -58,7 +55,7 @@ const GUESSES: &[(&str, &str)] = &[
 const SWITCH_HINT: &str = "give a switch its value as --switch=yes or --switch=no";
 
 /// Commands that release 0.1.0 took for directories, so that data may exist under these names.
-const FORMER_DIRECTORIES: &[&str] = &["completions", "export", "man", "version"];
+const FORMER_DIRECTORIES: &[&str] = &["completions", "export", "import", "man", "version"];
 
 /// Rewrites `kvd version` as `kvd ./version` if that is a data directory.
 pub(crate) fn prefer_data_directory(args: &mut [OsString]) {

@@ -13,6 +13,7 @@ use kvd::exit;
 
 use crate::dev::DevFlags;
 use crate::export::ExportFlags;
+use crate::import::ImportFlags;
 use crate::maintenance::SaveFlags;
 use crate::plugin::PluginCommand;
 use crate::{Failed, bare_words, output};
@@ -43,6 +44,8 @@ pub(crate) enum Command {
     /// Save, verify and restore backups
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// Load a running cluster from an RDB file or a live Redis
+    Import(ImportFlags),
     /// Write a running cluster's data to an RDB file that Redis loads
     Export(ExportFlags),
     /// Force a new cluster from a surviving member after quorum is lost for good
@@ -172,7 +175,7 @@ fn rejected(error: &clap::Error, args: &[OsString]) -> Failed {
     {
         return failed;
     }
-    let text = error.to_string();
+    let text = args.iter().fold(error.to_string(), without_login);
     let mut lines = text.lines().map(str::trim);
     let message: Vec<_> = lines.by_ref().take_while(|line| !line.is_empty()).collect();
     let tip = lines.find_map(|line| {
@@ -181,6 +184,18 @@ fn rejected(error: &clap::Error, args: &[OsString]) -> Failed {
     });
     Failed::new(exit::USAGE, message.join(" ").trim_start_matches("error: "))
         .with_hint(tip.or(Some("kvd --help")))
+}
+
+/// Hides the user and password of `arg` in `text`, if it is a URL.
+fn without_login(text: String, arg: &OsString) -> String {
+    let arg = arg.to_string_lossy();
+    match arg
+        .split_once("://")
+        .and_then(|(_, rest)| rest.rsplit_once('@'))
+    {
+        Some((login, _)) => text.replace(&format!("://{login}@"), "://***@"),
+        None => text,
+    }
 }
 
 /// `kvd completions`.

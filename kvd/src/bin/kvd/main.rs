@@ -5,6 +5,7 @@ mod bare_words;
 mod cli;
 mod dev;
 mod export;
+mod import;
 mod line_queue;
 mod logging;
 mod maintenance;
@@ -79,6 +80,7 @@ fn execute(command: Command) -> Result<(), Failed> {
         Command::Plugin(command) => plugin::command(command)?,
         Command::Backend(command) => maintenance::backend(command)?,
         Command::Snapshot(command) => maintenance::snapshot(command)?,
+        Command::Import(flags) => import::run(&flags)?,
         Command::Export(flags) => export::run(&flags)?,
         Command::Recover(flags) => maintenance::recover(&flags)?,
         Command::Log(command) => maintenance::log(command)?,

@@ -1,0 +1,111 @@
+//! What the thread that reads from the source shares with the one that writes to the cluster.
+
+use std::collections::VecDeque;
+use std::path::Path;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+use std::{fmt, io};
+
+use bytes::{Buf as _, Bytes};
+
+use super::spool::Spool;
+use crate::import::{Error, Result};
+
+/// A place in a server's replication stream, between two transactions.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct Position {
+    /// The replication id.
+    pub(super) id: String,
+    pub(super) offset: u64,
+    /// The database that the stream has selected.
+    pub(super) db: u64,
+}
+
+impl Position {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let mut words = text.split(' ');
+        Some(Position {
+            id: words.next()?.into(),
+            offset: words.next()?.parse().ok()?,
+            db: words.next()?.parse().ok()?,
+        })
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {}", self.id, self.offset, self.db)
+    }
+}
+
+pub(super) enum Frame {
+    /// An RDB file of this size follows. It supersedes everything before it, even an unfinished one.
+    Snapshot(Position, Option<u64>),
+    SnapshotEnd,
+    /// The stream continues under this replication id.
+    Continue(String),
+    /// Bytes of a file or of the stream, and the time of their arrival.
+    Data(Bytes, u64),
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    /// The offset after the last byte of the stream that has arrived.
+    pub(super) received: u64,
+    /// The number of snapshots begun. Offsets after different ones cannot be compared.
+    pub(super) snapshots: u64,
+    /// The number of snapshots that the importer had seen at its last commit, and the offset.
+    pub(super) committed: (u64, u64),
+    /// When the source last sent something; `None` unless the stream is connected.
+    pub(super) heard: Option<Duration>,
+    /// Lines for the user.
+    pub(super) messages: Vec<String>,
+    pub(super) failure: Option<Error>,
+    /// The frames other than data. The spool has an empty string in place of each.
+    marks: VecDeque<Frame>,
+}
+
+pub(super) struct Feed {
+    spool: Spool,
+    state: Mutex<State>,
+}
+
+impl Feed {
+    pub(super) fn new(spool_dir: &Path) -> Result<Self> {
+        Ok(Feed {
+            spool: Spool::create(spool_dir).map_err(spool_failed)?,
+            state: Mutex::default(),
+        })
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no panic while held")
+    }
+
+    pub(super) fn push_data(&self, bytes: &[u8], now_ms: u64) -> Result<()> {
+        self.spool
+            .push(&[&now_ms.to_be_bytes(), bytes].concat())
+            .map_err(spool_failed)
+    }
+
+    pub(super) fn push_mark(&self, mark: Frame) -> Result<()> {
+        self.state().marks.push_back(mark);
+        self.spool.push(&[]).map_err(spool_failed)
+    }
+
+    /// The next frame, if there is one within `wait`. The link's failure comes after all frames.
+    pub(super) fn pop(&self, wait: Duration) -> Result<Option<Frame>> {
+        match self.spool.pop(wait).map_err(spool_failed)?.map(Bytes::from) {
+            Some(mut bytes) => Ok(match bytes.try_get_u64() {
+                Ok(at_ms) => Some(Frame::Data(bytes, at_ms)),
+                Err(_) => self.state().marks.pop_front(),
+            }),
+            None => self.state().failure.take().map_or(Ok(None), Err),
+        }
+    }
+}
+
+fn spool_failed(error: io::Error) -> Error {
+    Error::io("cannot spool the source's data", error)
+        .hint("choose another directory with --spool-dir")
+}
