@@ -13,6 +13,7 @@ mod defaults;
 mod export;
 mod failover;
 mod grammar;
+mod import;
 mod once;
 mod programs;
 mod push;

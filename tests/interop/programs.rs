@@ -42,10 +42,12 @@ impl Redis {
     /// The same for any server that takes Redis's flags.
     pub(crate) fn start_program(program: &str, dir: &Path) -> Self {
         let port = free_port();
+        // Redis 6 always has DEBUG, and refuses the setting.
+        let debug = (program != "redis-server-6").then_some(["--enable-debug-command", "yes"]);
         let process = Command::new(program)
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
             .args(["--save", ""])
-            .args(["--enable-debug-command", "yes"])
+            .args(debug.into_iter().flatten())
             .current_dir(dir)
             .stdout(Stdio::null())
             .spawn()

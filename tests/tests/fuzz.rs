@@ -15,6 +15,7 @@ const TARGETS: &[(&str, fn(&[u8]))] = &[
     ("peer_frames", kvd::raft::transport::fuzz_frames),
     ("peer_handshake", kvd::raft::transport::fuzz_handshake),
     ("peer_requests", kvd::node::fuzz_requests),
+    ("rdb_files", kvd::command::fuzz_rdb),
     ("resp_replies", kvd::resp::fuzz_replies),
     ("resp_requests", kvd::resp::fuzz_requests),
     ("script_formats", kvd::scripting::fuzz_formats),

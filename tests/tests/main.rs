@@ -33,6 +33,7 @@ mod first_release;
 mod fuzz;
 mod hazards;
 mod identity;
+mod import;
 mod info;
 mod installed;
 mod io_errors;
