@@ -5,6 +5,8 @@
 pub mod failpoints;
 
 #[doc(hidden)]
+pub mod access;
+#[doc(hidden)]
 pub mod client;
 mod codec;
 pub mod command;

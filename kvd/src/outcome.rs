@@ -28,6 +28,7 @@ pub const PREFIXES: &[(&str, Fate)] = &[
     ("READONLY", Fate::NotDone),
     ("NOAUTH", Fate::NotDone),
     ("WRONGPASS", Fate::NotDone),
+    ("NOPERM", Fate::NotDone),
     ("NOPROTO", Fate::NotDone),
     ("DENIED", Fate::NotDone),
     ("BUSY", Fate::NotDone),

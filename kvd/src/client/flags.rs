@@ -1,9 +1,9 @@
 //! The flags and variables that tell a subcommand how to reach a node.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::Endpoint;
-use crate::config::{ConfigError, Sources, TextFile, reachable};
+use crate::config::{ConfigError, Sources, reachable, read_password};
 
 /// The variables from which a node takes its client address.
 const ADDRESS_VARIABLES: &[&str] = &[
@@ -103,15 +103,4 @@ fn local_node(wants_tls: bool) -> Result<(Endpoint, bool), ConfigError> {
 fn path_variable(name: &str) -> Option<PathBuf> {
     let value = std::env::var_os(name).filter(|value| !value.is_empty());
     value.map(PathBuf::from)
-}
-
-/// The password in a file, without its line end.
-pub fn read_password(path: &Path) -> Result<String, ConfigError> {
-    let failed = |reason: &str| ConfigError(format!("password file {}: {reason}", path.display()));
-    let file = TextFile::read(path).map_err(|error| failed(&error.to_string()))?;
-    let text = file.text().ok_or_else(|| failed("not a text file"))?;
-    match text.trim_end_matches('\n') {
-        "" => Err(failed("the file is empty")),
-        password => Ok(password.to_owned()),
-    }
 }

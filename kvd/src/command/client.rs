@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::command::acl::{DEFAULT_USER, no_such_user};
 use crate::command::args::{
     error, integer, is_plain, is_word, owned, printable, syntax_error, wrong_subcommand,
 };
@@ -228,7 +229,20 @@ fn client_list(args: &[&[u8]]) -> Answer {
     Ok(Effect::Client(Client::List { ids, kind }))
 }
 
+/// [`Effect`] cannot name a user, so the server gets a filter with one from [`super::action`].
 fn client_kill(args: &[&[u8]]) -> Answer {
+    if let [addr] = args[2..] {
+        return Ok(Effect::Client(Client::KillAddr(printable(addr))));
+    }
+    match kill_filter(&args[2..])? {
+        (_, Some(user)) if user != DEFAULT_USER => Err(no_such_user(&user)),
+        (filter, _) => Ok(Effect::Client(Client::Kill(filter))),
+    }
+}
+
+/// Also returns the value of USER.
+pub(super) fn kill_filter(options: &[&[u8]]) -> Result<(KillFilter, Option<Bytes>), Reply> {
+    let mut user = None;
     let mut filter = KillFilter {
         id: None,
         addr: None,
@@ -236,10 +250,7 @@ fn client_kill(args: &[&[u8]]) -> Answer {
         kind: None,
         skip_me: true,
     };
-    if let [addr] = args[2..] {
-        return Ok(Effect::Client(Client::KillAddr(printable(addr))));
-    }
-    let pairs = args[2..].chunks_exact(2);
+    let pairs = options.chunks_exact(2);
     if !pairs.remainder().is_empty() {
         return Err(syntax_error());
     }
@@ -258,16 +269,14 @@ fn client_kill(args: &[&[u8]]) -> Answer {
         } else if is_word(option, "TYPE") {
             filter.kind = Some(client_kind(value)?);
         } else if is_word(option, "USER") {
-            if value != b"default" {
-                return error(format!("ERR No such user '{}'", printable(value)));
-            }
+            user = Some(owned(value));
         } else if is_word(option, "SKIPME") {
             filter.skip_me = yes_or_no(value, "yes", "no")?;
         } else {
             return Err(syntax_error());
         }
     }
-    Ok(Effect::Client(Client::Kill(filter)))
+    Ok((filter, user))
 }
 
 fn yes_or_no(value: &[u8], yes: &str, no: &str) -> Result<bool, Reply> {

@@ -1,6 +1,7 @@
 //! COMMAND and its subcommands, answered from the table.
 
-use crate::command::args::{error, is_word, printable, syntax_error};
+use crate::command::acl::{Categories, KeyFlags, keys_with_flags};
+use crate::command::args::{error, is_word, syntax_error};
 use crate::command::effect::{Effect, ok};
 use crate::command::flag_sets::ALWAYS;
 use crate::command::table::{TABLE, all, find, find_subcommand};
@@ -126,7 +127,12 @@ fn info_of(spec: &Spec) -> Reply {
         Reply::Int(first),
         Reply::Int(last),
         Reply::Int(step),
-        Reply::Set(categories(spec).into_iter().map(Reply::simple).collect()),
+        Reply::Set(
+            Categories::of(spec)
+                .names()
+                .map(|name| Reply::simple(format!("@{name}")))
+                .collect(),
+        ),
         Reply::Set(Vec::new()),
         key_specs(spec),
         if spec.subcommands.is_empty() {
@@ -137,63 +143,34 @@ fn info_of(spec: &Spec) -> Reply {
     ])
 }
 
-/// The ACL categories, from what the row says.
-fn categories(spec: &Spec) -> Vec<&'static str> {
-    let admin = spec.has(Flags::ADMIN);
-    let speed = if spec.has(Flags::FAST) {
-        "@fast"
-    } else {
-        "@slow"
-    };
-    [
-        (true, spec.family().category()),
-        (spec.has(Flags::READONLY), "@read"),
-        (spec.has(Flags::WRITE), "@write"),
-        (admin, "@admin"),
-        (spec.has(Flags::PUBSUB), "@pubsub"),
-        (true, speed),
-        (spec.has(Flags::BLOCKING), "@blocking"),
-        (admin || spec.has(Flags::DANGEROUS), "@dangerous"),
-    ]
-    .into_iter()
-    .filter(|(applies, name)| *applies && !name.is_empty())
-    .map(|(_, name)| name)
-    .collect()
-}
-
-/// What a command does with its keys.
-fn access(spec: &Spec) -> Reply {
-    let flags: &[&str] = if matches!(spec.keys, Keys::Routed(_)) {
-        &["not_key"]
-    } else if spec.has(Flags::READONLY) {
-        &["RO", "access"]
-    } else if spec.is_write() {
-        &["RW", "access", "update"]
-    } else {
-        &["RO"]
-    };
-    Reply::Set(flags.iter().map(|flag| Reply::simple(*flag)).collect())
-}
-
 fn key_specs(spec: &Spec) -> Reply {
-    let fixed = match spec.keys {
-        Keys::None => None,
-        Keys::Routed(index) => Some((at_index(index as i64), range(0, 1, 0))),
+    let flags = KeyFlags::of(spec);
+    let mut searches = Vec::new();
+    match spec.keys {
+        Keys::None => {}
+        Keys::Routed(index) => searches.push((at_index(index as i64), range(0, 1, 0))),
         Keys::Range { first, last, step } => {
-            let (first, last) = (first as i64, i64::from(last));
+            let (mut first, last) = (first as i64, i64::from(last));
+            if flags[0] != flags[1] && first != last {
+                searches.push((at_index(first), range(0, 1, 0)));
+                first += 1;
+            }
             // The last key is relative to the first here, unless it counts from the end.
             let last = if last < 0 { last } else { last - first };
-            Some((at_index(first), range(last, step as i64, 0)))
+            searches.push((at_index(first), range(last, step as i64, 0)));
         }
-    };
-    let searches = fixed.into_iter().chain(movable_key_searches(spec));
-    let described = searches.map(|(begin, find)| {
-        fields([
-            ("flags", access(spec)),
-            ("begin_search", begin),
-            ("find_keys", find),
-        ])
-    });
+    }
+    searches.extend(movable_key_searches(spec));
+    let described = searches
+        .into_iter()
+        .enumerate()
+        .map(|(nth, (begin, find))| {
+            fields([
+                ("flags", flags[nth.min(1)].reply()),
+                ("begin_search", begin),
+                ("find_keys", find),
+            ])
+        });
     Reply::Set(described.collect())
 }
 
@@ -302,8 +279,8 @@ fn list(args: &[&[u8]]) -> Answer {
             if is_word(by, "PATTERN") {
                 names(&|spec| glob::matches(what, spec.name.as_bytes(), true))
             } else if is_word(by, "ACLCAT") {
-                let wanted = format!("@{}", printable(what).to_ascii_lowercase());
-                names(&|spec| categories(spec).contains(&wanted.as_str()))
+                let wanted = Categories::find(what);
+                names(&|spec| wanted.is_some_and(|wanted| Categories::of(spec).has(wanted)))
             } else if is_word(by, "MODULE") {
                 ok(Reply::Array(Vec::new()))
             } else {
@@ -322,10 +299,10 @@ fn getkeys(args: &[&[u8]]) -> Answer {
 }
 
 fn getkeysandflags(args: &[&[u8]]) -> Answer {
-    let (spec, keys) = keys_of(&args[2..])?;
-    let keys = keys
-        .into_iter()
-        .map(|key| Reply::Array(vec![Reply::bulk_from(key), access(spec)]));
+    let request = &args[2..];
+    let (spec, _) = keys_of(request)?;
+    let keys = keys_with_flags(spec, request)
+        .map(|(at, flags)| Reply::Array(vec![Reply::bulk_from(request[at]), flags.reply()]));
     ok(Reply::Array(keys.collect()))
 }
 

@@ -19,6 +19,7 @@ use crate::keyspace::{self, Db, Limits, Txn, View, What};
 use crate::resp::Reply;
 use crate::storage;
 
+pub(crate) mod acl;
 mod args;
 mod bitmap;
 pub(crate) mod blocking;
@@ -271,6 +272,7 @@ pub(crate) enum Action {
     BackgroundSave,
     Sentinel(sentinel::Request),
     Node(NodeRequest),
+    Acl(acl::AclRequest),
     Select(Db),
     ConfigureSync(Vec<sync::SyncOption>),
     Sync,
@@ -294,6 +296,11 @@ pub(crate) fn action(spec: &Spec, args: &[&[u8]]) -> Option<Action> {
     }
     if let Some(action) = sync::action(spec, args) {
         return Some(action);
+    }
+    if let Some(request) = acl::request(spec, args) {
+        return Some(
+            request.map_or_else(|error| Action::Effect(Effect::Reply(error)), Action::Acl),
+        );
     }
     Some(match node::request(spec) {
         Some(request) => Action::Node(request),

@@ -20,7 +20,7 @@ The others act on the connection, the node or the cluster.
 /// The page `docs/commands.md`.
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
-    for (family, _, title, _) in FAMILIES {
+    for (family, _, title) in FAMILIES {
         write!(page, "\n## {title}\n").expect("writing to a string");
         let mut rows: Vec<&Spec> = TABLE
             .iter()

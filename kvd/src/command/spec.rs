@@ -407,6 +407,11 @@ impl Spec {
         }
     }
 
+    /// The container's name for a subcommand, and otherwise its own.
+    pub(crate) fn top_name(&self) -> &'static str {
+        self.name.split_once('|').map_or(self.name, |(top, _)| top)
+    }
+
     /// The name without its container's.
     pub fn short_name(&self) -> &'static str {
         self.name

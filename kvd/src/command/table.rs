@@ -53,6 +53,7 @@ const FAMILIES: &[&[Spec]] = &[
     super::introspect::ROWS,
     super::server::ROWS,
     super::import::ROWS,
+    super::acl::ROWS,
     super::diagnostics::ROWS,
     super::sync::ROWS,
     super::unsupported::ROWS,

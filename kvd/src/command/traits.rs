@@ -41,65 +41,38 @@ pub(super) enum Family {
     Scripting,
 }
 
-/// Every family in the order of the reference, with its name, title and ACL category.
-pub(super) const FAMILIES: &[(Family, &str, &str, &str)] = &[
-    (
-        Family::Released(Group::String),
-        "string",
-        "Strings",
-        "@string",
-    ),
-    (Family::Hash, "hash", "Hashes", "@hash"),
-    (Family::List, "list", "Lists", "@list"),
-    (Family::Set, "set", "Sets", "@set"),
-    (Family::SortedSet, "sorted-set", "Sorted sets", "@sortedset"),
-    (Family::Stream, "stream", "Streams", "@stream"),
-    (Family::Bitmap, "bitmap", "Bitmaps", "@bitmap"),
-    (
-        Family::HyperLogLog,
-        "hyperloglog",
-        "HyperLogLog",
-        "@hyperloglog",
-    ),
-    (Family::Geo, "geo", "Geospatial indexes", "@geo"),
-    (
-        Family::Released(Group::Generic),
-        "generic",
-        "Keys",
-        "@keyspace",
-    ),
-    (
-        Family::Scripting,
-        "scripting",
-        "Scripts and functions",
-        "@scripting",
-    ),
-    (Family::Released(Group::PubSub), "pubsub", "Pub/Sub", ""),
+/// Every family in the order of the reference, with its name and title.
+pub(super) const FAMILIES: &[(Family, &str, &str)] = &[
+    (Family::Released(Group::String), "string", "Strings"),
+    (Family::Hash, "hash", "Hashes"),
+    (Family::List, "list", "Lists"),
+    (Family::Set, "set", "Sets"),
+    (Family::SortedSet, "sorted-set", "Sorted sets"),
+    (Family::Stream, "stream", "Streams"),
+    (Family::Bitmap, "bitmap", "Bitmaps"),
+    (Family::HyperLogLog, "hyperloglog", "HyperLogLog"),
+    (Family::Geo, "geo", "Geospatial indexes"),
+    (Family::Released(Group::Generic), "generic", "Keys"),
+    (Family::Scripting, "scripting", "Scripts and functions"),
+    (Family::Released(Group::PubSub), "pubsub", "Pub/Sub"),
     (
         Family::Released(Group::Transactions),
         "transactions",
         "Transactions",
-        "@transaction",
     ),
     (
         Family::Released(Group::Connection),
         "connection",
         "Connection",
-        "@connection",
     ),
-    (Family::Released(Group::Server), "server", "Server", ""),
-    (Family::Released(Group::Cluster), "cluster", "Cluster", ""),
+    (Family::Released(Group::Server), "server", "Server"),
+    (Family::Released(Group::Cluster), "cluster", "Cluster"),
 ];
 
 impl Family {
     /// The name that COMMAND DOCS shows.
     pub(super) fn name(self) -> &'static str {
         FAMILIES[self.position()].1
-    }
-
-    /// Its ACL category; empty if it has none.
-    pub(super) fn category(self) -> &'static str {
-        FAMILIES[self.position()].3
     }
 
     fn position(self) -> usize {

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::sources::Merged;
+use super::text_file::read_password;
 use super::{
     ConfigError, ConfigLimits, DebugCommand, LogFormat, LogLevel, RaftTls, ReadLevel, RedirectMode,
     Sources, Tuning, Values, engine_option, members, reachable, tls,
@@ -107,6 +108,7 @@ impl NodeConfig {
             values.announce_addr = reachable(&values.addr, &values.announce_raft_addr);
         }
         scale_timeouts(&mut values, &given)?;
+        resolve_password(&mut values)?;
         values.check_http()?;
         let tuning = Tuning {
             heartbeat: values.heartbeat_interval,
@@ -240,6 +242,20 @@ impl Config {
             events: values.notify_keyspace_events,
             log_level: values.log_level,
         }
+    }
+}
+
+fn resolve_password(values: &mut Values) -> Result<(), ConfigError> {
+    let refuse = |text: &str| Err(ConfigError(text.to_owned()));
+    match (&values.requirepass, &values.requirepass_file) {
+        (Some(_), Some(_)) => {
+            refuse("requirepass contradicts requirepass-file; set only one of them")
+        }
+        (None, Some(path)) => read_password(path).map(|text| values.requirepass = Some(text)),
+        (None, None) if values.acl_recovery => {
+            refuse("acl-recovery needs requirepass or requirepass-file")
+        }
+        _ => Ok(()),
     }
 }
 

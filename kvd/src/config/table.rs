@@ -146,9 +146,17 @@ settings! {
         /// Whether a follower forwards writes to the leader or redirects with MOVED; auto
         /// redirects only cluster-aware clients
         follower_writes: RedirectMode = RedirectMode::Auto, REDIRECT_MODES, Live;
-        /// Password that clients must send with AUTH
+        /// Password of the default user on this node, until ACL SETUSER changes that user
         requirepass: Option<String> = None, OffAt("", Text("PASSWORD", non_empty)), Live, Secret;
-        /// Refuse non-loopback clients while no password is set
+        /// File with the value of --requirepass, read at startup
+        requirepass_file: Option<PathBuf> = None, Optional(Path("FILE"));
+        /// Give full access to loopback clients that send --requirepass, whatever the ACLs say
+        acl_recovery: bool = false, Bool, Switch;
+        /// Initial channel permissions of the users that are created through this node
+        acl_pubsub_default: bool = false, ALL_CHANNELS, Live;
+        /// Maximum number of ACL LOG entries
+        acllog_max_len: usize = 128, Integer(0..=100_000), Live;
+        /// Refuse non-loopback clients while the default user needs no password
         protected_mode: bool = true, Bool, Live;
         /// Maximum number of client connections, lowered to fit the open file limit
         maxclients: usize = 10_000, Integer(1..=i128::from(u32::MAX)), Live, Saturating;
@@ -354,6 +362,8 @@ const REDIRECT_MODES: Choice<RedirectMode> = Choice(&[
     (RedirectMode::Forward, &["forward"]),
     (RedirectMode::Redirect, &["redirect"]),
 ]);
+
+const ALL_CHANNELS: Choice<bool> = Choice(&[(false, &["resetchannels"]), (true, &["allchannels"])]);
 
 const DEBUG_ACCESS: Choice<DebugCommand> = Choice(&[
     (DebugCommand::No, &["no"]),

@@ -4,6 +4,8 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use super::ConfigError;
+
 /// Bounds the memory used when the path names a device or a data file by mistake.
 const BYTES_MAX: u64 = 16 << 20;
 
@@ -53,5 +55,16 @@ impl TextFile {
         text.trim_start_matches('\u{feff}')
             .replace("\r\n", "\n")
             .replace('\r', "\n")
+    }
+}
+
+/// Reads a password from a file, without its line end.
+pub fn read_password(path: &Path) -> Result<String, ConfigError> {
+    let failed = |reason: &str| ConfigError(format!("password file {}: {reason}", path.display()));
+    let file = TextFile::read(path).map_err(|error| failed(&error.to_string()))?;
+    let text = file.text().ok_or_else(|| failed("not a text file"))?;
+    match text.trim_end_matches('\n') {
+        "" => Err(failed("the file is empty")),
+        password => Ok(password.to_owned()),
     }
 }

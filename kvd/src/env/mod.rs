@@ -208,3 +208,8 @@ impl Random {
             .next_u64()
     }
 }
+
+/// Bytes for a secret. [`Random`] is not fit for one: its seed has 64 bits, and clients see its output.
+pub(crate) fn secret_bytes(len: usize) -> Vec<u8> {
+    std::iter::repeat_with(rand::random).take(len).collect()
+}

@@ -51,7 +51,7 @@ impl Routes {
                 Ok(()) => text(StatusCode::OK, "ok"),
                 Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, reason),
             },
-            _ if !self.admits(request, client) => {
+            _ if !self.admits(request, client).await => {
                 let reason = "give the name and password of a user who may run INFO";
                 let refusal = text(StatusCode::UNAUTHORIZED, reason);
                 let challenge = r#"Basic realm="kvd", charset="UTF-8""#;
@@ -75,10 +75,12 @@ impl Routes {
         }
     }
 
-    fn admits(&self, request: &Parts, client: &str) -> bool {
+    async fn admits(&self, request: &Parts, client: &str) -> bool {
         !self.authenticates
-            || basic_credentials(request)
-                .is_some_and(|(user, password)| self.server.may_observe(&user, &password, client))
+            || match basic_credentials(request) {
+                Some((user, password)) => self.server.may_observe(&user, &password, client).await,
+                None => false,
+            }
     }
 }
 

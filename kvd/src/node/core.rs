@@ -90,6 +90,8 @@ pub(super) struct Core {
     /// Committed when the node started; local reads wait for it.
     pub(super) recover_to: AtomicU64,
     pub(super) recovered: AtomicBool,
+    /// The last attempt to confirm the users has timed out.
+    pub(super) users_unavailable: AtomicBool,
     /// One membership change at a time; whether a JOIN may have been begun that has not ended.
     pub(super) change: tokio::sync::Mutex<bool>,
     pub(super) leadership: watch::Sender<Leadership>,

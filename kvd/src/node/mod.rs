@@ -33,6 +33,7 @@ mod status;
 mod time;
 mod timeouts;
 mod types;
+mod users;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

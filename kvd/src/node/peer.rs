@@ -40,6 +40,10 @@ pub(super) enum Request {
     Compacting,
     /// SCRIPT KILL or FUNCTION KILL, for the leader.
     KillScript { function: bool },
+    /// Asks the leader for the users, if their version is above `known`.
+    FetchUsers { known: u64 },
+    /// Delivers committed users. The response waits until a restart would replay entry `index`.
+    PushUsers { index: u64, stored: Bytes },
     /// Notifies a node of its removal.
     Removed,
     /// Wait until this many members besides the leader hold an entry.
@@ -120,6 +124,8 @@ const LIMITS: u8 = 14;
 const PUBLISH: u8 = 15;
 const COMPACTING: u8 = 20;
 const KILL_SCRIPT: u8 = 21;
+const FETCH_USERS: u8 = 26;
+const PUSH_USERS: u8 = 27;
 
 /// [`Request::Status`] travels as a `Stand` for this term. Release 0.1.0 answers that quietly, but
 /// logs a warning for each request of an unknown kind.
@@ -193,6 +199,15 @@ impl Request {
             Request::Compacting => out.push(COMPACTING),
             Request::KillScript { function } => out.extend([KILL_SCRIPT, u8::from(*function)]),
             Request::Removed => out.push(REMOVED),
+            Request::FetchUsers { known } => {
+                out.push(FETCH_USERS);
+                out.extend_from_slice(&known.to_le_bytes());
+            }
+            Request::PushUsers { index, stored } => {
+                out.push(PUSH_USERS);
+                out.extend_from_slice(&index.to_le_bytes());
+                codec::put_blob(&mut out, stored);
+            }
             Request::Absent => out.push(ABSENT),
             Request::Greet { member } => out.extend_from_slice(&[GREET, u8::from(*member)]),
             Request::Announce {
@@ -279,6 +294,13 @@ impl Request {
                 function: r.u8("request")? != 0,
             },
             REMOVED => Request::Removed,
+            FETCH_USERS => Request::FetchUsers {
+                known: r.u64("request")?,
+            },
+            PUSH_USERS => Request::PushUsers {
+                index: r.u64("request")?,
+                stored: r.blob("request")?,
+            },
             ABSENT => Request::Absent,
             GREET => Request::Greet {
                 member: r.u8("request")? != 0,

@@ -444,6 +444,8 @@ async fn answer(core: &Arc<Core>, asker: NodeId, request: Request) -> Response {
         Request::Status => core.answer_status(),
         Request::Absent if leads => Response::Absent(core.absent()),
         Request::Absent => Response::Refused,
+        Request::FetchUsers { known } => core.users_after(known).await,
+        Request::PushUsers { index, stored } => core.receive_users(index, stored).await,
         Request::Barrier { term } => match core.confirm(Some((asker, term))).await {
             Some(point) => Response::Barrier {
                 index: point.index,

@@ -115,7 +115,10 @@ impl Shared {
         let snapshots = Arc::new(SnapshotDir::open(&snapshot_dir)?);
         let durable = state_machine::recover(&store, &snapshots)?;
         crash_point!("open_recovered");
-        let executor = Executor::new(store.clone()).map_err(StartError::State)?;
+        self.scripts.access.reset();
+        let executor = Executor::new(store.clone())
+            .and_then(|executor| executor.with_access(self.scripts.access.clone()))
+            .map_err(StartError::State)?;
         let mut executor = executor.with_audience(self.audience.clone());
         self.check_page_limit(&**store.engine(), executor.position().level)?;
         let applied = executor.position().log_id;
@@ -198,6 +201,7 @@ impl Shared {
             time: Timekeeper::default(),
             recover_to: AtomicU64::new(recover_to),
             recovered: AtomicBool::new(false),
+            users_unavailable: AtomicBool::new(false),
             change: tokio::sync::Mutex::new(true),
             leadership: watch::Sender::new(Leadership::Nobody),
             raft_state: raft.server_metrics(),
@@ -229,6 +233,7 @@ impl Shared {
             self.spawn(core.clone().run_upkeep()),
             self.spawn(self.clone().greet(core.clone())),
             self.spawn(core.clone().run_freshness()),
+            self.spawn(core.clone().run_users()),
             self.spawn(core.clone().run_disk_guard()),
             self.spawn(core.clone().run_compaction(self.tuning.auto_compact)),
         ];
@@ -257,6 +262,7 @@ impl Shared {
                 core.raise_feature_level().await;
                 // Local reads must not see keys that expired during the downtime.
                 core.tick_if_needed().await;
+                core.confirm_users().await;
             };
             if timeout(2 * core.peer_timeout(), leads).await.is_err() {
                 tracing::warn!("this node does not lead its cluster of one yet");

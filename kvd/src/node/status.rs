@@ -25,6 +25,10 @@ impl Core {
         heard.is_some_and(|at| at.elapsed() <= self.leader_lease())
     }
 
+    pub(super) fn has_leader(&self) -> bool {
+        self.leader(&self.raft.metrics().borrow_watched()).is_some()
+    }
+
     /// The leader that Raft names, while it is heard; this node, while a majority answers it.
     fn leader(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<NodeId> {
         let leader = metrics.current_leader?;

@@ -60,11 +60,15 @@ impl Push {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Overflow;
 
+/// Whether a client may learn the name of a key.
+pub(crate) type KeyFilter = Box<dyn Fn(&[u8]) -> bool + Send>;
+
 /// The pending push messages of one client, in order.
 pub struct Inbox {
     /// Checked for every request, so it avoids the lock.
     any: AtomicBool,
     waiting: Mutex<Waiting>,
+    key_filter: Mutex<Option<KeyFilter>>,
     /// The client has registered keys for a read whose reply is not complete yet.
     pub(super) is_reading: AtomicBool,
     /// Wakes the connection.
@@ -84,6 +88,7 @@ impl Inbox {
         Inbox {
             any: AtomicBool::new(false),
             waiting: Mutex::default(),
+            key_filter: Mutex::default(),
             is_reading: AtomicBool::new(false),
             wake,
         }
@@ -125,8 +130,24 @@ impl Inbox {
             waiting.pushes.push_back(push);
         }
         drop(waiting);
+        self.interrupt();
+    }
+
+    /// Wakes the connection as a message would.
+    pub(crate) fn interrupt(&self) {
         self.any.store(true, SeqCst);
         self.wake.wake();
+    }
+
+    pub(crate) fn set_key_filter(&self, filter: Option<KeyFilter>) {
+        *self.key_filter.lock().expect("no panic while held") = filter;
+    }
+
+    /// Removes the keys whose names the client may not learn.
+    pub(super) fn filter_keys(&self, keys: &mut Vec<Bytes>) {
+        if let Some(allows) = &*self.key_filter.lock().expect("no panic while held") {
+            keys.retain(|key| allows(key));
+        }
     }
 
     /// Removes and returns all messages.

@@ -10,6 +10,7 @@ mod topics;
 mod tracking;
 
 pub(crate) use self::awaited::AwaitedKeys;
+pub(crate) use self::inbox::KeyFilter;
 pub(crate) use self::monitor::Monitors;
 pub(crate) use self::tracking::probe::Probe;
 pub use events::Events;

@@ -173,8 +173,13 @@ impl Tracking {
                 }
             }
         }
-        for ((client, _), keys) in messages {
-            table.tell(client, Some(keys));
+        for ((client, _), mut keys) in messages {
+            if let Some(reader) = table.readers.get(&client) {
+                reader.inbox.filter_keys(&mut keys);
+            }
+            if !keys.is_empty() {
+                table.tell(client, Some(keys));
+            }
         }
     }
 

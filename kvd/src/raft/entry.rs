@@ -7,6 +7,7 @@
 //! group   = length u32 | flags u8 | origin u64 | sequence u64
 //!         | database u8                                with flag 4 only
 //!         | author u64                                 with flag 16 only
+//!         | length u32 | user | length u32 | client    with flag 32 only
 //!         | preconditions u32 | (key length u32 | key | WATCH token u64)*
 //!         | commands u32 | command*
 //! command = arguments u32 | (length u32 | bytes)*
@@ -15,10 +16,13 @@
 //! Format 1 means the default limits. All integers are little-endian. A node that meets a format or feature level above its own stops
 //! before it applies the entry.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::codec::{Malformed, Reader};
 use super::types::NodeId;
+use crate::access::Caller;
 use crate::keyspace::{Db, Limits};
 
 /// The highest format that this version reads.
@@ -53,6 +57,9 @@ const FLAG_DATABASE: u8 = 4;
 
 /// The batch names its author. Written from feature level 3 on.
 const FLAG_AUTHOR: u8 = 16;
+
+/// A forwarded batch names the caller of its scripts. Sent from feature level 4 on, and never logged.
+const FLAG_CALLER: u8 = 32;
 
 /// How much a failed command rolls back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -142,6 +149,7 @@ impl GroupBuilder {
             flags: self.flags,
             db: Db::FIRST,
             author: None,
+            caller: None,
             origin: 0,
             sequence: 0,
             precondition_count: self.precondition_count,
@@ -167,6 +175,8 @@ pub struct Group {
     /// A random number by which the node of a client that tracks with NOLOOP recognizes its writes.
     /// Other tracking clients send 0 with their scripts; see `apply::prepared`.
     pub(crate) author: Option<u64>,
+    /// The client whose permissions limit the scripts, until the leader has run them.
+    pub(crate) caller: Option<Arc<Caller>>,
     /// The node that a client gave the batch to; 0 for none.
     pub origin: NodeId,
     /// The origin's number for it, unique within one run of the origin.
@@ -197,11 +207,12 @@ impl Group {
         self.flags & FLAG_INTERNAL != 0
     }
 
-    /// The same batch with the commands of `builder` instead of its own.
+    /// The same batch with the commands of `builder` instead of its own, and without a caller.
     pub(crate) fn with_commands(&self, builder: GroupBuilder) -> Group {
         Group {
             command_count: builder.command_count,
             commands: builder.commands.into(),
+            caller: None,
             ..self.clone()
         }
     }
@@ -220,7 +231,12 @@ impl Group {
     pub fn bytes(&self) -> usize {
         let database = usize::from(self.db != Db::FIRST);
         let author = self.author.map_or(0, |_| 8);
-        4 + 1 + 8 + 8 + database + author + 4 + self.preconditions.len() + 4 + self.commands.len()
+        let caller = self
+            .caller
+            .as_ref()
+            .map_or(0, |caller| 8 + caller.user.len() + caller.client.len());
+        let header = 4 + 1 + 8 + 8 + database + author + caller;
+        header + 4 + self.preconditions.len() + 4 + self.commands.len()
     }
 
     /// Writes the batch as it stands in an entry.
@@ -231,13 +247,18 @@ impl Group {
         out.push(
             self.flags
                 | database.map_or(0, |_| FLAG_DATABASE)
-                | self.author.map_or(0, |_| FLAG_AUTHOR),
+                | self.author.map_or(0, |_| FLAG_AUTHOR)
+                | self.caller.as_ref().map_or(0, |_| FLAG_CALLER),
         );
         out.extend_from_slice(&self.origin.to_le_bytes());
         out.extend_from_slice(&self.sequence.to_le_bytes());
         out.extend(database);
         if let Some(author) = self.author {
             out.extend_from_slice(&author.to_le_bytes());
+        }
+        if let Some(caller) = &self.caller {
+            put_bytes(out, &caller.user);
+            put_bytes(out, &caller.client);
         }
         out.extend_from_slice(&self.precondition_count.to_le_bytes());
         out.extend_from_slice(&self.preconditions);
@@ -253,7 +274,7 @@ impl Group {
     pub fn decode(r: &mut Reader) -> Result<Self, Malformed> {
         let mut body = Reader::new(r.blob("group")?);
         let flags = body.u8("group")?;
-        if flags & !(FLAG_ALL | FLAG_INTERNAL | FLAG_DATABASE | FLAG_AUTHOR) != 0 {
+        if flags & !(FLAG_ALL | FLAG_INTERNAL | FLAG_DATABASE | FLAG_AUTHOR | FLAG_CALLER) != 0 {
             return Err(Malformed("command batch: unknown flag"));
         }
         let (origin, sequence) = (body.u64("group")?, body.u64("group")?);
@@ -266,6 +287,13 @@ impl Group {
         let author = (flags & FLAG_AUTHOR != 0)
             .then(|| body.u64("group"))
             .transpose()?;
+        let caller = match flags & FLAG_CALLER {
+            0 => None,
+            _ => Some(Arc::new(Caller {
+                user: body.blob("caller")?,
+                client: body.blob("caller")?,
+            })),
+        };
         let precondition_count = body.u32("group")?;
         let mut rest = Reader::new(body.rest());
         let all = rest.take(rest.remaining(), "group")?;
@@ -277,9 +305,10 @@ impl Group {
         let at = all.len() - preconditions.remaining();
         let command_count = preconditions.u32("group")?;
         Ok(Group {
-            flags: flags & !(FLAG_DATABASE | FLAG_AUTHOR),
+            flags: flags & !(FLAG_DATABASE | FLAG_AUTHOR | FLAG_CALLER),
             db,
             author,
+            caller,
             origin,
             sequence,
             precondition_count,

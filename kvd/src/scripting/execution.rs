@@ -5,6 +5,8 @@ use std::sync::Arc;
 use super::budget::Budget;
 use super::lua::{Interpreter, Program};
 use super::{Allowance, Effects, Scripts, sha1_hex, shebang};
+use crate::access::Caller;
+use crate::command::acl::User;
 use crate::command::import::check_writable;
 use crate::command::scripting::{
     self as catalog, Catalog, Library, Request, RestorePolicy, Source,
@@ -34,6 +36,8 @@ impl Data<'_, '_> {
 
 pub(super) struct Execution<'e, 'a> {
     pub(super) scripts: &'e Scripts,
+    /// `None` for an unrestricted client.
+    pub(super) caller: Option<(&'e Caller, Arc<User>)>,
     pub(super) budget: Arc<Budget>,
     pub(super) data: Data<'e, 'a>,
     pub(super) seed: u64,
@@ -53,13 +57,17 @@ fn refusal<T>(text: impl Into<String>) -> Result<T, Failure> {
 impl<'e, 'a> Execution<'e, 'a> {
     pub(super) fn new(
         scripts: &'e Scripts,
+        caller: Option<&'e Caller>,
         budget: Arc<Budget>,
         data: Data<'e, 'a>,
         seed: u64,
         allowance: Allowance<'e>,
     ) -> Self {
+        // A user that was deleted meanwhile may do nothing.
+        let user = |name| scripts.access.directory().user(name).unwrap_or_default();
         Execution {
             scripts,
+            caller: caller.map(|caller| (caller, user(&caller.user))),
             budget,
             data,
             seed,

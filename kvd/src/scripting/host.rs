@@ -3,10 +3,17 @@
 use super::budget::{Aborted, MEMORY_BYTES_MAX};
 use super::execution::{Data, Execution};
 use super::lua::Host;
+use crate::access::Context;
 use crate::command::{self, Action, Call, Effect, Failure, Flags, Kind, REDIS_VERSION, Spec};
 use crate::resp::{Protocol, Reply};
 
 impl Host for Execution<'_, '_> {
+    fn allows(&self, spec: &Spec, args: &[&[u8]]) -> bool {
+        self.caller
+            .as_ref()
+            .is_none_or(|(_, user)| user.check(spec, args).is_ok())
+    }
+
     fn call(&mut self, args: &[&[u8]], protocol: Protocol) -> Result<Reply, Aborted> {
         self.budget.check()?;
         let reply = match self.command(args, protocol) {
@@ -28,6 +35,7 @@ impl Host for Execution<'_, '_> {
 impl Execution<'_, '_> {
     fn command(&mut self, args: &[&[u8]], protocol: Protocol) -> Result<Reply, Failure> {
         let spec = allowed(args)?;
+        self.check_permissions(spec, args)?;
         let call = Call {
             args,
             seed: self.next_seed(),
@@ -49,6 +57,20 @@ impl Execution<'_, '_> {
             Protocol::Resp2 => spec.in_resp2(reply),
             Protocol::Resp3 => reply,
         })
+    }
+
+    fn check_permissions(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
+        let Some((caller, user)) = &self.caller else {
+            return Ok(());
+        };
+        if let Err(denial) = user.check(spec, args) {
+            self.scripts
+                .access
+                .log
+                .record(caller, Context::Script, denial.parts());
+            return Err(denial.error_in_script());
+        }
+        user.check_sort(spec, args)
     }
 
     fn write(&mut self, spec: &Spec, call: &Call<'_>) -> Result<Reply, Failure> {

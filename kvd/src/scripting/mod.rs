@@ -27,6 +27,7 @@ pub use self::lua::{fuzz_json, fuzz_msgpack, fuzz_patterns, fuzz_structs};
 pub(crate) use self::pubsub::pubsub_reply;
 use self::running::Running;
 pub(crate) use self::running::not_busy;
+use crate::access::{Access, Caller};
 use crate::command::scripting::{
     Library, decode_libraries, function_flags, is_cached, script_body,
 };
@@ -43,6 +44,8 @@ const READERS_MAX: usize = 4;
 pub struct Scripts {
     time_limit: Duration,
     pub(crate) audience: Arc<Audience>,
+    /// The node's users.
+    pub(crate) access: Arc<Access>,
     /// The most recently used is last.
     idle: Mutex<Vec<Interpreter>>,
     readers: Arc<Semaphore>,
@@ -67,6 +70,7 @@ impl Scripts {
         Scripts {
             time_limit,
             audience,
+            access: Arc::default(),
             idle: Mutex::default(),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
             running: Running::default(),
@@ -81,12 +85,13 @@ impl Scripts {
         &self,
         spec: &Spec,
         call: &Call<'_>,
+        caller: Option<&Caller>,
         txn: &mut Txn<'_>,
         allowance: Allowance<'_>,
     ) -> storage::Result<(Reply, Effects)> {
         txn.in_database(txn.db(), |txn| {
             let savepoint = Box::new(txn.long_savepoint());
-            self.execute(spec, call, Data::Txn(txn, savepoint), allowance)
+            self.execute(spec, call, caller, Data::Txn(txn, savepoint), allowance)
         })
     }
 
@@ -95,13 +100,15 @@ impl Scripts {
         &self,
         spec: &Spec,
         call: &Call<'_>,
+        caller: Option<&Caller>,
         view: &View<'_>,
     ) -> storage::Result<(Reply, bool)> {
         let allowance = Allowance {
             bytes: call.room,
             reserve: &|_| false,
         };
-        let (reply, effects) = self.execute(spec, call, Data::View(view, view.db()), allowance)?;
+        let (reply, effects) =
+            self.execute(spec, call, caller, Data::View(view, view.db()), allowance)?;
         Ok((reply, effects.has_read))
     }
 
@@ -128,6 +135,7 @@ impl Scripts {
         &self,
         spec: &Spec,
         call: &Call<'_>,
+        caller: Option<&Caller>,
         data: Data<'_, '_>,
         allowance: Allowance<'_>,
     ) -> storage::Result<(Reply, Effects)> {
@@ -139,7 +147,8 @@ impl Scripts {
         let idle = self.idle.lock().expect("no panic while held").pop();
         let mut interpreter = idle.unwrap_or_else(Interpreter::new);
         let budget = Arc::new(Budget::new(subject, self.time_limit));
-        let mut execution = Execution::new(self, budget.clone(), data, call.seed, allowance);
+        let mut execution =
+            Execution::new(self, caller, budget.clone(), data, call.seed, allowance);
         let result = command::contained(spec, || {
             interpreter.begin(budget, call.seed);
             let result = execution.run(&mut interpreter, spec, call.args);

@@ -9,6 +9,7 @@ use futures_util::task::AtomicWaker;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::logins::SharedLogin;
 use crate::command::effect::{ClientKind, Unblocked};
 use crate::keyspace::Db;
 use crate::push::Inbox;
@@ -22,6 +23,7 @@ pub(super) struct ClientEntry {
     since: Instant,
     info: Mutex<ClientInfo>,
     pub(super) buffers: Buffers,
+    pub(super) login: SharedLogin,
     /// Unblocks the client. It counts as blocked while the receiver exists.
     blocked: Mutex<Option<oneshot::Sender<Unblocked>>>,
     /// CLIENT KILL.
@@ -105,6 +107,7 @@ impl ClientEntry {
             buffers: Buffers::default(),
             blocked: Mutex::default(),
             killed: AtomicBool::new(false),
+            login: SharedLogin::default(),
             inbox: Arc::new(Inbox::new(waker.clone())),
             waker,
         }
@@ -195,6 +198,7 @@ impl ClientEntry {
 
     pub(super) fn line(&self) -> String {
         let info = self.info().clone();
+        let user = String::from_utf8_lossy(&self.login.lock().name).into_owned();
         let now = Instant::now();
         let [channels, patterns, shards] = info.subscriptions;
         let tracking = info.tracking;
@@ -215,7 +219,7 @@ impl ClientEntry {
         }
         format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={channels} \
-             psub={patterns} ssub={shards} multi={} {} cmd={} user=default redir={} resp={} \
+             psub={patterns} ssub={shards} multi={} {} cmd={} user={user} redir={} resp={} \
              lib-name={} lib-ver={}",
             self.id,
             self.addr,

@@ -93,8 +93,7 @@ pub(super) fn begin<S: Service>(
     let error = if clients.len() >= settings.clients_max {
         Some(&b"-ERR max number of clients reached\r\n"[..])
     } else {
-        let protected = settings.protected_mode && settings.password.is_none();
-        (protected && !is_loopback(&addr)).then_some(DENIED)
+        (settings.protected_mode && !is_loopback(&addr) && shared.is_open()).then_some(DENIED)
     };
     if let Some(error) = error {
         shared.metrics.rejected.fetch_add(1, Relaxed);

@@ -11,6 +11,7 @@ mod connection;
 mod handlers;
 mod info;
 mod listener;
+mod logins;
 mod pause;
 mod request;
 mod service;
@@ -123,7 +124,7 @@ impl<S: Service> Server<S> {
         }
         run_id.truncate(40);
         settings.configure(service.audience());
-        Server {
+        let server = Server {
             shared: Arc::new(Shared {
                 set_log_level,
                 scripts: service.scripts(),
@@ -149,7 +150,9 @@ impl<S: Service> Server<S> {
                 spikes: Spikes::default(),
                 run_id,
             }),
-        }
+        };
+        server.shared.follow_users();
+        server
     }
 
     /// Starts scheduled backups and Sentinel events, which run until [`stop`](Self::stop).
@@ -214,6 +217,7 @@ impl<S: Service> Shared<S> {
             (self.set_log_level)(changed.values.log_level);
         }
         changed.configure(self.service.audience());
+        self.access().log.set_limit(changed.values.acllog_max_len);
         *self.settings.lock().expect("no panic while held") = changed.into();
         self.settings_changes.fetch_add(1, SeqCst);
     }

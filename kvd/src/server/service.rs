@@ -126,6 +126,21 @@ pub trait Service: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<(String, Spool), Reply>> + Send {
         async { Err(Reply::error("ERR this service does not support SYNC")) }
     }
+    /// Waits until the node knows every acknowledged change of the users.
+    #[doc(hidden)]
+    fn confirm_users(&self) -> impl Future<Output = Result<(), Reply>> + Send {
+        async { Ok(()) }
+    }
+    /// The same, but gives up quickly without a quorum.
+    #[doc(hidden)]
+    fn refresh_users(&self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+    /// Waits until the reachable members enforce the change of the users at this log index.
+    #[doc(hidden)]
+    fn spread_users(&self, _index: u64) -> impl Future<Output = ()> + Send {
+        async {}
+    }
     /// Aborts a running script, or a running function.
     fn kill_script(&self, _function: bool) -> impl Future<Output = Reply> + Send {
         async { not_busy() }
@@ -161,6 +176,18 @@ impl Service for Node {
 
     async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply> {
         Node::export(self, options).await
+    }
+
+    async fn confirm_users(&self) -> Result<(), Reply> {
+        Node::confirm_users(self).await
+    }
+
+    async fn refresh_users(&self) {
+        Node::refresh_users(self).await;
+    }
+
+    async fn spread_users(&self, index: u64) {
+        Node::spread_users(self, index).await;
     }
 
     async fn kill_script(&self, function: bool) -> Reply {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::command::acl::redacted;
 use crate::resp::Reply;
 
 /// Arguments of a request that are kept; the last one says how many more there were.
@@ -47,7 +48,7 @@ impl SlowLog {
         addr: &str,
         name: &str,
     ) {
-        let args = abridged(&without_secrets(args));
+        let args = abridged(&redacted(args));
         let mut slows = self.0.lock().expect("no panic while held");
         let id = slows.next;
         slows.next += 1;
@@ -86,26 +87,6 @@ impl SlowLog {
         });
         Reply::Array(entries.collect())
     }
-}
-
-/// Redacts passwords.
-fn without_secrets<'a>(args: &[&'a [u8]]) -> Vec<&'a [u8]> {
-    let mut shown = args.to_vec();
-    let mut hide = |from: usize, count: usize| {
-        let secrets = shown.iter_mut().skip(from).take(count);
-        secrets.for_each(|arg| *arg = b"(redacted)");
-    };
-    let is = |at: usize, word: &str| args[at].eq_ignore_ascii_case(word.as_bytes());
-    if is(0, "auth") {
-        hide(1, 2);
-    } else if is(0, "hello") {
-        let options = (2..args.len()).filter(|at| is(*at, "auth"));
-        options.for_each(|at| hide(at + 1, 2));
-    } else if is(0, "config") && is(1, "set") {
-        let names = (2..args.len()).step_by(2);
-        { names.filter(|at| is(*at, "requirepass")) }.for_each(|at| hide(at + 1, 1));
-    }
-    shown
 }
 
 /// Truncates a request as Redis does. The copies do not keep the input buffer alive.

@@ -30,7 +30,8 @@ const ANSWER_TIME: Duration = Duration::from_secs(90);
 const HTTP_PORT_OFFSET: u16 = 2000;
 
 /// Variables that describe a single node, or that would keep the nodes from forming a cluster.
-const NOT_INHERITED: [&str; 10] = [
+const NOT_INHERITED: [&str; 12] = [
+    "KVD_ACL_RECOVERY",
     "KVD_ANNOUNCE_ADDR",
     "KVD_ANNOUNCE_RAFT_ADDR",
     "KVD_BACKEND",
@@ -41,6 +42,7 @@ const NOT_INHERITED: [&str; 10] = [
     "KVD_NAME",
     "KVD_NO_BOOTSTRAP",
     "KVD_REQUIREPASS",
+    "KVD_REQUIREPASS_FILE",
 ];
 
 /// Queues a line for standard output.

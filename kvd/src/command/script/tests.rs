@@ -33,6 +33,7 @@ fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
         // Cluster mode is the default.
         Some(Action::Effect(Effect::Refuse { cluster, .. })) => Err(Reply::error(cluster)),
         Some(Action::Effect(effect)) => Err(Reply::simple(format!("effect {effect:?}"))),
+        Some(Action::Acl(request)) => Err(Reply::simple(format!("acl {request:?}"))),
         Some(Action::Node(request)) => Err(Reply::simple(format!("node {request:?}"))),
     }
 }

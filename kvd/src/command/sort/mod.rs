@@ -58,6 +58,7 @@ struct Query<'a> {
     window: Window,
     outputs: Vec<Pattern<'a>>,
     destination: Option<&'a [u8]>,
+    pattern_option: Option<&'static str>,
 }
 
 /// What an element is sorted by.
@@ -94,6 +95,14 @@ fn sort_ro(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
     Ok(array(values))
 }
 
+/// The first option of a SORT or SORT_RO that reads keys by a pattern.
+pub(super) fn pattern_option(spec: &Spec, args: &[&[u8]]) -> Option<&'static str> {
+    if !matches!(spec.name, "sort" | "sort_ro") || !spec.accepts(args.len()) {
+        return None;
+    }
+    Query::parse(args, spec.is_write()).ok()?.pattern_option
+}
+
 fn array(values: Vec<Option<Bytes>>) -> Reply {
     Reply::Array(values.into_iter().map(Reply::from).collect())
 }
@@ -106,16 +115,22 @@ impl<'a> Query<'a> {
             match &*option.to_ascii_uppercase() {
                 b"BY" => {
                     [query.by] = take(&mut rest)?.map(Pattern::parse);
-                    query.unsorted |= matches!(query.by, Pattern::Constant);
+                    match query.by {
+                        Pattern::Constant => query.unsorted = true,
+                        _ => query.pattern_option = query.pattern_option.or(Some("BY")),
+                    }
                 }
                 b"LIMIT" => {
                     let [offset, count] = take(&mut rest)?.map(integer);
                     query.window = Window::new(offset?.max(0) as u64, count?);
                 }
-                b"GET" => query.outputs.push(match take(&mut rest)? {
-                    [b"#"] => Pattern::Element,
-                    [pattern] => Pattern::parse(pattern),
-                }),
+                b"GET" => {
+                    query.pattern_option.get_or_insert("GET");
+                    query.outputs.push(match take(&mut rest)? {
+                        [b"#"] => Pattern::Element,
+                        [pattern] => Pattern::parse(pattern),
+                    });
+                }
                 b"ASC" => query.descending = false,
                 b"DESC" => query.descending = true,
                 b"ALPHA" => query.alphabetic = true,

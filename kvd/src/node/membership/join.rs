@@ -353,6 +353,8 @@ impl Core {
         }
         (member.name, member.raft_addr) = (name.to_owned(), raft_addr.to_owned());
         member.client_addr = reachable(&member.client_addr, raft_addr);
+        // It must not stay open to clients while it catches up.
+        self.push_users(id, &member, 0).await;
         let learner = self.raft.add_learner(id, member, false).await?;
         crash_point!("join_learner");
         Ok((id, learner.log_id.index))

@@ -121,10 +121,8 @@ pub(crate) fn logged_row(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     match spec.kind {
         Kind::Read(_) | Kind::Write(_) => Ok(spec),
         Kind::Session(_) if spec.name == "select" => Ok(&command::LOGGED_SELECT),
-        Kind::Session(_) => Err(Reply::error(format!(
-            "ERR '{}' cannot be replicated",
-            spec.name
-        ))),
+        Kind::Session(_) => command::acl::logged_row(spec)
+            .ok_or_else(|| Reply::error(format!("ERR '{}' cannot be replicated", spec.name))),
     }
 }
 

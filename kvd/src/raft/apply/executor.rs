@@ -12,7 +12,10 @@ use super::batch::{resets_time, run_command, run_group};
 use super::notify::{Authored, Notifications};
 use super::position::Position;
 use super::prepared::Guard;
-use crate::keyspace::{Databases, Db, Failure, Finished, State, Txn};
+use crate::access::Access;
+use crate::command::acl::USERS_KEY;
+use crate::keyspace::encoding::system_key;
+use crate::keyspace::{Databases, Db, Failure, Finished, State, Txn, View};
 use crate::push::Audience;
 use crate::raft::entry::{self, Group, Stamp};
 use crate::raft::types::{Applied, Entry, StoredMembership};
@@ -49,6 +52,8 @@ pub struct Executor {
     on_asked: OnAsked,
     /// The receivers of keyspace events and invalidations.
     audience: Arc<Audience>,
+    /// Receives the users whenever they change.
+    access: Arc<Access>,
     /// Bytes applied since the last `take_applied_bytes`.
     applied_bytes: usize,
 }
@@ -95,6 +100,7 @@ impl Executor {
             databases: None,
             on_asked: Box::new(|_, _| Ok(())),
             audience: Arc::default(),
+            access: Arc::default(),
             applied_bytes: 0,
         })
     }
@@ -111,6 +117,21 @@ impl Executor {
     pub fn with_audience(self, audience: Arc<Audience>) -> Self {
         audience.all_changed();
         Executor { audience, ..self }
+    }
+
+    /// Gives `access` the stored users, now and after each change.
+    pub(crate) fn with_access(self, access: Arc<Access>) -> Result<Self, Stop> {
+        let executor = Executor { access, ..self };
+        executor.publish_users()?;
+        Ok(executor)
+    }
+
+    fn publish_users(&self) -> Result<(), Stop> {
+        let state = self.store.latest();
+        let stored = View::new(&state, 0, 0).and_then(|view| view.system(USERS_KEY));
+        Ok(self
+            .access
+            .install(stored.map_err(stop)?.unwrap_or_default())?)
     }
 
     /// The last entry that carried a time; 0 while none was applied.
@@ -162,7 +183,7 @@ impl Executor {
         };
         self.databases = None;
         self.audience.all_changed();
-        Ok(())
+        self.publish_users()
     }
 
     /// Applies `entries` in order and makes their changes visible as one memtable, or as several
@@ -236,6 +257,10 @@ impl Executor {
         outcomes: &[Outcome],
     ) -> Result<(), Stop> {
         let mark = progress.position.to_mark();
+        // First, so that no client reads the new state with older permissions.
+        if let Some(Some(users)) = changes.memtable.get(system_key(USERS_KEY).as_slice()) {
+            self.access.install(users.clone())?;
+        }
         let notifications =
             Notifications::prepare(&self.audience, self.databases.as_ref(), &changes);
         self.applied_bytes += self.store.apply(changes.memtable, mark)?;

@@ -11,6 +11,7 @@ use super::batch::{GroupError, known_row, run_command, run_group};
 use super::executor::{Progress, Stop, expiry_limit, group_seed};
 use super::position::Position;
 use super::prepared::{Guard, put_effects, within_once};
+use crate::access::Caller;
 use crate::command::scripting::is_interpreted;
 use crate::command::{self, Call};
 use crate::keyspace::{Databases, OPERATIONS_LEVEL, Txn};
@@ -151,7 +152,7 @@ impl Rehearsal<'_> {
         };
         let replies = run_group(group, txn, seed, &mut false, |call, txn| {
             if is_interpreted(call.args) {
-                return self.run_script(call, txn, &mut rewrite);
+                return self.run_script(call, group.caller.as_deref(), txn, &mut rewrite);
             }
             rewrite.commands.command(call.args);
             run_command(call, txn)
@@ -177,6 +178,7 @@ impl Rehearsal<'_> {
     fn run_script(
         &self,
         call: &Call<'_>,
+        caller: Option<&Caller>,
         txn: &mut Txn<'_>,
         rewrite: &mut Rewrite,
     ) -> Result<Reply, GroupError> {
@@ -206,6 +208,7 @@ impl Rehearsal<'_> {
                             room,
                             ..*call
                         },
+                        caller,
                         txn,
                         allowance,
                     )

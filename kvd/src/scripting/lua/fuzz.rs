@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Host, Interpreter};
+use crate::command::Spec;
 use crate::resp::{Protocol, Reply};
 use crate::scripting::budget::{Aborted, Budget};
 use crate::scripting::sha1_hex;
@@ -13,6 +14,10 @@ use crate::scripting::sha1_hex;
 struct Echo;
 
 impl Host for Echo {
+    fn allows(&self, _: &Spec, _: &[&[u8]]) -> bool {
+        true
+    }
+
     fn call(&mut self, args: &[&[u8]], _: Protocol) -> Result<Reply, Aborted> {
         Ok(Reply::Array(args.iter().map(Reply::bulk_from).collect()))
     }

@@ -26,6 +26,7 @@ pub use self::fuzz::{fuzz_json, fuzz_msgpack, fuzz_patterns, fuzz_structs};
 use self::native::{Run, run};
 use super::budget::{Aborted, Budget, MEMORY_BYTES_MAX};
 use super::shebang;
+use crate::command::Spec;
 use crate::command::scripting::{FunctionInfo, ScriptFlags};
 use crate::resp::{Protocol, Reply};
 
@@ -37,6 +38,9 @@ const RETAINED_BYTES_MAX: usize = 32 << 20;
 
 /// Executes the commands of a script.
 pub(super) trait Host {
+    /// Whether the caller's ACL rules allow a command.
+    fn allows(&self, spec: &Spec, args: &[&[u8]]) -> bool;
+
     /// Returns the reply in the shape of `protocol`.
     fn call(&mut self, args: &[&[u8]], protocol: Protocol) -> Result<Reply, Aborted>;
 }
@@ -207,9 +211,11 @@ impl Interpreter {
             &self.run_script
         };
         let result = lua.scope(|scope| {
-            let dispatch = scope.create_function_mut(|lua, (args, count): (Table, usize)| {
-                redis::dispatch(lua, host, &args, count)
-            })?;
+            let dispatch = scope.create_function_mut(
+                |lua, (args, count, dry_run): (Table, usize, bool)| {
+                    redis::dispatch(lua, host, &args, count, dry_run)
+                },
+            )?;
             let (keys, args) = (convert::strings(lua, keys)?, convert::strings(lua, args)?);
             entry.call::<(bool, Value)>((&program.function, dispatch, keys, args))
         });

@@ -31,7 +31,7 @@ const ARGUMENT_DIGITS: usize = 17;
 
 const NO_ARGUMENTS: &str = "Please specify at least one argument for this redis lib call";
 
-/// `sandbox.lua` adds `call` and `pcall`.
+/// `sandbox.lua` adds `call`, `pcall` and `acl_check_cmd`.
 pub(super) fn library(lua: &Lua) -> Result<Table> {
     let table = lua.create_table_from(CONSTANTS)?;
     let parts = REDIS_VERSION
@@ -45,7 +45,6 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
     define(lua, &table, "log", log)?;
     define(lua, &table, "setresp", setresp)?;
     define(lua, &table, "set_repl", set_repl)?;
-    define(lua, &table, "acl_check_cmd", acl_check_cmd)?;
     define(lua, &table, "sha1hex", sha1hex)?;
     define(lua, &table, "status_reply", |args| {
         reply_table(args, "ok", line)
@@ -60,18 +59,26 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
     Ok(table)
 }
 
-/// Executes the command in `args`, and returns its reply and whether that is an error.
+/// Executes the command in `args`, and returns its reply and whether that is an error. A dry run
+/// only replies whether the command is allowed.
 pub(super) fn dispatch(
     lua: &Lua,
     host: &mut dyn Host,
     args: &Table,
     count: usize,
+    dry_run: bool,
 ) -> Result<(Value, bool)> {
-    let reply = call(lua, host, args, count)?;
+    let reply = call(lua, host, args, count, dry_run)?;
     Ok((convert::to_value(lua, &reply)?, reply.is_error()))
 }
 
-fn call(lua: &Lua, host: &mut dyn Host, args: &Table, count: usize) -> Result<Reply> {
+fn call(
+    lua: &Lua,
+    host: &mut dyn Host,
+    args: &Table,
+    count: usize,
+    dry_run: bool,
+) -> Result<Reply> {
     if count == 0 {
         return Ok(Reply::error(format!("ERR {NO_ARGUMENTS}")));
     }
@@ -92,6 +99,12 @@ fn call(lua: &Lua, host: &mut dyn Host, args: &Table, count: usize) -> Result<Re
         ranges.push(start..out.bytes.len());
     }
     let args: SmallVec<[&[u8]; 8]> = ranges.into_iter().map(|range| &out.bytes[range]).collect();
+    if dry_run {
+        return Ok(match command::lookup(&args) {
+            Ok(spec) => Reply::Int(host.allows(spec, &args).into()),
+            Err(_) => Reply::error("ERR Invalid command passed to redis.acl_check_cmd()"),
+        });
+    }
     let protocol = run(lua).protocol;
     Ok(host.call(&args, protocol)?)
 }
@@ -157,14 +170,6 @@ fn set_repl(args: &Args<'_>) -> Result<()> {
         )),
         _ => Err(api_error("redis.set_repl() requires two arguments.")),
     }
-}
-
-/// The only user may run every command.
-fn acl_check_cmd(args: &Args<'_>) -> Result<bool> {
-    let name = args.bytes(1).map_err(|_| api_error(NO_ARGUMENTS))?;
-    command::find(&name)
-        .map(|_| true)
-        .ok_or_else(|| api_error("Invalid command passed to redis.acl_check_cmd()"))
 }
 
 /// POSIX's rand48, so that a seed gives the same numbers as in Redis.

@@ -273,6 +273,12 @@ function env.redis.pcall(...)
   return (dispatch({ ... }, select("#", ...)))
 end
 
+env.redis.acl_check_cmd = as_c_function(function(...)
+  local reply, failed = dispatch({ ... }, select("#", ...), true)
+  if failed then error(reply) end
+  return reply == 1
+end)
+
 -- While a library loads, it sees only a part of the `redis` table.
 local loading_redis = { register_function = native.register_function }
 for name, value in pairs(env.redis) do

@@ -14,6 +14,7 @@ const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 1 << 20;
 impl<S: Service> Connection<S> {
     /// Looks up and checks a request. A rejected one gets its error reply here.
     pub(super) fn admit(&mut self, args: Args) -> Option<Request> {
+        self.refresh_login();
         let checked = self.check(&args.slices());
         match checked {
             Ok((spec, level)) => Some(Request {
@@ -60,11 +61,16 @@ impl<S: Service> Connection<S> {
         let Err(reply) = self.allow(spec, args) else {
             return Ok((spec, command::required_level(spec, args)));
         };
+        Err(self.refusal(spec, reply))
+    }
+
+    /// Counts a refused request, and returns its reply.
+    pub(super) fn refusal(&mut self, spec: &Spec, cause: Reply) -> Reply {
         self.shared.metrics.refused(spec);
-        Err(match spec.name {
-            "exec" => self.abort_exec(&reply),
-            _ => reply,
-        })
+        match spec.name {
+            "exec" => self.abort_exec(&cause),
+            _ => cause,
+        }
     }
 
     /// Checks a request in the same order as Redis.
@@ -78,14 +84,16 @@ impl<S: Service> Connection<S> {
                      this option in the configuration file, and then restart the server.",
                 ));
             }
-            if !self.is_authenticated() && !spec.has(Flags::NO_AUTH) {
-                return Err(Reply::error("NOAUTH Authentication required."));
-            }
+            self.check_permissions(spec, args)?;
             self.check_subscriber_mode(spec.name)?;
             self.check_busy(spec)?;
         }
         let limits = self.shared.service.limits().keyspace();
         let validate = match &self.transaction {
+            // Queued unchecked, the password in `ONCE ... AUTH` would reach the log.
+            Some(_) if spec.name == "once" && command::acl::redacted(args) != args => {
+                command::validate
+            }
             Some(_) => command::validate_queued,
             None => command::validate,
         };
@@ -129,7 +137,11 @@ impl<S: Service> Connection<S> {
 
     /// Whether the client has given the password, or need not.
     pub(crate) fn is_authenticated(&self) -> bool {
-        self.authenticated || self.settings.password.is_none()
+        self.login.authenticated
+            || match &self.login.user {
+                Some(user) => user.is_open(),
+                None => self.settings.password.is_none(),
+            }
     }
 
     /// Applies the input limits that match the authentication state.

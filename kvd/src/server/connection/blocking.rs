@@ -25,7 +25,7 @@ use crate::server::{Service, Shared};
 
 /// The time that a half-closed client gets to reach its first attempt. It is
 /// short, because a client that gave up during a failover looks the same and must take nothing.
-const ARRIVAL_GRACE: Duration = Duration::from_millis(100);
+pub(super) const ARRIVAL_GRACE: Duration = Duration::from_millis(100);
 
 impl<S: Service> Connection<S> {
     pub(super) async fn execute_blocking(
@@ -95,7 +95,9 @@ impl<S: Service> Connection<S> {
             return None;
         }
         ticket.block(waiter.clone());
-        let served = self.wait_blocked(&waiter, started.elapsed()).await?;
+        let served = self
+            .wait_blocked(request, &waiter, started.elapsed())
+            .await?;
         *started = Instant::now();
         // ONCE must store a timeout too: an earlier try may be waiting, or served, on another node.
         if waiter.command.is_once() && served.reply == Reply::NullArray {
@@ -113,7 +115,12 @@ impl<S: Service> Connection<S> {
     }
 
     /// Waits for the reply, and writes push messages meanwhile.
-    async fn wait_blocked(&mut self, waiter: &Waiter, elapsed: Duration) -> Option<Served> {
+    async fn wait_blocked(
+        &mut self,
+        request: &Request,
+        waiter: &Waiter,
+        elapsed: Duration,
+    ) -> Option<Served> {
         let entry = self.entry.clone();
         let (unblocked, mut stopping) = (entry.block(), self.shared.stopping.subscribe());
         let expired = async {
@@ -153,7 +160,11 @@ impl<S: Service> Connection<S> {
                 // The invalidations that an attempt causes must follow its reply.
                 () = pushed.then(|()| waiter.idle()) => {}
             }
-            self.deliver().ok()?;
+            self.deliver().ok().filter(|()| !self.closing)?;
+            // A change of the user arrives like a push message.
+            if let Err(denied) = self.check_permissions(request.spec, &request.args.slices()) {
+                waiter.end(denied).await;
+            }
             self.socket.flush().await.ok()?;
         }
     }

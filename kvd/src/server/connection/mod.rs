@@ -9,6 +9,7 @@ mod authorization;
 mod batch;
 mod blocking;
 mod pause;
+mod permissions;
 mod pipeline;
 mod reads;
 mod redirect;
@@ -33,6 +34,8 @@ use self::batch::Batch;
 use self::socket::{Disconnected, Socket};
 use self::sync::SyncSettings;
 use self::transaction::{Transaction, Watched};
+use crate::access::Login;
+use crate::command::acl::DEFAULT_USER;
 use crate::command::effect::ReplyMode;
 use crate::env::{self, BoxFuture, Stream};
 use crate::keyspace::Db;
@@ -60,7 +63,10 @@ pub(super) struct Connection<S: Service> {
     pub(super) is_tls: bool,
     parser: RequestParser,
     pub(super) protocol: Protocol,
-    pub(super) authenticated: bool,
+    /// A copy of the entry's login.
+    pub(super) login: Login,
+    /// The failure to confirm the users, which the rest of a pipeline shares instead of waiting again.
+    confirmation: Result<(), Reply>,
     /// The client has used a Redis Cluster command, so it understands MOVED.
     pub(super) cluster_aware: bool,
     pub(super) readonly: bool,
@@ -102,7 +108,8 @@ impl<S: Service> Connection<S> {
         Connection {
             is_tls: stream.is_tls(),
             socket: Socket::new(stream, entry.clone(), shared.metrics.clone()),
-            authenticated: settings.password.is_none(),
+            login: shared.set_login(&entry, shared.attempt_login(DEFAULT_USER, None)),
+            confirmation: Ok(()),
             shared,
             settings,
             settings_changes,
@@ -143,6 +150,8 @@ impl<S: Service> Connection<S> {
             if changes != self.settings_changes {
                 (self.settings, self.settings_changes) = (self.shared.settings(), changes);
             }
+            self.confirmation = Ok(());
+            self.refresh_login();
             self.update_input_limits();
             let needed = self.process_input().await?;
             if self.tracking.is_some() {
@@ -194,7 +203,11 @@ impl<S: Service> Connection<S> {
                     let filled = tokio::time::timeout(STOP_GRACE, fill).await;
                     return filled.map_err(|_| Disconnected)?;
                 }
-                Event::Push => self.deliver().map_err(|_| Disconnected)?,
+                Event::Push => {
+                    if self.deliver().is_err() || self.closing {
+                        return Err(Disconnected);
+                    }
+                }
                 Event::MonitorLine(Ok(line)) => {
                     resp::write(&Reply::simple(line), self.protocol, &mut self.socket.out);
                 }

@@ -100,6 +100,11 @@ impl<S: Service> Connection<S> {
         if request.level > self.level && !Box::pin(self.check_level(&request)).await {
             return Ok(());
         }
+        if (self.login.in_doubt || self.login_is_outdated())
+            && !Box::pin(self.readmit(&request)).await?
+        {
+            return Ok(());
+        }
         let bytes = request.bytes();
         let bytes_max = self.shared.service.limits().group_bytes_max;
         if bytes > bytes_max {

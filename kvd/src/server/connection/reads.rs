@@ -1,12 +1,15 @@
 //! Executes read-only requests on a consistent view: inline if they are cheap, otherwise on a
 //! worker.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::socket::Disconnected;
 use super::transaction::Watched;
+use crate::access::Caller;
 use crate::command::effect::ReplyMode;
 use crate::command::{self, Call, Flags, REPLY_BYTES_MAX};
 use crate::env;
@@ -256,6 +259,7 @@ impl<S: Service> Connection<S> {
                 }
             };
             let how = ReadOptions {
+                caller: self.script_caller(requests.iter()),
                 seed: self.shared.env.random.next(),
                 together,
                 lists_misses: self.settings.events.has_misses(),
@@ -343,8 +347,8 @@ struct Seen {
     met_due: bool,
 }
 
-#[derive(Clone, Copy)]
 struct ReadOptions {
+    caller: Option<Arc<Caller>>,
     seed: u64,
     together: bool,
     /// The client depends on a leader anyway.
@@ -358,6 +362,7 @@ fn run_reads(
     watched: &Watched,
     scripts: &Scripts,
     ReadOptions {
+        caller,
         seed,
         together,
         may_log,
@@ -391,7 +396,7 @@ fn run_reads(
             seen.needs_log = together || n == 0;
             break;
         } else {
-            let (reply, has_read) = scripts.read(request.spec, &call, &view)?;
+            let (reply, has_read) = scripts.read(request.spec, &call, caller.as_deref(), &view)?;
             seen.script_has_read |= has_read;
             reply
         };

@@ -94,7 +94,7 @@ impl<S: Service> Connection<S> {
             let at_us = self.shared.env.clock.wall_us();
             let args = request.args.slices();
             let db = command::selected(spec, &args).unwrap_or(request.db);
-            monitors.show(at_us, db, &self.entry.addr, &args);
+            monitors.show(at_us, db, &self.entry.addr, &command::acl::redacted(&args));
         }
     }
 }

@@ -94,11 +94,15 @@ impl<S: Service> Connection<S> {
         Reply::Ok
     }
 
-    /// A rejected EXEC still ends the transaction.
-    pub(super) fn abort_exec(&mut self, cause: &Reply) -> Reply {
+    pub(super) fn end_transaction(&mut self) {
         self.transaction = None;
         self.watched.clear();
         self.entry.info().queued = None;
+    }
+
+    /// A rejected EXEC still ends the transaction.
+    pub(super) fn abort_exec(&mut self, cause: &Reply) -> Reply {
+        self.end_transaction();
         let cause = match cause {
             Reply::Error(text) => text.trim_start_matches("ERR "),
             _ => "",
@@ -167,16 +171,21 @@ impl<S: Service> Connection<S> {
         if transaction.failed {
             return Reply::error("EXECABORT Transaction discarded because of previous errors.");
         }
-        let requests = transaction.requests;
+        let mut requests = transaction.requests;
         if let Some(leader) = self.redirect_target()
             && let Some(moved) = requests.iter().find_map(|r| self.redirected(r, &leader))
         {
             return moved;
         }
+        let in_keyspace = |request: &Request| request.spec.is_write() || request.spec.is_read();
+        // As in Redis, a command that is no longer allowed fails alone.
+        let mut order = Vec::with_capacity(requests.len());
+        requests.retain(|request| {
+            order.push(self.check_queued(request).map(|()| in_keyspace(request)));
+            order.last().is_some_and(Result::is_ok)
+        });
         let shared = self.shared.clone();
         let probe = self.track_transaction(&shared.service.audience().tracking, &requests);
-        let in_keyspace = |request: &Request| request.spec.is_write() || request.spec.is_read();
-        let order: Vec<bool> = requests.iter().map(in_keyspace).collect();
         let (data, session): (Vec<_>, Vec<_>) = requests.into_iter().partition(in_keyspace);
         let (data, replies) = match self.execute_atomically(data, watched).await {
             Ok(executed) => executed,
@@ -184,8 +193,11 @@ impl<S: Service> Connection<S> {
         };
         let (mut data, mut session) = (data.iter().zip(replies), session.iter());
         let mut all = Vec::with_capacity(order.len());
-        for is_data in order {
-            if is_data && let Some((request, reply)) = data.next() {
+        for slot in order {
+            let is_data = matches!(slot, Ok(true));
+            if let Err(denied) = slot {
+                all.push(denied);
+            } else if is_data && let Some((request, reply)) = data.next() {
                 self.feed_monitors(request);
                 if probe.is_some() {
                     self.track_read(request);

@@ -48,6 +48,7 @@ impl<S: Service> Connection<S> {
     ) -> Result<Vec<Reply>, Reply> {
         let (mut group, selects) = encode(requests.clone(), watched);
         group.author = self.author();
+        group.caller = self.script_caller(requests.clone());
         let commands = group.len();
         let mut written = self.shared.service.propose(group, None).await?;
         // A leader that refuses a batch before the log, as on a full disk, reports index 0 and

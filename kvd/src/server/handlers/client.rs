@@ -1,6 +1,6 @@
 //! The CLIENT subcommands that name, list, pause and close connections.
 
-use crate::command::effect::{Client, LibraryInfo};
+use crate::command::effect::{Client, KillFilter, LibraryInfo};
 use crate::resp::Reply;
 use crate::server::Service;
 use crate::server::clients::ClientEntry;
@@ -26,18 +26,7 @@ impl<S: Service> Connection<S> {
             }
             Client::Kill(filter) => {
                 drop(info);
-                let me = self.entry.id;
-                let killed = self.kill(|entry| {
-                    filter.id.is_none_or(|id| entry.id == id)
-                        && filter.addr.as_ref().is_none_or(|addr| entry.addr == *addr)
-                        && filter
-                            .local_addr
-                            .as_ref()
-                            .is_none_or(|addr| entry.local_addr == *addr)
-                        && filter.kind.is_none_or(|kind| kind == entry.kind())
-                        && (entry.id != me || !filter.skip_me)
-                });
-                Reply::Int(killed)
+                self.kill_matching(&filter, None)
             }
             Client::Unblock { id, with } => {
                 drop(info);
@@ -79,6 +68,22 @@ impl<S: Service> Connection<S> {
                 Reply::text(lines.map(|entry| entry.line() + "\n").collect::<String>())
             }
         }
+    }
+
+    pub(super) fn kill_matching(&mut self, filter: &KillFilter, user: Option<&[u8]>) -> Reply {
+        let me = self.entry.id;
+        let killed = self.kill(|entry| {
+            filter.id.is_none_or(|id| entry.id == id)
+                && filter.addr.as_ref().is_none_or(|addr| entry.addr == *addr)
+                && filter
+                    .local_addr
+                    .as_ref()
+                    .is_none_or(|addr| entry.local_addr == *addr)
+                && filter.kind.is_none_or(|kind| kind == entry.kind())
+                && user.is_none_or(|user| entry.login.lock().name == user)
+                && (entry.id != me || !filter.skip_me)
+        });
+        Reply::Int(killed)
     }
 
     /// Closes the matching connections and counts them. This one closes after its reply.

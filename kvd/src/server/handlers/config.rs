@@ -51,6 +51,12 @@ impl<S: Service> Connection<S> {
             if name != BACKEND_OPTION && names.contains(&name) {
                 return Err(set_failed(given, "duplicate parameter"));
             }
+            if name == "requirepass" && self.shared.stores_default_user() {
+                return Err(set_failed(
+                    given,
+                    "the default user is replicated; change it with ACL SETUSER",
+                ));
+            }
             names.push(name);
         }
         let tls_name = names.iter().copied().find(|name| name.starts_with("tls-"));

@@ -1,44 +1,64 @@
 //! AUTH, HELLO and RESET.
 
-use sha2::{Digest as _, Sha256};
-use subtle::ConstantTimeEq as _;
-
+use crate::access::{Caller, Context, Login};
 use crate::command::REDIS_VERSION;
+use crate::command::acl::DEFAULT_USER;
 use crate::command::effect::{Credentials, Hello, ReplyMode};
 use crate::keyspace::Db;
 use crate::node::Role;
 use crate::resp::{Protocol, Reply};
 use crate::server::Service;
 use crate::server::connection::Connection;
+use crate::server::listener::is_loopback;
 
 impl<S: Service> Connection<S> {
-    pub(super) fn auth(&mut self, credentials: &Credentials) -> Reply {
-        let settings = self.shared.settings();
-        let Some(password) = &settings.password else {
-            return match credentials.username.as_deref() {
-                None => Reply::error(
-                    "ERR AUTH <password> called without any password configured for the default \
-                     user. Are you sure your configuration is correct?",
-                ),
-                Some(b"default") => {
-                    self.authenticated = true;
-                    Reply::Ok
-                }
-                Some(_) => wrong_password(),
-            };
+    /// `command` is the name for ACL LOG.
+    pub(super) async fn auth(&mut self, command: &str, credentials: &Credentials) -> Reply {
+        let name = credentials.username.as_deref().unwrap_or(DEFAULT_USER);
+        let login = match self.recovery_login(name, &credentials.password) {
+            Some(login) => login,
+            None => self.shared.authenticate(name, &credentials.password).await,
         };
-        let user = credentials.username.as_deref().unwrap_or(b"default");
-        if user == b"default" && equal(password.as_bytes(), &credentials.password) {
-            self.authenticated = true;
+        let nopass = login
+            .user
+            .as_ref()
+            .map_or(self.shared.settings().password.is_none(), |user| {
+                user.nopass
+            });
+        if credentials.username.is_none() && nopass {
+            return Reply::error(
+                "ERR AUTH <password> called without any password configured for the default \
+                 user. Are you sure your configuration is correct?",
+            );
+        }
+        if login.authenticated {
+            self.login = self.shared.set_login(&self.entry, login);
             return Reply::Ok;
         }
+        // The name stays out of the trace: it may be a misplaced password.
         tracing::warn!(client = %self.entry.addr, "authentication failed");
-        wrong_password()
+        let caller = Caller {
+            user: login.name,
+            ..self.caller()
+        };
+        self.shared
+            .access()
+            .log
+            .record(&caller, Context::TopLevel, ("auth", command.as_bytes()));
+        Reply::error("WRONGPASS invalid username-password pair or user is disabled.")
     }
 
-    pub(super) fn hello(&mut self, hello: Hello) -> Reply {
+    fn recovery_login(&self, name: &[u8], password: &[u8]) -> Option<Login> {
+        if !self.settings.values.acl_recovery || !is_loopback(&self.entry.addr) {
+            return None;
+        }
+        let login = Login::recover(self.settings.password.as_deref()?, name, password);
+        login.authenticated.then_some(login)
+    }
+
+    pub(super) async fn hello(&mut self, hello: Hello) -> Reply {
         if let Some(credentials) = &hello.auth {
-            let reply = self.auth(credentials);
+            let reply = self.auth("HELLO", credentials).await;
             if reply.is_error() {
                 return reply;
             }
@@ -91,18 +111,10 @@ impl<S: Service> Connection<S> {
         self.select(Db::FIRST);
         self.protocol = Protocol::Resp2;
         self.reply_mode = ReplyMode::On;
-        self.authenticated = self.shared.settings().password.is_none();
+        let login = self.shared.attempt_login(DEFAULT_USER, None);
+        self.login = self.shared.set_login(&self.entry, login);
         let mut info = self.entry.info();
         (info.name, info.protocol, info.readonly) = (String::new(), 2, false);
         Reply::simple("RESET")
     }
-}
-
-fn wrong_password() -> Reply {
-    Reply::error("WRONGPASS invalid username-password pair or user is disabled.")
-}
-
-/// Compares passwords in constant time. Hashing them first hides their lengths too.
-fn equal(a: &[u8], b: &[u8]) -> bool {
-    Sha256::digest(a)[..].ct_eq(&Sha256::digest(b)[..]).into()
 }

@@ -1,5 +1,6 @@
 //! Handlers for session commands: those about the connection, the node or the cluster.
 
+mod acl;
 mod backup;
 mod client;
 mod config;
@@ -44,6 +45,7 @@ impl<S: Service> Connection<S> {
             }
             Action::Sync => return Box::pin(self.sync()).await,
             Action::WaitAof { replicas, timeout } => return self.wait_aof(replicas, timeout).await,
+            Action::Acl(request) => return Some(self.acl(request).await),
             Action::Select(db) => {
                 self.select(db);
                 return Some(Reply::Ok);
@@ -83,9 +85,9 @@ impl<S: Service> Connection<S> {
                 self.closing = true;
                 Reply::Ok
             }
-            Effect::Hello(hello) => self.hello(hello),
+            Effect::Hello(hello) => self.hello(hello).await,
             Effect::Reset => self.reset(),
-            Effect::Auth(credentials) => self.auth(&credentials),
+            Effect::Auth(credentials) => self.auth("AUTH", &credentials).await,
             Effect::ReplyMode(mode) => {
                 // SKIP does not override OFF, and neither has a reply.
                 if self.reply_mode != ReplyMode::Off || mode == ReplyMode::On {

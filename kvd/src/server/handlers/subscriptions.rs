@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use crate::command::acl::User;
 use crate::command::effect::ReplyMode;
 use crate::push::{Family, Message, Overflow, Push};
 use crate::resp::{self, Protocol, Reply};
@@ -44,6 +45,17 @@ pub(crate) struct Subscriptions {
 impl Subscriptions {
     pub(crate) fn any(&self) -> bool {
         self.names.iter().any(|names| !names.is_empty())
+    }
+
+    pub(crate) fn are_allowed(&self, user: &User) -> bool {
+        Family::ALL
+            .into_iter()
+            .zip(&self.names)
+            .all(|(family, names)| {
+                names
+                    .iter()
+                    .all(|name| user.may_subscribe(name, family == Family::Pattern))
+            })
     }
 
     fn of(&mut self, family: Family) -> &mut BTreeSet<Bytes> {
@@ -193,6 +205,10 @@ impl<S: Service> Connection<S> {
         let pushes = self.entry.inbox.take().inspect_err(|_| {
             tracing::warn!(client = %self.entry.addr, "closing a slow subscriber");
         })?;
+        self.refresh_login();
+        if self.closing {
+            return Ok(());
+        }
         for push in pushes {
             if let Some(shown) = self.shown(push) {
                 resp::write(&shown, self.protocol, &mut self.socket.out);

@@ -223,18 +223,6 @@ impl<S: Service> Server<S> {
             .render(|_| true)
             .await
     }
-
-    /// Whether these credentials may read INFO.
-    pub(crate) fn may_observe(&self, user: &[u8], password: &[u8], client: &str) -> bool {
-        let settings = self.shared.settings();
-        let matches =
-            |known: &String| subtle::ConstantTimeEq::ct_eq(known.as_bytes(), password).into();
-        let allowed = user == b"default" && settings.password.as_ref().is_some_and(matches);
-        if !allowed {
-            tracing::warn!(%client, "authentication failed");
-        }
-        allowed
-    }
 }
 
 impl<S: Service> Shared<S> {

@@ -121,3 +121,17 @@ async fn who_may_debug_is_a_setting() {
         }
     }
 }
+
+#[tokio::test]
+async fn protected_mode_follows_the_stored_default_user() {
+    let world = World::new();
+    let store = |users: &'static str| world.server.shared.access().install(users.into()).unwrap();
+    store("1\ndefault\t1\toff\tnopass");
+    let mut remote = world.client_from("192.0.2.7:4000");
+    remote
+        .says("PING\r\n", "-NOAUTH Authentication required.\r\n")
+        .await;
+    store("2\ndefault\t1\ton\tnopass");
+    let answer = world.client_from("192.0.2.7:4000").rest().await;
+    assert!(answer.starts_with("-DENIED"));
+}

@@ -1,0 +1,127 @@
+//! A node's copy of the cluster's users, and its log of denials.
+//!
+//! The copy follows the applied state, and runs ahead of it when a peer supplies a newer committed
+//! version. Applying an entry never reads it.
+
+mod log;
+mod login;
+
+use std::sync::{Arc, Mutex, Weak};
+
+use bytes::Bytes;
+
+pub(crate) use self::log::{Context, DenialLog};
+pub(crate) use self::login::Login;
+use crate::command::acl::{User, Users};
+use crate::keyspace::corruption;
+use crate::storage;
+
+/// The access control state of one node.
+#[derive(Default)]
+pub struct Access {
+    directory: Mutex<Directory>,
+    /// Locked throughout a change, so that observers see changes in order.
+    observers: Mutex<Vec<Weak<dyn Observer>>>,
+    pub(crate) log: DenialLog,
+}
+
+/// The users as this node knows them.
+#[derive(Clone, Default)]
+pub(crate) struct Directory {
+    pub(crate) users: Arc<Users>,
+    pub(crate) freshness: Freshness,
+}
+
+/// Whether the node may have missed a change.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Freshness {
+    /// No leader has confirmed the users since the node started or joined.
+    Unconfirmed,
+    /// The node has lost contact with the leader since the last confirmation.
+    Stale,
+    #[default]
+    Current,
+}
+
+pub(crate) trait Observer: Send + Sync {
+    /// Runs before the change is acknowledged, so it must not wait for clients.
+    fn users_changed(&self, directory: &Directory);
+}
+
+/// The restricted client for which a script runs, possibly on another node.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Caller {
+    pub(crate) user: Bytes,
+    /// Its CLIENT INFO line, for ACL LOG.
+    pub(crate) client: Bytes,
+}
+
+impl Access {
+    pub(crate) fn directory(&self) -> Directory {
+        self.directory.lock().expect("no panic while held").clone()
+    }
+
+    pub(crate) fn observe(&self, observer: Weak<dyn Observer>) {
+        self.observers
+            .lock()
+            .expect("no panic while held")
+            .push(observer);
+    }
+
+    /// Takes a committed value of the users, unless a newer one is known.
+    pub(crate) fn install(&self, stored: Bytes) -> storage::Result<()> {
+        let users = self.directory().users.successor(stored);
+        let users = users.ok_or_else(|| corruption("the stored users are not readable"))?;
+        self.change(|directory| {
+            let is_newer = users.version > directory.users.version;
+            if is_newer {
+                directory.users = Arc::new(users);
+            }
+            is_newer
+        });
+        Ok(())
+    }
+
+    /// Forgets the users before a cluster's state is opened.
+    pub(crate) fn reset(&self) {
+        self.change(|directory| {
+            (directory.users, directory.freshness) = (Arc::default(), Freshness::Unconfirmed);
+            true
+        });
+    }
+
+    /// Only [`Freshness::Current`] ends [`Freshness::Unconfirmed`].
+    pub(crate) fn set_freshness(&self, freshness: Freshness) {
+        self.change(|directory| {
+            (directory.freshness, freshness) != (Freshness::Unconfirmed, Freshness::Stale)
+                && std::mem::replace(&mut directory.freshness, freshness) != freshness
+        });
+    }
+
+    /// `edit` returns whether it has changed anything.
+    fn change(&self, edit: impl FnOnce(&mut Directory) -> bool) {
+        let observers = self.observers.lock().expect("no panic while held");
+        if edit(&mut self.directory.lock().expect("no panic while held")) {
+            let directory = self.directory();
+            for observer in observers.iter().filter_map(Weak::upgrade) {
+                observer.users_changed(&directory);
+            }
+        }
+    }
+}
+
+impl Directory {
+    pub(crate) fn user(&self, name: &[u8]) -> Option<Arc<User>> {
+        self.users.by_name.get(name).cloned()
+    }
+
+    /// Whether commands should wait for a leader to confirm the users. A cluster without users is
+    /// spared that wait after a failover.
+    fn is_in_doubt(&self) -> bool {
+        match self.freshness {
+            Freshness::Unconfirmed => true,
+            Freshness::Stale => self.users.version > 0,
+            Freshness::Current => false,
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! A selector: commands, key patterns and channel patterns that must allow a request together.
+
+use super::command_rules::CommandRules;
+use super::denial::{Denial, RuleError};
+use super::key_flags::keys_with_flags;
+use crate::command::{Flags, Spec};
+use crate::resp::{Reply, glob};
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Selector {
+    pub(super) commands: CommandRules,
+    all_keys: bool,
+    keys: Vec<KeyPattern>,
+    all_channels: bool,
+    channels: Vec<Vec<u8>>,
+}
+
+#[derive(Debug, Clone)]
+struct KeyPattern {
+    glob: Vec<u8>,
+    read: bool,
+    write: bool,
+}
+
+/// The bytes that no user name or pattern may hold.
+pub(super) fn is_separator(byte: &u8) -> bool {
+    matches!(byte, 0 | b'\t'..=b'\r' | b' ')
+}
+
+/// The rules inside `(...)`; `None` for any other rule.
+pub(super) fn inner_rules(rule: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
+    let inner = rule.strip_prefix(b"(")?.strip_suffix(b")")?;
+    Some(
+        inner
+            .split(u8::is_ascii_whitespace)
+            .filter(|word| !word.is_empty()),
+    )
+}
+
+impl Selector {
+    pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
+        match &*rule.to_ascii_lowercase() {
+            b"allkeys" | b"~*" => (self.all_keys, self.keys) = (true, Vec::new()),
+            b"resetkeys" => (self.all_keys, self.keys) = (false, Vec::new()),
+            b"allchannels" | b"&*" => (self.all_channels, self.channels) = (true, Vec::new()),
+            b"resetchannels" => (self.all_channels, self.channels) = (false, Vec::new()),
+            b"allcommands" => self.commands.add(true, b"@all"),
+            b"nocommands" => self.commands.add(false, b"@all"),
+            [b'~' | b'%', ..] if self.all_keys => return Err(RuleError::AfterAllKeys),
+            [b'&', ..] if self.all_channels => return Err(RuleError::AfterAllChannels),
+            _ if rule.iter().any(is_separator) => return Err(RuleError::Syntax),
+            [b'~', ..] => self.add_keys(&rule[1..], true, true),
+            [b'%', b'r', b'~', ..] => self.add_keys(&rule[3..], true, false),
+            [b'%', b'w', b'~', ..] => self.add_keys(&rule[3..], false, true),
+            [b'%', b'r', b'w', b'~', ..] | [b'%', b'w', b'r', b'~', ..] => {
+                self.add_keys(&rule[4..], true, true)
+            }
+            [b'&', ..] if self.allows_channel(&rule[1..], true) => {}
+            [b'&', ..] => self.channels.push(rule[1..].to_vec()),
+            [sign @ (b'+' | b'-'), target @ ..] => self.commands.add(*sign == b'+', target),
+            _ => return Err(RuleError::Syntax),
+        }
+        Ok(())
+    }
+
+    fn add_keys(&mut self, glob: &[u8], read: bool, write: bool) {
+        match self.keys.iter_mut().find(|known| known.glob == glob) {
+            Some(known) => (known.read, known.write) = (known.read || read, known.write || write),
+            None => self.keys.push(KeyPattern {
+                glob: glob.to_vec(),
+                read,
+                write,
+            }),
+        }
+    }
+
+    pub(super) fn check<'a>(&self, spec: &Spec, args: &[&'a [u8]]) -> Result<(), Denial<'a>> {
+        if !spec.has(Flags::NO_AUTH) && !self.commands.allows(spec, args.get(1).copied()) {
+            return Err(Denial::Command(spec.name));
+        }
+        if !self.all_keys
+            && let Some((at, _)) = keys_with_flags(spec, args)
+                .find(|(at, flags)| !self.allows_key(args[*at], flags.reads(), flags.writes()))
+        {
+            return Err(Denial::Key(at, args[at]));
+        }
+        let end = match spec.name {
+            "publish" | "spublish" => args.len().min(2),
+            "subscribe" | "ssubscribe" | "psubscribe" => args.len(),
+            _ => return Ok(()),
+        };
+        let denied = (1..end).find(|at| !self.allows_channel(args[*at], spec.name == "psubscribe"));
+        denied.map_or(Ok(()), |at| Err(Denial::Channel(at, args[at])))
+    }
+
+    pub(super) fn allows_key(&self, key: &[u8], read: bool, write: bool) -> bool {
+        self.all_keys
+            || self.keys.iter().any(|pattern| {
+                (pattern.read || !read)
+                    && (pattern.write || !write)
+                    && glob::matches(&pattern.glob, key, false)
+            })
+    }
+
+    /// A subscription to a pattern needs that very pattern.
+    pub(super) fn allows_channel(&self, name: &[u8], is_pattern: bool) -> bool {
+        self.all_channels
+            || self.channels.iter().any(|allowed| match is_pattern {
+                true => allowed == name,
+                false => glob::matches(allowed, name, false),
+            })
+    }
+
+    pub(super) fn reads_all_keys(&self) -> bool {
+        self.all_keys
+            || self
+                .keys
+                .iter()
+                .any(|pattern| pattern.read && pattern.glob == b"*")
+    }
+
+    pub(super) fn is_unrestricted(&self) -> bool {
+        self.all_keys && self.all_channels && self.commands.allows_all()
+    }
+
+    /// The rules that recreate it.
+    pub(super) fn rules(&self) -> Vec<Vec<u8>> {
+        let reset = Vec::from_iter((!self.all_channels).then(|| b"resetchannels".to_vec()));
+        [
+            self.key_rules(),
+            reset,
+            self.channel_rules(),
+            self.commands.words(),
+        ]
+        .concat()
+    }
+
+    /// Its fields in the reply of ACL GETUSER.
+    pub(super) fn fields(&self) -> Vec<(Reply, Reply)> {
+        let field = |name, rules: Vec<Vec<u8>>| (Reply::bulk(name), Reply::bulk(rules.join(&b' ')));
+        vec![
+            field("commands", self.commands.simplified().words()),
+            field("keys", self.key_rules()),
+            field("channels", self.channel_rules()),
+        ]
+    }
+
+    fn key_rules(&self) -> Vec<Vec<u8>> {
+        let rules = self.keys.iter().map(|pattern| {
+            let prefix = match (pattern.read, pattern.write) {
+                (_, false) => "%R~",
+                (false, _) => "%W~",
+                // `~*` would not tolerate the other patterns.
+                _ if pattern.glob == b"*" && self.keys.len() > 1 => "%RW~",
+                _ => "~",
+            };
+            [prefix.as_bytes(), &pattern.glob].concat()
+        });
+        rules.chain(self.all_keys.then(|| b"~*".to_vec())).collect()
+    }
+
+    fn channel_rules(&self) -> Vec<Vec<u8>> {
+        let rules = self.channels.iter().map(|glob| [b"&", &glob[..]].concat());
+        rules
+            .chain(self.all_channels.then(|| b"&*".to_vec()))
+            .collect()
+    }
+}

@@ -1,0 +1,79 @@
+use proptest::prelude::*;
+
+use super::users::{decode_user, encode_user};
+use super::*;
+
+fn words(line: &str) -> Vec<&[u8]> {
+    line.split(' ').map(str::as_bytes).collect()
+}
+
+#[test]
+fn credentials_are_redacted() {
+    for line in [
+        "AUTH u secret",
+        "auth a b secret",
+        "HELLO 3 AUTH u secret",
+        "ACL setuser u >secret",
+        "ACL DRYRUN u ONCE t 1 AUTH secret",
+        "CONFIG SET timeout 0 RequirePass secret",
+        "MIGRATE h 1 k 0 5 AUTH2 u secret",
+    ] {
+        assert!(!redacted(&words(line)).contains(&&b"secret"[..]), "{line}");
+    }
+    assert_eq!(redacted(&words("SET auth 1")), words("SET auth 1"));
+}
+
+#[test]
+fn neither_an_error_nor_the_logged_command_holds_a_password() {
+    for rule in [
+        ">secret",
+        "<secret",
+        "(>secret)",
+        "(>secret",
+        "on >secret",
+        "+get <secret",
+    ] {
+        let text = match Change::set(b"default", &[rule.as_bytes()]) {
+            Ok(change) => printable(&change.logged(Some("secret"), false).concat()),
+            Err(error) => format!("{error:?}"),
+        };
+        assert!(!text.contains("secret"), "{text}");
+    }
+}
+
+#[test]
+fn an_oversized_request_is_refused() {
+    assert!(Change::set(b"u", &vec![&b"~a"[..]; 100_000]).is_err());
+}
+
+const RULES: &str = "on reset nopass +@all -@all +@read -@slow +@connection -@connection +get -get \
+    +get|a +select|0 -select +client -client +client|id -client|id ~* %R~* %W~* ~a ~a) %W~b ~ &a &* \
+    resetkeys (+get\t~a)) () (%RW~*\n~b)";
+
+proptest! {
+    #[test]
+    fn a_stored_or_listed_user_keeps_its_permissions(
+        rules in prop::collection::vec(prop::sample::select(words(RULES)), 0..12),
+    ) {
+        let mut user = User::default();
+        for rule in rules {
+            // Some combinations are refused.
+            let _ = user.apply(rule);
+        }
+        let stored = decode_user(&encode_user(&user)).unwrap();
+        prop_assert_eq!(stored.rules(), user.rules());
+        let Reply::Bulk(line) = user.line(b"u") else { unreachable!() };
+        // As in Redis, a pattern that ends in a parenthesis ends a selector that spans arguments.
+        let line = printable(&line).replace("~a)", "~z");
+        let Ok(Change::Set { rules, .. }) = Change::set(b"u", &words(&line)[2..]) else {
+            panic!("{line}");
+        };
+        let mut listed = User::default();
+        rules.iter().try_for_each(|rule| listed.apply(rule)).unwrap();
+        for request in ["GET a", "GET b", "SET b 1", "SELECT 0", "CLIENT ID", "CLIENT LIST"] {
+            let args = words(request);
+            prop_assert_eq!(dry_run(&stored, &args), dry_run(&user, &args));
+            prop_assert_eq!(dry_run(&listed, &args), dry_run(&user, &args));
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! Keeps this node's copy of the users current, even while its state machine lags.
+//!
+//! Permissions are checked without a read barrier. A change is therefore pushed to the members before
+//! it is acknowledged, and a node that may have missed one fetches the users from the leader.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Node;
+use super::core::{Core, Leadership};
+use super::peer::{Request, Response};
+use crate::access::{Access, Freshness};
+use crate::keyspace::OPERATIONS_LEVEL;
+use crate::outcome;
+use crate::raft::{Member, NodeId};
+use crate::resp::Reply;
+
+/// How long a command that works without a quorum waits for the leader's users.
+const REFRESH_TIME: Duration = Duration::from_secs(1);
+
+/// The same while the node has no contact with a leader, as at startup.
+const REFRESH_TIME_WITHOUT_CONTACT: Duration = Duration::from_millis(300);
+
+/// How often the node checks that it still has a leader.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+
+impl Node {
+    /// Waits, as a write waits for a leader, until the users include every acknowledged change.
+    pub(crate) async fn confirm_users(&self) -> Result<(), Reply> {
+        let core = self.core()?;
+        timeout(core.settings.hold, core.confirm_users())
+            .await
+            .map_err(|_| outcome::cluster_down())
+    }
+
+    /// Tries briefly to confirm the users. After a failure, no call waits until a leader is back.
+    pub(crate) async fn refresh_users(&self) {
+        let Ok(core) = self.core() else { return };
+        let patience = match core.access().directory().freshness {
+            Freshness::Current => REFRESH_TIME,
+            _ if core.users_unavailable.load(Relaxed) => return,
+            _ => REFRESH_TIME_WITHOUT_CONTACT,
+        };
+        if timeout(patience, core.confirm_users()).await.is_err() {
+            core.users_unavailable.store(true, Relaxed);
+            core.access().set_freshness(Freshness::Stale);
+        }
+    }
+
+    /// Waits until the reachable members enforce the change at `index`, and would after a restart.
+    pub(crate) async fn spread_users(&self, index: u64) {
+        let Ok(core) = self.core() else { return };
+        if !core.persist_commit(index).await {
+            self.refresh_users().await;
+        }
+        let members = core.members();
+        let others = members.iter().filter(|(id, _)| *id != core.id);
+        join_all(others.map(|(id, member)| core.push_users(*id, member, index))).await;
+    }
+}
+
+impl Core {
+    fn access(&self) -> &Access {
+        &self.scripts.access
+    }
+
+    /// Confirms the users at startup, and after each loss of the leader.
+    pub(super) async fn run_users(self: Arc<Self>) {
+        loop {
+            if !self.has_leader() {
+                self.access().set_freshness(Freshness::Stale);
+            }
+            if self.access().directory().freshness != Freshness::Current {
+                self.confirm_users().await;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Retries until a leader answers.
+    pub(super) async fn confirm_users(&self) {
+        let mut leadership = self.leadership_changes();
+        loop {
+            let attempt = async {
+                let fetched = self.fetch_users().await;
+                if fetched.is_none() {
+                    sleep(RETRY_AFTER).await;
+                }
+                fetched
+            };
+            tokio::select! {
+                biased;
+                fetched = attempt => if fetched.is_some() { break },
+                _ = leadership.changed() => {}
+            }
+        }
+        self.users_unavailable.store(false, Relaxed);
+        self.access().set_freshness(Freshness::Current);
+    }
+
+    async fn fetch_users(&self) -> Option<()> {
+        let Leadership::Other { id, member, .. } = self.leadership() else {
+            return self.catch_up_as_leader().await;
+        };
+        // An older leader would not understand the request, and its cluster cannot have users.
+        if self.feature_level() < OPERATIONS_LEVEL {
+            let leader = self.peers.identify(id, &member.raft_addr).await.ok()?;
+            if leader.feature_level < OPERATIONS_LEVEL.into() {
+                return Some(());
+            }
+        }
+        let request = Request::FetchUsers {
+            known: self.access().directory().users.version,
+        };
+        let deadline = Instant::now() + self.settings.write_timeout;
+        match self.ask(id, &member, &request, deadline).await.ok()? {
+            Response::Reply(Reply::Null) => Some(()),
+            Response::Reply(Reply::Bulk(stored)) => self.access().install(stored).ok(),
+            _ => None,
+        }
+    }
+
+    async fn catch_up_as_leader(&self) -> Option<()> {
+        let point = self.confirm(None).await?;
+        self.applied(point.index, Instant::now() + self.peer_timeout())
+            .await
+            .map(drop)
+    }
+
+    /// Answers [`Request::FetchUsers`].
+    pub(super) async fn users_after(&self, known: u64) -> Response {
+        if self.catch_up_as_leader().await.is_none() {
+            return Response::Refused;
+        }
+        let users = self.access().directory().users;
+        Response::Reply((users.version > known).then(|| users.stored.clone()).into())
+    }
+
+    /// Sends the users, if there are any. A member that misses them fetches them later.
+    pub(super) async fn push_users(&self, id: NodeId, member: &Member, index: u64) {
+        let stored = self.access().directory().users.stored.clone();
+        if !stored.is_empty() {
+            let deadline = Instant::now() + self.peer_timeout();
+            drop(
+                self.ask(id, member, &Request::PushUsers { index, stored }, deadline)
+                    .await,
+            );
+        }
+    }
+
+    /// Answers [`Request::PushUsers`].
+    pub(super) async fn receive_users(&self, index: u64, stored: Bytes) -> Response {
+        match self.access().install(stored).is_ok() && self.persist_commit(index).await {
+            true => Response::Reply(Reply::Ok),
+            false => Response::Unknown,
+        }
+    }
+
+    /// Makes a restart replay the entry at `index` even without a quorum. The commit index otherwise
+    /// reaches the disk only with the next entry.
+    async fn persist_commit(&self, index: u64) -> bool {
+        let deadline = Instant::now() + self.peer_timeout();
+        self.applied(index, deadline).await.is_some() && self.log.sync().await.is_ok()
+    }
+}

@@ -1,0 +1,93 @@
+//! The ACL subcommands that need the node's users.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+
+use bytes::Bytes;
+
+use crate::command::acl::{self, AclRequest, Change, DEFAULT_USER, User};
+use crate::raft::entry::{GroupBuilder, Rule};
+use crate::resp::Reply;
+use crate::server::Service;
+use crate::server::blocked::{self, Served};
+use crate::server::connection::{Connection, internal};
+use crate::{env, hex};
+
+impl<S: Service> Connection<S> {
+    pub(super) async fn acl(&mut self, request: AclRequest) -> Reply {
+        match request {
+            AclRequest::Change(change) => self.change_users(change).await,
+            AclRequest::GetUser(name) => self
+                .users()
+                .await
+                .get(&name)
+                .map_or(Reply::Null, |user| user.reply()),
+            AclRequest::List => {
+                let users = self.users().await;
+                let lines = move || users.iter().map(|(name, user)| user.line(name)).collect();
+                env::blocking(&*self.shared.env.workers, lines)
+                    .await
+                    .map_or_else(internal, Reply::Array)
+            }
+            AclRequest::Names => {
+                Reply::Array(self.users().await.into_keys().map(Reply::Bulk).collect())
+            }
+            AclRequest::WhoAmI => Reply::Bulk(self.login.name.clone()),
+            AclRequest::DryRun { user, args } => match self.users().await.get(&user) {
+                Some(user) => acl::dry_run(user, &Vec::from_iter(args.iter().map(|arg| &arg[..]))),
+                None => Reply::error(format!("ERR User '{}' not found", acl::quoted(&user))),
+            },
+            AclRequest::GeneratePassword { digits } => {
+                Reply::bulk_from(&hex::text(&env::secret_bytes(digits.div_ceil(2)))[..digits])
+            }
+            AclRequest::Log { count } => self.shared.access().log.latest(count),
+            AclRequest::ResetLog => {
+                self.shared.access().log.clear();
+                Reply::Ok
+            }
+            AclRequest::Kill { user, filter } => match self.shared.user(&user) {
+                Some(_) => self.kill_matching(&filter, Some(&user)),
+                None => acl::no_such_user(&user),
+            },
+        }
+    }
+
+    /// All users, including `default`: the leader's if there is a quorum.
+    async fn users(&mut self) -> BTreeMap<Bytes, Arc<User>> {
+        self.shared.service.refresh_users().await;
+        let mut users = self.shared.access().directory().users.by_name.clone();
+        users.extend(
+            self.shared
+                .user(DEFAULT_USER)
+                .map(|user| (DEFAULT_USER.into(), user)),
+        );
+        users
+    }
+
+    async fn change_users(&mut self, change: Change) -> Reply {
+        let (service, settings) = (self.shared.service.clone(), self.shared.settings());
+        let args = change.logged(
+            settings.password.as_deref(),
+            settings.values.acl_pubsub_default,
+        );
+        let mut batch = GroupBuilder::new(Rule::Each);
+        batch.command(&args);
+        self.entry.login.spared.store(true, SeqCst);
+        let Served { reply, index } = blocked::propose(&service, batch.finish()).await;
+        if !reply.is_error() {
+            tracing::info!(
+                client = %self.entry.addr,
+                by = ?acl::quoted(&self.login.name),
+                command = %acl::quoted(&args[1]),
+                user = ?acl::quoted(&args[2]),
+                "users changed"
+            );
+            self.last_write = self.last_write.max(index);
+            service.spread_users(index).await;
+        }
+        self.entry.login.spared.store(false, SeqCst);
+        self.refresh_login();
+        reply
+    }
+}

@@ -1,0 +1,130 @@
+//! Keeps the login of every connection in step with the cluster's users.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use super::clients::ClientEntry;
+use super::{Server, Service, Shared};
+use crate::access::{Access, Directory, Login, Observer};
+use crate::command::acl::{DEFAULT_USER, User};
+use crate::push::KeyFilter;
+
+/// A client's login. Its connection works on a copy, so that a request takes no lock.
+#[derive(Default)]
+pub(super) struct SharedLogin {
+    login: Mutex<Login>,
+    /// The copy is outdated.
+    pub(super) changed: AtomicBool,
+    /// The client is changing users, and must get its reply even if it deletes its own.
+    pub(super) spared: AtomicBool,
+}
+
+impl SharedLogin {
+    pub(super) fn lock(&self) -> MutexGuard<'_, Login> {
+        self.login.lock().expect("no panic while held")
+    }
+}
+
+impl<S: Service> Shared<S> {
+    pub(super) fn follow_users(self: &Arc<Self>) {
+        let values = &self.settings().values;
+        self.access().log.set_limit(values.acllog_max_len);
+        self.access().observe(Arc::<Self>::downgrade(self));
+        if values.acl_recovery {
+            tracing::warn!("--acl-recovery: loopback clients with --requirepass bypass the ACLs");
+        } else if values.requirepass.is_some() && self.stores_default_user() {
+            tracing::warn!("--requirepass is ignored: ACL SETUSER has changed the default user");
+        }
+    }
+
+    pub(super) fn stores_default_user(&self) -> bool {
+        self.access().directory().user(DEFAULT_USER).is_some()
+    }
+
+    pub(super) fn access(&self) -> &Access {
+        &self.scripts.access
+    }
+
+    /// A stored user, or this node's own `default`.
+    pub(super) fn user(&self, name: &[u8]) -> Option<Arc<User>> {
+        let local = || Arc::new(User::local_default(self.settings().password.as_deref()));
+        self.access()
+            .directory()
+            .user(name)
+            .or_else(|| (name == DEFAULT_USER).then(local))
+    }
+
+    /// Whether a new connection needs no password.
+    pub(super) fn is_open(&self) -> bool {
+        self.attempt_login(DEFAULT_USER, None).authenticated
+    }
+
+    pub(super) fn attempt_login(&self, name: &[u8], password: Option<&[u8]>) -> Login {
+        Login::attempt(
+            &self.access().directory(),
+            self.settings().password.as_deref(),
+            name,
+            password,
+        )
+    }
+
+    /// Checks credentials against the leader's users, or against this node's without a quorum.
+    pub(super) async fn authenticate(&self, name: &[u8], password: &[u8]) -> Login {
+        let login = self.attempt_login(name, Some(password));
+        // `--requirepass` is local, so it needs no round trip.
+        let is_local = login.user.is_none() && self.settings().password.is_some();
+        if login.authenticated && is_local && !login.in_doubt {
+            return login;
+        }
+        self.service.refresh_users().await;
+        self.attempt_login(name, Some(password))
+    }
+
+    /// Makes `login` the client's, and returns the connection's copy.
+    pub(super) fn set_login(&self, entry: &ClientEntry, login: Login) -> Login {
+        let mut current = entry.login.lock();
+        *current = login;
+        // The users may have changed since the password was checked.
+        if current.update(&self.access().directory()) {
+            entry.login.changed.store(true, SeqCst);
+        }
+        entry.inbox.set_key_filter(key_filter(&current));
+        current.clone()
+    }
+}
+
+impl<S: Service> Server<S> {
+    /// Whether these are the credentials of a user who has a password and may run INFO.
+    pub(crate) async fn may_observe(&self, name: &[u8], password: &[u8], client: &str) -> bool {
+        let login = self.shared.authenticate(name, password).await;
+        let may_run_info = |user: Arc<User>| !user.nopass && user.may_run(b"info");
+        let allowed = login.authenticated && self.shared.user(name).is_some_and(may_run_info);
+        if !allowed {
+            tracing::warn!(%client, "authentication failed");
+        }
+        allowed
+    }
+}
+
+impl<S: Service> Observer for Shared<S> {
+    fn users_changed(&self, directory: &Directory) {
+        for entry in self.clients().values() {
+            let mut login = entry.login.lock();
+            let is_affected = login.update(directory);
+            entry.login.changed.store(true, SeqCst);
+            if is_affected {
+                entry.inbox.set_key_filter(key_filter(&login));
+                entry.inbox.interrupt();
+                if login.deleted && !entry.login.spared.load(SeqCst) {
+                    entry.kill();
+                }
+            }
+        }
+    }
+}
+
+fn key_filter(login: &Login) -> Option<KeyFilter> {
+    let user = login.restricted()?.clone();
+    Some(Box::new(move |key| user.may_read(key)))
+}
