@@ -6,6 +6,7 @@
     reason = "tests of real processes live in real time"
 )]
 
+mod acl;
 mod applications;
 mod benchmark;
 mod compare;

@@ -5,6 +5,7 @@
     reason = "tests of real processes live in real time"
 )]
 
+mod acl;
 mod backend_info;
 mod backups;
 mod blocking;
