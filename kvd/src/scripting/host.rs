@@ -43,7 +43,9 @@ impl Execution<'_, '_> {
         };
         if self.scripts.monitors.any() {
             let db = self.data.read(|view| Ok(view.db()))?;
-            self.scripts.monitors.show(self.now_us()?, db, "lua", args);
+            self.scripts
+                .monitors
+                .show(self.now_us()?, db, "lua", &command::acl::redacted(args));
         }
         self.effects.has_read |= spec.is_read();
         let reply = match spec.kind {

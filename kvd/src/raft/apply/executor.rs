@@ -15,7 +15,7 @@ use super::prepared::Guard;
 use crate::access::Access;
 use crate::command::acl::USERS_KEY;
 use crate::keyspace::encoding::system_key;
-use crate::keyspace::{Databases, Db, Failure, Finished, State, Txn, View};
+use crate::keyspace::{Databases, Db, Failure, Finished, OPERATIONS_LEVEL, State, Txn, View};
 use crate::push::Audience;
 use crate::raft::entry::{self, Group, Stamp};
 use crate::raft::types::{Applied, Entry, StoredMembership};
@@ -127,6 +127,9 @@ impl Executor {
     }
 
     fn publish_users(&self) -> Result<(), Stop> {
+        if self.position().level < OPERATIONS_LEVEL {
+            return Ok(());
+        }
         let state = self.store.latest();
         let stored = View::new(&state, 0, 0).and_then(|view| view.system(USERS_KEY));
         Ok(self
