@@ -1,5 +1,6 @@
 //! Commands about the node whose replies a golden script cannot show.
 
+use kvd::resp::Reply;
 use kvd_tests::{cluster, shared};
 
 use crate::dialogue::{Dialogue as _, shown};
@@ -31,4 +32,21 @@ fn memory_stats_counts_the_keys_of_all_databases() {
         stats.contains("keys.count 2 ") && !stats.contains("allocated 0"),
         "{stats}"
     );
+}
+
+#[test]
+fn every_setting_accepts_its_current_value() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["memory"]);
+    let mut client = nodes[0].client();
+    let Reply::Array(settings) = client.call(&["CONFIG", "GET", "*"]) else {
+        panic!("CONFIG GET answers with an array");
+    };
+    for [name, value] in settings.as_chunks().0 {
+        assert_eq!(
+            client.call(&["CONFIG", "SET", &shown(name), &shown(value)]),
+            Reply::Ok
+        );
+    }
 }

@@ -71,6 +71,8 @@ impl<S: Service> Connection<S> {
                 continue;
             }
             match Setting::find(name) {
+                // Tools write back what CONFIG GET gave them.
+                _ if name == BACKEND_OPTION && pairs.len() == 1 && current[name] == value => {}
                 _ if name == BACKEND_OPTION => options.push(value),
                 Some(setting) => setting
                     .change(&mut values, &value)
