@@ -1,7 +1,7 @@
 //! Commands about the node whose replies a golden script cannot show.
 
 use kvd::resp::Reply;
-use kvd_tests::{cluster, shared};
+use kvd_tests::{cluster, shared, until};
 
 use crate::dialogue::{Dialogue as _, shown};
 
@@ -49,4 +49,18 @@ fn every_setting_accepts_its_current_value() {
             Reply::Ok
         );
     }
+}
+
+#[test]
+fn client_kill_spares_connections_younger_than_maxage() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["memory"]);
+    let (mut client, mut other) = (nodes[0].client(), nodes[0].client());
+    client.asks("CLIENT KILL MAXAGE 9000", "0");
+    other.asks("PING", "PONG");
+    until("the other client is old enough to be closed", || {
+        client.call(&["CLIENT", "KILL", "MAXAGE", "1", "USER", "default"]);
+        other.try_call(&["PING"]).is_err()
+    });
 }

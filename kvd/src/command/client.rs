@@ -13,7 +13,7 @@ use crate::command::effect::{
     Unblocked, ok,
 };
 use crate::command::flag_sets::{ADMIN, ALWAYS, NOSCRIPT};
-use crate::command::{Flags, Group, Spec, container};
+use crate::command::{Action, Flags, Group, Spec, container};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[Spec::session("client", -2, container::missing_subcommand)
@@ -73,7 +73,7 @@ const CLIENT: &[Spec] = &[
             Group::Connection,
             "2.4.0",
             "ip:port | [ID client-id] [TYPE type] [USER username] [ADDR ip:port] [LADDR ip:port] \
-             [SKIPME yesno]",
+             [SKIPME yesno] [MAXAGE seconds]",
             "Closes connections",
         ),
     Spec::session("client|reply", 3, client_reply)
@@ -229,20 +229,38 @@ fn client_list(args: &[&[u8]]) -> Answer {
     Ok(Effect::Client(Client::List { ids, kind }))
 }
 
-/// [`Effect`] cannot name a user, so the server gets a filter with one from [`super::action`].
+/// The filters of CLIENT KILL for which the public [`KillFilter`] has no field.
+#[derive(Debug, Default, PartialEq)]
+pub(crate) struct ExtraFilters {
+    pub(crate) user: Option<Bytes>,
+    /// MAXAGE: younger connections are spared.
+    pub(crate) age: Option<Duration>,
+}
+
+/// The action of a valid CLIENT KILL that an [`Effect`] cannot express.
+pub(super) fn kill_action(args: &[&[u8]]) -> Option<Action> {
+    let (filter, extra) = kill_filter(&args[2..]).ok()?;
+    (extra != ExtraFilters::default()).then_some(Action::Kill(filter, extra))
+}
+
 fn client_kill(args: &[&[u8]]) -> Answer {
     if let [addr] = args[2..] {
         return Ok(Effect::Client(Client::KillAddr(printable(addr))));
     }
     match kill_filter(&args[2..])? {
-        (_, Some(user)) if user != DEFAULT_USER => Err(no_such_user(&user)),
+        (_, ExtraFilters { age: Some(_), .. }) => Err(syntax_error()),
+        (
+            _,
+            ExtraFilters {
+                user: Some(user), ..
+            },
+        ) if user != DEFAULT_USER => Err(no_such_user(&user)),
         (filter, _) => Ok(Effect::Client(Client::Kill(filter))),
     }
 }
 
-/// Also returns the value of USER.
-pub(super) fn kill_filter(options: &[&[u8]]) -> Result<(KillFilter, Option<Bytes>), Reply> {
-    let mut user = None;
+fn kill_filter(options: &[&[u8]]) -> Result<(KillFilter, ExtraFilters), Reply> {
+    let mut extra = ExtraFilters::default();
     let mut filter = KillFilter {
         id: None,
         addr: None,
@@ -269,14 +287,24 @@ pub(super) fn kill_filter(options: &[&[u8]]) -> Result<(KillFilter, Option<Bytes
         } else if is_word(option, "TYPE") {
             filter.kind = Some(client_kind(value)?);
         } else if is_word(option, "USER") {
-            user = Some(owned(value));
+            extra.user = Some(owned(value));
+        } else if is_word(option, "MAXAGE") {
+            extra.age = Some(max_age(value)?);
         } else if is_word(option, "SKIPME") {
             filter.skip_me = yes_or_no(value, "yes", "no")?;
         } else {
             return Err(syntax_error());
         }
     }
-    Ok((filter, user))
+    Ok((filter, extra))
+}
+
+fn max_age(seconds: &[u8]) -> Result<Duration, Reply> {
+    match integer(seconds) {
+        Ok(seconds @ 1..) => Ok(Duration::from_secs(seconds as u64)),
+        Ok(_) => error("ERR maxage should be greater than 0"),
+        Err(_) => error("ERR maxage is not an integer or out of range"),
+    }
 }
 
 fn yes_or_no(value: &[u8], yes: &str, no: &str) -> Result<bool, Reply> {

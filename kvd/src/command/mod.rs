@@ -71,6 +71,7 @@ mod unsupported;
 mod window;
 
 pub use bounded_array::too_long;
+pub(crate) use client::ExtraFilters;
 pub use effect::Effect;
 #[doc(hidden)]
 pub use import::fuzz_rdb;
@@ -276,6 +277,7 @@ pub(crate) enum Action {
     Select(Db),
     ConfigureSync(Vec<sync::SyncOption>),
     Sync,
+    Kill(effect::KillFilter, ExtraFilters),
     WaitAof {
         replicas: u64,
         timeout: Option<Duration>,
@@ -295,6 +297,11 @@ pub(crate) fn action(spec: &Spec, args: &[&[u8]]) -> Option<Action> {
         return Some(server::bgsave(args));
     }
     if let Some(action) = sync::action(spec, args) {
+        return Some(action);
+    }
+    if spec.name == "client|kill"
+        && let Some(action) = client::kill_action(args)
+    {
         return Some(action);
     }
     if let Some(request) = acl::request(spec, args) {

@@ -20,7 +20,7 @@ pub(super) struct ClientEntry {
     pub(super) id: u64,
     pub(super) addr: String,
     pub(super) local_addr: String,
-    since: Instant,
+    pub(super) since: Instant,
     info: Mutex<ClientInfo>,
     pub(super) buffers: Buffers,
     pub(super) login: SharedLogin,

@@ -25,10 +25,10 @@ pub(crate) use self::secrets::redacted;
 pub(crate) use self::user::{DEFAULT_USER, PasswordHash, User};
 pub(crate) use self::users::{USERS_KEY, Users};
 use super::args::{error, integer, is_word, owned, printable, wrong_arity, wrong_subcommand};
-use super::effect::{KillFilter, ok};
+use super::effect::ok;
 use super::flag_sets::{ADMIN, ALWAYS, NOSCRIPT};
 use super::node::needs_node;
-use super::{Effect, Flags, Group, Spec, client, container};
+use super::{Effect, Flags, Group, Spec, container};
 use crate::keyspace::OPERATIONS_LEVEL;
 use crate::resp::Reply;
 
@@ -141,22 +141,10 @@ pub(crate) enum AclRequest {
     List,
     Names,
     WhoAmI,
-    DryRun {
-        user: Bytes,
-        args: Vec<Bytes>,
-    },
-    GeneratePassword {
-        digits: usize,
-    },
-    Log {
-        count: usize,
-    },
+    DryRun { user: Bytes, args: Vec<Bytes> },
+    GeneratePassword { digits: usize },
+    Log { count: usize },
     ResetLog,
-    /// CLIENT KILL with USER, for which the public [`KillFilter`] has no field.
-    Kill {
-        user: Bytes,
-        filter: KillFilter,
-    },
 }
 
 /// Parses a request; `None` if its row's function is enough.
@@ -180,13 +168,6 @@ pub(super) fn request(spec: &Spec, args: &[&[u8]]) -> Option<Result<AclRequest, 
             count: count.max(0) as usize,
         }),
         ("acl|genpass" | "acl|log", _) => Err(wrong_subcommand("ACL", args[1])),
-        ("client|kill", options) => {
-            let (filter, user) = client::kill_filter(options).ok()?;
-            Ok(AclRequest::Kill {
-                user: user?,
-                filter,
-            })
-        }
         _ => return None,
     })
 }

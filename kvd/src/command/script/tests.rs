@@ -27,7 +27,9 @@ fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
         Some(Action::Sentinel(request)) => Err(Reply::simple(format!("sentinel {request:?}"))),
         Some(Action::ConfigureSync(_)) => Err(Reply::Ok),
         Some(Action::Sync) => Err(command::sync::refusal()),
-        Some(action @ Action::WaitAof { .. }) => Err(Reply::simple(format!("{action:?}"))),
+        Some(action @ (Action::WaitAof { .. } | Action::Kill(..))) => {
+            Err(Reply::simple(format!("{action:?}")))
+        }
         Some(Action::Select(_)) => Ok(&command::LOGGED_SELECT),
         Some(Action::Effect(Effect::Reply(reply))) => Err(reply),
         // Cluster mode is the default.

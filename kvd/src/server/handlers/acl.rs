@@ -46,10 +46,6 @@ impl<S: Service> Connection<S> {
                 self.shared.access().log.clear();
                 Reply::Ok
             }
-            AclRequest::Kill { user, filter } => match self.shared.user(&user) {
-                Some(_) => self.kill_matching(&filter, Some(&user)),
-                None => acl::no_such_user(&user),
-            },
         }
     }
 

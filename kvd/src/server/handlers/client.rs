@@ -1,6 +1,7 @@
 //! The CLIENT subcommands that name, list, pause and close connections.
 
 use crate::command::effect::{Client, KillFilter, LibraryInfo};
+use crate::command::{ExtraFilters, acl};
 use crate::resp::Reply;
 use crate::server::Service;
 use crate::server::clients::ClientEntry;
@@ -26,7 +27,7 @@ impl<S: Service> Connection<S> {
             }
             Client::Kill(filter) => {
                 drop(info);
-                self.kill_matching(&filter, None)
+                self.kill_matching(&filter, &ExtraFilters::default())
             }
             Client::Unblock { id, with } => {
                 drop(info);
@@ -70,7 +71,11 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    pub(super) fn kill_matching(&mut self, filter: &KillFilter, user: Option<&[u8]>) -> Reply {
+    pub(super) fn kill_matching(&mut self, filter: &KillFilter, extra: &ExtraFilters) -> Reply {
+        let user = extra.user.as_deref();
+        if let Some(unknown) = user.filter(|user| self.shared.user(user).is_none()) {
+            return acl::no_such_user(unknown);
+        }
         let me = self.entry.id;
         let killed = self.kill(|entry| {
             filter.id.is_none_or(|id| entry.id == id)
@@ -81,6 +86,7 @@ impl<S: Service> Connection<S> {
                     .is_none_or(|addr| entry.local_addr == *addr)
                 && filter.kind.is_none_or(|kind| kind == entry.kind())
                 && user.is_none_or(|user| entry.login.lock().name == user)
+                && extra.age.is_none_or(|age| entry.since.elapsed() >= age)
                 && (entry.id != me || !filter.skip_me)
         });
         Reply::Int(killed)

@@ -43,6 +43,7 @@ impl<S: Service> Connection<S> {
                 self.sync.set(&options);
                 return Some(Reply::Ok);
             }
+            Action::Kill(filter, extra) => return Some(self.kill_matching(&filter, &extra)),
             Action::Sync => return Box::pin(self.sync()).await,
             Action::WaitAof { replicas, timeout } => return self.wait_aof(replicas, timeout).await,
             Action::Acl(request) => return Some(self.acl(request).await),
