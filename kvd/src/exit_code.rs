@@ -11,6 +11,8 @@ pub const TORN: i32 = 1;
 
 /// `kvd import` found misfits in a dry run, or differences.
 pub(crate) const FINDINGS: i32 = 1;
+/// `kvd status` found no quorum.
+pub const NO_QUORUM: i32 = 1;
 
 /// A wrong flag, key or subcommand.
 pub const USAGE: i32 = 2;

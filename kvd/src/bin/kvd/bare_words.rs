@@ -26,8 +26,8 @@ const GUESSES: &[(&str, &str)] = &[
         "SIGTERM or `redis-cli SHUTDOWN` stops a node",
     ),
     (
-        "cluster health info member members nodes stats status",
-        "use `redis-cli INFO raft`",
+        "cluster health info member members nodes stats",
+        "use `kvd status`",
     ),
     (
         "cli client connect del get keys monitor ping put set shell",
@@ -55,7 +55,14 @@ const GUESSES: &[(&str, &str)] = &[
 const SWITCH_HINT: &str = "give a switch its value as --switch=yes or --switch=no";
 
 /// Commands that release 0.1.0 took for directories, so that data may exist under these names.
-const FORMER_DIRECTORIES: &[&str] = &["completions", "export", "import", "man", "version"];
+const FORMER_DIRECTORIES: &[&str] = &[
+    "completions",
+    "export",
+    "import",
+    "man",
+    "status",
+    "version",
+];
 
 /// Rewrites `kvd version` as `kvd ./version` if that is a data directory.
 pub(crate) fn prefer_data_directory(args: &mut [OsString]) {

@@ -16,6 +16,7 @@ use crate::export::ExportFlags;
 use crate::import::ImportFlags;
 use crate::maintenance::SaveFlags;
 use crate::plugin::PluginCommand;
+use crate::status::StatusFlags;
 use crate::{Failed, bare_words, output};
 
 const AFTER_HELP: &str = "\
@@ -35,6 +36,8 @@ pub(crate) enum Invocation {
 pub(crate) enum Command {
     /// Run a local cluster for development
     Dev(DevFlags),
+    /// Show the health of a cluster and its members; exits with 1 without a quorum
+    Status(StatusFlags),
     /// Install, inspect, test and create storage plugins
     #[command(subcommand)]
     Plugin(PluginCommand),

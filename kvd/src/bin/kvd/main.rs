@@ -15,6 +15,7 @@ mod plugin;
 mod run;
 mod secret;
 mod signals;
+mod status;
 mod supervisor;
 
 use std::path::Path;
@@ -77,6 +78,7 @@ fn main() {
 fn execute(command: Command) -> Result<(), Failed> {
     match command {
         Command::Dev(flags) => dev::run(&flags)?,
+        Command::Status(flags) => status::run(&flags)?,
         Command::Plugin(command) => plugin::command(command)?,
         Command::Backend(command) => maintenance::backend(command)?,
         Command::Snapshot(command) => maintenance::snapshot(command)?,

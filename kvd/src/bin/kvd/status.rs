@@ -1,0 +1,144 @@
+//! `kvd status`: the cluster at a glance, over the client port of any member.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use indicatif::{HumanBytes, HumanDuration};
+use kvd::client::{ConnectFlags, Endpoint};
+use kvd::exit;
+use kvd::resp::Reply;
+use kvd::status::{ClusterStatus, Member, Role};
+
+use crate::Failed;
+use crate::output::{self, say};
+
+/// Longer than a node waits for the other members.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+
+const HEADINGS: [&str; 9] = [
+    "NAME", "ROLE", "ADDRESS", "ENGINE", "VERSION", "LAG", "DISK", "FREE", "UP",
+];
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct StatusFlags {
+    /// Refresh every second until interrupted
+    #[arg(long)]
+    watch: bool,
+    /// Print the JSON of /v1/status, one object per line
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    connect: ConnectFlags,
+}
+
+pub(crate) fn run(flags: &StatusFlags) -> Result<(), Failed> {
+    let endpoint = flags
+        .connect
+        .endpoint()
+        .map_err(|error| Failed::new(exit::USAGE, error))?;
+    // Even with --watch, a wrong address or password should end the command.
+    let status = fetch(&endpoint)?;
+    if flags.watch {
+        watch(&endpoint, Ok(status), flags.json);
+    }
+    say!("{}", render(&status, flags.json));
+    match status.quorum {
+        true => Ok(()),
+        false => Err(Failed::new(
+            exit::NO_QUORUM,
+            format!("{endpoint} has no quorum"),
+        )),
+    }
+}
+
+fn watch(endpoint: &Endpoint, mut latest: Result<ClusterStatus, Failed>, json: bool) -> ! {
+    loop {
+        let text = match latest {
+            Ok(status) => render(&status, json),
+            Err(failed) if json => serde_json::json!({ "error": failed.message }).to_string(),
+            Err(failed) => format!("No answer from {}", failed.message),
+        };
+        match (json, std::io::stdout().is_terminal()) {
+            (true, _) => say!("{text}"),
+            (false, true) => say!("{CLEAR_SCREEN}{text}"),
+            (false, false) => say!("{text}\n"),
+        }
+        #[expect(clippy::disallowed_methods, reason = "polls another process")]
+        std::thread::sleep(WATCH_INTERVAL);
+        latest = fetch(endpoint);
+    }
+}
+
+fn fetch(endpoint: &Endpoint) -> Result<ClusterStatus, Failed> {
+    let failed = |reason: &str| {
+        Failed::new(
+            exit::IO,
+            output::printable(&format!("{endpoint}: {reason}")),
+        )
+    };
+    let reply = endpoint
+        .connect(TIMEOUT)
+        .and_then(|mut client| client.call(&["RAFT.STATUS"]));
+    match reply.map_err(|error| failed(&error.to_string()))? {
+        Reply::Bulk(json) => serde_json::from_slice(&json)
+            .map_err(|error| failed(&format!("the status cannot be read: {error}"))),
+        Reply::Error(text) if text.starts_with("ERR unknown command") => {
+            let hint = "ask a member that runs a newer kvd, or use `redis-cli INFO raft`";
+            Err(failed("the server has no RAFT.STATUS").with_hint(Some(hint)))
+        }
+        Reply::Error(text) => {
+            let hint = text
+                .starts_with("NOAUTH")
+                .then_some("--password-file or --password");
+            Err(failed(&text).with_hint(hint))
+        }
+        _ => Err(failed("unexpected reply to RAFT.STATUS")),
+    }
+}
+
+fn render(status: &ClusterStatus, json: bool) -> String {
+    if json {
+        return status.to_json();
+    }
+    let summary = output::printable(&status.summary);
+    if status.members.is_empty() {
+        return summary;
+    }
+    let facts = output::printable(&format!(
+        "Cluster {:.8}, term {}, commit index {}, seen from {}",
+        status.cluster_id, status.term, status.commit_index, status.node
+    ));
+    let table = output::table(HEADINGS, status.members.iter().map(row));
+    format!("{summary}\n{facts}\n\n{table}")
+}
+
+fn row(member: &Member) -> [String; HEADINGS.len()] {
+    let role = match member.role {
+        _ if !member.reachable => "unreachable",
+        Role::Leader => "leader",
+        Role::Follower => "follower",
+        Role::Learner => "learner",
+    };
+    let details = &member.details;
+    let uptime = details.uptime_ms.map(Duration::from_millis);
+    let cells = [
+        Some(member.name.clone()),
+        Some(role.to_owned()),
+        Some(member.client_addr.clone()),
+        details.engine.clone(),
+        details.version.clone(),
+        member.lag.map(|lag| lag.to_string()),
+        details
+            .disk
+            .map(|disk| HumanBytes(disk.used_bytes).to_string()),
+        details
+            .disk
+            .map(|disk| HumanBytes(disk.free_bytes).to_string()),
+        uptime.map(|uptime| format!("{:#}", HumanDuration(uptime))),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+}
