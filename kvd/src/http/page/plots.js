@@ -19,9 +19,9 @@ const THROUGHPUT = KINDS.map((kind) => ({ label: kind, style: kind, value: (r) =
 /** @type {Series[]} */
 const LATENCY = [
   { label: "read p50", style: "read median", value: (rates) => quantile(rates.read, 0.5) },
-  { label: "p99", style: "read", value: (rates) => quantile(rates.read, 0.99) },
+  { label: "read p99", style: "read", value: (rates) => quantile(rates.read, 0.99) },
   { label: "write p50", style: "write median", value: (rates) => quantile(rates.write, 0.5) },
-  { label: "p99", style: "write", value: (rates) => quantile(rates.write, 0.99) },
+  { label: "write p99", style: "write", value: (rates) => quantile(rates.write, 0.99) },
 ];
 
 /** @type {{ time: number, rates: Rates | null }[]} */
