@@ -226,6 +226,8 @@ settings! {
         /// Address to serve the status page, /metrics, /livez, /readyz and /v1/status on. Unless
         /// it is a loopback address, all but the two probes need a password
         http_addr: Option<String> = None, OffAt("", ADDRESS), Defaults("off");
+        /// Serve --http-addr over HTTPS, with the certificate of --tls-cert-file
+        http_tls: bool = false, Bool, Switch;
         /// Serve a non-loopback --http-addr without authentication. It reveals names, addresses
         /// and statistics, but no keys or values
         insecure_http: bool = false, Bool, Switch;

@@ -55,6 +55,23 @@ impl Values {
         }))
     }
 
+    /// The files of the HTTP port, if it uses TLS. Probes and browsers have no client certificate.
+    pub(crate) fn http_tls_files(&self) -> Result<Option<TlsFiles>, ConfigError> {
+        if !self.http_tls || self.http_addr.is_none() {
+            return Ok(None);
+        }
+        let cert = needed(
+            &self.tls_cert_file,
+            "http-tls needs tls-cert-file and tls-key-file",
+        )?;
+        let key = self.tls_key_file.clone().unwrap_or_else(|| cert.clone());
+        Ok(Some(TlsFiles {
+            cert,
+            key,
+            ca: None,
+        }))
+    }
+
     /// The files of the Raft port, if it uses TLS.
     pub(crate) fn raft_tls_files(&self) -> Result<Option<TlsFiles>, ConfigError> {
         if self.tls_raft == RaftTls::Off {
@@ -110,7 +127,7 @@ pub(super) fn resolve(
 ) -> Result<(), ConfigError> {
     values.resolve_tls_addr();
     let in_use = values.client_tls_files()?.or(values.raft_tls_files()?);
-    if in_use.is_none() && values.tls_cert_file.is_some() {
+    if in_use.or(values.http_tls_files()?).is_none() && values.tls_cert_file.is_some() {
         warnings.push("TLS is off: tls-cert-file needs tls-addr or tls-raft".to_owned());
     }
     if values.tls_raft == RaftTls::Off && given.iter().any(|name| name.starts_with("tls-raft-")) {

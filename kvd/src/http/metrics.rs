@@ -24,7 +24,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("kvd_expired_keys_total", "expired_keys", "Keys removed by expiry"),
     ("kvd_pubsub_channels", "pubsub_channels", "Channels with a subscriber on this node"),
     ("kvd_raft_term", "raft_term", "Current term"),
-    ("kvd_raft_leader_changes_total", "raft_leader_changes", "Elections won, as seen by this node"),
+    ("kvd_raft_leader_changes_total", "raft_leader_changes", "New leaders seen by this node"),
     ("kvd_raft_members", "raft_members", "Voters and learners"),
     ("kvd_raft_voters", "raft_num_voting_nodes", "Voters"),
     ("kvd_raft_last_log_index", "raft_last_log_index", "Last entry in the log"),

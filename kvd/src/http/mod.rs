@@ -7,6 +7,7 @@ mod routes;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::select_all;
@@ -21,11 +22,12 @@ use crate::config::NodeConfig;
 use crate::env::{self, DescriptorBudget, Listener, Stream};
 use crate::node::Node;
 use crate::server::Server;
+use crate::tls::Tls;
 
 /// Leaves room for the cookies that a browser has from other ports of the same host.
 const HEADER_BYTES_MAX: usize = 32 << 10;
 
-/// The time to send a request's headers, which also limits how long a connection may be idle.
+/// The time for a TLS handshake and for a request's headers, which also ends an idle connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection takes no more requests after this long. That also ends one that does not read.
@@ -36,9 +38,15 @@ pub fn serve(
     node: Node,
     server: Server<Node>,
     config: &NodeConfig,
+    tls: Option<Arc<Tls>>,
     listeners: Vec<Box<dyn Listener>>,
 ) -> impl Future<Output = ()> + use<> {
-    let url = format!("http://{}/", listeners[0].local_addr());
+    let scheme = if config.values.http_tls {
+        "https"
+    } else {
+        "http"
+    };
+    let url = format!("{scheme}://{}/", listeners[0].local_addr());
     tracing::info!(%url, "serving the status page");
     let authenticates = config.values.http_authenticates();
     accept(
@@ -47,11 +55,12 @@ pub fn serve(
             server,
             authenticates,
         },
+        tls,
         listeners,
     )
 }
 
-async fn accept(routes: Routes, mut listeners: Vec<Box<dyn Listener>>) {
+async fn accept(routes: Routes, tls: Option<Arc<Tls>>, mut listeners: Vec<Box<dyn Listener>>) {
     let limit = DescriptorBudget::current().http_connections();
     let mut connections = VecDeque::<JoinHandle<()>>::new();
     loop {
@@ -71,11 +80,19 @@ async fn accept(routes: Routes, mut listeners: Vec<Box<dyn Listener>>) {
             oldest.abort();
             drop(oldest.await);
         }
-        connections.push_back(env::spawn(serve_connection(routes.clone(), stream, addr)));
+        let served = serve_connection(routes.clone(), tls.clone(), stream, addr);
+        connections.push_back(env::spawn(served));
     }
 }
 
-async fn serve_connection(routes: Routes, stream: Stream, addr: String) {
+async fn serve_connection(routes: Routes, tls: Option<Arc<Tls>>, mut stream: Stream, addr: String) {
+    if let Some(tls) = tls {
+        let handshake = timeout(REQUEST_TIMEOUT, tls.accept_http(stream)).await;
+        match handshake.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(accepted) => stream = accepted,
+            Err(error) => return tracing::debug!(client = %addr, %error, "HTTPS handshake failed"),
+        }
+    }
     let (routes, addr) = (&routes, &addr);
     let service = service_fn(|request| async move {
         Ok::<_, Infallible>(routes.respond(&request.into_parts().0, addr).await)

@@ -20,6 +20,7 @@ pub(crate) struct Credentials {
     /// The settings that they were loaded for.
     pub(super) values: Values,
     pub(super) clients: Option<Arc<ServerConfig>>,
+    pub(super) http: Option<Arc<ServerConfig>>,
     pub(super) members: Option<Members>,
     /// When the first of the node's own certificates expires, and its file.
     pub(super) expiry: (UnixTime, PathBuf),
@@ -41,7 +42,8 @@ impl Credentials {
     /// Reads and checks all files. `None` if no port uses TLS.
     pub(crate) fn load(values: &Values) -> Result<Option<Self>, ConfigError> {
         let (clients, members) = (values.client_tls_files()?, values.raft_tls_files()?);
-        let paths = regular_files(clients.iter().chain(&members))?;
+        let http = values.http_tls_files()?;
+        let paths = regular_files(clients.iter().chain(&http).chain(&members))?;
         let versions = versions(&paths);
         let mut expiries = Vec::new();
         let mut identity = |files: &TlsFiles| {
@@ -51,12 +53,16 @@ impl Credentials {
         let clients = clients
             .map(|files| for_clients(&identity(&files)?, &files, values.tls_auth_clients))
             .transpose()?;
+        let http = http
+            .map(|files| for_clients(&identity(&files)?, &files, ClientAuth::No))
+            .transpose()?;
         let members = members
             .map(|files| for_members(&identity(&files)?, &files, &values.announce_raft_addr))
             .transpose()?;
         Ok(expiries.into_iter().min().map(|expiry| Credentials {
             values: values.clone(),
             clients,
+            http,
             members,
             expiry,
             paths,

@@ -65,7 +65,17 @@ impl Tls {
     /// The server's side of a client's handshake. The caller bounds the time.
     pub(crate) async fn accept_client(&self, stream: Stream) -> io::Result<Stream> {
         let config = self.current().clients.clone();
-        stream::accept_client(stream, config.ok_or(io::ErrorKind::Unsupported)?).await
+        let refusal = b"-ERR this port requires TLS; connect with --tls or rediss://\r\n";
+        stream::accept_client(stream, config.ok_or(io::ErrorKind::Unsupported)?, refusal).await
+    }
+
+    /// The same for the HTTP port. Without `http-tls` the stream stays as it is.
+    pub(crate) async fn accept_http(&self, stream: Stream) -> io::Result<Stream> {
+        let refusal = b"HTTP/1.0 400 Bad Request\r\n\r\nthis port requires https://\n";
+        match self.current().http.clone() {
+            Some(config) => stream::accept_client(stream, config, refusal).await,
+            None => Ok(stream),
+        }
     }
 
     pub(crate) fn install(&self, credentials: Credentials) {

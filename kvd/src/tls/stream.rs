@@ -45,15 +45,17 @@ pub(super) async fn accept_member(stream: Stream, config: Arc<ServerConfig>) -> 
     accept(buffered(stream), config).await
 }
 
-/// A client that does not speak TLS gets an error that it can display.
-pub(super) async fn accept_client(stream: Stream, config: Arc<ServerConfig>) -> io::Result<Stream> {
+/// A client that does not speak TLS gets `refusal`, an error in its own protocol.
+pub(super) async fn accept_client(
+    stream: Stream,
+    config: Arc<ServerConfig>,
+    refusal: &[u8],
+) -> io::Result<Stream> {
     let mut transport = buffered(stream);
     if let [] | [HANDSHAKE_RECORD, ..] = transport.fill_buf().await? {
         return accept(transport, config).await;
     }
-    transport
-        .write_all(b"-ERR this port requires TLS; connect with --tls or rediss://\r\n")
-        .await?;
+    transport.write_all(refusal).await?;
     linger(transport).await;
     Err(io::Error::new(
         ErrorKind::InvalidData,
@@ -98,6 +100,10 @@ impl TlsStream {
 impl Io for TlsStream {
     fn is_tls(&self) -> bool {
         true
+    }
+
+    fn descriptor(&self) -> Option<std::os::fd::RawFd> {
+        self.0.get_ref().0.get_ref().descriptor()
     }
 
     fn enable_keepalive(&self, idle: Duration) -> io::Result<()> {

@@ -236,7 +236,7 @@ fn start(node: &Node, flags: &DevFlags, out: Arc<LineQueue>) -> Result<Child, Fa
     let mut child = command
         .args(["--addr", &format!("localhost:{}", node.port)])
         .args(["--raft-addr", &format!("localhost:{}", node.raft_port)])
-        .args(["--http-addr", &node.http_addr])
+        .args(["--http-addr", &node.http_addr, "--http-tls=no"])
         .args(flags.backend.iter().flat_map(|name| ["--backend", name]))
         .arg(directory.join(&node.name))
         .stdin(Stdio::null())

@@ -163,6 +163,7 @@ async fn serve(
             node.clone(),
             server.clone(),
             &node_config,
+            tls.clone(),
             listeners,
         ));
     }
