@@ -1,0 +1,42 @@
+# Run with `promtool test rules alerts.test.yml`.
+rule_files:
+  - alerts.yml
+
+tests:
+  - name: one node is cut off, then the quorum is lost, then all nodes die
+    interval: 1m
+    input_series:
+      - { series: 'up{job="kvd",instance="a"}', values: 1x19 0x10 }
+      - { series: 'up{job="kvd",instance="b"}', values: 1x19 0x10 }
+      - { series: 'kvd_ready{job="kvd",instance="a"}', values: 1x9 0x9 stale }
+      - { series: 'kvd_ready{job="kvd",instance="b"}', values: 0x19 stale }
+    promql_expr_test:
+      - expr: &firing count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{alertname="KvdNodeNotReady"}', value: 1 }
+      - expr: *firing
+        eval_time: 19m
+        exp_samples:
+          - { labels: '{alertname="KvdNoQuorum"}', value: 1 }
+      - expr: *firing
+        eval_time: 29m
+        exp_samples:
+          - { labels: '{alertname="KvdNoQuorum"}', value: 1 }
+          - { labels: '{alertname="KvdNodeDown"}', value: 2 }
+
+  - name: only a scheduled backup is overdue, and only a certificate near its end expires
+    interval: 1m
+    input_series:
+      - { series: 'kvd_backup_age_seconds{instance="a"}', values: 9000x10 }
+      - { series: 'kvd_backup_age_seconds{instance="b"}', values: 9000x10 }
+      - { series: 'kvd_backup_interval_seconds{instance="a"}', values: 3600x10 }
+      - { series: 'kvd_backup_interval_seconds{instance="b"}', values: 0x10 }
+      - { series: 'kvd_tls_cert_expiry_timestamp_seconds{instance="a"}', values: 86400x10 }
+      - { series: 'kvd_tls_cert_expiry_timestamp_seconds{instance="b"}', values: 8640000x10 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{alertname="KvdBackupOverdue"}', value: 1 }
+          - { labels: '{alertname="KvdCertificateExpiring"}', value: 1 }

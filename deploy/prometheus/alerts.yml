@@ -1,0 +1,115 @@
+# Each cluster must be one job, with "kvd" in its name.
+groups:
+  - name: kvd
+    rules:
+      - alert: KvdNodeDown
+        expr: up{job=~".*kvd.*"} == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped"
+
+      - alert: KvdNoQuorum
+        expr: max by (job) (kvd_ready or up{job=~".*kvd.*"} * 0) == 0
+        for: 30s
+        labels:
+          severity: critical
+        annotations:
+          summary: "No node of {{ $labels.job }} is ready, so writes fail"
+
+      - alert: KvdNodeNotReady
+        expr: kvd_ready == 0 and on (job) max by (job) (kvd_ready) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is cut off from the leader or still catching up"
+
+      - alert: KvdPeerUnreachable
+        expr: max by (job, peer) (kvd_raft_peer_up) == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The leader cannot reach {{ $labels.peer }}"
+
+      - alert: KvdPeerLagging
+        expr: max by (job, peer) (kvd_raft_peer_lag_entries) > 5000
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.peer }} is {{ $value }} entries behind"
+
+      - alert: KvdFrequentElections
+        expr: max by (job) (increase(kvd_raft_leader_changes_total[15m])) > 4
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} keeps changing its leader; check the network and the disks"
+
+      - alert: KvdSlowFsync
+        expr: histogram_quantile(0.99, rate(kvd_log_fsync_duration_seconds_bucket[5m])) > 0.1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The p99 of log syncs on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+
+      - alert: KvdSlowCommits
+        expr: histogram_quantile(0.99, rate(kvd_raft_commit_duration_seconds_bucket[5m])) > 0.25
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The p99 of commits on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+
+      - alert: KvdDiskFillingUp
+        expr: predict_linear(kvd_disk_available_bytes[6h], 24 * 3600) < 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} will run out of disk space within a day"
+
+      - alert: KvdDiskFull
+        expr: kvd_disk_full == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has no room for more data"
+
+      - alert: KvdTooManyConnections
+        expr: kvd_connections / kvd_connections_max > 0.9
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is close to maxclients"
+
+      - alert: KvdBackupOverdue
+        expr: kvd_backup_age_seconds > 2 * (kvd_backup_interval_seconds > 0)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has missed its scheduled backups"
+
+      - alert: KvdBackupFailed
+        expr: increase(kvd_backup_failures_total[1h]) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A backup failed on {{ $labels.instance }}; INFO persistence has the error"
+
+      - alert: KvdCertificateExpiring
+        expr: kvd_tls_cert_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} expires within 14 days"
