@@ -164,6 +164,9 @@ fn three_nodes_upgrade_under_load_and_can_roll_back_until_the_level_rises() {
             || matches!(nodes[0].client().call(&["RAFT.RESETTIME"]), Reply::Error(text) if text.ends_with(old_members)),
         );
         expect_new_writes(&nodes, false);
+        until("the status counts old members as reachable", || {
+            format!("{:?}", nodes[0].client().call(&["RAFT.STATUS"])).contains("Healthy")
+        });
     }
     nodes[2].set_env(HOLD, Some("1"));
     restart(&mut nodes[2], new);

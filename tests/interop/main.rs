@@ -15,6 +15,7 @@ mod export;
 mod failover;
 mod grammar;
 mod import;
+mod monitoring;
 mod once;
 mod programs;
 mod push;

@@ -8,6 +8,7 @@
 
 mod client;
 pub mod history;
+pub mod http;
 pub mod importer;
 pub mod lease;
 pub mod patience;

@@ -95,10 +95,18 @@ fn avg_ttl_is_exact_for_few_keys_and_unbiased_for_many() {
         client.call(&["HSET", "hash", "a", "1", "b", "2"]);
         client.call(&["HEXPIRE", "hash", "3600", "FIELDS", "1", "a"]);
         assert_eq!(hours(), 0.0);
-        let fill = "for n = 1, ARGV[1] do redis.call('SET', n, 'v', 'EX', n * 3600) end";
-        client.call(&["EVAL", fill, "0", "3"]);
+        let mut fill = |keys: u32| {
+            let sets = (1..=keys).map(|n| format!("SET {n} v EX {}\r\n", n * 3600));
+            client
+                .send_raw(sets.collect::<String>().as_bytes())
+                .unwrap();
+            for _ in 0..keys {
+                assert_eq!(client.receive().unwrap(), Reply::Ok);
+            }
+        };
+        fill(3);
         assert_eq!(hours().round(), 2.0);
-        client.call(&["EVAL", fill, "0", "2000"]);
+        fill(2000);
         assert!((900.0..1100.0).contains(&hours()), "{}", hours());
     });
 }
