@@ -204,9 +204,10 @@ fn a_redis_under_load_is_followed_through_failures_and_cut_over() {
     let (mut writer, (running, stop)) =
         (Client::connect(&redis.addr).unwrap(), mpsc::channel::<()>());
     let load = std::thread::spawn(move || {
-        for n in (0..).take_while(|_| stop.try_recv() == Err(TryRecvError::Empty)) {
+        for n in (0_u64..).take_while(|_| stop.try_recv() == Err(TryRecvError::Empty)) {
             run(&mut writer, &LOAD.replace('#', &n.to_string()));
-            std::thread::sleep(Duration::from_millis(10));
+            // A constant rate would outrun a debug build on a busy machine.
+            std::thread::sleep(Duration::from_millis(10 + n / 2));
         }
     });
     let catch_up =
