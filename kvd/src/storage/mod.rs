@@ -13,6 +13,7 @@ mod memory;
 mod memtable;
 mod memtable_key;
 mod plugin;
+mod recency;
 mod stack;
 mod store;
 #[cfg(test)]

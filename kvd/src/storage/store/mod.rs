@@ -16,6 +16,7 @@ use self::pins::Readers;
 pub use self::read::{Latest, ReadView};
 use super::before_images::KEPT_BYTES_MAX;
 use super::cache::{Cache, CacheCounts};
+use super::recency::Recency;
 use super::unflushed::{Amount, Frozen, Unflushed};
 use super::{Caps, Engine, KeyCount, Mark, Memtable, Result};
 
@@ -38,6 +39,7 @@ struct Shared {
     changed: Condvar,
     /// There was a read since the last memtable merge.
     read: AtomicBool,
+    recency: Recency,
 }
 
 #[derive(Default)]
@@ -164,6 +166,9 @@ impl Store {
     /// The engine's own failure; nothing was applied then.
     pub fn apply(&self, layer: Memtable, mark: Mark) -> Result<usize> {
         let counted = self.count_after(&layer)?;
+        self.shared
+            .recency
+            .record(&layer, self.newest() + 1, self.waiting().changes);
         let newest = Arc::new(mark.clone());
         let mut frozen = Frozen::new(layer, mark);
         let mut state = self.shared.lock();

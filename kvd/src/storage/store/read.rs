@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use super::Store;
 use super::pins::{Kind, Pin};
+use super::{Shared, Store};
 use crate::storage::before_images::SHORT_GETS;
 use crate::storage::cache::{ALWAYS, Cache};
 use crate::storage::unflushed::{Frozen, FrozenList};
@@ -38,6 +38,7 @@ impl Store {
         if stored == memtables.len() && *view.mark() != *newest {
             // The view is newer than these memtables and their cache generation.
             return Ok(ReadView {
+                shared: self.shared.clone(),
                 stored: 0,
                 memtables: FrozenList::default(),
                 source: Source::View(view),
@@ -45,6 +46,7 @@ impl Store {
             });
         }
         Ok(ReadView {
+            shared: self.shared.clone(),
             stored,
             memtables,
             source: Source::View(view),
@@ -81,6 +83,7 @@ impl Store {
         *readers.of(kind) += 1;
         let before = readers.before.clone();
         Ok(ReadView {
+            shared: self.shared.clone(),
             memtables: state.waiting.memtables().clone(),
             stored: 0,
             cache: self.cache_at(state.generation),
@@ -125,12 +128,13 @@ impl Read for Latest<'_> {
             ..
         } = self.store;
         shared.read.store(true, Ordering::Relaxed);
+        let memtables = shared.recency.candidates(&self.memtables, key);
         match cache {
             Some(cache) => {
                 let cached = cache.over(ALWAYS, &**engine);
-                Stack::new(&cached, &self.memtables).get(key, out)
+                Stack::new(&cached, memtables).get(key, out)
             }
-            None => Stack::new(&**engine, &self.memtables).get(key, out),
+            None => Stack::new(&**engine, memtables).get(key, out),
         }
     }
 
@@ -146,6 +150,7 @@ impl Read for Latest<'_> {
 
 /// A consistent read: owned, and free to move to another thread.
 pub struct ReadView {
+    shared: Arc<Shared>,
     source: Source,
     memtables: FrozenList,
     /// The number of memtables that the source already includes.
@@ -180,11 +185,14 @@ impl ReadView {
     }
 
     fn get_from(&self, base: &dyn Read, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        let Some((cache, generation)) = &self.cache else {
-            return self.over(base).get(key, out);
-        };
-        // All memtables, because this cache generation predates their flush.
-        Stack::new(&cache.over(*generation, base), &self.memtables).get(key, out)
+        // Flushed memtables count too, because this cache generation predates their flush.
+        let memtables = self.shared.recency.candidates(&self.memtables, key);
+        match &self.cache {
+            Some((cache, generation)) => {
+                Stack::new(&cache.over(*generation, base), memtables).get(key, out)
+            }
+            None => Stack::new(base, memtables).get(key, out),
+        }
     }
 }
 
