@@ -13,7 +13,7 @@
 //! inserted, which keeps the hit rate of uniform reads and saves most copies. Colliding hashes
 //! affect one set only.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::{Flow, Range, Read, Result, bloom};
@@ -60,8 +60,6 @@ pub(super) struct Cache {
 /// A shard, with counters beside its lock.
 struct Counted {
     shard: Mutex<Shard>,
-    /// Something was offered. It is never taken back.
-    is_used: AtomicBool,
     hits: AtomicU64,
     misses: AtomicU64,
 }
@@ -98,7 +96,6 @@ impl Cache {
                 slots_max,
                 ..Shard::default()
             }),
-            is_used: AtomicBool::new(false),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
         };
@@ -134,6 +131,15 @@ impl Cache {
         Some(entry.kind == VALUE)
     }
 
+    /// Whether the engine holds `key` between two flushes; `None` on a miss. Not counted as a read.
+    pub(super) fn exists(&self, key: &[u8]) -> Option<bool> {
+        let hash = bloom::hash(key);
+        let shard = lock(&self.of(hash).shard);
+        shard
+            .find(hash, key)
+            .map(|(_, at)| shard.entry(at).kind == VALUE)
+    }
+
     /// A read-through wrapper for `base`, the engine at `generation`.
     pub(super) fn over<'a>(&'a self, generation: u64, base: &'a dyn Read) -> Cached<'a> {
         Cached {
@@ -145,12 +151,7 @@ impl Cache {
 
     /// Adds what a reader of `generation` got from the engine.
     pub(super) fn offer(&self, hash: u64, key: &[u8], value: Option<&[u8]>, generation: u64) {
-        let counted = self.of(hash);
-        // Before the generation is read: see `changed`.
-        if !counted.is_used.load(SeqCst) {
-            counted.is_used.store(true, SeqCst);
-        }
-        let mut shard = lock(&counted.shard);
+        let mut shard = lock(&self.of(hash).shard);
         let now = self.generation.load(SeqCst);
         let holds = generation == ALWAYS || generation == now;
         if holds && shard.takes() && shard.find(hash, key).is_none() {
@@ -165,20 +166,18 @@ impl Cache {
     }
 
     /// The engine holds another value for `key` since the newest generation. Existing entries are
-    /// refreshed; none are added.
+    /// refreshed. New ones are added only to unused space, so that writes evict nothing.
     pub(super) fn changed(&self, key: &[u8], value: Option<&[u8]>) {
         let hash = bloom::hash(key);
-        let counted = self.of(hash);
-        // An offer that comes from now on is of the generation before. A node that is only written to,
-        // as most followers are, has next to nothing here.
-        if !counted.is_used.load(SeqCst) {
-            return;
-        }
-        let mut shard = lock(&counted.shard);
+        let mut shard = lock(&self.of(hash).shard);
+        let since = self.generation.load(SeqCst);
         let Some((slot, at)) = shard.find(hash, key) else {
+            // Empty values are index rows, which are only scanned.
+            if shard.offers.is_none() && value.is_some_and(|value| !value.is_empty()) {
+                shard.put(hash, key, value, since);
+            }
             return;
         };
-        let since = self.generation.load(SeqCst);
         if !shard.renew(at, value, since) {
             shard.slots[slot] = 0;
             shard.put(hash, key, value, since);
@@ -441,13 +440,17 @@ mod tests {
         cache.changed(b"longer", Some(b"22"));
         cache.changed(b"gone", None);
         cache.changed(b"never read", Some(b"2"));
-        for key in [&b"same"[..], b"longer", b"gone"] {
+        for key in [&b"same"[..], b"longer", b"gone", b"never read"] {
             assert_eq!(get(&cache, key, 0), None);
         }
         assert_eq!(get(&cache, b"same", 1), Some(Some(b"2".to_vec())));
         assert_eq!(get(&cache, b"longer", 1), Some(Some(b"22".to_vec())));
         assert_eq!(get(&cache, b"gone", ALWAYS), Some(None));
-        assert_eq!(get(&cache, b"never read", 1), None);
+        assert_eq!(get(&cache, b"never read", 1), Some(Some(b"2".to_vec())));
+        assert_eq!(
+            [&b"same"[..], b"gone", b"unknown"].map(|key| cache.exists(key)),
+            [Some(true), Some(false), None]
+        );
     }
 
     #[test]
@@ -514,6 +517,8 @@ mod tests {
         count(1000..100_000);
         let taken = count(100_000..108_000);
         assert!((950..1050).contains(&taken), "{taken}");
+        cache.changed(b"only written", Some(b"1"));
+        assert_eq!(cache.exists(b"only written"), None);
     }
 
     #[test]

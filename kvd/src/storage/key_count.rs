@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 
+use super::cache::Cache;
 use super::{Memtable, Op, Read, Result, Stack};
 
 /// A counted key range and the key that stores its count.
@@ -24,6 +25,7 @@ impl KeyCount {
     pub(super) fn after<L: AsRef<Memtable>>(
         &self,
         engine: &dyn Read,
+        cache: Option<&Cache>,
         layers: &[L],
         batch: &[Op<'_>],
     ) -> Result<i64> {
@@ -36,7 +38,11 @@ impl KeyCount {
         let end = batch.partition_point(|op| point(op).0.starts_with(&self.prefix));
         let mut number = engine.count(self)?;
         for (key, exists) in batch[..end].iter().map(point) {
-            number += i64::from(exists) - i64::from(engine.get(key, &mut |_| {})?);
+            let existed = match cache.and_then(|cache| cache.exists(key)) {
+                Some(known) => known,
+                None => engine.get(key, &mut |_| {})?,
+            };
+            number += i64::from(exists) - i64::from(existed);
         }
         Ok(number)
     }

@@ -7,6 +7,7 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 
 use super::bloom::BloomFilter;
+use super::cache::Cache;
 use super::memtable_key::{Key, LayerKey, SearchKey};
 use super::{Engine, KeyCount, Mark, Op, Range, Read, Result};
 
@@ -271,7 +272,7 @@ impl Memtable {
     ///
     /// The engine's own failure.
     pub fn write_to(&self, engine: &dyn Engine, mark: &Mark) -> Result<()> {
-        with_batch(engine, &[self], |batch| engine.write(batch, mark))
+        with_batch(engine, None, &[self], |batch| engine.write(batch, mark))
     }
 
     /// Whether ranges are removed.
@@ -313,6 +314,7 @@ fn counts_of<L: AsRef<Memtable>>(layers: &[L]) -> &[KeyCount] {
 /// Calls `write` with these memtables as one batch, including the updated key count.
 pub(super) fn with_batch<L: AsRef<Memtable>, T>(
     engine: &dyn Read,
+    cache: Option<&Cache>,
     layers: &[L],
     write: impl FnOnce(&[Op<'_>]) -> Result<T>,
 ) -> Result<T> {
@@ -322,7 +324,7 @@ pub(super) fn with_batch<L: AsRef<Memtable>, T>(
     for count in counts_of(layers) {
         numbers.push((
             &count.number,
-            count.after(engine, layers, &batch)?.to_le_bytes(),
+            count.after(engine, cache, layers, &batch)?.to_le_bytes(),
         ));
     }
     batch.extend(numbers.iter().map(|(key, number)| Op::Put(key, number)));

@@ -40,10 +40,11 @@ impl Store {
             return Ok(0);
         };
         crash_point!("store_taken");
-        let generation = memtable::with_batch(&*self.engine, &memtables, |batch| {
-            self.write_under(&readers, batch, &newest.mark)?;
-            Ok(self.renew_cache(batch))
-        })?;
+        let generation =
+            memtable::with_batch(&*self.engine, self.cache.as_deref(), &memtables, |batch| {
+                self.write_under(&readers, batch, &newest.mark)?;
+                Ok(self.renew_cache(batch))
+            })?;
         let before = {
             let mut state = self.shared.lock();
             state.generation = generation;
