@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use crate::command::args::pairs;
 use crate::command::bounded_array::BoundedArray;
-use crate::command::flag_sets::{COSTLY, FAST, GROWS};
+use crate::command::flag_sets::{COSTLY, FAST, GROWS, RANGE_READ};
 use crate::command::scan::{self, ScanOptions};
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
@@ -110,17 +110,17 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(1), or O(log N) if fields have an expiry"),
     Spec::read("hkeys", 2, hkeys)
         .keys(1, 1, 1)
-        .flags(COSTLY)
+        .flags(RANGE_READ)
         .about(Family::Hash, "2.0.0", "key", "Lists the fields of a hash")
         .complexity("O(N)"),
     Spec::read("hvals", 2, hvals)
         .keys(1, 1, 1)
-        .flags(COSTLY)
+        .flags(RANGE_READ)
         .about(Family::Hash, "2.0.0", "key", "Lists the values of a hash")
         .complexity("O(N)"),
     Spec::read("hgetall", 2, hgetall)
         .keys(1, 1, 1)
-        .flags(COSTLY)
+        .flags(RANGE_READ)
         .about(
             Family::Hash,
             "2.0.0",

@@ -11,7 +11,7 @@ use std::ops::Range;
 
 use crate::command::args::{error, integer, is_word, rank_range, syntax_error};
 use crate::command::bounded_array::BoundedArray;
-use crate::command::flag_sets::{COSTLY, FAST, GROWS};
+use crate::command::flag_sets::{FAST, GROWS, RANGE_READ};
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree};
@@ -86,7 +86,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(log N)"),
     Spec::read("lrange", 4, lrange)
         .keys(1, 1, 1)
-        .flags(COSTLY)
+        .flags(RANGE_READ)
         .about(
             Family::List,
             "1.0.0",

@@ -12,7 +12,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::command::bounded_array::BoundedArray;
-use crate::command::flag_sets::{COSTLY, FAST, GROWS};
+use crate::command::flag_sets::{COSTLY, FAST, GROWS, RANGE_READ};
 use crate::command::scan::{self, ScanOptions};
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
@@ -77,7 +77,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(log N) per member"),
     Spec::read("smembers", 2, smembers)
         .keys(1, 1, 1)
-        .flags(COSTLY)
+        .flags(RANGE_READ)
         .about(Family::Set, "1.0.0", "key", "Lists the members of a set")
         .complexity("O(N)"),
     Spec::read("sscan", -3, sscan)

@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::interval::{By, Interval};
 use super::output::{self, NewSet};
 use crate::command::args::{error, integer, is_word, syntax_error};
-use crate::command::flag_sets::{COSTLY, FAST, GROWS};
+use crate::command::flag_sets::{FAST, GROWS, RANGE_READ};
 use crate::command::result_limit::ResultSize;
 use crate::command::traits::{Family, Shape};
 use crate::command::window::Window;
@@ -18,7 +18,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::read("zrange", -4, |call, view| range(call, view, Form::General))
         .keys(1, 1, 1)
         .shape(Shape::FlatPairs)
-        .flags(COSTLY)
+        .flags(RANGE_READ)
         .complexity("O(log N + M) with M members returned")
         .about(
             Family::SortedSet,
@@ -31,7 +31,7 @@ pub(crate) const ROWS: &[Spec] = &[
     })
     .keys(1, 1, 1)
     .shape(Shape::FlatPairs)
-    .flags(COSTLY)
+    .flags(RANGE_READ)
     .complexity("O(log N + M) with M members returned")
     .about(
         Family::SortedSet,
@@ -44,7 +44,7 @@ pub(crate) const ROWS: &[Spec] = &[
     })
     .keys(1, 1, 1)
     .shape(Shape::FlatPairs)
-    .flags(COSTLY)
+    .flags(RANGE_READ)
     .complexity("O(log N + M) with M members returned")
     .about(
         Family::SortedSet,
@@ -57,7 +57,7 @@ pub(crate) const ROWS: &[Spec] = &[
     })
     .keys(1, 1, 1)
     .shape(Shape::FlatPairs)
-    .flags(COSTLY)
+    .flags(RANGE_READ)
     .complexity("O(log N + M) with M members returned")
     .about(
         Family::SortedSet,
@@ -69,7 +69,7 @@ pub(crate) const ROWS: &[Spec] = &[
         range(call, view, Form::Ascending(By::Lex))
     })
     .keys(1, 1, 1)
-    .flags(COSTLY)
+    .flags(RANGE_READ)
     .complexity("O(log N + M) with M members returned")
     .about(
         Family::SortedSet,
@@ -81,7 +81,7 @@ pub(crate) const ROWS: &[Spec] = &[
         range(call, view, Form::Descending(By::Lex))
     })
     .keys(1, 1, 1)
-    .flags(COSTLY)
+    .flags(RANGE_READ)
     .complexity("O(log N + M) with M members returned")
     .about(
         Family::SortedSet,

@@ -5,7 +5,7 @@ use super::trim::Trim;
 use super::{Answer, clamped, list, number, open_existing, option_pairs};
 use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::bounded_array::BoundedArray;
-use crate::command::flag_sets::{COSTLY, FAST, GROWS};
+use crate::command::flag_sets::{FAST, GROWS, RANGE_READ};
 use crate::command::traits::Family;
 use crate::command::{Call, Spec};
 use crate::keyspace::streams::{Id, Stream};
@@ -53,7 +53,7 @@ pub(crate) const ROWS: &[Spec] = &[
     ),
     Spec::read("xrange", -4, |call, view| range(call, view, false))
         .keys(1, 1, 1)
-        .flags(COSTLY)
+        .flags(RANGE_READ)
         .complexity("O(log N + M) with N entries and M returned")
         .about(
             Family::Stream,
@@ -63,7 +63,7 @@ pub(crate) const ROWS: &[Spec] = &[
         ),
     Spec::read("xrevrange", -4, |call, view| range(call, view, true))
         .keys(1, 1, 1)
-        .flags(COSTLY)
+        .flags(RANGE_READ)
         .complexity("O(log N + M) with N entries and M returned")
         .about(
             Family::Stream,

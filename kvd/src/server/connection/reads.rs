@@ -26,6 +26,8 @@ use crate::storage;
 const READ_BYTES_MAX: usize = 16 << 20;
 /// The most reads that execute at once on an I/O thread.
 const INLINE_READS_MAX: usize = 64;
+/// A range read with a longer reply starts again on a worker.
+const INLINE_RANGE_BYTES_MAX: usize = 128 << 10;
 /// How often a read that finds expired keys advances replicated time and retries.
 pub(super) const TICKS_MAX: usize = 4;
 
@@ -94,7 +96,8 @@ impl<S: Service> Connection<S> {
         started: Instant,
     ) -> Option<Answered> {
         let quick = |request: &Request| {
-            request.spec.is_cheap(request.args.len()) && !request.spec.has(Flags::LOCAL)
+            request.spec.has(Flags::RANGE_READ)
+                || request.spec.is_cheap(request.args.len()) && !request.spec.has(Flags::LOCAL)
         };
         let here = self.reply_mode == ReplyMode::On
             && requests.len() <= INLINE_READS_MAX
@@ -122,6 +125,7 @@ impl<S: Service> Connection<S> {
                         return Some(self.refuse(requests, order, &reply, started));
                     }
                 }
+                Ok(ran) if ran.order == 0 => return None,
                 Ok(ran) => return Some(self.note(requests, &ran, started)),
                 Err(error) => {
                     self.shared.service.engine_failed(&error);
@@ -167,15 +171,27 @@ impl<S: Service> Connection<S> {
                     Err(reply) => reply,
                 }
             } else {
+                let is_range = request.spec.has(Flags::RANGE_READ);
                 let call = Call {
                     args: &request.args.slices(),
                     seed: self.shared.env.random.next(),
-                    room: REPLY_BYTES_MAX,
+                    room: if is_range {
+                        INLINE_RANGE_BYTES_MAX
+                    } else {
+                        REPLY_BYTES_MAX
+                    },
                 };
-                request.shaped(
-                    command::run_read(request.spec, &call, &view)?,
-                    self.protocol,
-                )
+                let lookups = view.lookups();
+                let reply = command::run_read(request.spec, &call, &view)?;
+                if is_range && reply.is_error() {
+                    return Ok(Ran {
+                        order: ran.order - 1,
+                        lookups,
+                        met_due: view.met_due(),
+                        ..ran
+                    });
+                }
+                request.shaped(reply, self.protocol)
             };
             if let Some(prefix) = reply.error_prefix() {
                 ran.errors.push(prefix.to_owned());
