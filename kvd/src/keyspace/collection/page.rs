@@ -119,6 +119,25 @@ pub(super) fn cells(page: &[u8]) -> Result<Vec<Cell<'_>>, Failure> {
     Ok(cells)
 }
 
+/// The end of the cell at `start`. The cells of a list's inner pages are skipped without decoding.
+#[inline(always)]
+pub(super) fn cell_end(page: &[u8], start: usize) -> Result<usize, Failure> {
+    match page.get(start..) {
+        Some(&[0, len @ ..0x80, ..]) => Ok(start + 2 + usize::from(len)),
+        _ => Ok(Cell::at(page, start)?.end),
+    }
+}
+
+/// The entries under the cells of an inner page that precede `end`.
+pub(super) fn entries_before(page: &[u8], end: usize) -> Result<u64, Failure> {
+    let (mut entries, mut at) = (0, FIRST_CELL);
+    while at < end {
+        let cell = Cell::at(page, at)?;
+        (entries, at) = (entries + cell.child()?.entries, cell.end);
+    }
+    Ok(entries)
+}
+
 /// Replaces `span` of `page` by `bytes`.
 pub(super) fn splice(page: &mut Vec<u8>, span: Range<usize>, bytes: &[u8]) {
     let (old_len, end) = (page.len(), span.start + bytes.len());

@@ -18,24 +18,14 @@ pub(super) enum Target<'k> {
     Rank(u64),
 }
 
-impl Target<'_> {
-    /// The same target within a child.
-    pub(super) fn within(self, branch: &Branch) -> Self {
-        match self {
-            Target::Key(_) => self,
-            Target::Rank(rank) => Target::Rank(rank - branch.before),
-        }
-    }
-}
-
 /// The cell of an inner page that leads to a target.
-pub(super) struct Branch {
+pub(super) struct Branch<'k> {
     pub(super) start: usize,
     /// The start of the cell before it.
     pub(super) previous: Option<usize>,
     pub(super) child: Child,
-    /// The entries under the earlier cells.
-    pub(super) before: u64,
+    /// The same target within the child.
+    pub(super) target: Target<'k>,
 }
 
 /// The place in a leaf where a target is, or would be inserted.
@@ -47,33 +37,50 @@ pub(super) struct Slot {
 }
 
 impl Pager<'_> {
-    pub(super) fn branch(&self, page: &[u8], target: Target<'_>) -> Result<Branch, Failure> {
-        let first = Cell::at(page, FIRST_CELL)?;
-        let mut branch = Branch {
-            start: FIRST_CELL,
-            previous: None,
-            child: first.child()?,
-            before: 0,
-        };
-        let mut start = first.end;
-        while start < page.len() {
-            let (next, before) = (Cell::at(page, start)?, branch.before + branch.child.entries);
-            let here = match target {
-                Target::Key(key) => self.compare(next.key, key)?.is_gt(),
-                Target::Rank(rank) => rank < before,
-            };
-            if here {
-                break;
+    /// Searches an inner page that has `entries` below it.
+    pub(super) fn branch<'k>(
+        &self,
+        page: &[u8],
+        entries: u64,
+        mut target: Target<'k>,
+    ) -> Result<Branch<'k>, Failure> {
+        // Decoding the counts is most of the work. Keys and the end of a queue do not need them.
+        let (mut previous, mut start) = (None, FIRST_CELL);
+        let mut end = page::cell_end(page, start)?;
+        match &mut target {
+            Target::Key(key) => {
+                while end < page.len() {
+                    let next = Cell::at(page, end)?;
+                    if self.compare(next.key, key)?.is_gt() {
+                        break;
+                    }
+                    (previous, start, end) = (Some(start), end, next.end);
+                }
             }
-            branch = Branch {
-                start,
-                previous: Some(branch.start),
-                child: next.child()?,
-                before,
-            };
-            start = next.end;
+            Target::Rank(rank) if *rank + 1 >= entries => {
+                while end < page.len() {
+                    (previous, start, end) = (Some(start), end, page::cell_end(page, end)?);
+                }
+                let last = Cell::at(page, start)?.child()?.entries;
+                *rank = rank
+                    .saturating_add(last)
+                    .checked_sub(entries)
+                    .ok_or_else(damaged)?;
+            }
+            Target::Rank(rank) => loop {
+                let cell = Cell::at(page, start)?;
+                let Some(rest) = rank.checked_sub(cell.child()?.entries) else {
+                    break;
+                };
+                (previous, start, *rank) = (Some(start), cell.end, rest);
+            },
         }
-        Ok(branch)
+        Ok(Branch {
+            start,
+            previous,
+            child: Cell::at(page, start)?.child()?,
+            target,
+        })
     }
 
     pub(super) fn slot(&self, leaf: &[u8], target: Target<'_>) -> Result<Slot, Failure> {
@@ -98,20 +105,19 @@ impl Pager<'_> {
 }
 
 impl Collection<'_> {
-    /// The leaf of a target, and its slot with the rank in the whole tree.
+    /// The leaf of a target, and its slot there.
     fn descend(
         &self,
         tree: Tree,
         mut target: Target<'_>,
     ) -> Result<(Cow<'_, [u8]>, Slot), Failure> {
-        let (mut page, mut before) = (Cow::Borrowed(self.root(tree)), 0);
+        let (mut page, mut entries) = (Cow::Borrowed(self.root(tree)), self.len(tree));
         while !page::is_leaf(&page) {
-            let branch = self.pager.branch(&page, target)?;
-            (target, before) = (target.within(&branch), before + branch.before);
+            let branch = self.pager.branch(&page, entries, target)?;
+            (target, entries) = (branch.target, branch.child.entries);
             page = self.pager.child(&page, branch.child.page)?;
         }
-        let mut slot = self.pager.slot(&page, target)?;
-        slot.rank += before;
+        let slot = self.pager.slot(&page, target)?;
         Ok((page, slot))
     }
 
@@ -138,7 +144,15 @@ impl Collection<'_> {
 
     /// The number of keys below `key` in a sorted tree.
     pub(crate) fn rank(&self, tree: Tree, key: &[u8]) -> Result<u64, Failure> {
-        Ok(self.descend(tree, Target::Key(key))?.1.rank)
+        let (mut page, mut entries, mut before) =
+            (Cow::Borrowed(self.root(tree)), self.len(tree), 0);
+        while !page::is_leaf(&page) {
+            let Branch { start, child, .. } =
+                self.pager.branch(&page, entries, Target::Key(key))?;
+            before += page::entries_before(&page, start)?;
+            (page, entries) = (self.pager.child(&page, child.page)?, child.entries);
+        }
+        Ok(before + self.pager.slot(&page, Target::Key(key))?.rank)
     }
 
     /// The rank of `key` in an unsorted tree that fits its root, by linear search.
@@ -238,8 +252,12 @@ impl Entries<'_> {
                     .collection
                     .load(page, self.starts[within as usize], self.heads_only);
             }
-            let Branch { child, before, .. } = pager.branch(page, Target::Rank(within))?;
-            let first = ranks.start + before;
+            let Branch { child, target, .. } =
+                pager.branch(page, ranks.end - ranks.start, Target::Rank(within))?;
+            let Target::Rank(within_child) = target else {
+                unreachable!("a rank stays a rank")
+            };
+            let first = rank.checked_sub(within_child).ok_or_else(damaged)?;
             self.path
                 .push((pager.child(page, child.page)?, first..first + child.entries));
         }

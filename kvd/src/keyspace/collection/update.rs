@@ -142,7 +142,9 @@ impl Collection<'_> {
             });
         }
         let root = &mut self.roots[tree.0];
-        let change = self.pager.update(&mut root.page, target, write)?;
+        let change = self
+            .pager
+            .update(&mut root.page, root.entries, target, write)?;
         if change.rewritten {
             root.entries = root
                 .entries
@@ -215,6 +217,7 @@ impl Pager<'_> {
     fn update(
         &mut self,
         page: &mut Vec<u8>,
+        entries: u64,
         target: Target<'_>,
         write: &mut LeafWrite<'_>,
     ) -> Result<Change, Failure> {
@@ -222,11 +225,11 @@ impl Pager<'_> {
             let slot = self.slot(page, target)?;
             return write(self, page, slot);
         }
-        let mut branch = self.branch(page, target)?;
+        let mut branch = self.branch(page, entries, target)?;
         let number = branch.child.page;
         let (mut child, was_dirty) = self.check_out(page, number)?;
         let old_bytes = child.len();
-        let mut change = self.update(&mut child, target.within(&branch), write)?;
+        let mut change = self.update(&mut child, branch.child.entries, branch.target, write)?;
         if !change.rewritten && !was_dirty {
             self.put_unchanged(&child);
             return Ok(change);
@@ -275,7 +278,7 @@ impl Pager<'_> {
     fn merge(
         &mut self,
         page: &mut Vec<u8>,
-        branch: &Branch,
+        branch: &Branch<'_>,
         child: Vec<u8>,
     ) -> Result<(), Failure> {
         let left = Cell::at(page, branch.previous.unwrap_or(branch.start))?;
@@ -325,7 +328,8 @@ impl Pager<'_> {
             Side::Last => cells.len(),
         };
         let at = at.clamp(cells_min(&page), cells.len() - cells_min(&page));
-        let (first, mut separator, mut entries) = (cells[at], Vec::new(), 0);
+        let (first, mut separator) = (cells[at], Vec::new());
+        let entries;
         let right = if page::is_leaf(&page) {
             let (below, above) = (self.load(cells[at - 1].key)?, self.load(first.key)?);
             self.put_field(&mut separator, shortest_separator(&below, &above));
@@ -333,9 +337,7 @@ impl Pager<'_> {
             [EMPTY_LEAF, &page[first.start..]].concat()
         } else {
             separator.extend_from_slice(&page[first.key_span()]);
-            for cell in &cells[..at] {
-                entries += cell.child()?.entries;
-            }
+            entries = page::entries_before(&page, first.start)?;
             [&page[..FIRST_CELL], EMPTY_FIELD, &page[first.value_start..]].concat()
         };
         page.truncate(first.start);
