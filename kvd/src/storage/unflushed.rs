@@ -27,7 +27,7 @@ const MERGED_CHANGES_MAX: usize = 8192;
 const UNREAD_CHANGES_MAX: usize = 512;
 
 /// Most changes of several memtables that the engine gets at once; one memtable may be larger.
-const FLUSH_CHANGES_MAX: usize = 1 << 17;
+const FLUSH_CHANGES_MAX: usize = 3 << 16;
 
 /// Most bytes of several memtables that the engine gets at once; one memtable may be larger.
 const FLUSH_BYTES_MAX: usize = 64 << 20;

@@ -8,7 +8,7 @@ use crate::storage::{Amount, Caps, Store};
 
 /// The backlog that triggers a flush. The more changes a page gets at once, the less each costs.
 pub(super) const FLUSH_THRESHOLD: Amount = Amount {
-    bytes: 40 << 20,
+    bytes: 56 << 20,
     changes: SYNC_THRESHOLD as usize,
     layers: 640,
 };
@@ -21,7 +21,7 @@ pub(super) const UNFLUSHED_MAX: Amount = Amount {
 };
 
 /// The number of changes that triggers a sync.
-const SYNC_THRESHOLD: u64 = 1 << 17;
+const SYNC_THRESHOLD: u64 = 3 << 16;
 
 /// The limit on unsynced changes, which bounds the log replay after a crash.
 const UNSYNCED_MAX: u64 = 3 * SYNC_THRESHOLD;

@@ -332,7 +332,7 @@ async fn what_raft_still_brings_after_its_end_is_no_failure() {
 
 #[test]
 fn what_came_since_the_start_is_not_taken_for_what_the_start_has_left() {
-    let (new, left) = (300_000, 100_000);
+    let (new, left) = (450_000, 150_000);
     assert_eq!(pressure_of(new, new).replayed, 0.0);
     assert!(pressure_of(left + new, new).replayed > 0.5);
 }
