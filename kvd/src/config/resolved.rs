@@ -110,6 +110,7 @@ impl NodeConfig {
         scale_timeouts(&mut values, &given)?;
         resolve_password(&mut values)?;
         values.check_http()?;
+        size_read_cache(&mut values, &given);
         let tuning = Tuning {
             heartbeat: values.heartbeat_interval,
             election_timeout: values.election_timeout,
@@ -256,6 +257,19 @@ fn resolve_password(values: &mut Values) -> Result<(), ConfigError> {
             refuse("acl-recovery needs requirepass or requirepass-file")
         }
         _ => Ok(()),
+    }
+}
+
+/// The read cache normally takes most of the memory for caches. An operator who sizes only the
+/// engine's cache has put the budget there.
+fn size_read_cache(values: &mut Values, given: &[&str]) {
+    const BESIDE_ENGINE_CACHE: usize = 48 << 20;
+    let mut options = values
+        .backend_opt
+        .iter()
+        .flat_map(|pair| engine_option(pair));
+    if !given.contains(&"read-cache-bytes") && options.any(|(name, _)| name.starts_with("cache")) {
+        values.read_cache_bytes = BESIDE_ENGINE_CACHE;
     }
 }
 

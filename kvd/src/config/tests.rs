@@ -34,6 +34,15 @@ fn nothing_given_means_the_defaults() {
 }
 
 #[test]
+fn sizing_only_the_engine_cache_shrinks_the_read_cache() {
+    let mib = |args: &[&str]| parse(args).unwrap().read_cache_bytes >> 20;
+    let sized = "--backend-opt=cache_size=1gb";
+    assert_eq!(mib(&["kvd"]), 192);
+    assert_eq!(mib(&["kvd", sized]), 48);
+    assert_eq!(mib(&["kvd", sized, "--read-cache-bytes=1GiB"]), 1024);
+}
+
+#[test]
 fn a_switch_does_not_take_the_directory_for_its_value() {
     let config = parse(&["kvd", "--insecure-raft", "--no-bootstrap", "./node1"]).unwrap();
     assert!(!config.bootstrap && config.insecure_raft);

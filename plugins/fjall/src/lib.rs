@@ -186,7 +186,7 @@ impl Backend for FjallBackend {
         OptionSpec {
             name: "cache_size",
             kind: OptionKind::Size,
-            default: "256MiB",
+            default: "64MiB",
             help: "memory for blocks of tables, in bytes, beside the system's own file cache; at \
                    least 1MiB",
         },
