@@ -176,3 +176,25 @@ fn hash_fields_expire_on_an_idle_cluster() {
         Reply::Array(vec![Reply::bulk("kept")])
     );
 }
+
+#[test]
+fn short_and_long_range_reads_keep_their_order_in_a_pipeline() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["redb"]);
+    let (mut client, element) = (nodes[0].client(), "e".repeat(50_000));
+    call(
+        &mut client,
+        &format!("RPUSH list{}", format!(" {element}").repeat(4)),
+    );
+    let hits = nodes[0].info_number("keyspace_hits");
+    client
+        .send_raw(b"LRANGE list 0 0\r\nLLEN\r\nLRANGE list 0 -1\r\nLLEN list\r\n")
+        .unwrap();
+    let elements = |count| Reply::Array(vec![Reply::bulk(element.clone()); count]);
+    assert!(client.receive().unwrap() == elements(1));
+    assert!(client.receive().unwrap().is_error());
+    assert!(client.receive().unwrap() == elements(4));
+    assert_eq!(client.receive().unwrap(), Reply::Int(4));
+    assert_eq!(nodes[0].info_number("keyspace_hits"), hits + 3);
+}
