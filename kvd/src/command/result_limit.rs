@@ -71,20 +71,14 @@ pub(super) fn limits_removal(txn: &Txn<'_>, elements: u64) -> bool {
     txn.level() >= OPERATIONS_LEVEL && elements > SMALL_REMOVAL_MAX
 }
 
-/// Counts a copied string against the entry's limit. The limit on values bounds a single one.
-pub(super) fn charge_string(txn: &mut Txn<'_>, bytes: u64) -> Result<(), Reply> {
-    ResultSize { elements: 0, bytes }.charge(txn)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::command::test_client::TestClient;
 
     #[test]
-    fn large_removals_and_copies_of_strings_count_against_the_entry() {
+    fn large_removals_count_against_the_entry() {
         let mut client = TestClient::new();
-        client.run(&format!("SET string {}", "x".repeat(100_000)));
         client.fill("SADD set", 3000, |n| n.to_string());
         for _ in 0..1100 {
             client.run("XADD s * f v");
@@ -92,12 +86,7 @@ mod tests {
         client.run("XGROUP CREATE s g 0");
         client.run("XREADGROUP GROUP g c STREAMS s >");
         client.derived_bytes = ENTRY_RESULT_BYTES_MAX;
-        for line in [
-            "COPY string copy",
-            "SPOP set 1100",
-            "XGROUP DELCONSUMER s g c",
-            "SPOP set 1800",
-        ] {
+        for line in ["SPOP set 1100", "XGROUP DELCONSUMER s g c", "SPOP set 1800"] {
             client.level = OPERATIONS_LEVEL;
             assert!(!client.run("SPOP set 2").is_error());
             assert!(

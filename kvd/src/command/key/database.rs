@@ -2,9 +2,9 @@
 
 use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::flag_sets::{COSTLY, FAST, GROWS};
-use crate::command::result_limit::{ResultSize, charge_string};
+use crate::command::result_limit::ResultSize;
 use crate::command::{Call, Failure, Flags, Group, Spec};
-use crate::keyspace::{DATA_TYPES_LEVEL, Db, Kind, OPERATIONS_LEVEL, Txn, View};
+use crate::keyspace::{DATA_TYPES_LEVEL, Db, Kind, Txn, View};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
@@ -140,17 +140,6 @@ impl CopyOptions {
     }
 }
 
-/// The bytes that copying a string adds to the entry's changes. Replacing a value that the same
-/// entry wrote frees its memory.
-fn added_bytes(txn: &Txn<'_>, from: &[u8], db: Db, to: &[u8]) -> Result<u64, Failure> {
-    let (view, target) = (txn.view(), txn.view().select(db)?);
-    let freed = match target.version(to)?.index == txn.index() {
-        true => target.value_bytes(to)?.unwrap_or(0),
-        false => 0,
-    };
-    Ok((view.string_len(from)?.unwrap_or(0) as u64).saturating_sub(freed))
-}
-
 fn copy(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let options = CopyOptions::parse(call.args)?;
     let (from, db, to) = (call.args[1], options.db.unwrap_or(txn.db()), call.args[2]);
@@ -161,11 +150,10 @@ fn copy(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     if kind.is_none() || (!options.replace && txn.view().select(db)?.exists(to)?) {
         return Ok(Reply::Int(0));
     }
+    // A string is already bounded by the limit on values.
     if kind != Some(Kind::String) {
         let bytes = txn.view().value_bytes(from)?.unwrap_or(0);
         ResultSize::new(0, bytes)?.charge(txn)?;
-    } else if txn.level() >= OPERATIONS_LEVEL {
-        charge_string(txn, added_bytes(txn, from, db, to)?)?;
     }
     txn.copy_to(from, db, to)?;
     txn.in_database(db, |txn| txn.tell("copy_to", to));
