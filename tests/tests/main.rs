@@ -43,6 +43,7 @@ mod leave;
 mod licences;
 mod limits;
 mod logging;
+mod member;
 mod migrate;
 mod modules;
 mod node_commands;

@@ -25,17 +25,14 @@ const GUESSES: &[(&str, &str)] = &[
         "down exit kill quit reload restart shutdown stop",
         "SIGTERM or `redis-cli SHUTDOWN` stops a node",
     ),
-    (
-        "cluster health info member members nodes stats",
-        "use `kvd status`",
-    ),
+    ("cluster health info nodes stats", "use `kvd status`"),
     (
         "cli client connect del get keys monitor ping put set shell",
         "send commands with redis-cli",
     ),
     (
         "add join leave remove",
-        "use --join, or send JOIN or LEAVE with redis-cli",
+        "use --join, or see `kvd member --help`",
     ),
     (
         "check compact defrag doctor fsck validate verify",
@@ -60,6 +57,7 @@ const FORMER_DIRECTORIES: &[&str] = &[
     "export",
     "import",
     "man",
+    "member",
     "status",
     "version",
 ];

@@ -14,7 +14,7 @@ use kvd::exit;
 use crate::dev::DevFlags;
 use crate::export::ExportFlags;
 use crate::import::ImportFlags;
-use crate::maintenance::SaveFlags;
+use crate::maintenance::{MemberFlags, SaveFlags};
 use crate::plugin::PluginCommand;
 use crate::status::StatusFlags;
 use crate::{Failed, bare_words, output};
@@ -41,6 +41,8 @@ pub(crate) enum Command {
     /// Install, inspect, test and create storage plugins
     #[command(subcommand)]
     Plugin(PluginCommand),
+    /// List, add and remove members, and transfer leadership
+    Member(MemberFlags),
     /// Migrate a stopped node to another storage engine
     #[command(subcommand)]
     Backend(BackendCommand),

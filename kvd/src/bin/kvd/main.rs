@@ -80,6 +80,7 @@ fn execute(command: Command) -> Result<(), Failed> {
         Command::Dev(flags) => dev::run(&flags)?,
         Command::Status(flags) => status::run(&flags)?,
         Command::Plugin(command) => plugin::command(command)?,
+        Command::Member(flags) => maintenance::member(&flags)?,
         Command::Backend(command) => maintenance::backend(command)?,
         Command::Snapshot(command) => maintenance::snapshot(command)?,
         Command::Import(flags) => import::run(&flags)?,

@@ -73,7 +73,7 @@ fn watch(endpoint: &Endpoint, mut latest: Result<ClusterStatus, Failed>, json: b
     }
 }
 
-fn fetch(endpoint: &Endpoint) -> Result<ClusterStatus, Failed> {
+pub(crate) fn fetch(endpoint: &Endpoint) -> Result<ClusterStatus, Failed> {
     let failed = |reason: &str| {
         Failed::new(
             exit::IO,
@@ -117,11 +117,10 @@ fn render(status: &ClusterStatus, json: bool) -> String {
 }
 
 fn row(member: &Member) -> [String; HEADINGS.len()] {
-    let role = match member.role {
-        _ if !member.reachable => "unreachable",
-        Role::Leader => "leader",
-        Role::Follower => "follower",
-        Role::Learner => "learner",
+    let role = if member.reachable {
+        role_name(member.role)
+    } else {
+        "unreachable"
     };
     let details = &member.details;
     let uptime = details.uptime_ms.map(Duration::from_millis);
@@ -141,4 +140,12 @@ fn row(member: &Member) -> [String; HEADINGS.len()] {
         uptime.map(|uptime| format!("{:#}", HumanDuration(uptime))),
     ];
     cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()))
+}
+
+pub(crate) fn role_name(role: Role) -> &'static str {
+    match role {
+        Role::Leader => "leader",
+        Role::Follower => "follower",
+        Role::Learner => "learner",
+    }
 }

@@ -1,7 +1,8 @@
-//! The maintenance subcommands: `snapshot`, `recover`, `backend`, `log` and `data`.
+//! The maintenance subcommands: `member`, `snapshot`, `recover`, `backend`, `log` and `data`.
 
 mod backend;
 mod log;
+mod member;
 mod remote;
 mod save;
 
@@ -18,6 +19,7 @@ use kvd::raft::snapshot;
 
 pub(crate) use self::backend::backend;
 pub(crate) use self::log::log;
+pub(crate) use self::member::{MemberFlags, member};
 pub(crate) use self::save::SaveFlags;
 use crate::cli::{DataCommand, SnapshotCommand};
 use crate::output::say;

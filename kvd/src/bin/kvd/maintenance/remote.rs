@@ -9,7 +9,7 @@ use kvd::resp::Reply;
 
 use crate::Failed;
 
-/// A node that does not answer a trivial command in this time is hung.
+/// A node that does not answer HELLO, which every user may send, in this time is hung.
 const GREETING_TIME: Duration = Duration::from_secs(10);
 
 pub(super) struct Remote {
@@ -25,7 +25,7 @@ impl Remote {
             .map_err(|error| Failed::new(exit::USAGE, error))?;
         let client = endpoint
             .connect(GREETING_TIME)
-            .and_then(|mut probe| probe.call(&["PING"]))
+            .and_then(|mut probe| probe.call(&["HELLO"]))
             .and_then(|_| endpoint.connect(timeout))
             .map_err(|error| connection_failed(&endpoint, &error))?;
         Ok(Remote { endpoint, client })
