@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use tokio::io::AsyncReadExt as _;
 
-use super::Tls;
 use super::credentials::Members;
 use super::stream::{self, HANDSHAKE_RECORD};
+use super::{ERROR_PREFIX, Tls};
 use crate::config::RaftTls;
 use crate::env::{BoxFuture, Incoming, Listener, Net, Stream, Tcp};
 
@@ -56,9 +56,9 @@ impl Net for MemberNet {
             match (hung_up, self.allows_plain) {
                 (false, _) => connected,
                 (true, true) => Tcp.connect(addr).await,
-                (true, false) => Err(io::Error::other(
-                    "TLS: it hung up during the handshake; is its --tls-raft off?",
-                )),
+                (true, false) => Err(io::Error::other(format!(
+                    "{ERROR_PREFIX}it hung up during the handshake; is its --tls-raft off?"
+                ))),
             }
         })
     }

@@ -23,7 +23,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 
 pub(crate) use self::credentials::Credentials;
-pub(crate) use self::explain::explain;
+pub(crate) use self::explain::{ERROR_PREFIX, explain};
 use self::files::Identity;
 pub use self::members::member_net;
 pub use self::reload::Tls;
@@ -69,7 +69,7 @@ pub(crate) fn server_name(addr: &str) -> io::Result<ServerName<'static>> {
     let host = address::split(addr).0;
     let without_zone = host.split('%').next().unwrap_or(host);
     ServerName::try_from(without_zone.to_owned()).map_err(|_| {
-        let text = format!("TLS: {host:?} is neither a DNS name nor an IP address");
+        let text = format!("{ERROR_PREFIX}{host:?} is neither a DNS name nor an IP address");
         io::Error::new(io::ErrorKind::InvalidInput, text)
     })
 }

@@ -86,6 +86,7 @@ fn only_a_node_with_a_server_certificate_from_the_members_ca_joins() {
         &client.call(&["JOIN", "node1", &second.raft_addr()]),
         "--tls-raft",
     );
+    wait_for_log(&second, "the peer tried TLS");
     second.kill();
 
     until(

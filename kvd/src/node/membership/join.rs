@@ -264,6 +264,12 @@ impl Core {
                 "cannot add the node at {raft_addr}: {text}{hint}"
             )));
         }
+        if let Err(CallError::NotSent(why)) = &answer
+            && let Some(at) = why.find(crate::tls::ERROR_PREFIX)
+        {
+            let text = format!("ERR cannot add the node at {raft_addr}: {}", &why[at..]);
+            return Err(ChangeError::Away(Reply::error(text)));
+        }
         self.understand(answer).map_err(|error| match error {
             AskError::NotSent => ChangeError::away(raft_addr),
             // The node may already have dropped its own cluster.

@@ -323,8 +323,24 @@ pub(super) async fn accept(ctx: &Context, stream: Stream) -> Result<Conn> {
             refuse(&mut writer, &ctx.limits, &refusal).await?;
             Err(refusal.into())
         }
+        // No refusal is sent: a dialer that prefers TLS falls back when its peer hangs up.
+        Err(HandshakeError::Wire(WireError::TooLong { bytes, .. })) if is_client_hello(bytes) => {
+            Err(Refusal::new(
+                RefusalCode::Magic,
+                "the peer tried TLS, and --tls-raft is off",
+            )
+            .into())
+        }
         Err(error) => Err(error),
     }
+}
+
+/// Whether the length field of an oversized frame is really the start of a TLS handshake.
+fn is_client_hello(frame_bytes: u64) -> bool {
+    frame_bytes
+        .saturating_sub(4)
+        .to_le_bytes()
+        .starts_with(&[0x16, 3])
 }
 
 async fn refuse_plain(ctx: &Context, stream: Stream) -> Result<Refusal> {
@@ -335,7 +351,7 @@ async fn refuse_plain(ctx: &Context, stream: Stream) -> Result<Refusal> {
         HELLO,
     )
     .await?;
-    let refusal = Refusal::new(RefusalCode::Auth, "members must use TLS; see --tls-raft");
+    let refusal = Refusal::new(RefusalCode::Other, "members must use TLS; see --tls-raft");
     refuse(&mut writer, &ctx.limits, &refusal).await?;
     Ok(refusal)
 }
