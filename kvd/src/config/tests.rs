@@ -39,7 +39,7 @@ fn sizing_only_the_engine_cache_shrinks_the_read_cache() {
     let sized = "--backend-opt=cache_size=1gb";
     assert_eq!(mib(&["kvd"]), 192);
     assert_eq!(mib(&["kvd", sized]), 48);
-    assert_eq!(mib(&["kvd", sized, "--read-cache-bytes=1GiB"]), 1024);
+    assert_eq!(mib(&["kvd", sized, "--read-cache-bytes=1048576"]), 1);
 }
 
 #[test]

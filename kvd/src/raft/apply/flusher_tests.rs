@@ -9,7 +9,7 @@ use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::{EntryResponder, RaftStateMachine as _};
 use tokio::time::Instant;
 
-use super::backlog::{UNFLUSHED_MAX, pressure_of};
+use super::backlog::{FLUSH_THRESHOLD, UNFLUSHED_MAX, pressure_of};
 use super::executor::Executor;
 use super::replay::replay;
 use super::state_machine::{Observer, StateMachine};
@@ -188,7 +188,7 @@ async fn beyond_the_bound_nothing_is_applied_until_the_engine_gets_on() {
 /// waits.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_comes_during_a_batch_waits_until_it_is_worth_one() {
-    const DUE: usize = 40;
+    const DUE: usize = FLUSH_THRESHOLD.bytes >> 20;
     let temp = tempfile::tempdir().unwrap();
     let (barrier, batches) = (
         Arc::new(Barrier::default()),
