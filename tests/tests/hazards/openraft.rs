@@ -59,7 +59,7 @@ fn a_member_catches_up_by_one_snapshot_although_logs_are_cut_meanwhile() {
         });
         let applied = |node: &Node| node.info_number("raft_applied_index");
         until("it is caught up while writes go on", || {
-            applied(&away) > last && applied(&away) + 20 >= applied(first)
+            applied(&away) > before + 40 && applied(&away) + 20 >= applied(first)
         });
         stop.store(true, Ordering::Relaxed);
     });
