@@ -74,6 +74,7 @@ impl<S: Service> Connection<S> {
                 // Tools write back what CONFIG GET gave them.
                 _ if name == BACKEND_OPTION && pairs.len() == 1 && current[name] == value => {}
                 _ if name == BACKEND_OPTION => options.push(value),
+                Some(_) if value.is_empty() && current[name].is_empty() => {}
                 Some(setting) => setting
                     .change(&mut values, &value)
                     .map_err(|reason| set_failed(given, &reason))?,
