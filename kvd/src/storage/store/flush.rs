@@ -35,8 +35,9 @@ impl Store {
                 state = self.shared.wait(state);
             }
         };
+        // Under load the apply thread holds each batch at the moment when its flush ends.
+        self.retire(Vec::new());
         let Some(newest) = memtables.last() else {
-            self.retire(Vec::new());
             return Ok(0);
         };
         crash_point!("store_taken");
