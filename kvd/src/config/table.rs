@@ -85,8 +85,8 @@ settings! {
         /// Raft log size that triggers a purge
         max_log_bytes: u64 = LOG_BYTES, Size(64 << 10..=U64_MAX);
         /// Size of the read cache in front of the engine; 0 disables it
-        read_cache_bytes: usize = 192 << 20, Size(0..=U64_MAX),
-            Defaults("192MiB, or 48MiB if the engine's cache is sized with --backend-opt");
+        read_cache_bytes: usize = 160 << 20, Size(0..=U64_MAX),
+            Defaults("160MiB, or 48MiB if the engine's cache is sized with --backend-opt");
         /// Free disk space below which commands that may grow the data are refused
         min_free_bytes: Option<u64> = None, Optional(Size(0..=U64_MAX)),
             Defaults("5% of the disk, between 16MiB and 256MiB");

@@ -37,7 +37,7 @@ fn nothing_given_means_the_defaults() {
 fn sizing_only_the_engine_cache_shrinks_the_read_cache() {
     let mib = |args: &[&str]| parse(args).unwrap().read_cache_bytes >> 20;
     let sized = "--backend-opt=cache_size=1gb";
-    assert_eq!(mib(&["kvd"]), 192);
+    assert_eq!(mib(&["kvd"]), 160);
     assert_eq!(mib(&["kvd", sized]), 48);
     assert_eq!(mib(&["kvd", sized, "--read-cache-bytes=1048576"]), 1);
 }
