@@ -166,7 +166,7 @@ impl Backend for RedbBackend {
         OptionSpec {
             name: "cache_size",
             kind: OptionKind::Size,
-            default: "64MiB",
+            default: "32MiB",
             help: "memory for pages of the file, in bytes, beside the system's own file cache; at \
                    least 1MiB",
         },
