@@ -6,9 +6,7 @@ import sys
 import redis
 
 port = int(sys.argv[1])
-url = (
-    f"rediss://localhost:{port}?ssl_ca_certs=ca.crt&ssl_certfile=client.crt&ssl_keyfile=client.key"
-)
+url = f"rediss://localhost:{port}?ssl_ca_certs=ca.crt&ssl_certfile=client.crt&ssl_keyfile=client.key"
 
 client = redis.Redis.from_url(url)
 value = os.urandom(1 << 20)
