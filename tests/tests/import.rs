@@ -56,6 +56,15 @@ fn await_status(node: &Node, part: &str) {
     });
 }
 
+/// Waits until at least `step` steps of the import are applied.
+fn await_step(node: &Node, step: u64) {
+    until("the import advances", || {
+        let status = shown(&node.client().call(&["IMPORT", "STATUS"]));
+        let mut words = status.split(' ').skip_while(|word| *word != "sequence");
+        words.nth(1).and_then(|word| word.parse().ok()) >= Some(step)
+    });
+}
+
 #[test]
 fn bad_input_is_located_and_leaves_the_target_as_it_was() {
     let _shared = shared();
@@ -199,7 +208,6 @@ fn staged_keys_survive_a_snapshot_transfer_a_failover_and_a_restart() {
     let old = leader(&nodes);
     let (late, other) = ((old + 1) % 3, (old + 2) % 3);
     nodes[late].kill();
-    let missed = nodes[old].info_number("raft_applied_index") + 2;
     let file = rdb(&[
         b"\xfc\0\0\0\0\0\x04\0\0",
         &string("s", "1"),
@@ -208,7 +216,12 @@ fn staged_keys_survive_a_snapshot_transfer_a_failover_and_a_restart() {
     ]);
     let mut importer = Importer::start(&nodes[other], &["/dev/stdin"]);
     importer.feed(&file[..2_200_000]);
+    await_step(&nodes[old], 2);
+    let missed = nodes[old].info_number("raft_applied_index");
+    // An absent member holds back one purge, so the log must keep growing. Refused writes are logged.
+    let filler = format!("SET filler {}", "x".repeat(40_000));
     until("the log is purged", || {
+        nodes[old].client().asks(&filler, "-READONLY");
         nodes[old].info_number("raft_purged_index") > missed
     });
     nodes[late].start();
@@ -236,7 +249,7 @@ fn abort_restores_writes_and_expiry_after_a_dead_import() {
         .asks("SET old 1; SET brief 1 PX 1000", "OK; OK");
     let mut importer = Importer::start(node, &["/dev/stdin", "--replace"]);
     importer.feed(&rdb(&[&list("l", 900)])[..800_000]);
-    await_status(node, "sequence 2");
+    await_step(node, 2);
     drop(importer);
     node.client().asks(
         "GET old; DEL old; FLUSHALL; FUNCTION LOAD x",
