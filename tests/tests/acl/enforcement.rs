@@ -137,6 +137,18 @@ fn transactions_scripts_and_once_are_checked_on_a_follower() {
 }
 
 #[test]
+fn the_log_names_the_command_whose_key_was_denied() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["memory"]);
+    let mut admin = nodes[0].client();
+    admin.asks("ACL SETUSER u on >pw +@all ~a", "OK");
+    login(&nodes[0], "u pw").asks("GET a; STRLEN b", "nil; -NOPERM");
+    let log = answer(&mut admin, "ACL LOG");
+    assert!(log.contains(" cmd=strlen "), "{log}");
+}
+
+#[test]
 fn a_revocation_reaches_idle_connections_on_other_nodes() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();

@@ -25,8 +25,11 @@ impl<S: Service> Connection<S> {
         let Some(user) = self.login.restricted() else {
             return Ok(());
         };
-        user.check(spec, args)
-            .map_err(|denial| self.logged(denial, self.context()).error())?;
+        if let Err(denial) = user.check(spec, args) {
+            // For a key or a channel, only the client's line in ACL LOG names the command.
+            self.entry.info().command = spec.name;
+            return Err(self.logged(denial, self.context()).error());
+        }
         match self.transaction {
             Some(_) => Ok(()),
             None => user.check_sort(spec, args),
