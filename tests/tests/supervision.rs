@@ -64,6 +64,29 @@ fn a_json_log_follows_the_level_at_run_time() {
 }
 
 #[test]
+fn names_and_paths_in_a_json_log_have_no_extra_quotes() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = Process::start(&mut kvd_in(temp.path(), "--log-format json node"));
+    until("the user is created", || {
+        node.call("ACL SETUSER app") == Reply::Ok
+    });
+    node.call("BGSAVE");
+    until("the backup ends", || node.info("rdb_saves") == "1");
+    let backup = node.info("backup_last_file");
+    assert_eq!(node.terminate(), Some(exit::OK));
+    let events = events(&log(temp.path()));
+    for (message, field, value) in [
+        ("users changed", "by", "default"),
+        ("users changed", "user", "app"),
+        ("backup saved", "file", backup.as_str()),
+    ] {
+        let event = events.iter().find(|event| event["message"] == message);
+        assert_eq!(event.unwrap()[field], value);
+    }
+}
+
+#[test]
 fn a_failed_start_is_a_json_line_too() {
     let temp = tempfile::tempdir().unwrap();
     let mut command = kvd_in(

@@ -97,7 +97,8 @@ impl Tls {
 
 fn log_loaded(verb: &str, credentials: &Credentials) {
     let (time, file) = &credentials.expiry;
-    tracing::info!(?file, expires = %date(*time), "TLS certificate {verb}");
+    let file = file.display().to_string();
+    tracing::info!(file, expires = %date(*time), "TLS certificate {verb}");
 }
 
 /// What the previous poll saw and logged.
@@ -137,7 +138,7 @@ impl Watcher {
         let expired = UnixTime::now() > *time;
         if expired && !self.expired {
             tracing::error!(
-                ?file,
+                file = file.display().to_string(),
                 "the TLS certificate expired at {}; new connections fail until it is replaced",
                 date(*time)
             );

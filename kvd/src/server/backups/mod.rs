@@ -65,7 +65,8 @@ impl Backups {
         self.last_duration = self.running_since.take().map(|since| since.elapsed());
         match outcome {
             Ok(file) => {
-                tracing::info!(file = ?file.path, bytes = file.bytes, "backup saved");
+                let path = file.path.display().to_string();
+                tracing::info!(file = path.as_str(), bytes = file.bytes, "backup saved");
                 (self.last, self.failure) = (Some(file), None);
                 self.successes += 1;
             }
@@ -90,7 +91,8 @@ impl<S: Service> Shared<S> {
         let last = match env::blocking(&*self.env.workers, move || dir.list()).await {
             Some(Ok(mut files)) => files.pop(),
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(directory = ?path, %error, "cannot read the backup directory");
+                let directory = path.display().to_string();
+                tracing::warn!(directory, %error, "cannot read the backup directory");
                 None
             }
             _ => None,
@@ -144,7 +146,8 @@ impl<S: Service> Shared<S> {
                 .add(spool, index, now_ms)
                 .map_err(|error| io::Error::other(format!("{}: {error}", dir.path.display())))?;
             if let Some(Err(error)) = keep.map(|keep| dir.prune(&file, keep)) {
-                tracing::warn!(directory = ?dir.path, %error, "cannot delete an old backup");
+                let directory = dir.path.display().to_string();
+                tracing::warn!(directory, %error, "cannot delete an old backup");
             }
             Ok(file)
         };

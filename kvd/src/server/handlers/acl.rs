@@ -74,9 +74,9 @@ impl<S: Service> Connection<S> {
         if !reply.is_error() {
             tracing::info!(
                 client = %self.entry.addr,
-                by = ?acl::quoted(&self.login.name),
+                by = acl::quoted(&self.login.name).as_str(),
                 command = %acl::quoted(&args[1]),
-                user = ?acl::quoted(&args[2]),
+                user = acl::quoted(&args[2]).as_str(),
                 "users changed"
             );
             self.last_write = self.last_write.max(index);
