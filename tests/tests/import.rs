@@ -281,6 +281,22 @@ fn abort_restores_writes_and_expiry_after_a_dead_import() {
 }
 
 #[test]
+fn the_importer_gets_no_stale_reply_where_reads_are_local() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut nodes = cluster(temp.path(), &["redb"; 2]);
+    level_digests(&nodes);
+    let old = leader(&nodes);
+    nodes[old].kill();
+    let mut client = nodes[1 - old].client();
+    client.asks("CONFIG SET read-level local", "OK");
+    client.asks(
+        "IMPORT STATUS; IMPORT DIGEST 0 0 k",
+        "-CLUSTERDOWN; -CLUSTERDOWN",
+    );
+}
+
+#[test]
 fn credentials_are_not_printed() {
     let _shared = shared();
     let addr = format!("127.0.0.1:{}", free_port());

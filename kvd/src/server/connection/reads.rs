@@ -258,8 +258,12 @@ impl<S: Service> Connection<S> {
         // A local read in a transaction must not weaken the consistency of the others.
         let mut specs = requests.iter().map(|request| request.spec);
         let local = !requests.is_empty() && specs.all(|spec| spec.has(Flags::LOCAL));
+        // An importer resumes and verifies by these replies, so `--read-level` must not weaken them.
+        let is_import = |request: &Request| request.spec.name.starts_with("import|");
         let level = if local {
             ReadLevel::Local
+        } else if !self.readonly && requests.iter().any(is_import) {
+            ReadLevel::Linearizable
         } else {
             self.read_level()
         };
