@@ -160,16 +160,16 @@ impl Verifier<'_> {
     /// Finds what only the cluster has. A file cannot be asked for a key, so there they are only counted.
     fn find_surplus(&mut self, source: &mut Dataset) -> Result<()> {
         let mut cluster = Redis::connect(&self.target.member())?;
-        let stored = BTreeSet::from_iter(cluster.libraries()?.unwrap_or_default());
-        for code in mem::take(&mut self.libraries).symmetric_difference(&stored) {
-            self.differs(
-                &library_named(code),
-                if stored.contains(code) {
-                    "this code is only in kvd"
-                } else {
-                    "this code is missing in kvd"
-                },
-            );
+        // An older server has no functions to hide.
+        let is_hidden = match source {
+            Dataset::Server(server) => server.has_exact_expiry && server.libraries()?.is_none(),
+            Dataset::File(_) => false,
+        };
+        match cluster.libraries()? {
+            Some(stored) if !is_hidden => self.compare_libraries(&BTreeSet::from_iter(stored)),
+            _ => (self.import.say)(
+                "warning: FUNCTION DUMP is refused, so functions are not compared",
+            ),
         }
         for (db, keys) in cluster.databases()? {
             match source {
@@ -187,6 +187,19 @@ impl Verifier<'_> {
             }
         }
         Ok(())
+    }
+
+    fn compare_libraries(&mut self, stored: &BTreeSet<Vec<u8>>) {
+        for code in mem::take(&mut self.libraries).symmetric_difference(stored) {
+            self.differs(
+                &library_named(code),
+                if stored.contains(code) {
+                    "this code is only in kvd"
+                } else {
+                    "this code is missing in kvd"
+                },
+            );
+        }
     }
 
     fn report_surplus(&mut self, db: u64, names: &[&[u8]]) -> Result<()> {

@@ -277,6 +277,18 @@ fn a_source_that_forbids_psync_is_copied_by_scan() {
 }
 
 #[test]
+fn a_source_that_forbids_function_dump_is_verified_and_cut_over() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = &cluster(temp.path(), &["redb"])[0];
+    let (_redis, mut source, url) = source("redis-server", temp.path());
+    run(&mut source, "ACL SETUSER default -function");
+    let output = Importer::start(node, &[&url, "--verify", "--cutover"]).ends(0);
+    assert!(output.contains("functions are not compared"), "{output}");
+    assert_eq!(run(&mut node.client(), "FCALL oldf 0"), Reply::Int(7));
+}
+
+#[test]
 fn a_source_with_tls_and_a_password_is_followed() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
