@@ -83,6 +83,7 @@ fn bad_input_is_located_and_leaves_the_target_as_it_was() {
         string("big", &"v".repeat(3000)),
         string(&"k".repeat(3000), ""),
     );
+    let library = [vec![245], sized("#!lua name=broken\n(")].concat();
     for (file, message) in [
         (
             good[..good.len() - 11].to_vec(),
@@ -109,6 +110,7 @@ fn bad_input_is_located_and_leaves_the_target_as_it_was() {
         ),
         (rdb(&[b"\x02\x01s\x02\x01a\x01a"]), "offset 9, key \"s\""),
         (rdb(&[&long_value]), "longer than 2048 bytes"),
+        (rdb(&[&library]), "offset 9: library \"#!lua name=broken\""),
     ] {
         import(
             &node,
@@ -119,7 +121,6 @@ fn bad_input_is_located_and_leaves_the_target_as_it_was() {
         );
     }
     import(&node, &good, &[], 78, &["has data", "--replace"]);
-    let library = [vec![245], sized("#!lua name=broken\n(")].concat();
     let misfits = rdb(&[
         &library,
         module,

@@ -74,13 +74,16 @@ pub(super) fn read_file(
     let (mut last_key, mut stream_db) = (None, 0);
     let (error, relation) = loop {
         import.requests.check_stop()?;
+        let offset = reader.offset();
         match reader.record() {
             Ok(Record::Key(key, value)) => {
                 if let Err(error) = sink.key(last_key.insert(key), value) {
                     break (error, "");
                 }
             }
-            Ok(Record::Library(code)) => sink.library(code)?,
+            Ok(Record::Library(code)) => sink.library(code).map_err(|error| {
+                Error::refused(format_args!("{name}: offset {offset}: {error}"))
+            })?,
             Ok(Record::Field(name, value)) if name == b"repl-stream-db" => {
                 stream_db = number::parse_int(&value).unwrap_or(0).max(0) as u64;
             }
