@@ -167,6 +167,9 @@ fn replace_swaps_keys_and_functions_and_verify_finds_differences() {
     client.asks("ACL SETUSER ann on >pw +@all ~*", "OK");
     watcher.asks("SELECT 3; SET old 1; WATCH old", "OK; OK; OK");
     waiter.say("BLPOP nothing 0");
+    until("the client waits", || {
+        node.info_number("blocked_clients") == 1
+    });
     let expired = [&b"\xfc\x01\0\0\0\0\0\0\0"[..], &string("gone", "")].concat();
     let keys = ["a", "b", "c"].map(|key| string(key, "1")).concat();
     let file = rdb(&[&[245], &sized(&code("new")), &expired, &keys]);
@@ -220,13 +223,19 @@ fn staged_keys_survive_a_snapshot_transfer_a_failover_and_a_restart() {
     await_step(&nodes[old], 2);
     let missed = nodes[old].info_number("raft_applied_index");
     // An absent member holds back one purge, so the log must keep growing. Refused writes are logged.
-    let filler = format!("SET filler {}", "x".repeat(40_000));
+    let filler = "x".repeat(40_000);
     until("the log is purged", || {
-        nodes[old].client().asks(&filler, "-READONLY");
-        nodes[old].info_number("raft_purged_index") > missed
+        // After an election on a busy machine the filler goes through the other node.
+        for n in [old, other] {
+            nodes[n].client().call(&["SET", "filler", &filler]);
+        }
+        [old, other]
+            .iter()
+            .all(|n| nodes[*n].info_number("raft_purged_index") > missed)
     });
     nodes[late].start();
     level_digests(&nodes);
+    let old = leader(&nodes);
     nodes[old].client().asks("DBSIZE", "0");
     nodes[old].kill();
     importer.feed(&file[2_200_000..]);
