@@ -67,7 +67,8 @@ pub fn cut_over(endpoint: &Endpoint) -> Result<String> {
     }
     Err(
         Error::refused(format!("the importer has made no progress for {SILENCE:?}")).hint(
-            "see its output; if it has died, `kvd import URL --cutover` resumes and finishes",
+            "see its output; a running importer still cuts over once it has caught up, unless you \
+             restart it; if it has died, `kvd import URL --cutover` resumes and finishes",
         ),
     )
 }
