@@ -20,12 +20,25 @@ impl BloomFilter {
             return None;
         }
         let words = (keys.len() * BITS_PER_KEY).div_ceil(64).next_power_of_two();
-        let mut words = vec![0; words].into_boxed_slice();
+        let mut filter = BloomFilter::empty(words);
         for key in keys {
-            let hash = hash(key);
-            words[place(hash, words.len())] |= bits(hash);
+            filter.insert(hash(key));
         }
-        Some(BloomFilter { words })
+        Some(filter)
+    }
+
+    /// An empty filter of `words` words, a power of two.
+    pub(super) fn empty(words: usize) -> Self {
+        BloomFilter {
+            words: vec![0; words].into(),
+        }
+    }
+
+    /// Adds a key by its hash, and returns whether the filter changed.
+    pub(super) fn insert(&mut self, hash: u64) -> bool {
+        let is_new = !self.may_hold(hash);
+        self.words[place(hash, self.words.len())] |= bits(hash);
+        is_new
     }
 
     /// Whether the set may hold a key of this hash; `false` is certain.

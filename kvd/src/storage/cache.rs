@@ -6,16 +6,19 @@
 //!
 //! ```text
 //! shard:   sets of 8 slots             ring of entries, the oldest goes first
-//!          tag u32 | place u32  ---->  length u32 | key length u16 | kind u16 | since u64 | key | value
+//!          tag u32 | place u32  ---->  since, exists, key length, length: u64 | key | value
 //! ```
 //!
 //! Memory is allocated on demand, up to the budget. Once the ring is full only one miss in eight is
 //! inserted, which keeps the hit rate of uniform reads and saves most copies. Colliding hashes
-//! affect one set only.
+//! affect one set only. A Bloom filter (`key_filter`) answers for most absent keys.
+
+mod key_filter;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed, Ordering::SeqCst};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use self::key_filter::{Build, KeyFilter};
 use super::{Flow, Range, Read, Result, bloom};
 
 /// Parts with a lock of their own.
@@ -27,16 +30,19 @@ const WAYS: usize = 8;
 /// Slots get the budget divided by this: one slot per entry of 56 bytes.
 const SLOTS_PART: usize = 8;
 
+/// The key filter gets at most the budget divided by this.
+const FILTER_PART: usize = 32;
+
 /// Larger entries are not cached.
 const ENTRY_BYTES_MAX: usize = 4 << 10;
 
 /// In a full cache one miss in this many is inserted.
 const TAKEN_OF: u32 = 8;
 
-const HEAD_BYTES: usize = 16;
+const HEAD_BYTES: usize = 8;
 
-const ABSENT: u16 = 0;
-const VALUE: u16 = 1;
+/// Each length in an entry's head. That leaves 37 bits for the generation.
+const LENGTH_BITS: u32 = ENTRY_BYTES_MAX.ilog2() + 1;
 
 /// The generation of a reader that holds all memtables, for which every entry is valid.
 pub(super) const ALWAYS: u64 = u64::MAX;
@@ -55,6 +61,11 @@ pub struct CacheCounts {
 pub(super) struct Cache {
     shards: Box<[Counted]>,
     generation: AtomicU64,
+    /// The size of each shard's key filter.
+    filter_words: usize,
+    /// Engine reads that found nothing, since the last step of `build`.
+    absent_lookups: AtomicU64,
+    build: Mutex<Build>,
 }
 
 /// A shard, with counters beside its lock.
@@ -79,6 +90,7 @@ struct Shard {
     wrapped: Option<usize>,
     /// The offers since the ring was full for the first time; none before.
     offers: Option<u32>,
+    filter: Option<KeyFilter>,
 }
 
 impl Cache {
@@ -86,7 +98,9 @@ impl Cache {
     pub(super) fn new(bytes_max: usize) -> Option<Self> {
         let bytes = bytes_max / SHARDS;
         let slots_max = bytes / SLOTS_PART / size_of::<u64>() / WAYS * WAYS;
-        let ring_max = (bytes - bytes / SLOTS_PART).min(u32::MAX as usize / 2);
+        let filter_words = 1 << (bytes / FILTER_PART / size_of::<u64>()).checked_ilog2()?;
+        let ring_max =
+            (bytes - (slots_max + filter_words) * size_of::<u64>()).min(u32::MAX as usize / 2);
         if slots_max == 0 || ring_max < ENTRY_BYTES_MAX {
             return None;
         }
@@ -102,6 +116,9 @@ impl Cache {
         Some(Cache {
             shards: (0..SHARDS).map(|_| shard()).collect(),
             generation: AtomicU64::new(0),
+            filter_words,
+            absent_lookups: AtomicU64::new(0),
+            build: Mutex::default(),
         })
     }
 
@@ -119,25 +136,34 @@ impl Cache {
     ) -> Option<bool> {
         let counted = self.of(hash);
         let shard = lock(&counted.shard);
-        let found = shard.find(hash, key).map(|(_, at)| shard.entry(at));
-        let Some(entry) = found.filter(|entry| entry.since <= generation) else {
+        let Some(value) = shard.get(hash, key, generation) else {
             counted.misses.fetch_add(1, Relaxed);
             return None;
         };
         counted.hits.fetch_add(1, Relaxed);
-        if entry.kind == VALUE {
-            out(entry.value);
-        }
-        Some(entry.kind == VALUE)
+        Some(value.map(out).is_some())
     }
 
-    /// Whether the engine holds `key` between two flushes; `None` on a miss. Not counted as a read.
-    pub(super) fn exists(&self, key: &[u8]) -> Option<bool> {
+    /// Whether `engine` holds `key` between two flushes. Not counted as a read.
+    pub(super) fn exists(&self, engine: &dyn Read, key: &[u8]) -> Result<bool> {
         let hash = bloom::hash(key);
-        let shard = lock(&self.of(hash).shard);
-        shard
-            .find(hash, key)
-            .map(|(_, at)| shard.entry(at).kind == VALUE)
+        if let Some(value) = lock(&self.of(hash).shard).get(hash, key, ALWAYS) {
+            return Ok(value.is_some());
+        }
+        self.read_engine(engine, key, &mut |_| {})
+    }
+
+    fn read_engine(
+        &self,
+        engine: &dyn Read,
+        key: &[u8],
+        out: &mut dyn FnMut(&[u8]),
+    ) -> Result<bool> {
+        let found = engine.get(key, out)?;
+        if !found {
+            self.absent_lookups.fetch_add(1, Relaxed);
+        }
+        Ok(found)
     }
 
     /// A read-through wrapper for `base`, the engine at `generation`.
@@ -171,6 +197,9 @@ impl Cache {
         let hash = bloom::hash(key);
         let mut shard = lock(&self.of(hash).shard);
         let since = self.generation.load(SeqCst);
+        if let (Some(filter), Some(_)) = (&mut shard.filter, value) {
+            filter.insert(hash);
+        }
         let Some((slot, at)) = shard.find(hash, key) else {
             // Empty values are index rows, which are only scanned.
             if shard.offers.is_none() && value.is_some_and(|value| !value.is_empty()) {
@@ -186,6 +215,7 @@ impl Cache {
 
     /// Forgets everything: the engine may hold anything.
     pub(super) fn clear(&self) {
+        *lock(&self.build) = Build::default();
         for counted in &self.shards {
             let mut shard = lock(&counted.shard);
             let (ring_max, slots_max) = (shard.ring_max, shard.slots_max);
@@ -200,7 +230,9 @@ impl Cache {
     pub(super) fn counts(&self) -> CacheCounts {
         let mut counts = CacheCounts::default();
         for counted in &self.shards {
-            counts.bytes += lock(&counted.shard).bytes();
+            let shard = lock(&counted.shard);
+            let filter_words = shard.filter.as_ref().map_or(0, |_| self.filter_words);
+            counts.bytes += shard.bytes() + filter_words * size_of::<u64>();
             counts.hits += counted.hits.load(Relaxed);
             counts.misses += counted.misses.load(Relaxed);
         }
@@ -221,7 +253,7 @@ impl Read for Cached<'_> {
         if let Some(found) = self.cache.get(hash, key, generation, out) {
             return Ok(found);
         }
-        let found = self.base.get(key, &mut |value| {
+        let found = self.cache.read_engine(self.base, key, &mut |value| {
             self.cache.offer(hash, key, Some(value), generation);
             out(value);
         })?;
@@ -238,19 +270,36 @@ impl Read for Cached<'_> {
 }
 
 /// A panic in a value callback leaves this state unchanged.
-fn lock(shard: &Mutex<Shard>) -> MutexGuard<'_, Shard> {
-    shard.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 struct Entry<'a> {
     bytes: usize,
-    kind: u16,
+    exists: bool,
     since: u64,
     key: &'a [u8],
     value: &'a [u8],
 }
 
+fn head(bytes: usize, key_bytes: usize, exists: bool, since: u64) -> [u8; HEAD_BYTES] {
+    let state = since << 1 | u64::from(exists);
+    ((state << LENGTH_BITS | key_bytes as u64) << LENGTH_BITS | bytes as u64).to_le_bytes()
+}
+
 impl Shard {
+    /// The key's value as of `generation`, or `None` on a miss.
+    fn get(&self, hash: u64, key: &[u8], generation: u64) -> Option<Option<&[u8]>> {
+        match self.find(hash, key).map(|(_, at)| self.entry(at)) {
+            Some(entry) if entry.since <= generation => Some(entry.exists.then_some(entry.value)),
+            _ => self
+                .filter
+                .as_ref()?
+                .excludes(hash, generation)
+                .then_some(None),
+        }
+    }
+
     fn bytes(&self) -> usize {
         self.ring.len() + self.slots.len() * size_of::<u64>()
     }
@@ -264,15 +313,15 @@ impl Shard {
     }
 
     fn entry(&self, at: usize) -> Entry<'_> {
-        let head: &[u8; HEAD_BYTES] = self.ring[at..].first_chunk().expect("an entry is there");
-        let [l0, l1, l2, l3, k0, k1, kind0, kind1, since @ ..] = *head;
-        let bytes = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
-        let key = usize::from(u16::from_le_bytes([k0, k1]));
+        let head = u64::from_le_bytes(*self.ring[at..].first_chunk().expect("an entry is there"));
+        let [bytes, key] =
+            [head, head >> LENGTH_BITS].map(|bits| bits as usize % (1 << LENGTH_BITS));
+        let state = head >> (2 * LENGTH_BITS);
         let (key, value) = self.ring[at + HEAD_BYTES..at + bytes].split_at(key);
         Entry {
             bytes,
-            kind: u16::from_le_bytes([kind0, kind1]),
-            since: u64::from_le_bytes(since),
+            exists: state & 1 == 1,
+            since: state >> 1,
             key,
             value,
         }
@@ -299,16 +348,15 @@ impl Shard {
         let entry = self.entry(at);
         let (key, room) = (entry.key.len(), entry.value.len());
         let from = at + HEAD_BYTES + key;
-        let kind = match value {
-            None => ABSENT,
+        match value {
+            None => {}
             Some(value) if value.len() == room => {
-                self.ring[from..from + room].copy_from_slice(value);
-                VALUE
+                self.ring[from..from + room].copy_from_slice(value)
             }
             Some(_) => return false,
-        };
-        self.ring[at + 6..at + 8].copy_from_slice(&kind.to_le_bytes());
-        self.ring[at + 8..at + 16].copy_from_slice(&since.to_le_bytes());
+        }
+        let head = head(HEAD_BYTES + key + room, key, value.is_some(), since);
+        self.ring[at..at + HEAD_BYTES].copy_from_slice(&head);
         true
     }
 
@@ -328,12 +376,8 @@ impl Shard {
         if self.ring.len() < at + bytes {
             self.ring.resize(at + bytes, 0);
         }
-        let kind = if value.is_some() { VALUE } else { ABSENT };
         let entry = &mut self.ring[at..at + bytes];
-        entry[..4].copy_from_slice(&(bytes as u32).to_le_bytes());
-        entry[4..6].copy_from_slice(&(key.len() as u16).to_le_bytes());
-        entry[6..8].copy_from_slice(&kind.to_le_bytes());
-        entry[8..16].copy_from_slice(&since.to_le_bytes());
+        entry[..HEAD_BYTES].copy_from_slice(&head(bytes, key.len(), value.is_some(), since));
         entry[HEAD_BYTES..HEAD_BYTES + key.len()].copy_from_slice(key);
         entry[HEAD_BYTES + key.len()..].copy_from_slice(value_bytes);
         let first = self.set(hash);
@@ -399,6 +443,7 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
     use super::*;
+    use crate::storage::{Engine as _, Mark, MemoryEngine, Op};
 
     const BYTES: usize = 1 << 20;
 
@@ -447,9 +492,13 @@ mod tests {
         assert_eq!(get(&cache, b"longer", 1), Some(Some(b"22".to_vec())));
         assert_eq!(get(&cache, b"gone", ALWAYS), Some(None));
         assert_eq!(get(&cache, b"never read", 1), Some(Some(b"2".to_vec())));
+        let engine = MemoryEngine::new();
+        let batch = [Op::Put(b"gone", b"1"), Op::Put(b"not cached", b"1")];
+        engine.write(&batch, &Mark::default()).unwrap();
+        let keys = [&b"same"[..], b"gone", b"not cached", b"unknown"];
         assert_eq!(
-            [&b"same"[..], b"gone", b"unknown"].map(|key| cache.exists(key)),
-            [Some(true), Some(false), None]
+            keys.map(|key| cache.exists(&engine, key).unwrap()),
+            [true, false, true, false]
         );
     }
 
@@ -518,7 +567,7 @@ mod tests {
         let taken = count(100_000..108_000);
         assert!((950..1050).contains(&taken), "{taken}");
         cache.changed(b"only written", Some(b"1"));
-        assert_eq!(cache.exists(b"only written"), None);
+        assert_eq!(get(&cache, b"only written", ALWAYS), None);
     }
 
     #[test]

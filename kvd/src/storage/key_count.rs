@@ -38,8 +38,8 @@ impl KeyCount {
         let end = batch.partition_point(|op| point(op).0.starts_with(&self.prefix));
         let mut number = engine.count(self)?;
         for (key, exists) in batch[..end].iter().map(point) {
-            let existed = match cache.and_then(|cache| cache.exists(key)) {
-                Some(known) => known,
+            let existed = match cache {
+                Some(cache) => cache.exists(engine, key)?,
                 None => engine.get(key, &mut |_| {})?,
             };
             number += i64::from(exists) - i64::from(existed);

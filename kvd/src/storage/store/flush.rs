@@ -37,6 +37,9 @@ impl Store {
         };
         // Under load the apply thread holds each batch at the moment when its flush ends.
         self.retire(Vec::new());
+        if let Some(cache) = &self.cache {
+            cache.maintain_filter(&*self.engine)?;
+        }
         let Some(newest) = memtables.last() else {
             return Ok(0);
         };
