@@ -149,19 +149,22 @@ fn pop(
     if !list.exists() {
         return Ok(None);
     }
-    let ranks = end.ranks(&list, 0..count.unwrap_or(1));
     let popped = match count {
-        Some(_) => elements(call, &list, ranks.clone(), end)?,
-        None => peek(&list, end)?.into(),
+        Some(count) => {
+            let ranks = end.ranks(&list, 0..count);
+            let popped = elements(call, &list, ranks.clone(), end)?;
+            list.remove_range(Tree::MAIN, ranks)?;
+            popped
+        }
+        None => take(&mut list, end)?.into(),
     };
-    list.remove_range(Tree::MAIN, ranks)?;
     txn.save(key, list.finish(), &[end.pop_event()])?;
     Ok(Some(popped))
 }
 
-fn peek(list: &Collection<'_>, end: End) -> Result<Option<Bytes>, Failure> {
+fn take(list: &mut Collection<'_>, end: End) -> Result<Option<Bytes>, Failure> {
     let rank = end.ranks(list, 0..1).next();
-    rank.map(|rank| Ok(list.entry(Tree::MAIN, rank)?.value))
+    rank.map(|rank| Ok(list.take(Tree::MAIN, rank)?))
         .transpose()
 }
 
@@ -214,10 +217,9 @@ fn brpoplpush(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 fn move_element(call: &Call<'_>, txn: &mut Txn<'_>, from: End, to: End) -> Answer {
     let (source, destination) = (call.args[1], call.args[2]);
     let mut list = txn.view().collection(source, Kind::List)?;
-    let Some(element) = peek(&list, from)? else {
+    let Some(element) = take(&mut list, from)? else {
         return Ok(Reply::Null);
     };
-    list.remove_range(Tree::MAIN, from.ranks(&list, 0..1))?;
     if source == destination {
         to.push(&mut list, &element)?;
         txn.save(source, list.finish(), &[to.push_event(), from.pop_event()])?;

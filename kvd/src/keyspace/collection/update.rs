@@ -117,6 +117,17 @@ impl Collection<'_> {
         Ok(old)
     }
 
+    /// Removes the entry at `rank`, which must exist, and returns its value.
+    pub(crate) fn take(&mut self, tree: Tree, rank: u64) -> Result<Bytes, Failure> {
+        assert!(rank < self.len(tree), "the rank is in the tree");
+        let mut value = Bytes::new();
+        self.update(tree, Target::Rank(rank), &mut |pager, leaf, slot| {
+            value = pager.load(Cell::at(leaf, slot.start)?.value)?;
+            pager.remove_cells(leaf, slot, 1)
+        })?;
+        Ok(value)
+    }
+
     /// Removes the entries with these ranks, as far as they exist, with one descent per leaf.
     pub(crate) fn remove_range(&mut self, tree: Tree, ranks: Range<u64>) -> Result<(), Failure> {
         let kept = self.len(tree) - ranks.end.min(self.len(tree)).saturating_sub(ranks.start);
