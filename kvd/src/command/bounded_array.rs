@@ -4,6 +4,9 @@ use super::{Call, Failure};
 use crate::command::spec::REPLY_BYTES_MAX;
 use crate::resp::Reply;
 
+/// The most elements that memory is reserved for in advance.
+const RESERVED_PARTS_MAX: u64 = 1024;
+
 /// An array reply under construction.
 pub(super) struct BoundedArray {
     parts: Vec<Reply>,
@@ -25,7 +28,10 @@ impl BoundedArray {
         if parts > (call.room / Reply::Null.bytes()) as u64 {
             return Err(too_long());
         }
-        Ok(BoundedArray::new(call))
+        Ok(BoundedArray {
+            parts: Vec::with_capacity(parts.min(RESERVED_PARTS_MAX) as usize),
+            ..BoundedArray::new(call)
+        })
     }
 
     /// An empty array for the next element, limited to the room that is left.
@@ -37,6 +43,7 @@ impl BoundedArray {
     }
 
     /// Appends an element. Returns false once the limit is exceeded.
+    #[inline]
     pub(super) fn push(&mut self, part: Reply) -> bool {
         let bytes = part.bytes();
         if self.over || bytes > self.room {

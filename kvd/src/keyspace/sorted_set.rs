@@ -116,6 +116,16 @@ impl<'a> SortedSet<'a> {
             .map(|entry| decode(entry?))
     }
 
+    /// As [`Self::range`], for a caller that keeps all the members.
+    pub(crate) fn whole_range(
+        &self,
+        ranks: Range<u64>,
+        reverse: bool,
+    ) -> impl Iterator<Item = Result<Scored, Failure>> {
+        let entries = self.collection.entries(BY_SCORE, ranks, reverse);
+        entries.sharing().map(|entry| decode(entry?))
+    }
+
     /// Sets the score of `member` and returns the old one. An equal score is not a change.
     pub(crate) fn set(&mut self, member: &[u8], score: f64) -> Result<Option<f64>, Failure> {
         let stored = encode_score(score);
@@ -195,6 +205,7 @@ fn encode_score(score: f64) -> [u8; 8] {
 }
 
 /// The score at the start of `stored`.
+#[inline]
 pub(crate) fn decode_score(mut stored: &[u8]) -> Result<f64, Failure> {
     let bits = stored.try_get_u64().map_err(|_| damaged())?;
     let score = f64::from_bits(if bits & SIGN == 0 { !bits } else { bits ^ SIGN });
@@ -205,6 +216,7 @@ pub(crate) fn decode_score(mut stored: &[u8]) -> Result<f64, Failure> {
     }
 }
 
+#[inline]
 fn decode(Entry { mut key, .. }: Entry) -> Result<Scored, Failure> {
     let score = decode_score(&key)?;
     key.advance(size_of::<f64>());

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::page::{self, Cell, Child, FIRST_CELL, damaged};
+use super::page::{self, Cell, Child, FIRST_CELL, Field, damaged};
 use super::pager::Pager;
 use super::{Collection, Entry, Tree};
 use crate::keyspace::Failure;
@@ -194,6 +194,8 @@ impl Collection<'_> {
             ranks: ranks.start..ranks.end.min(len),
             reverse,
             heads_only: false,
+            shared: None,
+            leaf: 0..0,
             path: vec![(Cow::Borrowed(self.root(tree)), 0..len)],
             starts: vec![FIRST_CELL],
         }
@@ -217,6 +219,10 @@ pub(crate) struct Entries<'c> {
     ranks: Range<u64>,
     reverse: bool,
     heads_only: bool,
+    /// With [`Self::sharing`]: a copy of the current leaf's cells in `ranks`, and their offset.
+    shared: Option<(Bytes, usize)>,
+    /// The ranks in the current leaf.
+    leaf: Range<u64>,
     /// The pages from the root to the current leaf, with the ranks under each.
     path: Vec<(Cow<'c, [u8]>, Range<u64>)>,
     /// The offsets of the current leaf's cells, as far as they are parsed.
@@ -232,28 +238,71 @@ impl Entries<'_> {
         }
     }
 
-    fn at(&mut self, rank: u64) -> Result<Entry, Failure> {
-        while self
-            .path
-            .pop_if(|(_, ranks)| !ranks.contains(&rank))
-            .is_some()
-        {
-            self.starts.truncate(1);
+    /// Makes the entries of a leaf share one allocation. The caller should keep all of them or none.
+    pub(crate) fn sharing(self) -> Self {
+        Entries {
+            shared: Some((Bytes::new(), 0)),
+            ..self
         }
+    }
+
+    /// The entry at `rank`, which has just left `self.ranks`.
+    #[inline]
+    fn at(&mut self, rank: u64) -> Result<Entry, Failure> {
+        if !self.leaf.contains(&rank) {
+            self.enter_leaf(rank)?;
+        }
+        let start = self.starts[(rank - self.leaf.start) as usize];
+        let Some((cells, offset)) = &self.shared else {
+            let (leaf, _) = self.path.last().ok_or_else(damaged)?;
+            return self.collection.load(leaf, start, self.heads_only);
+        };
+        let share = |field: Field<'_>| match field.overflow {
+            None => Ok(cells.slice_ref(field.inline)),
+            Some(_) => self.collection.pager.load(field),
+        };
+        let cell = Cell::at(cells, start - offset)?;
+        Ok(Entry {
+            key: share(cell.key)?,
+            value: share(cell.value)?,
+        })
+    }
+
+    /// Moves to the leaf of `rank`, and parses it as far as the iteration will reach.
+    fn enter_leaf(&mut self, rank: u64) -> Result<(), Failure> {
+        self.leaf = 0..0;
+        self.seek(rank)?;
+        let (leaf, ranks) = self.path.last().ok_or_else(damaged)?;
+        if !ranks.contains(&rank) {
+            return Err(damaged());
+        }
+        let wanted = [self.ranks.start.min(rank), self.ranks.end.max(rank + 1)];
+        let [first, end] =
+            wanted.map(|rank| (rank.clamp(ranks.start, ranks.end) - ranks.start) as usize);
+        self.starts.truncate(1);
+        for parsed in 0..end {
+            self.starts.push(Cell::at(leaf, self.starts[parsed])?.end);
+        }
+        if let Some(shared) = &mut self.shared {
+            let span = self.starts[first]..self.starts[end];
+            *shared = (Bytes::copy_from_slice(&leaf[span.clone()]), span.start);
+        }
+        self.leaf = ranks.clone();
+        Ok(())
+    }
+
+    /// Makes `path` lead to the leaf of `rank`.
+    fn seek(&mut self, rank: u64) -> Result<(), Failure> {
+        self.path.retain(|(_, ranks)| ranks.contains(&rank));
         let pager = &self.collection.pager;
         loop {
             let (page, ranks) = self.path.last().ok_or_else(damaged)?;
-            let within = rank - ranks.start;
             if page::is_leaf(page) {
-                for parsed in self.starts.len() - 1..within as usize {
-                    self.starts.push(Cell::at(page, self.starts[parsed])?.end);
-                }
-                return self
-                    .collection
-                    .load(page, self.starts[within as usize], self.heads_only);
+                return Ok(());
             }
+            let within = Target::Rank(rank - ranks.start);
             let Branch { child, target, .. } =
-                pager.branch(page, ranks.end - ranks.start, Target::Rank(within))?;
+                pager.branch(page, ranks.end - ranks.start, within)?;
             let Target::Rank(within_child) = target else {
                 unreachable!("a rank stays a rank")
             };
@@ -267,6 +316,7 @@ impl Entries<'_> {
 impl Iterator for Entries<'_> {
     type Item = Result<Entry, Failure>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         let rank = if self.reverse {
             self.ranks.next_back()

@@ -180,9 +180,16 @@ fn an_unsorted_tree_equals_a_vector() {
                 .entries(Tree::MAIN, ranks.clone(), true)
                 .map(|entry| entry.unwrap().value);
             assert!(read.eq(model[at..end].iter().rev()));
+            for reverse in [false, true] {
+                let entries = || tree.entries(Tree::MAIN, ranks.clone(), reverse);
+                let shared = entries().sharing().map(Result::unwrap);
+                assert!(shared.eq(entries().map(Result::unwrap)));
+            }
             if random.random_ratio(if round % 2000 < 1500 { 1 } else { 20 }, 50) {
                 tree.remove_range(Tree::MAIN, ranks).unwrap();
                 model.drain(at..end);
+            } else if at < len && round % 23 == 0 {
+                assert_eq!(tree.take(Tree::MAIN, at as u64).unwrap(), model.remove(at));
             } else if at < len && round % 5 == 0 {
                 assert_eq!(
                     tree.replace(Tree::MAIN, at as u64, &value).unwrap(),
