@@ -11,7 +11,7 @@ use crate::keyspace::Db;
 use crate::resp::{Protocol, Reply};
 
 /// Argument lists up to this length need no allocation.
-const FEW: usize = 4;
+const FEW: usize = 6;
 
 /// Requests of this size fill most of their buffer, so copying them saves no memory.
 const LONG: usize = 64 << 10;

@@ -229,6 +229,8 @@ impl Executor {
         let first = outcomes.len();
         let asked = progress.apply_entries(entries, &mut txn, outcomes)?;
         let changes = txn.end();
+        // Otherwise the store would copy its list of memtables.
+        drop(base);
         self.show(changes, progress, &outcomes[first..])?;
         if asked {
             (self.on_asked)(&self.progress.position, &self.store)?;
