@@ -122,6 +122,19 @@ fn scripts_run_inside_pipelines_transactions_and_once() {
 }
 
 #[test]
+fn a_library_written_for_valkey_loads_and_runs() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let nodes = start(temp.path(), 1, &PATIENT);
+    let mut client = nodes[0].client();
+    let library = LIBRARY.replace("redis.", "server.");
+    assert_eq!(
+        client.call(&["FUNCTION", "LOAD", &library]),
+        Reply::bulk("lib")
+    );
+    client.asks("FCALL add 1 n; FCALL add 1 n", "1; 2");
+}
+
+#[test]
 fn scripts_and_libraries_survive_failover_restart_snapshot_and_backup() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let mut nodes = start(temp.path(), 3, &["--max-log-bytes", "65536"]);

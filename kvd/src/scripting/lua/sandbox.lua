@@ -285,6 +285,7 @@ for name, value in pairs(env.redis) do
   if name == "log" or sub(name, 1, 4) == "LOG_" or sub(name, 1, 6) == "REDIS_" then loading_redis[name] = value end
 end
 local loading_env = strict({ redis = protect(strict(loading_redis)) })
+loading_env.server = loading_env.redis
 
 -- Seal the environment.
 
@@ -292,6 +293,8 @@ local globals, string_meta = getfenv(0), getmetatable("")
 for name, value in pairs(env) do
   if type(value) == "table" and value ~= globals then env[name] = protect(value) end
 end
+-- Valkey's name, which imported functions may use.
+env.server = env.redis
 string_meta.__metatable = protect({ __index = env.string })
 for name in pairs(globals) do
   globals[name] = nil
