@@ -58,6 +58,7 @@ mod release;
 mod remedies;
 mod replicas;
 mod rewrites;
+mod script_results;
 mod scripting;
 mod sentinel;
 mod settings;

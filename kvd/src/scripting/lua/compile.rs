@@ -14,6 +14,9 @@ const PIECE_BYTES: usize = 1024;
 /// The first byte of bytecode, which Lua does not verify reliably.
 const BYTECODE_MARK: u8 = 0x1b;
 
+/// What `load` returns after a failed allocation. A syntax error differs, since it has a position.
+const OUT_OF_MEMORY: &str = "not enough memory";
+
 pub(super) fn install(lua: &Lua, helpers: &Table) -> Result<()> {
     lua.set_named_registry_value(LOAD, lua.globals().raw_get::<Function>("load")?)?;
     define(lua, helpers, "loadstring", loadstring)
@@ -38,6 +41,9 @@ pub(super) fn compile(lua: &Lua, code: &[u8], name: &[u8]) -> Result<Function> {
     lua.gc_restart();
     match loaded? {
         (Some(function), _) => Ok(function),
+        (None, Value::String(text)) if text == OUT_OF_MEMORY => {
+            Err(run(lua).budget.out_of_memory().into())
+        }
         (None, problem) => {
             let problem = errors::normalize(lua, &problem)?;
             Err(Error::runtime(

@@ -10,6 +10,7 @@ mod json;
 mod msgpack;
 mod native;
 mod pattern;
+mod protect;
 mod redis;
 mod registration;
 mod strings;
@@ -80,6 +81,7 @@ impl Interpreter {
         let helpers = native::helpers(&lua)?;
         compile::install(&lua, &helpers)?;
         errors::install(&lua, &helpers)?;
+        protect::install(&lua, &helpers)?;
         registration::install(&lua, &helpers)?;
         let libraries = lua.create_table_from([
             ("bit", bit::library(&lua)?),
@@ -175,10 +177,10 @@ impl Interpreter {
         let chunk = compile::compile(&self.lua, code, b"@user_function")
             .map_err(|error| self.failure("Error compiling function: ", &error))?;
         run(&self.lua).registered = Some(Default::default());
-        let result = self.run_library.call::<(bool, Value)>(chunk);
+        let result = self.run_library.call::<(bool, Value, Value)>(chunk);
         let registered = run(&self.lua).registered.take().unwrap_or_default();
-        if let (false, problem) = result.map_err(|error| self.failure(CONTEXT, &error))? {
-            let text = errors::uncaught(&self.lua, &problem);
+        if let (false, problem, status) = result.map_err(|error| self.failure(CONTEXT, &error))? {
+            let text = errors::uncaught(&self.lua, &problem, &status);
             return Err(Reply::error(format!("ERR {CONTEXT}{text}")));
         }
         let (mut infos, mut programs) = (Vec::new(), HashMap::new());
@@ -217,11 +219,11 @@ impl Interpreter {
                 },
             )?;
             let (keys, args) = (convert::strings(lua, keys)?, convert::strings(lua, args)?);
-            entry.call::<(bool, Value)>((&program.function, dispatch, keys, args))
+            entry.call::<(bool, Value, Value)>((&program.function, dispatch, keys, args))
         });
-        let reply = result.and_then(|(ok, value)| match ok {
+        let reply = result.and_then(|(ok, value, status)| match ok {
             true => convert::to_reply(lua, &value),
-            false => Ok(errors::script_failure(lua, &program.name, &value)),
+            false => Ok(errors::script_failure(lua, &program.name, &value, &status)),
         });
         reply.unwrap_or_else(|error| self.failure("", &error))
     }

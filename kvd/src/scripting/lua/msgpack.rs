@@ -2,6 +2,7 @@
 
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
 
+use super::errors::depth_error;
 use super::native::{Args, Meter, Output, RESULTS_MAX, VALUE_STEPS, array_extent, define};
 
 /// As in Redis, deeper tables are packed as nil, which also ends cycles.
@@ -171,7 +172,7 @@ impl<'a> Decoder<'a> {
             Head::Map(len) => (len, true),
         };
         if depth == UNPACK_DEPTH_MAX {
-            return Err(Error::runtime(
+            return Err(depth_error(
                 "Found too many nested data structures in input.",
             ));
         }

@@ -34,6 +34,8 @@ pub(super) struct Run {
     pub(super) registered: Option<BTreeMap<String, (FunctionInfo, RegistryKey)>>,
     /// Where an uncaught error was raised.
     pub(super) failed_at: Option<errors::Location>,
+    /// It came from `error` or `assert`, so the script has chosen its value.
+    pub(super) raised_by_script: bool,
     /// The script has changed the interpreter, which must not run another.
     pub(super) retired: bool,
 }
@@ -47,6 +49,7 @@ impl Run {
             json: json::Settings::default(),
             registered: None,
             failed_at: None,
+            raised_by_script: false,
             retired: false,
         }
     }

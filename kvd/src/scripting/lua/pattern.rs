@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use mlua::{Error, Result};
 
+use super::errors::depth_error;
 use super::native::Meter;
 
 const CAPTURES_MAX: usize = 32;
@@ -152,7 +153,7 @@ impl<'a> Matcher<'a> {
             self.choices.push((self.state, Retry::Shorter(start + min)));
         }
         if self.choices.len() > CHOICES_MAX {
-            return Err(Error::runtime("pattern too complex"));
+            return Err(depth_error("pattern too complex"));
         }
         Ok(self.state.text >= start + min)
     }

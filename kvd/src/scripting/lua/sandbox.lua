@@ -6,10 +6,10 @@
 
 local native, libraries = ...
 
-local error, getfenv, next, pairs, pcall = error, getfenv, next, pairs, pcall
+local error, getfenv, next, pairs, unpack = error, getfenv, next, pairs, unpack
 local rawget, rawset, select, setfenv, setmetatable = rawget, rawset, select, setfenv, setmetatable
 local collectgarbage, tonumber, tostring, type = collectgarbage, tonumber, tostring, type
-local unpack, xpcall = unpack, xpcall
+local pcall, xpcall, thread_failure = native.pcall, native.xpcall, native.thread_failure
 local create, resume = coroutine.create, coroutine.resume
 local concat, insert, remove, sort = table.concat, table.insert, table.remove, table.sort
 local sub = string.sub
@@ -97,11 +97,11 @@ env.collectgarbage = as_c_function(function(option, ...)
   return collectgarbage(option, ...)
 end)
 
--- Catching errors. `caught` raises again if the script was aborted.
+-- Catching errors. `caught` takes an error value and its status code, and raises again if the script was aborted.
 
 local function after_pcall(ok, ...)
   if ok then return true, ... end
-  local problem = caught((...))
+  local problem = caught(...)
   return false, type(problem) == "table" and rawget(problem, "err") or problem
 end
 
@@ -109,15 +109,15 @@ function env.pcall(...)
   return after_pcall(pcall(...))
 end
 
-local function after_resume(ok, ...)
+local function after_call(ok, ...)
   if ok then return true, ... end
-  return false, caught((...))
+  return false, caught(...)
 end
 
 -- The handler runs after unwinding: while an error leaves the hook, Lua calls no further hook.
 local function after_xpcall(handler, ok, ...)
   if ok then return true, ... end
-  local handled, result = after_resume(pcall(handler, caught((...))))
+  local handled, result = after_call(pcall(handler, caught(...)))
   if handled then return false, result end
   return false, "error in error handling"
 end
@@ -126,21 +126,28 @@ function env.xpcall(f, handler)
   return after_xpcall(handler, pcall(f))
 end
 
--- Each coroutine counts its own instructions, so short ones would never reach the hook.
-local function checked_resume(...)
-  check()
-  return after_resume(resume(...))
+local function after_resume(thread, ok, ...)
+  if ok then return true, ... end
+  return false, caught((...), thread_failure(thread))
 end
-env.coroutine.resume = checked_resume
 
-local function rethrow(ok, ...)
+-- Each coroutine counts its own instructions, so short ones would never reach the hook.
+function env.coroutine.resume(thread, ...)
+  check()
+  return after_resume(thread, resume(thread, ...))
+end
+
+local function rethrow(thread, ok, ...)
   if ok then return ... end
-  error((...), 0)
+  error(native.leaving_thread((...), thread_failure(thread)), 0)
 end
 
 function env.coroutine.wrap(f)
   local thread = create(f)
-  return function(...) return rethrow(checked_resume(thread, ...)) end
+  return function(...)
+    check()
+    return rethrow(thread, resume(thread, ...))
+  end
 end
 
 -- Loading source text
@@ -151,7 +158,7 @@ env.load = as_c_function(function(reader, name)
   if type(reader) ~= "function" then bad_argument(1, "load", "function", reader) end
   local pieces = {}
   while true do
-    local ok, piece = after_resume(pcall(reader))
+    local ok, piece = after_call(pcall(reader))
     if not ok then return nil, piece end
     if piece == nil or piece == "" then return native.loadstring(concat(pieces), name or "=(load)") end
     if type(piece) ~= "string" then return nil, "reader function must return a string" end

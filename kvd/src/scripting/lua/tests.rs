@@ -53,6 +53,12 @@ fn running_out_of_memory_cannot_be_caught() {
     for body in [
         "pcall(string.rep, 'ab', 2^62)",
         "local s = ('x'):rep(2^24) pcall(function() return s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s end)",
+        "local s = ('x'):rep(2^24) return s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s",
+        "local s = ('x'):rep(2^27) xpcall(function() return s..s end, tostring)",
+        "local s = ('x'):rep(2^27) xpcall(error, function() return s..s end)",
+        "local s = ('x'):rep(2^27) load(function() return s..s end)",
+        "local s = ('x'):rep(2^27) coroutine.resume(coroutine.create(function() error(s) end))",
+        "local s = ('x'):rep(2^27) pcall(coroutine.wrap(function() return s..s end))",
     ] {
         assert_aborted(body, AMPLE, "memory limit");
     }
@@ -80,6 +86,14 @@ fn depth_limits_abort_unless_they_are_caught() {
         (
             "local function f() cjson.encode(1) f() end f()",
             "stack overflow; nothing",
+        ),
+        (
+            "local function f() return 1 + f() end coroutine.wrap(f)()",
+            "stack overflow",
+        ),
+        (
+            "local t = {} t.t = t coroutine.wrap(function() cjson.encode(t) end)()",
+            "nesting",
         ),
         ("local t = {} t.t = t cjson.encode(t)", "nesting"),
         ("cmsgpack.unpack(('\\145'):rep(1e5))", "nested"),

@@ -3,6 +3,7 @@
 use mlua::{Error, Lua, Result, Table, Value};
 
 use super::{DEPTH_MAX, ESCAPES, Settings, Switch};
+use crate::scripting::lua::errors::depth_error;
 use crate::scripting::lua::native::{Meter, VALUE_STEPS};
 use crate::scripting::lua::pattern::until_zero;
 
@@ -73,7 +74,7 @@ impl Decoder<'_> {
             let depth = self.open.len() as i64 + 1;
             if depth > self.settings.decode_depth.min(DEPTH_MAX) {
                 let at = self.at;
-                return Err(Error::runtime(format!(
+                return Err(depth_error(format!(
                     "Found too many nested data structures ({depth}) at character {at}"
                 )));
             }

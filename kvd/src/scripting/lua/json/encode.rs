@@ -4,6 +4,7 @@ use mlua::{Error, Lua, LuaString, Result, Table, Value};
 
 use super::{DEPTH_MAX, Settings, Switch};
 use crate::scripting::lua::convert::format_general;
+use crate::scripting::lua::errors::depth_error;
 use crate::scripting::lua::native::{Output, VALUE_STEPS, array_extent, as_number, type_name};
 
 /// An array or object that is being written.
@@ -88,7 +89,7 @@ impl Encoder<'_> {
     fn begin(&mut self, table: &Table) -> Result<()> {
         let depth = self.open.len() as i64 + 1;
         if depth > self.settings.encode_depth.min(DEPTH_MAX) {
-            return Err(Error::runtime(format!(
+            return Err(depth_error(format!(
                 "Cannot serialise, excessive nesting ({depth})"
             )));
         }
