@@ -257,13 +257,25 @@ pub(super) fn stored_reply(
     sequence: &[u8],
 ) -> Result<Option<Reply>, Failure> {
     let (name, sequence) = identity(token, sequence)?;
-    read_reply(view, name, sequence)
+    Ok(read_reply(view, name, sequence)?.map(|stored| stored.reply))
 }
 
-fn read_reply(view: &View<'_>, name: &str, sequence: u64) -> Result<Option<Reply>, Failure> {
-    view.system(&reply_key(name, sequence))?
-        .map(|stored| decode(&stored).ok_or_else(|| Reply::error("ERR internal error").into()))
-        .transpose()
+struct Stored {
+    reply: Reply,
+    /// It is valid RESP, which a script's big number need not be.
+    is_valid: bool,
+}
+
+fn read_reply(view: &View<'_>, name: &str, sequence: u64) -> Result<Option<Stored>, Failure> {
+    let Some(bytes) = view.system(&reply_key(name, sequence))? else {
+        return Ok(None);
+    };
+    let valid = decode(ReplyDecoder::new(), &bytes);
+    let is_valid = valid.is_some();
+    let reply = valid
+        .or_else(|| decode(ReplyDecoder::with_any_big_number(), &bytes))
+        .ok_or_else(|| Reply::error("ERR internal error"))?;
+    Ok(Some(Stored { reply, is_valid }))
 }
 
 /// The first execution under a token and a sequence number.
@@ -290,15 +302,18 @@ impl<'a> Attempt<'a> {
             return Err(forgotten("the sequence number is below the window"));
         }
         token.used_ms = now_ms;
-        let Some(reply) = read_reply(&txn.view(), name, sequence)? else {
+        let Some(stored) = read_reply(&txn.view(), name, sequence)? else {
             return Ok(ControlFlow::Continue(Attempt {
                 name,
                 sequence,
                 token,
             }));
         };
-        token.write(txn, name);
-        Ok(ControlFlow::Break(reply))
+        // Release 0.2.0 cannot read the others and so leaves the token alone. All members must agree.
+        if stored.is_valid {
+            token.write(txn, name);
+        }
+        Ok(ControlFlow::Break(stored.reply))
     }
 
     /// Stores the reply, which must fit [`REPLY_BYTES_MAX`]. Without one, the command may run again.
@@ -353,8 +368,7 @@ fn encode(reply: &Reply) -> Vec<u8> {
     out.chunks().flatten().copied().collect()
 }
 
-fn decode(bytes: &[u8]) -> Option<Reply> {
-    let mut decoder = ReplyDecoder::new();
+fn decode(mut decoder: ReplyDecoder, bytes: &[u8]) -> Option<Reply> {
     decoder.feed(bytes);
     decoder.next().ok().flatten()
 }
@@ -440,6 +454,20 @@ mod tests {
         world.call("FLUSHALL");
         assert_eq!(world.call(&format!("ONCE {token} 1 INCR a")), Reply::Int(1));
         assert_eq!(world.call("STRLEN a"), Reply::Int(0));
+    }
+
+    #[test]
+    fn a_stored_reply_that_older_members_cannot_read_does_not_renew_the_token() {
+        let mut world = World::new();
+        let token = world.token();
+        let base = world.store.read().unwrap();
+        let mut txn = Txn::new(&base, 2, world.now_ms + 1, 7, Limits::default()).unwrap();
+        txn.set_system(&reply_key(&token, 1), Some(b"*1\r\n(1.5\r\n"));
+        let before = txn.view().systems(PREFIX).unwrap();
+        let retry = Attempt::begin(token.as_bytes(), b"1", &mut txn).unwrap();
+        let first = Reply::Array(vec![Reply::BigNumber("1.5".to_owned())]);
+        assert_eq!(retry.break_value(), Some(first));
+        assert_eq!(txn.view().systems(PREFIX).unwrap(), before);
     }
 
     #[test]

@@ -79,6 +79,7 @@ pub struct ReplyDecoder {
     /// The incomplete aggregates, outermost first.
     open: Vec<Aggregate>,
     failed: Option<DecodeError>,
+    any_big_number: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -137,6 +138,14 @@ impl ReplyDecoder {
     /// A decoder at the start of a stream, without an allocation.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Like [`Self::new`], but any line is a big number, as in the reply of a script.
+    pub(crate) fn with_any_big_number() -> Self {
+        ReplyDecoder {
+            any_big_number: true,
+            ..Self::default()
+        }
     }
 
     /// Appends received bytes. After an error they are dropped.
@@ -265,7 +274,12 @@ impl ReplyDecoder {
             [b'\r', b'\n', ..] => {}
             _ => return Err(DecodeError::LineEnd),
         }
-        let token = token(kind, &self.buffer[1..end])?;
+        let token = match (kind, &self.buffer[1..end]) {
+            (b'(', rest) if self.any_big_number => {
+                Token::Value(Reply::BigNumber(text(rest).into_owned()))
+            }
+            (kind, rest) => token(kind, rest)?,
+        };
         self.buffer.advance(end + 2);
         self.scanned = 0;
         if self.buffer.is_empty() && self.buffer.capacity() > IDLE_CAPACITY_MAX {
