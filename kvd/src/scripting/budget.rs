@@ -8,6 +8,8 @@ use tokio::time::Instant;
 use crate::resp::Reply;
 
 /// The most bytes of Lua heap that a script may add. Its changes have the same limit.
+///
+/// Only this limit keeps Lua's lexer from CVE-2025-46819. Keep it well below 1 GiB.
 pub(super) const MEMORY_BYTES_MAX: usize = 256 << 20;
 
 /// The script must stop. The reason is in its [`Budget`].

@@ -119,6 +119,8 @@ impl Interpreter {
     /// Starts the work for one command.
     pub(super) fn begin(&mut self, budget: Arc<Budget>, seed: u64) {
         self.lua.set_app_data(Run::new(budget, seed));
+        // Only this limit keeps the lexer from CVE-2025-46819: it counts the `=` of a long bracket in
+        // an `int`, which takes a token of 1 GiB or more to overflow.
         let limit = self.lua.used_memory() + MEMORY_BYTES_MAX;
         self.lua
             .set_memory_limit(limit)
