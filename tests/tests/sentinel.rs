@@ -3,6 +3,8 @@
 use kvd::resp::Reply;
 use kvd_tests::{Client, Node, alone, cluster, join, leader, shared, until};
 
+use crate::dialogue::{Dialogue as _, shown};
+
 fn master_addr(node: &Node, name: &str) -> Reply {
     node.client()
         .call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", name])
@@ -139,5 +141,52 @@ fn tls_clients_are_told_tls_ports() {
     );
     for (client, from, to) in &mut views {
         assert_eq!(client.receive().unwrap(), switch_event(from, to));
+    }
+}
+
+#[test]
+fn no_client_can_publish_a_sentinel_event() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = cluster(temp.path(), &["memory"; 2]);
+    let mut subscribers: Vec<_> = nodes.iter().map(Node::client).collect();
+    for subscriber in &mut subscribers {
+        subscriber.asks("PSUBSCRIBE *", "[psubscribe * 1]");
+    }
+    for node in &nodes {
+        let mut client = node.client();
+        for channel in [
+            "+switch-master",
+            "+sdown",
+            "-odown",
+            "+slave",
+            "+sentinel",
+            "+failover-end",
+        ] {
+            client.asks(&format!("PUBLISH {channel} forged"), "-ERR");
+            client.asks(
+                &format!("MULTI; SET k v; PUBLISH {channel} forged; EXEC"),
+                "OK; QUEUED; QUEUED; [OK -ERR]",
+            );
+            let script = "return redis.call('PUBLISH', ARGV[1], 'forged')";
+            assert!(client.call(&["EVAL", script, "0", channel]).is_error());
+        }
+        for channel in [
+            "+15550100",
+            "-1",
+            "+",
+            "switch-master",
+            "+switch-master:app",
+        ] {
+            client.asks(&format!("PUBLISH {channel} hello"), "1");
+            for subscriber in &mut subscribers {
+                let mut message = shown(&subscriber.receive().unwrap());
+                // A busy machine may cause a real failover.
+                while message.contains("+switch-master mymaster") {
+                    message = shown(&subscriber.receive().unwrap());
+                }
+                assert_eq!(message, format!("[pmessage * {channel} hello]"));
+            }
+        }
     }
 }

@@ -207,11 +207,18 @@ fn sunsubscribe(args: &[&[u8]]) -> Answer {
 }
 
 fn message(shard: bool, args: &[&[u8]]) -> Answer {
-    Ok(Effect::Publish(Message {
+    let message = Message {
         shard,
         channel: name(Family::Channel, args[1])?,
         payload: Bytes::copy_from_slice(args[2]),
-    }))
+    };
+    if message.is_sentinel_event() {
+        let channel = message.channel.escape_ascii();
+        return error(format!(
+            "ERR channel '{channel}' is reserved for Sentinel events"
+        ));
+    }
+    Ok(Effect::Publish(message))
 }
 
 fn publish(args: &[&[u8]]) -> Answer {

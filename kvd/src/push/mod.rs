@@ -6,6 +6,7 @@ mod awaited;
 mod events;
 mod inbox;
 mod monitor;
+mod sentinel_events;
 mod topics;
 mod tracking;
 

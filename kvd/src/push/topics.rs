@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::events::Events;
 use super::inbox::{Inbox, Push};
+use super::sentinel_events::is_sentinel_channel;
 use crate::keyspace::Db;
 use crate::resp::glob;
 
@@ -42,6 +43,11 @@ impl Message {
     /// Its size in memory.
     pub fn bytes(&self) -> usize {
         size_of::<Message>() + self.channel.len() + self.payload.len()
+    }
+
+    /// Whether a subscriber would take it for an event of a Sentinel.
+    pub(crate) fn is_sentinel_event(&self) -> bool {
+        !self.shard && is_sentinel_channel(&self.channel)
     }
 }
 
@@ -91,11 +97,16 @@ impl Topics {
     }
 
     /// Delivers a message, and returns the number of matching subscriptions.
+    ///
+    /// A Sentinel event is dropped. PUBLISH refuses those, but a member of an older version relays them.
     pub fn publish(&self, message: &Message) -> usize {
+        if message.is_sentinel_event() {
+            return 0;
+        }
         self.publish_to(message, |_| true)
     }
 
-    /// As [`Self::publish`], for the clients whose id is `wanted`.
+    /// Delivers one of the node's own messages, on any channel, to the clients whose id is `wanted`.
     pub(crate) fn publish_to(&self, message: &Message, wanted: impl Fn(u64) -> bool) -> usize {
         self.for_each_receiver(message, wanted, |inbox, pattern| {
             inbox.put(Push::Message {
@@ -254,6 +265,18 @@ mod tests {
         assert_eq!(topics.publish(&said(true, "news")), 1);
         assert_eq!((heard(&a).len(), heard(&b)), (0, vec![None]));
         assert_eq!(topics.publish(&said(false, "other")), 0);
+    }
+
+    #[test]
+    fn only_the_node_itself_publishes_sentinel_events() {
+        let topics = Topics::default();
+        let inbox = Arc::new(Inbox::new(Arc::default()));
+        topics.subscribe(Family::Channel, name("+switch-master"), 1, inbox.clone());
+        topics.subscribe(Family::Pattern, name("*"), 1, inbox.clone());
+        let event = said(false, "+switch-master");
+        assert_eq!(topics.publish(&event), 0);
+        assert!(!inbox.any());
+        assert_eq!(topics.publish_to(&event, |_| true), 2);
     }
 
     #[test]
