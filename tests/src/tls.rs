@@ -64,8 +64,22 @@ fn ca_params(name: &str) -> CertificateParams {
 impl Authority {
     /// A new root.
     pub fn new(name: &str) -> Self {
-        let key = KeyPair::generate().unwrap();
-        Authority(CertifiedIssuer::self_signed(ca_params(name), key).unwrap())
+        Self::self_signed(name, |_| {})
+    }
+
+    /// A self-signed certificate, which signs others whether or not `adjust` leaves it a CA.
+    pub fn self_signed(name: &str, adjust: impl FnOnce(&mut CertificateParams)) -> Self {
+        let mut params = ca_params(name);
+        adjust(&mut params);
+        Authority(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+    }
+
+    /// Its own certificate and key.
+    pub fn identity(&self) -> Issued {
+        Issued {
+            cert: self.pem(),
+            key: self.0.key().serialize_pem(),
+        }
     }
 
     /// A CA below this one.

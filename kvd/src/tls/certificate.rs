@@ -4,11 +4,18 @@ use std::time::Duration;
 
 use rustls::CertificateError;
 use rustls::pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
+use x509_cert::der::oid::ObjectIdentifier;
+use x509_cert::der::oid::db::rfc5280::{ANY_EXTENDED_KEY_USAGE, ID_KP_SERVER_AUTH};
 use x509_cert::der::{DateTime, Decode as _, Encode as _, EncodeValue};
 use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{NameConstraints, SubjectAltName};
+use x509_cert::ext::pkix::{
+    BasicConstraints, ExtendedKeyUsage, KeyUsage, NameConstraints, SubjectAltName,
+};
+
+const SERVER_USAGES: [ObjectIdentifier; 2] = [ID_KP_SERVER_AUTH, ANY_EXTENDED_KEY_USAGE];
 
 /// A parsed certificate, not necessarily a trusted one.
+#[derive(Debug)]
 pub(super) struct Certificate(x509_cert::Certificate);
 
 impl Certificate {
@@ -44,6 +51,31 @@ impl Certificate {
         names
             .iter()
             .any(|name| matches!(name, GeneralName::DnsName(_) | GeneralName::IpAddress(_)))
+    }
+
+    /// Whether it may sign certificates. Old roots have no basicConstraints, so a self-signed
+    /// certificate without them is a CA, unless it has the extendedKeyUsage of a client or server.
+    pub(super) fn is_ca(&self) -> bool {
+        let fields = &self.0.tbs_certificate;
+        // OpenSSL 1.1's `-addext` repeats an extension instead of replacing it.
+        let mut constraints = fields.filter::<BasicConstraints>().peekable();
+        let is_marked = match constraints.peek() {
+            Some(_) => constraints.all(|found| found.is_ok_and(|(_, it)| it.ca)),
+            None => fields.issuer == fields.subject && self.allows_servers().is_none(),
+        };
+        let mut usages = fields.filter::<KeyUsage>();
+        is_marked && usages.all(|found| found.is_ok_and(|(_, it)| it.key_cert_sign()))
+    }
+
+    /// Whether its extendedKeyUsage includes server authentication; `None` if it has none.
+    pub(super) fn allows_servers(&self) -> Option<bool> {
+        let allows = |(_, ExtendedKeyUsage(usages))| {
+            SERVER_USAGES.iter().any(|usage| usages.contains(usage))
+        };
+        let extensions = self.0.tbs_certificate.filter();
+        extensions
+            .map(|found| found.is_ok_and(allows))
+            .reduce(|a, b| a && b)
     }
 
     pub(super) fn public_key(&self) -> SubjectPublicKeyInfoDer<'static> {

@@ -11,60 +11,72 @@ use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, 
 
 use super::PROVIDER;
 use super::certificate::Certificate;
-use super::trust::{Trust, algorithms};
+use super::trust::{CaFile, Trust, algorithms};
 
 /// Who connects to a port.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Caller {
+#[derive(Debug)]
+enum Caller {
     Client {
+        file: CaFile,
+        /// `None` if the file has only pinned certificates.
+        webpki: Option<Arc<dyn ClientCertVerifier>>,
         needs_certificate: bool,
     },
     /// A member presents its server certificate, so that a client's certificate from the same CA
     /// does not pass.
-    Member,
+    Member(Arc<Trust>),
 }
 
 #[derive(Debug)]
 pub(super) struct Verifier {
-    trust: Arc<Trust>,
     caller: Caller,
-    webpki: Arc<dyn ClientCertVerifier>,
+    /// Some callers send only a certificate that one of these has issued.
+    issuers: Vec<DistinguishedName>,
 }
 
 impl Verifier {
-    pub(super) fn new(trust: Arc<Trust>, caller: Caller) -> Self {
-        let webpki =
-            WebPkiClientVerifier::builder_with_provider(trust.roots.clone(), PROVIDER.clone());
-        let webpki = webpki.build().expect("a CA file has at least one root");
+    pub(super) fn of_clients(file: CaFile, needs_certificate: bool) -> Self {
+        let roots = file.roots(Certificate::is_ca).into();
+        let webpki = WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone());
         Verifier {
-            trust,
-            caller,
-            webpki,
+            issuers: file.roots(|_| true).subjects(),
+            caller: Caller::Client {
+                file,
+                webpki: webpki.build().ok(),
+                needs_certificate,
+            },
         }
     }
 
-    /// `openssl x509 -req` before 3.2 issues version 1 certificates, which rustls does not parse.
-    /// They have no extensions to check. Only those signed directly by a trusted CA are accepted.
-    fn is_trusted_v1(&self, leaf: &Certificate) -> bool {
-        let mut cas = self
-            .trust
-            .listed
-            .iter()
-            .flat_map(|der| Certificate::parse(der));
-        leaf.is_v1() && cas.any(|ca| !ca.constrains_names() && ca.issued(leaf, algorithms().all))
+    pub(super) fn of_members(trust: Arc<Trust>) -> Self {
+        Verifier {
+            issuers: trust.file.roots(|_| true).subjects(),
+            caller: Caller::Member(trust),
+        }
     }
+}
+
+/// `openssl x509 -req` before 3.2 issues version 1 certificates, which rustls does not parse.
+/// They have no extensions to check. Only those signed directly by a trusted CA are accepted.
+fn is_trusted_v1(leaf: &Certificate, file: &CaFile) -> bool {
+    let is_issuer = |ca: &Certificate| {
+        ca.is_ca() && !ca.constrains_names() && ca.issued(leaf, algorithms().all)
+    };
+    leaf.is_v1() && file.certificates().any(is_issuer)
 }
 
 impl ClientCertVerifier for Verifier {
     fn client_auth_mandatory(&self) -> bool {
         match self.caller {
-            Caller::Client { needs_certificate } => needs_certificate,
-            Caller::Member => true,
+            Caller::Client {
+                needs_certificate, ..
+            } => needs_certificate,
+            Caller::Member(_) => true,
         }
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.webpki.root_hint_subjects()
+        &self.issuers
     }
 
     fn verify_client_cert(
@@ -74,12 +86,15 @@ impl ClientCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let fields = Certificate::parse(leaf)?;
-        if self.caller == Caller::Member {
-            self.trust.verify_server(leaf, intermediates, None, now)?;
-        } else if self.trust.listed.contains(leaf) || self.is_trusted_v1(&fields) {
-            fields.check_validity(now)?;
-        } else {
-            self.webpki.verify_client_cert(leaf, intermediates, now)?;
+        match &self.caller {
+            Caller::Member(trust) => trust.verify_server(leaf, intermediates, None, now)?,
+            Caller::Client { file, .. } if file.contains(leaf) || is_trusted_v1(&fields, file) => {
+                fields.check_validity(now)?;
+            }
+            Caller::Client { webpki, .. } => {
+                let webpki = webpki.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+                webpki.verify_client_cert(leaf, intermediates, now)?;
+            }
         }
         Ok(ClientCertVerified::assertion())
     }

@@ -8,10 +8,10 @@ use rustls::pki_types::UnixTime;
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, Error, ServerConfig};
 
-use super::client_auth::{Caller, Verifier};
+use super::client_auth::Verifier;
 use super::explain::certificate_problem;
 use super::files::{Identity, file_error};
-use super::trust::Trust;
+use super::trust::{CaFile, Trust};
 use super::{PROVIDER, dialing, server_name};
 use crate::config::{ClientAuth, ConfigError, TlsFiles, Values, is_wildcard};
 
@@ -45,6 +45,7 @@ impl Credentials {
         let http = values.http_tls_files()?;
         let paths = regular_files(clients.iter().chain(&http).chain(&members))?;
         let versions = versions(&paths);
+        let clients_ca = clients.as_ref().and_then(|files| files.ca.clone());
         let mut expiries = Vec::new();
         let mut identity = |files: &TlsFiles| {
             Identity::read(&files.cert, &files.key)
@@ -57,7 +58,15 @@ impl Credentials {
             .map(|files| for_clients(&identity(&files)?, &files, ClientAuth::No))
             .transpose()?;
         let members = members
-            .map(|files| for_members(&identity(&files)?, &files, &values.announce_raft_addr))
+            .map(|files| {
+                let verifies_clients = files.ca == clients_ca;
+                for_members(
+                    &identity(&files)?,
+                    &files,
+                    &values.announce_raft_addr,
+                    verifies_clients,
+                )
+            })
             .transpose()?;
         Ok(expiries.into_iter().min().map(|expiry| Credentials {
             values: values.clone(),
@@ -101,23 +110,29 @@ fn for_clients(
     files: &TlsFiles,
     auth: ClientAuth,
 ) -> Result<Arc<ServerConfig>, ConfigError> {
-    let caller = Caller::Client {
-        needs_certificate: auth == ClientAuth::Required,
-    };
-    let trust = files.ca.as_deref().map(Trust::read).transpose()?;
+    let file = files.ca.as_deref().map(CaFile::read).transpose()?;
     Ok(accepting(
         identity,
-        trust.map(|trust| Verifier::new(trust.into(), caller)),
+        file.map(|file| Verifier::of_clients(file, auth == ClientAuth::Required)),
     ))
 }
 
 /// Checks the node's certificate as its peers will. Otherwise a bad one would go unnoticed until
 /// the next reconnection, such as during an election.
-fn for_members(identity: &Identity, files: &TlsFiles, addr: &str) -> Result<Members, ConfigError> {
+fn for_members(
+    identity: &Identity,
+    files: &TlsFiles,
+    addr: &str,
+    verifies_clients: bool,
+) -> Result<Members, ConfigError> {
     let ca = files.ca.as_ref().expect("members always have a CA file");
-    let trust = Arc::new(Trust::read(ca)?);
-    let name = server_name(addr).ok().filter(|_| !is_wildcard(addr));
     let chain = identity.chain();
+    let trust = Arc::new(Trust::new(
+        CaFile::read(ca)?,
+        verifies_clients,
+        chain.first(),
+    ));
+    let name = server_name(addr).ok().filter(|_| !is_wildcard(addr));
     if let Err(error) = trust.verify_server(&chain[0], &chain[1..], name.as_ref(), UnixTime::now())
     {
         let problem = match error {
@@ -131,7 +146,7 @@ fn for_members(identity: &Identity, files: &TlsFiles, addr: &str) -> Result<Memb
         return Err(file_error("certificate", &files.cert, reason));
     }
     Ok(Members {
-        accepting: accepting(identity, Some(Verifier::new(trust.clone(), Caller::Member))),
+        accepting: accepting(identity, Some(Verifier::of_members(trust.clone()))),
         dialing: dialing(trust, Some(identity)),
     })
 }

@@ -65,6 +65,9 @@ pub(super) fn certificate_problem(error: &CertificateError) -> String {
         CertificateError::InvalidPurposeContext { required, .. } => {
             format!("does not allow {required} in extendedKeyUsage")
         }
+        CertificateError::InvalidPurpose => {
+            "does not allow server authentication in extendedKeyUsage".to_owned()
+        }
         CertificateError::UnsupportedSignatureAlgorithmContext { .. } => {
             "is signed with an unsupported algorithm, such as SHA-1".to_owned()
         }

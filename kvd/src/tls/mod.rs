@@ -27,7 +27,7 @@ pub(crate) use self::explain::{ERROR_PREFIX, explain};
 use self::files::Identity;
 pub use self::members::member_net;
 pub use self::reload::Tls;
-use self::trust::Trust;
+use self::trust::{CaFile, Trust};
 use crate::config::{ConfigError, address};
 
 #[expect(
@@ -43,7 +43,10 @@ pub(crate) fn client_config(
     cert: Option<&Path>,
     key: Option<&Path>,
 ) -> Result<Arc<ClientConfig>, ConfigError> {
-    let trust = ca.map_or_else(|| Ok(Trust::system()), Trust::read)?;
+    let trust = match ca {
+        Some(ca) => Trust::new(CaFile::read(ca)?, false, None),
+        None => Trust::system(),
+    };
     let identity = match (cert, key) {
         (Some(cert), key) => Some(Identity::read(cert, key.unwrap_or(cert))?),
         (None, Some(_)) => return Err(ConfigError("a TLS key needs its certificate".to_owned())),

@@ -3,6 +3,7 @@
 mod certificates;
 mod clients;
 mod members;
+mod pinned;
 
 use std::path::Path;
 
