@@ -1,9 +1,10 @@
 //! The flags and variables that tell a subcommand how to reach a node.
 
-use std::path::PathBuf;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
 
 use super::Endpoint;
-use crate::config::{ConfigError, Sources, reachable, read_password};
+use crate::config::{self, ConfigError, Sources, reachable};
 
 /// The variables from which a node takes its client address.
 const ADDRESS_VARIABLES: &[&str] = &[
@@ -86,6 +87,16 @@ impl ConnectFlags {
             None => file.as_deref().map(read_password).transpose(),
         }
     }
+}
+
+/// Reads a password file, and prints any warning about it to standard error.
+pub fn read_password(path: &Path) -> Result<String, ConfigError> {
+    let (password, warning) = config::read_password(path)?;
+    if let Some(warning) = warning {
+        // A closed standard error must not stop the subcommand.
+        let _ = writeln!(io::stderr(), "warning: {warning}");
+    }
+    Ok(password)
 }
 
 /// Where a node that was started with this process's environment listens, and whether to use TLS.

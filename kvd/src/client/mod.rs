@@ -10,9 +10,8 @@ mod stream;
 use std::io::{self, Read as _, Write as _};
 
 pub use self::endpoint::Endpoint;
-pub use self::flags::ConnectFlags;
+pub use self::flags::{ConnectFlags, read_password};
 pub use self::stream::Stream;
-pub use crate::config::read_password;
 use crate::resp::{Reply, ReplyDecoder};
 
 /// The size of one read, and the amount of queued commands that triggers a write.

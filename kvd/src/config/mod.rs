@@ -54,7 +54,8 @@ pub use self::syntax::engine_option;
 pub(crate) use self::table::Values;
 pub use self::text_file::TextFile;
 #[doc(hidden)]
-pub use self::text_file::read_password;
+pub use self::text_file::invisible_part;
+pub(crate) use self::text_file::read_password;
 pub(crate) use self::tls::{ClientAuth, RaftTls, TlsFiles};
 pub use self::tuning::Tuning;
 pub use self::units::parse_bool;

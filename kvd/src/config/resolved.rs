@@ -108,7 +108,7 @@ impl NodeConfig {
             values.announce_addr = reachable(&values.addr, &values.announce_raft_addr);
         }
         scale_timeouts(&mut values, &given)?;
-        resolve_password(&mut values)?;
+        resolve_password(&mut values, &mut warnings)?;
         values.check_http()?;
         size_read_cache(&mut values, &given);
         let tuning = Tuning {
@@ -246,13 +246,16 @@ impl Config {
     }
 }
 
-fn resolve_password(values: &mut Values) -> Result<(), ConfigError> {
+fn resolve_password(values: &mut Values, warnings: &mut Vec<String>) -> Result<(), ConfigError> {
     let refuse = |text: &str| Err(ConfigError(text.to_owned()));
     match (&values.requirepass, &values.requirepass_file) {
         (Some(_), Some(_)) => {
             refuse("requirepass contradicts requirepass-file; set only one of them")
         }
-        (None, Some(path)) => read_password(path).map(|text| values.requirepass = Some(text)),
+        (None, Some(path)) => read_password(path).map(|(password, warning)| {
+            values.requirepass = Some(password);
+            warnings.extend(warning);
+        }),
         (None, None) if values.acl_recovery => {
             refuse("acl-recovery needs requirepass or requirepass-file")
         }

@@ -58,13 +58,44 @@ impl TextFile {
     }
 }
 
-/// Reads a password from a file, without its line end.
-pub fn read_password(path: &Path) -> Result<String, ConfigError> {
+/// Reads a password from a file, without its line end. Also returns a warning if it looks mistyped.
+pub(crate) fn read_password(path: &Path) -> Result<(String, Option<String>), ConfigError> {
     let failed = |reason: &str| ConfigError(format!("password file {}: {reason}", path.display()));
     let file = TextFile::read(path).map_err(|error| failed(&error.to_string()))?;
     let text = file.text().ok_or_else(|| failed("not a text file"))?;
     match text.trim_end_matches('\n') {
         "" => Err(failed("the file is empty")),
-        password => Ok(password.to_owned()),
+        password => {
+            let warning = invisible_part(password).map(|part| {
+                format!(
+                    "password file {}: {part}, which is part of the password",
+                    path.display()
+                )
+            });
+            Ok((password.to_owned(), warning))
+        }
+    }
+}
+
+/// Describes a character at either end of a secret that an editor does not show.
+pub fn invisible_part(secret: &str) -> Option<String> {
+    let name = |character: char| match character {
+        ' ' => Some("a space".to_owned()),
+        '\t' => Some("a tab".to_owned()),
+        '\n' => Some("a line break".to_owned()),
+        // The zero-width characters are not white space in Unicode.
+        _ => (character.is_whitespace()
+            || character.is_control()
+            || matches!(character, '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}'))
+        .then(|| format!("the invisible character U+{:04X}", u32::from(character))),
+    };
+    let (first, last) = (secret.chars().next()?, secret.chars().next_back()?);
+    match (name(first), name(last)) {
+        (Some(first), Some(last)) => Some(format!(
+            "it has leading and trailing whitespace: {first} and {last}"
+        )),
+        (Some(first), None) => Some(format!("it has leading whitespace: {first}")),
+        (None, Some(last)) => Some(format!("it has trailing whitespace: {last}")),
+        (None, None) => None,
     }
 }

@@ -6,7 +6,7 @@ use std::sync::RwLock;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use kvd::exit;
-use kvd_tests::{Node, cluster, refused, shared, text, until};
+use kvd_tests::{Node, cluster, kvd, refused, shared, text, until};
 
 use super::{answer, first_client, login};
 use crate::dialogue::Dialogue as _;
@@ -158,4 +158,52 @@ fn no_clear_password_reaches_the_disk_traces_monitor_or_the_slow_log() {
     node.terminate();
     assert!(any_file_holds(&node.dir, "marker"));
     assert!(!any_file_holds(temp.path(), "hunter2"));
+}
+
+#[test]
+fn whitespace_around_a_password_or_secret_in_a_file_is_kept_with_a_warning() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let (file, secret) = (temp.path().join("password"), temp.path().join("secret"));
+    fs::write(&file, "hunter2 \n").unwrap();
+    fs::write(&secret, "0123456789abcdef\u{a0} \n").unwrap();
+    let mut node = Node::new(temp.path(), "node", "memory").with(&[
+        "--requirepass-file",
+        text(&file),
+        "--cluster-secret-file",
+        text(&secret),
+    ]);
+    first_client(&mut node).asks("AUTH hunter2; AUTH 'hunter2 '", "-WRONGPASS; OK");
+    for part in ["trailing whitespace: a space", "U+00A0"] {
+        until(part, || node.log().contains(part));
+    }
+    assert!(!node.log().contains("hunter2"));
+
+    let (addr, url) = (node.addr(), format!("redis://{}", node.addr()));
+    for (contents, cause) in [
+        ("hunter2 \r\n", Some("trailing whitespace: a space")),
+        ("\thunter2", Some("leading whitespace: a tab")),
+        (
+            "\nhunter2\u{200b}\n",
+            Some("a line break and the invisible character U+200B"),
+        ),
+        ("\u{feff}hunter2 two\r\n", None),
+    ] {
+        fs::write(&file, contents).unwrap();
+        for args in [
+            &["status", "--password-file"][..],
+            &["import", &url, "--dry-run", "--source-password-file"],
+        ] {
+            let output = kvd(&[args, &[text(&file), "--addr", &addr]].concat());
+            let said = String::from_utf8_lossy(&output.stderr);
+            let warning = said
+                .lines()
+                .find(|line| line.starts_with("warning: password file"));
+            assert_eq!(warning.is_some(), cause.is_some(), "{said}");
+            assert!(
+                said.contains(cause.unwrap_or_default()) && !said.contains("hunter2"),
+                "{said}"
+            );
+        }
+    }
 }

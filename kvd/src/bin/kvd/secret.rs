@@ -45,6 +45,16 @@ pub(crate) fn peer_auth(node: &NodeConfig) -> Result<Arc<dyn Auth>, Failed> {
     let text = file
         .text()
         .filter(|text| text.trim_ascii().len() >= SECRET_BYTES_MIN);
+    if let Some(part) = text
+        .as_deref()
+        .map(str::trim_ascii)
+        .and_then(config::invisible_part)
+    {
+        tracing::warn!(
+            "cluster secret {}: {part}, which is part of the secret",
+            path.display()
+        );
+    }
     let others = text.map_or(Vec::new(), |text| encodings(text.trim_ascii()));
     Ok(Arc::new(TextSecret {
         own: key(file.raw()),
