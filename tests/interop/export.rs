@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, cluster, done, shared, text};
+use kvd_tests::{Client, cluster, done, shared, text, until};
 
 use crate::programs::Redis;
 
@@ -116,4 +116,57 @@ fn valkey_loads_field_ttls() {
     let reads = ["HMGET h a b", "HPEXPIRETIME h FIELDS 2 a b"];
     let export = |file: &str| drop(done(&["export", file, "--valkey", "--addr", &addr]));
     assert_eq!(loaded("valkey-server", &reads, export), run(&addr, &reads));
+}
+
+#[test]
+fn streams_at_the_back_length_boundaries_reach_each_server_and_come_back() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = &cluster(temp.path(), &["redb"])[0];
+    let (addr, mut client) = (node.addr(), node.client());
+    let mut add = |key, field: &str, value: &str| {
+        assert!(!client.call(&["XADD", key, "*", field, value]).is_error());
+    };
+    for len in [125, 126, 16_377, 16_379, 2_097_145, 2_097_147] {
+        add("near", "f", &"x".repeat(len));
+    }
+    let file = temp.path().join("portable.rdb");
+    assert!(!done(&["export", text(&file), "--addr", &addr]).contains("warning"));
+    add("value", "f", &"x".repeat(16_378));
+    add("value", "f", "next");
+    add("field", &"x".repeat(16_378), "v");
+    add("large", "f", &"x".repeat(2_097_146));
+    let reads = ["near", "value", "field", "large"]
+        .map(|key| [format!("XRANGE {key} - +"), format!("XREVRANGE {key} + -")]);
+    let reads = reads.as_flattened();
+    let expected = run(&addr, reads);
+
+    for (server, flags, remedy) in [
+        ("redis-server", &[][..], "with --short-backlen"),
+        (
+            "redis-server-8",
+            &["--short-backlen"],
+            "without --short-backlen",
+        ),
+        (
+            "valkey-server",
+            &["--short-backlen", "--valkey"],
+            "without --short-backlen",
+        ),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("dump.rdb");
+        let said = done(&[&["export", text(&file), "--addr", &addr], flags].concat());
+        for part in ["warning", "streams with one: 3", remedy] {
+            assert!(said.contains(part), "{said}");
+        }
+        let redis = Redis::start_program(server, dir.path());
+        assert!(run(&redis.addr, reads) == expected, "{server}");
+        run(&redis.addr, &["SAVE"]);
+        done(&["import", text(&file), "--replace", "--addr", &addr]);
+        assert!(run(&addr, reads) == expected, "from {server}");
+    }
+    until("the node logs the warning", || {
+        node.log().contains("--short-backlen")
+    });
 }

@@ -30,7 +30,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .docs(
             Group::Server,
             "3.0.0",
-            "[CAPA capability] [RDB-ONLY flag] [RDB-FILTER-ONLY filters]",
+            "[CAPA capability] [RDB-ONLY flag] [RDB-FILTER-ONLY filters] [RDB-SHORT-BACKLEN flag]",
             "Configures the RDB file that SYNC sends; a replica's options are refused",
         ),
 ];
@@ -45,6 +45,9 @@ pub(crate) enum SyncOption {
     },
     /// `CAPA valkey-rdb`: field TTLs are written in Valkey's encoding.
     Valkey,
+    /// Stream nodes are written for Redis 8.8 and Valkey 9.1. Not a capability, which an older node
+    /// would ignore.
+    ShortBacklen(bool),
     /// `CAPA summary`: a status line that describes the file precedes it.
     Summary,
 }
@@ -90,6 +93,7 @@ fn option(name: &[u8], value: &[u8]) -> Result<Option<SyncOption>, Reply> {
         (b"capa", b"summary") => SyncOption::Summary,
         (b"capa", _) => return Ok(None),
         (b"rdb-only", flag) => SyncOption::RdbOnly(integer(flag)? != 0),
+        (b"rdb-short-backlen", flag) => SyncOption::ShortBacklen(integer(flag)? != 0),
         (b"rdb-filter-only", b"") => SyncOption::Filter { functions: false },
         (b"rdb-filter-only", b"functions") => SyncOption::Filter { functions: true },
         (b"rdb-filter-only", filter) => {

@@ -67,6 +67,9 @@ fn write(store: &Store, options: export::Options, file: &mut dyn Write) -> io::R
     let position = Position::from_mark(read.mark()).map_err(io::Error::other)?;
     let view = View::new(&read, position.time_ms, position.time_ms).map_err(io::Error::other)?;
     let summary = export::write(&view, options, file)?;
+    if let Some(warning) = summary.warning() {
+        tracing::warn!("export: {warning}");
+    }
     Ok(format!("log index: {}; {summary}", position.index()))
 }
 

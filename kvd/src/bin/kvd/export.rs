@@ -27,6 +27,9 @@ pub(crate) struct ExportFlags {
     /// Write TTLs of hash fields for Valkey 9 instead of Redis 7.4
     #[arg(long)]
     valkey: bool,
+    /// Write streams for Redis 8.8, Valkey 9.1 or later; needed only if the export warns
+    #[arg(long)]
+    short_backlen: bool,
     #[command(flatten)]
     connect: ConnectFlags,
 }
@@ -52,8 +55,7 @@ pub(crate) fn run(flags: &ExportFlags) -> Result<(), Failed> {
         .map_err(|error| Failed::new(exit::USAGE, error))?;
     let in_file = |error| Failed::io(&flags.file, &error);
     let file = PartialFile::create(&flags.file).map_err(in_file)?;
-    let result =
-        request(&endpoint, flags.valkey).and_then(|stream| download(stream, file.as_file()));
+    let result = request(&endpoint, flags).and_then(|stream| download(stream, file.as_file()));
     let preamble = result.map_err(|error| match error {
         Error::Network(error) => Failed::new(exit::IO, format!("{endpoint}: {}", describe(&error))),
         Error::Node(text) => Failed::new(exit::CONFIG, format!("{endpoint}: {text}")),
@@ -80,7 +82,7 @@ fn describe(error: &io::Error) -> String {
 }
 
 /// Connects and sends SYNC.
-fn request(endpoint: &Endpoint, valkey: bool) -> Result<Stream, Error> {
+fn request(endpoint: &Endpoint, flags: &ExportFlags) -> Result<Stream, Error> {
     let mut client = endpoint
         .connect(TIMEOUT)
         .map_err(|error| match error.kind() {
@@ -88,7 +90,10 @@ fn request(endpoint: &Endpoint, valkey: bool) -> Result<Stream, Error> {
             _ => Error::Network(error),
         })?;
     let mut options = vec!["REPLCONF", "rdb-only", "1", "capa", "summary"];
-    if valkey {
+    if flags.short_backlen {
+        options.extend(["rdb-short-backlen", "1"]);
+    }
+    if flags.valkey {
         options.extend(["capa", "valkey-rdb"]);
     }
     if let Reply::Error(text) = client.call(&options).map_err(Error::Network)? {

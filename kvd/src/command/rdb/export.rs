@@ -16,6 +16,7 @@ use super::format::{CRC, FIELD_EXPIRY_VERSION, VALKEY_VERSION, VERSION};
 use super::libraries::LIBRARY;
 use super::{Output, Result};
 use crate::command::REDIS_VERSION;
+use crate::command::import::quoted;
 use crate::command::scripting::library_codes;
 use crate::keyspace::View;
 
@@ -36,6 +37,8 @@ pub struct Options {
     pub(crate) omit_keys: bool,
     pub(crate) omit_functions: bool,
     pub(crate) dialect: Dialect,
+    /// See `Backlens`.
+    pub(crate) short_backlens: bool,
 }
 
 /// Describes a written file.
@@ -46,6 +49,25 @@ pub(crate) struct Summary {
     keys: u64,
     expiring: u64,
     libraries: u64,
+    short_backlens: bool,
+    /// The number of streams that only some servers can read, and the first one's name.
+    unportable: Option<(u64, String)>,
+}
+
+impl Summary {
+    /// Says which servers would load the file and then crash on it.
+    pub(crate) fn warning(&self) -> Option<String> {
+        let (count, first) = self.unportable.as_ref()?;
+        let (servers, remedy) = match self.short_backlens {
+            true => ("Redis before 8.8 and Valkey before 9.1", "without"),
+            false => ("Redis 8.8 or later and Valkey 9.1 or later", "with"),
+        };
+        Some(format!(
+            "{servers} crash when they read a stream field or value of exactly 16,378, 2,097,146 or \
+             268,435,450 bytes from this file (streams with one: {count}, first {first}). \
+             For them, run `kvd export` {remedy} --short-backlen"
+        ))
+    }
 }
 
 impl fmt::Display for Summary {
@@ -59,7 +81,9 @@ impl fmt::Display for Summary {
             f,
             "keys: {} ({} with a TTL); databases: {}; function libraries: {}; RDB version: {}, for {readers}",
             self.keys, self.expiring, self.databases, self.libraries, self.version
-        )
+        )?;
+        self.warning()
+            .map_or(Ok(()), |warning| write!(f, "; warning: {warning}"))
     }
 }
 
@@ -114,8 +138,10 @@ fn contents(view: &View<'_>, options: Options, out: &mut Output<'_>) -> Result<S
     let databases = Vec::from_iter(view.databases_in_use()?.filter(|_| !options.omit_keys));
     let mut summary = Summary {
         version: version(&databases, options.dialect)?,
+        short_backlens: options.short_backlens,
         ..Summary::default()
     };
+    out.backlens.are_short = options.short_backlens;
     header(summary.version, view.now_ms(), out)?;
     if !options.omit_functions {
         for code in library_codes(view)? {
@@ -187,9 +213,14 @@ fn database(
             out,
         };
         match string {
-            Some(string) => encoder.string(string),
-            None => encoder.value(view, key).map(drop),
+            Some(string) => encoder.string(string)?,
+            None => _ = encoder.value(view, key)?,
         }
+        if std::mem::take(&mut out.backlens.are_used) {
+            let name = || format!("{} in database {}", quoted(key), view.db().number());
+            summary.unportable.get_or_insert_with(|| (0, name())).0 += 1;
+        }
+        Ok(())
     })
 }
 

@@ -68,7 +68,7 @@ impl<'a> Elements<'a> for Listpack<'a> {
         let before = rest.len();
         let element = element(rest)?;
         let size = (before - rest.len()) as u64;
-        // Newer servers omit the leading zero that `Builder::push` writes; both forms are valid.
+        // Reads both forms of `Backlens`.
         let mut declared = take_unsigned(rest, 1)?;
         while declared < size {
             let digit = take_unsigned(rest, 1)?;
@@ -102,15 +102,29 @@ fn integer(tag: u64, rest: &mut &[u8]) -> Result<i64> {
     }
 }
 
-/// A listpack under construction.
-pub(super) struct Builder {
-    bytes: Vec<u8>,
-    count: u16,
+/// How to write the back-lengths on which servers disagree: 2^14 - 1, 2^21 - 1 and 2^28 - 1.
+///
+/// Redis before 8.8 and Valkey before 9.1 pad them with a leading zero. Each server skips as many
+/// bytes as it would have written, and a string of such a size has only one encoding, so no
+/// listpack suits both.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Backlens {
+    pub(super) are_short: bool,
+    /// One of them has been written.
+    pub(super) are_used: bool,
 }
 
-impl Builder {
-    pub(super) fn new() -> Self {
+/// A listpack under construction.
+pub(super) struct Builder<'a> {
+    bytes: Vec<u8>,
+    count: u16,
+    backlens: &'a mut Backlens,
+}
+
+impl<'a> Builder<'a> {
+    pub(super) fn new(backlens: &'a mut Backlens) -> Self {
         Builder {
+            backlens,
             bytes: vec![0; HEADER_BYTES],
             count: 0,
         }
@@ -149,8 +163,12 @@ impl Builder {
         self.bytes.extend_from_slice(tag);
         self.bytes.extend_from_slice(data);
         let size = tag.len() + data.len();
-        // The size is in base 128. Redis 7.0 needs a leading zero before several digits of 127.
-        let top = if size < 128 { 0 } else { (size + 1).ilog(128) };
+        // The size is in base 128.
+        let mut top = size.ilog(128);
+        if top > 0 && (size + 1).ilog(128) > top {
+            self.backlens.are_used = true;
+            top += u32::from(!self.backlens.are_short);
+        }
         self.bytes.push((size >> (7 * top)) as u8);
         self.bytes.extend(
             (0..top)

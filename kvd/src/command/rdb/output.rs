@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use super::listpack::Backlens;
 use super::{Error, Result};
 use crate::resp::number;
 
@@ -9,11 +10,16 @@ use crate::resp::number;
 pub(in crate::command) struct Output<'w> {
     writer: &'w mut dyn Write,
     room: usize,
+    pub(super) backlens: Backlens,
 }
 
 impl<'w> Output<'w> {
     pub(in crate::command) fn new(writer: &'w mut dyn Write, room: usize) -> Self {
-        Output { writer, room }
+        Output {
+            writer,
+            room,
+            backlens: Backlens::default(),
+        }
     }
 
     /// Fails unless `bytes` more bytes fit.

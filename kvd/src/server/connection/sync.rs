@@ -32,6 +32,7 @@ impl SyncSettings {
                 SyncOption::RdbOnly(on) => self.rdb_only = on,
                 SyncOption::Summary => self.wants_summary = true,
                 SyncOption::Valkey => self.file.dialect = export::Dialect::Valkey,
+                SyncOption::ShortBacklen(on) => self.file.short_backlens = on,
                 SyncOption::Filter { functions } => {
                     self.file.omit_keys = true;
                     self.file.omit_functions = !functions;

@@ -68,12 +68,12 @@ fn skip_producers(input: &mut Input<'_>) -> Result<()> {
 pub(super) fn encode(stream: &Stream<'_>, out: &mut Output<'_>) -> Result<()> {
     // The count precedes the nodes. Reading the entries twice avoids holding them all.
     let (mut count, mut total_bytes) = (0, 0);
-    for_each_node(stream, |_, node| {
+    for_each_node(stream, out, |out, _, node| {
         (count, total_bytes) = (count + 1, total_bytes + node.len());
         out.check_room(total_bytes)
     })?;
     out.length(count)?;
-    for_each_node(stream, |base, node| {
+    for_each_node(stream, out, |out, base, node| {
         out.string(&base.encode())?;
         out.string(node)
     })?;
@@ -92,7 +92,8 @@ pub(super) fn encode(stream: &Stream<'_>, out: &mut Output<'_>) -> Result<()> {
 /// Packs the entries into nodes, and visits each with its base id.
 fn for_each_node(
     stream: &Stream<'_>,
-    mut visit: impl FnMut(Id, &[u8]) -> Result<()>,
+    out: &mut Output<'_>,
+    mut visit: impl FnMut(&mut Output<'_>, Id, &[u8]) -> Result<()>,
 ) -> Result<()> {
     let mut entries = stream.range(.., false)?.peekable();
     let (mut batch, mut bytes) = (Vec::<StreamEntry>::new(), 0);
@@ -105,7 +106,8 @@ fn for_each_node(
                 .sum::<usize>();
         batch.push(entry);
         if bytes >= NODE_BYTES || entries.peek().is_none() {
-            visit(batch[0].id, &node::encode(&batch)?)?;
+            let node = node::encode(&batch, &mut out.backlens)?;
+            visit(out, batch[0].id, &node)?;
             batch.clear();
             bytes = 0;
         }

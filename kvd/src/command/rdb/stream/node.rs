@@ -12,7 +12,7 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
-use crate::command::rdb::listpack::{Builder, Listpack};
+use crate::command::rdb::listpack::{Backlens, Builder, Listpack};
 use crate::command::rdb::{Bounds, Elements, Item, Packed, Result, Visitor, ensure};
 use crate::keyspace::streams::{Id, StreamEntry};
 
@@ -81,8 +81,8 @@ fn fields<'a>(
 }
 
 /// Packs at least one entry. The first gives the base id and the shared names.
-pub(super) fn encode(entries: &[StreamEntry]) -> Result<Vec<u8>> {
-    let (first, mut node) = (&entries[0], Builder::new());
+pub(super) fn encode(entries: &[StreamEntry], backlens: &mut Backlens) -> Result<Vec<u8>> {
+    let (first, mut node) = (&entries[0], Builder::new(backlens));
     node.integer(entries.len() as i64);
     node.integer(0);
     node.integer(names(first).len() as i64);

@@ -105,9 +105,11 @@ fn a_listpack_pads_an_element_size_where_redis_does() {
         (16_377, b"x\x7f\xfe\xff"),
         (16_378, b"x\x00\xff\xff\xff"),
     ] {
-        let mut node = listpack::Builder::new();
+        let mut backlens = listpack::Backlens::default();
+        let mut node = listpack::Builder::new(&mut backlens);
         node.string(&vec![b'x'; len]);
         assert!(node.finish().unwrap().ends_with(end), "{len}");
+        assert_eq!(backlens.are_used, len == 16_378);
     }
 }
 

@@ -105,7 +105,8 @@ fn modules_and_unknown_types_are_named() {
 fn the_value_and_result_limits_apply() {
     assert_eq!(refusal(b"\x10\xc3\x01\x80\x10\0\0\x01a", 10), too_large());
 
-    let (mut node, mut body) = (listpack::Builder::new(), vec![20]);
+    let mut backlens = listpack::Backlens::default();
+    let (mut node, mut body) = (listpack::Builder::new(&mut backlens), vec![20]);
     node.string(b"abc");
     Output::new(&mut body, 99)
         .string(&node.finish().unwrap())
