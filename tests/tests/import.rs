@@ -155,6 +155,40 @@ fn bad_input_is_located_and_leaves_the_target_as_it_was() {
 }
 
 #[test]
+fn the_base_of_an_append_only_file_needs_a_flag() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = &cluster(temp.path(), &["redb"])[0];
+    for field in ["aof-base", "aof-preamble"] {
+        let file = |value| rdb(&[b"\xfa", &sized(field), &[0xc0, value], &string("k", "v")]);
+        let refused = |flags| {
+            import(
+                node,
+                &file(1),
+                flags,
+                78,
+                &["append-only", "--allow-aof-base"],
+            )
+        };
+        for flags in [&[][..], &["--dry-run"], &["--verify"], &["--replace"]] {
+            refused(flags);
+        }
+        node.client().asks("EXISTS k", "0");
+        let insist = ["--allow-aof-base", "--verify"];
+        import(
+            node,
+            &file(1),
+            &insist,
+            0,
+            &["lacks every write", "no differences"],
+        );
+        refused(&["--verify"]);
+        import(node, &file(0), &["--replace"], 0, &["keys: 1 "]);
+        node.client().asks("DEL k", "1");
+    }
+}
+
+#[test]
 fn replace_swaps_keys_and_functions_and_verify_finds_differences() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();

@@ -49,8 +49,9 @@ pub fn cut_over(endpoint: &Endpoint) -> Result<String> {
         match &*status.state {
             _ if status.number != first.number => {
                 return Err(
-                    Error::refused("the importer was restarted before the cutover")
-                        .hint("repeat the command"),
+                    Error::refused("the importer has refused the cutover because its source is a replica whose link to its \
+                         primary is down, or it was restarted")
+                        .hint("see its output, and repeat the command"),
                 );
             }
             "finished" => {

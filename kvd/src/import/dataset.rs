@@ -14,6 +14,9 @@ use crate::resp::number;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
+/// The fields that mark the base of an append-only file: since Redis 7.0, and before.
+const AOF_FIELDS: [&[u8]; 2] = [b"aof-base", b"aof-preamble"];
+
 pub(super) trait Sink {
     /// Must read the value to its end.
     fn key(&mut self, key: &Key, value: Value<'_>) -> rdb::Result<()>;
@@ -87,6 +90,9 @@ pub(super) fn read_file(
             Ok(Record::Field(name, value)) if name == b"repl-stream-db" => {
                 stream_db = number::parse_int(&value).unwrap_or(0).max(0) as u64;
             }
+            Ok(Record::Field(name, value)) if AOF_FIELDS.contains(&&name[..]) && value != b"0" => {
+                accept_aof_base(import, sink)?;
+            }
             Ok(Record::Field(..)) => {}
             Ok(Record::ModuleData(module)) => sink.note(format!(
                 "the global data of the module type {module} is left out"
@@ -114,6 +120,22 @@ pub(super) fn read_file(
         format_args!("{name}: offset {}{key}", reader.offset()),
         error,
     ))
+}
+
+fn accept_aof_base(import: &Import, sink: &mut dyn Sink) -> Result<()> {
+    const PROBLEM: &str = "the file is the base of an append-only file (AOF), and lacks every write since the last rewrite";
+    match &import.source {
+        Source::File(_) if import.allow_aof_base => sink.note(PROBLEM.into()),
+        Source::File(path) => {
+            return Err(Error::refused(format_args!("{}: {PROBLEM}", path.display())).hint(
+                "start Redis on the whole AOF, and import from that server or from a file that its \
+                 SAVE writes; --allow-aof-base imports only the base",
+            ));
+        }
+        // A server's later writes follow in its stream.
+        Source::Primary(_) | Source::Scanned(_) => {}
+    }
+    Ok(())
 }
 
 pub(super) fn named(key: &Key) -> String {

@@ -36,6 +36,14 @@ impl Error {
         Error::new(exit_code::CONFIG, message)
     }
 
+    /// The source is a replica that may lack writes of its primary.
+    pub(super) fn stale_replica(source: impl fmt::Display) -> Self {
+        Error::refused(format_args!(
+            "{source} is a replica whose link to its primary is down or still syncing, so writes may be missing"
+        ))
+        .hint("wait for the link, or import from the primary; if that is lost, run REPLICAOF NO ONE on the replica")
+    }
+
     /// A dry run or a comparison has findings.
     pub(super) fn found(message: impl fmt::Display) -> Self {
         Error::new(exit_code::FINDINGS, message)

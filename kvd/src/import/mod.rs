@@ -81,6 +81,8 @@ pub struct Import {
     pub replace: bool,
     /// Compare both sides at the end.
     pub verify: bool,
+    /// A file may be the base of an append-only file, which lacks the later writes.
+    pub allow_aof_base: bool,
     /// Where the replication stream is buffered.
     pub spool_dir: PathBuf,
     /// Set by other threads.

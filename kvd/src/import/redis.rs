@@ -21,6 +21,16 @@ const KEYS_PER_SCAN: &str = "256";
 pub(super) const ONE_SHARD: &str =
     "the source is a node of a Redis Cluster, and has only the keys of its own slots";
 
+/// Where a server gets its writes from.
+pub(super) enum Upstream {
+    /// It is a primary, or does not tell.
+    Clients,
+    /// It is a replica with a link, on which something has arrived within this time if it tells.
+    Primary(Option<Duration>),
+    /// It is a replica whose link is down or still syncing.
+    Lost,
+}
+
 pub(super) struct Redis {
     name: String,
     client: Client,
@@ -64,12 +74,39 @@ impl Redis {
 
     pub(super) fn is_sharded(&mut self) -> Result<bool> {
         let fields = self.info("cluster")?.unwrap_or_default();
-        Ok(fields
-            .iter()
-            .any(|(name, value)| name == "cluster_enabled" && value == "1"))
+        Ok(field(&fields, "cluster_enabled") == Some("1"))
     }
 
-    /// Reads every key that exists throughout, some perhaps twice.
+    pub(super) fn upstream(&mut self) -> Result<Upstream> {
+        let Some(fields) = self.info("replication")? else {
+            return Ok(match items(&self.try_call(&["ROLE"])?) {
+                [_, _, _, state, _] if text(state) == "connected" => Upstream::Primary(None),
+                [_, _, _, _, _] => Upstream::Lost,
+                _ => Upstream::Clients,
+            });
+        };
+        Ok(match field(&fields, "master_link_status") {
+            None => Upstream::Clients,
+            Some("up") if field(&fields, "master_sync_in_progress") != Some("1") => {
+                let seconds = field(&fields, "master_last_io_seconds_ago")
+                    .and_then(|text| text.parse::<u32>().ok());
+                // The server rounds down.
+                Upstream::Primary(
+                    seconds.map(|seconds| Duration::from_secs(u64::from(seconds) + 1)),
+                )
+            }
+            Some(_) => Upstream::Lost,
+        })
+    }
+
+    fn check_upstream(&mut self) -> Result<()> {
+        match self.upstream()? {
+            Upstream::Lost => Err(Error::stale_replica(&self.name)),
+            Upstream::Clients | Upstream::Primary(_) => Ok(()),
+        }
+    }
+
+    /// Reads every key that exists throughout, some perhaps twice. A replica must have its link.
     pub(super) fn scan(
         &mut self,
         requests: &Requests,
@@ -77,6 +114,7 @@ impl Redis {
         limits: Limits,
         sink: &mut dyn Sink,
     ) -> Result<()> {
+        self.check_upstream()?;
         if self.is_sharded()? {
             sink.note(ONE_SHARD.into());
         }
@@ -99,7 +137,7 @@ impl Redis {
                 redis.dump(names, limits, sink)
             })?;
         }
-        Ok(())
+        self.check_upstream()
     }
 
     /// The code of all libraries; `None` if the server does not tell.
@@ -257,6 +295,12 @@ fn read_payload(key: &Key, payload: &[u8], limits: Limits, sink: &mut dyn Sink) 
     let (mut body, version) = rdb::unseal(payload).map_err(|_| rdb::Error::Malformed)?;
     sink.key(key, Value::dumped(&mut body, version, limits)?)?;
     body.is_empty().then_some(()).ok_or(rdb::Error::Malformed)
+}
+
+/// The value of one of INFO's fields.
+pub(super) fn field<'a>(fields: &'a [(String, String)], wanted: &str) -> Option<&'a str> {
+    let found = fields.iter().find(|(name, _)| name == wanted);
+    found.map(|(_, value)| value.as_str())
 }
 
 /// The elements of an array; none for any other reply.

@@ -38,6 +38,7 @@ pub(super) struct Session {
     /// The committed position in a followed source, or empty.
     pub(super) position: String,
     requests: Arc<Requests>,
+    source: String,
     token: String,
     /// Counts the imports that the cluster has begun.
     number: u64,
@@ -69,23 +70,15 @@ impl Session {
                     .hint("--replace replaces all of its keys and functions"));
             }
         };
-        let (token, number) = (
-            format!("{:016x}", Random::from_os().next()),
-            status.number + 1,
-        );
-        target.call(
-            &[
-                &["IMPORT", "BEGIN", &token, &number.to_string(), &source],
-                option.as_slice(),
-            ]
-            .concat(),
-        )?;
+        let number = status.number + 1;
+        let token = claim(&mut target, number, &source, option)?;
         // Until now the previous importer could still advance it.
         let position = target.status()?.position;
         Ok(Session {
             target,
             position,
             requests: import.requests.clone(),
+            source,
             token,
             number,
             sequence: 0,
@@ -128,6 +121,18 @@ impl Session {
             true => Ok(status.wants_cutover),
             false => Err(Error::refused("the import was aborted or taken over")),
         }
+    }
+
+    /// Drops the request of `kvd import --cutover`, and lets that command know. Resuming does both.
+    pub(super) fn withdraw_cutover(&mut self) -> Result<()> {
+        self.token = claim(
+            &mut self.target,
+            self.number + 1,
+            &self.source,
+            Some("RESUME"),
+        )?;
+        (self.number, self.sequence) = (self.number + 1, 0);
+        Ok(())
     }
 
     pub(super) fn finish(&mut self) -> Result<()> {
@@ -190,4 +195,12 @@ impl Session {
         position.clone_into(&mut self.position);
         Ok(())
     }
+}
+
+/// Makes this process the owner of import `number`, and returns its token.
+fn claim(target: &mut Target, number: u64, source: &str, option: Option<&str>) -> Result<String> {
+    let token = format!("{:016x}", Random::from_os().next());
+    let words = ["IMPORT", "BEGIN", &token, &number.to_string(), source];
+    target.call(&[&words, option.as_slice()].concat())?;
+    Ok(token)
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use kvd::resp::Reply;
 use kvd_tests::importer::Importer;
 use kvd_tests::{
-    Client, Node, cluster, done, free_port, info_of, leader, level_digests, shared, text, until,
+    Client, Node, cluster, done, free_port, info_of, leader, level_digests, refused, shared, text,
+    until,
 };
 
 use crate::programs::Redis;
@@ -324,4 +325,105 @@ fn a_source_with_tls_and_a_password_is_followed() {
     assert_eq!(run(&mut source, &settings), Reply::Ok);
     Importer::start(node, &flags.each_ref().map(String::as_str)).ends(0);
     assert_equal(&mut source, node);
+}
+
+/// A primary with data, and its replica with a connection and its URL.
+fn replicated(dir: &Path) -> (Redis, Redis, Client, String) {
+    let (primary, mut client, _) = source("redis-server", dir);
+    run(&mut client, "CONFIG SET repl-ping-replica-period 1");
+    let replica = Redis::start(dir);
+    let mut client = Client::connect(&replica.addr).unwrap();
+    run(&mut client, "CONFIG SET repl-diskless-sync-delay 0");
+    run(
+        &mut client,
+        &format!("REPLICAOF {}", primary.addr.replace(':', " ")),
+    );
+    await_link(&replica, "up");
+    let url = format!("redis://{}", replica.addr);
+    (primary, replica, client, url)
+}
+
+fn await_link(replica: &Redis, status: &str) {
+    until(status, || {
+        info_of(&replica.addr, "master_link_status").unwrap() == status
+    });
+}
+
+const LINK_DOWN: &str = "link to its primary is down";
+
+#[test]
+fn a_replica_is_cut_over_or_scanned_only_while_it_has_its_link() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = &cluster(temp.path(), &["redb"])[0];
+    let (primary, replica, mut client, url) = replicated(temp.path());
+    let mut writer = Client::connect(&primary.addr).unwrap();
+    let mut set_link = |status, password| {
+        run(
+            &mut client,
+            &format!("CONFIG SET masterauth '{password}'; CLIENT KILL TYPE master"),
+        );
+        await_link(&replica, status);
+    };
+    run(&mut writer, "CONFIG SET requirepass right");
+    set_link("down", "wrong");
+    for flags in [
+        &["--cutover"][..],
+        &["--scan"],
+        &["--scan", "--verify"],
+        &["--dry-run"],
+    ] {
+        let output = Importer::start(node, &[&[&*url], flags].concat()).ends(78);
+        assert!(output.contains(LINK_DOWN), "{output}");
+    }
+    assert_eq!(run(&mut node.client(), "DEL k; DBSIZE"), Reply::Int(0));
+
+    set_link("up", "right");
+    let mut importer = Importer::start(node, &[&url]);
+    importer.says("loaded the snapshot");
+    set_link("down", "wrong");
+    write_all_forms(&mut writer, "new");
+    let cutover = ["import", "--cutover", "--addr", &node.addr()];
+    refused(&cutover, 78, LINK_DOWN);
+    refused(
+        &["import", &url, "--verify", "--addr", &node.addr()],
+        78,
+        LINK_DOWN,
+    );
+    importer.says("refused the cutover");
+    assert_eq!(
+        run(&mut node.client(), "DEL k").error_prefix(),
+        Some("READONLY")
+    );
+
+    set_link("up", "right");
+    done(&cutover);
+    importer.ends(0);
+    assert_equal(&mut writer, node);
+}
+
+#[test]
+fn a_replica_whose_primary_is_silent_is_cut_over_only_after_its_promotion() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = &cluster(temp.path(), &["redb"])[0];
+    let (primary, _replica, mut client, url) = replicated(temp.path());
+    let mut importer = Importer::start(node, &[&url]);
+    importer.says("loaded the snapshot");
+    primary.pause();
+    // The replica reads what is still in its socket.
+    run(&mut client, "PING; PING");
+    assert_eq!(run(&mut node.client(), "IMPORT CUTOVER"), Reply::Ok);
+    importer.says("waiting until it hears from its primary");
+    run(&mut client, "CONFIG SET repl-timeout 3");
+    importer.says("refused the cutover");
+
+    run(
+        &mut client,
+        "CONFIG SET repl-timeout 60; REPLICAOF NO ONE; SET promoted 1",
+    );
+    importer.says("resumed at offset");
+    done(&["import", "--cutover", "--addr", &node.addr()]);
+    importer.ends(0);
+    assert_equal(&mut client, node);
 }

@@ -31,6 +31,9 @@ pub(crate) struct ImportFlags {
     /// Compare both sides after the import; a cluster that already has data is only compared
     #[arg(long, requires = "source")]
     verify: bool,
+    /// Accept the base of an append-only file, which lacks every write since its rewrite
+    #[arg(long, requires = "source", conflicts_with_all = ["abort", "cutover", "scan"])]
+    allow_aof_base: bool,
     /// Finish following a server once kvd has caught up; without a source, ask the running import to
     #[arg(long)]
     cutover: bool,
@@ -86,6 +89,7 @@ pub(crate) fn run(flags: &ImportFlags) -> Result<(), Failed> {
         target,
         replace: flags.replace,
         verify: flags.verify,
+        allow_aof_base: flags.allow_aof_base,
         spool_dir: flags.spool_dir.clone(),
         requests: Arc::new(Requests {
             cutover: flags.cutover.into(),

@@ -6,7 +6,7 @@ use super::feed::{Feed, Position};
 use crate::client::Endpoint;
 use crate::env::stopwatch;
 use crate::import::Result;
-use crate::import::redis::Redis;
+use crate::import::redis::{Redis, Upstream, field};
 
 /// Where INFO is forbidden, a stream that is silent this long counts as complete.
 const SILENCE: Duration = Duration::from_secs(2);
@@ -16,6 +16,7 @@ const PING_BYTES: u64 = 14;
 
 pub(super) struct Cutover<'a> {
     source: &'a Endpoint,
+    requested: Option<Duration>,
     goal: Option<Goal>,
 }
 
@@ -26,20 +27,64 @@ enum Goal {
     Silence(Duration),
 }
 
+/// Where a requested cutover stands.
+pub(super) enum Progress {
+    CatchingUp,
+    /// The source is a replica that has heard nothing from its primary since the request.
+    AwaitingPrimary,
+    /// The source is a replica without a link to its primary.
+    Refused,
+    Reached,
+}
+
 impl<'a> Cutover<'a> {
     pub(super) fn new(source: &'a Endpoint) -> Self {
-        Cutover { source, goal: None }
+        Cutover {
+            source,
+            requested: None,
+            goal: None,
+        }
     }
 
-    /// Never true while the source is unreachable, since its last writes may be missing.
-    pub(super) fn is_reached(&mut self, committed: &Position, feed: &Feed) -> bool {
-        if feed.state().heard.is_none() {
-            return false;
+    pub(super) fn withdraw(&mut self) {
+        *self = Cutover::new(self.source);
+    }
+
+    /// `committed` is `None` until a snapshot is loaded.
+    pub(super) fn progress(&mut self, committed: Option<&Position>, feed: &Feed) -> Progress {
+        let requested = *self.requested.get_or_insert_with(stopwatch);
+        if feed.state().lacks_primary {
+            return Progress::Refused;
         }
+        // While the source is unreachable, its last writes may be missing.
+        let Some(committed) = committed.filter(|_| feed.state().heard.is_some()) else {
+            return Progress::CatchingUp;
+        };
         // After a failover of the source, offsets belong to another history.
         self.goal
             .take_if(|goal| matches!(goal, Goal::Offset(id, _) if *id != committed.id));
-        self.goal = self.goal.take().or_else(|| self.ask().ok());
+        if self.goal.is_none() {
+            let waited = stopwatch() - requested;
+            let Ok(mut source) = Redis::connect(self.source) else {
+                return Progress::CatchingUp;
+            };
+            match source.upstream() {
+                Ok(Upstream::Lost) => return Progress::Refused,
+                // A link that has broken silently counts as up until `repl-timeout`.
+                Ok(Upstream::Primary(Some(age))) if age > waited => {
+                    return Progress::AwaitingPrimary;
+                }
+                Ok(_) => self.goal = ask(&mut source).ok(),
+                Err(_) => {}
+            }
+        }
+        match self.is_reached(committed, feed) {
+            true => Progress::Reached,
+            false => Progress::CatchingUp,
+        }
+    }
+
+    fn is_reached(&self, committed: &Position, feed: &Feed) -> bool {
         let state = feed.state();
         match &self.goal {
             Some(Goal::Offset(id, offset)) => *id == committed.id && committed.offset >= *offset,
@@ -57,31 +102,19 @@ impl<'a> Cutover<'a> {
     pub(super) fn written_after(&self, position: &Position) -> Option<u64> {
         // One every ten seconds, for a verification of an hour.
         const PINGS_MAX: u64 = 360;
-        let Ok(Goal::Offset(_, offset)) = self.ask() else {
+        let Ok(Goal::Offset(_, offset)) = ask(&mut Redis::connect(self.source).ok()?) else {
             return None;
         };
         let bytes = offset.saturating_sub(position.offset);
         (!bytes.is_multiple_of(PING_BYTES) || bytes > PINGS_MAX * PING_BYTES).then_some(bytes)
     }
+}
 
-    fn ask(&self) -> Result<Goal> {
-        let fields = Redis::connect(self.source)?
-            .info("replication")?
-            .unwrap_or_default();
-        let field = |wanted| {
-            fields
-                .iter()
-                .find(|(name, _)| name == wanted)
-                .map(|(_, value)| value)
-        };
-        Ok(
-            match (
-                field("master_replid"),
-                field("master_repl_offset").and_then(|offset| offset.parse().ok()),
-            ) {
-                (Some(id), Some(offset)) => Goal::Offset(id.clone(), offset),
-                _ => Goal::Silence(stopwatch()),
-            },
-        )
-    }
+fn ask(source: &mut Redis) -> Result<Goal> {
+    let fields = source.info("replication")?.unwrap_or_default();
+    let offset = field(&fields, "master_repl_offset").and_then(|offset| offset.parse().ok());
+    Ok(match (field(&fields, "master_replid"), offset) {
+        (Some(id), Some(offset)) => Goal::Offset(id.to_owned(), offset),
+        _ => Goal::Silence(stopwatch()),
+    })
 }

@@ -58,6 +58,8 @@ pub(super) struct State {
     pub(super) committed: (u64, u64),
     /// When the source last sent something; `None` unless the stream is connected.
     pub(super) heard: Option<Duration>,
+    /// The source has refused the last PSYNC because it has no link to its own primary.
+    pub(super) lacks_primary: bool,
     /// Lines for the user.
     pub(super) messages: Vec<String>,
     pub(super) failure: Option<Error>,

@@ -20,7 +20,10 @@ const ACK_INTERVAL: Duration = Duration::from_millis(100);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 
 /// The refusals of PSYNC that pass by themselves.
-const TRANSIENT: [&str; 4] = ["-BUSY", "-LOADING", "-MASTERDOWN", "-NOMASTERLINK"];
+const TRANSIENT: [&str; 2] = ["-BUSY", "-LOADING"];
+
+/// The refusals of a replica without a link to its primary, which may pass too.
+const NO_PRIMARY: [&str; 2] = ["-MASTERDOWN", "-NOMASTERLINK"];
 
 const SCAN_HINT: &str = "if the source forbids replication, --scan copies it once with SCAN and DUMP, which is not a point-in-time copy";
 
@@ -83,6 +86,8 @@ impl Link {
     fn replicate(&mut self) -> Result<(), Broken> {
         let mut connection = self.request()?;
         let answer = read_line(&mut connection)?;
+        let lacks_primary = NO_PRIMARY.iter().any(|prefix| answer.starts_with(prefix));
+        self.feed.state().lacks_primary = lacks_primary;
 
         match (&Vec::from_iter(answer.split(' '))[..], self.id.as_deref()) {
             (&["+FULLRESYNC", id, offset], _) => {
@@ -103,7 +108,7 @@ impl Link {
                 self.feed.push_mark(Frame::Continue(id.into()))?;
                 self.id = Some(id.into());
             }
-            ([prefix, ..], _) if TRANSIENT.contains(prefix) => {
+            ([prefix, ..], _) if lacks_primary || TRANSIENT.contains(prefix) => {
                 return Err(Broken::NotReady(answer[1..].into()));
             }
             _ => return Err(self.refused(&answer).into()),

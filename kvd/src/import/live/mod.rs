@@ -20,7 +20,7 @@ use bytes::{Buf as _, Bytes};
 use indicatif::{HumanBytes, ProgressBar};
 
 use self::commands::Commands;
-use self::cutover::Cutover;
+use self::cutover::{Cutover, Progress};
 use self::feed::{Feed, Frame, Position};
 use self::link::Link;
 use super::dataset::{Dataset, read_file};
@@ -117,17 +117,32 @@ impl<'a> Follower<'a> {
 
     /// Returns the position at which the cluster has caught up for the cutover.
     fn run(mut self, cutover: &mut Cutover<'_>) -> Result<Position> {
+        let mut has_explained = false;
         loop {
             self.replicate_until(stopwatch() + POLL)?;
             self.import.requests.check_stop()?;
             self.show_lag();
-            let is_wanted = self.session.wants_cutover()?
-                || self.import.requests.cutover.load(Ordering::Relaxed);
-            if is_wanted
-                && self.has_snapshot()
-                && cutover.is_reached(&self.commands.position, &self.feed)
-            {
-                return Ok(self.commands.position);
+            let is_own_request = self.import.requests.cutover.load(Ordering::Relaxed);
+            if self.session.wants_cutover()? || is_own_request {
+                let committed = self.has_snapshot().then_some(&self.commands.position);
+                match cutover.progress(committed, &self.feed) {
+                    Progress::Reached => return Ok(self.commands.position),
+                    Progress::Refused => {
+                        let error = Error::stale_replica(&self.import.source);
+                        if is_own_request {
+                            return Err(error);
+                        }
+                        self.say(&format!("refused the cutover: {error}"));
+                        self.session.withdraw_cutover()?;
+                        cutover.withdraw();
+                    }
+                    Progress::AwaitingPrimary if !mem::replace(&mut has_explained, true) => {
+                        self.say(
+                            "the source is a replica; waiting until it hears from its primary",
+                        );
+                    }
+                    Progress::AwaitingPrimary | Progress::CatchingUp => {}
+                }
             }
             // Without a source there is no progress to wait for.
             if self.feed.state().heard.is_some() || !self.has_snapshot() {
