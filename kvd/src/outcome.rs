@@ -29,6 +29,7 @@ pub const PREFIXES: &[(&str, Fate)] = &[
     ("NOAUTH", Fate::NotDone),
     ("WRONGPASS", Fate::NotDone),
     ("NOPERM", Fate::NotDone),
+    ("TRYAGAIN", Fate::NotDone),
     ("NOPROTO", Fate::NotDone),
     ("DENIED", Fate::NotDone),
     ("BUSY", Fate::NotDone),
@@ -86,6 +87,11 @@ pub(crate) fn disk_full() -> Reply {
     Reply::error(
         "MISCONF The leader's disk is nearly full: commands that may grow the data are refused",
     )
+}
+
+/// The leader does not have the user that allowed the command. The connection normally checks it again.
+pub(crate) fn user_changed() -> Reply {
+    Reply::error("TRYAGAIN the user has changed since the command was checked")
 }
 
 /// The proposal was dropped or replaced.
@@ -147,6 +153,7 @@ mod tests {
             loading(),
             stale(),
             disk_full(),
+            user_changed(),
             leadership_changed(),
             no_majority(),
             answer_lost(),

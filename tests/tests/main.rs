@@ -62,6 +62,7 @@ mod script_results;
 mod scripting;
 mod sentinel;
 mod settings;
+mod slow_scripts;
 mod starting;
 mod status;
 mod supervision;

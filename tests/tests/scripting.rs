@@ -13,10 +13,7 @@ const INCR: &str = "return redis.call('incr', KEYS[1])";
 const LIBRARY: &str = "#!lua name=lib
 redis.register_function('add', function(keys) return redis.call('incr', keys[1]) end)";
 
-/// So that a slow machine does not abort a script.
-const PATIENT: [&str; 2] = ["--script-time-limit", "9s"];
-
-fn start(root: &Path, count: usize, flags: &[&str]) -> Vec<Node> {
+pub(crate) fn start(root: &Path, count: usize, flags: &[&str]) -> Vec<Node> {
     let mut nodes: Vec<Node> = (0..count)
         .map(|n| Node::new(root, &format!("node{n}"), "redb").with(flags))
         .collect();
@@ -24,7 +21,7 @@ fn start(root: &Path, count: usize, flags: &[&str]) -> Vec<Node> {
     nodes
 }
 
-fn follower(nodes: &[Node]) -> &Node {
+pub(crate) fn follower(nodes: &[Node]) -> &Node {
     &nodes[(leader(nodes) + 1) % nodes.len()]
 }
 
@@ -33,14 +30,14 @@ fn load(client: &mut Client, body: &str) -> String {
 }
 
 #[track_caller]
-fn assert_error(reply: Reply, part: &str) {
+pub(crate) fn assert_error(reply: Reply, part: &str) {
     assert!(
         matches!(&reply, Reply::Error(text) if text.contains(part)),
         "{reply:?}"
     );
 }
 
-fn assert_equal_replicas(nodes: &[Node]) {
+pub(crate) fn assert_equal_replicas(nodes: &[Node]) {
     let digests = level_digests(nodes);
     assert!(digests.iter().all(|digest| *digest == digests[0]));
 }
@@ -48,7 +45,7 @@ fn assert_equal_replicas(nodes: &[Node]) {
 #[test]
 fn a_script_sent_to_a_follower_has_the_same_effects_everywhere() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let nodes = start(temp.path(), 3, &PATIENT);
+    let nodes = start(temp.path(), 3, &[]);
     let (mut client, mut subscriber) = (follower(&nodes).client(), follower(&nodes).client());
     subscriber.asks("SUBSCRIBE news", "[subscribe news 1]");
     let body = "redis.call('select', 3)
@@ -89,7 +86,7 @@ fn a_script_sent_to_a_follower_has_the_same_effects_everywhere() {
 #[test]
 fn scripts_run_inside_pipelines_transactions_and_once() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let nodes = start(temp.path(), 1, &PATIENT);
+    let nodes = start(temp.path(), 1, &[]);
     let mut client = nodes[0].client();
     let incr = format!("EVALSHA {} 1 n", load(&mut client, INCR));
     client.asks(&format!("SET n 5; {incr}; GET n; {incr}"), "OK; 6; 6; 7");
@@ -124,7 +121,7 @@ fn scripts_run_inside_pipelines_transactions_and_once() {
 #[test]
 fn a_library_written_for_valkey_loads_and_runs() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let nodes = start(temp.path(), 1, &PATIENT);
+    let nodes = start(temp.path(), 1, &[]);
     let mut client = nodes[0].client();
     let library = LIBRARY.replace("redis.", "server.");
     assert_eq!(
@@ -184,7 +181,8 @@ fn scripts_and_libraries_survive_failover_restart_snapshot_and_backup() {
 #[test]
 fn an_aborted_script_leaves_nothing_and_spares_its_neighbours() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let nodes = start(temp.path(), 3, &["--max-entry-bytes", "1048576"]);
+    let limits = ["--max-entry-bytes", "1048576", "--script-time-limit", "2s"];
+    let nodes = start(temp.path(), 3, &limits);
     let (mut client, mut subscriber) = (follower(&nodes).client(), follower(&nodes).client());
     subscriber.asks("SUBSCRIBE news", "[subscribe news 1]");
     for (runaway, reason) in [
@@ -216,7 +214,7 @@ fn an_aborted_script_leaves_nothing_and_spares_its_neighbours() {
 #[test]
 fn a_follower_kills_a_script_on_the_leader() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let nodes = start(temp.path(), 2, &PATIENT);
+    let nodes = start(temp.path(), 2, &[]);
     let (mut client, mut operator) = (follower(&nodes).client(), follower(&nodes).client());
     let mut bystander = nodes[leader(&nodes)].client();
     bystander.asks("CONFIG SET lua-time-limit 1", "OK");
@@ -259,7 +257,7 @@ fn effects_apply_once_and_in_place_through_leader_and_membership_changes() {
     const APPEND: &str = "local n = redis.call('llen', 'list') for _ = 1, 2e4 do end
         redis.call('rpush', 'list', n .. ' ' .. ARGV[1]) return n";
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let mut nodes = start(temp.path(), 3, &PATIENT);
+    let mut nodes = start(temp.path(), 3, &[]);
     let (addrs, next_id) = (
         nodes.iter().map(Node::addr).collect::<Vec<_>>(),
         AtomicU64::new(0),
@@ -338,7 +336,7 @@ fn effects_apply_once_and_in_place_through_leader_and_membership_changes() {
 #[test]
 fn a_monitor_sees_the_commands_of_a_script() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let nodes = start(temp.path(), 1, &PATIENT);
+    let nodes = start(temp.path(), 1, &[]);
     let mut monitor = nodes[0].client();
     monitor.asks("MONITOR", "OK");
     nodes[0].client().call(&["EVAL", INCR, "1", "n"]);
@@ -350,7 +348,7 @@ fn a_monitor_sees_the_commands_of_a_script() {
 #[test]
 fn a_pause_of_writes_holds_only_scripts_that_may_write() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let nodes = start(temp.path(), 1, &PATIENT);
+    let nodes = start(temp.path(), 1, &[]);
     let (mut client, mut writer) = (nodes[0].client(), nodes[0].client());
     let library = "#!lua name=lib
         redis.register_function{function_name='Two', callback=function() return 2 end, flags={'no-writes'}}";

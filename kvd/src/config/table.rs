@@ -217,9 +217,8 @@ settings! {
         /// Abort a Lua script that runs for longer, and discard its writes. All writes wait for a
         /// running script
         script_time_limit: Duration = Tuning::default().script_time_limit,
-            Time(MILLISECOND, 1..=9000);
-        /// Reply BUSY to other commands while a script on this node has run for longer; 0 means
-        /// never
+            Time(MILLISECOND, 1..=86_400_000);
+        /// The leader replies BUSY to writes while a script has run for longer; 0 lets them wait
         busy_reply_threshold: Duration = Duration::from_secs(5), Time(MILLISECOND, 0..=I64_MAX),
             Live;
     }

@@ -52,7 +52,7 @@ impl Default for Tuning {
             tcp_keepalive: Some(Duration::from_secs(300)),
             tcp_backlog: 511,
             query_buffer_bytes_max: 1 << 30,
-            script_time_limit: Duration::from_secs(2),
+            script_time_limit: Duration::from_secs(120),
         }
     }
 }

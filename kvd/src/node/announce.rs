@@ -145,6 +145,7 @@ impl Core {
         if moved == member {
             return Response::Reply(crate::resp::Reply::Ok);
         }
+        self.wait_for_scripts().await;
         crash_point!("move_before");
         let nodes = BTreeMap::from([(id, moved)]);
         let change = self

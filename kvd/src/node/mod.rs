@@ -92,7 +92,7 @@ pub struct Settings {
     pub name: String,
     /// How long commands wait for a leader.
     pub hold: Duration,
-    /// How long a proposed write may take before its outcome counts as unknown.
+    /// How long an appended write may take to commit before its outcome counts as unknown.
     pub write_timeout: Duration,
     /// Sizes that are refused before the log.
     pub limits: ConfigLimits,
@@ -361,6 +361,7 @@ impl Node {
             .expect("no panic while held")
             .take();
         self.shared.stopped.send_replace(true);
+        self.shared.scripts.running.abort_all();
         if let Some(running) = running
             && let Err(error) = running.end().await
         {

@@ -38,7 +38,7 @@ pub(super) enum Request {
     Limits,
     /// Asks whether the member is compacting its engine; the reply is 1 or 0.
     Compacting,
-    /// SCRIPT KILL or FUNCTION KILL, for the leader.
+    /// SCRIPT KILL or FUNCTION KILL, for a script that runs on the receiver.
     KillScript { function: bool },
     /// Asks the leader for the users, if their version is above `known`.
     FetchUsers { known: u64 },
@@ -73,7 +73,8 @@ pub(super) enum Request {
 /// The answer to a request.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Response {
-    /// The batches were applied by the entries at these indices, with these replies.
+    /// The batches were applied by the entries at these indices, with these replies. Index 0 means
+    /// that a batch was not: it has an error for each command, or no reply if it must be sent alone.
     Done(Vec<(u64, Vec<Reply>)>),
     /// Nothing of it was or will be done.
     Refused,

@@ -3,13 +3,14 @@
 //! One queue holds the batches of all connections. On the leader the queued batches become one
 //! entry, up to the limits below. The next entry accumulates until that one is committed, and a
 //! little longer if more batches are expected (see `linger`). A follower forwards the queue in one
-//! request, with the term that the leader must still lead. Without a leader, batches are held for a
-//! bounded time.
+//! request, with the term that the leader must still lead. Without a leader that is in contact,
+//! batches are held for a bounded time (see `deadlines`).
 //!
 //! A batch is done if its entry was applied here or answered by the leader. It may be proposed
 //! again only if it was refused before the append, or applied as void (see `scripts`). Any other
 //! outcome is unknown and never retried.
 
+mod deadlines;
 mod forward;
 mod scripts;
 
@@ -22,9 +23,11 @@ use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use self::forward::Origins;
+use self::deadlines::InFlight;
+use self::forward::{Leader, Origins};
+use self::scripts::ScriptClock;
 use super::core::{Core, Leadership};
 use super::disk::grows;
 use super::linger::Linger;
@@ -63,6 +66,10 @@ pub(super) enum Outcome {
     Refused,
     /// It may have been applied, or may be later.
     Unknown,
+    /// The same, because its entry has missed its deadline.
+    TimedOut,
+    /// It was not applied. Its script is slow, so it must be forwarded in a request of its own.
+    SendAlone,
 }
 
 /// A batch that waits for its outcome.
@@ -75,7 +82,49 @@ pub(super) struct Job {
     term: Option<u64>,
     /// The feature level that its entry raises the cluster to.
     raises: Option<u16>,
+    /// See [`Group::grant`], which must not reach the log.
+    grant: Option<u64>,
+    /// It was forwarded together with other batches, which wait for the same response.
+    shares_response: bool,
+    /// The hold has been started again after a slow script.
+    is_renewed: bool,
     done: oneshot::Sender<Outcome>,
+}
+
+impl Job {
+    fn new(mut group: Group, hold: Duration) -> (Job, oneshot::Receiver<Outcome>) {
+        let (since, (done, outcome)) = (Instant::now(), oneshot::channel());
+        let job = Job {
+            grant: group.grant.take(),
+            group,
+            since,
+            hold_until: since + hold,
+            term: None,
+            raises: None,
+            shares_response: false,
+            is_renewed: false,
+            done,
+        };
+        (job, outcome)
+    }
+
+    fn finish(self, outcome: Outcome) {
+        // The client may have disconnected.
+        drop(self.done.send(outcome));
+    }
+
+    /// The outcome of a batch that is kept out of the log: index 0, and `error` for each command.
+    fn unlogged(&self, error: &Reply) -> Outcome {
+        Outcome::Done(Written {
+            replies: vec![error.clone(); self.group.len().max(1)],
+            index: 0,
+        })
+    }
+
+    /// Whether this is a step of a membership change or other bookkeeping, which never gets BUSY.
+    fn waits_for_scripts(&self) -> bool {
+        self.raises.is_some() || self.group.is_internal() && !self.group.is_empty()
+    }
 }
 
 /// The queue of command batches, and the entries and requests in flight.
@@ -92,6 +141,8 @@ pub(super) struct Proposer {
     forwards: Arc<Semaphore>,
     origins: Origins,
     sequence: AtomicU64,
+    in_flight: InFlight,
+    scripts: ScriptClock,
 }
 
 /// Batches of one entry, as long as their outcome is not known.
@@ -136,6 +187,8 @@ impl Proposer {
             forwards: Arc::new(Semaphore::new(FORWARDS_IN_FLIGHT_MAX)),
             origins: Origins::default(),
             sequence: AtomicU64::new(incarnation << 40),
+            in_flight: InFlight::default(),
+            scripts: ScriptClock::default(),
         }
     }
 
@@ -198,26 +251,19 @@ impl Proposer {
         self.queue.lock().expect("no panic while held").is_empty()
     }
 
-    /// Refuses batches whose hold has expired, and returns the next deadline.
-    fn expire(&self, now: Instant) -> Option<Instant> {
+    /// Removes and finishes the queued batches for which `outcome` has one.
+    fn finish_queued(&self, mut outcome: impl FnMut(&mut Job) -> Option<Outcome>) {
         let mut queue = self.queue.lock().expect("no panic while held");
-        let mut next: Option<Instant> = None;
-        let mut kept = VecDeque::with_capacity(queue.len());
-        for job in queue.drain(..) {
-            if job.hold_until <= now || job.term.is_some() {
-                drop(job.done.send(Outcome::Refused));
-            } else {
-                next = Some(next.map_or(job.hold_until, |next| next.min(job.hold_until)));
-                kept.push_back(job);
+        for mut job in std::mem::take(&mut *queue) {
+            match outcome(&mut job) {
+                Some(outcome) => job.finish(outcome),
+                None => queue.push_back(job),
             }
         }
-        *queue = kept;
-        next
     }
 }
 
-/// Drops batches at the front whose clients have timed out, so that they do not take effect long
-/// after the reply.
+/// Drops batches at the front whose clients have gone, so that they do not take effect much later.
 fn drop_given_up(queue: &mut VecDeque<Job>) {
     while queue.pop_front_if(|job| job.done.is_closed()).is_some() {}
 }
@@ -225,50 +271,30 @@ fn drop_given_up(queue: &mut VecDeque<Job>) {
 impl Core {
     /// Proposes a client's batch and waits for its outcome, for a bounded time.
     pub(super) async fn propose(&self, group: Group) -> Result<Written, Reply> {
-        let now = Instant::now();
-        let (done, wait) = oneshot::channel();
-        let hold_until = now + self.settings.hold;
-        self.proposer.push(Job {
-            group,
-            since: now,
-            hold_until,
-            term: None,
-            raises: None,
-            done,
-        });
-        match timeout_at(hold_until + self.settings.write_timeout, wait).await {
-            Ok(Ok(Outcome::Done(written))) => Ok(written),
-            Ok(Ok(Outcome::Refused)) => Err(outcome::cluster_down()),
+        let is_internal = group.is_internal();
+        let (job, outcome) = Job::new(group, self.settings.hold);
+        self.proposer.push(job);
+        match outcome.await {
+            Ok(Outcome::Done(mut written)) if is_internal && written.index == 0 => {
+                Err(written.replies.pop().unwrap_or_else(outcome::cluster_down))
+            }
+            Ok(Outcome::Done(written)) => Ok(written),
+            Ok(Outcome::Refused | Outcome::SendAlone) => Err(outcome::cluster_down()),
             _ if planted!("wrong_refusal") => Err(outcome::cluster_down()),
-            Ok(Ok(Outcome::Unknown) | Err(_)) => Err(outcome::leadership_changed()),
-            Err(_) => Err(outcome::no_majority()),
+            Ok(Outcome::Unknown) | Err(_) => Err(outcome::leadership_changed()),
+            Ok(Outcome::TimedOut) => Err(outcome::no_majority()),
         }
-    }
-
-    /// Queues a batch that only this node may append, and only as the leader of `term`.
-    fn queue_for_term(
-        &self,
-        term: u64,
-        group: Group,
-        raises: Option<u16>,
-    ) -> oneshot::Receiver<Outcome> {
-        let now = Instant::now();
-        let (done, wait) = oneshot::channel();
-        self.proposer.push(Job {
-            group,
-            since: now,
-            hold_until: now,
-            term: Some(term),
-            raises,
-            done,
-        });
-        wait
     }
 
     /// Appends the entry that raises the feature level, and returns whether it was applied. It has no
     /// command, so a blank node stays blank.
     pub(super) async fn propose_level(&self, term: u64, level: u16) -> bool {
-        let outcome = self.queue_for_term(term, GroupBuilder::internal().finish(), Some(level));
+        let (job, outcome) = Job::new(GroupBuilder::internal().finish(), Duration::ZERO);
+        self.proposer.push(Job {
+            term: Some(term),
+            raises: Some(level),
+            ..job
+        });
         matches!(outcome.await, Ok(Outcome::Done(_)))
     }
 
@@ -295,7 +321,12 @@ impl Core {
                 }
                 continue;
             }
-            match self.leadership() {
+            // A batch that is sent or appended without contact would have an unknown outcome.
+            let leader = match self.has_leader() {
+                true => self.leadership(),
+                false => Leadership::Nobody,
+            };
+            match leader {
                 Leadership::Mine { term } => {
                     // An entry that finds no majority must not hold up the others' refusal.
                     let turn = tokio::select! {
@@ -322,18 +353,16 @@ impl Core {
                         jobs.into_iter().partition(|job| job.term.is_some());
                     refuse(forwarded);
                     if !own.is_empty() {
-                        env::spawn(self.clone().forward(term, id, member, own, permit));
+                        let leader = Arc::new(Leader { term, id, member });
+                        env::spawn(self.clone().forward(leader, own, Some(permit)));
                     }
                 }
                 Leadership::Nobody => {
-                    let Some(next) = self.proposer.expire(Instant::now()) else {
-                        continue;
-                    };
+                    self.expire_queued();
                     tokio::select! {
                         biased;
                         _ = leadership.changed() => {}
-                        () = self.proposer.wake.notified() => {}
-                        () = sleep_until(next) => {}
+                        () = sleep(RETRY_AFTER) => {}
                     }
                 }
             }
@@ -356,6 +385,12 @@ impl Core {
         let Some(time_ms) = time_ms else {
             return self.try_again(jobs);
         };
+        // The leader has its time only after it has applied all earlier terms, so its users are current.
+        let users = self.scripts.access.directory().users;
+        let (jobs, outdated): (Vec<_>, Vec<_>) = jobs
+            .into_iter()
+            .partition(|job| job.grant.is_none_or(|grant| users.has_grant(grant)));
+        answer_unlogged(outdated, &outcome::user_changed());
         let (mut jobs, full): (Vec<_>, Vec<_>) = jobs
             .into_iter()
             .partition(|job| self.disk.spend(job.group.bytes()) || !grows(&job.group));
@@ -373,7 +408,7 @@ impl Core {
         };
         let mut messages = Vec::new();
         if scripted {
-            let Some(prepared) = self.prepare(stamp, &mut jobs, groups).await else {
+            let Some(prepared) = self.prepare(term, stamp, &mut jobs, groups).await else {
                 return;
             };
             (groups, messages) = (prepared.groups, prepared.messages);
@@ -394,8 +429,11 @@ impl Core {
         let core = self.clone();
         let Turn { entry, uncommitted } = turn;
         let unanswered = Unanswered::new(&self.proposer.unanswered, jobs.len());
+        let (uncommitted, deadline) = (Arc::new(uncommitted), now + self.settings.write_timeout);
+        let appended = self.proposer.in_flight.add(jobs, &uncommitted, deadline);
         let slot = ReplySlot::new(uncommitted, move |result: ClientWriteResult<TypeConfig>| {
             drop((entry, unanswered));
+            let jobs = appended.take();
             if resets && result.is_err() {
                 core.time.forget();
             }
@@ -409,7 +447,7 @@ impl Core {
                     core.publish_all(messages);
                     let index = response.log_id.index;
                     for (job, replies) in jobs.into_iter().zip(response.data.groups) {
-                        drop(job.done.send(Outcome::Done(Written { replies, index })));
+                        job.finish(Outcome::Done(Written { replies, index }));
                     }
                 }
                 Err(ClientWriteError::ForwardToLeader(_)) => core.try_again(jobs),
@@ -449,17 +487,14 @@ impl Core {
 /// Answers batches that are kept out of the log: they did not happen.
 fn answer_unlogged(jobs: Vec<Job>, error: &Reply) {
     for job in jobs {
-        let written = Written {
-            replies: vec![error.clone(); job.group.len()],
-            index: 0,
-        };
-        drop(job.done.send(Outcome::Done(written)));
+        let outcome = job.unlogged(error);
+        job.finish(outcome);
     }
 }
 
 fn refuse(jobs: Vec<Job>) {
     for job in jobs {
-        drop(job.done.send(Outcome::Refused));
+        job.finish(Outcome::Refused);
     }
 }
 

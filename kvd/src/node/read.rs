@@ -138,7 +138,7 @@ impl Core {
     async fn read_linearizable(&self) -> Result<Reading, Reply> {
         if let Some(point) = self.point_alone().await {
             let deadline = Instant::now() + self.settings.hold;
-            let applied = self.applied(point.index, deadline).await;
+            let applied = self.readable(point.index, deadline).await;
             applied.ok_or_else(outcome::cluster_down)?;
             return self.reading(point.time_ms);
         }
@@ -169,6 +169,17 @@ impl Core {
         Some(*reached)
     }
 
+    /// As [`Self::applied`], but a long apply extends the deadline.
+    async fn readable(&self, index: u64, mut deadline: Instant) -> Option<Progress> {
+        loop {
+            let applied = self.applied(index, deadline).await;
+            if applied.is_some() || !self.is_in_long_apply() {
+                return applied;
+            }
+            deadline = Instant::now() + self.peer_timeout();
+        }
+    }
+
     async fn read_local(&self, after: u64) -> Result<Reading, Reply> {
         if self.is_loading() {
             return Err(outcome::loading());
@@ -177,7 +188,7 @@ impl Core {
             return Err(outcome::stale());
         }
         let deadline = Instant::now() + self.settings.hold;
-        let progress = self.applied(after, deadline).await;
+        let progress = self.readable(after, deadline).await;
         let progress = progress.ok_or_else(outcome::cluster_down)?;
         let now_ms = progress.time_ms + progress.at.elapsed().as_millis() as u64;
         self.reading(now_ms)
@@ -241,13 +252,9 @@ impl Core {
     /// Brings replicated time to the leader's: keys that have expired are gone afterwards.
     pub(super) async fn tick(&self) -> Result<(), Reply> {
         let written = self.propose(GroupBuilder::internal().finish()).await?;
-        let mut progress = self.machine.progress();
-        let applied = progress.wait_for(|progress| progress.index >= written.index);
-        timeout_at(Instant::now() + self.settings.hold, applied)
-            .await
-            .map_err(|_| outcome::cluster_down())?
-            .map_err(|_| outcome::cluster_down())?;
-        Ok(())
+        let deadline = Instant::now() + self.settings.hold;
+        let applied = self.readable(written.index, deadline).await;
+        applied.map(drop).ok_or_else(outcome::cluster_down)
     }
 
     /// Serves the barrier until the node stops.
@@ -277,7 +284,7 @@ impl Core {
                 drop(permit);
                 core.barrier.ended.notify_waiters();
                 let applied = match &point {
-                    Ok(point) => core.applied(point.index, first + hold).await,
+                    Ok(point) => core.readable(point.index, first + hold).await,
                     Err(_) => None,
                 };
                 match (point, applied) {

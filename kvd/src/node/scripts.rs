@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::Node;
-use super::core::Leadership;
+use super::core::{AskError, Core, Leadership};
 use super::peer::{Request, Response};
+use crate::outcome;
+use crate::raft::{Member, NodeId};
 use crate::resp::Reply;
 use crate::scripting::{Scripts, not_busy};
 
@@ -15,25 +18,51 @@ impl Node {
         self.shared.scripts.clone()
     }
 
-    /// Aborts a script that runs here, or else on the leader, where this node's writes run.
+    /// Aborts a slow script: on the leader, where it blocks all writes, or else a read-only one here,
+    /// or else on the other members.
     pub(crate) async fn kill_script(&self, function: bool) -> Reply {
-        if let Some(reply) = self.shared.scripts.running.kill(function) {
-            return reply;
-        }
+        let here = || self.shared.scripts.running.kill(function);
         let Ok(core) = self.core() else {
-            return not_busy();
+            return here().unwrap_or_else(not_busy);
         };
-        let Leadership::Other { id, member, .. } = core.leadership() else {
-            return not_busy();
-        };
-        let deadline = Instant::now() + core.peer_timeout();
-        match core
-            .ask(id, &member, &Request::KillScript { function }, deadline)
-            .await
-        {
-            Ok(Response::Reply(reply)) => reply,
-            Ok(_) => not_busy(),
-            Err(_) => crate::outcome::answer_lost(),
+        let mut others = core.members();
+        others.retain(|(id, _)| *id != core.id);
+        let mut refusal = None;
+        if let Leadership::Other { id, member, .. } = core.leadership() {
+            others.retain(|(other, _)| *other != id);
+            match core.kill_script_on(id, &member, function).await {
+                Ok(Some(reply)) if !reply.is_error() => return reply,
+                Ok(reply) => refusal = reply,
+                Err(_) => refusal = Some(outcome::answer_lost()),
+            }
         }
+        let mut replies = Vec::from_iter(here());
+        if replies.iter().all(Reply::is_error) {
+            let asked = others
+                .iter()
+                .map(|(id, member)| core.kill_script_on(*id, member, function));
+            replies.extend(join_all(asked).await.into_iter().flatten().flatten());
+        }
+        let best = replies.into_iter().min_by_key(Reply::is_error);
+        best.or(refusal).unwrap_or_else(not_busy)
+    }
+}
+
+impl Core {
+    /// `None` if the member runs no slow script.
+    async fn kill_script_on(
+        &self,
+        id: NodeId,
+        member: &Member,
+        function: bool,
+    ) -> Result<Option<Reply>, AskError> {
+        let (request, deadline) = (
+            Request::KillScript { function },
+            Instant::now() + self.peer_timeout(),
+        );
+        Ok(match self.ask(id, member, &request, deadline).await? {
+            Response::Reply(reply) => Some(reply),
+            _ => None,
+        })
     }
 }

@@ -237,6 +237,8 @@ impl Shared {
             self.spawn(core.clone().run_disk_guard()),
             self.spawn(core.clone().run_compaction(self.tuning.auto_compact)),
         ];
+        self.scope
+            .spawn_on(&self.io, Core::run_deadlines(Arc::downgrade(&core)));
         // Pub/Sub must not load the Raft thread.
         let publishing = core.clone().run_publishing();
         tasks.push(self.scope.spawn_on(&self.io, publishing).abort_handle());

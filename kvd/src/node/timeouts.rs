@@ -73,6 +73,11 @@ impl Core {
         2 * self.tuning.election_timeout
     }
 
+    /// Whether the apply worker is behind because of one long entry, such as a slow script's.
+    pub(super) fn is_in_long_apply(&self) -> bool {
+        self.machine.is_in_long_apply(self.script_wait_max())
+    }
+
     /// The longest round trip that leaves a vote time for its fsync within the election timeout.
     pub(super) fn round_trip_max(&self) -> Duration {
         self.tuning.election_timeout * 3 / 4

@@ -8,6 +8,7 @@
 //!         | database u8                                with flag 4 only
 //!         | author u64                                 with flag 16 only
 //!         | length u32 | user | length u32 | client    with flag 32 only
+//!         | grant u64                                  with flag 64 only
 //!         | preconditions u32 | (key length u32 | key | WATCH token u64)*
 //!         | commands u32 | command*
 //! command = arguments u32 | (length u32 | bytes)*
@@ -32,7 +33,7 @@ pub const FORMAT: u8 = 2;
 const FORMAT_PLAIN: u8 = 1;
 
 /// The newest feature level that this version supports.
-pub const FEATURE_LEVEL: u16 = 4;
+pub const FEATURE_LEVEL: u16 = 5;
 
 /// The feature level of version 0.1.0, which every member supports.
 pub(crate) const FIRST_LEVEL: u16 = 1;
@@ -42,6 +43,10 @@ pub(crate) const REMOVAL_HISTORY_LEVEL: u16 = 2;
 
 /// From this level on an entry can set replicated time back.
 pub(crate) const RESET_TIME_LEVEL: u16 = 2;
+
+/// From this level on the leader checks the users of forwarded batches, and may ask for a slow script
+/// to be forwarded alone.
+pub(crate) const CHECKED_FORWARD_LEVEL: u16 = 5;
 
 /// Bytes of an entry before its first batch.
 const HEADER_BYTES: usize = 1 + 2 + 8 + 8 + 16 + 4;
@@ -60,6 +65,12 @@ const FLAG_AUTHOR: u8 = 16;
 
 /// A forwarded batch names the caller of its scripts. Sent from feature level 4 on, and never logged.
 const FLAG_CALLER: u8 = 32;
+
+/// A forwarded batch names the user that allowed it. Sent from feature level 5 on, and never logged.
+const FLAG_GRANT: u8 = 64;
+
+/// The flags that only announce a field.
+const FIELD_FLAGS: u8 = FLAG_DATABASE | FLAG_AUTHOR | FLAG_CALLER | FLAG_GRANT;
 
 /// How much a failed command rolls back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,6 +161,7 @@ impl GroupBuilder {
             db: Db::FIRST,
             author: None,
             caller: None,
+            grant: None,
             origin: 0,
             sequence: 0,
             precondition_count: self.precondition_count,
@@ -177,6 +189,9 @@ pub struct Group {
     pub(crate) author: Option<u64>,
     /// The client whose permissions limit the scripts, until the leader has run them.
     pub(crate) caller: Option<Arc<Caller>>,
+    /// The fingerprint of the user as the client's node knew it. The leader refuses the batch if it
+    /// has no such user.
+    pub(crate) grant: Option<u64>,
     /// The node that a client gave the batch to; 0 for none.
     pub origin: NodeId,
     /// The origin's number for it, unique within one run of the origin.
@@ -235,7 +250,8 @@ impl Group {
             .caller
             .as_ref()
             .map_or(0, |caller| 8 + caller.user.len() + caller.client.len());
-        let header = 4 + 1 + 8 + 8 + database + author + caller;
+        let grant = self.grant.map_or(0, |_| 8);
+        let header = 4 + 1 + 8 + 8 + database + author + caller + grant;
         header + 4 + self.preconditions.len() + 4 + self.commands.len()
     }
 
@@ -248,7 +264,8 @@ impl Group {
             self.flags
                 | database.map_or(0, |_| FLAG_DATABASE)
                 | self.author.map_or(0, |_| FLAG_AUTHOR)
-                | self.caller.as_ref().map_or(0, |_| FLAG_CALLER),
+                | self.caller.as_ref().map_or(0, |_| FLAG_CALLER)
+                | self.grant.map_or(0, |_| FLAG_GRANT),
         );
         out.extend_from_slice(&self.origin.to_le_bytes());
         out.extend_from_slice(&self.sequence.to_le_bytes());
@@ -259,6 +276,9 @@ impl Group {
         if let Some(caller) = &self.caller {
             put_bytes(out, &caller.user);
             put_bytes(out, &caller.client);
+        }
+        if let Some(grant) = self.grant {
+            out.extend_from_slice(&grant.to_le_bytes());
         }
         out.extend_from_slice(&self.precondition_count.to_le_bytes());
         out.extend_from_slice(&self.preconditions);
@@ -274,7 +294,7 @@ impl Group {
     pub fn decode(r: &mut Reader) -> Result<Self, Malformed> {
         let mut body = Reader::new(r.blob("group")?);
         let flags = body.u8("group")?;
-        if flags & !(FLAG_ALL | FLAG_INTERNAL | FLAG_DATABASE | FLAG_AUTHOR | FLAG_CALLER) != 0 {
+        if flags & !(FLAG_ALL | FLAG_INTERNAL | FIELD_FLAGS) != 0 {
             return Err(Malformed("command batch: unknown flag"));
         }
         let (origin, sequence) = (body.u64("group")?, body.u64("group")?);
@@ -294,6 +314,9 @@ impl Group {
                 client: body.blob("caller")?,
             })),
         };
+        let grant = (flags & FLAG_GRANT != 0)
+            .then(|| body.u64("group"))
+            .transpose()?;
         let precondition_count = body.u32("group")?;
         let mut rest = Reader::new(body.rest());
         let all = rest.take(rest.remaining(), "group")?;
@@ -305,10 +328,11 @@ impl Group {
         let at = all.len() - preconditions.remaining();
         let command_count = preconditions.u32("group")?;
         Ok(Group {
-            flags: flags & !(FLAG_DATABASE | FLAG_AUTHOR | FLAG_CALLER),
+            flags: flags & !FIELD_FLAGS,
             db,
             author,
             caller,
+            grant,
             origin,
             sequence,
             precondition_count,

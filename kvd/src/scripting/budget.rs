@@ -1,6 +1,7 @@
 //! The limits of one script, and the reason for which it was aborted.
 
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -23,6 +24,8 @@ pub(super) struct Budget {
     subject: &'static str,
     /// Never cleared, so that a script cannot catch an abort.
     abort: OnceLock<Reply>,
+    /// The proposer's flag, for a script that may write.
+    cancelled: Option<Arc<AtomicBool>>,
 }
 
 impl Budget {
@@ -32,7 +35,23 @@ impl Budget {
             time_limit,
             subject,
             abort: OnceLock::new(),
+            cancelled: None,
         }
+    }
+
+    pub(super) fn cancelled_by(self, cancelled: Option<Arc<AtomicBool>>) -> Self {
+        Budget { cancelled, ..self }
+    }
+
+    /// Whether writes wait for this script.
+    pub(super) fn blocks_writes(&self) -> bool {
+        self.cancelled.is_some()
+    }
+
+    pub(super) fn is_cancelled(&self) -> bool {
+        self.cancelled
+            .as_ref()
+            .is_some_and(|flag| flag.load(Relaxed))
     }
 
     pub(super) fn elapsed(&self) -> Duration {
@@ -46,6 +65,9 @@ impl Budget {
                 self.subject,
                 self.time_limit.as_millis()
             )));
+        }
+        if self.is_cancelled() {
+            self.abort(Reply::error("ERR script cancelled; nothing was written"));
         }
         self.abort.get().map_or(Ok(()), |_| Err(Aborted))
     }

@@ -13,6 +13,7 @@ mod pubsub;
 mod running;
 mod shebang;
 
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -40,9 +41,12 @@ use crate::storage;
 /// The most read-only scripts that run at once on a node. Each has its own memory limit.
 const READERS_MAX: usize = 4;
 
+/// The most time for loading a library, which FUNCTION KILL cannot stop.
+const LOAD_TIME_MAX: Duration = Duration::from_secs(5);
+
 /// A node's interpreters and running scripts.
 pub struct Scripts {
-    time_limit: Duration,
+    pub(crate) time_limit: Duration,
     pub(crate) audience: Arc<Audience>,
     /// The node's users.
     pub(crate) access: Arc<Access>,
@@ -63,6 +67,8 @@ pub(crate) struct Allowance<'a> {
     pub(crate) bytes: usize,
     /// Reserves disk space for this many bytes, and returns whether there is enough.
     pub(crate) reserve: &'a dyn Fn(usize) -> bool,
+    /// Set when the log no longer wants the result. `None` for a read-only script.
+    pub(crate) cancelled: Option<&'a Arc<AtomicBool>>,
 }
 
 impl Scripts {
@@ -106,6 +112,7 @@ impl Scripts {
         let allowance = Allowance {
             bytes: call.room,
             reserve: &|_| false,
+            cancelled: None,
         };
         let (reply, effects) =
             self.execute(spec, call, caller, Data::View(view, view.db()), allowance)?;
@@ -139,14 +146,13 @@ impl Scripts {
         data: Data<'_, '_>,
         allowance: Allowance<'_>,
     ) -> storage::Result<(Reply, Effects)> {
-        let subject = if spec.name.starts_with("function|") {
-            "FUNCTION LOAD"
-        } else {
-            "script"
+        let budget = match spec.name.starts_with("function|") {
+            true => Budget::new("FUNCTION LOAD", self.time_limit.min(LOAD_TIME_MAX)),
+            false => Budget::new("script", self.time_limit),
         };
         let idle = self.idle.lock().expect("no panic while held").pop();
         let mut interpreter = idle.unwrap_or_else(Interpreter::new);
-        let budget = Arc::new(Budget::new(subject, self.time_limit));
+        let budget = Arc::new(budget.cancelled_by(allowance.cancelled.cloned()));
         let mut execution =
             Execution::new(self, caller, budget.clone(), data, call.seed, allowance);
         let result = command::contained(spec, || {
@@ -205,10 +211,9 @@ pub(crate) fn declares_no_writes(
 
 /// Runs a library's code outside a node, to find its name and functions.
 pub(crate) fn inspect_library(body: &[u8]) -> Result<Library, Reply> {
-    const TIME_LIMIT: Duration = Duration::from_secs(5);
     let (name, code) = shebang::of_library(body)?;
     let mut lua = Interpreter::new();
-    lua.begin(Arc::new(Budget::new("FUNCTION LOAD", TIME_LIMIT)), 0);
+    lua.begin(Arc::new(Budget::new("FUNCTION LOAD", LOAD_TIME_MAX)), 0);
     let functions = lua.load_library(&name, 0, code)?;
     Ok(Library { name, functions })
 }

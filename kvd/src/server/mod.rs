@@ -123,11 +123,12 @@ impl<S: Service> Server<S> {
             run_id += &format!("{:016x}", env.random.next());
         }
         run_id.truncate(40);
-        settings.configure(service.audience());
+        let scripts = service.scripts();
+        settings.configure(service.audience(), &scripts);
         let server = Server {
             shared: Arc::new(Shared {
                 set_log_level,
-                scripts: service.scripts(),
+                scripts,
                 metrics: service.client_metrics(),
                 service,
                 settings: Mutex::new(Arc::new(settings)),
@@ -216,7 +217,7 @@ impl<S: Service> Shared<S> {
         if changed.values.log_level != self.settings().values.log_level {
             (self.set_log_level)(changed.values.log_level);
         }
-        changed.configure(self.service.audience());
+        changed.configure(self.service.audience(), &self.scripts);
         self.access().log.set_limit(changed.values.acllog_max_len);
         *self.settings.lock().expect("no panic while held") = changed.into();
         self.settings_changes.fetch_add(1, SeqCst);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::config::{DebugCommand, InertParameters, ReadLevel, RedirectMode, Values};
 use crate::push::{Audience, Events};
+use crate::scripting::Scripts;
 
 /// The settings for serving clients.
 #[derive(Debug, Clone)]
@@ -66,7 +67,10 @@ pub(super) struct LiveSettings {
 }
 
 impl LiveSettings {
-    pub(super) fn configure(&self, audience: &Audience) {
+    pub(super) fn configure(&self, audience: &Audience, scripts: &Scripts) {
+        scripts
+            .running
+            .set_threshold(self.values.busy_reply_threshold);
         audience.topics.tell_events(self.events);
         audience
             .tracking

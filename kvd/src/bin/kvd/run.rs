@@ -24,7 +24,7 @@ use crate::{Failed, logging, plugin, secret, supervisor};
 /// The time that clients get to read their last replies at shutdown.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
 
-/// How long a proposed write may take before its outcome counts as unknown.
+/// How long an appended write may take to commit before its outcome counts as unknown.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The length of the Raft port's accept queue.

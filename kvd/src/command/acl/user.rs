@@ -44,6 +44,8 @@ impl PasswordHash {
 pub(crate) struct User {
     /// Tells it from an earlier user of the same name.
     pub(crate) id: u64,
+    /// A hash of its name and stored record, equal on all nodes that know the same version of it.
+    pub(crate) fingerprint: u64,
     pub(crate) enabled: bool,
     /// Any password is accepted.
     pub(crate) nopass: bool,

@@ -7,12 +7,13 @@
 //!
 //! Numbers are decimal. The version counts changes, and an id is the version that created the user.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 
-use super::user::User;
+use super::user::{DEFAULT_USER, User};
 
 /// The name of the system value.
 pub(crate) const USERS_KEY: &str = "acl";
@@ -23,9 +24,21 @@ pub(crate) struct Users {
     pub(crate) version: u64,
     pub(crate) stored: Bytes,
     pub(crate) by_name: BTreeMap<Bytes, Arc<User>>,
+    fingerprints: BTreeSet<u64>,
 }
 
 impl Users {
+    /// The fingerprint of a node's own `default` user.
+    pub(crate) const LOCAL_DEFAULT: u64 = 0;
+
+    /// Whether the user with this fingerprint exists and is unchanged.
+    pub(crate) fn has_grant(&self, fingerprint: u64) -> bool {
+        match fingerprint {
+            Self::LOCAL_DEFAULT => !self.by_name.contains_key(DEFAULT_USER),
+            _ => self.fingerprints.contains(&fingerprint),
+        }
+    }
+
     /// Parses another version, sharing the users that have not changed. `None` if it is damaged.
     pub(crate) fn successor(&self, stored: Bytes) -> Option<Users> {
         let (old, new) = (Records::decode(&self.stored)?, Records::decode(&stored)?);
@@ -33,16 +46,26 @@ impl Users {
         for (name, record) in new.by_name {
             let user = match old.by_name.get(name) == Some(&record) {
                 true => self.by_name.get(name)?.clone(),
-                false => Arc::new(decode_user(record)?),
+                false => {
+                    let mut user = decode_user(record)?;
+                    user.fingerprint = fingerprint(name, record);
+                    Arc::new(user)
+                }
             };
             by_name.insert(stored.slice_ref(name), user);
         }
         Some(Users {
             version: new.version,
             stored: stored.clone(),
+            fingerprints: by_name.values().map(|user| user.fingerprint).collect(),
             by_name,
         })
     }
+}
+
+fn fingerprint(name: &[u8], record: &[u8]) -> u64 {
+    let digest = Sha256::digest([name, b"\t", record].concat());
+    u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))
 }
 
 /// The stored value, split but not parsed.

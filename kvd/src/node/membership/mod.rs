@@ -168,13 +168,14 @@ impl Core {
 
     /// `begun` turns true when part of the change is done here.
     async fn attempt(self: &Arc<Self>, change: &Change, begun: &mut bool) -> Reply {
-        let deadline = Instant::now() + CHANGE_TIMEOUT;
+        let mut deadline = Instant::now() + CHANGE_TIMEOUT;
         loop {
             // The leader begins to wait later than this node does, and answers when it gives up.
-            let answered_by = deadline + self.settings.hold;
+            let answered_by = deadline + self.settings.hold + self.script_wait_max();
             if let Some(reply) = self.at_leader(&change.request(), answered_by).await {
                 return reply;
             }
+            deadline += self.wait_for_scripts().await;
             let here = async {
                 match change {
                     Change::Join(request) => self.join_here(request, begun).await,
@@ -245,6 +246,7 @@ impl Core {
         retain: bool,
     ) -> Result<(), ChangeError> {
         loop {
+            self.wait_for_scripts().await;
             match self.raft.change_membership(change.clone(), retain).await {
                 Ok(_) if self.configurations() <= 1 => return Ok(()),
                 Ok(_) => {}

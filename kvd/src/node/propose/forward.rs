@@ -1,21 +1,39 @@
-//! Forwarding: a follower sends its batches to the leader. If the response is lost, it learns their
-//! outcomes from its own log.
+//! Forwarding: a follower sends its batches to the leader. If the response is lost, or the leader
+//! changes first, the follower learns their outcomes from its own log.
 
 use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
-use super::{Job, Outcome, RETRY_AFTER};
-use crate::env;
+use super::{Job, Outcome};
+use crate::env::{self, BoxFuture};
 use crate::node::core::{AskError, Core, Leadership};
 use crate::node::peer::{Request, Response};
 use crate::node::types::Written;
-use crate::raft::entry::Group;
+use crate::raft::apply::rehearsal::has_scripts;
+use crate::raft::entry::{CHECKED_FORWARD_LEVEL, Group};
 use crate::raft::{Member, NodeId};
 use crate::resp::Reply;
+
+/// The member that batches are forwarded to.
+pub(super) struct Leader {
+    pub(super) term: u64,
+    pub(super) id: NodeId,
+    pub(super) member: Member,
+}
+
+/// A request that has left this node.
+#[derive(Clone)]
+struct Sent {
+    to: Arc<Leader>,
+    at: Instant,
+    /// The last snapshot installed by then. A later one may contain the batches unseen.
+    installed: u64,
+}
 
 /// This node's forwarded batches, by sequence number.
 #[derive(Default)]
@@ -61,15 +79,25 @@ impl Core {
         term: u64,
         groups: Vec<Group>,
     ) -> Response {
-        let queue = |group| self.queue_for_term(term, group, None);
+        let shares_response = groups.len() > 1 && self.feature_level() >= CHECKED_FORWARD_LEVEL;
+        let queue = |group| {
+            let (job, outcome) = Job::new(group, Duration::ZERO);
+            self.proposer.push(Job {
+                term: Some(term),
+                shares_response,
+                ..job
+            });
+            outcome
+        };
         let waits: Vec<_> = groups.into_iter().map(queue).collect();
         let mut written = Vec::with_capacity(waits.len());
         let (mut refused, mut unknown) = (false, false);
         for wait in waits {
             match wait.await {
                 Ok(Outcome::Done(Written { replies, index })) => written.push((index, replies)),
+                Ok(Outcome::SendAlone) => written.push((0, Vec::new())),
                 Ok(Outcome::Refused) => refused = true,
-                Ok(Outcome::Unknown) | Err(_) => unknown = true,
+                Ok(Outcome::Unknown | Outcome::TimedOut) | Err(_) => unknown = true,
             }
         }
         match (unknown, refused, written.is_empty()) {
@@ -80,114 +108,142 @@ impl Core {
         }
     }
 
-    /// Sends batches to the leader of `term`, and settles their outcomes.
+    /// Sends batches to the leader, and settles their outcomes.
     pub(super) async fn forward(
         self: Arc<Self>,
-        term: u64,
-        leader: NodeId,
-        member: Member,
+        leader: Arc<Leader>,
         mut jobs: Vec<Job>,
-        permit: OwnedSemaphorePermit,
+        permit: Option<OwnedSemaphorePermit>,
     ) {
+        let is_checked = self.feature_level() >= CHECKED_FORWARD_LEVEL;
         let mut applied = Vec::with_capacity(jobs.len());
         let mut groups = Vec::with_capacity(jobs.len());
         for job in &mut jobs {
             let sequence = self.proposer.sequence.fetch_add(1, Ordering::Relaxed);
             (job.group.origin, job.group.sequence) = (self.id, sequence);
             applied.push(self.proposer.origins.register(sequence));
-            groups.push(job.group.clone());
+            let mut group = job.group.clone();
+            group.grant = job.grant.filter(|_| is_checked);
+            groups.push(group);
         }
-        let deadline = Instant::now() + self.settings.write_timeout;
-        let installed = self.machine.progress().borrow().installed;
+        let sent = Sent {
+            to: leader.clone(),
+            at: Instant::now(),
+            installed: self.machine.progress().borrow().installed,
+        };
+        // The leader enforces the deadlines, unless it runs an older version, and the transport
+        // detects a dead one.
+        let patience = match is_checked || has_scripts(&groups) {
+            true => self.settings.hold + 2 * (self.settings.write_timeout + self.script_wait_max()),
+            false => self.settings.write_timeout,
+        };
+        let (term, count) = (leader.term, jobs.len());
         let request = Request::Forward { term, groups };
+        let asked = self.ask(leader.id, &leader.member, &request, sent.at + patience);
+        let mut asked = std::pin::pin!(async { outcomes(asked.await, count) });
         let leads =
             |now: &Leadership| matches!(now, Leadership::Other { term: of, .. } if *of == term);
         let mut leadership = self.leadership_changes();
-        let mut asked = std::pin::pin!(self.ask(leader, &member, &request, deadline));
         let next_leader = async { drop(leadership.wait_for(|now| !leads(now)).await) };
-        let answer = tokio::select! {
+        let answered = tokio::select! {
             biased;
-            answer = &mut asked => answer,
-            // Batches for the next leader need not wait for this one's response.
-            () = next_leader => {
-                drop(permit);
-                asked.await
-            }
+            outcomes = &mut asked => outcomes,
+            () = next_leader => Vec::new(),
         };
-        match answer {
-            Ok(Response::Done(written)) if written.len() == jobs.len() => {
-                for (job, (index, replies)) in jobs.into_iter().zip(written) {
-                    self.proposer.origins.forget(job.group.sequence);
-                    drop(job.done.send(Outcome::Done(Written { replies, index })));
+        drop(permit);
+        let (mut answered, mut late) = (answered.into_iter(), Vec::new());
+        for (job, applied) in jobs.into_iter().zip(applied) {
+            match answered.next() {
+                Some(Outcome::Unknown) if planted!("sent_again") => self.try_again(vec![job]),
+                outcome @ (None | Some(Outcome::Unknown)) => {
+                    let (answer, response) = oneshot::channel();
+                    late.extend(outcome.is_none().then_some(answer));
+                    env::spawn(self.clone().resolve(sent.clone(), job, applied, response));
                 }
+                Some(outcome) => self.settle(&sent, job, outcome),
             }
-            Ok(Response::Refused) | Err(AskError::NotSent) => {
-                for job in &jobs {
-                    self.proposer.origins.forget(job.group.sequence);
-                }
-                // Gives a new leader the time to become known.
-                sleep(RETRY_AFTER).await;
-                self.try_again(jobs);
-            }
-            _ if planted!("sent_again") => self.try_again(jobs),
-            _ => {
-                for (job, applied) in jobs.into_iter().zip(applied) {
-                    env::spawn(
-                        self.clone()
-                            .resolve(term, installed, job, applied, deadline),
-                    );
-                }
+        }
+        if !late.is_empty() {
+            for (answer, outcome) in late.into_iter().zip(asked.await) {
+                drop(answer.send(outcome));
             }
         }
     }
 
-    /// Resolves the outcome of a batch whose response was lost from this node's own log.
-    ///
-    /// If a snapshot was `installed` since the batch was sent, it may have contained the batch
-    /// unseen.
+    /// Settles a batch by this node's own log, or by the leader's `response` if that is faster.
     async fn resolve(
         self: Arc<Self>,
-        term: u64,
-        installed: u64,
+        sent: Sent,
         job: Job,
-        applied: oneshot::Receiver<Written>,
-        deadline: Instant,
+        mut applied: oneshot::Receiver<Written>,
+        response: oneshot::Receiver<Outcome>,
     ) {
         let mut progress = self.machine.progress();
         // Entries of the term all come before entries of a later one, and only that term's leader
         // would have appended the batch.
         let later_term = async {
             // The sender lives as long as the state machine, and so does this.
-            drop(progress.wait_for(|progress| progress.term > term).await);
+            drop(progress.wait_for(|now| now.term > sent.to.term).await);
         };
-        let sequence = job.group.sequence;
-        let mut applied = applied;
-        tokio::select! {
+        let response = async {
+            let outcome = response.await.unwrap_or(Outcome::Unknown);
+            if matches!(outcome, Outcome::Unknown) {
+                let deadline = sent.at + self.settings.write_timeout;
+                sleep_until(deadline.max(Instant::now() + self.peer_timeout())).await;
+            }
+            outcome
+        };
+        let outcome = tokio::select! {
             biased;
-            written = &mut applied => {
-                if let Ok(written) = written {
-                    drop(job.done.send(Outcome::Done(written)));
-                }
-            }
+            written = &mut applied => written.map_or(Outcome::Unknown, Outcome::Done),
             () = later_term => {
+                let skipped = self.machine.progress().borrow().installed != sent.installed;
                 // It may have been applied just before.
-                let skipped = self.machine.progress().borrow().installed != installed;
                 match applied.try_recv() {
-                    Ok(written) => drop(job.done.send(Outcome::Done(written))),
-                    Err(_) if skipped => {
-                        self.proposer.origins.forget(sequence);
-                        drop(job.done.send(Outcome::Unknown));
-                    }
-                    Err(_) => {
-                        self.proposer.origins.forget(sequence);
-                        self.try_again(vec![job]);
-                    }
+                    Ok(written) => Outcome::Done(written),
+                    Err(_) if skipped => Outcome::Unknown,
+                    Err(_) => Outcome::Refused,
                 }
             }
-            () = sleep_until(deadline) => {
-                self.proposer.origins.forget(sequence);
-                drop(job.done.send(Outcome::Unknown));
+            outcome = response => outcome,
+        };
+        self.settle(&sent, job, outcome);
+    }
+
+    fn settle(self: &Arc<Self>, sent: &Sent, mut job: Job, outcome: Outcome) {
+        self.proposer.origins.forget(job.group.sequence);
+        match outcome {
+            Outcome::Refused => {
+                // The time that its script ran on the leader was no wait for a leader.
+                let is_over = job.hold_until <= Instant::now();
+                if is_over && !job.is_renewed && has_scripts([&job.group]) {
+                    (job.hold_until, job.is_renewed) = (job.hold_until + sent.at.elapsed(), true);
+                }
+                self.try_again(vec![job]);
             }
+            Outcome::SendAlone => drop(env::spawn(self.forward_alone(sent.to.clone(), job))),
+            outcome => job.finish(outcome),
         }
+    }
+
+    /// Boxed, because `forward` leads here.
+    fn forward_alone(self: &Arc<Self>, leader: Arc<Leader>, job: Job) -> BoxFuture<'static, ()> {
+        Box::pin(self.clone().forward(leader, vec![job], None))
+    }
+}
+
+/// The outcomes of the `count` batches of a request.
+fn outcomes(answer: Result<Response, AskError>, count: usize) -> Vec<Outcome> {
+    let all = |outcome: fn() -> Outcome| std::iter::repeat_with(outcome).take(count).collect();
+    match answer {
+        Ok(Response::Done(written)) if written.len() == count => written
+            .into_iter()
+            .map(|(index, replies)| match index == 0 && replies.is_empty() {
+                true => Outcome::SendAlone,
+                false => Outcome::Done(Written { replies, index }),
+            })
+            .collect(),
+        Ok(Response::Refused) | Err(AskError::NotSent) => all(|| Outcome::Refused),
+        _ => all(|| Outcome::Unknown),
     }
 }

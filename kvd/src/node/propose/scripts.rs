@@ -2,20 +2,61 @@
 //!
 //! A job keeps its original batch. Results are used for one append only, and a job that is proposed
 //! again runs its scripts again.
+//!
+//! A slow script must not delay the other batches of its entry or of its forwarded request. Those
+//! after it return to the queue. If others depend on its end, it is cancelled and starts again alone.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
 
-use super::{ENTRY_BYTES_MAX, Job, answer_unlogged};
+use super::{ENTRY_BYTES_MAX, Job, Outcome, answer_unlogged};
 use crate::env;
 use crate::node::core::{Core, Leadership};
 use crate::raft::apply::batch::resets_time;
 use crate::raft::apply::executor::Stop;
-use crate::raft::apply::rehearsal::{BATCH_TIME, Prepared, Rehearsal, has_scripts};
+use crate::raft::apply::rehearsal::{Control, Prepared, Rehearsal, batch_time, has_scripts};
 use crate::raft::entry::{Group, Stamp};
 use crate::resp::Reply;
 use crate::scripting::Allowance;
+
+/// A batch that still runs this long after its entry began is slow.
+const SLOW_AFTER: Duration = Duration::from_millis(250);
+
+/// When the scripts of the next entry began, while they run.
+#[derive(Default)]
+pub(super) struct ScriptClock(watch::Sender<Option<Instant>>);
+
+impl ScriptClock {
+    pub(super) fn elapsed(&self) -> Option<Duration> {
+        self.0.borrow().map(|began| began.elapsed())
+    }
+}
+
+/// Keeps the clock running, and stops the worker when it is dropped.
+struct Run<'a> {
+    clock: &'a ScriptClock,
+    control: Arc<Control>,
+}
+
+impl<'a> Run<'a> {
+    fn start(clock: &'a ScriptClock) -> Self {
+        clock.0.send_replace(Some(Instant::now()));
+        Run {
+            clock,
+            control: Arc::default(),
+        }
+    }
+}
+
+impl Drop for Run<'_> {
+    fn drop(&mut self) {
+        self.control.cancel();
+        self.clock.0.send_replace(None);
+    }
+}
 
 fn any(jobs: &[Job]) -> bool {
     has_scripts(jobs.iter().map(|job| &job.group))
@@ -47,37 +88,77 @@ impl Core {
         (jobs, scripted)
     }
 
+    /// The longest that the scripts of one entry hold up the proposer.
+    pub(in crate::node) fn script_wait_max(&self) -> Duration {
+        let limit = self.tuning.script_time_limit;
+        batch_time(limit) + 2 * limit
+    }
+
+    /// Waits for the scripts that are running now, and returns how long that took. An entry that is
+    /// appended meanwhile would void their results.
+    pub(in crate::node) async fn wait_for_scripts(&self) -> Duration {
+        let (began, mut clock) = (Instant::now(), self.proposer.scripts.0.subscribe());
+        let running = *clock.borrow();
+        drop(clock.wait_for(|now| now.is_none() || *now != running).await);
+        began.elapsed()
+    }
+
     /// Runs the scripts on a worker. Leaves in `jobs` those that are in the entry, and requeues or
     /// answers the others.
     pub(super) async fn prepare(
-        &self,
+        self: &Arc<Self>,
+        term: u64,
         stamp: Stamp,
         jobs: &mut Vec<Job>,
         groups: Vec<Group>,
     ) -> Option<Prepared> {
-        let (scripts, disk, store) = (
-            Arc::clone(&self.scripts),
-            self.disk.clone(),
-            self.machine.store().clone(),
+        let (run, kills) = (
+            Run::start(&self.proposer.scripts),
+            self.scripts.running.kills(),
         );
-        let (expired, bytes) = (
-            self.machine.expiry_floor(),
-            self.settings.limits.group_bytes_max,
-        );
-        let work = env::blocking(&*self.env.workers, move || {
-            let allowance = Allowance {
-                bytes,
-                reserve: &|bytes| disk.spend(bytes),
-            };
-            Rehearsal {
-                scripts: &scripts,
-                stamp,
-                allowance,
-                entry_bytes: ENTRY_BYTES_MAX,
+        let mut work = std::pin::pin!(self.rehearse(stamp, groups, run.control.clone()));
+        let mut result = timeout(SLOW_AFTER, &mut work).await;
+        if result.is_err() {
+            self.proposer
+                .push_back_to_front(jobs.split_off(run.control.close()));
+            // A script that was killed must not start again.
+            if (jobs.len() > 1 || jobs[0].shares_response) && self.scripts.running.kills() == kills
+            {
+                run.control.cancel();
             }
-            .prepare(&store, expired, &groups)
-        });
-        let error = match timeout(BATCH_TIME + 2 * self.tuning.script_time_limit, work).await {
+            let mut leadership = self.leadership_changes();
+            let deposed = async {
+                drop(
+                    leadership
+                        .wait_for(|now| *now != Leadership::Mine { term })
+                        .await,
+                )
+            };
+            let finished = tokio::select! {
+                biased;
+                () = deposed => None,
+                result = timeout(self.script_wait_max(), work) => Some(result),
+            };
+            for job in jobs.iter_mut() {
+                job.hold_until = Instant::now() + self.settings.hold;
+            }
+            let Some(finished) = finished else {
+                self.try_again(std::mem::take(jobs));
+                return None;
+            };
+            result = finished;
+        }
+        let error = match result {
+            Ok(Some(Ok(prepared))) if run.control.is_cancelled() => {
+                let (alone, rest): (Vec<_>, Vec<_>) = jobs
+                    .drain(prepared.groups.len()..)
+                    .partition(|job| job.shares_response);
+                for job in alone {
+                    job.finish(Outcome::SendAlone);
+                }
+                self.proposer.push_back_to_front(rest);
+                return Some(prepared).filter(|_| !jobs.is_empty());
+            }
             Ok(Some(Ok(prepared))) => {
                 self.proposer
                     .push_back_to_front(jobs.split_off(prepared.groups.len().max(1)));
@@ -106,5 +187,39 @@ impl Core {
         answer_unlogged(failed, &Reply::error(error));
         self.proposer.push_back_to_front(others);
         None
+    }
+
+    /// `None` if the worker has panicked.
+    async fn rehearse(
+        &self,
+        stamp: Stamp,
+        groups: Vec<Group>,
+        control: Arc<Control>,
+    ) -> Option<Result<Prepared, Stop>> {
+        let (scripts, disk, store) = (
+            Arc::clone(&self.scripts),
+            self.disk.clone(),
+            self.machine.store().clone(),
+        );
+        let (expired, bytes) = (
+            self.machine.expiry_floor(),
+            self.settings.limits.group_bytes_max,
+        );
+        env::blocking(&*self.env.workers, move || {
+            let allowance = Allowance {
+                bytes,
+                reserve: &|bytes| disk.spend(bytes),
+                cancelled: Some(&control.cancelled),
+            };
+            Rehearsal {
+                scripts: &scripts,
+                stamp,
+                allowance,
+                entry_bytes: ENTRY_BYTES_MAX,
+                control: &control,
+            }
+            .prepare(&store, expired, &groups)
+        })
+        .await
     }
 }

@@ -100,7 +100,8 @@ fn apply(
     observer: &dyn Observer,
 ) -> Result<(), Stop> {
     crash_point!("apply_before");
-    let outcomes = executor.apply(batch.iter().map(|(entry, _)| entry))?;
+    let entries = batch.iter().map(|(entry, _)| entry);
+    let outcomes = shared.timing.measure(|| executor.apply(entries))?;
     let expired: usize = outcomes.iter().map(|outcome| outcome.expired).sum();
     shared.expired.fetch_add(expired as u64, Ordering::Relaxed);
     for ((entry, _), outcome) in batch.iter().zip(&outcomes) {

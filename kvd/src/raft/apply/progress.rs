@@ -58,6 +58,46 @@ pub(super) struct Shared {
     pub(super) expired: AtomicU64,
     /// Deleted collections whose pages are still in the engine.
     pub(super) garbage: AtomicU64,
+    pub(super) timing: ApplyTiming,
+}
+
+/// An apply that takes this long is a long one.
+const LONG_APPLY: Duration = Duration::from_secs(1);
+
+/// The flush of a long apply may hold up later entries for this multiple of its duration.
+const FLUSH_FACTOR: u32 = 4;
+
+/// Tells a long apply, which is worth waiting for, from a stalled engine.
+#[derive(Default)]
+pub(super) struct ApplyTiming(Mutex<Timing>);
+
+#[derive(Default)]
+struct Timing {
+    running_since: Option<Instant>,
+    /// When the last long apply should have been flushed.
+    flushed_by: Option<Instant>,
+}
+
+impl ApplyTiming {
+    pub(super) fn measure<T>(&self, apply: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        self.0.lock().expect("no panic while held").running_since = Some(began);
+        let result = apply();
+        let (took, mut timing) = (began.elapsed(), self.0.lock().expect("no panic while held"));
+        timing.running_since = None;
+        if took >= LONG_APPLY {
+            timing.flushed_by = Some(Instant::now() + FLUSH_FACTOR * took);
+        }
+        result
+    }
+
+    /// An apply that exceeds `limit` counts as stalled.
+    pub(super) fn is_long(&self, limit: Duration) -> bool {
+        let timing = self.0.lock().expect("no panic while held");
+        let is_long = |since: Instant| (LONG_APPLY..limit).contains(&since.elapsed());
+        timing.running_since.is_some_and(is_long)
+            || timing.flushed_by.is_some_and(|by| Instant::now() < by)
+    }
 }
 
 impl Shared {

@@ -3,6 +3,8 @@
 //! It runs the code that applies entries, with the same time and seeds, so each script sees the state
 //! that its effects will meet.
 
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -24,9 +26,8 @@ use crate::storage::Store;
 /// After this time, the batches not yet started wait for the next entry.
 const ENTRY_TIME: Duration = Duration::from_millis(50);
 
-/// A batch cannot be split, so after this time its remaining scripts are refused. Its client is about
-/// to time out, and all other writes are waiting.
-pub(crate) const BATCH_TIME: Duration = Duration::from_secs(7);
+/// The least [`batch_time`], so that a short limit for one script still allows long pipelines.
+const BATCH_TIME_MIN: Duration = Duration::from_secs(7);
 
 /// An estimate, for the number of expired keys that an entry removes.
 const COMMANDS_PER_SCRIPT: usize = 4;
@@ -41,11 +42,52 @@ pub(crate) struct Rehearsal<'a> {
     pub(crate) allowance: Allowance<'a>,
     /// No further batch joins an entry of this size.
     pub(crate) entry_bytes: usize,
+    pub(crate) control: &'a Control,
+}
+
+/// Lets the proposer shorten a rehearsal that is running.
+#[derive(Default)]
+pub(crate) struct Control {
+    /// How many batches have been started, and whether no further one may be.
+    started: Mutex<(usize, bool)>,
+    /// Aborts the running script. Its batch is left out of the result.
+    pub(crate) cancelled: Arc<AtomicBool>,
+}
+
+impl Control {
+    /// Lets no batch start but the first. Returns how many take part.
+    pub(crate) fn close(&self) -> usize {
+        let mut started = self.started.lock().expect("no panic while held");
+        started.1 = true;
+        started.0.max(1)
+    }
+
+    pub(crate) fn cancel(&self) {
+        self.cancelled.store(true, SeqCst);
+    }
+
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.cancelled.load(SeqCst)
+    }
+
+    /// Returns whether the next batch may run.
+    fn start_batch(&self) -> bool {
+        let (started, is_closed) = &mut *self.started.lock().expect("no panic while held");
+        let may_start = *started == 0 || !*is_closed;
+        *started += usize::from(may_start);
+        may_start
+    }
+}
+
+/// A batch cannot be split, and all other writes wait for it. After this time its remaining scripts
+/// are refused.
+pub(crate) fn batch_time(script_time_limit: Duration) -> Duration {
+    script_time_limit.max(BATCH_TIME_MIN)
 }
 
 pub(crate) struct Prepared {
-    /// One for each of the first given batches. None if the first is too large for any entry, which
-    /// the errors of very many scripts can cause.
+    /// One for each of the first given batches. None if the first was cancelled, or is too large for
+    /// any entry, which the errors of very many scripts can cause.
     pub(crate) groups: Vec<Group>,
     /// The batch that must end the entry.
     pub(crate) guard: Group,
@@ -121,10 +163,13 @@ impl Rehearsal<'_> {
         };
         let (began, mut bytes) = (Instant::now(), 0);
         for (ordinal, group) in groups.iter().enumerate() {
+            if !self.control.start_batch() {
+                break;
+            }
             let seed = group_seed(self.stamp.seed, ordinal);
             let (group, messages) = self.rewrite(group, &mut txn, seed).map_err(stop)?;
             bytes += group.bytes() + messages.iter().map(Message::bytes).sum::<usize>();
-            if bytes > self.allowance.bytes + ERROR_BYTES {
+            if bytes > self.allowance.bytes + ERROR_BYTES || self.control.is_cancelled() {
                 // It runs again as the first of an entry, unless it is that already.
                 break;
             }
@@ -198,7 +243,8 @@ impl Rehearsal<'_> {
         };
         let mut effects = None;
         let reply = within_once(once, txn, |txn| {
-            let (reply, recorded) = match rewrite.began.elapsed() < BATCH_TIME {
+            let has_time = rewrite.began.elapsed() < batch_time(self.scripts.time_limit);
+            let (reply, recorded) = match has_time && !self.control.is_cancelled() {
                 true => self
                     .scripts
                     .write(
@@ -241,8 +287,6 @@ impl Rehearsal<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use openraft::EntryPayload;
     use openraft::vote::leader_id_std::CommittedLeaderId;
 
@@ -274,8 +318,10 @@ mod tests {
             allowance: Allowance {
                 bytes: 1 << 20,
                 reserve: &|_| true,
+                cancelled: None,
             },
             entry_bytes,
+            control: &Control::default(),
         };
         let prepared = rehearsal.prepare(executor.store(), (0, 0), groups).unwrap();
         [prepared.groups, vec![prepared.guard]].concat()

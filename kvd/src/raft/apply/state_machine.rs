@@ -100,6 +100,7 @@ impl StateMachine {
             installations: AtomicU64::new(0),
             expired: AtomicU64::new(0),
             garbage: AtomicU64::new(0),
+            timing: Default::default(),
         });
         let (from, files, state) = (store.clone(), dir.clone(), shared.clone());
         let snapshots = Worker::start(&*env.workers, "kvd-snapshot", move |jobs| {
@@ -252,6 +253,12 @@ impl StateMachine {
     /// Flushes everything and runs one sweep step; returns whether more is left to sweep.
     pub async fn store_all(&self) -> bool {
         self.inner.flusher.store_all().await
+    }
+
+    /// Whether one entry has kept the apply worker busy for long, but less than `limit`, or is still
+    /// being flushed.
+    pub(crate) fn is_in_long_apply(&self, limit: std::time::Duration) -> bool {
+        self.inner.shared.timing.is_long(limit)
     }
 
     /// The number of deleted collections whose pages are still in the engine.

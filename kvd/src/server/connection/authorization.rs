@@ -1,5 +1,7 @@
 //! Decides whether a request may run: authentication, connection state and validation.
 
+use std::time::Duration;
+
 use crate::command::{self, Flags, Spec};
 use crate::config::DebugCommand;
 use crate::resp::Reply;
@@ -10,6 +12,10 @@ use crate::server::request::{Args, Request};
 
 /// The query buffer limit before authentication, as in Redis.
 const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 1 << 20;
+
+/// PING gets BUSY, as in Redis, only with a threshold below this. Connection pools and probes send
+/// it, and reads must keep working with the default settings.
+const PING_BUSY_THRESHOLD_MAX: Duration = Duration::from_secs(2);
 
 impl<S: Service> Connection<S> {
     /// Looks up and checks a request. A rejected one gets its error reply here.
@@ -111,20 +117,23 @@ impl<S: Service> Connection<S> {
         Ok(())
     }
 
-    /// By default a script is aborted before the threshold, so this costs one comparison.
+    /// Refuses a write that would wait for a slow script on this node. The proposer does the same
+    /// for writes that are already queued or come from other nodes.
     fn check_busy(&self, spec: &Spec) -> Result<(), Reply> {
-        let threshold = self.settings.values.busy_reply_threshold;
-        if threshold >= self.settings.values.script_time_limit
-            || threshold.is_zero()
-            || spec.has(Flags::ALLOW_BUSY)
-        {
+        let running = &self.shared.scripts.running;
+        if !running.any() {
             return Ok(());
         }
-        self.shared
-            .scripts
-            .running
-            .busy(threshold)
-            .map_or(Ok(()), Err)
+        let writes = |request: &Request| request.spec.is_write();
+        let busy = match (spec.name, &self.transaction) {
+            ("ping", _) if self.settings.values.busy_reply_threshold < PING_BUSY_THRESHOLD_MAX => {
+                running.busy(false)
+            }
+            ("exec", Some(queued)) if queued.requests().iter().any(writes) => running.busy(true),
+            _ if spec.is_write() => running.busy(true),
+            _ => None,
+        };
+        busy.map_or(Ok(()), Err)
     }
 
     fn may_debug(&self) -> bool {

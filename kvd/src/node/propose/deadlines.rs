@@ -1,0 +1,124 @@
+//! The deadlines of command batches, and the BUSY error.
+//!
+//! A batch that is still queued can be withdrawn, so its error is definite. Once it is appended, it
+//! has the write timeout to commit, after which its outcome is unknown. Time spent behind a slow
+//! script or its long apply does not count towards either deadline.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::{Instant, sleep};
+
+use super::{Job, Outcome};
+use crate::node::core::{Core, Leadership};
+
+/// How often deadlines are checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The batches of an appended entry, until its outcome or its deadline takes them.
+pub(super) struct Appended(Mutex<Vec<Job>>);
+
+impl Appended {
+    /// Empty after the deadline.
+    pub(super) fn take(&self) -> Vec<Job> {
+        std::mem::take(&mut self.0.lock().expect("no panic while held"))
+    }
+}
+
+/// The entries that have not been applied yet, oldest first.
+#[derive(Default)]
+pub(super) struct InFlight(Mutex<VecDeque<Entry>>);
+
+struct Entry {
+    jobs: Weak<Appended>,
+    /// Dropped at the commit.
+    uncommitted: Weak<OwnedSemaphorePermit>,
+    deadline: Instant,
+}
+
+impl InFlight {
+    /// Dropping the result tells the clients that their outcome is unknown.
+    pub(super) fn add(
+        &self,
+        jobs: Vec<Job>,
+        uncommitted: &Arc<OwnedSemaphorePermit>,
+        deadline: Instant,
+    ) -> Arc<Appended> {
+        let jobs = Arc::new(Appended(Mutex::new(jobs)));
+        self.unfinished().push_back(Entry {
+            jobs: Arc::downgrade(&jobs),
+            uncommitted: Arc::downgrade(uncommitted),
+            deadline,
+        });
+        jobs
+    }
+
+    /// Times out overdue entries. Committed ones are first given until `extension`, if there is one.
+    fn expire(&self, now: Instant, extension: Option<Instant>) {
+        for entry in self.unfinished().iter_mut() {
+            if entry.uncommitted.strong_count() == 0 {
+                entry.deadline = extension.unwrap_or(entry.deadline);
+            }
+            if entry.deadline <= now
+                && let Some(jobs) = entry.jobs.upgrade()
+            {
+                for job in jobs.take() {
+                    job.finish(Outcome::TimedOut);
+                }
+            }
+        }
+    }
+
+    fn unfinished(&self) -> MutexGuard<'_, VecDeque<Entry>> {
+        let mut entries = self.0.lock().expect("no panic while held");
+        entries.retain(|entry| entry.jobs.strong_count() > 0);
+        entries
+    }
+}
+
+impl Core {
+    /// Enforces deadlines for as long as a client can wait on this core, even after Raft has stopped.
+    /// It must not run on the Raft thread, which a slow disk can block.
+    pub(in crate::node) async fn run_deadlines(core: Weak<Self>) {
+        while let Some(core) = {
+            sleep(CHECK_INTERVAL).await;
+            core.upgrade()
+        } {
+            let now = Instant::now();
+            let extension = core
+                .is_in_long_apply()
+                .then(|| now + core.settings.write_timeout);
+            core.proposer.in_flight.expire(now, extension);
+            core.expire_queued();
+        }
+    }
+
+    /// Answers the queued batches that cannot wait any longer.
+    pub(super) fn expire_queued(&self) {
+        if self.proposer.is_empty() {
+            return;
+        }
+        let (now, has_leader) = (Instant::now(), self.has_leader());
+        let script_time = self.proposer.scripts.elapsed();
+        let busy = script_time.and_then(|time| self.scripts.running.busy_after(time));
+        let is_held_up = match self.leadership() {
+            Leadership::Mine { .. } => script_time.is_some() || self.is_in_long_apply(),
+            // The leader bounds the requests that hold the permits.
+            _ => self.proposer.forwards.available_permits() == 0,
+        };
+        self.proposer.finish_queued(|job| {
+            if !has_leader {
+                return (job.hold_until <= now || job.term.is_some()).then_some(Outcome::Refused);
+            }
+            if let Some(busy) = busy.as_ref().filter(|_| !job.waits_for_scripts()) {
+                return Some(job.unlogged(busy));
+            }
+            if is_held_up {
+                job.hold_until = now + self.settings.hold;
+            }
+            (job.hold_until + self.settings.write_timeout <= now).then_some(Outcome::Refused)
+        });
+    }
+}
