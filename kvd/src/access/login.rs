@@ -6,7 +6,7 @@ use bytes::Bytes;
 use subtle::ConstantTimeEq as _;
 
 use super::{Directory, Freshness};
-use crate::command::acl::{DEFAULT_USER, PasswordHash, User};
+use crate::command::acl::{DEFAULT_USER, PasswordHash, User, Users};
 
 #[derive(Clone)]
 pub(crate) struct Login {
@@ -84,6 +84,13 @@ impl Login {
     /// The user, unless it may do everything.
     pub(crate) fn restricted(&self) -> Option<&Arc<User>> {
         self.user.as_ref().filter(|user| !user.is_unrestricted())
+    }
+
+    /// The fingerprint of the user, by which a later check notices a change. `None` if the stored
+    /// users do not apply.
+    pub(crate) fn grant(&self) -> Option<u64> {
+        let user = self.user.as_ref();
+        (!self.recovery).then(|| user.map_or(Users::LOCAL_DEFAULT, |user| user.fingerprint))
     }
 
     /// Follows a change, and returns whether the user is affected.

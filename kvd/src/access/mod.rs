@@ -6,9 +6,12 @@
 mod log;
 mod login;
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 pub(crate) use self::log::{Context, DenialLog};
 pub(crate) use self::login::Login;
@@ -23,6 +26,10 @@ pub struct Access {
     /// Locked throughout a change, so that observers see changes in order.
     observers: Mutex<Vec<Weak<dyn Observer>>>,
     pub(crate) log: DenialLog,
+    /// The origin of `alive_until_ms`; unset until the node has joined a cluster.
+    epoch: OnceLock<Instant>,
+    /// If the node has not renewed this in time, it was paused and may have missed a change.
+    alive_until_ms: AtomicU64,
 }
 
 /// The users as this node knows them.
@@ -96,6 +103,22 @@ impl Access {
             (directory.freshness, freshness) != (Freshness::Unconfirmed, Freshness::Stale)
                 && std::mem::replace(&mut directory.freshness, freshness) != freshness
         });
+    }
+
+    /// Records that the node is running, and will call this again within `time`.
+    pub(crate) fn renew(&self, time: Duration) {
+        let until = self.epoch.get_or_init(Instant::now).elapsed() + time;
+        self.alive_until_ms.store(until.as_millis() as u64, SeqCst);
+    }
+
+    /// Marks the users as stale if a renewal is overdue. After a pause of the process, clients'
+    /// requests can run before the node's own timers do.
+    pub(crate) fn notice_pause(&self) {
+        let is_overdue =
+            |epoch: &Instant| epoch.elapsed().as_millis() as u64 > self.alive_until_ms.load(SeqCst);
+        if self.epoch.get().is_some_and(is_overdue) {
+            self.set_freshness(Freshness::Stale);
+        }
     }
 
     /// `edit` returns whether it has changed anything.

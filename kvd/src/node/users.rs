@@ -1,7 +1,8 @@
 //! Keeps this node's copy of the users current, even while its state machine lags.
 //!
-//! Permissions are checked without a read barrier. A change is therefore pushed to the members before
-//! it is acknowledged, and a node that may have missed one fetches the users from the leader.
+//! Reads are checked again after their barrier, and writes by the leader. Logins and local commands
+//! have neither. For them a change is pushed to the members before it is acknowledged, and a node
+//! that may have missed one fetches the users from the leader.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -74,6 +75,8 @@ impl Core {
     /// Confirms the users at startup, and after each loss of the leader.
     pub(super) async fn run_users(self: Arc<Self>) {
         loop {
+            self.access().notice_pause();
+            self.renew_users();
             if !self.has_leader() {
                 self.access().set_freshness(Freshness::Stale);
             }
@@ -82,6 +85,11 @@ impl Core {
             }
             sleep(CHECK_INTERVAL).await;
         }
+    }
+
+    /// A change is acknowledged without this node only after it has been silent for the peer timeout.
+    fn renew_users(&self) {
+        self.access().renew(self.peer_timeout() * 3 / 4);
     }
 
     /// Retries until a leader answers.
@@ -102,6 +110,7 @@ impl Core {
             }
         }
         self.users_unavailable.store(false, Relaxed);
+        self.renew_users();
         self.access().set_freshness(Freshness::Current);
     }
 

@@ -72,6 +72,8 @@ pub(super) struct Request {
     pub(super) db: Db,
     /// The feature level that it needs.
     pub(super) level: u16,
+    /// The version of the user that allowed it; see `Login::grant`.
+    pub(super) grant: Option<u64>,
 }
 
 impl Request {

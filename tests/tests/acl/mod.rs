@@ -3,6 +3,7 @@
 mod enforcement;
 mod passwords;
 mod replication;
+mod revocation;
 
 use std::io::ErrorKind;
 
@@ -34,7 +35,7 @@ fn first_client(node: &mut Node) -> Client {
 }
 
 #[track_caller]
-fn assert_closed(mut client: Client) {
+pub(crate) fn assert_closed(mut client: Client) {
     let error = client.receive().unwrap_err();
     assert!(
         matches!(

@@ -28,6 +28,7 @@ impl<S: Service> Connection<S> {
                 args,
                 db: self.db,
                 level,
+                grant: self.login.grant(),
             }),
             Err(reply) => {
                 self.reject(reply);

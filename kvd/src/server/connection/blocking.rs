@@ -78,6 +78,10 @@ impl<S: Service> Connection<S> {
             Ok(first) => first,
             Err(reply) => return Some(reply.into()),
         };
+        self.refresh_login();
+        if let Err(denied) = self.recheck(request) {
+            return Some(denied.into());
+        }
         let waiter = Arc::new(Waiter::new(command, self.db, self.author()));
         match step {
             Step::Wait => {}

@@ -105,6 +105,7 @@ impl<S: Service> Connection<S> {
         let settings_changes = shared.settings_changes.load(SeqCst);
         let settings = shared.settings();
         entry.info().is_tls = stream.is_tls();
+        shared.access().notice_pause();
         Connection {
             is_tls: stream.is_tls(),
             socket: Socket::new(stream, entry.clone(), shared.metrics.clone()),
@@ -151,6 +152,7 @@ impl<S: Service> Connection<S> {
                 (self.settings, self.settings_changes) = (self.shared.settings(), changes);
             }
             self.confirmation = Ok(());
+            self.shared.access().notice_pause();
             self.refresh_login();
             self.update_input_limits();
             let needed = self.process_input().await?;
@@ -204,6 +206,7 @@ impl<S: Service> Connection<S> {
                     return filled.map_err(|_| Disconnected)?;
                 }
                 Event::Push => {
+                    self.refresh_doubtful_login().await;
                     if self.deliver().is_err() || self.closing {
                         return Err(Disconnected);
                     }

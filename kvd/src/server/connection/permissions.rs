@@ -36,8 +36,18 @@ impl<S: Service> Connection<S> {
         }
     }
 
+    /// Checks a request again if its user has changed since it was allowed. The caller has passed a
+    /// read barrier or confirmed the users, and then refreshed the login.
+    pub(super) fn recheck(&self, request: &Request) -> Result<(), Reply> {
+        if request.grant == self.login.grant() {
+            return Ok(());
+        }
+        self.check_permissions(request.spec, &request.args.slices())
+    }
+
     /// Checks a queued request again at EXEC.
-    pub(super) fn check_queued(&self, request: &Request) -> Result<(), Reply> {
+    pub(super) fn check_queued(&self, request: &mut Request) -> Result<(), Reply> {
+        request.grant = self.login.grant();
         let Some(user) = self.login.restricted() else {
             return Ok(());
         };
@@ -111,9 +121,21 @@ impl<S: Service> Connection<S> {
         }
     }
 
+    /// Tries to confirm the users if the node may have missed a change, before it delivers messages.
+    pub(super) async fn refresh_doubtful_login(&mut self) {
+        self.shared.access().notice_pause();
+        self.refresh_login();
+        if self.login.in_doubt {
+            Box::pin(self.shared.service.refresh_users()).await;
+        }
+    }
+
     /// Checks an admitted request again, once the users are as current as it needs them. Returns
     /// whether it may run.
-    pub(super) async fn readmit(&mut self, request: &Request) -> Result<bool, Disconnected> {
+    pub(super) async fn readmit(&mut self, request: &mut Request) -> Result<bool, Disconnected> {
+        if !self.login.in_doubt && self.administers_cluster(request.spec) {
+            self.shared.service.refresh_users().await;
+        }
         self.refresh_login();
         let mut confirmed = Ok(());
         if self.login.in_doubt {
@@ -132,9 +154,29 @@ impl<S: Service> Connection<S> {
             let reply = self.refusal(request.spec, reply);
             self.reject(reply);
         } else {
+            request.grant = self.login.grant();
             return Ok(!self.closing);
         }
         Ok(false)
+    }
+
+    /// Whether the request executes an administrative command for the whole cluster. No barrier or
+    /// check at the leader would notice a change of its user.
+    pub(super) fn administers_cluster(&self, spec: &Spec) -> bool {
+        self.executes(spec, |spec| {
+            !spec.is_read() && !spec.is_write() && self.needs_quorum(spec)
+        })
+    }
+
+    /// Whether a request with this row executes, now, a command for which `test` holds.
+    pub(super) fn executes(&self, spec: &Spec, test: impl Fn(&Spec) -> bool) -> bool {
+        match &self.transaction {
+            Some(_) if Transaction::queues(spec) => false,
+            Some(queued) if spec.name == "exec" => {
+                queued.requests().iter().any(|queued| test(queued.spec))
+            }
+            _ => test(spec),
+        }
     }
 
     /// Outdated users must not authorize anything beyond this node.
@@ -142,16 +184,8 @@ impl<S: Service> Connection<S> {
         &mut self,
         request: &Request,
     ) -> Result<Result<(), Reply>, Disconnected> {
-        let (service, spec) = (self.shared.service.clone(), request.spec);
-        let needs_quorum = match &self.transaction {
-            Some(_) if Transaction::queues(spec) => false,
-            Some(queued) if spec.name == "exec" => queued
-                .requests()
-                .iter()
-                .any(|queued| self.needs_quorum(queued.spec)),
-            _ => self.needs_quorum(spec),
-        };
-        if !needs_quorum {
+        let service = self.shared.service.clone();
+        if !self.executes(request.spec, |spec| self.needs_quorum(spec)) {
             service.refresh_users().await;
             return Ok(Ok(()));
         }
@@ -168,9 +202,11 @@ impl<S: Service> Connection<S> {
     }
 
     /// An administrative command counts as one unless it is known to be local.
-    fn needs_quorum(&self, spec: &Spec) -> bool {
+    pub(super) fn needs_quorum(&self, spec: &Spec) -> bool {
+        if spec.is_read() {
+            return self.read_level() != ReadLevel::Local && !spec.has(Flags::LOCAL);
+        }
         match (spec.top_name(), spec.short_name()) {
-            _ if spec.is_read() => self.read_level() != ReadLevel::Local && !spec.has(Flags::LOCAL),
             ("acl", "setuser" | "deluser") | ("cluster" | "sentinel", "failover") => true,
             (
                 "acl" | "client" | "cluster" | "compact" | "config" | "debug" | "latency"

@@ -92,7 +92,7 @@ impl<S: Service> Connection<S> {
     }
 
     /// The rare waits are boxed, because this future is created for every request.
-    async fn route(&mut self, request: Request) -> Result<(), Disconnected> {
+    async fn route(&mut self, mut request: Request) -> Result<(), Disconnected> {
         let spec = request.spec;
         if self.shared.pause.any() && !Box::pin(self.wait_for_pause(&request)).await? {
             return Ok(());
@@ -100,8 +100,8 @@ impl<S: Service> Connection<S> {
         if request.level > self.level && !Box::pin(self.check_level(&request)).await {
             return Ok(());
         }
-        if (self.login.in_doubt || self.login_is_outdated())
-            && !Box::pin(self.readmit(&request)).await?
+        if (self.login.in_doubt || self.login_is_outdated() || self.administers_cluster(spec))
+            && !Box::pin(self.readmit(&mut request)).await?
         {
             return Ok(());
         }

@@ -113,6 +113,10 @@ impl<S: Service> Connection<S> {
                 Ok(reading) => reading,
                 Err(reply) => return Some(self.refuse(requests, order, &reply, started)),
             };
+            // The barrier may have brought a change of the user, which the general path handles.
+            if self.login_is_outdated() || requests[0].grant != self.login.grant() {
+                return None;
+            }
             let mark = self.socket.out.mark();
             let ran = self.answer_from(&reading, requests, order);
             drop(reading);
@@ -278,6 +282,7 @@ impl<S: Service> Connection<S> {
                     return (requests, Err(reply));
                 }
             };
+            self.refresh_login();
             let how = ReadOptions {
                 caller: self.script_caller(requests.iter()),
                 seed: self.shared.env.random.next(),
@@ -333,7 +338,11 @@ impl<S: Service> Connection<S> {
                             .topics
                             .notify(*db, "keymiss", key);
                     }
-                    return (requests, Ok(seen.replies));
+                    let checked = requests.iter().zip(seen.replies);
+                    let replies = checked
+                        .map(|(request, reply)| self.recheck(request).err().unwrap_or(reply))
+                        .collect();
+                    return (requests, Ok(replies));
                 }
                 Err(error) => {
                     self.shared.service.engine_failed(&error);

@@ -180,7 +180,7 @@ impl<S: Service> Connection<S> {
         let in_keyspace = |request: &Request| request.spec.is_write() || request.spec.is_read();
         // As in Redis, a command that is no longer allowed fails alone.
         let mut order = Vec::with_capacity(requests.len());
-        requests.retain(|request| {
+        requests.retain_mut(|request| {
             order.push(self.check_queued(request).map(|()| in_keyspace(request)));
             order.last().is_some_and(Result::is_ok)
         });

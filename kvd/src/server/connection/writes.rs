@@ -7,6 +7,7 @@ use super::socket::Disconnected;
 use super::transaction::Watched;
 use crate::command::{self, Flags};
 use crate::keyspace::{DATA_TYPES_LEVEL, Db};
+use crate::outcome;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::resp::Reply;
 use crate::server::Service;
@@ -46,7 +47,49 @@ impl<S: Service> Connection<S> {
         requests: impl Iterator<Item = &'r Request> + Clone,
         watched: &Watched,
     ) -> Result<Vec<Reply>, Reply> {
+        // The first request was allowed by the oldest version of the user.
+        let grant = requests.clone().next().and_then(|first| first.grant);
+        match self.propose_once(requests.clone(), watched, grant).await {
+            Err(error) if error == outcome::user_changed() => {
+                Box::pin(self.retry_with_current_user(requests.collect(), watched)).await
+            }
+            result => result,
+        }
+    }
+
+    /// The confirmed users include every change that was acknowledged before the requests arrived, so
+    /// the leader need not check again.
+    async fn retry_with_current_user(
+        &mut self,
+        requests: Vec<&Request>,
+        watched: &Watched,
+    ) -> Result<Vec<Reply>, Reply> {
+        self.shared.service.confirm_users().await?;
+        self.refresh_login();
+        let (mut allowed, mut denials) = (Vec::new(), Vec::new());
+        for request in requests {
+            let denial = self.recheck(request).err();
+            allowed.extend(denial.is_none().then_some(request));
+            denials.push(denial);
+        }
+        let replies = match allowed.is_empty() {
+            true => Vec::new(),
+            false => {
+                self.propose_once(allowed.into_iter(), watched, None)
+                    .await?
+            }
+        };
+        Ok(interleave(denials, replies))
+    }
+
+    async fn propose_once<'r>(
+        &mut self,
+        requests: impl Iterator<Item = &'r Request> + Clone,
+        watched: &Watched,
+        grant: Option<u64>,
+    ) -> Result<Vec<Reply>, Reply> {
         let (mut group, selects) = encode(requests.clone(), watched);
+        group.grant = grant;
         group.author = self.author();
         group.caller = self.script_caller(requests.clone());
         let commands = group.len();
@@ -104,13 +147,16 @@ impl<S: Service> Connection<S> {
                 proposed.unwrap_or_else(|error| vec![error; count])
             }
         };
-        let mut retried = retried.into_iter();
-        let reply = |request| match is_allowed(&request) {
-            true => retried.next().unwrap_or_else(internal),
-            false => refusal.clone(),
-        };
-        requests.iter().map(reply).collect()
+        let refused = |request| (!is_allowed(&request)).then(|| refusal.clone());
+        interleave(requests.iter().map(refused), retried)
     }
+}
+
+/// Fills the gaps between the `known` replies with those of the commands that were `executed`.
+fn interleave(known: impl IntoIterator<Item = Option<Reply>>, executed: Vec<Reply>) -> Vec<Reply> {
+    let mut executed = executed.into_iter();
+    let reply = |known: Option<Reply>| known.or_else(|| executed.next()).unwrap_or_else(internal);
+    known.into_iter().map(reply).collect()
 }
 
 /// Builds a command batch. Also returns the positions of the SELECT commands that it inserted.

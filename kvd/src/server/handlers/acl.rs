@@ -69,8 +69,10 @@ impl<S: Service> Connection<S> {
         );
         let mut batch = GroupBuilder::new(Rule::Each);
         batch.command(&args);
+        let mut batch = batch.finish();
+        batch.grant = self.login.grant();
         self.entry.login.spared.store(true, SeqCst);
-        let Served { reply, index } = blocked::propose(&service, batch.finish()).await;
+        let Served { reply, index } = blocked::propose(&service, batch).await;
         if !reply.is_error() {
             tracing::info!(
                 client = %self.entry.addr,
