@@ -21,11 +21,17 @@ const HEAD_BYTES: usize = 20;
 /// target and cluster.
 const ID_AT: usize = 8 + 2 + 1 + 4 + 8 + 16;
 
+/// Where in the first frame the kind of the connection is, and its value for requests.
+const KIND_AT: usize = HEAD_BYTES + 8 + 2;
+const REQUESTS: u8 = 3;
+
 /// What is wrong with the wire from one node to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trouble {
     /// Nothing gets through; what is sent is held.
     Cut,
+    /// The same for Raft's own connections. Other requests, such as forwarded writes, get through.
+    CutRaft,
     /// What is sent takes so long, and up to [`CHUNK_BYTES`] go at a time.
     Slow(Duration),
     /// Everything arrives so much later, at full bandwidth.
@@ -73,11 +79,14 @@ impl Wires {
     }
 
     /// Waits until something may get through; what is wrong with the wire then.
-    fn wait(&self, from: Id, to: Id) -> Option<Trouble> {
+    fn wait(&self, from: Id, to: Id, is_raft: bool) -> Option<Trouble> {
         let mut troubles = self.troubles.lock().unwrap();
         loop {
             match troubles.get(&(from, to)) {
                 Some(Trouble::Cut) => troubles = self.changed.wait(troubles).unwrap(),
+                Some(Trouble::CutRaft) if is_raft => {
+                    troubles = self.changed.wait(troubles).unwrap();
+                }
                 other => return other.copied(),
             }
         }
@@ -117,19 +126,20 @@ impl Wires {
         };
         let to = *node.lock().unwrap();
         // A new connection has nothing yet that could be late or lost.
-        self.wait(from, to);
+        let is_raft = first[KIND_AT] != REQUESTS;
+        self.wait(from, to, is_raft);
         let mut acceptor = TcpStream::connect(("127.0.0.1", port))?;
         dialer.set_nodelay(true)?;
         acceptor.set_nodelay(true)?;
         acceptor.write_all(&first)?;
         let (back_from, back_to) = (acceptor.try_clone()?, dialer.try_clone()?);
         let wires = self.clone();
-        std::thread::spawn(move || wires.carry(back_from, back_to, to, from));
-        self.carry(dialer, acceptor, from, to);
+        std::thread::spawn(move || wires.carry(back_from, back_to, to, from, is_raft));
+        self.carry(dialer, acceptor, from, to, is_raft);
         Ok(())
     }
 
-    fn carry(&self, source: TcpStream, mut sink: TcpStream, from: Id, to: Id) {
+    fn carry(&self, source: TcpStream, mut sink: TcpStream, from: Id, to: Id, is_raft: bool) {
         let (arrivals, arrived) = mpsc::sync_channel(CHUNKS_IN_FLIGHT);
         std::thread::scope(|scope| {
             let mut reader = &source;
@@ -137,7 +147,7 @@ impl Wires {
                 let mut buffer = vec![0; CHUNK_BYTES];
                 while let Ok(count @ 1..) = reader.read(&mut buffer) {
                     // Waiting here, not after the queue, lets a slow wire fill whole chunks.
-                    let trouble = self.wait(from, to);
+                    let trouble = self.wait(from, to, is_raft);
                     if let Some(Trouble::Slow(delay)) = trouble {
                         std::thread::sleep(delay);
                     }

@@ -20,6 +20,7 @@ mod commands;
 mod compaction;
 mod connections;
 mod crash;
+mod cut_off;
 mod data_types;
 mod databases;
 mod dialogue;

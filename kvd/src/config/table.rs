@@ -147,6 +147,10 @@ settings! {
         /// Whether a follower forwards writes to the leader or redirects with MOVED; auto
         /// redirects only cluster-aware clients
         follower_writes: RedirectMode = RedirectMode::Auto, REDIRECT_MODES, Live;
+        /// Close client connections when this node has lost contact with the cluster, shortly
+        /// before --hold ends, so that clients look for another node. Local reads and diagnosis
+        /// continue
+        disconnect_when_cut_off: bool = true, Bool, Live;
         /// Password of the default user on this node, until ACL SETUSER changes that user
         requirepass: Option<String> = None, OffAt("", Text("PASSWORD", non_empty)), Live, Secret;
         /// File with the value of --requirepass, read at startup

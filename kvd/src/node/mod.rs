@@ -41,7 +41,7 @@ use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use self::announce::Moved;
 use self::core::{Core, Leadership};
@@ -442,6 +442,14 @@ impl Node {
             }
             _ => error,
         })
+    }
+
+    /// Waits until a majority confirms a leader, or this node belongs to no cluster.
+    pub(crate) async fn await_quorum(&self) {
+        // The node may join another cluster meanwhile.
+        while let Ok(core) = self.core()
+            && timeout(core.peer_timeout(), core.round()).await.is_err()
+        {}
     }
 
     /// Brings replicated time to the leader's.

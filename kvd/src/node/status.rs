@@ -83,7 +83,8 @@ impl Core {
             })
             .collect();
         let role = match metrics.state {
-            ServerState::Leader => Role::Leader,
+            // Raft lets a leader without a majority keep its state until it hears of a successor.
+            ServerState::Leader if leader.is_some() => Role::Leader,
             _ if !members.iter().any(|member| member.id == self.id) => Role::Outside,
             _ if voters.contains(&self.id) => Role::Follower,
             _ => Role::Learner,

@@ -12,7 +12,7 @@ use crate::storage::ReadView;
 /// A node's part in its cluster at this moment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
-    /// Leads, and has committed an entry of its own term.
+    /// Leads, and a majority has answered it recently.
     Leader,
     /// Votes and follows; `leader` is known or not.
     Follower,

@@ -9,6 +9,7 @@ use futures_util::task::AtomicWaker;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::cut_off::Reliance;
 use super::logins::SharedLogin;
 use crate::command::effect::{ClientKind, Unblocked};
 use crate::keyspace::Db;
@@ -24,6 +25,7 @@ pub(super) struct ClientEntry {
     info: Mutex<ClientInfo>,
     pub(super) buffers: Buffers,
     pub(super) login: SharedLogin,
+    pub(super) reliance: Reliance,
     /// Unblocks the client. It counts as blocked while the receiver exists.
     blocked: Mutex<Option<oneshot::Sender<Unblocked>>>,
     /// CLIENT KILL.
@@ -108,6 +110,7 @@ impl ClientEntry {
             blocked: Mutex::default(),
             killed: AtomicBool::new(false),
             login: SharedLogin::default(),
+            reliance: Reliance::default(),
             inbox: Arc::new(Inbox::new(waker.clone())),
             waker,
         }

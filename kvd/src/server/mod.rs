@@ -8,6 +8,7 @@ mod blocked;
 mod clients;
 mod cluster;
 mod connection;
+mod cut_off;
 mod handlers;
 mod info;
 mod listener;
@@ -73,6 +74,8 @@ struct Shared<S> {
     stopping: watch::Sender<bool>,
     /// A copy of `stopping` that is cheap enough to check for every request.
     stops: AtomicBool,
+    /// The node has been without a quorum for longer than an election takes.
+    is_cut_off: AtomicBool,
     tls: OnceLock<Arc<Tls>>,
     handshakes: Handshakes,
     pause: Pause,
@@ -140,6 +143,7 @@ impl<S: Service> Server<S> {
                 clients: Mutex::default(),
                 stopping: watch::Sender::new(false),
                 stops: AtomicBool::new(false),
+                is_cut_off: AtomicBool::new(false),
                 tls: OnceLock::new(),
                 handshakes: Handshakes::default(),
                 pause: Pause::default(),
@@ -156,12 +160,14 @@ impl<S: Service> Server<S> {
         server
     }
 
-    /// Starts scheduled backups and Sentinel events, which run until [`stop`](Self::stop).
+    /// Starts scheduled backups, Sentinel events and the check for a lost quorum, which run until
+    /// [`stop`](Self::stop).
     #[doc(hidden)]
     pub async fn start_background_tasks(&self) {
         self.shared.find_last_backup().await;
         crate::env::spawn(self.shared.clone().schedule_backups());
         crate::env::spawn(self.shared.clone().announce_leaders());
+        crate::env::spawn(self.shared.clone().watch_quorum());
     }
 
     /// Lets CONFIG SET reload the node's certificates, and INFO report their expiry.

@@ -141,6 +141,11 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn spread_users(&self, _index: u64) -> impl Future<Output = ()> + Send {
         async {}
     }
+    /// Waits until a majority confirms a leader, or the node belongs to no cluster.
+    #[doc(hidden)]
+    fn await_quorum(&self) -> impl Future<Output = ()> + Send {
+        async {}
+    }
     /// Aborts a running script, or a running function.
     fn kill_script(&self, _function: bool) -> impl Future<Output = Reply> + Send {
         async { not_busy() }
@@ -188,6 +193,10 @@ impl Service for Node {
 
     async fn spread_users(&self, index: u64) {
         Node::spread_users(self, index).await;
+    }
+
+    async fn await_quorum(&self) {
+        Node::await_quorum(self).await;
     }
 
     async fn kill_script(&self, function: bool) -> Reply {

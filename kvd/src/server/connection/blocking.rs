@@ -33,7 +33,6 @@ impl<S: Service> Connection<S> {
         request: Request,
         command: Blocking,
     ) -> Result<(), Disconnected> {
-        self.execute_batch().await?;
         self.report_running(&request);
         self.track_read(&request);
         self.reset_caching_flag(request.spec.name);

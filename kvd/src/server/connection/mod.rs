@@ -8,6 +8,7 @@ mod affinity;
 mod authorization;
 mod batch;
 mod blocking;
+mod cut_off;
 mod pause;
 mod permissions;
 mod pipeline;
@@ -25,6 +26,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use tokio::runtime::Handle;
 use tokio::sync::broadcast;
 
@@ -140,6 +142,11 @@ impl<S: Service> Connection<S> {
     pub(super) async fn run(mut self) {
         match self.serve().await {
             Ok(Some(runtime)) => self.move_to(&runtime),
+            Err(Disconnected) if self.entry.reliance.must_close() => {
+                // The replies before the abandoned command, if the socket takes them at once.
+                drop(self.socket.flush().now_or_never());
+                self.end();
+            }
             Ok(None) | Err(Disconnected) => self.end(),
         }
     }

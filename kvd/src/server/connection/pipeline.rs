@@ -1,5 +1,6 @@
 //! Parses pipelined requests and routes each to the batch, the open transaction or a handler.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
@@ -100,8 +101,10 @@ impl<S: Service> Connection<S> {
         if request.level > self.level && !Box::pin(self.check_level(&request)).await {
             return Ok(());
         }
-        if (self.login.in_doubt || self.login_is_outdated() || self.administers_cluster(spec))
-            && !Box::pin(self.readmit(&mut request)).await?
+        let is_data = spec.is_write() || spec.is_read();
+        let in_doubt = self.login.in_doubt || self.login_is_outdated();
+        if (in_doubt || !is_data && self.administers_cluster(spec))
+            && !Box::pin(self.readmit_unless_cut_off(&mut request)).await?
         {
             return Ok(());
         }
@@ -115,10 +118,13 @@ impl<S: Service> Connection<S> {
         {
             self.batch.push_reply(transaction.push(request, bytes_max));
             self.report_state(spec.name);
-        } else if spec.is_write() || spec.is_read() {
+        } else if is_data {
             self.feed_monitors(&request);
             if let Some(command) = request.blocking() {
-                return Box::pin(self.execute_blocking(request, command)).await;
+                Box::pin(self.execute_batch()).await?;
+                let guard = self.guard(self.needs_quorum(spec));
+                let executed = Box::pin(self.execute_blocking(request, command));
+                return guard.run(executed).await?;
             }
             if !self.batch.accepts(&request, bytes, bytes_max) {
                 Box::pin(self.execute_batch()).await?;
@@ -130,6 +136,16 @@ impl<S: Service> Connection<S> {
             Box::pin(self.execute_session(request)).await?;
         }
         Ok(())
+    }
+
+    async fn readmit_unless_cut_off(
+        &mut self,
+        request: &mut Request,
+    ) -> Result<bool, Disconnected> {
+        match self.uses_leader(request.spec) {
+            true => self.guard(true).run(pin!(self.readmit(request))).await?,
+            false => self.readmit(request).await,
+        }
     }
 
     /// Executes a command about the connection, the node or the cluster.
@@ -151,7 +167,12 @@ impl<S: Service> Connection<S> {
         self.execute_batch().await?;
         self.report_running(&request);
         let started = Instant::now();
-        let reply = Box::pin(self.perform(action)).await;
+        let guard = self.uses_leader(request.spec).then(|| self.guard(true));
+        let performed = Box::pin(self.perform(action));
+        let reply = match guard {
+            Some(guard) => guard.run(performed).await?,
+            None => performed.await,
+        };
         if is_exec {
             self.feed_monitors(&request);
         }
@@ -199,10 +220,15 @@ impl<S: Service> Connection<S> {
         if let (Some(last), Some(None)) = (batch.requests.last(), batch.order.last()) {
             self.entry.info().command = last.spec.name;
         }
+        let Some(first) = batch.requests.first() else {
+            return Box::pin(self.execute_requests(batch)).await;
+        };
+        let guard = self.guard(batch.has_writes() || self.needs_quorum(first.spec));
         if self.has_tracked_scripts() {
-            return Box::pin(self.execute_tracked_scripts(batch)).await;
+            let executed = Box::pin(self.execute_tracked_scripts(batch));
+            return guard.run(executed).await?;
         }
-        self.execute_requests(batch).await
+        guard.run(pin!(self.execute_requests(batch))).await?
     }
 
     /// Whether scripts read is known only afterwards, so a probe covers their keys meanwhile.

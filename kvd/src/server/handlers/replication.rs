@@ -1,5 +1,6 @@
 //! Commands about replication: topology, membership, leadership and WAIT.
 
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use crate::command::effect::{Cluster, Successor, Unblocked};
@@ -32,10 +33,10 @@ impl<S: Service> Connection<S> {
     }
 
     /// The status that clients see. In standalone mode every node accepts writes, so each appears
-    /// as a primary.
+    /// as a primary, unless it is cut off.
     pub(super) fn shown_status(&self) -> Status {
         let mut status = self.localize(self.shared.service.status());
-        if !self.settings.cluster_enabled {
+        if !self.settings.cluster_enabled && !self.shared.is_cut_off.load(SeqCst) {
             status.role = Role::Leader;
             status.members.clear();
         }
@@ -45,6 +46,9 @@ impl<S: Service> Connection<S> {
     pub(super) fn set_readonly(&mut self, on: bool) -> Reply {
         (self.cluster_aware, self.readonly) = (true, on);
         self.entry.info().readonly = on;
+        if on {
+            self.entry.reliance.record(false);
+        }
         Reply::Ok
     }
 

@@ -1,0 +1,102 @@
+//! Closes client connections when the node has lost contact with its cluster.
+//!
+//! Most clients look for another node only after a connection has ended. An error reply keeps them
+//! on this node, and some workers exit on one. The connections therefore close shortly before held
+//! commands would fail. Those opened after the loss stay, and get definite refusals.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::{Service, Shared};
+use crate::command::effect::ClientKind;
+
+/// How often the node's status is checked for a leader.
+const POLL: Duration = Duration::from_millis(50);
+
+/// The election timeouts without a quorum after which the node counts as cut off.
+const CUT_OFF_TIMEOUTS: u32 = 4;
+
+/// The least election timeouts before connections close, so that they survive a failover even with a
+/// short hold.
+const DISCONNECT_TIMEOUTS_MIN: u32 = 6;
+
+/// Whether a connection depends on a cluster that the node cannot reach.
+#[derive(Default)]
+pub(super) struct Reliance {
+    /// Its last read or write needed the leader.
+    uses_leader: AtomicBool,
+    /// It was open when the node lost contact, and closes as soon as it needs the leader.
+    is_stranded: AtomicBool,
+}
+
+impl Reliance {
+    pub(super) fn record(&self, uses_leader: bool) {
+        self.uses_leader.store(uses_leader, SeqCst);
+    }
+
+    pub(super) fn must_close(&self) -> bool {
+        self.is_stranded.load(SeqCst) && self.uses_leader.load(SeqCst)
+    }
+}
+
+impl<S: Service> Shared<S> {
+    pub(super) async fn watch_quorum(self: Arc<Self>) {
+        // Clients with lower ids connected while there was a leader.
+        let mut first_later_id = 0;
+        while !self.is_stopping() {
+            let next_id = self.next_id.load(SeqCst);
+            match self.service.status().leader {
+                Some(_) => first_later_id = next_id,
+                None => self.ride_out_quorum_loss(first_later_id).await,
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Returns when the node has a quorum again.
+    async fn ride_out_quorum_loss(&self, first_later_id: u64) {
+        let values = &self.settings().values;
+        let cut_off_after = CUT_OFF_TIMEOUTS * values.election_timeout;
+        let disconnect_after =
+            (values.hold / 5 * 3).max(DISCONNECT_TIMEOUTS_MIN * values.election_timeout);
+        // A leader without a majority is heard now and then, so only a confirmed one counts.
+        let mut quorum = std::pin::pin!(self.service.await_quorum());
+        if timeout(cut_off_after, &mut quorum).await.is_ok() {
+            return;
+        }
+        self.is_cut_off.store(true, SeqCst);
+        let waited = timeout(disconnect_after - cut_off_after, &mut quorum).await;
+        if waited.is_err() {
+            if self.settings().values.disconnect_when_cut_off {
+                self.strand_clients(first_later_id);
+            }
+            quorum.await;
+            for client in self.clients().values() {
+                client.reliance.is_stranded.store(false, SeqCst);
+            }
+        }
+        self.is_cut_off.store(false, SeqCst);
+    }
+
+    fn strand_clients(&self, first_later_id: u64) {
+        let mut closed = 0;
+        for (_, client) in self.clients().range(..first_later_id) {
+            client.reliance.is_stranded.store(true, SeqCst);
+            // A subscriber would silently miss the other nodes' messages.
+            if client.reliance.must_close() || client.kind() == ClientKind::PubSub {
+                client.kill();
+                closed += 1;
+            }
+        }
+        if closed > 0 {
+            tracing::warn!(
+                connections = closed,
+                "this node reaches no majority; closing client connections so that they move to \
+                 another node"
+            );
+        }
+    }
+}
