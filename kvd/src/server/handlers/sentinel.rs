@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -58,7 +59,12 @@ impl<S: Service> Connection<S> {
     /// because some clients do not try their next Sentinel after an error reply.
     async fn status_after_election(&self) -> Status {
         let (service, values) = (&self.shared.service, &self.settings.values);
-        let deadline = Instant::now() + values.hold.min(WAIT_TIMEOUTS * values.election_timeout);
+        // A client asks once for each of its connections, so a node that is cut off answers at once.
+        let wait = match self.shared.is_cut_off.load(SeqCst) {
+            true => Duration::ZERO,
+            false => values.hold.min(WAIT_TIMEOUTS * values.election_timeout),
+        };
+        let deadline = Instant::now() + wait;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let Ok(status) = service.topology(left).await else {
