@@ -28,18 +28,21 @@ const SCRIPTS: [&str; 7] = [
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A running script. It has its own process group, so that no worker outlives it.
-struct Application {
+pub(crate) struct Application {
     process: Child,
     log: PathBuf,
 }
 
 impl Application {
     /// Starts a script that connects to the first node, or uses all as its Sentinels.
-    fn start(script: &str, nodes: &[Node], dir: &Path) -> Self {
+    /// Arguments may follow its name.
+    pub(crate) fn start(line: &str, nodes: &[Node], dir: &Path) -> Self {
+        let (script, args) = line.split_once(' ').unwrap_or((line, ""));
         let ports: Vec<_> = nodes.iter().map(|node| node.port.to_string()).collect();
-        let log = dir.join(format!("{script}.log"));
+        let log = dir.join(format!("{line}.log"));
         let output = File::create(&log).unwrap();
         let process = client_script(&format!("apps/{script}"))
+            .args(args.split_whitespace())
             .env("REDIS_URL", format!("redis://{}", nodes[0].addr()))
             .env("SENTINEL_PORTS", ports.join(" "))
             .env("PYTHONDONTWRITEBYTECODE", "1")
@@ -50,6 +53,14 @@ impl Application {
             .spawn()
             .unwrap();
         Application { process, log }
+    }
+
+    /// What a script that must still be running has printed.
+    pub(crate) fn output(&mut self) -> String {
+        let status = self.process.try_wait().unwrap();
+        let output = fs::read_to_string(&self.log).unwrap();
+        assert_eq!(status, None, "{}: {output}", self.log.display());
+        output
     }
 
     /// Waits for the script, and returns its output if it failed or timed out.

@@ -17,7 +17,11 @@ mod grammar;
 mod import;
 mod monitoring;
 mod once;
+mod outages;
 mod programs;
+#[path = "../tests/hazards/proxied.rs"]
+#[expect(dead_code, reason = "the process tests use the rest")]
+mod proxied;
 mod push;
 mod readme;
 mod scripts;

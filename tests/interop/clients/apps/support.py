@@ -24,6 +24,18 @@ def until(what, done):
         time.sleep(0.1)
 
 
+def repeat(request, tolerated):
+    """Makes requests for ever, and prints when each successful one was submitted."""
+    while True:
+        submitted = time.time_ns() // 1_000_000
+        try:
+            request()
+            print(f"done {submitted}", flush=True)
+        except tolerated as error:
+            print(f"failed {submitted}: {error!r}", flush=True)
+        time.sleep(0.25)
+
+
 def await_leader_kill():
     """Tells the test that this script is connected. It closes stdin after the kill."""
     print("ready for the kill", flush=True)
