@@ -11,6 +11,7 @@ mod msgpack;
 mod native;
 mod pattern;
 mod protect;
+mod recent;
 mod redis;
 mod registration;
 mod strings;
@@ -25,6 +26,7 @@ use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, 
 
 pub use self::fuzz::{fuzz_json, fuzz_msgpack, fuzz_patterns, fuzz_structs};
 use self::native::{Run, run};
+use self::recent::Recent;
 use super::budget::{Aborted, Budget, MEMORY_BYTES_MAX};
 use super::shebang;
 use crate::command::Spec;
@@ -63,9 +65,9 @@ pub(super) struct Interpreter {
     run_script: Function,
     run_function: Function,
     run_library: Function,
-    scripts: HashMap<String, Arc<Program>>,
+    scripts: Recent<Arc<Program>>,
     /// By library name: its version, and its functions by lower-case name.
-    libraries: HashMap<String, (u64, HashMap<String, Arc<Program>>)>,
+    libraries: Recent<(u64, HashMap<String, Arc<Program>>)>,
 }
 
 impl Interpreter {
@@ -111,8 +113,8 @@ impl Interpreter {
             run_script,
             run_function,
             run_library,
-            scripts: HashMap::new(),
-            libraries: HashMap::new(),
+            scripts: Recent::new(),
+            libraries: Recent::new(),
         })
     }
 
@@ -144,7 +146,7 @@ impl Interpreter {
         self.lua.used_memory()
     }
 
-    pub(super) fn script(&self, sha: &str) -> Option<Arc<Program>> {
+    pub(super) fn script(&mut self, sha: &str) -> Option<Arc<Program>> {
         self.scripts.get(sha).cloned()
     }
 
@@ -163,7 +165,12 @@ impl Interpreter {
         Ok(program)
     }
 
-    pub(super) fn function(&self, library: &str, version: u64, name: &str) -> Option<Arc<Program>> {
+    pub(super) fn function(
+        &mut self,
+        library: &str,
+        version: u64,
+        name: &str,
+    ) -> Option<Arc<Program>> {
         let (loaded, functions) = self.libraries.get(library)?;
         functions.get(name).filter(|_| *loaded == version).cloned()
     }

@@ -1,9 +1,12 @@
 //! The sandbox and its limits. `command/scripts/scripting` compares the libraries with Redis.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::Interpreter;
 use super::fuzz::evaluate;
 use crate::resp::Reply;
+use crate::scripting::budget::Budget;
 
 const AMPLE: Duration = Duration::from_secs(120);
 
@@ -175,6 +178,23 @@ fn a_script_cannot_change_what_the_next_one_sees() {
         assert_true(&format!("{change} return 1"));
         assert_true(&format!("return {unchanged}"));
     }
+}
+
+#[test]
+fn generated_scripts_do_not_accumulate() {
+    let mut lua = Interpreter::new();
+    lua.begin(Arc::new(Budget::new("script", AMPLE)), 0);
+    lua.compile_script("hot", b"return 1").unwrap();
+    let [early, late] = [0..1024, 1024..8192].map(|numbers| {
+        for n in numbers {
+            let body = format!("return '{n:0200}'");
+            lua.compile_script(&n.to_string(), body.as_bytes()).unwrap();
+            assert!(lua.script("hot").is_some());
+        }
+        lua.lua.gc_collect().unwrap();
+        lua.heap_bytes()
+    });
+    assert!(late < early * 3 / 2, "{early} bytes, then {late}");
 }
 
 #[test]
