@@ -6,46 +6,44 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Held {
-    until: Instant,
-    all: bool,
+/// The end of each kind of pause.
+#[derive(Debug, Default, Clone, Copy)]
+struct Deadlines {
+    all: Option<Instant>,
+    writes: Option<Instant>,
+}
+
+impl Deadlines {
+    /// Until when a command is held; `None` if it may run now.
+    fn holding(self, writes: bool) -> Option<Instant> {
+        let until = self.all.max(self.writes.filter(|_| writes));
+        until.filter(|until| *until > Instant::now())
+    }
 }
 
 /// Whether commands of this node's clients are held.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Pause {
-    held: watch::Sender<Option<Held>>,
+    deadlines: watch::Sender<Deadlines>,
     /// Checked for every command, so it avoids the channel's lock.
     any: AtomicBool,
 }
 
-impl Default for Pause {
-    fn default() -> Self {
-        Pause {
-            held: watch::Sender::new(None),
-            any: AtomicBool::new(false),
-        }
-    }
-}
-
 impl Pause {
-    /// Pauses writes, or all commands. As in Redis, this never shortens or weakens a running pause.
+    /// Pauses writes, or all commands. This never shortens a running pause.
     pub(super) fn begin(&self, time: Duration, all: bool) {
-        let now = Instant::now();
         self.any.store(true, Ordering::Relaxed);
-        self.held.send_modify(|held| {
-            let running = held.filter(|held| held.until > now);
-            let until = now + time;
-            *held = Some(Held {
-                until: running.map_or(until, |running| running.until.max(until)),
-                all: all || running.is_some_and(|running| running.all),
-            });
+        self.deadlines.send_modify(|deadlines| {
+            let until = match all {
+                true => &mut deadlines.all,
+                false => &mut deadlines.writes,
+            };
+            *until = (*until).max(Some(Instant::now() + time));
         });
     }
 
     pub(super) fn end(&self) {
-        self.held.send_replace(None);
+        self.deadlines.send_replace(Deadlines::default());
         self.any.store(false, Ordering::Relaxed);
     }
 
@@ -56,23 +54,18 @@ impl Pause {
 
     /// Whether a command would wait at this moment.
     pub(super) fn holds(&self, writes: bool) -> bool {
-        self.held
-            .borrow()
-            .is_some_and(|held| (held.all || writes) && held.until > Instant::now())
+        self.deadlines.borrow().holding(writes).is_some()
     }
 
     /// Waits until a command may run.
     pub(super) async fn over(&self, writes: bool) {
-        let mut changes = self.held.subscribe();
+        let mut changes = self.deadlines.subscribe();
         loop {
-            let held = *changes.borrow_and_update();
-            match held {
-                Some(held) if (held.all || writes) && held.until > Instant::now() => {
-                    // Check again after the deadline or a change.
-                    let _ = timeout_at(held.until, changes.changed()).await;
-                }
-                _ => return,
-            }
+            let Some(until) = changes.borrow_and_update().holding(writes) else {
+                return;
+            };
+            // Check again after the deadline or a change.
+            let _ = timeout_at(until, changes.changed()).await;
         }
     }
 }
@@ -90,13 +83,31 @@ mod tests {
         let began = Instant::now();
         pause.over(false).await;
         assert_eq!(began.elapsed(), Duration::ZERO);
-        pause.begin(Duration::from_secs(1), true);
-        assert!(pause.holds(false));
-        pause.over(false).await;
+        pause.over(true).await;
         assert_eq!(began.elapsed().as_secs(), 5);
         pause.begin(Duration::from_secs(5), true);
         pause.end();
         pause.over(true).await;
         assert_eq!(began.elapsed().as_secs(), 5);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_kind_of_pause_has_its_own_end() {
+        for (pauses, reads_ms, writes_ms) in [
+            ([(200, true), (3000, false)], 200, 3000),
+            ([(3000, false), (200, true)], 200, 3000),
+            ([(3000, true), (200, false)], 3000, 3000),
+            ([(3000, true), (200, true)], 3000, 3000),
+            ([(3000, false), (200, false)], 0, 3000),
+        ] {
+            let (pause, began) = (Pause::default(), Instant::now());
+            for (ms, all) in pauses {
+                pause.begin(Duration::from_millis(ms), all);
+            }
+            pause.over(false).await;
+            assert_eq!(began.elapsed().as_millis(), reads_ms, "{pauses:?}");
+            pause.over(true).await;
+            assert_eq!(began.elapsed().as_millis(), writes_ms, "{pauses:?}");
+        }
     }
 }
