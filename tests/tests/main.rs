@@ -59,6 +59,7 @@ mod release;
 mod remedies;
 mod replicas;
 mod rewrites;
+mod script_readers;
 mod script_results;
 mod scripting;
 mod sentinel;

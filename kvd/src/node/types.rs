@@ -112,6 +112,21 @@ impl Reading {
         }
     }
 
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// The same contents, at `now_ms` if that is later.
+    pub(crate) fn not_before(mut self, now_ms: u64) -> Self {
+        self.now_ms = self.now_ms.max(now_ms);
+        self
+    }
+
+    /// See [`ReadView::become_long`].
+    pub(crate) fn become_long(&self) {
+        self.contents.view.become_long();
+    }
+
     pub(crate) fn database(&self, db: Db) -> Result<View<'_>, keyspace::Failure> {
         if db == Db::FIRST {
             return self.view();

@@ -21,6 +21,7 @@ mod slow_log;
 #[cfg(test)]
 mod tests;
 mod tls_handshakes;
+mod worker_reads;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
@@ -39,6 +40,7 @@ use self::settings::LiveSettings;
 pub use self::settings::ServerSettings;
 use self::slow_log::{SlowLog, Spikes};
 use self::tls_handshakes::Handshakes;
+use self::worker_reads::WorkerReads;
 use crate::config::{LogLevel, NodeConfig, Values};
 use crate::env::{DescriptorBudget, Env, Stream};
 use crate::metrics::Metrics;
@@ -80,6 +82,7 @@ struct Shared<S> {
     handshakes: Handshakes,
     pause: Pause,
     blocked: Mutex<BlockedClients>,
+    worker_reads: WorkerReads,
     last_client: LastClient,
     /// The sockets of clients that sent SHUTDOWN, kept open until the process exits.
     shutdown_waiters: Mutex<Vec<Stream>>,
@@ -148,6 +151,7 @@ impl<S: Service> Server<S> {
                 handshakes: Handshakes::default(),
                 pause: Pause::default(),
                 blocked: Mutex::default(),
+                worker_reads: WorkerReads::default(),
                 last_client: LastClient::default(),
                 shutdown_waiters: Mutex::default(),
                 backup_open: Arc::default(),

@@ -15,7 +15,7 @@ use super::{Connection, HALF_CLOSE_GRACE, internal};
 use crate::command::blocking::{Blocking, Step};
 use crate::command::effect::Unblocked;
 use crate::env;
-use crate::node::ReadLevel;
+use crate::node::{ReadLevel, Reading};
 use crate::raft::entry::Group;
 use crate::resp::Reply;
 use crate::server::blocked::{self, Served, Ticket, Waiter};
@@ -185,17 +185,21 @@ async fn first_step<S: Service>(
     let inline = request.spec.is_cheap(request.args.len()) && service.reads_are_fast();
     loop {
         let reading = service.read(level, after).await?;
-        let look = move || {
+        let look = move |reading: Reading| {
             let view = reading.database(db).map_err(Into::into);
             let seen = view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())));
             (command, seen)
         };
         let seen;
         (command, seen) = match inline {
-            true => look(),
-            false => env::blocking(&*shared.env.workers, look)
-                .await
-                .ok_or_else(internal)?,
+            true => look(reading),
+            false => {
+                let permit = shared.worker_reads.permit();
+                let (reading, _permit) = shared.admit_read(reading, (level, after), permit).await?;
+                env::blocking(&*shared.env.workers, move || look(reading))
+                    .await
+                    .ok_or_else(internal)?
+            }
         };
         match seen {
             Ok((Step::Reply(_), true)) if level == ReadLevel::Linearizable && ticks < TICKS_MAX => {

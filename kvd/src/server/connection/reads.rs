@@ -2,6 +2,7 @@
 //! worker.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -24,6 +25,8 @@ use crate::storage;
 
 /// Once the replies reach this size, they are written before the rest of the batch executes.
 const READ_BYTES_MAX: usize = 16 << 20;
+/// A pipeline whose scripts have run for this long gives up its view and its permit.
+const SCRIPTS_TIME_MAX: Duration = Duration::from_millis(100);
 /// The most reads that execute at once on an I/O thread.
 const INLINE_READS_MAX: usize = 64;
 /// A range read with a longer reply starts again on a worker.
@@ -300,13 +303,22 @@ impl<S: Service> Connection<S> {
                 let runs_script = |request: &Request| {
                     request.spec.has(Flags::INTERPRETED) && !request.spec.has(Flags::ALLOW_BUSY)
                 };
-                let permit = match requests.iter().any(runs_script) {
-                    true => Some(Box::pin(scripts.reader()).await),
-                    false => None,
+                let has_script = requests.iter().any(runs_script);
+                let shared = &self.shared;
+                let permit = async {
+                    match has_script {
+                        true => scripts.reader().await,
+                        false => shared.worker_reads.permit().await,
+                    }
+                };
+                let admitted = shared.admit_read(reading, (level, self.last_write), permit);
+                let (reading, permit) = match Box::pin(admitted).await {
+                    Ok(admitted) => admitted,
+                    Err(reply) => return (requests, Err(reply)),
                 };
                 let ran = env::blocking(&*workers, move || {
                     let outcome = run_reads(&reading, &requests, &watched, &scripts, how);
-                    drop(permit);
+                    drop((reading, permit));
                     (requests, watched, outcome)
                 });
                 let outcome;
@@ -408,7 +420,7 @@ fn run_reads(
     if seen.aborted {
         return Ok(seen);
     }
-    let mut bytes = 0;
+    let (mut bytes, mut scripts_began) = (0, None);
     for (n, request) in requests.iter().enumerate() {
         let view = reading.database(request.db).map_err(failed)?;
         let call = Call {
@@ -425,6 +437,8 @@ fn run_reads(
             seen.needs_log = together || n == 0;
             break;
         } else {
+            reading.become_long();
+            scripts_began.get_or_insert_with(Instant::now);
             let (reply, has_read) = scripts.read(request.spec, &call, caller.as_deref(), &view)?;
             seen.script_has_read |= has_read;
             reply
@@ -439,7 +453,8 @@ fn run_reads(
             seen.missed
                 .extend(keys.map(|key| (request.db, Bytes::copy_from_slice(key))));
         }
-        if bytes >= READ_BYTES_MAX && !together {
+        let is_slow = scripts_began.is_some_and(|at| at.elapsed() >= SCRIPTS_TIME_MAX);
+        if (bytes >= READ_BYTES_MAX || is_slow) && !together {
             break;
         }
     }

@@ -179,6 +179,13 @@ impl ReadView {
         }
     }
 
+    /// Stops blocking flushes at once, for a reader that may take long without reading much.
+    pub(crate) fn become_long(&self) {
+        if let Source::Pinned { pin, .. } = &self.source {
+            pin.become_long();
+        }
+    }
+
     /// The memtables that are not in the source.
     fn over<'a>(&'a self, base: &'a dyn Read) -> Stack<'a, Arc<Frozen>> {
         Stack::new(base, &self.memtables[self.stored..])
