@@ -227,13 +227,55 @@ fn a_stored_timeout_ends_every_try_of_its_request() {
         let once = format!("ONCE {} 1", shown(&client.call(&["ONCE.TOKEN"])));
         let mut earlier = blocked(&nodes[0], &format!("{once} BLPOP q 600"));
         client.asks(&format!("{once} BLPOP q 0.01"), "*nil");
+        earlier.hears("*nil");
         let mut younger = blocked(&nodes[0], "BLPOP q 0");
         let before = log_length(&nodes[0]);
         client.asks("RPUSH q x", "1");
         younger.hears("[q x]");
-        earlier.hears("*nil");
-        assert!(log_length(&nodes[0]) <= before + 3);
+        assert_eq!(log_length(&nodes[0]), before + 2);
         client.asks(&format!("{once} BLPOP q 600"), "*nil");
+    });
+}
+
+#[test]
+fn an_element_reaches_every_try_of_its_request() {
+    with_cluster(2, |nodes| {
+        let mut client = nodes[0].client();
+        let once = format!("SELECT 2; ONCE {} 1", shown(&client.call(&["ONCE.TOKEN"])));
+        let mut tries = [0, 1, 0].map(|n| blocked(&nodes[n], &format!("{once} BLPOP p q 0")));
+        client.asks("SELECT 2; RPUSH q x", "OK; 1");
+        tries.iter_mut().for_each(|try_| try_.hears("OK; [q x]"));
+    });
+}
+
+#[test]
+fn workers_that_keep_returning_get_every_job() {
+    const WORKERS: usize = 12;
+    const JOBS: usize = 240;
+    with_cluster(2, |nodes| {
+        let keys = "k0 k1 k2 k3 k4";
+        let mut taken: Vec<usize> = std::thread::scope(|scope| {
+            let work = |n: usize| {
+                let mut worker = nodes[n % 2].client();
+                scope.spawn(move || {
+                    let mut take = || {
+                        worker.say(&format!("BRPOP {keys} 0"));
+                        shown(&worker.receive().unwrap())[4..].replace(']', "")
+                    };
+                    Vec::from_iter((0..JOBS / WORKERS).map(|_| take().parse::<usize>().unwrap()))
+                })
+            };
+            let workers: Vec<_> = (0..WORKERS).map(work).collect();
+            let mut client = nodes[1].client();
+            for job in 0..JOBS {
+                let key = format!("k{}", job % 5);
+                assert!(!client.call(&["LPUSH", &key, &job.to_string()]).is_error());
+            }
+            let joined = workers.into_iter().map(|worker| worker.join().unwrap());
+            joined.flatten().collect()
+        });
+        taken.sort_unstable();
+        assert_eq!(taken, Vec::from_iter(0..JOBS));
     });
 }
 

@@ -12,7 +12,9 @@ use bytes::Bytes;
 use super::args::{count, owned, timeout_seconds};
 use super::{Call, Failure, Flags, Spec, once, run_read, stream, unwrapped};
 use crate::keyspace::collection::Tree;
+use crate::keyspace::streams::Stream;
 use crate::keyspace::{self, Db, Kind, View};
+use crate::push::{Interest, Queue};
 use crate::resp::Reply;
 
 /// A request that may wait.
@@ -49,12 +51,9 @@ pub(crate) enum Step {
     Attempt(Vec<Bytes>),
 }
 
-/// What older waiters have left of each list, sorted set and consumer group in one view.
+/// What older waiters have left for each queue in one view.
 #[derive(Default)]
-pub(crate) struct Supplies<'a>(BTreeMap<Source<'a>, u64>);
-
-/// A database, a key, a type's name and a consumer group.
-type Source<'a> = (Db, &'a [u8], &'static str, Option<&'a [u8]>);
+pub(crate) struct Supplies(BTreeMap<Queue, u64>);
 
 /// The form of a request that may wait, the position of its timeout, and the timeout.
 fn parse(spec: &Spec, args: &[&[u8]]) -> Option<(Form, usize, Option<Duration>)> {
@@ -115,8 +114,39 @@ impl Blocking {
         })
     }
 
-    pub(crate) fn keys(&self) -> &[Bytes] {
+    fn keys(&self) -> &[Bytes] {
         &self.args[self.keys.clone()]
+    }
+
+    /// The keys of its [`queues`](Self::queues).
+    pub(crate) fn awaited_keys(&self, db: Db) -> Vec<(Db, Bytes)> {
+        self.queues(db).map(|queue| (queue.db, queue.key)).collect()
+    }
+
+    /// One for each key, then one for a reply that another try of the same ONCE request may store.
+    pub(crate) fn queues(&self, db: Db) -> impl Iterator<Item = Queue> {
+        let stored = match &self.once[..] {
+            [_, token, sequence] => once::stored_reply_key(token, sequence),
+            _ => None,
+        };
+        let stored = stored.map(|name| Queue {
+            db: Db::FIRST,
+            key: name.into(),
+            interest: Interest::StoredReply,
+        });
+        let keys = self.keys.clone().map(move |at| self.queue(db, at));
+        keys.chain(stored)
+    }
+
+    fn queue(&self, db: Db, at: usize) -> Queue {
+        let interest = match self.form {
+            Form::Read => Interest::Entries(stream::awaited_id(&self.args[at + self.keys.len()])),
+            Form::GroupRead(name) => Interest::Group(self.args[name].clone()),
+            _ if self.kind() == Kind::List => Interest::List,
+            _ => Interest::SortedSet,
+        };
+        let key = self.args[at].clone();
+        Queue { db, key, interest }
     }
 
     /// The list that it pushes to.
@@ -160,28 +190,31 @@ impl Blocking {
         })
     }
 
-    /// The step for a waiting client. Its share is deducted from `supplies`.
-    pub(crate) fn next_step<'a>(
-        &'a self,
+    /// Whether nothing is left for the queue at `position` of its [`queues`](Self::queues). A failure
+    /// is left for [`Self::next_step`] to report.
+    pub(crate) fn finds_nothing(
+        &self,
+        position: usize,
         view: &View<'_>,
-        supplies: &mut Supplies<'a>,
+        supplies: &mut Supplies,
+    ) -> bool {
+        match self.keys.clone().nth(position) {
+            Some(at) => matches!(self.left(at, view, supplies), Ok(0)),
+            None => matches!(self.stored_reply(view), Ok(None)),
+        }
+    }
+
+    /// The step for a waiting client. Its share is deducted from `supplies`.
+    pub(crate) fn next_step(
+        &self,
+        view: &View<'_>,
+        supplies: &mut Supplies,
     ) -> Result<Step, Failure> {
         if let Some(reply) = self.stored_reply(view)? {
             return Ok(Step::Reply(reply));
         }
         for at in self.keys.clone() {
-            let group = match self.form {
-                Form::GroupRead(name) => Some(&self.args[name][..]),
-                _ => None,
-            };
-            let supply =
-                match supplies
-                    .0
-                    .entry((view.db(), &self.args[at], self.kind().name(), group))
-                {
-                    Entry::Occupied(known) => known.into_mut(),
-                    Entry::Vacant(unknown) => unknown.insert(self.supply(at, view)?),
-                };
+            let supply = self.left(at, view, supplies)?;
             if *supply == 0 {
                 continue;
             }
@@ -221,6 +254,19 @@ impl Blocking {
         }
     }
 
+    /// What older waiters have left of the key at `at`.
+    fn left<'s>(
+        &self,
+        at: usize,
+        view: &View<'_>,
+        supplies: &'s mut Supplies,
+    ) -> Result<&'s mut u64, Failure> {
+        Ok(match supplies.0.entry(self.queue(view.db(), at)) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(unknown) => unknown.insert(self.supply(at, view)?),
+        })
+    }
+
     /// The elements of the key at `at`; for a stream, the attempts that it can serve.
     fn supply(&self, at: usize, view: &View<'_>) -> Result<u64, Failure> {
         let key = &self.args[at];
@@ -230,7 +276,11 @@ impl Blocking {
             }
             (Form::GroupRead(_), true) => stream::deliverable(&slices(&self.narrowed(at)), view),
             (_, false) => Ok(0),
-            (Form::Read, true) => Ok(u64::MAX),
+            (Form::Read, true) => {
+                let after = stream::awaited_id(&self.args[at + self.keys.len()]);
+                let has_newer = Stream::open(view, key)?.last_entry_id()? > after;
+                Ok(if has_newer { u64::MAX } else { 0 })
+            }
             (_, true) => Ok(view.collection(key, self.kind())?.len(Tree::MAIN)),
         }
     }

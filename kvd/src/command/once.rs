@@ -250,6 +250,12 @@ fn check(args: &[&[u8]]) -> Result<(), Reply> {
     wrapped(args).map(|_| ())
 }
 
+/// The system key that [`stored_reply`] reads.
+pub(super) fn stored_reply_key(token: &[u8], sequence: &[u8]) -> Option<String> {
+    let (name, sequence) = identity(token, sequence).ok()?;
+    Some(reply_key(name, sequence))
+}
+
 /// The reply of an earlier execution under a token and a sequence number.
 pub(super) fn stored_reply(
     view: &View<'_>,

@@ -111,6 +111,15 @@ impl Finished {
             .map(|(_, db, key)| (db, key.to_vec()))
             .collect()
     }
+
+    /// The names of the system keys that were set.
+    pub(crate) fn written_system_keys(&self) -> Vec<Vec<u8>> {
+        let names = self
+            .memtable
+            .points()
+            .filter_map(|(key, value)| value.and(key.strip_prefix(encoding::SYSTEM_PREFIX)));
+        names.map(<[u8]>::to_vec).collect()
+    }
 }
 
 impl<'a> Txn<'a> {

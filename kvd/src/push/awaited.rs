@@ -1,4 +1,4 @@
-//! The keys that blocked clients wait for, and which of them have changed.
+//! The keys that blocked clients wait for, their queues, and which of them have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -8,9 +8,41 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 
 use crate::keyspace::Db;
+use crate::keyspace::streams::Id;
+
+/// What a waiter wants from a key.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Interest {
+    List,
+    SortedSet,
+    /// The entries of a stream after this one.
+    Entries(Id),
+    /// What a stream has not delivered to this consumer group.
+    Group(Bytes),
+    /// A reply that ONCE stores. The key is the name of its system key, in the first database.
+    StoredReply,
+}
+
+/// Names the waiters with one interest in one key. If the key has nothing for the oldest, it has
+/// nothing for the others.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Queue {
+    pub(crate) db: Db,
+    pub(crate) key: Bytes,
+    pub(crate) interest: Interest,
+}
+
+/// A waiter's entry in a queue.
+#[derive(Clone, Copy)]
+pub(crate) struct Queued {
+    /// Orders the waiters by arrival.
+    pub(crate) ticket: u64,
+    /// The position of this queue among those of the waiter.
+    pub(crate) position: usize,
+}
 
 /// A key is registered before it is read and signalled after a change is visible, so no wake-up is
-/// lost. A waiter is known by its ticket, which orders it by arrival.
+/// lost. A client joins the queues only once it has found nothing.
 #[derive(Default)]
 pub(crate) struct AwaitedKeys {
     /// Checked for every applied batch, so it avoids the lock.
@@ -22,55 +54,115 @@ pub(crate) struct AwaitedKeys {
 
 #[derive(Default)]
 struct Table {
-    tickets: BTreeMap<Db, BTreeMap<Bytes, BTreeSet<u64>>>,
-    signalled: BTreeSet<(Db, Bytes)>,
+    keys: BTreeMap<Db, BTreeMap<Bytes, Key>>,
+    /// Counts the signals.
+    clock: u64,
+    signalled: BTreeSet<Queue>,
 }
 
+#[derive(Default)]
+struct Key {
+    registrations: usize,
+    signalled_at: u64,
+    /// The position for each ticket. None is empty.
+    queues: BTreeMap<Interest, BTreeMap<u64, usize>>,
+}
+
+impl Key {
+    fn signal(&mut self, db: Db, key: &[u8], now: u64, signalled: &mut BTreeSet<Queue>) -> bool {
+        self.signalled_at = now;
+        if self.queues.is_empty() {
+            return false;
+        }
+        let key = Bytes::copy_from_slice(key);
+        signalled.extend(self.queues.keys().map(|interest| Queue {
+            db,
+            key: key.clone(),
+            interest: interest.clone(),
+        }));
+        true
+    }
+}
+
+impl Table {
+    fn key(&mut self, db: Db, key: &[u8]) -> Option<&mut Key> {
+        self.keys.get_mut(&db)?.get_mut(key)
+    }
+
+    fn waiters(&mut self, queue: &Queue) -> Option<&mut BTreeMap<u64, usize>> {
+        self.key(queue.db, &queue.key)?
+            .queues
+            .get_mut(&queue.interest)
+    }
+}
+
+// A client may name very many keys, so the lock is taken for each.
 impl AwaitedKeys {
     pub(crate) fn any(&self) -> bool {
         self.any.load(SeqCst)
     }
 
-    pub(crate) fn register(&self, ticket: u64, db: Db, keys: &[Bytes]) {
-        for key in keys {
+    /// Returns the time of registration, for [`Self::enqueue`].
+    pub(crate) fn register(&self, keys: &[(Db, Bytes)]) -> u64 {
+        for (db, key) in keys {
             let mut table = self.lock();
-            table
-                .tickets
-                .entry(db)
-                .or_default()
-                .entry(key.clone())
-                .or_default()
-                .insert(ticket);
+            let by_key = table.keys.entry(*db).or_default();
+            by_key.entry(key.clone()).or_default().registrations += 1;
             self.any.store(true, SeqCst);
         }
+        self.lock().clock
     }
 
-    pub(crate) fn unregister(&self, ticket: u64, db: Db, keys: &[Bytes]) {
-        for key in keys {
+    pub(crate) fn unregister(&self, keys: &[(Db, Bytes)]) {
+        for (db, key) in keys {
             let mut table = self.lock();
-            let by_key = table.tickets.entry(db).or_default();
-            if by_key
-                .get_mut(key)
-                .is_some_and(|tickets| tickets.remove(&ticket) && tickets.is_empty())
-            {
-                by_key.remove(key);
+            let state = table.key(*db, key).expect("the key is registered");
+            state.registrations -= 1;
+            if state.registrations == 0 {
+                table.keys.entry(*db).or_default().remove(key);
                 self.any
-                    .store(!table.tickets.values().all(BTreeMap::is_empty), SeqCst);
+                    .store(!table.keys.values().all(BTreeMap::is_empty), SeqCst);
             }
         }
     }
 
-    /// Signals keys that may have changed. Returns whether any of them is awaited.
+    /// Adds a waiter to its queues, and signals those whose keys have changed since it registered.
+    pub(crate) fn enqueue(&self, ticket: u64, queues: impl Iterator<Item = Queue>, since: u64) {
+        for (position, queue) in queues.enumerate() {
+            let mut table = self.lock();
+            let state = table
+                .key(queue.db, &queue.key)
+                .expect("the key is registered");
+            let waiters = state.queues.entry(queue.interest.clone()).or_default();
+            waiters.entry(ticket).or_insert(position);
+            if state.signalled_at > since {
+                table.signalled.insert(queue);
+                self.wake.notify_one();
+            }
+        }
+    }
+
+    pub(crate) fn dequeue(&self, ticket: u64, queues: impl Iterator<Item = Queue>) {
+        for queue in queues {
+            let mut table = self.lock();
+            if let Some(state) = table.key(queue.db, &queue.key)
+                && let Some(waiters) = state.queues.get_mut(&queue.interest)
+                && waiters.remove(&ticket).is_some()
+                && waiters.is_empty()
+            {
+                state.queues.remove(&queue.interest);
+            }
+        }
+    }
+
+    /// Signals keys that may have changed. Returns whether any of them has a waiter.
     pub(crate) fn signal(&self, keys: impl IntoIterator<Item = (Db, impl AsRef<[u8]>)>) -> bool {
         let (table, mut found) = (&mut *self.lock(), false);
+        table.clock += 1;
         for (db, key) in keys {
-            if let Some((key, _)) = table
-                .tickets
-                .get(&db)
-                .and_then(|by_key| by_key.get_key_value(key.as_ref()))
-            {
-                table.signalled.insert((db, key.clone()));
-                found = true;
+            let (by_key, key) = (table.keys.get_mut(&db), key.as_ref());
+            if let Some(state) = by_key.and_then(|by_key| by_key.get_mut(key)) {
+                found |= state.signal(db, key, table.clock, &mut table.signalled);
             }
         }
         if found {
@@ -81,33 +173,67 @@ impl AwaitedKeys {
 
     pub(crate) fn signal_all(&self) {
         let table = &mut *self.lock();
-        for (db, by_key) in &table.tickets {
-            table
-                .signalled
-                .extend(by_key.keys().map(|key| (*db, key.clone())));
+        table.clock += 1;
+        for (db, by_key) in &mut table.keys {
+            for (key, state) in by_key {
+                state.signal(*db, key, table.clock, &mut table.signalled);
+            }
         }
         self.wake.notify_one();
     }
 
-    /// The oldest ticket of each of these keys.
-    pub(crate) fn oldest(&self, db: Db, keys: &[Bytes]) -> Vec<u64> {
-        keys.iter()
-            .filter_map(|key| self.lock().tickets.get(&db)?.get(key)?.first().copied())
-            .collect()
+    /// Signals those of the queues that have a ticket below `limit`. Returns whether there are any.
+    pub(crate) fn signal_queues(&self, queues: impl Iterator<Item = Queue>, limit: u64) -> bool {
+        let mut found = false;
+        for queue in queues {
+            let mut table = self.lock();
+            let waiters = table.waiters(&queue);
+            if waiters.is_some_and(|waiters| waiters.range(..limit).next().is_some()) {
+                table.signalled.insert(queue);
+                found = true;
+            }
+        }
+        if found {
+            self.wake.notify_one();
+        }
+        found
     }
 
-    /// Clears the signals and returns the tickets of their keys.
-    pub(crate) fn take_signalled(&self) -> BTreeSet<u64> {
+    /// The oldest waiter of a queue that has a higher ticket than `after`.
+    pub(crate) fn next_in(&self, queue: &Queue, after: u64) -> Option<Queued> {
         let mut table = self.lock();
-        let keys = std::mem::take(&mut table.signalled);
-        keys.iter()
-            .filter_map(|(db, key)| table.tickets.get(db)?.get(key))
-            .flatten()
-            .copied()
-            .collect()
+        let (&ticket, &position) = table.waiters(queue)?.range(after + 1..).next()?;
+        Some(Queued { ticket, position })
+    }
+
+    pub(crate) fn take_signalled(&self) -> BTreeSet<Queue> {
+        std::mem::take(&mut self.lock().signalled)
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
         self.table.lock().expect("no panic while held")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_between_registering_and_waiting_is_not_lost() {
+        let awaited = AwaitedKeys::default();
+        let keys = ["a", "b"].map(|key| (Db::FIRST, Bytes::from(key)));
+        let queues = keys.clone().map(|(db, key)| Queue {
+            db,
+            key,
+            interest: Interest::List,
+        });
+        let since = awaited.register(&keys);
+        assert!(!awaited.signal([(Db::FIRST, "b")]));
+        awaited.enqueue(1, queues.iter().cloned(), since);
+        assert!(awaited.take_signalled().iter().eq(&queues[1..]));
+        awaited.dequeue(1, queues.into_iter());
+        awaited.unregister(&keys);
+        assert!(!awaited.any());
     }
 }

@@ -10,7 +10,7 @@ mod sentinel_events;
 mod topics;
 mod tracking;
 
-pub(crate) use self::awaited::AwaitedKeys;
+pub(crate) use self::awaited::{AwaitedKeys, Interest, Queue, Queued};
 pub(crate) use self::inbox::KeyFilter;
 pub(crate) use self::monitor::Monitors;
 pub(crate) use self::tracking::probe::Probe;

@@ -12,7 +12,7 @@ pub(super) mod read;
 mod tests;
 mod trim;
 
-pub(crate) use self::read::{block_request, deliverable, resolve_ids};
+pub(crate) use self::read::{awaited_id, block_request, deliverable, resolve_ids};
 use crate::command::Failure;
 use crate::command::args::{integer, printable, syntax_error};
 use crate::command::bounded_array::BoundedArray;

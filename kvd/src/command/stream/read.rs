@@ -69,6 +69,11 @@ pub(crate) fn resolve_ids(args: &[&[u8]], view: &View<'_>) -> Result<Vec<Bytes>,
     Ok(resolved)
 }
 
+/// The id after which a waiting XREAD reads, from its argument after [`resolve_ids`].
+pub(crate) fn awaited_id(arg: &[u8]) -> Id {
+    ids::exact(arg).unwrap_or(Id::ZERO)
+}
+
 /// How many consecutive attempts of an XREADGROUP would deliver, fail or create the consumer:
 /// `u64::MAX` if all would. At 0 the client can keep waiting without a log entry.
 pub(crate) fn deliverable(args: &[&[u8]], view: &View<'_>) -> Result<u64, Failure> {

@@ -17,6 +17,8 @@ pub(super) struct Notifications<'a> {
     audience: &'a Audience,
     /// The changed keys. `None` after a flush or swap, and if no client needed them.
     keys: Option<Vec<(Db, Vec<u8>)>>,
+    /// A blocked ONCE request also waits for its stored reply.
+    system_keys: Vec<Vec<u8>>,
 }
 
 impl<'a> Notifications<'a> {
@@ -31,6 +33,10 @@ impl<'a> Notifications<'a> {
         Notifications {
             audience,
             keys: lists.then(|| changes.changed_keys()),
+            system_keys: match lists {
+                true => changes.written_system_keys(),
+                false => Vec::new(),
+            },
         }
     }
 
@@ -46,7 +52,8 @@ impl<'a> Notifications<'a> {
                             .map(|(_, key)| (&key[..], authors.get(&key[..]).copied().flatten())),
                     );
                 }
-                awaited.signal(keys.iter().map(|(db, key)| (*db, key)));
+                let system_keys = self.system_keys.iter().map(|name| (Db::FIRST, name));
+                awaited.signal(keys.iter().map(|(db, key)| (*db, key)).chain(system_keys));
             }
             // Also for a client that registered meanwhile and may have read the old values.
             None if tracking.any() || awaited.any() => self.audience.all_changed(),

@@ -10,10 +10,12 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep_until};
 
-use super::{Place, Waiter};
-use crate::command::blocking::{Step, Supplies};
+use super::Waiter;
+use super::plan::Heads;
+use crate::command::blocking::Step;
 use crate::env;
 use crate::node::{ReadLevel, Reading};
+use crate::push::{Queue, Queued};
 use crate::raft::entry::Group;
 use crate::resp::Reply;
 use crate::server::{Service, Shared};
@@ -64,8 +66,10 @@ async fn read_or_release<S: Service>(shared: &Shared<S>) -> Option<Reading> {
         Ok(reading) => return Some(reading),
         Err(error) => error,
     };
-    shared.awaited().signal_all();
-    for waiter in signalled(shared) {
+    let waiters: Vec<_> = (shared.blocked().places.values().flatten())
+        .map(|place| place.waiter.clone())
+        .collect();
+    for waiter in waiters {
         waiter.end(error.clone()).await;
     }
     None
@@ -73,8 +77,14 @@ async fn read_or_release<S: Service>(shared: &Shared<S>) -> Option<Reading> {
 
 /// Returns whether it has left something for other waiters.
 async fn round<S: Service>(shared: &Arc<Shared<S>>) -> bool {
-    let waiters = signalled(shared);
-    if waiters.is_empty() {
+    let (signalled, mut heads) = (shared.awaited().take_signalled(), Heads::default());
+    // A client that blocks from here on is left out, and signals again the changes that it has missed.
+    shared.blocked().round += 1;
+    for queue in signalled {
+        let head = next_in(shared, &queue, 0);
+        heads.push(queue, head);
+    }
+    if heads.is_empty() {
         return false;
     }
     shared.pause.over(true).await;
@@ -83,32 +93,35 @@ async fn round<S: Service>(shared: &Arc<Shared<S>>) -> bool {
     };
     let planner = shared.clone();
     let turns = env::blocking(&*shared.env.workers, move || {
-        plan(&planner, &reading, &waiters)
+        plan(&planner, &reading, heads)
     })
     .await;
     let turns = turns.into_iter().flatten().map(|turn| serve(shared, turn));
     join_all(turns).await.contains(&true)
 }
 
-/// The waiters of the signalled keys, oldest first.
-fn signalled<S: Service>(shared: &Shared<S>) -> Vec<Arc<Waiter>> {
-    let tickets = shared.awaited().take_signalled();
-    let mut blocked = shared.blocked();
-    let waiter = |ticket| match blocked.places.get_mut(&ticket)? {
-        Place::Blocked(waiter) => waiter.is_waiting().then(|| waiter.clone()),
-        Place::Arriving { missed_signal } => {
-            *missed_signal = true;
-            None
+/// The oldest waiter after a ticket that this round may serve.
+fn next_in<S: Service>(
+    shared: &Shared<S>,
+    queue: &Queue,
+    mut after: u64,
+) -> Option<(Queued, Arc<Waiter>)> {
+    loop {
+        let queued = shared.awaited().next_in(queue, after)?;
+        let blocked = shared.blocked();
+        if let Some(Some(place)) = blocked.places.get(&queued.ticket)
+            && place.blocked_in_round < blocked.round
+            && place.waiter.is_waiting()
+        {
+            return Some((queued, place.waiter.clone()));
         }
-    };
-    tickets.into_iter().filter_map(waiter).collect()
+        after = queued.ticket;
+    }
 }
 
-fn plan<S: Service>(shared: &Shared<S>, reading: &Reading, waiters: &[Arc<Waiter>]) -> Vec<Turn> {
-    let (mut supplies, mut turns) = (Supplies::default(), Vec::new());
-    for waiter in waiters {
-        let view = reading.database(waiter.db).map_err(Into::into);
-        let step = view.and_then(|view| waiter.command.next_step(&view, &mut supplies));
+fn plan<S: Service>(shared: &Shared<S>, reading: &Reading, heads: Heads) -> Vec<Turn> {
+    let mut turns = Vec::new();
+    for (waiter, step) in heads.plan(reading, |queue, after| next_in(shared, queue, after)) {
         match step.unwrap_or_else(|failure| shared.failed_step(failure)) {
             Step::Wait => {}
             Step::Reply(reply) => turns.push((waiter.clone(), Err(reply))),
@@ -128,7 +141,8 @@ async fn serve<S: Service>(shared: &Shared<S>, (waiter, turn): Turn) -> bool {
         }
     };
     // An unused share causes no change that would signal the key. ONCE uses none for a stored reply.
-    let unused = (!took || waiter.command.is_once()) && shared.awaited().signal(waiter.keys());
+    let unused = (!took || waiter.command.is_once())
+        && shared.awaited().signal_queues(waiter.queues(), u64::MAX);
     unused
         | shared
             .awaited()

@@ -5,6 +5,7 @@
 //! the `dispatcher` serves the oldest waiters.
 
 mod dispatcher;
+mod plan;
 mod waiter;
 
 use std::collections::BTreeMap;
@@ -29,97 +30,78 @@ const YIELD_TIME_MAX: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct BlockedClients {
     last_ticket: u64,
-    places: BTreeMap<u64, Place>,
+    /// By ticket. `None` while the connection is still reading its keys.
+    places: BTreeMap<u64, Option<Place>>,
+    /// The number of the dispatcher's latest round.
+    round: u64,
     /// Commands that continue when the next round drops these.
     yielding: Vec<oneshot::Sender<()>>,
     has_dispatcher: bool,
 }
 
-enum Place {
-    /// The connection is still reading its keys.
-    Arriving {
-        missed_signal: bool,
-    },
-    Blocked(Arc<Waiter>),
+struct Place {
+    waiter: Arc<Waiter>,
+    /// The view of this round may be older than the one in which the client found nothing.
+    blocked_in_round: u64,
 }
 
 /// A client's place in the queues of its keys. Dropping it withdraws the client.
 pub(super) struct Ticket<S: Service> {
     shared: Arc<Shared<S>>,
     number: u64,
-    db: Db,
-    keys: Vec<Bytes>,
+    keys: Vec<(Db, Bytes)>,
+    registered_at: u64,
 }
 
 impl<S: Service> Ticket<S> {
-    pub(super) fn take(shared: &Arc<Shared<S>>, db: Db, keys: &[Bytes]) -> Self {
+    pub(super) fn take(shared: &Arc<Shared<S>>, keys: Vec<(Db, Bytes)>) -> Self {
         let mut blocked = shared.blocked();
         blocked.last_ticket += 1;
         let number = blocked.last_ticket;
-        blocked.places.insert(
-            number,
-            Place::Arriving {
-                missed_signal: false,
-            },
-        );
+        blocked.places.insert(number, None);
         let had_dispatcher = std::mem::replace(&mut blocked.has_dispatcher, true);
         drop(blocked);
         if !had_dispatcher {
             env::spawn(dispatcher::run(shared.clone()));
         }
-        shared.awaited().register(number, db, keys);
         Ticket {
             shared: shared.clone(),
             number,
-            db,
-            keys: keys.to_vec(),
+            registered_at: shared.awaited().register(&keys),
+            keys,
         }
     }
 
-    /// Lets clients that are already blocked on the same keys go first.
-    pub(super) async fn yield_to_older(&self) {
-        let oldest = self.shared.awaited().oldest(self.db, &self.keys);
-        if oldest.iter().any(|ticket| {
-            matches!(
-                self.shared.blocked().places.get(ticket),
-                Some(Place::Blocked(_))
-            )
-        }) {
-            self.signal();
+    /// Lets clients that are already in the same queues go first.
+    pub(super) async fn yield_to_older(&self, waiter: &Waiter) {
+        let awaited = self.shared.awaited();
+        if awaited.signal_queues(waiter.queues(), self.number) {
             self.shared.yield_to_waiters().await;
         }
     }
 
     /// Hands the client to the dispatcher.
-    pub(super) fn block(&self, waiter: Arc<Waiter>) {
-        let before = self
-            .shared
-            .blocked()
-            .places
-            .insert(self.number, Place::Blocked(waiter));
-        if let Some(Place::Arriving {
-            missed_signal: true,
-        }) = before
-        {
-            self.signal();
-        }
-    }
-
-    fn signal(&self) {
-        self.shared
-            .awaited()
-            .signal(self.keys.iter().map(|key| (self.db, key)));
+    pub(super) fn block(&self, waiter: &Arc<Waiter>) {
+        let mut blocked = self.shared.blocked();
+        let place = Place {
+            waiter: waiter.clone(),
+            blocked_in_round: blocked.round,
+        };
+        blocked.places.insert(self.number, Some(place));
+        drop(blocked);
+        let awaited = self.shared.awaited();
+        awaited.enqueue(self.number, waiter.queues(), self.registered_at);
     }
 }
 
 impl<S: Service> Drop for Ticket<S> {
     fn drop(&mut self) {
-        if let Some(Place::Blocked(waiter)) = self.shared.blocked().places.remove(&self.number) {
+        let place = self.shared.blocked().places.remove(&self.number);
+        if let Some(Place { waiter, .. }) = place.flatten() {
             waiter.leave();
+            self.shared.awaited().dequeue(self.number, waiter.queues());
         }
-        self.shared
-            .awaited()
-            .unregister(self.number, self.db, &self.keys);
+        self.shared.awaited().unregister(&self.keys);
     }
 }
 

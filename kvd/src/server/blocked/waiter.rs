@@ -1,10 +1,10 @@
 //! One blocked client, shared by its connection and the dispatcher.
 
-use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::command::blocking::{Blocking, came_too_late};
 use crate::keyspace::Db;
+use crate::push::Queue;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::resp::Reply;
 use crate::server::Service;
@@ -54,8 +54,8 @@ impl Waiter {
         matches!(*self.state.borrow(), State::Waiting)
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = (Db, &Bytes)> {
-        self.command.keys().iter().map(|key| (self.db, key))
+    pub(super) fn queues(&self) -> impl Iterator<Item = Queue> {
+        self.command.queues(self.db)
     }
 
     /// Waits until the client has neither an attempt in flight nor a reply.

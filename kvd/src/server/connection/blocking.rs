@@ -66,7 +66,7 @@ impl<S: Service> Connection<S> {
         started: &mut Instant,
     ) -> Option<Served> {
         let shared = self.shared.clone();
-        let ticket = Ticket::take(&shared, self.db, command.keys());
+        let ticket = Ticket::take(&shared, command.awaited_keys(self.db));
         let level = if request.spec.is_read() {
             self.read_level()
         } else {
@@ -86,7 +86,7 @@ impl<S: Service> Connection<S> {
             Step::Wait => {}
             Step::Reply(reply) => return Some(reply.into()),
             Step::Attempt(args) => {
-                self.unless_gone(ticket.yield_to_older(), ARRIVAL_GRACE)
+                self.unless_gone(ticket.yield_to_older(&waiter), ARRIVAL_GRACE)
                     .await?;
                 let served = self.attempt(waiter.batch(&args)).await?;
                 if !matches!(served.reply, Reply::Null | Reply::NullArray) {
@@ -97,7 +97,7 @@ impl<S: Service> Connection<S> {
         if self.socket.is_half_closed() {
             return None;
         }
-        ticket.block(waiter.clone());
+        ticket.block(&waiter);
         let served = self
             .wait_blocked(request, &waiter, started.elapsed())
             .await?;
