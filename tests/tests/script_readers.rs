@@ -10,7 +10,7 @@ fn slow_and_queued_read_only_scripts_stop_neither_reads_nor_flushes() {
     const RUNNING_MAX: usize = 4;
     let (_alone, temp) = (alone(), tempfile::tempdir().unwrap());
     // This engine has no views, so it is not flushed beyond what a reader has pinned.
-    let mut nodes = [Node::new(temp.path(), "node", "sled").with(&["--script-time-limit", "9s"])];
+    let mut nodes = [Node::new(temp.path(), "node", "sled")];
     join(&mut nodes);
     let (node, mut client, mut monitor) = (&nodes[0], nodes[0].client(), nodes[0].client());
     let body = "if not redis.call('get', 'k') then while true do end end return 'late'";
@@ -36,5 +36,6 @@ fn slow_and_queued_read_only_scripts_stop_neither_reads_nor_flushes() {
     let replies: Vec<_> = readers.iter_mut().map(|r| r.receive().unwrap()).collect();
     let killed = Reply::error("ERR Script killed by user with SCRIPT KILL...");
     let expected = |reply| reply == &killed || reply == &Reply::bulk("late");
+    assert!(replies.contains(&Reply::bulk("late")), "{replies:?}");
     assert!(replies.iter().all(expected), "{replies:?}");
 }

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::batch::Batch;
@@ -18,9 +20,9 @@ use crate::keyspace::{self, Db, Lookups};
 use crate::node::{ReadLevel, Reading};
 use crate::resp::{self, Reply};
 use crate::scripting::{self, Scripts};
-use crate::server::Service;
 use crate::server::connection::{Connection, internal};
 use crate::server::request::Request;
+use crate::server::{Service, Shared};
 use crate::storage;
 
 /// Once the replies reach this size, they are written before the rest of the batch executes.
@@ -279,12 +281,20 @@ impl<S: Service> Connection<S> {
                 .iter()
                 .all(|request| request.spec.is_cheap(request.args.len()));
         for attempt in 0.. {
-            let reading = match self.shared.service.read(level, self.last_write).await {
-                Ok(reading) => reading,
-                Err(reply) => {
-                    return (requests, Err(reply));
+            let inline = cheap && self.shared.service.reads_are_fast();
+            let (shared, after) = (&self.shared, self.last_write);
+            let admitted = match shared.service.read(level, after).await {
+                Ok(reading) if !inline => {
+                    let permit = permit_for(shared, &requests).map(Some);
+                    Box::pin(shared.admit_read(reading, (level, after), permit)).await
                 }
+                read => read.map(|reading| (reading, None)),
             };
+            let (reading, permit) = match admitted {
+                Ok(admitted) => admitted,
+                Err(reply) => return (requests, Err(reply)),
+            };
+            // After the last wait, so that the view is not newer than the user's rules.
             self.refresh_login();
             let how = ReadOptions {
                 caller: self.script_caller(requests.iter()),
@@ -293,29 +303,13 @@ impl<S: Service> Connection<S> {
                 lists_misses: self.settings.events.has_misses(),
                 may_log: level == ReadLevel::Linearizable,
             };
-            let outcome = if cheap && self.shared.service.reads_are_fast() {
+            let outcome = if inline {
                 let outcome = run_reads(&reading, &requests, &watched, &self.shared.scripts, how);
                 drop(reading);
                 outcome
             } else {
                 let workers = self.shared.env.workers.clone();
                 let scripts = self.shared.scripts.clone();
-                let runs_script = |request: &Request| {
-                    request.spec.has(Flags::INTERPRETED) && !request.spec.has(Flags::ALLOW_BUSY)
-                };
-                let has_script = requests.iter().any(runs_script);
-                let shared = &self.shared;
-                let permit = async {
-                    match has_script {
-                        true => scripts.reader().await,
-                        false => shared.worker_reads.permit().await,
-                    }
-                };
-                let admitted = shared.admit_read(reading, (level, self.last_write), permit);
-                let (reading, permit) = match Box::pin(admitted).await {
-                    Ok(admitted) => admitted,
-                    Err(reply) => return (requests, Err(reply)),
-                };
                 let ran = env::blocking(&*workers, move || {
                     let outcome = run_reads(&reading, &requests, &watched, &scripts, how);
                     drop((reading, permit));
@@ -363,6 +357,17 @@ impl<S: Service> Connection<S> {
             }
         }
         unreachable!("the attempts are bounded")
+    }
+}
+
+/// Waits for the right to execute these reads on a worker.
+async fn permit_for<S: Service>(shared: &Shared<S>, requests: &[Request]) -> OwnedSemaphorePermit {
+    let runs_script = |request: &Request| {
+        request.spec.has(Flags::INTERPRETED) && !request.spec.has(Flags::ALLOW_BUSY)
+    };
+    match requests.iter().any(runs_script) {
+        true => shared.scripts.reader().await,
+        false => shared.worker_reads.permit().await,
     }
 }
 
