@@ -49,6 +49,9 @@ fn waiters_keep_their_order_through_a_failover() {
         first.hears("[q a]; after");
         second.hears("[q [b c]]");
         reader.hears("[[s [[1-0 [f v]]]]]");
+        nodes[1]
+            .client()
+            .asks("CONFIG SET disconnect-when-cut-off no", "OK");
         nodes[2].kill();
         third.hears("-CLUSTERDOWN");
     });
