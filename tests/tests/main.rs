@@ -43,6 +43,7 @@ mod io_errors;
 mod leave;
 mod licences;
 mod limits;
+mod log_check;
 mod logging;
 mod member;
 mod migrate;

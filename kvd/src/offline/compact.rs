@@ -4,7 +4,8 @@ use std::path::Path;
 
 use kvd_plugin_api::space::allocated_bytes;
 
-use super::{Error, State, engine_failed, fits, scan_log, undamaged};
+use super::{Error, State, engine_failed, fits, read_log};
+use crate::data_dir::DataDir;
 use crate::keyspace::Sweeper;
 use crate::node::OpenEngine;
 use crate::raft::log;
@@ -27,11 +28,11 @@ pub struct Compacted {
 ///
 /// The directory is in use or damaged, the engine cannot compact, or the live data does not fit.
 pub fn compact_data(path: &Path, open_engine: &OpenEngine) -> Result<Compacted, Error> {
-    let (dir, scan) = scan_log(path, &mut |_| {})?;
-    undamaged(&scan)?;
+    let dir = DataDir::open_stopped(path)?;
+    let mut scan = read_log(&dir)?;
     let bytes_before = allocated_bytes(path);
     let mut state = State::open(&dir, open_engine)?;
-    fits(&dir, &scan, &state)?;
+    fits(&dir, &mut scan, &state)?;
     let engine = state.store.engine().clone();
     let durable = engine.caps().contains(Caps::DURABLE);
     if durable && !engine.caps().contains(Caps::COMPACT) {

@@ -6,7 +6,7 @@ use std::path::Path;
 use indicatif::ProgressBar;
 use sha2::{Digest, Sha256};
 
-use super::{Error, State, engine_failed, fits, undamaged, verify};
+use super::{Error, State, engine_failed, fits, read_log, verify};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::keyspace::{Limits, View, stream};
 use crate::node::OpenEngine;
@@ -80,10 +80,9 @@ pub fn migrate_with_progress(
         )));
     }
     apart(from.path, to.path)?;
-    let scan = log::scan(&source.log(), &mut |_| {})?;
-    undamaged(&scan)?;
+    let mut scan = read_log(&source)?;
     let state = State::open(&source, from.open_engine)?;
-    fits(&source, &scan, &state)?;
+    fits(&source, &mut scan, &state)?;
 
     let mut copy = DataDir::begin_copy(to.path, source.identity(), to.backend)?;
     crash_point!("migrate_begun");
@@ -186,12 +185,12 @@ fn check(
             "the copy failed verification: its {what} different from the source"
         ))
     };
-    let copied = log::scan(&dir.log(), &mut |_| {})?;
+    let mut copied = read_log(dir)?;
+    let state = State::open(dir, open_engine)?;
+    fits(dir, &mut copied, &state)?;
     if copied.state != log.state || copied.entries != log.entries {
         return Err(differs("log is"));
     }
-    let state = State::open(dir, open_engine)?;
-    fits(dir, &copied, &state)?;
     if state.store.mark()? != source.store.mark()? {
         return Err(differs("position is"));
     }

@@ -21,12 +21,12 @@ pub use self::verify::{DataReport, Saved, save_snapshot, verify_data, write_snap
 use crate::data_dir::{DataDir, DataDirError, Stage};
 use crate::keyspace::Failure;
 use crate::node::OpenEngine;
-use crate::raft::Entry;
 use crate::raft::apply::executor::{Executor, Stop};
 use crate::raft::apply::position::Position;
 use crate::raft::apply::state_machine;
 use crate::raft::log;
 use crate::raft::snapshot::SnapshotDir;
+use crate::raft::{Entry, LogId};
 use crate::storage::{self, Caps, Store};
 
 /// The number of entries applied in one batch.
@@ -138,41 +138,89 @@ impl State {
 ///
 /// # Errors
 ///
-/// The path is not a data directory, the directory is in use, or a file could not be read.
+/// The path is not a data directory, the directory is in use, the log is another node's, or a file
+/// could not be read.
 pub fn scan_log(
     path: &Path,
     visit: &mut dyn FnMut(&log::Record),
 ) -> Result<(DataDir, log::Scan), Error> {
     let dir = DataDir::open_stopped(path)?;
-    let scan = log::scan(&dir.log(), visit)?;
+    let scan = scan_of(&dir, visit)?.scan;
     Ok((dir, scan))
 }
 
-/// Refuses a log with more wrong than an unfinished record at its end.
-fn undamaged(log: &log::Scan) -> Result<(), Error> {
-    match &log.end {
-        log::End::Damaged {
-            file,
-            offset,
-            reason,
-        } => Err(Error::Refused(format!(
-            "the log is damaged: {}, byte {offset}: {reason}",
-            file.display()
-        ))),
-        log::End::Whole | log::End::Torn { .. } => Ok(()),
+/// Runs the part of the startup check that does not depend on the engine.
+#[doc(hidden)]
+pub fn check_log_alone(dir: &DataDir, log: &log::Scan) -> Result<(), Error> {
+    // A state that ends where the log begins always fits it.
+    match check_restart(dir, log, log.state.purged, None) {
+        Err(log::RestartError::Lost) => Err(Error::Refused(
+            "this node is a member of its cluster, but its log has no entries: they were lost"
+                .to_owned(),
+        )),
+        checked => Ok(checked?),
     }
 }
 
-/// Runs the startup check that the log and the state are consistent.
-fn fits(dir: &DataDir, log: &log::Scan, state: &State) -> Result<(), Error> {
+fn log_identity(dir: &DataDir) -> log::Identity {
+    log::Identity {
+        cluster: dir.identity().cluster,
+        group: 0,
+        node: dir.identity().node,
+    }
+}
+
+fn scan_of(dir: &DataDir, visit: &mut dyn FnMut(&log::Record)) -> Result<log::Scanned, Error> {
+    // An interrupted recovery may have written the log of the new cluster already.
+    let owner = (!dir.identity().rebuilding).then(|| log_identity(dir));
+    Ok(log::scan_of(&dir.log(), owner, visit)?)
+}
+
+/// Reads a directory's log, unless a start would refuse it.
+fn read_log(dir: &DataDir) -> Result<log::Scan, Error> {
+    let scanned = scan_of(dir, &mut |_| {})?;
+    match scanned.refusal {
+        Some(reason) => Err(log_damaged(&reason)),
+        None => Ok(scanned.scan),
+    }
+}
+
+fn log_damaged(reason: &str) -> Error {
+    Error::Refused(format!("the log is damaged: {reason}"))
+}
+
+/// Runs the startup check that the log and the state are consistent. Like a start, it first drops
+/// the entries that an installed snapshot contradicts, but only from `log`.
+fn fits(dir: &DataDir, log: &mut log::Scan, state: &State) -> Result<(), Error> {
+    let applied = state.position().log_id;
+    let newest_spool = state.snapshots.complete()?.last().map(|(index, _)| *index);
+    if let Some(applied) = applied.filter(|id| newest_spool == Some(id.index)) {
+        let own = log.entries.get(&applied.index).map(|(id, _)| *id);
+        if let Some(kept) = log::kept_after_snapshot(&log.state, own, applied) {
+            log.entries.retain(|_, (id, _)| Some(*id) <= kept);
+            log.state.last = kept;
+        }
+    }
+    let next = state.position().index() + 1;
+    if log.state.purged.is_none() && log.entries.keys().next() > Some(&next) {
+        return Err(log_damaged(&format!("entry {next} is missing")));
+    }
+    Ok(check_restart(dir, log, applied, newest_spool)?)
+}
+
+fn check_restart(
+    dir: &DataDir,
+    log: &log::Scan,
+    applied: Option<LogId>,
+    newest_spool: Option<u64>,
+) -> Result<(), log::RestartError> {
     log::check_restart(&log::RestartState {
-        applied: state.position().log_id,
+        applied,
         purged: log.state.purged,
         last: log.state.last,
         committed: log.state.committed,
         vote: log.state.vote,
-        newest_spool: state.snapshots.complete()?.last().map(|(index, _)| *index),
+        newest_spool,
         member: dir.identity().stage == Stage::Founded,
-    })?;
-    Ok(())
+    })
 }

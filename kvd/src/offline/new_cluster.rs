@@ -5,7 +5,7 @@ use std::path::Path;
 
 use openraft::EntryPayload;
 
-use super::{Error, State, engine_failed, fits, undamaged};
+use super::{Error, State, engine_failed, fits, read_log};
 use crate::config;
 use crate::data_dir::{Addresses, Birth, DataDir, Stage, new_ids};
 use crate::env::Random;
@@ -58,15 +58,12 @@ pub fn force_new_cluster(
         )));
     }
     // An interrupted run may have removed the log, after applying its entries.
-    let log = match dir.log().exists() || !identity.rebuilding {
-        true => Some(log::scan(&dir.log(), &mut |_| {})?),
+    let mut log = match dir.log().exists() || !identity.rebuilding {
+        true => Some(read_log(&dir)?),
         false => None,
     };
-    log.as_ref().map_or(Ok(()), undamaged)?;
     let mut state = State::open(&dir, open_engine)?;
-    if let Some(log) = &log
-        && !identity.rebuilding
-    {
+    if let Some(log) = &mut log {
         match fits(&dir, log, &state) {
             // The state is authoritative here, so a log that lags it is acceptable.
             Err(Error::Restart(
@@ -74,6 +71,8 @@ pub fn force_new_cluster(
                 | RestartError::CommittedLost { .. }
                 | RestartError::Vote { .. },
             )) => {}
+            // An interrupted run may have applied its own entries.
+            Err(Error::Restart(RestartError::TermMismatch { .. })) if identity.rebuilding => {}
             fits => fits?,
         }
     }

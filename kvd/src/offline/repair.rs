@@ -3,9 +3,10 @@
 use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
 
-use super::{Error, scan_log};
+use super::{Error, log_identity, scan_log};
 use crate::incarnation::Incarnations;
-use crate::raft::log::{self, Contents, End, JournalState};
+use crate::raft::LogId;
+use crate::raft::log::{self, Change, Contents, End, JournalState};
 
 /// The result of a repair.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -70,31 +71,32 @@ pub fn drop_tail(path: &Path) -> Result<Repaired, Error> {
 ///
 /// An entry before `index` cannot be read, or was purged. Or a file could not be written.
 pub fn drop_from(path: &Path, index: u64) -> Result<Repaired, Error> {
-    let (mut dir, scan) = scan_log(path, &mut |_| {})?;
+    // Readable entries after a missing one are dropped too, and are not in the scan.
+    let mut end = None;
+    let (mut dir, scan) = scan_log(path, &mut |record| match record.change {
+        Change::Append(id, _) => end = Some(id),
+        Change::Truncate(last) | Change::State(JournalState { last, .. }) => end = last,
+        Change::Vote(_) | Change::Commit(_) | Change::Purge(_) => {}
+    })?;
+    let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
     let purged = scan.state.purged;
-    let first = purged.map_or(0, |id| id.index) + 1;
+    let first = next(purged);
     if index < first {
         return Err(Error::Refused(format!(
             "entry {index} was purged: the log begins with entry {first}"
         )));
     }
-    let reached = scan.state.last.max(purged).map_or(0, |id| id.index);
-    if index > reached + 1 {
+    let unreadable = next(scan.state.last.max(purged));
+    // Entry 0 holds only the first membership.
+    if index > unreadable.max(1) {
         return Err(Error::Refused(format!(
-            "entry {} cannot be read: the entries before {index} are not all there",
-            reached + 1
+            "entry {unreadable} cannot be read: the entries before {index} are not all there"
         )));
     }
     let mut entries: Vec<_> = scan.entries.into_values().collect();
-    let whole = entries.len();
     entries.retain(|(id, _)| id.index < index);
     let last = entries.last().map(|(id, _)| *id).max(purged);
-    let identity = log::Identity {
-        cluster: dir.identity().cluster,
-        group: 0,
-        node: dir.identity().node,
-    };
-    let dropped = (whole - entries.len()) as u64;
+    let dropped = next(end).saturating_sub(index);
     dir.update(|identity| identity.incarnations = Incarnations::default())?;
     let contents = Contents {
         state: JournalState {
@@ -105,7 +107,7 @@ pub fn drop_from(path: &Path, index: u64) -> Result<Repaired, Error> {
         },
         entries: &mut entries.into_iter(),
     };
-    let kept = log::rebuild(&dir.log(), identity, contents)?;
+    let kept = log::rebuild(&dir.log(), log_identity(&dir), contents)?;
     Ok(Repaired {
         kept,
         dropped,

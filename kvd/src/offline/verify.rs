@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 use indicatif::ProgressBar;
 
 use super::migrate::Summed;
-use super::{Error, State, engine_failed, fits, scan_log, undamaged};
+use super::{Error, State, engine_failed, fits, log_damaged, read_log, scan_of};
+use crate::data_dir::DataDir;
 use crate::keyspace::{View, stream};
 use crate::node::OpenEngine;
-use crate::raft::log::Scan;
+use crate::raft::log::{End, Scan};
 use crate::raft::snapshot;
 use crate::storage::Store;
 
@@ -37,8 +38,13 @@ pub struct DataReport {
 ///
 /// The first inconsistency or I/O error.
 pub fn verify_data(path: &Path, open_engine: &OpenEngine) -> Result<DataReport, Error> {
-    let (dir, log) = scan_log(path, &mut |_| {})?;
-    undamaged(&log)?;
+    let dir = DataDir::open_stopped(path)?;
+    let scanned = scan_of(&dir, &mut |_| {})?;
+    let mut log = scanned.scan;
+    // The report includes a torn last record, whether or not a start would truncate it.
+    if let (Some(reason), End::Damaged { .. }) = (&scanned.refusal, &log.end) {
+        return Err(log_damaged(reason));
+    }
     let state = State::open(&dir, open_engine)?;
     let engine = state.store.engine().clone();
     match engine.verify() {
@@ -54,7 +60,7 @@ pub fn verify_data(path: &Path, open_engine: &OpenEngine) -> Result<DataReport, 
         snapshot::verify(file)?;
         snapshots.push(file.clone());
     }
-    fits(&dir, &log, &state)?;
+    fits(&dir, &mut log, &state)?;
     let position = state.position();
     let read = state.store.read()?;
     let digest = View::new(&read, position.time_ms, position.time_ms)
@@ -136,10 +142,10 @@ fn save(
     open_engine: &OpenEngine,
     write: impl FnOnce(&Store) -> io::Result<()>,
 ) -> Result<Saved, Error> {
-    let (dir, log) = scan_log(path, &mut |_| {})?;
-    undamaged(&log)?;
+    let dir = DataDir::open_stopped(path)?;
+    let mut log = read_log(&dir)?;
     let mut state = State::open(&dir, open_engine)?;
-    fits(&dir, &log, &state)?;
+    fits(&dir, &mut log, &state)?;
     state.catch_up(&log, log.state.committed.map_or(0, |id| id.index))?;
     write(&state.store)?;
     let index = state.position().index();

@@ -2,31 +2,27 @@
 
 use std::collections::VecDeque;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use codeq::{Decode as _, Encode as _, OffsetReader};
+use codeq::Encode as _;
 use raft_log::chunked_wal::Config;
 use raft_log::{ChunkId, RaftLogAction, RaftLogRecord, RaftWalTypes, WalTypes};
 
+use super::check::{Change, End, Span, check};
 use super::journal::JournalState;
-use super::preallocation::{FileEnd, end_of, without_zeros};
-use super::record::{Body, Id, LogTypes, Nothing, OutlineTypes, Passed, StoredVote};
+use super::record::{Body, Id, LogTypes, Nothing, OutlineTypes, StoredVote};
 use crate::fs::sync_dir;
 use crate::raft::types::{LogId, Vote};
 
 /// Recent entries stay in memory for replication and apply.
 pub(super) const CACHE_BYTES: usize = 8 << 20;
 
-/// The read size while opening a log, small enough to stay in the CPU cache.
-const READ_BYTES: usize = 128 << 10;
-
 /// Many small entries must not make the cache much larger than its bytes.
 const CACHE_ENTRIES: usize = 256 * 1024;
 
 pub(super) type Record = RaftLogRecord<LogTypes>;
-type Outline = RaftLogRecord<OutlineTypes>;
 pub(super) type Action = RaftLogAction<LogTypes>;
 
 /// An entry, and where it is.
@@ -115,167 +111,101 @@ impl Chunk {
     }
 }
 
-/// Reads the chunks of a log in order. Payloads stay in the files: most are read again at most
-/// once.
-#[derive(Default)]
-pub(super) struct Reader {
+/// The files of a log in order, each with the offset in the whole log at which it begins.
+pub(super) fn chunks(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
+    let mut files = Vec::new();
+    for file in fs::read_dir(dir)? {
+        let file = file?.path();
+        let name = file.file_name().and_then(|name| name.to_str());
+        if let Some(start) = name.and_then(|name| Config::parse_chunk_file_name(name).ok()) {
+            files.push((start, file));
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+/// The opened chunks of a log. Payloads stay in the files: most are read again at most once.
+pub(super) struct Opened {
     pub(super) state: JournalState,
     pub(super) entries: VecDeque<Slot>,
-    expected: Option<u64>,
+    pub(super) chunks: VecDeque<Chunk>,
+    /// A torn flush was cut off the last chunk.
+    pub(super) truncated: bool,
 }
 
-impl Reader {
-    /// Reads one chunk; `false` when an unfinished flush was cut off its end.
-    pub(super) fn chunk(
-        &mut self,
-        start: u64,
-        path: PathBuf,
-        newest: bool,
-    ) -> io::Result<(Chunk, bool)> {
-        if self.expected.is_some_and(|expected| expected != start) {
-            let name = path.display();
-            return Err(damaged(format!(
-                "the file before {name} is missing or has another length"
-            )));
+impl Opened {
+    /// Checks and opens the chunks in `dir`, and removes a torn flush. A damaged log is not changed.
+    pub(super) fn open(dir: &Path) -> io::Result<Self> {
+        let mut entries = VecDeque::new();
+        let mut checked = check::<OutlineTypes>(dir, &mut |span, bytes, change| {
+            index(&mut entries, span, bytes, &change);
+            Ok(())
+        })?;
+        if let Some(reason) = checked.refusal() {
+            return Err(damaged(reason));
         }
-        let file = OpenOptions::new().read(true).write(true).open(&path)?;
-        let len = file.metadata()?.len();
-        let mut input = OffsetReader::new(BufReader::with_capacity(READ_BYTES, &file));
-        let mut whole = true;
-        self.expected = Some(start);
-        while (input.offset() as u64) < len {
-            let offset = input.offset();
-            let at = |what: &dyn std::fmt::Display| {
-                damaged(format!("{what}, at offset {offset} of {}", path.display()))
-            };
-            let record = match Outline::decode(&mut input) {
-                Ok(record) => record,
-                Err(_) => {
-                    let stop = Stop::at(&path, offset)?;
-                    match stop.end {
-                        FileEnd::Zeros if newest => break,
-                        FileEnd::Unfinished if newest => {}
-                        _ => return Err(at(&stop.error)),
-                    }
-                    tracing::warn!(
-                        file = %path.display(),
-                        bytes = stop.bytes,
-                        last = self.state.last.map_or(0, |id| id.index),
-                        "an unfinished write at the end of the log was cut off"
-                    );
-                    file.set_len(offset as u64)?;
-                    file.sync_all()?;
-                    whole = false;
-                    break;
-                }
-            };
-            let end = start + input.offset() as u64;
-            self.take(record, start + offset as u64, end)
-                .map_err(|reason| at(&reason))?;
-            self.expected = Some(end);
+        let mut truncated = false;
+        // A chunk's first record is written after its predecessor is synced.
+        if let Some(Span { path, .. }) = checked.files.pop_if(|span| span.valid == 0) {
+            tracing::warn!(file = %path.display(), "deleting a log chunk without a header");
+            fs::remove_file(path)?;
+            sync_dir(dir)?;
+        } else if let End::Torn {
+            file,
+            offset,
+            bytes,
+        } = &checked.end
+        {
+            tracing::warn!(
+                file = %file.display(),
+                bytes,
+                last = checked.state.last.map_or(0, |id| id.index),
+                "an unfinished write at the end of the log was cut off"
+            );
+            let file = OpenOptions::new().write(true).open(file)?;
+            file.set_len(*offset)?;
+            file.sync_all()?;
+            truncated = true;
         }
-        let chunk = Chunk {
-            start,
-            end: self.expected.unwrap_or(start),
-            file: Arc::new(file),
-            path,
-            last: self.state.last,
-        };
-        Ok((chunk, whole))
-    }
-
-    /// Applies one record.
-    fn take(&mut self, record: Outline, at: u64, end: u64) -> Result<(), String> {
-        match record {
-            Outline::Action(RaftLogAction::SaveVote(StoredVote(vote))) => {
-                check_vote(&self.state, vote)?;
-                self.state.vote = Some(vote);
-            }
-            Outline::Action(RaftLogAction::Append(Id(id), Passed)) => {
-                check_append(&self.state, id)?;
-                self.entries.push_back(Slot {
-                    id,
-                    at,
-                    len: (end - at) as u32,
-                    body: None,
-                });
-                self.state.last = Some(id);
-            }
-            Outline::Action(RaftLogAction::Commit(Id(id))) => {
-                check_commit(&self.state, id)?;
-                self.state.committed = Some(id);
-            }
-            Outline::Action(RaftLogAction::TruncateAfter(last)) => {
-                let last = last.map(|last| last.0);
-                check_truncate(&self.state, last)?;
-                let kept = last.map_or(0, |last| {
-                    self.entries
-                        .partition_point(|slot| slot.id.index <= last.index)
-                });
-                self.entries.truncate(kept);
-                self.state.last = self.state.last.min(last);
-            }
-            Outline::Action(RaftLogAction::PurgeUpto(Id(upto))) => {
-                let gone = self
-                    .entries
-                    .partition_point(|slot| slot.id.index <= upto.index);
-                self.entries.drain(..gone);
-                purge(&mut self.state, upto);
-            }
-            Outline::Checkpoint(state) => {
-                self.state = JournalState {
-                    vote: state.vote().map(|vote| vote.0),
-                    last: state.last().map(|id| id.0),
-                    committed: state.committed().map(|id| id.0),
-                    purged: state.purged().map(|id| id.0),
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Whether a chunk's first record is there: it is written once its predecessor is durable, and may
-/// have come to the disk as a length without contents.
-pub(super) fn is_begun(path: &Path) -> io::Result<bool> {
-    if Outline::decode(BufReader::new(File::open(path)?)).is_ok() {
-        return Ok(true);
-    }
-    let stop = Stop::at(path, 0)?;
-    match stop.end {
-        FileEnd::Zeros | FileEnd::Unfinished => Ok(false),
-        FileEnd::Damaged => Err(damaged(format!(
-            "{}, at the beginning of {}",
-            stop.error,
-            path.display()
-        ))),
-    }
-}
-
-/// A record that cannot be read.
-struct Stop {
-    error: io::Error,
-    end: FileEnd,
-    /// This many there are from there on, without the zeros at the end.
-    bytes: usize,
-}
-
-impl Stop {
-    /// Re-examines it with all following data, to determine whether anything is lost.
-    fn at(path: &Path, offset: usize) -> io::Result<Self> {
-        let bytes = fs::read(path)?;
-        let mut rest = &bytes[offset..];
-        let Err(error) = Outline::decode(&mut rest) else {
-            let path = path.display();
-            return Err(io::Error::other(format!(
-                "{path} could be read at offset {offset} only the second time"
-            )));
-        };
-        Ok(Stop {
-            end: end_of(&bytes, offset, bytes.len() - rest.len(), &error),
-            error,
-            bytes: without_zeros(&bytes[offset..]).len(),
+        let chunks = checked.files.into_iter().map(|span| {
+            let file = OpenOptions::new().read(true).write(true).open(&span.path)?;
+            Ok(Chunk {
+                start: span.start,
+                end: span.start + span.valid,
+                file: Arc::new(file),
+                path: span.path,
+                last: span.last,
+            })
+        });
+        Ok(Opened {
+            state: checked.state,
+            entries,
+            chunks: chunks.collect::<io::Result<_>>()?,
+            truncated,
         })
+    }
+}
+
+/// Updates the index of live entries with the record after `span`.
+fn index(entries: &mut VecDeque<Slot>, span: &Span, bytes: u64, change: &Change) {
+    let up_to = |last: &LogId| entries.partition_point(|slot| slot.id.index <= last.index);
+    match change {
+        Change::Append(id, _) => entries.push_back(Slot {
+            id: *id,
+            at: span.start + span.valid,
+            len: bytes as u32,
+            body: None,
+        }),
+        Change::Truncate(last) => {
+            let kept = last.as_ref().map_or(0, up_to);
+            entries.truncate(kept);
+        }
+        Change::Purge(last) => {
+            let gone = up_to(last);
+            entries.drain(..gone);
+        }
+        Change::Vote(_) | Change::Commit(_) | Change::State(_) => {}
     }
 }
 

@@ -5,7 +5,7 @@
 //! wake-ups cost more than half a sync.
 
 use std::collections::VecDeque;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -18,15 +18,13 @@ use raft_log::RaftWalTypes;
 use raft_log::chunked_wal::{ChunkedWal, Config, WalLock};
 
 use super::chunk::{
-    Action, Cache, Chunk, Reader, Record, Slot, check_append, check_commit, check_truncate,
-    check_vote, checkpoint_of, damaged, is_begun, purge, refused,
+    Action, Cache, Chunk, Opened, Record, Slot, check_append, check_commit, check_truncate,
+    check_vote, checkpoint_of, damaged, purge, refused,
 };
 use super::journal::{Flushed, Journal, JournalState, SyncJob, Visit};
 use super::preallocation::Preallocation;
 use super::record::{Body, Id, LogTypes, StoredVote};
 use super::removal::{PurgedFile, Remover};
-use super::scan::chunks;
-use crate::fs::sync_dir;
 use crate::raft::types::{LogId, Vote};
 
 /// A chunk of the log becomes removable as a whole, so chunks are small against the bound on the
@@ -149,27 +147,14 @@ impl FileJournal {
     pub fn open(dir: &Path) -> io::Result<Self> {
         let config = Config::new(dir.display());
         let lock = ChunkedWal::<RaftWalTypes<LogTypes>>::acquire_lock(&config)?;
-        let mut files = chunks(dir)?;
-        while let Some((_, path)) = files.last()
-            && !is_begun(path)?
-        {
-            tracing::warn!(file = %path.display(), "deleting a log chunk without a header");
-            fs::remove_file(path)?;
-            sync_dir(dir)?;
-            files.pop();
-        }
-        let mut read = Reader::default();
-        let mut closed = VecDeque::with_capacity(files.len());
-        let mut whole = true;
-        let newest = files.len();
-        for (n, (start, path)) in files.into_iter().enumerate() {
-            let (chunk, end) = read.chunk(start, path, n + 1 == newest)?;
-            whole = end;
-            closed.push_back(chunk);
-        }
-        let Reader { state, entries, .. } = read;
+        let Opened {
+            state,
+            entries,
+            chunks: mut closed,
+            truncated,
+        } = Opened::open(dir)?;
         // A truncated chunk may have lost more than is known, so it is never appended to.
-        let (open, fresh) = match closed.pop_back_if(|_| whole) {
+        let (open, fresh) = match closed.pop_back_if(|_| !truncated) {
             Some(open) => (open, false),
             None => {
                 let start = closed.back().map_or(0, |chunk| chunk.end);

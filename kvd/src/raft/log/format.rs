@@ -82,8 +82,51 @@ impl OpenError {
     }
 }
 
+impl Format {
+    fn of(identity: Identity) -> Self {
+        Format {
+            magic: MAGIC.to_owned(),
+            version: VERSION,
+            records: "raft-log 0.4".to_owned(),
+            cluster: format!("{:032x}", identity.cluster),
+            group: identity.group,
+            node: format!("{:016x}", identity.node),
+        }
+    }
+}
+
+/// A `FORMAT` file that does not name another log.
+pub(super) enum Found {
+    /// It matches.
+    Own,
+    /// The directory is new.
+    Nothing,
+    /// It is lost or damaged, for this reason.
+    Unreadable(String),
+}
+
 /// Checks the `FORMAT` file, or writes it where the directory is new.
 pub(super) fn check(dir: &Path, identity: Identity) -> Result<(), OpenError> {
+    match read(dir, identity)? {
+        Found::Own => Ok(()),
+        Found::Nothing => {
+            let format = Format::of(identity);
+            let mut text = serde_json::to_vec_pretty(&format).expect("plain data serialises");
+            text.push(b'\n');
+            replace_file(&dir.join(FORMAT), &text).map_err(|source| OpenError::Io {
+                dir: dir.to_owned(),
+                source,
+            })
+        }
+        Found::Unreadable(reason) => Err(OpenError::Foreign {
+            dir: dir.to_owned(),
+            reason,
+        }),
+    }
+}
+
+/// Reads the `FORMAT` file, and refuses another node's log or an unknown format.
+pub(super) fn read(dir: &Path, identity: Identity) -> Result<Found, OpenError> {
     let io_error = |source| OpenError::Io {
         dir: dir.to_owned(),
         source,
@@ -93,31 +136,24 @@ pub(super) fn check(dir: &Path, identity: Identity) -> Result<(), OpenError> {
         reason,
     };
     let path = dir.join(FORMAT);
-    let wanted = Format {
-        magic: MAGIC.to_owned(),
-        version: VERSION,
-        records: "raft-log 0.4".to_owned(),
-        cluster: format!("{:032x}", identity.cluster),
-        group: identity.group,
-        node: format!("{:016x}", identity.node),
-    };
+    let wanted = Format::of(identity);
     let bytes = match std::fs::read(&path) {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             for file in std::fs::read_dir(dir).map_err(io_error)? {
                 // An earlier start may have been cut off while it wrote the file.
                 if file.map_err(io_error)?.path() != unfinished(&path) {
-                    return Err(foreign("it has files but no FORMAT".to_owned()));
+                    return Ok(Found::Unreadable("it has files but no FORMAT".to_owned()));
                 }
             }
-            let mut text = serde_json::to_vec_pretty(&wanted).expect("plain data serialises");
-            text.push(b'\n');
-            return replace_file(&path, &text).map_err(io_error);
+            return Ok(Found::Nothing);
         }
         Err(error) => return Err(io_error(error)),
     };
-    let found: Format = serde_json::from_slice(&bytes)
-        .map_err(|error| foreign(format!("FORMAT is damaged: {error}")))?;
+    let found: Format = match serde_json::from_slice(&bytes) {
+        Ok(found) => found,
+        Err(error) => return Ok(Found::Unreadable(format!("FORMAT is damaged: {error}"))),
+    };
     let differs = |what: &str, found: &str, wanted: &str| {
         Err(foreign(format!("{what} is {found}, expected {wanted}")))
     };
@@ -137,7 +173,7 @@ pub(super) fn check(dir: &Path, identity: Identity) -> Result<(), OpenError> {
     if found.node != wanted.node {
         return differs("node", &found.node, &wanted.node);
     }
-    Ok(())
+    Ok(Found::Own)
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@
 //! is asked to exit. The operating system may already have dropped the pages that it failed to
 //! write, so a second sync would report success for data that is gone.
 
+mod check;
 mod chunk;
 mod copy;
 mod files;
@@ -23,6 +24,7 @@ mod restart;
 mod scan;
 mod store;
 
+pub use check::{Change, End};
 pub use copy::{copy, exists};
 pub use files::FileJournal;
 pub use format::{Identity, OpenError};
@@ -31,10 +33,12 @@ pub use journal::{Flushed, Journal, JournalState, MemoryDisk, MemoryJournal, Syn
 pub(crate) use rebuild::purge_stopped;
 pub use rebuild::{Contents, rebuild};
 pub use record::Body;
+pub(crate) use restart::kept_after_snapshot;
 pub use restart::{RestartError, RestartState, check_restart};
 #[doc(hidden)]
 pub use scan::fuzz_log;
-pub use scan::{Change, End, Record, Scan, scan};
+pub use scan::{Record, Scan, scan};
+pub(crate) use scan::{Scanned, scan_of};
 pub use store::{LogStats, LogStore, OnFatal};
 
 /// The most chunk files that a log with this purge threshold keeps open, while it is held for a

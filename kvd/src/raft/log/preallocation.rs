@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
-use super::scan::holds_a_record;
+use super::check::next_record;
 
 /// How far the zeros reach when they are written.
 const STEP: u64 = 256 << 10;
@@ -125,6 +125,11 @@ pub(super) fn end_of(bytes: &[u8], at: usize, read: usize, error: &io::Error) ->
         from = to;
     }
     FileEnd::Damaged
+}
+
+/// Whether a whole record begins anywhere in `bytes`.
+pub(super) fn holds_a_record(bytes: &[u8]) -> bool {
+    next_record(bytes).is_some()
 }
 
 /// The data before the trailing zeros.

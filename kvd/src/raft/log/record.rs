@@ -62,6 +62,24 @@ impl raft_log::Types for OutlineTypes {
     }
 }
 
+/// A way to read records: with the payloads of entries or without.
+pub(super) trait RecordTypes: raft_log::Types<LogId = Id, Vote = StoredVote> {
+    /// The payload, which is empty if it was not kept.
+    fn body(payload: Self::LogPayload) -> Body;
+}
+
+impl RecordTypes for LogTypes {
+    fn body(payload: Body) -> Body {
+        payload
+    }
+}
+
+impl RecordTypes for OutlineTypes {
+    fn body(_payload: Passed) -> Body {
+        Body(Bytes::new())
+    }
+}
+
 /// Called once when a flush has ended.
 pub(super) struct Callback(pub Box<dyn FnOnce(io::Result<()>) + Send>);
 

@@ -1,6 +1,7 @@
 //! Startup checks that the log and the state are consistent. openraft accepts some inconsistencies
 //! silently and panics on others.
 
+use super::journal::JournalState;
 use crate::raft::types::{LogId, Vote};
 
 /// The persistent state that a node finds at startup.
@@ -152,6 +153,17 @@ pub fn check_restart(state: &RestartState) -> Result<(), RestartError> {
         });
     }
     Ok(())
+}
+
+/// If the log's entry `own` contradicts an installed snapshot that ends with `applied`, returns the
+/// last entry to keep. The later ones were never committed.
+pub(crate) fn kept_after_snapshot(
+    state: &JournalState,
+    own: Option<LogId>,
+    applied: LogId,
+) -> Option<Option<LogId>> {
+    own.is_some_and(|own| own != applied)
+        .then(|| state.committed.max(state.purged))
 }
 
 /// Whether the vote is not older than an entry.

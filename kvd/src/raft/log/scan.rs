@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
+use std::io::{self, Cursor};
 use std::path::{Path, PathBuf};
 
-use codeq::Decode as _;
-use raft_log::{RaftLogAction, RaftLogRecord, WALRecord};
-
+use super::check::{Change, Checked, End, Span, check, decode, next_record};
+use super::format::{self, FORMAT, Found, Identity, OpenError};
 use super::journal::JournalState;
-use super::preallocation::{FileEnd, end_of, without_zeros};
-use super::record::{Body, LogTypes};
+use super::preallocation::without_zeros;
+use super::record::{Body, LogTypes, OutlineTypes};
+use super::store::CHUNKS;
 use crate::raft::codec::Payload;
 use crate::raft::entry;
 use crate::raft::types::{LogId, Vote};
@@ -29,48 +29,6 @@ pub struct Record {
     pub change: Change,
 }
 
-/// The contents of a record.
-#[derive(Debug, Clone)]
-pub enum Change {
-    /// The node voted.
-    Vote(Vote),
-    /// An entry was added after the last one.
-    Append(LogId, Body),
-    /// Entries up to here are known to be committed.
-    Commit(LogId),
-    /// The entries after this one were dropped.
-    Truncate(Option<LogId>),
-    /// The entries up to here were purged.
-    Purge(LogId),
-    /// The log state at the start of a file.
-    State(JournalState),
-}
-
-/// How a log ends.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum End {
-    /// With a whole record.
-    Whole,
-    /// With a torn flush: the node crashed while writing these records, so none was acknowledged.
-    Torn {
-        /// The last file.
-        file: PathBuf,
-        /// Where the last whole record ends.
-        offset: u64,
-        /// How many bytes follow, without the zeros at the end.
-        bytes: u64,
-    },
-    /// Something that was durable cannot be read any more.
-    Damaged {
-        /// The file.
-        file: PathBuf,
-        /// Where.
-        offset: u64,
-        /// What is wrong there.
-        reason: String,
-    },
-}
-
 /// The contents of a log.
 #[derive(Debug, Clone)]
 pub struct Scan {
@@ -82,12 +40,19 @@ pub struct Scan {
     pub records: u64,
     /// The log's vote, commit and purge state, after those records.
     pub state: JournalState,
-    /// The entries that are live, by index.
+    /// The live entries by index, from the first that is not purged up to any that is missing.
     pub entries: BTreeMap<u64, (LogId, Body)>,
     /// The highest vote of any record that can be read, also after a damage.
     pub highest_vote: Option<Vote>,
     /// How it ends.
     pub end: End,
+}
+
+/// A [`Scan`] with the decision that a start would make.
+pub(crate) struct Scanned {
+    pub(crate) scan: Scan,
+    /// Why the log must not be used before a repair.
+    pub(crate) refusal: Option<String>,
 }
 
 /// Reads the log in `dir`, and shows `visit` each record up to the first damage.
@@ -96,257 +61,147 @@ pub struct Scan {
 ///
 /// A file could not be read.
 pub fn scan(dir: &Path, visit: &mut dyn FnMut(&Record)) -> io::Result<Scan> {
-    let files = chunks(&dir.join(super::store::CHUNKS))?;
-    let mut scan = Scan::empty(files.len());
-    let mut expected = None;
-    for (n, (start, file)) in files.iter().enumerate() {
-        let bytes = fs::read(file)?;
-        let last = n + 1 == files.len();
-        let mut unread = &bytes[..];
-        let fits = expected.is_none_or(|expected| expected == *start);
-        if scan.end == End::Whole && fits {
-            unread = scan.file(file, &bytes, last, visit);
-        } else {
-            scan.bytes += bytes.len() as u64;
-        }
-        if scan.end == End::Whole && !fits {
-            scan.end = End::Damaged {
-                file: file.clone(),
-                offset: 0,
-                reason: "the file before it is missing or has another length".to_owned(),
-            };
-        }
-        scan.look_for_votes(unread);
-        expected = Some(start + bytes.len() as u64);
-    }
-    Ok(scan)
+    Ok(scan_chunks(dir, visit)?.scan)
 }
 
-/// The files of a log in order, each with the offset in the whole log at which it begins.
-pub(super) fn chunks(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
-    let mut files = Vec::new();
-    for file in fs::read_dir(dir)? {
-        let file = file?.path();
-        let name = file.file_name().and_then(|name| name.to_str());
-        if let Some(start) =
-            name.and_then(|name| raft_log::chunked_wal::Config::parse_chunk_file_name(name).ok())
-        {
-            files.push((start, file));
-        }
-    }
-    files.sort();
-    Ok(files)
-}
-
-impl Scan {
-    fn empty(files: usize) -> Self {
-        Scan {
-            files,
-            bytes: 0,
-            records: 0,
-            state: JournalState::default(),
-            entries: BTreeMap::new(),
-            highest_vote: None,
-            end: End::Whole,
-        }
-    }
-
-    /// Reads one file up to the first damage; returns what it did not read.
-    fn file<'a>(
-        &mut self,
-        file: &Path,
-        bytes: &'a [u8],
-        last: bool,
-        visit: &mut dyn FnMut(&Record),
-    ) -> &'a [u8] {
-        self.bytes += bytes.len() as u64;
-        let mut rest = bytes;
-        let damaged = |offset: u64, reason: String| End::Damaged {
-            file: file.to_owned(),
-            offset,
+/// As [`scan`], and checks that the log belongs to `owner`, if that is known.
+pub(crate) fn scan_of(
+    dir: &Path,
+    owner: Option<Identity>,
+    visit: &mut dyn FnMut(&Record),
+) -> Result<Scanned, OpenError> {
+    let format = owner.map(|owner| format::read(dir, owner)).transpose()?;
+    let mut scanned = scan_chunks(dir, visit).map_err(|error| OpenError::of(dir, error))?;
+    if let Some(Found::Unreadable(reason)) = format {
+        scanned.refusal = Some(reason.clone());
+        scanned.scan.end = End::Damaged {
+            file: dir.join(FORMAT),
+            offset: 0,
             reason,
         };
-        while !rest.is_empty() {
-            let offset = (bytes.len() - rest.len()) as u64;
-            let before = rest;
-            let change = match decode(&mut rest) {
-                Ok(change) => change,
-                Err(error) => {
-                    let read = bytes.len() - rest.len();
-                    let end = end_of(bytes, offset as usize, read, &error);
-                    if last && end == FileEnd::Zeros {
-                        self.bytes -= before.len() as u64;
-                        return &[];
-                    }
-                    let torn = end == FileEnd::Unfinished || !holds_a_record(&before[1..]);
-                    self.end = if last && torn {
-                        End::Torn {
-                            file: file.to_owned(),
-                            offset,
-                            bytes: without_zeros(before).len() as u64,
-                        }
-                    } else {
-                        damaged(offset, error.to_string())
-                    };
-                    return before;
-                }
-            };
-            let record = Record {
-                file: file.to_owned(),
-                offset,
-                bytes: (before.len() - rest.len()) as u64,
-                change,
-            };
-            if let Err(reason) = self.take(&record) {
-                self.end = damaged(offset, reason);
-                return before;
-            }
-            visit(&record);
-            self.records += 1;
-        }
-        rest
     }
+    Ok(scanned)
+}
 
-    /// Applies one record, as opening the log does, and checks that it may stand there.
-    fn take(&mut self, record: &Record) -> Result<(), String> {
-        let state = &mut self.state;
-        let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-        match &record.change {
-            Change::Vote(vote) => {
-                if state.vote.is_some_and(|earlier| *vote < earlier) {
-                    return Err(format!(
-                        "the vote of term {} decreases",
-                        vote.leader_id.term
-                    ));
-                }
-                state.vote = Some(*vote);
-                self.voted(*vote);
-            }
-            Change::Append(id, body) => {
-                let last = state.last.max(state.purged);
-                if last.is_some() && id.index != index(last) + 1 {
-                    return Err(format!("entry {} follows entry {}", id.index, index(last)));
-                }
-                if last.is_some_and(|last| id.leader_id < last.leader_id) {
-                    return Err(format!("the term of entry {} decreases", id.index));
-                }
-                let payload = body
-                    .payload()
-                    .map_err(|error| format!("entry {}: {error}", id.index))?;
-                if let Payload::Normal(proposal) = payload {
-                    entry::decode(proposal.bytes)
-                        .map_err(|error| format!("entry {}: {error}", id.index))?;
-                }
-                self.entries.insert(id.index, (*id, body.clone()));
-                state.last = Some(*id);
-            }
-            Change::Commit(id) => {
-                if index(state.last.max(state.purged)) < id.index {
-                    return Err(format!("entry {} is committed but missing", id.index));
-                }
-                state.committed = Some(*id);
-            }
-            Change::Truncate(last) => {
-                if state.committed > *last {
-                    return Err(format!(
-                        "truncation after {} drops entries committed up to {}",
-                        index(*last),
-                        index(state.committed)
-                    ));
-                }
-                self.entries.split_off(&(index(*last) + 1));
-                state.last = state.last.min(*last);
-            }
-            Change::Purge(id) => {
-                self.entries = self.entries.split_off(&(id.index + 1));
-                state.purged = state.purged.max(Some(*id));
-                state.last = state.last.max(Some(*id));
-            }
-            Change::State(found) => {
-                // The first file repeats what the purged ones before it said.
-                if self.records > 0 && *found != *state {
-                    return Err(format!(
-                        "the file begins with {found:?}, expected {state:?}"
-                    ));
-                }
-                *state = *found;
-                if let Some(vote) = found.vote {
-                    self.voted(vote);
-                }
-            }
-        }
+fn scan_chunks(dir: &Path, visit: &mut dyn FnMut(&Record)) -> io::Result<Scanned> {
+    let mut entries = BTreeMap::new();
+    let checked = check::<LogTypes>(&dir.join(CHUNKS), &mut |span, bytes, change| {
+        visit(&take(&mut entries, span, bytes, change)?);
         Ok(())
-    }
-
-    fn voted(&mut self, vote: Vote) {
-        if self.highest_vote.is_none_or(|highest| highest < vote) {
-            self.highest_vote = Some(vote);
+    })?;
+    let mut salvage = Salvage {
+        vote: checked.state.vote,
+        purged: checked.state.purged,
+    };
+    let mut bytes = 0;
+    for span in &checked.files {
+        bytes += span.valid;
+        if checked.end != End::Whole && fs::metadata(&span.path)?.len() > span.valid {
+            let contents = fs::read(&span.path)?;
+            let unread = contents.get(span.valid as usize..).unwrap_or_default();
+            bytes += without_zeros(unread).len() as u64;
+            salvage.search(unread);
         }
     }
+    let mut state = checked.state;
+    match checked.lost() {
+        None => {}
+        // The purge record is after the damage.
+        Some(lost) if salvage.purged >= Some(lost) => state.purged = Some(lost),
+        Some(_) => {
+            entries.clear();
+            state.last = state.purged;
+            state.committed = state.committed.min(state.purged);
+        }
+    }
+    Ok(Scanned {
+        scan: Scan {
+            files: checked.files.len(),
+            bytes,
+            records: checked.records,
+            state,
+            entries,
+            highest_vote: salvage.vote,
+            end: checked.verdict(),
+        },
+        refusal: checked.refusal(),
+    })
+}
 
-    /// Searches for votes after a corrupt record: a node must not forget one.
-    fn look_for_votes(&mut self, bytes: &[u8]) {
-        let mut rest = bytes;
+/// Applies a record to the live entries. Payloads are decoded here, which a start leaves to apply.
+fn take(
+    entries: &mut BTreeMap<u64, (LogId, Body)>,
+    span: &Span,
+    bytes: u64,
+    change: Change,
+) -> Result<Record, String> {
+    match &change {
+        Change::Append(id, body) => {
+            let invalid = |error: &dyn std::fmt::Display| format!("entry {}: {error}", id.index);
+            if let Payload::Normal(proposal) = body.payload().map_err(|error| invalid(&error))? {
+                entry::decode(proposal.bytes).map_err(|error| invalid(&error))?;
+            }
+            entries.insert(id.index, (*id, body.clone()));
+        }
+        Change::Truncate(last) => drop(entries.split_off(&last.map_or(0, |id| id.index + 1))),
+        Change::Purge(id) => *entries = entries.split_off(&(id.index + 1)),
+        Change::Vote(_) | Change::Commit(_) | Change::State(_) => {}
+    }
+    Ok(Record {
+        file: span.path.clone(),
+        offset: span.valid,
+        bytes,
+        change,
+    })
+}
+
+/// What a repair needs from the records after a damage. A node must not forget a vote.
+#[derive(Default)]
+struct Salvage {
+    vote: Option<Vote>,
+    purged: Option<LogId>,
+}
+
+impl Salvage {
+    fn search(&mut self, mut rest: &[u8]) {
         while !rest.is_empty() {
             let before = rest;
-            match decode(&mut rest) {
-                Ok(
-                    Change::Vote(vote)
-                    | Change::State(JournalState {
-                        vote: Some(vote), ..
-                    }),
-                ) => self.voted(vote),
-                Ok(_) => {}
+            let (vote, purged) = match decode::<OutlineTypes>(&mut rest) {
+                Ok(Change::Vote(vote)) => (Some(vote), None),
+                Ok(Change::Purge(id)) => (None, Some(id)),
+                Ok(Change::State(state)) => (state.vote, state.purged),
+                Ok(_) => continue,
                 Err(_) => match next_record(&before[1..]) {
-                    Some(at) => rest = &before[1 + at..],
+                    Some(at) => {
+                        rest = &before[1 + at..];
+                        continue;
+                    }
                     None => return,
                 },
+            };
+            if self.vote < vote {
+                self.vote = vote;
             }
+            self.purged = self.purged.max(purged);
         }
     }
-}
-
-fn decode(rest: &mut &[u8]) -> io::Result<Change> {
-    Ok(match RaftLogRecord::<LogTypes>::decode(rest)? {
-        WALRecord::Action(RaftLogAction::SaveVote(vote)) => Change::Vote(vote.0),
-        WALRecord::Action(RaftLogAction::Append(id, body)) => Change::Append(id.0, body),
-        WALRecord::Action(RaftLogAction::Commit(id)) => Change::Commit(id.0),
-        WALRecord::Action(RaftLogAction::TruncateAfter(id)) => Change::Truncate(id.map(|id| id.0)),
-        WALRecord::Action(RaftLogAction::PurgeUpto(id)) => Change::Purge(id.0),
-        WALRecord::Checkpoint(state) => Change::State(JournalState {
-            vote: state.vote().map(|vote| vote.0),
-            last: state.last().map(|id| id.0),
-            committed: state.committed().map(|id| id.0),
-            purged: state.purged().map(|id| id.0),
-        }),
-    })
-}
-
-/// Whether a whole record begins anywhere in `bytes`: then what stands before it is no torn tail.
-pub(super) fn holds_a_record(bytes: &[u8]) -> bool {
-    next_record(bytes).is_some()
-}
-
-fn next_record(bytes: &[u8]) -> Option<usize> {
-    // Each kind of record begins with a small number of four bytes.
-    (0..bytes.len()).find(|at| {
-        let rest = &bytes[*at..];
-        rest.starts_with(&[0, 0, 0]) && decode(&mut { rest }).is_ok()
-    })
 }
 
 /// Reads `data` as the last file of a log. For fuzzing.
 #[doc(hidden)]
 pub fn fuzz_log(data: &[u8]) {
-    let file = Path::new("r.wal");
-    let mut scan = Scan::empty(1);
-    let mut read = 0;
-    let unread = scan.file(file, data, true, &mut |record| {
+    let (mut checked, mut entries, mut read) = (Checked::new(), BTreeMap::new(), 0);
+    let mut visit = |span: &Span, bytes, change| {
+        let record = take(&mut entries, span, bytes, change)?;
         assert_eq!(record.offset, read);
         read += record.bytes;
-    });
-    scan.look_for_votes(unread);
-    match scan.end {
+        Ok(())
+    };
+    let (file, len) = (Cursor::new(data), data.len() as u64);
+    let done = checked.file::<LogTypes>("r.wal".into(), 0, file, len, true, &mut visit);
+    done.expect("memory can be read");
+    Salvage::default().search(&data[read as usize..]);
+    match checked.end {
         End::Whole => assert!(data[read as usize..].iter().all(|byte| *byte == 0)),
         End::Torn { offset, bytes, .. } => {
             let used = without_zeros(data).len() as u64;
@@ -360,6 +215,7 @@ pub fn fuzz_log(data: &[u8]) {
 mod tests {
     use super::*;
     use crate::raft::entry::{GroupBuilder, Rule, Stamp};
+    use crate::raft::log::chunk::chunks;
     use crate::raft::log::{FileJournal, Journal as _};
     use crate::raft::types::{Proposal, log_id};
 
@@ -380,7 +236,7 @@ mod tests {
     /// in term 3, and the first two purged.
     fn log() -> (tempfile::TempDir, Vec<PathBuf>) {
         let temp = tempfile::tempdir().unwrap();
-        let folder = temp.path().join(super::super::store::CHUNKS);
+        let folder = temp.path().join(CHUNKS);
         fs::create_dir(&folder).unwrap();
         let mut journal = FileJournal::open(&folder).unwrap();
         journal.save_vote(Vote::new(2, 7)).unwrap();

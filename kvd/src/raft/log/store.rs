@@ -22,7 +22,7 @@ use super::format::{self, Identity, OpenError};
 use super::hold::{Hold, Holds};
 use super::journal::{Journal, JournalState};
 use super::record::Body;
-use super::restart::{RestartError, RestartState, check_restart};
+use super::restart::{RestartError, RestartState, check_restart, kept_after_snapshot};
 use crate::fs::sync_dir;
 use crate::raft::codec::Payload;
 use crate::raft::phases::Phases;
@@ -210,11 +210,9 @@ impl LogStore {
                 own = Some(id);
                 ControlFlow::Break(())
             })?;
-        if own.is_none_or(|own| own == applied) {
+        let Some(keep) = kept_after_snapshot(&self.state(), own, applied) else {
             return Ok(());
-        }
-        let state = self.state();
-        let keep = state.committed.max(state.purged);
+        };
         tracing::warn!(
             behind = keep.map_or(0, |id| id.index),
             snapshot = applied.index,

@@ -23,7 +23,7 @@ pub(crate) fn log(command: LogCommand) -> Result<(), Failed> {
             json,
         } => {
             let mut file = PathBuf::new();
-            let (_, scan) = offline::scan_log(&directory, &mut |record| {
+            let (dir, scan) = offline::scan_log(&directory, &mut |record| {
                 if !is_in(record, from, to) {
                     return;
                 }
@@ -42,12 +42,14 @@ pub(crate) fn log(command: LogCommand) -> Result<(), Failed> {
             if !json {
                 summary(&scan);
             }
-            ended(&scan.end)
+            ended(&scan.end)?;
+            offline::check_log_alone(&dir, &scan).map_err(failed)
         }
         LogCommand::Verify { directory } => {
-            let (_, scan) = offline::scan_log(&directory, &mut |_| {}).map_err(failed)?;
+            let (dir, scan) = offline::scan_log(&directory, &mut |_| {}).map_err(failed)?;
             summary(&scan);
-            ended(&scan.end)
+            ended(&scan.end)?;
+            offline::check_log_alone(&dir, &scan).map_err(failed)
         }
         LogCommand::Repair {
             directory,
@@ -118,13 +120,13 @@ pub(super) fn ended(end: &End) -> Result<(), Failed> {
         } => Err(Failed::new(
             exit::TORN,
             format!(
-                "{} ends with an unfinished record of {bytes} bytes at byte {offset}; it was never \
-                 acknowledged",
+                "{} ends with an unfinished record of {bytes} bytes at byte {offset}",
                 file.display()
             ),
         )
         .with_hint(Some(
-            "kvd log repair --drop-tail, if the node does not start",
+            "a start truncates it if it cannot have been acknowledged; otherwise: kvd log repair \
+             --drop-tail",
         ))),
         End::Damaged {
             file,

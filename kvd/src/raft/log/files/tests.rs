@@ -1,10 +1,11 @@
+use std::fs;
 use std::sync::mpsc;
 
 use bytes::Bytes;
 use raft_log::api::raft_log_writer::RaftLogWriter as _;
 use raft_log::{ChunkId, RaftLog};
 
-use super::super::chunk::CACHE_BYTES;
+use super::super::chunk::{CACHE_BYTES, chunks};
 use super::super::record::Callback;
 use super::*;
 use crate::raft::types::log_id;

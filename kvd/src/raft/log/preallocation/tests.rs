@@ -6,9 +6,9 @@ use bytes::Bytes;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 
 use super::*;
+use crate::raft::log::chunk::chunks;
 use crate::raft::log::journal::Journal as _;
 use crate::raft::log::record::Body;
-use crate::raft::log::scan::chunks;
 use crate::raft::log::{End, FileJournal, scan};
 use crate::raft::types::log_id;
 

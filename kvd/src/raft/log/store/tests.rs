@@ -60,7 +60,7 @@ async fn files(entries: u64) -> tempfile::TempDir {
 }
 
 fn damage(dir: &Path, change: impl FnOnce(&mut Vec<u8>)) {
-    let chunks = super::super::scan::chunks(&dir.join(CHUNKS)).unwrap();
+    let chunks = super::super::chunk::chunks(&dir.join(CHUNKS)).unwrap();
     let (_, chunk) = chunks.last().expect("a log has a chunk");
     let mut bytes = std::fs::read(chunk).unwrap();
     change(&mut bytes);
