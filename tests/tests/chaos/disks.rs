@@ -1,5 +1,6 @@
 //! Disk faults: I/O errors, full disks, power loss and corruption.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
@@ -30,6 +31,8 @@ pub(super) struct Armed {
 struct Record {
     offset: u64,
     bytes: u64,
+    /// It may be the only record of the purge that deleted the files before.
+    purges: bool,
 }
 
 /// Where a log is hurt.
@@ -135,24 +138,47 @@ impl Cluster<'_> {
         chunks
     }
 
-    /// The records in the last file of a stopped member's log.
-    fn records(&self, n: usize) -> Vec<Record> {
+    /// All records of a stopped member's log, as `kvd log inspect` lists them.
+    fn inspect(&self, n: usize) -> Vec<serde_json::Value> {
         let dir = self.nodes[n].dir.to_str().unwrap();
-        let last = self.chunks(n).pop();
         let printed = kvd_tests::kvd(&["log", "inspect", "--json", dir]).stdout;
         let printed = String::from_utf8(printed).unwrap();
+        let records = printed.lines().map(serde_json::from_str);
+        records.collect::<Result<_, _>>().unwrap()
+    }
+
+    /// The records in the last file of a stopped member's log.
+    fn records(&self, n: usize) -> Vec<Record> {
+        let last = self.chunks(n).pop();
         let mut records = Vec::new();
-        for line in printed.lines() {
-            let record: serde_json::Value = serde_json::from_str(line).unwrap();
+        for record in self.inspect(n) {
             if record["file"].as_str() == last.as_deref().and_then(Path::to_str) {
                 let number = |name: &str| record[name].as_u64().unwrap();
                 records.push(Record {
                     offset: number("offset"),
                     bytes: number("bytes"),
+                    purges: record["kind"] == "purged" || record["kind"] == "state",
                 });
             }
         }
         records
+    }
+
+    /// The file with the first entry of a stopped member's log that is not purged. The files before
+    /// it may be deleted at any time.
+    fn first_needed(&self, n: usize) -> Option<PathBuf> {
+        let mut live = BTreeMap::new();
+        for record in self.inspect(n) {
+            let number = |name: &str| record[name].as_u64().unwrap();
+            match record["kind"].as_str().unwrap() {
+                "entry" => drop(live.insert(number("index"), record["file"].clone())),
+                "dropped" => drop(live.split_off(&(number("behind") + 1))),
+                "purged" => live = live.split_off(&(number("upto") + 1)),
+                _ => {}
+            }
+        }
+        let (_, file) = live.pop_first()?;
+        file.as_str().map(PathBuf::from)
     }
 
     /// A member is killed in the middle of a write: its log has an unfinished record at its end,
@@ -207,7 +233,7 @@ impl Cluster<'_> {
         let chunks = self.chunks(n);
         let hurt = match how {
             Damage::Flip => flip(&chunks, random),
-            Damage::Hole => hole(&chunks, random),
+            Damage::Hole => hole(&chunks, self.first_needed(n), random),
             Damage::Tail => cut_tail(chunks.last(), self.records(n).last(), random),
         };
         let Some(hurt) = hurt else {
@@ -222,10 +248,7 @@ impl Cluster<'_> {
             // none.
             assert_eq!(verified, Some(exit::TORN), "log verify after {hurt}");
         } else {
-            // A log without files is whole, but it is not this member's.
-            if !self.chunks(n).is_empty() {
-                assert_eq!(verified, Some(exit::CONFIG), "log verify after {hurt}");
-            }
+            assert_eq!(verified, Some(exit::CONFIG), "log verify after {hurt}");
             self.nodes[n].spawn();
             until("the damage is seen", || self.nodes[n].exited().is_some());
             let code = self.nodes[n].exited().unwrap().code();
@@ -257,7 +280,7 @@ fn flip(chunks: &[PathBuf], random: &mut StdRng) -> Option<String> {
 }
 
 /// Removes a file, or cuts one short that is not the last.
-fn hole(chunks: &[PathBuf], random: &mut StdRng) -> Option<String> {
+fn hole(chunks: &[PathBuf], first_needed: Option<PathBuf>, random: &mut StdRng) -> Option<String> {
     let at = random.next_u64() as usize % chunks.len().max(1);
     let file = chunks.get(at)?;
     let is_last = at + 1 == chunks.len();
@@ -266,7 +289,9 @@ fn hole(chunks: &[PathBuf], random: &mut StdRng) -> Option<String> {
         return None;
     }
     let bytes = fs::metadata(file).unwrap().len();
-    if is_last || random.next_u64().is_multiple_of(2) {
+    // A log is whole without a first file that holds only purged entries.
+    let is_obsolete = at == 0 && first_needed.as_ref() != Some(file);
+    if is_last || random.next_u64().is_multiple_of(2) && !is_obsolete {
         fs::remove_file(file).unwrap();
         return Some(format!("the removal of {}, {bytes} bytes", file.display()));
     }
@@ -280,7 +305,8 @@ fn hole(chunks: &[PathBuf], random: &mut StdRng) -> Option<String> {
 
 /// Cuts the last file off in the middle of its last record.
 fn cut_tail(file: Option<&PathBuf>, last: Option<&Record>, random: &mut StdRng) -> Option<String> {
-    let (file, last) = (file?, last?);
+    // Without its purge record, a log has lost more than its tail.
+    let (file, last) = (file?, last.filter(|last| !last.purges)?);
     let keep = last.offset + 1 + random.next_u64() % (last.bytes - 1);
     let kept = &fs::read(file).unwrap()[last.offset as usize..keep as usize];
     if kept.iter().all(|byte| *byte == 0) {
