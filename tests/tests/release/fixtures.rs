@@ -9,9 +9,11 @@ use kvd::resp::Reply;
 use kvd_tests::{Node, done, repository, shared, text};
 use tempfile::TempDir;
 
+use super::level_4;
 use crate::preload::preload;
 
-const RELEASES: [&str; 1] = ["0.1.0"];
+/// Each release with the feature level of its data.
+const RELEASES: [(&str, u16); 2] = [("0.1.0", 1), ("0.2.0", 4)];
 const ENGINES: [&str; 3] = ["redb", "sled", "fjall"];
 
 /// An unpacked archive.
@@ -39,7 +41,7 @@ impl Fixture {
     }
 
     /// Starts a node on the data, checks it, writes to it, and does so again after a crash.
-    fn serve(&self, engine: &str) {
+    fn serve(&self, engine: &str, level: u16) {
         // ONCE tokens expire, so the node's clock is set to an hour after the fixture was made.
         let created: i64 = self.read("unix-time").parse().unwrap();
         let offset_s = created + 3600 - UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
@@ -51,6 +53,10 @@ impl Fixture {
             node.start();
             assert_eq!(node.client().call(&["INCR", "starts"]), Reply::Int(starts));
             check_contents(&node, &self.read("token"));
+            if level >= 4 {
+                level_4::check(&node, "early", 1, 2);
+                level_4::check(&node, "late", 3, 4);
+            }
             node.kill();
         }
     }
@@ -87,10 +93,10 @@ fn check_contents(node: &Node, token: &str) {
 
 fn directories_open(ending: &str) {
     let _shared = shared();
-    for release in RELEASES {
+    for (release, level) in RELEASES {
         for engine in ENGINES {
             let name = format!("{engine}-{ending}");
-            Fixture::unpack(release, &name).serve(engine);
+            Fixture::unpack(release, &name).serve(engine, level);
 
             let fixture = Fixture::unpack(release, &name);
             done(&["log", "verify", &fixture.path("node0")]);
@@ -99,6 +105,11 @@ fn directories_open(ending: &str) {
                 .lines()
                 .find_map(|line| line.strip_prefix("digest"));
             assert_eq!(digest.map(str::trim), Some(&*fixture.read("digest")));
+            if ending == "killed" {
+                // The offline tools replay the log too.
+                done(&["recover", "--force-new-cluster", &fixture.path("node0")]);
+                fixture.serve(engine, level);
+            }
         }
     }
 }
@@ -116,13 +127,13 @@ fn killed_directories_of_each_release_replay_their_log() {
 #[test]
 fn backups_of_each_release_restore_to_every_engine() {
     let _shared = shared();
-    for release in RELEASES {
+    for (release, level) in RELEASES {
         for engine in ENGINES {
             let fixture = Fixture::unpack(release, "backup");
             let (backup, dir) = (fixture.path("backup.snap"), fixture.path("node0"));
             done(&["snapshot", "verify", &backup]);
             done(&["snapshot", "restore", &backup, &dir, "--backend", engine]);
-            fixture.serve(engine);
+            fixture.serve(engine, level);
         }
     }
 }

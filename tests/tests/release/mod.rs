@@ -2,10 +2,15 @@
 //! crates still compiles and runs.
 
 mod fixtures;
+mod level_4;
 mod paths;
+mod paths_0_2_0;
 mod program;
+#[macro_use]
 #[rustfmt::skip]
 mod types;
+#[rustfmt::skip]
+mod types_0_2_0;
 
 use kvd_tests::{free_port, shared};
 
