@@ -1,21 +1,25 @@
-//! A rolling upgrade from the last release, under load. The script `upgrade` builds the release and
-//! runs this.
+//! A rolling upgrade from an earlier release, under load. The script `upgrade` builds each release
+//! and runs this.
 
 #![expect(clippy::disallowed_methods, reason = "real processes run in real time")]
 
+#[path = "rolling_upgrade/load.rs"]
+mod load;
+
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
-use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
 use kvd::raft::entry::FEATURE_LEVEL;
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, built, join, leader, until};
+use kvd_tests::{Node, built, join, leader, until};
+
+use self::load::Load;
 
 const HOLD: &str = "KVD_MAX_FEATURE_LEVEL";
 
-/// Writes that the release cannot apply.
+/// The feature level from which a release has collections, scripts and users.
+const USERS_LEVEL: u64 = 4;
+
+/// Writes that feature level 1 does not have.
 const NEW_WRITES: [&str; 14] = [
     "HSET new:HSET field value",
     "HSETEX new:HSETEX EX 86400 FIELDS 1 field value",
@@ -33,69 +37,27 @@ const NEW_WRITES: [&str; 14] = [
     "EVAL return(redis.call('INCR',KEYS[1])) 1 new:EVAL",
 ];
 
-/// A client that writes through one node and notes the keys that were acknowledged.
-struct Writer {
-    count: Arc<AtomicU64>,
-    thread: JoinHandle<Vec<String>>,
+fn release() -> PathBuf {
+    PathBuf::from(std::env::var_os("KVD_RELEASE_BUILT").expect("run tests/upgrade"))
 }
 
-impl Writer {
-    fn start(node: &Node, stop: &Arc<AtomicBool>) -> Self {
-        let count = Arc::<AtomicU64>::default();
-        let (addr, stop, counted) = (node.addr(), stop.clone(), count.clone());
-        let thread = thread::spawn(move || {
-            let (mut acknowledged, mut client) = (Vec::new(), None);
-            for n in (0_u64..).take_while(|_| !stop.load(SeqCst)) {
-                let key = format!("{addr}:{n}");
-                if client
-                    .as_mut()
-                    .and_then(|client| write(client, &key))
-                    .is_some()
-                {
-                    acknowledged.push(key);
-                    counted.fetch_add(1, SeqCst);
-                } else {
-                    thread::park_timeout(Duration::from_millis(20));
-                    client = Client::connect(&addr).ok();
-                }
-            }
-            acknowledged
-        });
-        Writer { count, thread }
-    }
+/// The cluster's feature level. Release 0.1.0 does not report it.
+fn level_of(node: &Node) -> u64 {
+    let level = node.info("raft_feature_level");
+    level.map_or(1, |level| level.parse().unwrap())
 }
 
-/// Sets `key`, after a transaction whose outcome depends on the feature level.
-fn write(client: &mut Client, key: &str) -> Option<()> {
-    for request in [
-        &["WATCH", "{t}absent"][..],
-        &["SET", "{t}other", "1"],
-        &["DEL", "{t}other"],
-        &["MULTI"],
-        &["INCR", "transactions"],
-        &["EXEC"],
-        &["SET", "short", "1", "PX", "2"],
-        &["SET", key, key, "EX", "86400"],
-    ] {
-        client
-            .try_call(request)
-            .ok()
-            .filter(|reply| !reply.is_error())?;
-    }
-    Some(())
-}
-
-/// Lets each member lead while every writer makes progress, then compares the replicas.
-fn exercise(nodes: &[Node], writers: &[Writer], step: &str) {
+/// Lets each member lead while every client makes progress, then compares the replicas.
+fn exercise(nodes: &[Node], load: &Load, step: &str) {
     for (n, node) in nodes.iter().enumerate() {
         until("leadership has moved", || {
             node.client()
                 .call(&["RAFT.TRANSFER_LEADER", &format!("node{n}")]);
             leader(nodes) == n
         });
-        for Writer { count, .. } in writers {
-            let wanted = count.load(SeqCst) + 10;
-            until("writes are acknowledged", || count.load(SeqCst) >= wanted);
+        load.advance();
+        if load.level >= USERS_LEVEL {
+            expect_users(nodes);
         }
     }
     let verdict = format!("{:?}", nodes[0].client().call(&["RAFT.COMPARE"]));
@@ -103,10 +65,37 @@ fn exercise(nodes: &[Node], writers: &[Writer], step: &str) {
     println!("{step}: replicas are equal");
 }
 
+/// Creates and deletes a user through each node, and checks its permissions on all of them.
+fn expect_users(nodes: &[Node]) {
+    for admin in nodes {
+        let mut admin = admin.client();
+        let rules = ["on", ">secret", "~guest:*", "+set", "+eval"];
+        let created = admin.call(&[&["ACL", "SETUSER", "guest"][..], &rules].concat());
+        assert_eq!(created, Reply::Ok);
+        let login = ["AUTH", "guest", "secret"];
+        for node in nodes {
+            let mut guest = node.client();
+            assert_eq!(guest.call(&login), Reply::Ok);
+            // The leader checks a script's commands, whichever version forwards it.
+            let script = |key| ["EVAL", "return redis.call('SET', ARGV[1], 1)", "0", key];
+            assert_eq!(guest.call(&["SET", "guest:key", "1"]), Reply::Ok);
+            assert_eq!(guest.call(&script("guest:key")), Reply::Ok);
+            assert!(guest.call(&["SET", "denied", "1"]).is_error());
+            assert!(guest.call(&script("denied")).is_error());
+        }
+        assert_eq!(admin.call(&["EXISTS", "denied"]), Reply::Int(0));
+        assert_eq!(admin.call(&["ACL", "DELUSER", "guest"]), Reply::Int(1));
+        for node in nodes {
+            assert_eq!(node.client().call(&login).error_prefix(), Some("WRONGPASS"));
+        }
+    }
+}
+
 /// Sends each new write through each node, alone and in a transaction.
 fn expect_new_writes(nodes: &[Node], accepted: bool) {
     for node in nodes {
         let mut client = node.client();
+        client.call(&["DEL", "new:RPUSH", "new:EVAL"]);
         for line in NEW_WRITES {
             let args: Vec<&str> = line.split(' ').collect();
             let alone = client.call(&args);
@@ -124,7 +113,10 @@ fn expect_new_writes(nodes: &[Node], accepted: bool) {
                 assert!(expected, "{line} on {}: {reply:?}", node.addr());
             }
         }
-        if !accepted {
+        if accepted {
+            assert_eq!(client.call(&["LLEN", "new:RPUSH"]), Reply::Int(2));
+            assert_eq!(client.call(&["GET", "new:EVAL"]), Reply::bulk("2"));
+        } else {
             assert_eq!(client.call(&["KEYS", "new:*"]), Reply::Array(Vec::new()));
         }
     }
@@ -138,7 +130,7 @@ fn restart(node: &mut Node, build: &Path) {
 
 #[test]
 fn three_nodes_upgrade_under_load_and_can_roll_back_until_the_level_rises() {
-    let old = PathBuf::from(std::env::var_os("KVD_RELEASE_BUILT").expect("run tests/upgrade"));
+    let old = release();
     let new = built();
     let temp = tempfile::tempdir().unwrap();
     let old_node = |name, backend| {
@@ -152,26 +144,30 @@ fn three_nodes_upgrade_under_load_and_can_roll_back_until_the_level_rises() {
         old_node("node2", "sled"),
     ];
     join(&mut nodes);
-    let stop = Arc::default();
-    let writers = nodes.each_ref().map(|node| Writer::start(node, &stop));
-    exercise(&nodes, &writers, "all on the release");
+    let old_level = level_of(&nodes[0]);
+    println!("the release has feature level {old_level}");
+    let load = Load::start(&nodes, old_level);
+    exercise(&nodes, &load, "all on the release");
 
     for (n, old_members) in [(0, ": node1, node2"), (1, ": node2")] {
         restart(&mut nodes[n], new);
-        exercise(&nodes, &writers, &format!("node{n} upgraded"));
-        until(
-            "a new command names the old members",
-            || matches!(nodes[0].client().call(&["RAFT.RESETTIME"]), Reply::Error(text) if text.ends_with(old_members)),
-        );
-        expect_new_writes(&nodes, false);
+        exercise(&nodes, &load, &format!("node{n} upgraded"));
+        assert_eq!(level_of(&nodes[0]), old_level);
+        if old_level == 1 {
+            until("a new command names the old members", || {
+                let reply = nodes[0].client().call(&["RAFT.RESETTIME"]);
+                matches!(reply, Reply::Error(text) if text.ends_with(old_members))
+            });
+        }
+        expect_new_writes(&nodes, old_level > 1);
         until("the status counts old members as reachable", || {
             format!("{:?}", nodes[0].client().call(&["RAFT.STATUS"])).contains("Healthy")
         });
     }
-    nodes[2].set_env(HOLD, Some("1"));
+    nodes[2].set_env(HOLD, Some(&old_level.to_string()));
     restart(&mut nodes[2], new);
-    exercise(&nodes, &writers, "node2 upgraded, level held");
-    expect_new_writes(&nodes, false);
+    exercise(&nodes, &load, "node2 upgraded, level held");
+    expect_new_writes(&nodes, old_level > 1);
 
     // Each is killed, misses part of the log, and comes back on the release with a snapshot.
     for n in 0..3 {
@@ -182,68 +178,59 @@ fn three_nodes_upgrade_under_load_and_can_roll_back_until_the_level_rises() {
         });
         nodes[n].run_from(&old);
         nodes[n].start();
-        exercise(&nodes, &writers, &format!("node{n} rolled back"));
+        exercise(&nodes, &load, &format!("node{n} rolled back"));
     }
 
     nodes[2].set_env(HOLD, None);
     for n in 0..3 {
         restart(&mut nodes[n], new);
-        exercise(&nodes, &writers, &format!("node{n} upgraded again"));
+        exercise(&nodes, &load, &format!("node{n} upgraded again"));
     }
-    until("the level has risen", || {
-        nodes
-            .iter()
-            .all(|node| node.info_number("raft_feature_level") == u64::from(FEATURE_LEVEL))
+    let new_level = u64::from(FEATURE_LEVEL);
+    until("the cluster has the newest level", || {
+        nodes.iter().all(|node| level_of(node) == new_level)
     });
     expect_new_writes(&nodes, true);
-    exercise(&nodes, &writers, "level raised");
+    exercise(&nodes, &load, "at the newest level");
 
-    let mut latecomer = old_node("node3", "redb");
+    if new_level > old_level {
+        expect_release_refused(&mut nodes, old_node("node3", "redb"));
+        exercise(&nodes, &load, "rollback refused");
+    } else {
+        restart(&mut nodes[0], &old);
+        exercise(&nodes, &load, "node0 rolled back at the same level");
+    }
+    load.finish(&nodes);
+}
+
+/// After the level has risen, the release can neither join nor open a member's directory.
+fn expect_release_refused(nodes: &mut [Node], mut latecomer: Node) {
     latecomer.start();
     let refusal = nodes[0]
         .client()
         .call(&["JOIN", "node3", &latecomer.raft_addr()]);
     assert!(format!("{refusal:?}").contains("upgrade it"), "{refusal:?}");
     assert_eq!(nodes[0].terminate(), Some(0));
-    nodes[0].run_from(&old);
+    nodes[0].run_from(&release());
     nodes[0].spawn();
     until("the release refuses the directory", || {
         nodes[0].exited().is_some_and(|status| !status.success())
     });
     nodes[0].kill();
-    nodes[0].run_from(new);
+    nodes[0].run_from(built());
     nodes[0].start();
-    exercise(&nodes, &writers, "rollback refused");
-
-    stop.store(true, SeqCst);
-    let keys = writers.map(|writer| writer.thread.join().unwrap()).concat();
-    for node in &nodes {
-        // RPUSH and EVAL ran twice through each node.
-        assert_eq!(node.client().call(&["LLEN", "new:RPUSH"]), Reply::Int(6));
-        assert_eq!(node.client().call(&["GET", "new:EVAL"]), Reply::bulk("6"));
-        let expected = keys.iter().cloned().map(Reply::bulk).collect();
-        let found = node
-            .client()
-            .call(&[&["MGET".to_owned()], &keys[..]].concat());
-        assert!(
-            found == Reply::Array(expected),
-            "an acknowledged write is lost"
-        );
-    }
-    println!("{} acknowledged keys are on every node", keys.len());
 }
 
 #[test]
 fn a_member_on_the_release_takes_part_while_the_others_prefer_tls() {
-    let old = PathBuf::from(std::env::var_os("KVD_RELEASE_BUILT").expect("run tests/upgrade"));
+    let old = release();
     let temp = tempfile::tempdir().unwrap();
     let node = |name| Node::new(temp.path(), name, "redb");
     let secure = |name| node(name).with_tls().with(&["--tls-raft", "prefer"]);
     let mut nodes = [node("node0"), secure("node1"), secure("node2")];
     nodes[0].run_from(&old);
     join(&mut nodes);
-    let stop = Arc::default();
-    let writers = nodes.each_ref().map(|node| Writer::start(node, &stop));
-    exercise(&nodes, &writers, "two members prefer TLS");
-    stop.store(true, SeqCst);
+    let load = Load::start(&nodes, level_of(&nodes[0]));
+    exercise(&nodes, &load, "two members prefer TLS");
+    load.finish(&nodes);
 }
