@@ -21,7 +21,7 @@ pub(crate) struct Login {
     password: Option<PasswordHash>,
     /// It was granted by users that may have been outdated, so newer ones can revoke it. Otherwise, as
     /// in Redis, a login outlives its password.
-    provisional: bool,
+    pub(crate) provisional: bool,
     /// Granted by `--acl-recovery`, which ignores the stored users.
     recovery: bool,
 }

@@ -20,6 +20,7 @@ const LONG: usize = 64 << 10;
 pub(super) type Ranges = SmallVec<[Range<u32>; FEW]>;
 
 /// The arguments of a request, starting with the command name.
+#[derive(Clone)]
 pub(super) struct Args {
     bytes: Bytes,
     ranges: Ranges,
@@ -65,6 +66,7 @@ impl Index<usize> for Args {
 }
 
 /// A command and its arguments.
+#[derive(Clone)]
 pub(super) struct Request {
     pub(super) spec: &'static Spec,
     pub(super) args: Args,

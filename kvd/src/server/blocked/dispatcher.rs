@@ -133,9 +133,13 @@ fn plan<S: Service>(shared: &Shared<S>, reading: &Reading, heads: Heads) -> Vec<
 
 /// Returns whether it has left something for other waiters.
 async fn serve<S: Service>(shared: &Shared<S>, (waiter, turn): Turn) -> bool {
-    let took = match turn {
-        Ok(batch) => waiter.attempt(&shared.service, batch).await,
-        Err(reply) => {
+    let took = match ((waiter.recheck)(), turn) {
+        (Err(denied), _) => {
+            waiter.end(denied).await;
+            false
+        }
+        (Ok(()), Ok(batch)) => waiter.attempt(&shared.service, batch).await,
+        (Ok(()), Err(reply)) => {
             waiter.end(reply).await;
             return false;
         }

@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-pub(super) use self::waiter::{Served, Waiter, propose};
+pub(super) use self::waiter::{Recheck, Served, Waiter, propose};
 use crate::command::Failure;
 use crate::command::blocking::Step;
 use crate::env;

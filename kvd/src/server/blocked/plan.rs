@@ -75,7 +75,7 @@ mod tests {
             let args = words(request);
             let command = Blocking::of(command::lookup(&args).unwrap(), &args).unwrap();
             let since = awaited.register(&command.awaited_keys(Db::FIRST));
-            let waiter = Arc::new(Waiter::new(command, Db::FIRST, None));
+            let waiter = Arc::new(Waiter::new(command, Db::FIRST, None, Box::new(|| Ok(()))));
             awaited.enqueue(waiters.len() as u64 + 1, waiter.queues(), since);
             waiters.push(waiter);
         }

@@ -10,11 +10,15 @@ use crate::resp::Reply;
 use crate::server::Service;
 use crate::server::connection::internal;
 
+/// Checks a waiter's permissions against the node's current users.
+pub(crate) type Recheck = Box<dyn Fn() -> Result<(), Reply> + Send + Sync>;
+
 pub(crate) struct Waiter {
     pub(crate) command: Blocking,
     pub(super) db: Db,
     /// See [`Group::author`].
     author: Option<u64>,
+    pub(super) recheck: Recheck,
     state: watch::Sender<State>,
 }
 
@@ -41,11 +45,12 @@ enum State {
 }
 
 impl Waiter {
-    pub(crate) fn new(command: Blocking, db: Db, author: Option<u64>) -> Self {
+    pub(crate) fn new(command: Blocking, db: Db, author: Option<u64>, recheck: Recheck) -> Self {
         Waiter {
             command,
             db,
             author,
+            recheck,
             state: watch::Sender::new(State::Waiting),
         }
     }

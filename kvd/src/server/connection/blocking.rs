@@ -81,7 +81,8 @@ impl<S: Service> Connection<S> {
         if let Err(denied) = self.recheck(request) {
             return Some(denied.into());
         }
-        let waiter = Arc::new(Waiter::new(command, self.db, self.author()));
+        let recheck = self.recheck_later(request);
+        let waiter = Arc::new(Waiter::new(command, self.db, self.author(), recheck));
         match step {
             Step::Wait => {}
             Step::Reply(reply) => return Some(reply.into()),

@@ -14,13 +14,18 @@ use crate::node::ReadLevel;
 use crate::outcome;
 use crate::resp::Reply;
 use crate::server::Service;
+use crate::server::blocked::Recheck;
 use crate::server::request::Request;
+
+fn not_authenticated() -> Reply {
+    Reply::error("NOAUTH Authentication required.")
+}
 
 impl<S: Service> Connection<S> {
     /// Checks a request that has just arrived.
     pub(super) fn check_permissions(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
         if !self.is_authenticated() && !spec.has(Flags::NO_AUTH) {
-            return Err(Reply::error("NOAUTH Authentication required."));
+            return Err(not_authenticated());
         }
         let Some(user) = self.login.restricted() else {
             return Ok(());
@@ -43,6 +48,25 @@ impl<S: Service> Connection<S> {
             return Ok(());
         }
         self.check_permissions(request.spec, &request.args.slices())
+    }
+
+    /// The same for the dispatcher, which may serve a blocked client before its connection wakes.
+    pub(super) fn recheck_later(&self, request: &Request) -> Recheck {
+        let (entry, request) = (self.entry.clone(), request.clone());
+        Box::new(move || {
+            let login = entry.login.lock();
+            match &login.user {
+                Some(user) if login.grant() != request.grant => {
+                    if !login.authenticated && !user.is_open() {
+                        return Err(not_authenticated());
+                    }
+                    let args = request.args.slices();
+                    user.check(request.spec, &args)
+                        .map_err(|denial| denial.error())
+                }
+                _ => Ok(()),
+            }
+        })
     }
 
     /// Checks a queued request again at EXEC.
@@ -133,7 +157,7 @@ impl<S: Service> Connection<S> {
     /// Checks an admitted request again, once the users are as current as it needs them. Returns
     /// whether it may run.
     pub(super) async fn readmit(&mut self, request: &mut Request) -> Result<bool, Disconnected> {
-        if !self.login.in_doubt && self.administers_cluster(request.spec) {
+        if !self.login.in_doubt && self.needs_fresh_users(request.spec) {
             self.shared.service.refresh_users().await;
         }
         self.refresh_login();
@@ -160,11 +184,13 @@ impl<S: Service> Connection<S> {
         Ok(false)
     }
 
-    /// Whether the request executes an administrative command for the whole cluster. No barrier or
-    /// check at the leader would notice a change of its user.
-    pub(super) fn administers_cluster(&self, spec: &Spec) -> bool {
+    /// Whether the users must be confirmed before the request, because no barrier or check at the
+    /// leader would notice a change: it administers the cluster, or its login is provisional.
+    pub(super) fn needs_fresh_users(&self, spec: &Spec) -> bool {
         self.executes(spec, |spec| {
-            !spec.is_read() && !spec.is_write() && self.needs_quorum(spec)
+            !spec.is_read()
+                && !spec.is_write()
+                && (self.login.provisional || self.needs_quorum(spec))
         })
     }
 

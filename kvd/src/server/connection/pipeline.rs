@@ -103,7 +103,7 @@ impl<S: Service> Connection<S> {
         }
         let is_data = spec.is_write() || spec.is_read();
         let in_doubt = self.login.in_doubt || self.login_is_outdated();
-        if (in_doubt || !is_data && self.administers_cluster(spec))
+        if (in_doubt || !is_data && self.needs_fresh_users(spec))
             && !Box::pin(self.readmit_unless_cut_off(&mut request)).await?
         {
             return Ok(());
