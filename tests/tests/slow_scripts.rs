@@ -76,6 +76,28 @@ fn a_slow_script_delays_no_write_that_shares_its_entry_or_request() {
     }
 }
 
+/// As BullMQ does when it first trims its finished jobs.
+#[test]
+fn a_script_removes_a_backlog_whose_writes_exceed_the_size_of_a_request() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let nodes = start(temp.path(), 2, &["--max-entry-bytes", "1048576"]);
+    let mut client = follower(&nodes).client();
+    let prefix = "q".repeat(100);
+    let fill = "for id = ARGV[2], ARGV[2] + 999 do
+        redis.call('hset', ARGV[1] .. id, 'data', id) redis.call('zadd', 'done', id, id) end";
+    for first in (0..5000).step_by(1000) {
+        let reply = client.call(&["EVAL", fill, "0", &prefix, &first.to_string()]);
+        assert_eq!(reply, Reply::Null);
+    }
+    let trim = "for _, id in ipairs(redis.call('zrevrange', 'done', 100, -1)) do
+        local job = ARGV[1] .. id
+        redis.call('del', job, job .. ':a', job .. ':b', job .. ':c', job .. ':d', job .. ':e') end
+        return redis.call('zremrangebyrank', 'done', 0, -101)";
+    assert_eq!(client.call(&["EVAL", trim, "0", &prefix]), Reply::Int(4900));
+    client.asks("DBSIZE", "101");
+    assert_equal_replicas(&nodes);
+}
+
 #[test]
 fn any_node_kills_a_read_only_script_which_blocks_no_write() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());

@@ -58,6 +58,15 @@ impl Drop for Run<'_> {
     }
 }
 
+/// The limit on the logged writes and replies of one batch's scripts. A client can split a large
+/// pipeline, but not a library's script, such as BullMQ's removal of a whole backlog at 200 to 450
+/// bytes a job.
+fn script_bytes_max(batch_bytes_max: usize) -> usize {
+    /// The entry must fit into a frame between members.
+    const CAP: usize = 512 << 20;
+    (4 * batch_bytes_max).min(CAP).max(batch_bytes_max)
+}
+
 fn any(jobs: &[Job]) -> bool {
     has_scripts(jobs.iter().map(|job| &job.group))
 }
@@ -203,7 +212,7 @@ impl Core {
         );
         let (expired, bytes) = (
             self.machine.expiry_floor(),
-            self.settings.limits.group_bytes_max,
+            script_bytes_max(self.settings.limits.group_bytes_max),
         );
         env::blocking(&*self.env.workers, move || {
             let allowance = Allowance {
