@@ -424,6 +424,16 @@ impl Node {
         Client::connect(&self.addr()).expect("the node accepts a connection")
     }
 
+    /// Makes it answer its clients with errors, and not close them, while it has no majority.
+    ///
+    /// # Panics
+    ///
+    /// It does not run.
+    pub fn keep_clients_when_cut_off(&self) {
+        let set = ["CONFIG", "SET", "disconnect-when-cut-off", "no"];
+        assert_eq!(self.client().call(&set), Reply::Ok);
+    }
+
     /// One field of INFO; none while the node does not answer.
     pub fn info(&self, field: &str) -> Option<String> {
         info_of(&self.addr(), field)

@@ -144,6 +144,7 @@ fn a_leader_that_is_gone_is_named_to_nobody() {
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     let first = leader(&nodes);
     let (gone, left) = ((first + 1) % 3, (first + 2) % 3);
+    nodes[left].keep_clients_when_cut_off();
     let mut client = nodes[left].client();
     // It knows of clusters from then on, and is sent to the leader.
     assert_eq!(member_lines(&mut client).len(), 3);
@@ -301,6 +302,9 @@ fn local_reads_go_on_without_a_leader_unless_their_age_is_limited() {
         local[2].call(&["GET", "a"]) == Reply::bulk("1")
     });
     nodes[2].kill();
+    until("node 1 has no leader", || {
+        nodes[1].info("raft_leader").as_deref() == Some("")
+    });
     assert!(nodes[1].client().call(&["GET", "a"]).is_error());
     assert_eq!(local[1].call(&["GET", "a"]), Reply::bulk("1"));
 }

@@ -311,6 +311,7 @@ fn a_forwarded_write_that_a_snapshot_hides_is_unknown_and_not_done_twice() {
     let report = Mutex::new(Report::new());
     let cluster = Cluster::start(temp.path(), &["redb", "redb", "redb"], &report);
     assert_eq!(leader(&cluster.nodes), 0);
+    cluster.nodes[2].keep_clients_when_cut_off();
     let mut origin = cluster.nodes[2].client();
     assert_eq!(origin.call(&["SET", "counter", "0"]), Reply::Ok);
     // The leader hears the third member, which does not hear it.

@@ -114,6 +114,7 @@ fn a_writer_that_waits_is_answered_when_a_snapshot_replaces_its_entry() {
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
     wired.lead(0);
+    wired.nodes[0].keep_clients_when_cut_off();
     let mut writer = wired.nodes[0].client();
     assert_eq!(writer.call(&["SET", "a", "before"]), Reply::Ok);
     level_digests(&wired.nodes);
