@@ -73,7 +73,7 @@ impl Core {
         2 * self.tuning.election_timeout
     }
 
-    /// Whether the apply worker is behind because of one long entry, such as a slow script's.
+    /// Whether the apply worker is behind because of the writes of a slow script.
     pub(super) fn is_in_long_apply(&self) -> bool {
         self.machine.is_in_long_apply(self.script_wait_max())
     }

@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
+use openraft::EntryPayload;
 use openraft::storage::EntryResponder;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -11,6 +12,7 @@ use super::digests::Digests;
 use super::executor::{Executor, Stop};
 use super::flusher::Flusher;
 use super::position::Position;
+use super::prepared::Guard;
 use super::progress::{Observer, Shared};
 use crate::exit_code;
 use crate::raft::log::LogStore;
@@ -101,7 +103,14 @@ fn apply(
 ) -> Result<(), Stop> {
     crash_point!("apply_before");
     let entries = batch.iter().map(|(entry, _)| entry);
-    let outcomes = shared.timing.measure(|| executor.apply(entries))?;
+    let has_scripts = entries.clone().any(|entry| match &entry.payload {
+        EntryPayload::Normal(proposal) => Guard::ends(&proposal.bytes),
+        _ => false,
+    });
+    let outcomes = match has_scripts {
+        true => shared.timing.measure(|| executor.apply(entries))?,
+        false => executor.apply(entries)?,
+    };
     let expired: usize = outcomes.iter().map(|outcome| outcome.expired).sum();
     shared.expired.fetch_add(expired as u64, Ordering::Relaxed);
     for ((entry, _), outcome) in batch.iter().zip(&outcomes) {

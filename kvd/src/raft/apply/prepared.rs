@@ -50,6 +50,13 @@ impl Guard {
         group.finish()
     }
 
+    /// Whether an encoded entry ends with a guard. A client's data can look like one, so this serves
+    /// only as a hint.
+    pub(super) fn ends(entry: &[u8]) -> bool {
+        const NUMBERS_BYTES: usize = 2 * (4 + 8);
+        entry[..entry.len().saturating_sub(NUMBERS_BYTES)].ends_with(META_PREPARED)
+    }
+
     /// Removes the guard from an entry's batches, if there is one.
     pub(super) fn take(groups: &mut Vec<Group>) -> Option<Self> {
         let (last, mut args) = (

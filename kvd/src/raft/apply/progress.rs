@@ -67,7 +67,8 @@ const LONG_APPLY: Duration = Duration::from_secs(1);
 /// The flush of a long apply may hold up later entries for this multiple of its duration.
 const FLUSH_FACTOR: u32 = 4;
 
-/// Tells a long apply, which is worth waiting for, from a stalled engine.
+/// Times the entries with scripts, to tell a long apply, which is worth waiting for, from a stalled
+/// engine.
 #[derive(Default)]
 pub(super) struct ApplyTiming(Mutex<Timing>);
 
