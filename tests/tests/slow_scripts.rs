@@ -99,6 +99,27 @@ fn a_script_removes_a_backlog_whose_writes_exceed_the_size_of_a_request() {
 }
 
 #[test]
+fn a_blocked_client_keeps_waiting_through_a_slow_script() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let nodes = start(temp.path(), 2, &["--busy-reply-threshold", "100"]);
+    let (head, node) = (&nodes[leader(&nodes)], follower(&nodes));
+    let [mut worker, mut operator] = [(); 2].map(|()| node.client());
+    worker.say("BRPOP jobs 0");
+    until("the worker waits", || {
+        node.info_number("blocked_clients") == 1
+    });
+    // The pause keeps the worker's attempt back until the script runs.
+    operator.asks("CLIENT PAUSE 60000 WRITE", "OK");
+    let mut caller = head.client();
+    caller.asks("LPUSH jobs a", "1");
+    caller.send(&["EVAL", SLOW, "0", "3000"]).unwrap();
+    until_busy(&mut head.client());
+    operator.asks("CLIENT UNPAUSE", "OK");
+    worker.hears("[jobs a]");
+    caller.hears("1");
+}
+
+#[test]
 fn any_node_kills_a_read_only_script_which_blocks_no_write() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let nodes = start(temp.path(), 3, &["--busy-reply-threshold", "1"]);

@@ -116,7 +116,10 @@ impl Waiter {
             () = self.until(|state| matches!(state, State::Gone)) => return false,
             served = propose(service, batch) => served,
         };
-        let (lost, failed) = (came_too_late(&served.reply), served.reply.is_error());
+        // As in Redis, a slow script does not end a wait. The proposer paces the next attempts.
+        let is_busy = served.index == 0 && served.reply.error_prefix() == Some("BUSY");
+        let lost = is_busy || came_too_late(&served.reply);
+        let failed = served.reply.is_error();
         self.state.send_modify(|state| {
             if matches!(state, State::Attempting) {
                 *state = if lost {
