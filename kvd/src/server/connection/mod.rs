@@ -144,7 +144,7 @@ impl<S: Service> Connection<S> {
             Ok(Some(runtime)) => self.move_to(&runtime),
             Err(Disconnected) if self.entry.reliance.must_close() => {
                 // The replies before the abandoned command, if the socket takes them at once.
-                drop(self.socket.flush().now_or_never());
+                self.socket.flush().now_or_never();
                 self.end();
             }
             Ok(None) | Err(Disconnected) => self.end(),
