@@ -65,7 +65,10 @@ fn a_slow_script_delays_no_write_that_shares_its_entry_or_request() {
         let replies = writers.iter_mut().map(|writer| writer.receive().unwrap());
         let (busy, done): (Vec<_>, Vec<_>) = replies.partition(Reply::is_error);
         assert!(busy.iter().all(|reply| shown(reply) == "-BUSY"), "{busy:?}");
-        assert!(matches!(first.receive().unwrap(), Reply::Int(_)));
+        // Connections have no order, so the endless script may also have come before this one.
+        let reply = first.receive().unwrap();
+        let ran = matches!(reply, Reply::Int(_));
+        assert!(ran || shown(&reply) == "-BUSY", "{reply:?}");
         until_busy(&mut first);
         first.asks("SCRIPT KILL", "OK");
         assert_error(caller.receive().unwrap(), "killed by user");
