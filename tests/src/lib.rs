@@ -51,7 +51,19 @@ pub fn built() -> &'static Path {
             return folder;
         }
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-        let status = Command::new(cargo)
+        let mut command = Command::new(cargo);
+        // Cargo sets these for the running test. ring's build script watches them, so they would
+        // rebuild it and kvd here, and again in the next outer build.
+        for (name, _) in std::env::vars_os() {
+            let text = name.to_string_lossy();
+            if text.starts_with("CARGO_PKG_")
+                || text.starts_with("CARGO_MANIFEST_")
+                || text == "OUT_DIR"
+            {
+                command.env_remove(&name);
+            }
+        }
+        let status = command
             .current_dir(repository())
             // With a test among the targets the crates take the features that tests need, so all
             // but the program itself is there already when all tests are run.
