@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use kvd_tests::patience::Patience;
-use kvd_tests::{Node, PATIENCE, alone, leader, level_digests};
+use kvd_tests::{Node, PATIENCE, alone, leader, until};
 use redis::RedisError;
 use redis::cluster::ClusterClient;
 
@@ -162,7 +162,11 @@ fn default_job_queues_leave_a_node_that_is_cut_off_from_its_peers() {
         std::thread::sleep(Duration::from_secs(4));
         clients.resume("still cut off", LIMIT);
         wired.wires.heal();
-        level_digests(&wired.nodes);
+        // The clients keep writing, so the members are never at one index for long.
+        until("the node has caught up", || {
+            let verdict = wired.nodes[n].client().try_call(&["RAFT.COMPARE"]);
+            format!("{verdict:?}").contains("equal")
+        });
     };
     cut_off(&mut clients, 0, "leader cut off");
 
