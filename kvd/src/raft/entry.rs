@@ -33,7 +33,7 @@ pub const FORMAT: u8 = 2;
 const FORMAT_PLAIN: u8 = 1;
 
 /// The newest feature level that this version supports.
-pub const FEATURE_LEVEL: u16 = 5;
+pub const FEATURE_LEVEL: u16 = 6;
 
 /// The feature level of version 0.1.0, which every member supports.
 pub(crate) const FIRST_LEVEL: u16 = 1;
