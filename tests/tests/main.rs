@@ -27,6 +27,7 @@ mod dialogue;
 mod disk;
 mod engine_hosting;
 mod engine_power;
+mod expiry;
 mod export;
 mod failover;
 mod failpoints;

@@ -4,11 +4,12 @@
 //! FLUSHDB takes a fresh id and SWAPDB exchanges two, so neither touches a record.
 //!
 //! Database 0 is stored as [`State`], as at feature level 1. The rest has an engine key of its own,
-//! which is absent until a cluster uses another database or a page. It holds varints:
+//! which is absent until a cluster uses another database, a page or the lookahead. It holds varints:
 //!
 //! ```text
 //! format = 1 | databases in use, as bits | collections | discarded | swaps
 //! with format = 2, after the first import: its phase | imports begun | last hidden space
+//! with format = 3, while there are early expiry rows: those three | next ms | next place | end ms
 //! each database in use: page bytes | paged keys | swapped at | except for 0: space | keys | expiring
 //! ```
 
@@ -21,6 +22,7 @@ pub(crate) use self::staging::ImportPhase;
 use self::staging::Imports;
 use super::collection::{put_varint, varint};
 use super::encoding::{self, Place};
+use super::lookahead::Lookahead;
 use super::{Failure, State};
 use crate::storage::{Memtable, Op, Read};
 
@@ -32,6 +34,7 @@ const INITIAL_SPACES: u32 = 0xffff_ff00;
 
 const FORMAT: u64 = 1;
 const IMPORTS_FORMAT: u64 = 2;
+const LOOKAHEAD_FORMAT: u64 = 3;
 
 /// The number of a database. The default is 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -123,6 +126,8 @@ pub(crate) struct Databases {
     pub(super) discarded: u64,
     swaps: u64,
     pub(crate) imports: Imports,
+    /// `None` while every row of the expiry index is exact.
+    pub(super) lookahead: Option<Lookahead>,
 }
 
 impl Databases {
@@ -137,6 +142,7 @@ impl Databases {
             discarded: 0,
             swaps: 0,
             imports: Imports::default(),
+            lookahead: None,
         }
     }
 
@@ -246,8 +252,13 @@ impl Databases {
             first => out.apply(Op::Put(encoding::STATE_KEY, &first.encode())),
         }
         let rest = self.encode();
-        if rest != stored.encode() {
-            out.apply(Op::Put(encoding::DATABASES_KEY, &rest));
+        if rest == stored.encode() {
+            return;
+        }
+        // Likewise the default table, which only the end of a lookahead brings back.
+        match stored.lookahead.is_some() && rest == Self::only(State::default()).encode() {
+            true => out.apply(Op::Delete(encoding::DATABASES_KEY)),
+            false => out.apply(Op::Put(encoding::DATABASES_KEY, &rest)),
         }
     }
 
@@ -258,16 +269,23 @@ impl Databases {
                 .iter()
                 .for_each(|number| put_varint(&mut bytes, *number))
         };
-        let has_imports = self.imports != Imports::default();
+        let format = match self.lookahead {
+            Some(_) => LOOKAHEAD_FORMAT,
+            None if self.imports != Imports::default() => IMPORTS_FORMAT,
+            None => FORMAT,
+        };
         put(&[
-            if has_imports { IMPORTS_FORMAT } else { FORMAT },
+            format,
             self.in_use.into(),
             self.collections,
             self.discarded,
             self.swaps,
         ]);
-        if has_imports {
+        if format >= IMPORTS_FORMAT {
             put(&self.imports.encode());
+        }
+        if let Some(lookahead) = self.lookahead {
+            put(&lookahead.encode());
         }
         for db in self.in_use() {
             let space = &self[db];
@@ -290,8 +308,12 @@ impl Databases {
             swaps: next()?,
             imports: match format {
                 FORMAT => Imports::default(),
-                IMPORTS_FORMAT => Imports::decode([next()?, next()?, next()?])?,
+                IMPORTS_FORMAT | LOOKAHEAD_FORMAT => Imports::decode([next()?, next()?, next()?])?,
                 _ => return None,
+            },
+            lookahead: match format {
+                LOOKAHEAD_FORMAT => Some(Lookahead::decode([next()?, next()?, next()?])?),
+                _ => None,
             },
             ..Self::only(first)
         };

@@ -8,10 +8,10 @@
 //! | `0x01` meta | `0x00` | the [`State`](super::State) of the keyspace |
 //! | `0x01` meta | `0x01`, name | cluster metadata (see [`View::system`](super::View::system)) |
 //! | `0x01` meta | `0x02`, then nothing or block u16 | the history of removals (see `watch`) |
-//! | `0x01` meta | `0x03` | the epoch of each database (see `databases`) |
+//! | `0x01` meta | `0x03` | the epoch of each database, and the lookahead (see `databases`) |
 //! | `0x01` meta | `0x04` | the hidden epochs of an import |
 //! | `0x10` record | epoch u32, slot u16, hash 48 bits, key | header and payload (see `record`) |
-//! | `0x20` expiry | epoch u32, expires at ms u64, slot u16, hash 48 bits, key | empty, or u64, little-endian: when a hash expires that loses a field earlier |
+//! | `0x20` expiry | epoch u32, at ms u64 (the expiry, or earlier: see `lookahead`), slot u16, hash 48 bits, key | empty, or u64, little-endian: when a hash expires that loses a field earlier |
 //! | `0x31` page | collection u64, page u48 | a page (see `collection`) |
 //! | `0x32` owner | epoch u32, collection u64 | empty: a record of this epoch owns these pages |
 //! | `0x33` garbage | sequence u64, collection u64 | empty: these pages await deletion (see `sweep`) |

@@ -13,6 +13,7 @@ pub mod encoding;
 pub(crate) mod hash;
 mod limits;
 mod live_size;
+mod lookahead;
 mod members;
 mod record;
 pub(crate) mod sorted_set;

@@ -10,6 +10,7 @@
 //! | 4 | none: the payload is a collection rather than the bytes of a string |
 //! | 8 | the id of the collection's pages u64 |
 //! | 16 | the first and the last deadline of a hash's fields, ms u64 each |
+//! | 32 | the time of its row in the expiry index, if that is before the expiry, ms u64 |
 
 use super::{Failure, collection, corruption};
 use crate::storage;
@@ -116,6 +117,28 @@ pub(super) struct Header {
     pub(super) layout: Layout,
     /// The total size of its pages.
     pub(super) page_bytes: u64,
+    /// The time of its row in the expiry index, if the TTL has been extended since. See `lookahead`.
+    pub(super) early_row_ms: Option<u64>,
+}
+
+/// What the expiry index holds for a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Row {
+    pub(super) at_ms: u64,
+    /// Later than `at_ms` only for a hash that loses a field first.
+    pub(super) gone_at_ms: u64,
+}
+
+impl Row {
+    /// The row of a record with these [deadlines](Layout::deadlines).
+    pub(super) fn of(deadlines: Option<(u64, u64)>, early_row_ms: Option<u64>) -> Option<Row> {
+        let (at_ms, gone_at_ms) = early_row_ms.map(|at| (at, at)).or(deadlines)?;
+        Some(Row { at_ms, gone_at_ms })
+    }
+}
+
+pub(super) fn wrong_row() -> Failure {
+    Failure::corrupt("the expiry index names a record that does not have this expiry")
 }
 
 /// How a value is stored. The default is a flat string.
@@ -153,6 +176,10 @@ impl Header {
         self.layout.deadlines(self.meta.expires_at_ms)
     }
 
+    pub(super) fn row(&self) -> Option<Row> {
+        Row::of(self.deadlines(), self.early_row_ms)
+    }
+
     /// Whether the key, or each of its fields, has expired at `time_ms`.
     pub(super) fn due(&self, time_ms: u64) -> bool {
         self.deadlines()
@@ -165,9 +192,11 @@ const FLAG_CREATED: u8 = 2;
 const FLAG_STRUCTURED: u8 = 4;
 const FLAG_PAGES: u8 = 8;
 const FLAG_FIELDS: u8 = 16;
-const ALL_FLAGS: u8 = 31;
+const FLAG_EARLY_ROW: u8 = 32;
+const ALL_FLAGS: u8 = 63;
 
-/// The most bytes of a flat string's record before its payload.
+/// The most bytes of a flat string's record before its payload. The 12 bytes of flag 2 cover
+/// the 8 of flag 32.
 pub(crate) const HEADER_BYTES_MAX: u64 = 2 + 12 + 8 + 12;
 
 /// Writes a record.
@@ -175,6 +204,7 @@ pub(super) fn encode(
     kind: Kind,
     version: Version,
     expires_at_ms: Option<u64>,
+    early_row_ms: Option<u64>,
     layout: Layout,
     payload: &[u8],
 ) -> Vec<u8> {
@@ -183,6 +213,7 @@ pub(super) fn encode(
         (FLAG_PAGES, layout.pages),
         (FLAG_FIELDS, layout.fields.map(|fields| fields.first_ms)),
         (FLAG_FIELDS, layout.fields.map(|fields| fields.last_ms)),
+        (FLAG_EARLY_ROW, early_row_ms),
     ];
     let present = optional
         .iter()
@@ -235,6 +266,7 @@ fn decode_known(record: &[u8]) -> Option<(Header, &[u8])> {
             ..Layout::default()
         },
         page_bytes: 0,
+        early_row_ms: None,
     };
     if flags & FLAG_EXPIRES != 0 {
         header.meta.expires_at_ms = Some(word(&mut rest)?);
@@ -250,6 +282,13 @@ fn decode_known(record: &[u8]) -> Option<(Header, &[u8])> {
             first_ms: word(&mut rest)?,
             last_ms: word(&mut rest)?,
         });
+    }
+    if flags & FLAG_EARLY_ROW != 0 {
+        let at_ms = word(&mut rest)?;
+        if at_ms >= header.meta.expires_at_ms? || header.layout.fields.is_some() {
+            return None;
+        }
+        header.early_row_ms = Some(at_ms);
     }
     header.meta.payload_len = rest.len();
     if structured {

@@ -1,5 +1,7 @@
 //! The keyspace against a model, iteration under changes, and streams.
 
+mod expiry;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 
@@ -92,8 +94,8 @@ fn assert_consistent(engine: &MemoryEngine) {
             assert_eq!(place, encoding::Place::of(key));
             if epoch == state.epoch {
                 keys += 1;
-                let meta = record::decode(&value).unwrap().0.meta;
-                expiring.extend(meta.expires_at_ms.map(|at| (at, key.to_vec())));
+                let row = record::decode(&value).unwrap().0.row();
+                expiring.extend(row.map(|row| (row.at_ms, key.to_vec())));
             }
         } else if let Some((epoch, at, _, key)) = encoding::split_expiry(&engine_key)
             && epoch == state.epoch
@@ -130,9 +132,15 @@ fn assert_same(view: &View<'_>, model: &Model) {
     assert_eq!(view.len().unwrap(), live.len() as u64);
     let expiring = live.iter().filter(|(_, (_, at))| at.is_some()).count();
     assert_eq!(view.expires_len().unwrap(), expiring as u64);
+    let from_ms = view.replicated_ms() + 1;
+    let next = live.iter().filter_map(|(_, (_, at))| *at).min();
+    assert_eq!(view.next_expiry(from_ms).unwrap(), next);
 }
 
 const KEYS: u8 = 12;
+
+/// The unit of time in steps. Longer TTLs are beyond the lookahead.
+const TIME_STEP_MS: u64 = 20;
 
 fn key_of(number: u8) -> Vec<u8> {
     match number {
@@ -195,7 +203,7 @@ fn run(txn: &mut Txn<'_>, model: &mut Model, step: &Step) {
             let (expire, at) = match expire % 4 {
                 0 => (Expire::Keep, model.get(&key).and_then(|(_, at)| *at)),
                 1 => {
-                    let at = time + u64::from(expire % 16);
+                    let at = time + u64::from(expire % 16) * TIME_STEP_MS;
                     (Expire::At(at), Some(at))
                 }
                 _ => (Expire::Clear, None),
@@ -208,7 +216,7 @@ fn run(txn: &mut Txn<'_>, model: &mut Model, step: &Step) {
             assert_eq!(txn.delete(&key_of(key)).unwrap(), existed);
         }
         Step::Expire(key, at) => {
-            let at = at.map(|at| (time + u64::from(at)).saturating_sub(5));
+            let at = at.map(|at| time + u64::from(at) * TIME_STEP_MS - 5 * TIME_STEP_MS);
             let entry = model.get_mut(&key_of(key));
             assert_eq!(txn.set_expiry(&key_of(key), at).unwrap(), entry.is_some());
             if let Some(entry) = entry {
@@ -251,7 +259,7 @@ proptest! {
             match *step {
                 Step::Entry(passed) => {
                     index += 1;
-                    time += u64::from(passed);
+                    time += u64::from(passed) * TIME_STEP_MS;
                     txn.begin_entry(index, time, index);
                     model.retain(|_, (_, at)| at.is_none_or(|at| at > time));
                 }
@@ -324,7 +332,7 @@ proptest! {
             let mut time = 1000;
             for (number, (steps, passed, keep)) in script.iter().enumerate() {
                 let index = number as u64 + 1;
-                time += passed;
+                time += passed * TIME_STEP_MS;
                 group.begin_entry(index, time, index);
                 group.remove_due(0, 2).unwrap();
                 let savepoint = group.savepoint();

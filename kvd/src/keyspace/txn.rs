@@ -1,5 +1,6 @@
 //! Keyspace writes: a transaction over one batch of log entries.
 
+mod expiry;
 mod import;
 mod keys;
 mod long_savepoint;
@@ -40,6 +41,8 @@ pub struct Txn<'a> {
     databases: Databases,
     /// The table that `base` holds.
     stored: Databases,
+    /// See [`Finished::base_index`].
+    base_index: u64,
     /// The selected database.
     db: Db,
     /// The cluster's feature level.
@@ -93,6 +96,8 @@ pub(crate) struct Finished {
     pub(crate) events: Vec<Event>,
     /// A flush was executed, even if it changed nothing.
     pub(crate) flushed: bool,
+    /// The last entry before the transaction. A record that is not newer was only stored differently.
+    base_index: u64,
 }
 
 impl Finished {
@@ -105,6 +110,7 @@ impl Finished {
             Some((version, self.databases.with_space(space)?, key))
         });
         let mut changes: Vec<_> = changes.collect();
+        changes.retain(|(version, ..)| version.is_none_or(|last| last.index > self.base_index));
         changes.sort_unstable();
         changes
             .into_iter()
@@ -154,6 +160,7 @@ impl<'a> Txn<'a> {
             undo: Vec::new(),
             databases,
             stored: databases,
+            base_index: index,
             db: Db::FIRST,
             level: u16::MAX,
             derived_bytes: 0,
@@ -424,6 +431,7 @@ impl<'a> Txn<'a> {
         Finished {
             memtable: self.layer,
             flushed: self.flushed,
+            base_index: self.base_index,
             databases: self.databases,
             events: self.events.unwrap_or_default(),
         }

@@ -13,7 +13,7 @@ use super::core::{Core, Leadership};
 use super::greeting::Answer;
 use super::leader_time::{Correction, LeaderTime, Majority, TOLERANCE_MS};
 use crate::env;
-use crate::keyspace::View;
+use crate::keyspace::{Failure, View};
 use crate::outcome;
 use crate::raft::NodeId;
 use crate::raft::apply::batch::META_RESET_TIME;
@@ -21,7 +21,7 @@ use crate::raft::apply::state_machine::Progress;
 use crate::raft::entry::{GroupBuilder, RESET_TIME_LEVEL};
 use crate::resp::Reply;
 
-/// The pause between ticks while expired keys wait for removal; each tick removes a bounded number.
+/// The pause between ticks while expiry has a backlog; each tick does a bounded part of it.
 const BACKLOG_TICK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How often the leader checks whether a key has expired.
@@ -205,7 +205,7 @@ impl Core {
     /// Proposes a tick whenever expiry needs the time and no write has carried it.
     pub(super) async fn run_ticks(self: Arc<Self>) {
         loop {
-            let backlog = self.tick_if_needed().await && self.machine.progress().borrow().due_left;
+            let backlog = self.tick_if_needed().await && self.has_expiry_backlog().await;
             sleep(if backlog {
                 BACKLOG_TICK_INTERVAL
             } else {
@@ -232,28 +232,44 @@ impl Core {
         let idle = progress.at.elapsed();
         // Local reads compute TTLs from the last entry's time, so they need to hear of a step.
         let stepped = now > progress.time_ms + (idle + POLL_INTERVAL).as_millis() as u64;
-        progress.due_left
-            || idle >= IDLE_TICK_INTERVAL
-            || progress.expiring
-                && self
-                    .next_expiry(&progress)
-                    .await
-                    .is_some_and(|at| stepped || at <= now)
-    }
-
-    async fn next_expiry(self: &Arc<Self>, progress: &Progress) -> Option<u64> {
-        let core = self.clone();
+        if progress.due_left || idle >= IDLE_TICK_INTERVAL {
+            return true;
+        }
         // The first entry since the start has removed what was left before.
         let from_ms = match progress.stamped {
             0 => 0,
             _ => progress.time_ms,
         };
+        let next = self.read_expiry_time(&progress, move |view| {
+            let times = [view.next_row_ms(from_ms)?, view.next_visit_ms()?];
+            Ok(times.into_iter().flatten().min())
+        });
+        next.await.is_some_and(|at| stepped || at <= now)
+    }
+
+    /// Whether the last entry has left expired keys, or rows of the index that it should have visited.
+    async fn has_expiry_backlog(self: &Arc<Self>) -> bool {
+        let progress = *self.machine.progress().borrow();
+        if progress.due_left {
+            return true;
+        }
+        let next = self.read_expiry_time(&progress, |view| view.next_visit_ms());
+        next.await.is_some_and(|at| at <= progress.time_ms)
+    }
+
+    /// Reads a time from the expiry index, on a worker. `None` if the index is empty.
+    async fn read_expiry_time(
+        self: &Arc<Self>,
+        progress: &Progress,
+        read: impl FnOnce(&View<'_>) -> Result<Option<u64>, Failure> + Send + 'static,
+    ) -> Option<u64> {
+        if !progress.expiring {
+            return None;
+        }
+        let core = self.clone();
         let look = env::blocking(&*self.env.workers, move || {
-            let view = core.machine.store().read().ok()?;
-            View::new(&view, 0, 0)
-                .and_then(|view| view.next_expiry(from_ms))
-                .ok()
-                .flatten()
+            let state = core.machine.store().read().ok()?;
+            read(&View::new(&state, 0, 0).ok()?).ok()?
         });
         look.await.flatten()
     }

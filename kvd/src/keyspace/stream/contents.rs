@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{StreamError, Writer};
 use crate::keyspace::encoding::{self, COUNT, EXPIRY, META, OWNER, PAGE, Place, RECORD, REMOVAL};
+use crate::keyspace::lookahead::RowPosition;
 use crate::keyspace::{Databases, State, corruption, hash48, record};
 use crate::storage::{Flow, Range, Read};
 
@@ -133,6 +134,8 @@ struct Counted {
     page_bytes: u64,
     /// The XOR of the weights of the collections named by records and by owner rows.
     missing_owners: u64,
+    /// The sum of the weights of the expiry rows that records name, minus those found.
+    missing_rows: u64,
 }
 
 const TOO_SHORT: &str = "a key is too short";
@@ -165,8 +168,10 @@ impl Checker {
             [META, ..] => {}
             [RECORD, ..] => self.record(key, value)?,
             [EXPIRY, ..] => {
-                encoding::split_expiry(key).ok_or(TOO_SHORT)?;
-                self.space_of(key)?.indexed += 1;
+                let (_, at_ms, place, _) = encoding::split_expiry(key).ok_or(TOO_SHORT)?;
+                let counted = self.space_of(key)?;
+                counted.indexed += 1;
+                counted.missing_rows = counted.missing_rows.wrapping_sub(row_weight(at_ms, place));
             }
             [PAGE, rest @ ..] => {
                 let id = u64::from_be_bytes(*rest.first_chunk().ok_or(TOO_SHORT)?);
@@ -200,9 +205,20 @@ impl Checker {
             return Err("a key has the wrong slot or hash");
         }
         let (header, _) = record::decode(value).map_err(|_| "a record is not readable")?;
+        if let Some(at_ms) = header.early_row_ms {
+            let (lookahead, position) = (self.databases.lookahead, RowPosition { at_ms, place });
+            if !lookahead.is_some_and(|lookahead| lookahead.contains(position)) {
+                return Err("an early expiry row is outside the lookahead");
+            }
+        }
         let counted = self.space_of(key)?;
         counted.keys += 1;
-        counted.expiring += u64::from(header.deadlines().is_some());
+        if let Some(row) = header.row() {
+            counted.expiring += 1;
+            counted.missing_rows = counted
+                .missing_rows
+                .wrapping_add(row_weight(row.at_ms, place));
+        }
         if let Some(id) = header.layout.pages {
             counted.page_bytes = counted.page_bytes.wrapping_add(header.page_bytes);
             counted.missing_owners ^= weight(id);
@@ -242,6 +258,7 @@ impl Checker {
                     indexed: space.state.expiring,
                     page_bytes: space.page_bytes,
                     missing_owners: 0,
+                    missing_rows: 0,
                 }
         };
         self.missing_pages == 0
@@ -253,4 +270,8 @@ impl Checker {
 
 fn weight(collection: u64) -> u64 {
     hash48(&collection.to_le_bytes()) | 1
+}
+
+fn row_weight(at_ms: u64, place: Place) -> u64 {
+    weight(at_ms).wrapping_mul(weight(place.0))
 }

@@ -6,7 +6,6 @@ use super::records::Value;
 use super::{Expire, Txn};
 use crate::keyspace::collection::damaged;
 use crate::keyspace::encoding::{self, Place};
-use crate::keyspace::hash::Hash;
 use crate::keyspace::record::{Header, Kind, Layout};
 use crate::keyspace::{Db, Failure, What};
 use crate::storage::{Flow, Range, Read};
@@ -194,68 +193,5 @@ impl Txn<'_> {
             );
         }
         Ok(copy)
-    }
-
-    /// Removes up to `max` expired records and hash fields, earliest first within each database.
-    /// Returns their number and a lower bound on the remaining expiries. `from_ms` must be such a
-    /// bound.
-    ///
-    /// # Errors
-    ///
-    /// An engine error; an index that does not fit the records is one.
-    pub fn remove_due(&mut self, from_ms: u64, max: usize) -> Result<(usize, u64), Failure> {
-        if self.databases.imports.phase.is_running() {
-            return Ok((0, 0));
-        }
-        // Nothing that is set later expires at a time that has passed.
-        let (mut budget, mut left_ms) = (max, self.replicated_ms + 1);
-        for db in self.databases.in_use() {
-            if self.databases[db].state.expiring > 0 {
-                left_ms = left_ms
-                    .min(self.in_database(db, |txn| txn.remove_due_here(from_ms, &mut budget))?);
-            }
-        }
-        Ok((max - budget, left_ms))
-    }
-
-    /// The same for the selected database.
-    fn remove_due_here(&mut self, from_ms: u64, budget: &mut usize) -> Result<u64, Failure> {
-        if *budget == 0 {
-            return Ok(from_ms);
-        }
-        let mut due = Vec::new();
-        self.view()
-            .expiries(from_ms, Some(self.replicated_ms), &mut |at, _, key| {
-                due.push((at, key.to_vec()));
-                if due.len() == *budget {
-                    Flow::Stop
-                } else {
-                    Flow::Continue
-                }
-            })?;
-        for (at, key) in &due {
-            let place = Place::of(key);
-            let old = self.old(place, key)?;
-            let Some((_, gone_at)) = old
-                .and_then(|old| old.deadlines())
-                .filter(|(first, _)| first == at)
-            else {
-                return Err(Failure::corrupt(
-                    "the expiry index names a record that does not have this expiry",
-                ));
-            };
-            if gone_at <= self.replicated_ms {
-                self.remove(place, key, old);
-                *budget -= 1;
-            } else {
-                let mut hash = Hash::open(&self.view(), key)?;
-                *budget -= hash.remove_expired(*budget)?;
-                self.save(key, hash.finish()?, &["hexpired"])?;
-            }
-            if *budget == 0 {
-                return Ok(*at);
-            }
-        }
-        Ok(u64::MAX)
     }
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{Txn, Undo};
 use crate::keyspace::collection::{self, Edit};
 use crate::keyspace::encoding::{self, Place};
-use crate::keyspace::record::{self, Header, Kind, Layout};
+use crate::keyspace::record::{self, Header, Kind, Layout, Row};
 use crate::keyspace::{Failure, KEY_BYTES_MAX, What};
 use crate::storage::Read;
 
@@ -107,7 +107,7 @@ impl Txn<'_> {
     }
 
     /// Calls `f` with the stored record of `key`, expired or not.
-    fn stored<T>(
+    pub(super) fn stored<T>(
         &self,
         place: Place,
         key: &[u8],
@@ -167,16 +167,24 @@ impl Txn<'_> {
         }
         let space = self.space_mut().id();
         self.version.ordinal += 1;
-        let record = record::encode(kind, self.version, expires_at_ms, layout, payload);
+        let early_row_ms = self.keep_row(place, old.as_ref(), &value);
+        let record = record::encode(
+            kind,
+            self.version,
+            expires_at_ms,
+            early_row_ms,
+            layout,
+            payload,
+        );
         self.change(
             encoding::record_key_at(space, place, key).as_slice(),
             Some(record.into()),
         );
-        self.index_expiry(
+        self.replace_row(
             place,
             key,
-            old.and_then(|old| old.deadlines()),
-            layout.deadlines(expires_at_ms),
+            old.and_then(|old| old.row()),
+            Row::of(layout.deadlines(expires_at_ms), early_row_ms),
         );
 
         let kept = old.filter(|old| old.layout.pages == layout.pages);
@@ -208,7 +216,7 @@ impl Txn<'_> {
             let index = Bytes::copy_from_slice(&self.version.index.to_le_bytes());
             self.change(encoding::removal_key(space, place).as_slice(), Some(index));
         }
-        self.index_expiry(place, key, old.deadlines(), None);
+        self.replace_row(place, key, old.row(), None);
         self.discard(old);
     }
 
@@ -238,36 +246,6 @@ impl Txn<'_> {
                 Some(Bytes::new()),
             );
             self.databases.discarded += 1;
-        }
-    }
-
-    /// Replaces a record's entry in the expiry index. See [`Layout::deadlines`].
-    fn index_expiry(
-        &mut self,
-        place: Place,
-        key: &[u8],
-        old: Option<(u64, u64)>,
-        new: Option<(u64, u64)>,
-    ) {
-        if old == new {
-            return;
-        }
-        let space = self.space().id();
-        if let Some((at, _)) = old {
-            self.change(encoding::expiry_key(space, at, place, key).as_slice(), None);
-            self.space_mut().state.expiring -= 1;
-        }
-        if let Some((at, gone_at)) = new {
-            let value = if gone_at == at {
-                Bytes::new()
-            } else {
-                Bytes::copy_from_slice(&gone_at.to_le_bytes())
-            };
-            self.change(
-                encoding::expiry_key(space, at, place, key).as_slice(),
-                Some(value),
-            );
-            self.space_mut().state.expiring += 1;
         }
     }
 
