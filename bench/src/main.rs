@@ -34,13 +34,13 @@ use clap::Parser;
 use self::cleanup::RunDir;
 use self::report::{Report, curves, ratios, table};
 use self::rows::Row;
-use self::setup::{Setup, Sizes};
+use self::setup::{MANY_KEYS, Setup, Sizes};
 use self::systems::Kind;
 
 /// Benchmarks kvd against Redis or Valkey and etcd on this machine, and prints the ratios
 #[derive(Debug, Parser)]
 struct Args {
-    /// Rows and sets of rows: table, operations, layout, more, sustained, tails, scale, commands,
+    /// Rows and sets of rows: table, capacity, operations, layout, more, sustained, tails, scale, commands,
     /// scripts, sizes, queues, all
     #[arg(long, value_delimiter = ',', default_value = "table")]
     rows: Vec<String>,
@@ -56,7 +56,10 @@ struct Args {
     /// Rounds per row
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Duration of a round of writes, in seconds; reads take half
+    /// Further rounds of pipelined writes, at most, until kvd has completed a checkpoint
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u32).range(..=1000))]
+    extra_rounds: u32,
+    /// Duration of a round of pipelined writes, in seconds; other writes take 0.6 of it, reads half
     #[arg(long, default_value_t = 2.5, value_parser = seconds)]
     seconds: f64,
     /// Duration of a round in the sustained rows, in seconds
@@ -65,8 +68,8 @@ struct Args {
     /// Duration of a measurement in the tails rows, in seconds
     #[arg(long, default_value_t = 600.0, value_parser = seconds)]
     tail: f64,
-    /// Number of keys in the tail and scale rows; also scales the sizes and queues
-    #[arg(long, default_value_t = 10_000_000, value_parser = clap::value_parser!(u64).range(1..=1 << 32))]
+    /// Number of keys in the tail, scale and keys rows; also scales the budget, sizes and queues
+    #[arg(long, default_value_t = MANY_KEYS, value_parser = clap::value_parser!(u64).range(1..=1 << 32))]
     keys: u64,
     /// Requests per round in the commands and scripts rows; also scales the layout and TLS rows
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(1_000..=1_000_000))]
@@ -108,6 +111,7 @@ impl Args {
         if self.quick {
             return Sizes {
                 rounds: 1,
+                extra_rounds: 1,
                 short: time(0.2),
                 long: time(1.0),
                 tail: time(1.0),
@@ -121,6 +125,7 @@ impl Args {
         }
         Sizes {
             rounds: self.rounds,
+            extra_rounds: self.extra_rounds,
             short: time(self.seconds),
             long: time(self.long),
             tail: time(self.tail),

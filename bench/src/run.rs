@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use crate::methods::{engine_share, import, latency, many_keys, memory, queue, rates, ready, size};
+use crate::methods::{
+    budget, engine_share, import, latency, many_keys, memory, queue, rates, ready, size,
+};
 use crate::report::Outcome;
 use crate::rows::{Method, Row};
 use crate::setup::Setup;
@@ -58,6 +60,9 @@ fn measure(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
         Method::Tail(engine) => latency::measure_long(row, engine, setup),
         Method::EngineShare(engine) => engine_share::measure(row, engine, setup),
         Method::Memory => memory::measure(row, setup),
+        Method::Resident => memory::measure_with_defaults(row, setup),
+        Method::Load => many_keys::measure_load(row, pool, setup),
+        Method::Budget(value_bytes) => budget::measure(row, value_bytes, setup),
         Method::Ready => ready::measure(row, setup),
         Method::Scale => many_keys::measure(row, setup),
         Method::Size(collection) => size::measure(row, collection, setup),

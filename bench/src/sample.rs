@@ -60,6 +60,8 @@ pub(crate) struct Sample {
     pub resident_bytes: u64,
     /// The time from the last reply until the system was idle.
     pub settle_seconds: f64,
+    /// The rounds in which a checkpoint completed; kvd's writes only.
+    pub checkpoints: Option<u32>,
     /// Commands per log entry; kvd's writes only.
     pub commands_per_entry: Option<f64>,
     /// Entries per log sync; kvd's writes only.
@@ -83,6 +85,16 @@ impl Sample {
             p99_ms: each(|load| load.p99_ms),
             max_ms: each(|load| load.max_ms),
             ..Sample::of_rate(each(Load::rate))
+        }
+    }
+
+    /// The same with the rate over all rounds, since the median would drop a round with a checkpoint.
+    pub(crate) fn total_of(rounds: &[Load]) -> Self {
+        let mut total = Load::default();
+        rounds.iter().for_each(|load| total.extend(load));
+        Sample {
+            rate: total.rate(),
+            ..Sample::median_of(rounds)
         }
     }
 
@@ -137,6 +149,16 @@ mod tests {
         };
         let median = Sample::median_of(&[load(1, 20.0), load(2, 30.0), load(3, 10.0)]);
         assert_eq!((median.rate, median.max_ms), (2.0, 20.0));
+    }
+
+    #[test]
+    fn a_slow_round_counts_in_the_total() {
+        let load = |seconds| Load {
+            count: 100,
+            seconds,
+            ..Load::default()
+        };
+        assert_eq!(Sample::total_of(&[1.0, 4.0, 1.0].map(load)).rate, 50.0);
     }
 
     #[test]

@@ -3,6 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// The default size of a large data set.
+pub(crate) const MANY_KEYS: u64 = 10_000_000;
+
 /// The programs, the data directory and the sizes.
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
@@ -21,7 +24,9 @@ pub(crate) struct Setup {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Sizes {
     pub rounds: u32,
-    /// A round of writes.
+    /// How many rounds a turn of pipelined writes may add to reach a checkpoint.
+    pub extra_rounds: u32,
+    /// A round of pipelined writes.
     pub short: Duration,
     /// A round of sustained writes.
     pub long: Duration,

@@ -9,7 +9,8 @@ use anyhow::{Context as _, Result};
 /// What processes have used so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
-    /// Processor time, in user and system mode.
+    /// Processor time, in user and system mode, with that of children that have ended, such as an
+    /// AOF rewrite.
     pub cpu: Duration,
     /// Bytes that went to the disk.
     pub written_bytes: u64,
@@ -26,7 +27,7 @@ impl Usage {
         // The name, in parentheses, may hold blanks.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_ascii_whitespace().collect();
         let ticks = |nth: usize| fields.get(nth)?.parse::<u64>().ok();
-        let ticks = ticks(11)? + ticks(12)?;
+        let ticks = (11..=14).map(ticks).sum::<Option<u64>>()?;
         Some(Usage {
             cpu: Duration::from_secs_f64(
                 ticks as f64 / rustix::param::clock_ticks_per_second() as f64,
@@ -115,7 +116,7 @@ mod tests {
 
     #[test]
     fn usage_is_read_from_proc() {
-        let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 75 0 0 20 0 8 0 100 1 1";
+        let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 250 50 20 5 20 0 8 0 100 1 1";
         let io = "rchar: 1\nwchar: 2\nread_bytes: 3\nwrite_bytes: 4096\n";
         let usage = Usage::parse(stat, io).unwrap();
         let ticks = rustix::param::clock_ticks_per_second() as f64;

@@ -14,8 +14,7 @@ use crate::systems::{Pool, Spec};
 use crate::turn::{self, Extent};
 use crate::work::Work;
 
-/// The measurement lasts this many rounds: by default 20 s, which exceeds the 15 s after which
-/// kvd flushes a light load.
+/// The measurement lasts this many rounds: by default 20 s.
 const ROUNDS: u32 = 8;
 
 /// On the servers of the neighbouring rows.
@@ -39,7 +38,8 @@ pub(crate) fn measure_long(
     compare(row, kvd, setup.sizes.tail, &mut Pool::default(), &setup)
 }
 
-/// The figure is the worse of the ratios of p99 and of p99.9.
+/// The figure is the worst of three ratios: p99 and p99.9 at one rate, and p99 with each system at
+/// half of its own peak.
 fn compare(
     row: &Row,
     kvd: Spec,
@@ -68,7 +68,15 @@ fn compare(
     // Half of the faster system's peak may be more than the other can serve at all.
     let rate = our_peak.min(their_peak) / 2.0;
     let (ours, theirs) = (run(kvd, rate, time)?, run(Spec::ETCD3, rate, time)?);
-    run(kvd, our_peak / 2.0, time * 3 / 4)?;
-    outcome.figures = vec![(ours.p99_ms / theirs.p99_ms).max(ours.p999_ms / theirs.p999_ms)];
+    let at_own_half = run(kvd, our_peak / 2.0, time * 3 / 4)?;
+    let [p99, p999, own] = [
+        ours.p99_ms / theirs.p99_ms,
+        ours.p999_ms / theirs.p999_ms,
+        at_own_half.p99_ms / theirs.p99_ms,
+    ];
+    outcome.notes.push(format!(
+        "ratios: p99 {p99:.2}, p99.9 {p999:.2}, p99 at half of kvd's own peak {own:.2}"
+    ));
+    outcome.figures = vec![p99.max(p999).max(own)];
     Ok(outcome)
 }

@@ -13,7 +13,7 @@ use crate::resp;
 use crate::rows::Row;
 use crate::sample::median;
 use crate::setup::Setup;
-use crate::systems::{Kvd, Spec, System};
+use crate::systems::{Kvd, Pool, Spec, System};
 use crate::turn::{self, Extent};
 use crate::usage;
 use crate::work::{VALUE_BYTES, Work};
@@ -25,6 +25,15 @@ const WORKS: [Work; 4] = [
     Work::GET,
     Work::GET.pipeline(16),
 ];
+
+/// Compares how fast two single nodes were loaded. The next rows use them.
+pub(crate) fn measure_load(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
+    // A repetition of this row must load again.
+    pool.clear();
+    let few = pool.get(Spec::KVD, setup)?.loading();
+    let many = pool.get(Spec::KVD_MANY, setup)?.loading();
+    Ok(Outcome::of_rates(row, &[many.1.rate], many, few))
+}
 
 /// Fills three nodes with few keys and measures, fills them with many and measures again.
 pub(crate) fn measure(row: &Row, setup: &Setup) -> Result<Outcome> {

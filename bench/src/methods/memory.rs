@@ -1,4 +1,4 @@
-//! Resident memory after loading and reading the keys, compared with Redis.
+//! Resident memory with the usual number of keys, compared with Redis or the peer.
 
 use anyhow::Result;
 
@@ -8,6 +8,7 @@ use crate::rows::Row;
 use crate::setup::Setup;
 use crate::systems::{Profile, Spec, System};
 use crate::turn::{self, Extent};
+use crate::usage;
 use crate::work::Work;
 
 /// Runs once, on new servers. The target refers to Redis; another peer is shown beside it.
@@ -31,4 +32,25 @@ pub(crate) fn measure(row: &Row, setup: &Setup) -> Result<Outcome> {
     }
     let ratio = sides[0].1.resident_bytes as f64 / sides[1].1.resident_bytes as f64;
     Ok(Outcome::new(row, vec![ratio], sides))
+}
+
+/// Runs once, on new servers with default flags, which are loaded, then written and read at random.
+pub(crate) fn measure_with_defaults(row: &Row, setup: &Setup) -> Result<Outcome> {
+    let mut outcome = Outcome::new(row, Vec::new(), Vec::new());
+    let extent = Extent::Counts(vec![setup.sizes.keys; 2]);
+    for spec in [Spec::KVD, Spec::PEER] {
+        let mut system = System::start(spec, setup)?;
+        turn::take(&mut system, &Work::SET.pipeline(16), &extent, setup)?;
+        let turn = turn::take(&mut system, &Work::GET.pipeline(16), &extent, setup)?;
+        outcome.notes.push(format!(
+            "{}: {} MiB at the end, {} MiB at the peak",
+            system.name,
+            turn.sample.resident_bytes >> 20,
+            usage::peak_resident_bytes(&system.processes())? >> 20
+        ));
+        outcome.sides.push((turn.name, turn.sample));
+    }
+    let [ours, theirs] = [0, 1].map(|side| outcome.sides[side].1.resident_bytes as f64);
+    outcome.figures = vec![ours / theirs];
+    Ok(outcome)
 }

@@ -1,5 +1,6 @@
 //! The ways to measure a row.
 
+pub(crate) mod budget;
 pub(crate) mod engine_share;
 pub(crate) mod import;
 pub(crate) mod latency;

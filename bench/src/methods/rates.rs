@@ -9,9 +9,12 @@ use crate::systems::{Kind, Pool, Spec, System};
 use crate::turn::{self, Extent};
 use crate::work::Work;
 
-/// Unpipelined SETs fill kvd's memtables slowly. Their rounds are this much longer, so that each
-/// has a flush and the median cannot discard it.
-const SLOW_FLUSH_FACTOR: f64 = 2.5;
+/// Unpipelined writes would need about a minute to reach a checkpoint. Their rounds are shorter by
+/// this factor, which leaves the run's time to the rows that can.
+const UNPIPELINED_FACTOR: f64 = 0.6;
+
+/// [`Round::UntilCheckpoint`] may add this many times the usual extra rounds: by default 75 s.
+const LIGHT_LOAD_FACTOR: u32 = 5;
 
 /// kvd takes its turn, then the baseline.
 pub(crate) fn measure(
@@ -23,9 +26,12 @@ pub(crate) fn measure(
     let ((kvd, work), (baseline, their_work)) = (comparison.ours, comparison.theirs);
     let sizes = setup.sizes;
     let extent = match comparison.round {
-        Round::Short if work.writes() => Extent::Time(sizes.short),
-        // Reads have no flush cycle to average over.
-        Round::Short => Extent::Time(sizes.short / 2),
+        Round::Short if !work.writes() => Extent::Time(sizes.short / 2),
+        Round::Short if work.pipeline == 1 => Extent::Time(sizes.short.mul_f64(UNPIPELINED_FACTOR)),
+        Round::Short => Extent::Checkpoint(sizes.short, sizes.extra_rounds),
+        Round::UntilCheckpoint => {
+            Extent::Checkpoint(sizes.short, LIGHT_LOAD_FACTOR * sizes.extra_rounds)
+        }
         Round::Sustained => Extent::Time(sizes.long),
         Round::Requests(factor) => {
             let count = (sizes.requests as f64 * factor) as u64;
@@ -34,19 +40,18 @@ pub(crate) fn measure(
     };
     // The baseline starts first, so that the two turns are close in time.
     pool.get(baseline, setup)?;
-    let flushes_slowly =
-        work.requests == Work::SET.requests && work.pipeline == 1 && work.clients > 1;
-    let our_extent = match extent {
-        Extent::Time(time) if flushes_slowly => &Extent::Time(time.mul_f64(SLOW_FLUSH_FACTOR)),
-        _ => &extent,
+    let mut take = |spec: Spec, work, extent: &Extent| {
+        let system = pool.get(spec, setup)?;
+        turn::take(system, work, extent, &setup.with_keys(spec.keys(setup)))
     };
-    let ours = turn::take(pool.get(kvd, setup)?, &work, our_extent, setup)?;
-    // Equal counts keep both sides' data alike from row to row. etcd would take too long.
+    let ours = take(kvd, &work, &extent)?;
+    // Equal counts keep the peer's data like kvd's from row to row. etcd would take too long, and
+    // another kvd needs a checkpoint of its own.
     let extent = match baseline.kind {
-        Kind::Etcd(_) => extent,
-        _ => Extent::Counts(ours.counts),
+        Kind::Peer(_) => Extent::Counts(ours.counts),
+        Kind::Etcd(_) | Kind::Kvd(..) => extent,
     };
-    let theirs = turn::take(pool.get(baseline, setup)?, &their_work, &extent, setup)?;
+    let theirs = take(baseline, &their_work, &extent)?;
     Ok(Outcome::of_rates(
         row,
         &ours.rates,

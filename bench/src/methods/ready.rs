@@ -1,7 +1,7 @@
-//! Restart time of a node that was killed under write load.
+//! Restart time of a node that was killed under write load, just before a checkpoint completed.
 
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
@@ -9,34 +9,65 @@ use crate::report::Outcome;
 use crate::resp;
 use crate::rows::Row;
 use crate::setup::Setup;
-use crate::systems::Kvd;
+use crate::systems::{Kvd, Node};
 use crate::template::Template;
 use crate::work::{SET, VALUE_BYTES};
 
-/// Kills and restarts one node in each round.
+/// Each kill takes a cycle of checkpoints and a replay, so there are few.
+const KILLS_MAX: u32 = 2;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The node is killed at this share of the backlog with which the last checkpoint completed.
+const SHARE_OF_PEAK: f64 = 0.97;
+
+/// Recognizes the end of a cycle of checkpoints by the backlog of the cycle before.
+#[derive(Default)]
+struct Cycle {
+    durable_index: Option<u64>,
+    peak: u64,
+    last_peak: Option<u64>,
+}
+
+impl Cycle {
+    /// Takes a reading, and returns whether a checkpoint is about to complete.
+    fn is_ending(&mut self, durable_index: u64, backlog: u64) -> bool {
+        let before = self.durable_index.replace(durable_index);
+        if before.is_some_and(|before| before != durable_index) {
+            self.last_peak = Some(std::mem::take(&mut self.peak)).filter(|peak| *peak > 0);
+            // This reading's backlog may still be the last cycle's.
+            return false;
+        }
+        self.peak = self.peak.max(backlog);
+        self.last_peak
+            .is_some_and(|peak| backlog as f64 >= SHARE_OF_PEAK * peak as f64)
+    }
+
+    /// Keeps only the last peak.
+    fn restart(&mut self) {
+        (self.durable_index, self.peak) = (None, 0);
+    }
+}
+
+/// The result is the longest restart.
 pub(crate) fn measure(row: &Row, setup: &Setup) -> Result<Outcome> {
-    let sizes = setup.sizes;
+    let keys = setup.sizes.keys;
     let mut kvd = Kvd::start(setup, 1, &setup.engine, &[])?;
-    kvd.fill(0..sizes.keys)?;
-    let (mut figures, mut behind) = (Vec::new(), Vec::new());
-    let node = &mut kvd.nodes()[0];
-    for round in 0..sizes.rounds {
+    kvd.fill(0..keys)?;
+    let (mut outcome, mut cycle) = (Outcome::new(row, Vec::new(), Vec::new()), Cycle::default());
+    for _ in 0..setup.sizes.rounds.min(KILLS_MAX) {
+        kvd.drain()?;
+        let node = &mut kvd.nodes()[0];
         let mut writer = node.client()?;
-        let keys = sizes.keys;
-        thread::scope(|scope| {
+        let moment = thread::scope(|scope| {
             scope.spawn(move || {
                 let set = Template::new(SET, VALUE_BYTES);
                 // Until the node is killed.
                 while writer.fill(&set, 0..keys).is_ok() {}
             });
-            // Each round stops at another point of the engine's sync cycle.
-            thread::sleep(sizes.short * (5 + round % 5) / 6);
-            let info = node.info();
+            let moment = await_worst_moment(node, &mut cycle, 3 * setup.sizes.long);
             node.kill();
-            let info = info?;
-            let durable = info.number("backend_durable_index")?;
-            behind.push(info.number("raft_last_log_index")?.saturating_sub(durable));
-            anyhow::Ok(())
+            moment
         })?;
         let began = Instant::now();
         node.spawn()?;
@@ -46,16 +77,58 @@ pub(crate) fn measure(row: &Row, setup: &Setup) -> Result<Outcome> {
             node.client()?.call(&["GET", &resp::key(0)])?.is_some(),
             "the key is gone"
         );
-        eprintln!("  round {}: {took:.3} s", round + 1);
-        figures.push(took);
+        outcome.notes.push(format!("{took:.2} s after {moment}"));
+        outcome.figures.push(took);
     }
-    let longest = figures
-        .iter()
-        .fold(0.0_f64, |longest, took| longest.max(*took));
-    let note = format!(
-        "{} keys of {VALUE_BYTES} bytes, the longest {longest:.3} s; entries of up to 1000 \
-         commands not yet durable in the engine before the kill: {behind:?}",
-        sizes.keys
-    );
-    Ok(Outcome::new(row, figures, Vec::new()).with_note(note))
+    outcome.overall = outcome.figures.iter().copied().reduce(f64::max);
+    Ok(outcome)
+}
+
+/// Waits until a checkpoint is about to complete, at most for `limit`, and describes the moment.
+fn await_worst_moment(node: &Node, cycle: &mut Cycle, limit: Duration) -> Result<String> {
+    let began = Instant::now();
+    cycle.restart();
+    loop {
+        let info = node.info()?;
+        let durable_index = info.number("backend_durable_index")?;
+        let (backlog, unit) = match info.number("backend_replay_estimate_ms") {
+            Ok(ms) => (ms, "ms of estimated replay"),
+            // Earlier releases have no estimate.
+            Err(_) => {
+                let last = info.number("raft_last_log_index")?;
+                (last.saturating_sub(durable_index), "entries to replay")
+            }
+        };
+        if cycle.is_ending(durable_index, backlog) || began.elapsed() > limit {
+            return Ok(match cycle.last_peak {
+                Some(peak) => format!("a kill at {backlog} {unit}; the last peak was {peak}"),
+                None => format!("a kill at {backlog} {unit}; no checkpoint had completed"),
+            });
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_kill_comes_near_the_peak_of_the_cycle_before() {
+        let mut cycle = Cycle::default();
+        // The second cycle ends early, and so lowers the expected peak.
+        let readings = [
+            (1, 50),
+            (1, 100),
+            (2, 100),
+            (2, 80),
+            (3, 5),
+            (3, 70),
+            (3, 79),
+        ];
+        let ending = readings.map(|(index, backlog)| cycle.is_ending(index, backlog));
+        assert_eq!(ending, [false, false, false, false, false, false, true]);
+        cycle.restart();
+        assert!(!cycle.is_ending(9, 10) && cycle.is_ending(9, 80));
+    }
 }

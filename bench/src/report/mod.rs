@@ -41,6 +41,9 @@ pub(crate) struct Outcome {
     pub goal: Option<Goal>,
     /// The figure of each round.
     pub figures: Vec<f64>,
+    /// The result, if it is not the median of the rounds.
+    #[serde(default)]
+    pub overall: Option<f64>,
     /// Each side's name and measurements.
     pub sides: Vec<(String, Sample)>,
     /// Further findings, as text.
@@ -64,13 +67,14 @@ impl Outcome {
             id: row.id.to_owned(),
             goal: row.goal,
             figures,
+            overall: None,
             sides,
             notes: Vec::new(),
             date: String::new(),
         }
     }
 
-    /// The ratio of each of kvd's `rates` to the baseline's median.
+    /// The ratio of the two sides' rates, and that of each of kvd's rounds.
     pub(crate) fn of_rates(
         row: &Row,
         rates: &[f64],
@@ -78,12 +82,14 @@ impl Outcome {
         theirs: (String, Sample),
     ) -> Self {
         let figures = rates.iter().map(|rate| rate / theirs.1.rate).collect();
-        Outcome::new(row, figures, vec![ours, theirs])
+        Outcome {
+            overall: Some(ours.1.rate / theirs.1.rate),
+            ..Outcome::new(row, figures, vec![ours, theirs])
+        }
     }
 
-    /// The median of the rounds.
     fn figure(&self) -> f64 {
-        median(&self.figures)
+        self.overall.unwrap_or_else(|| median(&self.figures))
     }
 
     /// `None` if it has no target.

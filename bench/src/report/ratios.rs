@@ -2,7 +2,7 @@
 
 use super::curves::escaped;
 use super::{Outcome, Report};
-use crate::rows::{self, Row};
+use crate::rows::{self, Method, Row};
 
 const WIDTH: f64 = 760.0;
 const BARS_LEFT: f64 = 330.0;
@@ -21,10 +21,11 @@ pub(crate) fn svg(report: &Report) -> String {
             continue;
         };
         let title = match row.against {
-            _ if row.goal.is_some_and(|goal| goal.less) => {
-                "Latency relative to etcd, memory relative to Redis, restart time (lower is better)"
-                    .to_owned()
+            _ if row.goal.is_some_and(|goal| goal.less) => match row.method {
+                Method::Ready => "Restart time in seconds (lower is better)",
+                _ => "Latency relative to etcd, memory relative to Redis (lower is better)",
             }
+            .to_owned(),
             "peer" => format!(
                 "Throughput relative to {} with appendfsync always",
                 report.peer

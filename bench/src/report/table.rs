@@ -1,19 +1,30 @@
 //! The report as text: tables in Markdown.
 
 use super::{Outcome, Report};
-use crate::rows::{self, Method};
+use crate::rows::{self, Goal, Method};
 
 const RESULTS_HEADER: &str = "\
-| row | work | against | kvd, /s | baseline, /s | result | range | target | |
-| --- | --- | --- | --- | --- | --- | --- | --- | --- |";
+| row | work | against | kvd, /s | CPU, µs | baseline, /s | CPU, µs | result | range | target | |
+| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |";
 
 const DETAILS_HEADER: &str = "\
 Latencies are in ms. CPU time and bytes written are per request, and include the background work \
 until the system has settled. They and the resident memory are sums over all nodes.
 
-| row | system | /s | p50 | p99 | max | CPU, µs | bytes | MiB | settled, s | commands/entry | \
-entries/sync |
-| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |";
+| row | system | /s | p50 | p99 | max | CPU, µs | bytes | MiB | settled, s | checkpoints | \
+commands/entry | entries/sync |
+| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |";
+
+/// The targets for the main table's ratios against the peer: their geometric mean, and the lowest of
+/// those that have a target.
+const MEAN_GOAL: Goal = Goal {
+    less: false,
+    target: 0.9,
+};
+const LOWEST_GOAL: Goal = Goal {
+    less: false,
+    target: 0.6,
+};
 
 /// The whole report.
 pub(crate) fn text(report: &Report) -> String {
@@ -29,7 +40,7 @@ pub(crate) fn text(report: &Report) -> String {
     if !details.is_empty() {
         parts.push(format!("{DETAILS_HEADER}\n{details}"));
     }
-    parts.extend([each(notes), summary(report)]);
+    parts.extend([each(notes), against_peer(report), summary(report)]);
     parts.retain(|part| !part.is_empty());
     parts.join("\n")
 }
@@ -46,11 +57,15 @@ fn line(outcome: &Outcome, cells: &[String]) -> String {
 fn result(outcome: &Outcome) -> String {
     let row = rows::all().find(|row| row.id == outcome.id);
     let (what, against) = row.map_or(("", ""), |row| (row.what, row.against));
-    let shows_rates = row.is_some_and(|row| !matches!(row.method, Method::Memory));
-    let rate = |side: usize| match outcome.sides.get(side) {
-        Some((_, sample)) if shows_rates => grouped(sample.rate),
-        _ => String::new(),
-    };
+    let shows_rates = row.is_some_and(|row| {
+        !matches!(
+            row.method,
+            Method::Memory | Method::Resident | Method::Budget(_)
+        )
+    });
+    let side = |side: usize| outcome.sides.get(side).filter(|_| shows_rates);
+    let rate = |n| side(n).map_or_else(String::new, |(_, sample)| grouped(sample.rate));
+    let cpu = |n| side(n).map_or_else(String::new, |(_, sample)| measured(sample.cpu_us, 1));
     let mut figures = outcome.figures.clone();
     figures.sort_by(f64::total_cmp);
     let range = match figures[..] {
@@ -60,27 +75,34 @@ fn result(outcome: &Outcome) -> String {
     let target = outcome
         .goal
         .map(|goal| format!("{} {}", if goal.less { '≤' } else { '≥' }, goal.target));
-    let verdict = outcome
-        .meets_target()
-        .map_or("", |met| if met { "met" } else { "**missed**" });
     let cells = [
         what.to_owned(),
         against.to_owned(),
         rate(0),
+        cpu(0),
         rate(1),
+        cpu(1),
         format!("**{}**", short(outcome.figure())),
         range,
         target.unwrap_or_default(),
-        verdict.to_owned(),
+        outcome.meets_target().map_or("", verdict).to_owned(),
     ];
     line(outcome, &cells)
 }
 
-fn details(outcome: &Outcome) -> String {
-    let measured = |figure: f64, decimals: usize| match figure > 0.0 {
+fn verdict(met: bool) -> &'static str {
+    if met { "met" } else { "**missed**" }
+}
+
+/// Nothing for a figure that was not measured.
+fn measured(figure: f64, decimals: usize) -> String {
+    match figure > 0.0 {
         true => format!("{figure:.decimals$}"),
         false => String::new(),
-    };
+    }
+}
+
+fn details(outcome: &Outcome) -> String {
     let lines = outcome.sides.iter().map(|(system, sample)| {
         let cells = [
             system.clone(),
@@ -92,6 +114,9 @@ fn details(outcome: &Outcome) -> String {
             measured(sample.written_bytes, 0),
             measured((sample.resident_bytes >> 20) as f64, 0),
             measured(sample.settle_seconds, 1),
+            sample
+                .checkpoints
+                .map_or_else(String::new, |rounds| rounds.to_string()),
             measured(sample.commands_per_entry.unwrap_or_default(), 1),
             measured(sample.entries_per_sync.unwrap_or_default(), 1),
         ];
@@ -103,6 +128,35 @@ fn details(outcome: &Outcome) -> String {
 fn notes(outcome: &Outcome) -> String {
     let item = |note| format!("- `{}`: {note}\n", outcome.id);
     outcome.notes.iter().map(item).collect()
+}
+
+/// The geometric mean of the main table's ratios against the peer, and the lowest with a target.
+fn against_peer(report: &Report) -> String {
+    let rows = rows::TABLE.iter().filter(|row| row.against == "peer");
+    let outcomes: Vec<_> = rows
+        .clone()
+        .filter_map(|row| report.outcome(row.id))
+        .collect();
+    if outcomes.is_empty() {
+        return String::new();
+    }
+    let judged = |figure: f64, goal: Goal| {
+        let verdict = verdict(goal.is_met_by(figure));
+        format!("**{}** (target {}, {verdict})", short(figure), goal.target)
+    };
+    let logarithms: f64 = outcomes.iter().map(|outcome| outcome.figure().ln()).sum();
+    let mut text = format!(
+        "Geometric mean of {} of the main table's {} rows against the peer: {}.\n",
+        outcomes.len(),
+        rows.count(),
+        judged((logarithms / outcomes.len() as f64).exp(), MEAN_GOAL)
+    );
+    let with_target = outcomes.iter().filter(|outcome| outcome.goal.is_some());
+    if let Some(lowest) = with_target.min_by(|a, b| a.figure().total_cmp(&b.figure())) {
+        let figure = judged(lowest.figure(), LOWEST_GOAL);
+        text += &format!("The lowest with a target is `{}`: {figure}.\n", lowest.id);
+    }
+    text
 }
 
 /// How many targets are met, and how much of the main table is missing.
@@ -148,33 +202,54 @@ mod tests {
     use crate::sample::Sample;
 
     #[test]
-    fn a_row_is_judged_by_the_ratio_of_the_medians() {
-        let side = |rate| (String::new(), Sample::of_rate(rate));
+    fn a_row_is_judged_by_the_ratio_of_the_rates() {
+        let side = |rate| {
+            let sample = Sample {
+                cpu_us: 450.0 / rate,
+                ..Sample::of_rate(rate)
+            };
+            (String::new(), sample)
+        };
         let outcome = Outcome::of_rates(
             &rows::TABLE[0],
-            &[200.0, 50.0, 90.0],
+            &[200.0, 50.0, 150.0],
             side(90.0),
             side(100.0),
         );
         assert_eq!(
             result(&outcome),
-            "| `set-p16` | SET, P=16 | peer | 90 | 100 | **0.900** | 0.500 to 2.00 | ≥ 0.8 | met |\n"
+            "| `set-p16` | SET, P=16 | peer | 90 | 5.0 | 100 | 4.5 | **0.900** | 0.500 to 2.00 | \
+             ≥ 1 | **missed** |\n"
         );
     }
 
     #[test]
     fn the_report_shows_misses_details_and_notes() {
-        let mut report = report(&[("ready", 2.0), ("get-10x", 0.1), ("set-c1", 0.9)]);
+        let mut report = report(&[("ready", 12.0), ("get-10x", 0.1), ("set-c1", 0.9)]);
         report.outcomes[0].notes.push("one thing".to_owned());
         report.outcomes[1]
             .sides
             .push(("kvd".to_owned(), Sample::of_rate(7.0)));
         let text = text(&report);
         for part in [
-            "≤ 1 | **missed**",
+            "≤ 10 | **missed**",
             "| `get-10x` | kvd | 7 |",
             "- `ready`: one thing",
             "1 of 2 targets are met. 2 of the main",
+        ] {
+            assert!(text.contains(part), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_mean_has_all_main_rows_against_the_peer_and_the_lowest_has_a_target() {
+        let main = [("set-p16", 64.0), ("script", 0.5), ("get-10x", 0.25)];
+        let others = [("set3-c50", 0.1), ("set-c1", 0.1), ("memory", 0.1)];
+        let text = against_peer(&report(&[main, others].concat()));
+        for part in [
+            "mean of 3 of",
+            "**2.00** (target 0.9, met)",
+            "`script`: **0.500** (target 0.6, **missed**)",
         ] {
             assert!(text.contains(part), "{text}");
         }

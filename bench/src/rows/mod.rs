@@ -1,5 +1,6 @@
 //! The benchmark rows: workload, baseline and target.
 
+mod capacity;
 mod data_types;
 mod strings;
 mod table;
@@ -16,6 +17,7 @@ pub(crate) const TABLE: &[Row] = table::ROWS;
 /// The sets by name, in the order in which they run.
 pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("table", TABLE),
+    ("capacity", capacity::ROWS),
     ("operations", strings::OPERATIONS),
     ("layout", data_types::LAYOUT),
     ("more", strings::MORE),
@@ -67,6 +69,12 @@ pub(crate) enum Method {
     EngineShare(&'static str),
     /// Resident memory against Redis's.
     Memory,
+    /// The same with default flags and after writes, against the peer's.
+    Resident,
+    /// The rate of loading a large data set against a small one's.
+    Load,
+    /// Peak memory under `--maxmemory`, with values of this many bytes.
+    Budget(u32),
     /// The time from a start after `kill -9` to the first reply.
     Ready,
     /// A large data set against a small one.
@@ -94,6 +102,8 @@ pub(crate) struct Comparison {
 pub(crate) enum Round {
     /// `--seconds`.
     Short,
+    /// `--seconds`, and as many further rounds as even a light load needs for a checkpoint.
+    UntilCheckpoint,
     /// `--long`.
     Sustained,
     /// This multiple of `--requests`.
@@ -178,6 +188,7 @@ impl Method {
         match self {
             Method::Rates(rates) if !rates.new_servers => vec![rates.ours.0, rates.theirs.0],
             Method::Latency => vec![Spec::KVD3, Spec::ETCD3],
+            Method::Load => vec![Spec::KVD_MANY, Spec::KVD],
             _ => Vec::new(),
         }
     }
@@ -197,7 +208,7 @@ impl Method {
         match self {
             Method::Rates(rates) => Some(rates.theirs.0.kind),
             Method::Latency | Method::Tail(_) => Some(Spec::ETCD3.kind),
-            Method::Memory => Some(Spec::PEER.kind),
+            Method::Memory | Method::Resident => Some(Spec::PEER.kind),
             _ => None,
         }
     }

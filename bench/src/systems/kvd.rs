@@ -104,12 +104,7 @@ impl Kvd {
         for node in &self.nodes {
             until("a node has flushed all writes", POLL_INTERVAL, || {
                 let info = node.info()?;
-                let durable = match info.text("backend_capabilities") {
-                    Some(caps) if caps.split(',').any(|cap| cap == "durable") => {
-                        info.number("backend_durable_index")?
-                    }
-                    _ => u64::MAX,
-                };
+                let durable = info.durable_index()?.unwrap_or(u64::MAX);
                 let stored = info.number("raft_applied_index")?.min(durable);
                 let compacting = info.text("backend_compacting") == Some("1");
                 Ok((stored >= last && !compacting).then_some(()))
@@ -234,9 +229,9 @@ impl Node {
             .map(drop)
     }
 
-    /// All sections of INFO.
+    /// The sections of INFO on Raft and the engine. Others would add work to a loaded node.
     pub(crate) fn info(&self) -> Result<Info> {
-        let text = self.client()?.call(&["INFO", "everything"])?;
+        let text = self.client()?.call(&["INFO", "raft", "backend"])?;
         Ok(Info(text.unwrap_or_default()))
     }
 }
@@ -248,6 +243,15 @@ impl Info {
     /// A field.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         field(&self.0, &format!("{name}:"))
+    }
+
+    /// The index of the last checkpoint; `None` if the engine is not durable.
+    pub(super) fn durable_index(&self) -> Result<Option<u64>> {
+        let capabilities = self.text("backend_capabilities").unwrap_or_default();
+        let durable = capabilities.split(',').any(|name| name == "durable");
+        durable
+            .then(|| self.number("backend_durable_index"))
+            .transpose()
     }
 
     /// A field that is a number.

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 
 use self::etcd::Etcd;
-pub(crate) use self::kvd::Kvd;
+pub(crate) use self::kvd::{Kvd, Node};
 pub(crate) use self::pool::Pool;
 pub(crate) use self::redis::Redis;
 pub(crate) use self::spec::{Kind, Profile, Spec};
@@ -23,10 +23,10 @@ use crate::load::driver::Schedule;
 use crate::load::{self, pipeline};
 use crate::random::Random;
 use crate::resp::Client;
-use crate::sample::{Load, LogCounters};
+use crate::sample::{Load, LogCounters, Sample};
 use crate::setup::Setup;
 use crate::template::Template;
-use crate::usage;
+use crate::usage::{self, Usage};
 use crate::work::{Fill, Requests, Route, SET, Work};
 
 /// The time limit for a start, an election or a sync.
@@ -38,6 +38,8 @@ pub(crate) struct System {
     server: Server,
     /// How many requests of each kind it has had.
     sent: HashMap<Requests, u64>,
+    /// The measurement of loading its initial keys.
+    loading: Sample,
 }
 
 enum Server {
@@ -70,11 +72,12 @@ impl System {
             name,
             server,
             sent: HashMap::new(),
+            loading: Sample::default(),
         };
         match (&mut system.server, spec.value_bytes) {
             (_, None) => {}
             (Server::Etcd(etcd), Some(bytes)) => etcd.fill(setup.sizes.etcd_keys, bytes)?,
-            (_, Some(bytes)) => system.load(SET, bytes, 0..setup.sizes.keys)?,
+            (_, Some(bytes)) => system.loading = system.load(SET, bytes, 0..spec.keys(setup))?,
         }
         Ok(system)
     }
@@ -96,13 +99,25 @@ impl System {
         }
     }
 
-    fn load(&self, command: &str, value_bytes: u32, numbers: Range<u64>) -> Result<()> {
+    /// The name and the measurement of loading its initial keys.
+    pub(crate) fn loading(&self) -> (String, Sample) {
+        (format!("{}: load", self.name), self.loading.clone())
+    }
+
+    /// The rate counts until the last reply, and the cost until the system has settled.
+    fn load(&self, command: &str, value_bytes: u32, numbers: Range<u64>) -> Result<Sample> {
         if numbers.is_empty() {
-            return Ok(());
+            return Ok(Sample::default());
         }
+        let (count, processes) = (numbers.end - numbers.start, self.processes());
         let mut client = Client::connect(self.port(Route::Leader)?)?;
+        let (before, began) = (Usage::of_all(&processes)?, Instant::now());
         client.fill(&Template::new(command, value_bytes), numbers)?;
-        self.settle()
+        let mut sample = Sample::of_rate(count as f64 / began.elapsed().as_secs_f64());
+        sample.resident_bytes = usage::resident_bytes(&processes)?;
+        self.settle()?;
+        sample.set_cost(Usage::of_all(&processes)? - before, count);
+        Ok(sample)
     }
 
     /// The port for a route. Sets the read level of a kvd follower to match.
@@ -183,6 +198,14 @@ impl System {
         match &mut self.server {
             Server::Kvd { kvd, .. } => Some(kvd),
             _ => None,
+        }
+    }
+
+    /// The index of the leader's last checkpoint; `None` unless it is kvd on a durable engine.
+    pub(crate) fn durable_index(&self) -> Result<Option<u64>> {
+        match &self.server {
+            Server::Kvd { kvd, .. } => kvd.leader()?.info()?.durable_index(),
+            _ => Ok(None),
         }
     }
 

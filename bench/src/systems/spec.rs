@@ -17,6 +17,8 @@ pub(crate) struct Spec {
     pub engine: Option<&'static str>,
     /// The size of the initial keys' values; `None` for an empty server.
     pub value_bytes: Option<u32>,
+    /// Whether it has the large data set.
+    pub many_keys: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,12 +39,18 @@ pub(crate) enum Profile {
     EngineCache(u64),
     /// The read cache and the engine's together hold a tenth of the keys and values.
     SmallCaches,
+    /// `--maxmemory`, in MiB.
+    Budget(u64),
     /// A TLS listener beside the plain one; for a single node.
     Tls,
 }
 
 impl Spec {
     pub(crate) const KVD: Spec = Spec::kvd(1, Profile::Default);
+    pub(crate) const KVD_MANY: Spec = Spec {
+        many_keys: true,
+        ..Spec::KVD
+    };
     pub(crate) const KVD3: Spec = Spec::kvd(3, Profile::Default);
     pub(crate) const PEER: Spec = Spec::new(Kind::Peer(Some("always")));
     pub(crate) const ETCD3: Spec = Spec::new(Kind::Etcd(3));
@@ -52,6 +60,7 @@ impl Spec {
             kind,
             engine: None,
             value_bytes: Some(VALUE_BYTES),
+            many_keys: false,
         }
     }
 
@@ -74,11 +83,20 @@ impl Spec {
         self
     }
 
+    /// The number of keys that it is loaded with, and that its clients use.
+    pub(crate) fn keys(&self, setup: &Setup) -> u64 {
+        match self.many_keys {
+            true => setup.sizes.many,
+            false => setup.sizes.keys,
+        }
+    }
+
     pub(super) fn name(&self, setup: &Setup) -> String {
         let engine = self.engine.unwrap_or(&setup.engine);
         let program = setup.peer.rsplit('/').next().unwrap_or_default();
         let peer = program.trim_end_matches("-server");
         match self.kind {
+            Kind::Kvd(1, _) if self.many_keys => format!("kvd, {engine}, many keys"),
             Kind::Kvd(1, _) => format!("kvd, {engine}"),
             Kind::Kvd(nodes, _) => format!("kvd, {engine}, {nodes} nodes"),
             Kind::Peer(Some(fsync)) => format!("{peer}, {fsync}"),
@@ -107,6 +125,7 @@ impl Profile {
                 flags.push(format!("--read-cache-bytes={each}"));
                 flags
             }
+            Profile::Budget(mib) => vec![format!("--maxmemory={mib}mb")],
             Profile::Tls => {
                 certificates::create(&setup.dir)?;
                 let dir = setup.dir.display();
