@@ -7,8 +7,9 @@
 use std::ops::Range;
 
 use bytes::{Buf, Bytes};
+use smallvec::SmallVec;
 
-use super::collection::{Collection, Entry, Tree, damaged};
+use super::collection::{Collection, Entry, Tree, concat, damaged};
 use super::{Failure, hash48};
 
 const SMALL_MEMBERS_MAX: u64 = 128;
@@ -107,9 +108,17 @@ impl Collection<'_> {
         &self,
         ranks: Range<u64>,
     ) -> impl Iterator<Item = Result<(Bytes, Bytes), Failure>> {
-        let entries = self.entries(Tree::MAIN, ranks, false).heads();
-        entries
-            .map(|entry| entry.and_then(|entry| Ok((self.without_hash(entry.key)?, entry.value))))
+        self.entries(Tree::MAIN, ranks, false).map_rows(|row| {
+            let head = Bytes::copy_from_slice(row.value_head());
+            Ok((self.without_hash(row.load_key()?)?, head))
+        })
+    }
+
+    /// The member in a key of the index.
+    #[inline]
+    pub(crate) fn member_in<'k>(&self, key: &'k [u8]) -> Result<&'k [u8], Failure> {
+        let start = if self.is_small() { 0 } else { HASH_BYTES };
+        key.get(start..).ok_or_else(damaged)
     }
 
     /// One step of a scan: the ranks of about `count` members from `cursor` on, and the next cursor,
@@ -152,6 +161,6 @@ impl Collection<'_> {
     }
 }
 
-fn hashed(member: &[u8]) -> Vec<u8> {
-    [&hash48(member).to_be_bytes()[8 - HASH_BYTES..], member].concat()
+fn hashed(member: &[u8]) -> SmallVec<[u8; 128]> {
+    concat(&hash48(member).to_be_bytes()[8 - HASH_BYTES..], member)
 }

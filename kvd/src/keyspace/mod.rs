@@ -17,6 +17,7 @@ mod lookahead;
 mod members;
 mod record;
 pub(crate) mod sorted_set;
+mod source;
 pub mod stream;
 pub(crate) mod streams;
 mod string;

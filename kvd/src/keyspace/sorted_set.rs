@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes};
 
-use super::collection::{Collection, Edit, Entry, Tree, damaged};
+use super::collection::{Collection, Edit, Entry, Tree, concat, damaged};
 use super::{Failure, Kind, View};
 
 const BY_SCORE: Tree = Tree(1);
@@ -64,7 +64,7 @@ impl<'a> SortedSet<'a> {
     /// The rank that `member` has, or would have, with this score.
     pub(crate) fn rank(&self, member: &[u8], score: f64) -> Result<u64, Failure> {
         self.collection
-            .rank(BY_SCORE, &[&encode_score(score), member].concat())
+            .rank(BY_SCORE, &concat(&encode_score(score), member))
     }
 
     /// The number of members below a boundary between scores.
@@ -116,14 +116,20 @@ impl<'a> SortedSet<'a> {
             .map(|entry| decode(entry?))
     }
 
-    /// As [`Self::range`], for a caller that keeps all the members.
-    pub(crate) fn whole_range(
+    /// As [`Self::range`], but lends each member and its score to `visit`.
+    pub(crate) fn for_each<E: From<Failure>>(
         &self,
         ranks: Range<u64>,
         reverse: bool,
-    ) -> impl Iterator<Item = Result<Scored, Failure>> {
-        let entries = self.collection.entries(BY_SCORE, ranks, reverse);
-        entries.sharing().map(|entry| decode(entry?))
+        mut visit: impl FnMut(&[u8], f64) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut rows = self.collection.entries(BY_SCORE, ranks, reverse);
+        while let Some(row) = rows.next_row()? {
+            let key = row.key()?;
+            let score = decode_score(&key)?;
+            visit(&key[size_of::<f64>()..], score)?;
+        }
+        Ok(())
     }
 
     /// Sets the score of `member` and returns the old one. An equal score is not a change.
@@ -135,7 +141,7 @@ impl<'a> SortedSet<'a> {
                 self.unlink(old, member)?;
             }
             self.collection
-                .put(BY_SCORE, &[&stored, member].concat(), b"")?;
+                .put(BY_SCORE, &concat(&stored, member), b"")?;
         }
         old.as_deref().map(decode_score).transpose()
     }
@@ -185,7 +191,7 @@ impl<'a> SortedSet<'a> {
     fn unlink(&mut self, stored_score: &[u8], member: &[u8]) -> Result<(), Failure> {
         let removed = self
             .collection
-            .remove(BY_SCORE, &[stored_score, member].concat())?;
+            .remove(BY_SCORE, &concat(stored_score, member))?;
         removed.map(drop).ok_or_else(damaged)
     }
 }

@@ -4,18 +4,21 @@ mod expiry;
 mod import;
 mod keys;
 mod long_savepoint;
+mod pages;
 mod records;
 
 use bytes::Bytes;
 
 pub(crate) use self::long_savepoint::LongSavepoint;
+pub(super) use self::pages::ChangedPages;
 use super::databases::Space;
 use super::encoding::{self, Place};
 use super::record::{self, State, Version};
-use super::view::{Source, View};
+use super::source::Source;
+use super::view::View;
 use super::watch::{self, History};
 use super::{Databases, Db, Failure, Limits, What};
-use crate::storage::{Layer, LayerKey, Read, Stack};
+use crate::storage::{Layer, LayerKey, Read};
 
 /// How setting a value affects the key's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,7 +39,9 @@ pub enum Expire {
 pub struct Txn<'a> {
     base: &'a dyn Read,
     layer: Layer,
-    /// The undo log.
+    /// Newer than `layer`, into which they move at the end.
+    pages: ChangedPages,
+    /// The undo log of `layer`.
     undo: Vec<Undo>,
     databases: Databases,
     /// The table that `base` holds.
@@ -73,6 +78,7 @@ struct Undo {
 #[derive(Debug, Clone, Copy)]
 pub struct Savepoint {
     undo: usize,
+    pages: usize,
     events: usize,
     removed: usize,
     databases: Databases,
@@ -157,6 +163,7 @@ impl<'a> Txn<'a> {
         Txn {
             base,
             layer: Layer::new(),
+            pages: ChangedPages::default(),
             undo: Vec::new(),
             databases,
             stored: databases,
@@ -186,7 +193,7 @@ impl<'a> Txn<'a> {
         self.replicated_ms = self.replicated_ms.max(replicated_ms);
         self.seed = seed;
         self.derived_bytes = 0;
-        self.undo.clear();
+        self.release_savepoints();
     }
 
     /// Lets the next entry begin at an earlier time than the last.
@@ -299,7 +306,7 @@ impl<'a> Txn<'a> {
 
     /// The keys and values of all changes so far, in bytes.
     pub fn bytes(&self) -> usize {
-        self.layer.bytes()
+        self.layer.bytes() + self.pages.bytes()
     }
 
     /// Removes the keys of all databases at once.
@@ -360,6 +367,7 @@ impl<'a> Txn<'a> {
     pub fn savepoint(&self) -> Savepoint {
         Savepoint {
             undo: self.undo.len(),
+            pages: self.pages.savepoint(),
             events: self.event_count(),
             removed: self.removed.as_ref().map_or(0, Vec::len),
             databases: self.databases,
@@ -378,6 +386,7 @@ impl<'a> Txn<'a> {
             let undo = self.undo.pop().expect("longer than the savepoint");
             self.layer.restore(undo.key, undo.old);
         }
+        self.pages.rollback(savepoint.pages);
         if let Some(events) = &mut self.events {
             events.truncate(savepoint.events);
         }
@@ -414,10 +423,12 @@ impl<'a> Txn<'a> {
     /// Frees the values that were kept for rollback. All savepoints are void afterwards.
     pub(crate) fn release_savepoints(&mut self) {
         self.undo.clear();
+        self.pages.release_savepoints();
     }
 
     /// All changes, as one.
     pub(crate) fn end(mut self) -> Finished {
+        self.pages.drain_into(&mut self.layer);
         self.databases.write(&self.stored, &mut self.layer);
         if !self.layer.is_empty() {
             self.layer.count_all(
@@ -449,7 +460,7 @@ impl<'a> Txn<'a> {
     }
 
     fn source(&self) -> Source<'_> {
-        Stack::new(self.base, std::slice::from_ref(&self.layer))
+        Source::with_changes(self.base, &self.layer, &self.pages)
     }
 
     fn space(&self) -> &Space {

@@ -12,9 +12,10 @@ use bytes::Bytes;
 use super::collection::Collection;
 use super::encoding::{self, Place};
 use super::record::{self, Header, Kind, RecordMeta, State, Version};
+use super::source::Source;
 use super::string::{append_to, visit_chunks};
 use super::{Databases, Db, Failure, KEY_BYTES_MAX, corruption};
-use crate::storage::{self, Flow, Layer, Range, Read, Stack};
+use crate::storage::{self, Flow, Range, Read};
 
 /// The lower bound of [`View::modified`] for absent keys, above any log index.
 pub(super) const ABSENT: u64 = 1 << 63;
@@ -46,9 +47,6 @@ pub struct View<'a> {
     lookups: Cell<Lookups>,
 }
 
-/// A base with a transaction's memtable over it, or with none.
-pub(super) type Source<'a> = Stack<'a, Layer>;
-
 impl<'a> View<'a> {
     /// A view of database 0 in `read`, whose last applied entry has the stamp `replicated_ms`; TTLs are computed
     /// with `now_ms`, or with `replicated_ms` where that is later.
@@ -63,7 +61,7 @@ impl<'a> View<'a> {
 
     /// As [`Self::new`], without reading the state: it must be the one that `read` holds.
     pub fn with_state(read: &'a dyn Read, state: State, replicated_ms: u64, now_ms: u64) -> Self {
-        Self::of(Stack::new(read, &[]), state, replicated_ms, now_ms)
+        Self::of(Source::new(read), state, replicated_ms, now_ms)
     }
 
     /// A view of any database. `databases` must be the table that `read` holds.
@@ -74,7 +72,7 @@ impl<'a> View<'a> {
         replicated_ms: u64,
         now_ms: u64,
     ) -> Self {
-        Self::within(Stack::new(read, &[]), databases, db, replicated_ms, now_ms)
+        Self::within(Source::new(read), databases, db, replicated_ms, now_ms)
     }
 
     pub(super) fn within(

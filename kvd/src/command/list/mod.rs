@@ -231,10 +231,7 @@ fn lrange(call: &Call<'_>, view: &View<'_>) -> Answer {
 /// The array of the elements with these ranks, in their order as seen from one end.
 fn elements(call: &Call<'_>, list: &Collection<'_>, ranks: Range<u64>, from: End) -> Answer {
     let mut array = BoundedArray::expecting(call, ranks.end - ranks.start)?;
-    for entry in list
-        .entries(Tree::MAIN, ranks, from == End::Right)
-        .sharing()
-    {
+    for entry in list.entries(Tree::MAIN, ranks, from == End::Right) {
         array.add(entry?.value)?;
     }
     array.finish()

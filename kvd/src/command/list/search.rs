@@ -61,12 +61,18 @@ fn occurrences(
     distances: Range<u64>,
 ) -> impl Iterator<Item = Result<u64, Failure>> {
     let ranks = from.ranks(list, distances.clone());
-    list.entries(Tree::MAIN, ranks, from == End::Right)
-        .zip(distances)
-        .filter_map(move |(entry, distance)| match entry {
-            Ok(entry) => (entry.value == element).then_some(Ok(distance)),
-            Err(failure) => Some(Err(failure.into())),
-        })
+    let mut rows = list.entries(Tree::MAIN, ranks, from == End::Right);
+    let mut searched = distances.start;
+    let mut find = move || {
+        while let Some(row) = rows.next_row()? {
+            searched += 1;
+            if row.value_equals(element)? {
+                return Ok(Some(searched - 1));
+            }
+        }
+        Ok(None)
+    };
+    std::iter::from_fn(move || find().transpose())
 }
 
 /// Splits a signed number of matches into the end where the search starts and its magnitude.

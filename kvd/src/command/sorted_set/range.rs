@@ -193,7 +193,7 @@ fn range(call: &Call<'_>, view: &View<'_>, form: Form) -> Result<Reply, Failure>
     output::array(
         call,
         ranks.end - ranks.start,
-        set.whole_range(ranks, query.reverse),
+        set.range(ranks, query.reverse),
         query.with_scores,
     )
 }

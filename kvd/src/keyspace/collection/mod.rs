@@ -17,21 +17,26 @@
 
 mod page;
 mod pager;
+mod scan;
 mod search;
 #[cfg(test)]
 mod tests;
 mod update;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 pub(crate) use self::page::{PAGE_BYTES, damaged, put_sized, put_varint, sized, varint};
 use self::pager::{DirtyPages, Pager};
 use super::record::{FieldDeadlines, Header, Kind, Layout};
-use super::view::Source;
+use super::source::Source;
 use super::{Failure, View};
 
 /// No page, and no record of a collection, is longer.
 pub(crate) const ENGINE_VALUE_BYTES: u64 = 32 << 10;
+
+/// The most room to grow that a page gets when it is copied for a write.
+pub(super) const SPARE_BYTES_MAX: usize = 160;
 
 /// The number of a tree within its collection. A tree that was never written is empty.
 #[derive(Debug, Clone, Copy)]
@@ -54,7 +59,7 @@ pub(crate) struct Collection<'a> {
     kind: Kind,
     /// The record that it was opened from.
     origin: Option<Header>,
-    attributes: Vec<u8>,
+    attributes: SmallVec<[u8; 48]>,
     roots: Vec<Root>,
     pager: Pager<'a>,
     changed: bool,
@@ -124,7 +129,7 @@ impl<'a> Collection<'a> {
         Collection {
             kind,
             origin: None,
-            attributes: Vec::new(),
+            attributes: SmallVec::new(),
             roots: Vec::new(),
             pager: Pager::new(source, None, 0, 0),
             changed: false,
@@ -144,7 +149,7 @@ impl<'a> Collection<'a> {
             match (varint(payload, &mut at), sized(payload, &mut at)) {
                 (Some(entries), Some(page @ [_, ..])) => roots.push(Root {
                     entries,
-                    page: page.to_vec(),
+                    page: page::copy(page, SPARE_BYTES_MAX),
                 }),
                 _ => return Err(damaged()),
             }
@@ -152,7 +157,7 @@ impl<'a> Collection<'a> {
         Ok(Collection {
             kind: header.meta.kind,
             origin: Some(*header),
-            attributes: attributes.to_vec(),
+            attributes: SmallVec::from_slice(attributes),
             roots,
             pager: Pager::new(source, header.layout.pages, next, bytes),
             changed: false,
@@ -204,8 +209,8 @@ impl<'a> Collection<'a> {
     }
 
     pub(crate) fn set_attributes(&mut self, attributes: &[u8]) {
-        self.changed |= self.attributes != attributes;
-        attributes.clone_into(&mut self.attributes);
+        self.changed |= self.attributes() != attributes;
+        self.attributes = SmallVec::from_slice(attributes);
     }
 
     /// Counts the collection as modified, for WATCH and events, even if its contents are equal.
@@ -252,6 +257,14 @@ impl<'a> Collection<'a> {
             .get(tree.0)
             .map_or(page::EMPTY_LEAF, |root| &root.page)
     }
+}
+
+/// A key or value made of two parts, on the stack if it is short.
+pub(super) fn concat(first: &[u8], second: &[u8]) -> SmallVec<[u8; 128]> {
+    let mut bytes = SmallVec::with_capacity(first.len() + second.len());
+    bytes.extend_from_slice(first);
+    bytes.extend_from_slice(second);
+    bytes
 }
 
 /// The total size of the pages that a record's payload declares.

@@ -92,15 +92,24 @@ impl<'p> Cell<'p> {
 }
 
 impl Child {
-    /// Appends it as a value field.
-    pub(super) fn put(self, out: &mut Vec<u8>) {
-        let length = out.len();
-        out.push(0);
-        put_varint(out, self.page);
-        put_varint(out, self.entries);
-        out[length] = (out.len() - length - 1) as u8;
+    /// Encodes it as a value field.
+    pub(super) fn encode(self, field: &mut [u8; CHILD_BYTES_MAX]) -> &[u8] {
+        let mut end = 1;
+        for mut number in [self.page, self.entries] {
+            while number >= 0x80 {
+                field[end] = number as u8 | 0x80;
+                (number, end) = (number >> 7, end + 1);
+            }
+            field[end] = number as u8;
+            end += 1;
+        }
+        field[0] = end as u8 - 1;
+        &field[..end]
     }
 }
+
+/// A length and two varints.
+const CHILD_BYTES_MAX: usize = 21;
 
 /// The encoding of a field without bytes.
 pub(super) const EMPTY_FIELD: &[u8] = &[0];
@@ -110,7 +119,7 @@ pub(super) fn is_leaf(page: &[u8]) -> bool {
 }
 
 pub(super) fn cells(page: &[u8]) -> Result<Vec<Cell<'_>>, Failure> {
-    let (mut cells, mut at) = (Vec::new(), FIRST_CELL);
+    let (mut cells, mut at) = (Vec::with_capacity(16), FIRST_CELL);
     while at < page.len() {
         let cell = Cell::at(page, at)?;
         at = cell.end;
@@ -119,12 +128,62 @@ pub(super) fn cells(page: &[u8]) -> Result<Vec<Cell<'_>>, Failure> {
     Ok(cells)
 }
 
-/// The end of the cell at `start`. The cells of a list's inner pages are skipped without decoding.
+/// The key and the end of the cell at `start`, if both of its lengths take one byte. That holds
+/// for most cells, and costs much less than [`Cell::at`].
+#[inline(always)]
+pub(super) fn short_cell(page: &[u8], start: usize) -> Option<(&[u8], usize)> {
+    let (&key_len @ ..0x80, rest) = page.get(start..)?.split_first()? else {
+        return None;
+    };
+    let (key, &[value_len @ ..0x80, ..]) = rest.split_at_checked(key_len.into())? else {
+        return None;
+    };
+    let end = start + 2 + key.len() + usize::from(value_len);
+    (end <= page.len()).then_some((key, end))
+}
+
+/// The end of the cell at `start`.
 #[inline(always)]
 pub(super) fn cell_end(page: &[u8], start: usize) -> Result<usize, Failure> {
-    match page.get(start..) {
-        Some(&[0, len @ ..0x80, ..]) => Ok(start + 2 + usize::from(len)),
-        _ => Ok(Cell::at(page, start)?.end),
+    match short_cell(page, start) {
+        Some((_, end)) => Ok(end),
+        None => Ok(Cell::at(page, start)?.end),
+    }
+}
+
+/// The starts of the last cell but one, if any, and of the last cell.
+pub(super) fn last_cells(page: &[u8]) -> Result<(Option<usize>, usize), Failure> {
+    let (mut previous, mut start) = (None, FIRST_CELL);
+    loop {
+        let end = cell_end(page, start)?;
+        if end == page.len() {
+            return Ok((previous, start));
+        }
+        // Cells without keys come in runs of one size. With a fixed step, the processor need not
+        // wait for one length before it loads the next.
+        let (step, head) = (end - start, [page[start], page[start + 1]]);
+        (previous, start) = (Some(start), end);
+        if matches!(head, [0, ..0x80]) {
+            while start + step < page.len() && page[start..start + 2] == head {
+                (previous, start) = (Some(start), start + step);
+            }
+        }
+    }
+}
+
+/// A copy of `page` that can grow by `spare` bytes.
+pub(super) fn copy(page: &[u8], spare: usize) -> Vec<u8> {
+    let mut copy = Vec::with_capacity(page.len() + spare);
+    copy.extend_from_slice(page);
+    copy
+}
+
+/// The size of the field for `bytes` in its page; an upper bound if it has overflow pages.
+pub(super) fn field_bytes(bytes: &[u8]) -> usize {
+    match bytes.len() {
+        len @ ..0x80 => 1 + len,
+        len @ ..=INLINE_BYTES_MAX => 2 + len,
+        _ => PREFIX_BYTES + 16,
     }
 }
 
@@ -140,6 +199,10 @@ pub(super) fn entries_before(page: &[u8], end: usize) -> Result<u64, Failure> {
 
 /// Replaces `span` of `page` by `bytes`.
 pub(super) fn splice(page: &mut Vec<u8>, span: Range<usize>, bytes: &[u8]) {
+    if bytes.len() == span.len() {
+        return page[span].copy_from_slice(bytes);
+    }
+    page.reserve_exact(bytes.len().saturating_sub(span.len()));
     let (old_len, end) = (page.len(), span.start + bytes.len());
     page.extend_from_slice(&bytes[span.len().min(bytes.len())..]);
     page.copy_within(span.end..old_len, end);

@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::page::{self, Field, INLINE_BYTES_MAX, PREFIX_BYTES, damaged};
-use crate::keyspace::view::Source;
+use crate::keyspace::source::Source;
 use crate::keyspace::{Failure, encoding};
 use crate::storage::Read;
 
@@ -43,47 +43,57 @@ impl<'a> Pager<'a> {
         }
     }
 
-    fn read(&self, number: u64) -> Result<Cow<'_, [u8]>, Failure> {
+    /// A page that has to be copied gets room to grow by `spare` bytes.
+    fn read(&self, number: u64, spare: usize) -> Result<Cow<'_, [u8]>, Failure> {
         if let Some(page) = self.dirty.get(&number) {
             return page.as_deref().map(Cow::Borrowed).ok_or_else(damaged);
         }
-        let key = encoding::page_key(self.id.ok_or_else(damaged)?, number);
-        let mut page = Vec::new();
-        self.source.get(&key, &mut |bytes| page = bytes.to_vec())?;
+        let id = self.id.ok_or_else(damaged)?;
+        let mut page = Cow::Borrowed(&[][..]);
+        if let Some(changed) = self.source.changed_page(id, number) {
+            page = Cow::Borrowed(changed.unwrap_or_default());
+        } else {
+            let mut copy = |bytes: &[u8]| page = Cow::Owned(page::copy(bytes, spare));
+            self.source
+                .get(&encoding::page_key(id, number), &mut copy)?;
+        }
         if page.is_empty() {
             return Err(Failure::corrupt("a page of a collection is missing"));
         }
-        Ok(Cow::Owned(page))
+        Ok(page)
     }
 
-    /// Reads a child of `parent`. Checking its height keeps damage from causing a cycle.
+    /// Reads a child of `parent`.
     pub(super) fn child(&self, parent: &[u8], number: u64) -> Result<Cow<'_, [u8]>, Failure> {
-        let page = self.read(number)?;
-        if page[0] == parent[0] - 1 {
-            Ok(page)
-        } else {
-            Err(damaged())
-        }
+        let page = self.read(number, 0)?;
+        check_height(parent, &page)?;
+        Ok(page)
     }
 
     /// Frees a child of `parent` and returns its contents. [`Self::put`] may then reuse the number.
     pub(super) fn take(&mut self, parent: &[u8], number: u64) -> Result<Vec<u8>, Failure> {
-        let (page, _) = self.check_out(parent, number)?;
+        let (page, _) = self.check_out(parent, number, 0)?;
         self.release(number);
         Ok(page)
     }
 
     /// Takes a child of `parent` for editing, and says whether this command has changed it before.
-    /// [`Self::put`], [`Self::put_unchanged`] or [`Self::release`] must follow.
+    /// [`Self::put`], [`Self::put_unchanged`] or [`Self::release`] must follow. A copy gets room
+    /// to grow by `spare` bytes.
     pub(super) fn check_out(
         &mut self,
         parent: &[u8],
         number: u64,
+        spare: usize,
     ) -> Result<(Vec<u8>, bool), Failure> {
         let (page, dirty) = match self.dirty.get_mut(&number) {
             Some(page) => (page.take().ok_or_else(damaged)?, true),
-            None => (self.child(parent, number)?.into_owned(), false),
+            None => match self.read(number, spare)? {
+                Cow::Borrowed(page) => (page::copy(page, spare), false),
+                Cow::Owned(page) => (page, false),
+            },
         };
+        check_height(parent, &page)?;
         self.subtract(page.len())?;
         Ok((page, dirty))
     }
@@ -139,44 +149,56 @@ impl<'a> Pager<'a> {
 
     /// A copy of the whole field. Sharing the page instead would let a short reply pin much memory.
     pub(super) fn load(&self, field: Field<'_>) -> Result<Bytes, Failure> {
-        if field.overflow.is_none() {
-            return Ok(Bytes::copy_from_slice(field.inline));
+        Ok(self.whole(field)?.into_owned().into_boxed_slice().into())
+    }
+
+    /// The whole field, borrowed unless it has overflow pages.
+    #[inline(always)]
+    pub(super) fn whole<'p>(&self, field: Field<'p>) -> Result<Cow<'p, [u8]>, Failure> {
+        match field.overflow {
+            None => Ok(Cow::Borrowed(field.inline)),
+            Some(_) => self.read_overflow(field).map(Cow::Owned),
         }
+    }
+
+    fn read_overflow(&self, field: Field<'_>) -> Result<Vec<u8>, Failure> {
         let mut bytes = field.inline.to_vec();
         for number in overflow_pages(field) {
-            bytes.extend_from_slice(&self.read(number)?);
+            bytes.extend_from_slice(&self.read(number, 0)?);
         }
         if bytes.len() == field.len {
-            Ok(bytes.into_boxed_slice().into())
+            Ok(bytes)
         } else {
             Err(damaged())
         }
     }
 
-    /// Compares `field` with `key`, reading only the overflow pages that matter.
     #[inline(always)]
-    pub(super) fn compare(&self, field: Field<'_>, key: &[u8]) -> Result<Ordering, Failure> {
-        // Hashes, scores and ids differ early, where a loop is faster than a call of `memcmp`.
-        let (mut at, early) = (0, field.inline.len().min(key.len()).min(16));
-        while at < early {
-            if field.inline[at] != key[at] {
-                return Ok(field.inline[at].cmp(&key[at]));
-            }
-            at += 1;
+    pub(super) fn equals(&self, field: Field<'_>, bytes: &[u8]) -> Result<bool, Failure> {
+        match field.overflow {
+            None => Ok(field.inline == bytes),
+            Some(_) => Ok(field.len == bytes.len() && self.compare(field, bytes)?.is_eq()),
         }
-        self.compare_whole(field, key)
     }
 
-    fn compare_whole(&self, field: Field<'_>, key: &[u8]) -> Result<Ordering, Failure> {
+    /// Compares `field` with `key`, reading only the overflow pages that matter.
+    pub(super) fn compare(&self, field: Field<'_>, key: &[u8]) -> Result<Ordering, Failure> {
         let (mut part, mut key) = (Cow::Borrowed(field.inline), key);
         for number in overflow_pages(field) {
             let Some(rest) = key.strip_prefix(&*part) else {
                 break;
             };
-            (part, key) = (self.read(number)?, rest);
+            (part, key) = (self.read(number, 0)?, rest);
         }
         Ok((*part).cmp(key))
     }
+}
+
+/// Keeps damage from causing a cycle.
+fn check_height(parent: &[u8], child: &[u8]) -> Result<(), Failure> {
+    (child[0] == parent[0] - 1)
+        .then_some(())
+        .ok_or_else(damaged)
 }
 
 fn overflow_pages(field: Field<'_>) -> Range<u64> {

@@ -1,12 +1,11 @@
-//! Reads of a counted B+tree: descent by key or rank, and iteration.
+//! Reads of a counted B+tree: descent by key or rank.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
-use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::page::{self, Cell, Child, FIRST_CELL, Field, damaged};
+use super::page::{self, Cell, Child, FIRST_CELL, damaged};
 use super::pager::Pager;
 use super::{Collection, Entry, Tree};
 use crate::keyspace::Failure;
@@ -36,7 +35,64 @@ pub(super) struct Slot {
     pub(super) found: bool,
 }
 
+/// The number of leading bytes of two keys that are compared as integers.
+const HEAD_BYTES: usize = 16;
+
+/// For each length up to [`HEAD_BYTES`], the bits of a head that belong to such a key.
+static HEAD_MASKS: [u128; HEAD_BYTES + 1] = {
+    let (mut masks, mut len) = ([0; HEAD_BYTES + 1], 1);
+    while len <= HEAD_BYTES {
+        masks[len] = u128::MAX << (8 * (HEAD_BYTES - len));
+        len += 1;
+    }
+    masks
+};
+
+/// A key that is searched for.
+#[derive(Clone, Copy)]
+struct Probe<'k> {
+    key: &'k [u8],
+    /// Its first bytes, padded with zeros. Hashes, scores and ids differ within them.
+    head: u128,
+}
+
+impl<'k> Probe<'k> {
+    #[inline(always)]
+    fn new(key: &'k [u8]) -> Self {
+        let head = key.first_chunk().copied().unwrap_or_else(|| {
+            let mut head = [0; HEAD_BYTES];
+            head[..key.len()].copy_from_slice(key);
+            head
+        });
+        Probe {
+            key,
+            head: u128::from_be_bytes(head),
+        }
+    }
+}
+
 impl Pager<'_> {
+    /// How the key of the cell at `start` compares with `probe`, and the end of that cell.
+    #[inline(always)]
+    fn compare_cell(
+        &self,
+        page: &[u8],
+        start: usize,
+        probe: Probe<'_>,
+    ) -> Result<(Ordering, usize), Failure> {
+        if let Some((key, end)) = page::short_cell(page, start) {
+            if let Some(bytes) = page[start + 1..].first_chunk() {
+                let head = u128::from_be_bytes(*bytes) & HEAD_MASKS[key.len().min(HEAD_BYTES)];
+                if head < probe.head {
+                    return Ok((Ordering::Less, end));
+                }
+            }
+            return Ok((key.cmp(probe.key), end));
+        }
+        let cell = Cell::at(page, start)?;
+        Ok((self.compare(cell.key, probe.key)?, cell.end))
+    }
+
     /// Searches an inner page that has `entries` below it.
     pub(super) fn branch<'k>(
         &self,
@@ -46,21 +102,19 @@ impl Pager<'_> {
     ) -> Result<Branch<'k>, Failure> {
         // Decoding the counts is most of the work. Keys and the end of a queue do not need them.
         let (mut previous, mut start) = (None, FIRST_CELL);
-        let mut end = page::cell_end(page, start)?;
         match &mut target {
             Target::Key(key) => {
+                let (probe, mut end) = (Probe::new(key), page::cell_end(page, start)?);
                 while end < page.len() {
-                    let next = Cell::at(page, end)?;
-                    if self.compare(next.key, key)?.is_gt() {
+                    let (order, next_end) = self.compare_cell(page, end, probe)?;
+                    if order.is_gt() {
                         break;
                     }
-                    (previous, start, end) = (Some(start), end, next.end);
+                    (previous, start, end) = (Some(start), end, next_end);
                 }
             }
             Target::Rank(rank) if *rank + 1 >= entries => {
-                while end < page.len() {
-                    (previous, start, end) = (Some(start), end, page::cell_end(page, end)?);
-                }
+                (previous, start) = page::last_cells(page)?;
                 let last = Cell::at(page, start)?.child()?.entries;
                 *rank = rank
                     .saturating_add(last)
@@ -84,23 +138,27 @@ impl Pager<'_> {
     }
 
     pub(super) fn slot(&self, leaf: &[u8], target: Target<'_>) -> Result<Slot, Failure> {
-        let (mut start, mut rank, mut order) = (FIRST_CELL, 0, Ordering::Less);
-        while start < leaf.len() {
-            let cell = Cell::at(leaf, start)?;
-            order = match target {
-                Target::Key(key) => self.compare(cell.key, key)?,
-                Target::Rank(wanted) => rank.cmp(&wanted),
-            };
-            if order.is_ge() {
-                break;
+        let (mut start, mut rank, mut found) = (FIRST_CELL, 0, false);
+        match target {
+            Target::Key(key) => {
+                let probe = Probe::new(key);
+                while start < leaf.len() {
+                    let (order, end) = self.compare_cell(leaf, start, probe)?;
+                    if order.is_ge() {
+                        found = order.is_eq();
+                        break;
+                    }
+                    (start, rank) = (end, rank + 1);
+                }
             }
-            (start, rank) = (cell.end, rank + 1);
+            Target::Rank(wanted) => {
+                while start < leaf.len() && rank < wanted {
+                    (start, rank) = (page::cell_end(leaf, start)?, rank + 1);
+                }
+                found = start < leaf.len();
+            }
         }
-        Ok(Slot {
-            start,
-            rank,
-            found: order.is_eq(),
-        })
+        Ok(Slot { start, rank, found })
     }
 }
 
@@ -164,7 +222,7 @@ impl Collection<'_> {
         let (leaf, mut at) = (self.root(tree), FIRST_CELL);
         for rank in 0..self.len(tree) {
             let cell = Cell::at(leaf, at)?;
-            if cell.key.len == key.len() && self.pager.compare(cell.key, key)?.is_eq() {
+            if self.pager.equals(cell.key, key)? {
                 return Ok(Some(rank));
             }
             at = cell.end;
@@ -176,7 +234,11 @@ impl Collection<'_> {
     pub(crate) fn entry(&self, tree: Tree, rank: u64) -> Result<Entry, Failure> {
         assert!(rank < self.len(tree), "the rank is in the tree");
         let (leaf, slot) = self.descend(tree, Target::Rank(rank))?;
-        self.load(&leaf, slot.start, false)
+        let cell = Cell::at(&leaf, slot.start)?;
+        Ok(Entry {
+            key: self.pager.load(cell.key)?,
+            value: self.pager.load(cell.value)?,
+        })
     }
 
     /// The key at `rank`, which must exist. Its value is not loaded.
@@ -184,145 +246,5 @@ impl Collection<'_> {
         assert!(rank < self.len(tree), "the rank is in the tree");
         let (leaf, slot) = self.descend(tree, Target::Rank(rank))?;
         self.pager.load(Cell::at(&leaf, slot.start)?.key)
-    }
-
-    /// The entries with these ranks, as far as they exist. `reverse` starts with the last one.
-    pub(crate) fn entries(&self, tree: Tree, ranks: Range<u64>, reverse: bool) -> Entries<'_> {
-        let len = self.len(tree);
-        Entries {
-            collection: self,
-            ranks: ranks.start..ranks.end.min(len),
-            reverse,
-            heads_only: false,
-            shared: None,
-            leaf: 0..0,
-            path: vec![(Cow::Borrowed(self.root(tree)), 0..len)],
-            starts: vec![FIRST_CELL],
-        }
-    }
-
-    fn load(&self, leaf: &[u8], start: usize, head_only: bool) -> Result<Entry, Failure> {
-        let cell = Cell::at(leaf, start)?;
-        Ok(Entry {
-            key: self.pager.load(cell.key)?,
-            value: match head_only {
-                true => Bytes::copy_from_slice(cell.value.inline),
-                false => self.pager.load(cell.value)?,
-            },
-        })
-    }
-}
-
-/// An iterator over a range of ranks. It reads each page once.
-pub(crate) struct Entries<'c> {
-    collection: &'c Collection<'c>,
-    ranks: Range<u64>,
-    reverse: bool,
-    heads_only: bool,
-    /// With [`Self::sharing`]: a copy of the current leaf's cells in `ranks`, and their offset.
-    shared: Option<(Bytes, usize)>,
-    /// The ranks in the current leaf.
-    leaf: Range<u64>,
-    /// The pages from the root to the current leaf, with the ranks under each.
-    path: Vec<(Cow<'c, [u8]>, Range<u64>)>,
-    /// The offsets of the current leaf's cells, as far as they are parsed.
-    starts: Vec<usize>,
-}
-
-impl Entries<'_> {
-    /// Truncates the values as [`Collection::head`] does.
-    pub(in crate::keyspace) fn heads(self) -> Self {
-        Entries {
-            heads_only: true,
-            ..self
-        }
-    }
-
-    /// Makes the entries of a leaf share one allocation. The caller should keep all of them or none.
-    pub(crate) fn sharing(self) -> Self {
-        Entries {
-            shared: Some((Bytes::new(), 0)),
-            ..self
-        }
-    }
-
-    /// The entry at `rank`, which has just left `self.ranks`.
-    #[inline]
-    fn at(&mut self, rank: u64) -> Result<Entry, Failure> {
-        if !self.leaf.contains(&rank) {
-            self.enter_leaf(rank)?;
-        }
-        let start = self.starts[(rank - self.leaf.start) as usize];
-        let Some((cells, offset)) = &self.shared else {
-            let (leaf, _) = self.path.last().ok_or_else(damaged)?;
-            return self.collection.load(leaf, start, self.heads_only);
-        };
-        let share = |field: Field<'_>| match field.overflow {
-            None => Ok(cells.slice_ref(field.inline)),
-            Some(_) => self.collection.pager.load(field),
-        };
-        let cell = Cell::at(cells, start - offset)?;
-        Ok(Entry {
-            key: share(cell.key)?,
-            value: share(cell.value)?,
-        })
-    }
-
-    /// Moves to the leaf of `rank`, and parses it as far as the iteration will reach.
-    fn enter_leaf(&mut self, rank: u64) -> Result<(), Failure> {
-        self.leaf = 0..0;
-        self.seek(rank)?;
-        let (leaf, ranks) = self.path.last().ok_or_else(damaged)?;
-        if !ranks.contains(&rank) {
-            return Err(damaged());
-        }
-        let wanted = [self.ranks.start.min(rank), self.ranks.end.max(rank + 1)];
-        let [first, end] =
-            wanted.map(|rank| (rank.clamp(ranks.start, ranks.end) - ranks.start) as usize);
-        self.starts.truncate(1);
-        for parsed in 0..end {
-            self.starts.push(Cell::at(leaf, self.starts[parsed])?.end);
-        }
-        if let Some(shared) = &mut self.shared {
-            let span = self.starts[first]..self.starts[end];
-            *shared = (Bytes::copy_from_slice(&leaf[span.clone()]), span.start);
-        }
-        self.leaf = ranks.clone();
-        Ok(())
-    }
-
-    /// Makes `path` lead to the leaf of `rank`.
-    fn seek(&mut self, rank: u64) -> Result<(), Failure> {
-        self.path.retain(|(_, ranks)| ranks.contains(&rank));
-        let pager = &self.collection.pager;
-        loop {
-            let (page, ranks) = self.path.last().ok_or_else(damaged)?;
-            if page::is_leaf(page) {
-                return Ok(());
-            }
-            let within = Target::Rank(rank - ranks.start);
-            let Branch { child, target, .. } =
-                pager.branch(page, ranks.end - ranks.start, within)?;
-            let Target::Rank(within_child) = target else {
-                unreachable!("a rank stays a rank")
-            };
-            let first = rank.checked_sub(within_child).ok_or_else(damaged)?;
-            self.path
-                .push((pager.child(page, child.page)?, first..first + child.entries));
-        }
-    }
-}
-
-impl Iterator for Entries<'_> {
-    type Item = Result<Entry, Failure>;
-
-    #[inline]
-    fn next(&mut self) -> Option<Self::Item> {
-        let rank = if self.reverse {
-            self.ranks.next_back()
-        } else {
-            self.ranks.next()
-        }?;
-        Some(self.at(rank))
     }
 }

@@ -180,11 +180,14 @@ fn an_unsorted_tree_equals_a_vector() {
                 .entries(Tree::MAIN, ranks.clone(), true)
                 .map(|entry| entry.unwrap().value);
             assert!(read.eq(model[at..end].iter().rev()));
-            for reverse in [false, true] {
-                let entries = || tree.entries(Tree::MAIN, ranks.clone(), reverse);
-                let shared = entries().sharing().map(Result::unwrap);
-                assert!(shared.eq(entries().map(Result::unwrap)));
+            let mut rows = tree.entries(Tree::MAIN, ranks.clone(), false);
+            for expected in &model[at..end] {
+                let row = rows.next_row().unwrap().unwrap();
+                assert_eq!(*row.value().unwrap(), **expected);
+                assert!(row.value_equals(expected).unwrap());
+                assert_eq!(row.value_equals(&value).unwrap(), value == *expected);
             }
+            assert!(rows.next_row().unwrap().is_none());
             if random.random_ratio(if round % 2000 < 1500 { 1 } else { 20 }, 50) {
                 tree.remove_range(Tree::MAIN, ranks).unwrap();
                 model.drain(at..end);
@@ -390,4 +393,100 @@ fn expired_fields_are_absent_while_their_removal_lags() {
         keyspace.check_snapshot();
     }
     assert_eq!(keyspace.paged_entries(), 0);
+}
+
+/// Short keys that are prefixes of each other or differ only in trailing zeros, on both sides of
+/// the length that is compared as an integer.
+#[test]
+fn similar_keys_keep_their_order() {
+    let (mut keyspace, mut random) = (Keyspace::new(), StdRng::seed_from_u64(5));
+    let mut model = BTreeMap::new();
+    keyspace.edit(|tree| {
+        for _ in 0..3000 {
+            let mut key = vec![0; random.random_range(0..20)];
+            for byte in key.iter_mut().rev().take(random.random_range(0..5)) {
+                *byte = [0, 1, 0x80, 0xff][random.random_range(0..4)];
+            }
+            let value = vec![0xff; [0, 1, 127, 128][random.random_range(0..4)]];
+            let below = model.range(..key.clone()).count() as u64;
+            assert_eq!(tree.rank(Tree::MAIN, &key).unwrap(), below);
+            let old = tree.put(Tree::MAIN, &key, &value).unwrap();
+            assert_eq!(old.map(Vec::from), model.insert(key, value));
+        }
+        let keys = tree.entries(Tree::MAIN, 0..u64::MAX, true);
+        assert!(keys.map(|entry| entry.unwrap().key).eq(model.keys().rev()));
+    });
+}
+
+/// One random write to one of two lists.
+fn random_write(txn: &mut Txn<'_>, random: &mut StdRng) {
+    let [key, other] = [[b"a", b"b"], [b"b", b"a"]][random.random_range(0..2)];
+    match random.random_range(0..60) {
+        0 => _ = txn.delete(key).unwrap(),
+        1 | 2 => _ = txn.copy_to(key, Db::FIRST, other).unwrap(),
+        choice => {
+            let mut list = txn.view().collection(key, Kind::List).unwrap();
+            let rank = random.random_range(0..=list.len(Tree::MAIN));
+            if choice < 20 {
+                list.remove_range(Tree::MAIN, rank..rank + 5).unwrap();
+            } else {
+                for _ in 0..5 {
+                    let value = text(random.random());
+                    list.insert(Tree::MAIN, rank, b"", &value).unwrap();
+                }
+            }
+            txn.save(key, list.finish(), &[]).unwrap();
+        }
+    }
+}
+
+#[test]
+fn stored_bytes_depend_on_neither_batches_nor_rolled_back_writes() {
+    let stored = |entries_per_batch: usize, rolls_back: bool| {
+        let engine = MemoryEngine::new();
+        let [mut kept, mut undone] = [6, 7].map(StdRng::seed_from_u64);
+        let indexes: Vec<u64> = (1..=400).collect();
+        for batch in indexes.chunks(entries_per_batch) {
+            let mut txn = Txn::new(&engine, batch[0], 1, 0, Limits::default()).unwrap();
+            for index in batch {
+                txn.begin_entry(*index, 1, 0);
+                random_write(&mut txn, &mut kept);
+                if rolls_back {
+                    let (mut savepoint, bytes) = (txn.long_savepoint(), txn.bytes());
+                    for _ in 0..4 {
+                        random_write(&mut txn, &mut undone);
+                        txn.compact_undo(&mut savepoint);
+                    }
+                    txn.rollback(savepoint.start());
+                    assert_eq!(txn.bytes(), bytes);
+                }
+            }
+            let changes = txn.end().memtable;
+            changes.write_to(&engine, &Mark::default()).unwrap();
+        }
+        let mut snapshot = Vec::new();
+        stream::write(&engine, &Mark::default(), &mut snapshot).unwrap();
+        snapshot
+    };
+    let expected = stored(1, false);
+    assert!(expected.len() > 10_000);
+    for (entries_per_batch, rolls_back) in [(400, false), (7, true), (400, true)] {
+        assert!(stored(entries_per_batch, rolls_back) == expected);
+    }
+}
+
+#[test]
+fn a_transaction_holds_one_version_of_each_page() {
+    Keyspace::new().entry(|txn| {
+        let mut savepoint = txn.long_savepoint();
+        for _ in 0..3000 {
+            let mut list = txn.view().collection(b"k", Kind::List).unwrap();
+            list.insert(Tree::MAIN, 0, b"", &[0; 95]).unwrap();
+            txn.save(b"k", list.finish(), &[]).unwrap();
+            txn.compact_undo(&mut savepoint);
+        }
+        assert!((285_000..310_000).contains(&txn.compact_undo(&mut savepoint)));
+        txn.delete(b"k").unwrap();
+        assert!(txn.bytes() < 200);
+    });
 }

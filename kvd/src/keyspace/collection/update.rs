@@ -13,7 +13,7 @@ use super::page::{
 };
 use super::pager::Pager;
 use super::search::{Branch, Slot, Target};
-use super::{Collection, Root, Tree};
+use super::{Collection, Root, SPARE_BYTES_MAX, Tree};
 use crate::keyspace::Failure;
 
 /// A page that shrinks below this size is merged with a sibling.
@@ -67,6 +67,7 @@ impl Collection<'_> {
         self.update(
             tree,
             Target::Key(key),
+            cell_bytes(key, value),
             &mut |pager, leaf, slot| match slot.found {
                 true => pager.replace_value(leaf, slot, value, old.insert(Bytes::new())),
                 false => Ok(pager.insert_cell(leaf, slot, key, value)),
@@ -78,7 +79,7 @@ impl Collection<'_> {
     /// Removes `key` from a sorted tree and returns its value.
     pub(crate) fn remove(&mut self, tree: Tree, key: &[u8]) -> Result<Option<Bytes>, Failure> {
         let mut old = None;
-        self.update(tree, Target::Key(key), &mut |pager, leaf, slot| {
+        self.update(tree, Target::Key(key), 0, &mut |pager, leaf, slot| {
             if !slot.found {
                 return Ok(Change::NONE);
             }
@@ -97,9 +98,12 @@ impl Collection<'_> {
         value: &[u8],
     ) -> Result<(), Failure> {
         assert!(rank <= self.len(tree), "the rank is in the tree");
-        self.update(tree, Target::Rank(rank), &mut |pager, leaf, slot| {
-            Ok(pager.insert_cell(leaf, slot, key, value))
-        })
+        self.update(
+            tree,
+            Target::Rank(rank),
+            cell_bytes(key, value),
+            &mut |pager, leaf, slot| Ok(pager.insert_cell(leaf, slot, key, value)),
+        )
     }
 
     /// Sets the value at `rank`, which must exist, and returns the old one.
@@ -111,7 +115,7 @@ impl Collection<'_> {
     ) -> Result<Bytes, Failure> {
         assert!(rank < self.len(tree), "the rank is in the tree");
         let mut old = Bytes::new();
-        self.update(tree, Target::Rank(rank), &mut |pager, leaf, slot| {
+        self.update(tree, Target::Rank(rank), 0, &mut |pager, leaf, slot| {
             pager.replace_value(leaf, slot, value, &mut old)
         })?;
         Ok(old)
@@ -121,7 +125,7 @@ impl Collection<'_> {
     pub(crate) fn take(&mut self, tree: Tree, rank: u64) -> Result<Bytes, Failure> {
         assert!(rank < self.len(tree), "the rank is in the tree");
         let mut value = Bytes::new();
-        self.update(tree, Target::Rank(rank), &mut |pager, leaf, slot| {
+        self.update(tree, Target::Rank(rank), 0, &mut |pager, leaf, slot| {
             value = pager.load(Cell::at(leaf, slot.start)?.value)?;
             pager.remove_cells(leaf, slot, 1)
         })?;
@@ -133,29 +137,34 @@ impl Collection<'_> {
         let kept = self.len(tree) - ranks.end.min(self.len(tree)).saturating_sub(ranks.start);
         while self.len(tree) > kept {
             let left = self.len(tree) - kept;
-            self.update(tree, Target::Rank(ranks.start), &mut |pager, leaf, slot| {
-                pager.remove_cells(leaf, slot, left)
-            })?;
+            self.update(
+                tree,
+                Target::Rank(ranks.start),
+                0,
+                &mut |pager, leaf, slot| pager.remove_cells(leaf, slot, left),
+            )?;
         }
         Ok(())
     }
 
+    /// Applies `write`, which is expected to add up to `growth` bytes, to the leaf of `target`.
     fn update(
         &mut self,
         tree: Tree,
         target: Target<'_>,
+        growth: usize,
         write: &mut LeafWrite<'_>,
     ) -> Result<(), Failure> {
         while self.roots.len() <= tree.0 {
             self.roots.push(Root {
                 entries: 0,
-                page: EMPTY_LEAF.to_vec(),
+                page: page::copy(EMPTY_LEAF, SPARE_BYTES_MAX),
             });
         }
         let root = &mut self.roots[tree.0];
         let change = self
             .pager
-            .update(&mut root.page, root.entries, target, write)?;
+            .update(&mut root.page, root.entries, target, growth, write)?;
         if change.rewritten {
             root.entries = root
                 .entries
@@ -172,7 +181,7 @@ impl Pager<'_> {
     fn insert_cell(&mut self, leaf: &mut Vec<u8>, slot: Slot, key: &[u8], value: &[u8]) -> Change {
         let end = leaf.len();
         // Doubling would make a large command hold twice its pages.
-        leaf.reserve_exact((key.len() + value.len()).min(PAGE_BYTES) + 4);
+        leaf.reserve_exact(cell_bytes(key, value));
         self.put_field(leaf, key);
         self.put_field(leaf, value);
         leaf[slot.start..].rotate_left(end - slot.start);
@@ -200,7 +209,10 @@ impl Pager<'_> {
             return Ok(Change::NONE);
         }
         self.free_field(cell.value)?;
-        let (span, mut field) = (cell.value_start..cell.end, Vec::new());
+        let (span, mut field) = (
+            cell.value_start..cell.end,
+            Vec::with_capacity(page::field_bytes(value)),
+        );
         self.put_field(&mut field, value);
         splice(leaf, span, &field);
         Ok(Change::of(0))
@@ -230,6 +242,7 @@ impl Pager<'_> {
         page: &mut Vec<u8>,
         entries: u64,
         target: Target<'_>,
+        growth: usize,
         write: &mut LeafWrite<'_>,
     ) -> Result<Change, Failure> {
         if page::is_leaf(page) {
@@ -238,9 +251,21 @@ impl Pager<'_> {
         }
         let mut branch = self.branch(page, entries, target)?;
         let number = branch.child.page;
-        let (mut child, was_dirty) = self.check_out(page, number)?;
+        let is_above_leaves = page[0] == 1;
+        let spare = if is_above_leaves {
+            growth.min(SPARE_BYTES_MAX)
+        } else {
+            0
+        };
+        let (mut child, was_dirty) = self.check_out(page, number, spare)?;
         let old_bytes = child.len();
-        let mut change = self.update(&mut child, branch.child.entries, branch.target, write)?;
+        let mut change = self.update(
+            &mut child,
+            branch.child.entries,
+            branch.target,
+            growth,
+            write,
+        )?;
         if !change.rewritten && !was_dirty {
             self.put_unchanged(&child);
             return Ok(change);
@@ -262,8 +287,15 @@ impl Pager<'_> {
             self.remove_child(page, branch.start)?;
         } else if child.len() < old_bytes.min(MERGE_BYTES) && !(is_first && is_last) {
             self.merge(page, &branch, child)?;
+        } else if child.len() <= PAGE_BYTES {
+            self.put(number, child);
+            if change.added == 0 {
+                change.rewritten = false;
+            } else {
+                splice(page, value_start..end, branch.child.encode(&mut [0; _]));
+            }
         } else {
-            let mut links = Vec::with_capacity(16);
+            let mut links = Vec::with_capacity(64);
             self.store(branch.child, child, change.side, &mut links)?;
             change.rewritten = page[value_start..end] != links;
             splice(page, value_start..end, &links);
@@ -329,7 +361,7 @@ impl Pager<'_> {
         links: &mut Vec<u8>,
     ) -> Result<(), Failure> {
         let Some(cells) = splittable(&page, PAGE_BYTES)? else {
-            link.put(links);
+            links.extend_from_slice(link.encode(&mut [0; _]));
             self.put(link.page, page);
             return Ok(());
         };
@@ -392,6 +424,10 @@ impl Pager<'_> {
             self.store(link, page, side, &mut root.page)?;
         }
     }
+}
+
+fn cell_bytes(key: &[u8], value: &[u8]) -> usize {
+    page::field_bytes(key) + page::field_bytes(value)
 }
 
 /// The fewest cells that a split leaves in a page. Two per inner page keep the height logarithmic.

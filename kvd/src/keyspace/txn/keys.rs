@@ -192,6 +192,7 @@ impl Txn<'_> {
                 Some(page),
             );
         }
+        self.pages.copy(id, copy);
         Ok(copy)
     }
 }

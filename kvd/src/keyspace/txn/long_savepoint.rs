@@ -11,6 +11,8 @@ pub(crate) struct LongSavepoint {
     bytes: usize,
     /// The keys whose old value is in the undo log.
     saved: BTreeSet<LayerKey>,
+    /// The same for pages, by collection and number.
+    saved_pages: BTreeSet<(u64, u64)>,
 }
 
 impl LongSavepoint {
@@ -25,6 +27,7 @@ impl Txn<'_> {
             start: self.savepoint(),
             bytes: self.bytes(),
             saved: BTreeSet::new(),
+            saved_pages: BTreeSet::new(),
         }
     }
 
@@ -37,7 +40,10 @@ impl Txn<'_> {
                 !savepoint.saved.insert(undo.key.clone())
             })
             .for_each(drop);
-        let undo_bytes = savepoint.saved.len() * size_of::<(LayerKey, Undo)>();
+        self.pages
+            .compact_undo(savepoint.start.pages, &mut savepoint.saved_pages);
+        let saved = savepoint.saved.len() + savepoint.saved_pages.len();
+        let undo_bytes = saved * size_of::<(LayerKey, Undo)>();
         self.bytes().saturating_sub(savepoint.bytes).max(undo_bytes)
     }
 }

@@ -68,8 +68,7 @@ impl Txn<'_> {
         }
         if let Some(id) = layout.pages {
             for (number, page) in edit.pages {
-                let page = page.map(|page| page.into_boxed_slice().into());
-                self.change(&encoding::page_key(id, number), page);
+                self.pages.set(id, number, page);
             }
             if !edit.has_pages {
                 (old, layout.pages) = (old.map(|old| self.disown(old)), None);
@@ -234,6 +233,7 @@ impl Txn<'_> {
     fn discard(&mut self, header: Header) {
         if let Some(id) = header.layout.pages {
             self.disown(header);
+            self.pages.discard(id);
             let (from, to) = (encoding::page_key(id, 0), encoding::page_key(id + 1, 0));
             for (key, page) in self.layer.take_points(&from, &to) {
                 self.undo.push(Undo {

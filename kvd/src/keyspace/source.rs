@@ -1,0 +1,53 @@
+//! What a view or a collection reads from.
+
+use super::txn::ChangedPages;
+use crate::storage::{Flow, KeyCount, Memtable, Range, Read, Result, Stack};
+
+/// A base with a transaction's changes over it, or with none.
+///
+/// [`Read`] omits the transaction's changed pages, so a reader of pages asks
+/// [`Self::changed_page`] first.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'a> {
+    stack: Stack<'a>,
+    pages: Option<&'a ChangedPages>,
+}
+
+impl<'a> Source<'a> {
+    pub(super) fn new(base: &'a dyn Read) -> Self {
+        Source {
+            stack: Stack::new(base, &[]),
+            pages: None,
+        }
+    }
+
+    pub(super) fn with_changes(
+        base: &'a dyn Read,
+        memtable: &'a Memtable,
+        pages: &'a ChangedPages,
+    ) -> Self {
+        Source {
+            stack: Stack::new(base, std::slice::from_ref(memtable)),
+            pages: Some(pages),
+        }
+    }
+
+    /// A page that the transaction has written, or `Some(None)` for one that it has freed.
+    pub(super) fn changed_page(&self, collection: u64, number: u64) -> Option<Option<&'a [u8]>> {
+        self.pages?.get(collection, number)
+    }
+}
+
+impl Read for Source<'_> {
+    fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
+        self.stack.get(key, out)
+    }
+
+    fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
+        self.stack.scan(range, out)
+    }
+
+    fn count_while(&self, count: &KeyCount, keep_going: &mut dyn FnMut() -> bool) -> Result<i64> {
+        self.stack.count_while(count, keep_going)
+    }
+}
