@@ -5,7 +5,6 @@ use crate::command::Flags;
 pub(super) const FAST: Flags = Flags::FAST;
 pub(super) const GROWS: Flags = Flags::DENYOOM;
 pub(super) const COSTLY: Flags = Flags::COSTLY;
-pub(super) const RANGE_READ: Flags = COSTLY.with(Flags::RANGE_READ);
 pub(super) const NOSCRIPT: Flags = Flags::NOSCRIPT;
 /// Served in any state of the node, even while loading or without a leader.
 pub(super) const ALWAYS: Flags = Flags::LOADING.with(Flags::STALE);

@@ -45,6 +45,7 @@ mod node;
 mod once;
 mod pubsub;
 mod random;
+mod range_reply;
 pub(crate) mod rdb;
 mod reference;
 mod result_limit;
@@ -78,6 +79,7 @@ pub use import::fuzz_rdb;
 pub(crate) use key::database::{LOGGED_SELECT, selected};
 pub(crate) use node::NodeRequest;
 pub(crate) use once::{Attempt, REPLY_BYTES_MAX as ONCE_REPLY_BYTES_MAX, unwrapped};
+pub(crate) use range_reply::run_range;
 pub(crate) use rdb::export;
 #[doc(hidden)]
 pub use rdb::export::ChecksumWriter;

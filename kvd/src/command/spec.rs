@@ -165,8 +165,6 @@ impl Flags {
     pub const DEBUG: Flags = Flags::of(1 << 27);
     /// Is executed by the `scripting` module instead of its function. Not shown by COMMAND.
     pub(crate) const INTERPRETED: Flags = Flags::of(1 << 30);
-    /// A costly read whose work is proportional to its reply. Not shown by COMMAND.
-    pub(crate) const RANGE_READ: Flags = Flags::of(1 << 23);
 
     /// The flags that clients see, in Redis's words and order.
     pub const SHOWN: &'static [(Flags, &'static str)] = &[

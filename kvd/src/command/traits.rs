@@ -1,10 +1,11 @@
-//! The crate-private columns of the command table: feature level, family, movable keys and RESP2
-//! shape.
+//! The crate-private columns of the command table: feature level, family, movable keys, RESP2
+//! shape and range function.
 
 use std::iter::StepBy;
 use std::ops::Range;
 
 use super::args::is_word;
+use super::range_reply::RangeFn;
 use super::{Flags, Group, Spec};
 use crate::keyspace::DATA_TYPES_LEVEL;
 use crate::resp::{Reply, number};
@@ -15,6 +16,7 @@ pub(super) struct Traits {
     family: Option<Family>,
     pub(super) movable_keys: Option<MovableKeys>,
     shape: Shape,
+    pub(super) range: Option<RangeFn>,
 }
 
 impl Traits {
@@ -23,6 +25,7 @@ impl Traits {
         family: None,
         movable_keys: None,
         shape: Shape::Plain,
+        range: None,
     };
 }
 

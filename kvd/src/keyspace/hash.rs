@@ -92,6 +92,29 @@ impl<'a> Hash<'a> {
         stored.filter(|field| !matches!(field, Ok((_, field)) if !self.is_live(field)))
     }
 
+    /// Lends `visit` the name of each live field, and its value if `with_values`.
+    pub(crate) fn for_each<E: From<Failure>>(
+        &self,
+        with_values: bool,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut rows = self.collection.entries(Tree::MAIN, 0..u64::MAX, false);
+        while let Some(row) = rows.next_row()? {
+            let mut start = 0;
+            let deadline = varint(row.value_head(), &mut start).ok_or_else(damaged)?;
+            if (1..=self.replicated_ms).contains(&deadline) {
+                continue;
+            }
+            let key = row.key()?;
+            let name = self.collection.member_in(&key)?;
+            match with_values {
+                true => visit(name, &row.value()?[start..])?,
+                false => visit(name, &[])?,
+            }
+        }
+        Ok(())
+    }
+
     /// The field at `rank` of the index, with its name, if it is live.
     pub(crate) fn field_at(&self, rank: u64) -> Result<Option<(Bytes, Field)>, Failure> {
         self.fields(rank..rank + 1).next().transpose()

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 /// The overhead counted for each element of a reply.
-const PART_BYTES: usize = 40;
+pub(crate) const PART_BYTES: usize = 40;
 
 /// An answer to one command, independent of the protocol version it is written in.
 ///

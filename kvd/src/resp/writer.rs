@@ -35,6 +35,14 @@ impl Protocol {
     }
 }
 
+/// The type of a reply that holds others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Aggregate {
+    Array,
+    Set,
+    Map,
+}
+
 /// Bytes on their way to a client: short replies side by side in one allocation, long values
 /// chained between them without a copy.
 ///
@@ -96,6 +104,7 @@ impl OutputBuffer {
     }
 
     /// Appends a copy of `bytes`.
+    #[inline]
     pub fn put(&mut self, bytes: &[u8]) {
         self.tail.extend_from_slice(bytes);
     }
@@ -115,8 +124,9 @@ impl OutputBuffer {
     }
 
     /// Appends a bulk string: one copy of `value`, whatever its length.
+    #[inline]
     pub fn put_value(&mut self, value: &[u8]) {
-        self.put_header(b'$', value.len());
+        self.put_length(b'$', value.len());
         if value.len() < CHAIN_LEN_MIN {
             self.put(value);
         } else {
@@ -145,6 +155,28 @@ impl OutputBuffer {
         }
     }
 
+    /// Appends the header of an aggregate, whose `len` items or pairs must follow.
+    pub(crate) fn put_aggregate(&mut self, kind: Aggregate, len: usize, protocol: Protocol) {
+        match (kind, protocol) {
+            (Aggregate::Set, Protocol::Resp3) => self.put_length(b'~', len),
+            (Aggregate::Map, Protocol::Resp3) => self.put_length(b'%', len),
+            (Aggregate::Map, Protocol::Resp2) => self.put_length(b'*', 2 * len),
+            (Aggregate::Array | Aggregate::Set, _) => self.put_length(b'*', len),
+        }
+    }
+
+    /// As [`Self::put_header`], with one copy of a fixed size for the common lengths.
+    #[inline(always)]
+    fn put_length(&mut self, kind: u8, len: usize) {
+        let digit = |power: usize| b'0' + (len / power % 10) as u8;
+        match len {
+            ..10 => self.put(&[kind, digit(1), b'\r', b'\n']),
+            10..100 => self.put(&[kind, digit(10), digit(1), b'\r', b'\n']),
+            100..1000 => self.put(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']),
+            _ => self.put_header(kind, len),
+        }
+    }
+
     fn put_header(&mut self, kind: u8, value: impl itoa::Integer) {
         let mut digits = itoa::Buffer::new();
         self.tail.extend_from_slice(&[kind]);
@@ -166,7 +198,7 @@ impl OutputBuffer {
     }
 
     fn put_bulk(&mut self, bytes: &[u8]) {
-        self.put_header(b'$', bytes.len());
+        self.put_length(b'$', bytes.len());
         self.put(bytes);
         self.put(b"\r\n");
     }
@@ -231,7 +263,7 @@ pub fn write(reply: &Reply, protocol: Protocol, out: &mut OutputBuffer) {
         Reply::Error(text) => out.put_line(b"-", text.trim_end_matches(['\r', '\n'])),
         Reply::Int(value) => out.put_header(b':', *value),
         Reply::Bulk(bytes) => {
-            out.put_header(b'$', bytes.len());
+            out.put_length(b'$', bytes.len());
             out.put_shared(bytes);
             out.put(b"\r\n");
         }
@@ -242,11 +274,7 @@ pub fn write(reply: &Reply, protocol: Protocol, out: &mut OutputBuffer) {
         Reply::Set(items) => write_items(if resp3 { b'~' } else { b'*' }, items, protocol, out),
         Reply::Push(items) => write_items(if resp3 { b'>' } else { b'*' }, items, protocol, out),
         Reply::Map(pairs) => {
-            if resp3 {
-                out.put_header(b'%', pairs.len());
-            } else {
-                out.put_header(b'*', pairs.len() * 2);
-            }
+            out.put_aggregate(Aggregate::Map, pairs.len(), protocol);
             for (key, value) in pairs {
                 write(key, protocol, out);
                 write(value, protocol, out);
@@ -279,7 +307,7 @@ pub fn write(reply: &Reply, protocol: Protocol, out: &mut OutputBuffer) {
 }
 
 fn write_items(kind: u8, items: &[Reply], protocol: Protocol, out: &mut OutputBuffer) {
-    out.put_header(kind, items.len());
+    out.put_length(kind, items.len());
     for item in items {
         write(item, protocol, out);
     }

@@ -8,11 +8,10 @@ pub(super) mod random;
 #[cfg(test)]
 mod tests;
 
-use bytes::Bytes;
-
 use crate::command::args::pairs;
 use crate::command::bounded_array::BoundedArray;
-use crate::command::flag_sets::{COSTLY, FAST, GROWS, RANGE_READ};
+use crate::command::flag_sets::{COSTLY, FAST, GROWS};
+use crate::command::range_reply::{RangeReply, range_read};
 use crate::command::scan::{self, ScanOptions};
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
@@ -108,19 +107,16 @@ pub(super) const ROWS: &[Spec] = &[
         .flags(FAST)
         .about(Family::Hash, "2.0.0", "key", "Counts the fields of a hash")
         .complexity("O(1), or O(log N) if fields have an expiry"),
-    Spec::read("hkeys", 2, hkeys)
+    range_read!("hkeys", 2, hkeys)
         .keys(1, 1, 1)
-        .flags(RANGE_READ)
         .about(Family::Hash, "2.0.0", "key", "Lists the fields of a hash")
         .complexity("O(N)"),
-    Spec::read("hvals", 2, hvals)
+    range_read!("hvals", 2, hvals)
         .keys(1, 1, 1)
-        .flags(RANGE_READ)
         .about(Family::Hash, "2.0.0", "key", "Lists the values of a hash")
         .complexity("O(N)"),
-    Spec::read("hgetall", 2, hgetall)
+    range_read!("hgetall", 2, hgetall)
         .keys(1, 1, 1)
-        .flags(RANGE_READ)
         .about(
             Family::Hash,
             "2.0.0",
@@ -232,40 +228,25 @@ fn hlen(call: &Call<'_>, view: &View<'_>) -> Answer {
     Ok(Reply::Int(Hash::open(view, call.args[1])?.len()? as i64))
 }
 
-/// The parts that `show` takes from the name and value of every field.
-fn listed<const N: usize>(
-    call: &Call<'_>,
-    view: &View<'_>,
-    show: fn(Bytes, Bytes) -> [Bytes; N],
-) -> Result<Vec<Reply>, Failure> {
+fn hkeys(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Result<(), Failure> {
     let hash = Hash::open(view, call.args[1])?;
-    let mut array = BoundedArray::expecting(call, hash.len()? * N as u64)?;
-    for field in hash.fields(0..u64::MAX) {
-        let (name, field) = field?;
-        for part in show(name, field.value) {
-            array.add(part)?;
-        }
-    }
-    Ok(array.into_parts()?)
+    reply.array(hash.len()?)?;
+    hash.for_each(false, |name, _| reply.bulk(name))
 }
 
-fn hkeys(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn hvals(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Result<(), Failure> {
     let hash = Hash::open(view, call.args[1])?;
-    let mut names = BoundedArray::expecting(call, hash.len()?)?;
-    for name in hash.names(0..u64::MAX) {
-        names.add(name?)?;
-    }
-    names.finish()
+    reply.array(hash.len()?)?;
+    hash.for_each(true, |_, value| reply.bulk(value))
 }
 
-fn hvals(call: &Call<'_>, view: &View<'_>) -> Answer {
-    listed(call, view, |_, value| [value]).map(Reply::Array)
-}
-
-fn hgetall(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let mut parts = listed(call, view, |name, value| [name, value])?.into_iter();
-    let pairs = std::iter::from_fn(|| parts.next().zip(parts.next()));
-    Ok(Reply::Map(pairs.collect()))
+fn hgetall(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Result<(), Failure> {
+    let hash = Hash::open(view, call.args[1])?;
+    reply.map(hash.len()?)?;
+    hash.for_each(true, |name, value| {
+        reply.bulk(name)?;
+        reply.bulk(value)
+    })
 }
 
 fn hscan(call: &Call<'_>, view: &View<'_>) -> Answer {

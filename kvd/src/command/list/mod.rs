@@ -7,11 +7,12 @@ pub(super) mod search;
 #[cfg(test)]
 mod tests;
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use crate::command::args::{error, integer, is_word, rank_range, syntax_error};
-use crate::command::bounded_array::BoundedArray;
-use crate::command::flag_sets::{FAST, GROWS, RANGE_READ};
+use crate::command::flag_sets::{FAST, GROWS};
+use crate::command::range_reply::{RangeReply, range_read};
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree};
@@ -84,9 +85,8 @@ pub(super) const ROWS: &[Spec] = &[
             "Replaces the element at an index",
         )
         .complexity("O(log N)"),
-    Spec::read("lrange", 4, lrange)
+    range_read!("lrange", 4, lrange)
         .keys(1, 1, 1)
-        .flags(RANGE_READ)
         .about(
             Family::List,
             "1.0.0",
@@ -221,20 +221,29 @@ fn indexes(args: &[&[u8]]) -> Result<(i64, i64), Reply> {
     Ok((integer(args[2])?, integer(args[3])?))
 }
 
-fn lrange(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn lrange(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Result<(), Failure> {
     let (start, stop) = indexes(call.args)?;
     let list = view.collection(call.args[1], Kind::List)?;
     let ranks = rank_range(start, stop, list.len(Tree::MAIN));
-    elements(call, &list, ranks, End::Left)
+    elements(&list, ranks, End::Left, reply)
 }
 
-/// The array of the elements with these ranks, in their order as seen from one end.
-fn elements(call: &Call<'_>, list: &Collection<'_>, ranks: Range<u64>, from: End) -> Answer {
-    let mut array = BoundedArray::expecting(call, ranks.end - ranks.start)?;
-    for entry in list.entries(Tree::MAIN, ranks, from == End::Right) {
-        array.add(entry?.value)?;
+/// Writes the array of the elements with these ranks, in their order as seen from one end.
+fn elements(
+    list: &Collection<'_>,
+    ranks: Range<u64>,
+    from: End,
+    reply: &mut RangeReply<'_>,
+) -> Result<(), Failure> {
+    reply.array(ranks.end - ranks.start)?;
+    let mut rows = list.entries(Tree::MAIN, ranks, from == End::Right);
+    while let Some(row) = rows.next_row()? {
+        match row.value()? {
+            Cow::Borrowed(element) => reply.bulk(element)?,
+            Cow::Owned(element) => reply.owned_bulk(element)?,
+        }
     }
-    array.finish()
+    Ok(())
 }
 
 fn ltrim(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {

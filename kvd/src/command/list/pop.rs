@@ -6,6 +6,7 @@ use super::{Answer, End, elements};
 use crate::command::args::{count, optional, timeout_seconds, wrong_arity_of};
 use crate::command::flag_sets::{FAST, GROWS, NOSCRIPT};
 use crate::command::multi_pop::{MultiPop, last_timeout};
+use crate::command::range_reply::RangeReply;
 use crate::command::traits::{Family, MovableKeys};
 use crate::command::{Call, Failure, Flags, Spec};
 use crate::keyspace::collection::{Collection, Tree};
@@ -152,7 +153,8 @@ fn pop(
     let popped = match count {
         Some(count) => {
             let ranks = end.ranks(&list, 0..count);
-            let popped = elements(call, &list, ranks.clone(), end)?;
+            let popped =
+                RangeReply::build(call, |reply| elements(&list, ranks.clone(), end, reply))?;
             list.remove_range(Tree::MAIN, ranks)?;
             popped
         }

@@ -12,7 +12,8 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::command::bounded_array::BoundedArray;
-use crate::command::flag_sets::{COSTLY, FAST, GROWS, RANGE_READ};
+use crate::command::flag_sets::{COSTLY, FAST, GROWS};
+use crate::command::range_reply::{RangeReply, range_read};
 use crate::command::scan::{self, ScanOptions};
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
@@ -75,9 +76,8 @@ pub(super) const ROWS: &[Spec] = &[
             "Tests which of several members a set has",
         )
         .complexity("O(log N) per member"),
-    Spec::read("smembers", 2, smembers)
+    range_read!("smembers", 2, smembers)
         .keys(1, 1, 1)
-        .flags(RANGE_READ)
         .about(Family::Set, "1.0.0", "key", "Lists the members of a set")
         .complexity("O(N)"),
     Spec::read("sscan", -3, sscan)
@@ -163,21 +163,30 @@ fn smismember(call: &Call<'_>, view: &View<'_>) -> Answer {
     )
 }
 
-fn smembers(call: &Call<'_>, view: &View<'_>) -> Answer {
-    listed(call, &view.collection(call.args[1], Kind::Set)?).map(Reply::Set)
+fn smembers(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Result<(), Failure> {
+    let set = view.collection(call.args[1], Kind::Set)?;
+    reply.set(set.len(Tree::MAIN))?;
+    write_members(&set, reply)
 }
 
 fn members(set: &Collection<'_>) -> impl Iterator<Item = Result<Bytes, Failure>> {
     set.members(0..u64::MAX).map(|entry| Ok(entry?.key))
 }
 
-/// All members, in the order that clients see.
-fn listed(call: &Call<'_>, set: &Collection<'_>) -> Result<Vec<Reply>, Failure> {
-    let mut array = BoundedArray::expecting(call, set.len(Tree::MAIN))?;
-    for member in members(set) {
-        array.add(member?)?;
+/// Writes all members, in the order that clients see.
+fn write_members(set: &Collection<'_>, reply: &mut RangeReply<'_>) -> Result<(), Failure> {
+    if let Some(mut integers) = few_integers(set)? {
+        integers.sort_unstable();
+        let mut digits = itoa::Buffer::new();
+        // An integer has only one spelling.
+        let write = |integer| reply.bulk(digits.format(integer).as_bytes());
+        return integers.into_iter().try_for_each(write);
     }
-    Ok(ordered(array.into_parts()?))
+    let mut rows = set.entries(Tree::MAIN, 0..u64::MAX, false);
+    while let Some(row) = rows.next_row()? {
+        reply.bulk(set.member_in(&row.key()?)?)?;
+    }
+    Ok(())
 }
 
 /// Sorts a few integers numerically, and leaves any other members as they are.
@@ -214,18 +223,23 @@ fn sscan(call: &Call<'_>, view: &View<'_>) -> Answer {
 
 /// As [`Collection::scan_step`], but a set that has a numeric order comes whole.
 fn scan_step(set: &Collection<'_>, cursor: u64, count: u64) -> Result<(Range<u64>, u64), Failure> {
-    let len = set.len(Tree::MAIN);
-    if len <= ORDERED_INTEGERS_MAX && holds_only_integers(set)? {
-        return Ok((0..len, 0));
+    if few_integers(set)?.is_some() {
+        return Ok((0..set.len(Tree::MAIN), 0));
     }
     Ok(set.scan_step(cursor, count)?)
 }
 
-fn holds_only_integers(set: &Collection<'_>) -> Result<bool, Failure> {
-    for member in members(set) {
-        if number::parse_int(&member?).is_none() {
-            return Ok(false);
+/// The members of a set that is listed in numeric order.
+fn few_integers(set: &Collection<'_>) -> Result<Option<Vec<i64>>, Failure> {
+    if set.len(Tree::MAIN) > ORDERED_INTEGERS_MAX {
+        return Ok(None);
+    }
+    let (mut rows, mut integers) = (set.entries(Tree::MAIN, 0..u64::MAX, false), Vec::new());
+    while let Some(row) = rows.next_row()? {
+        match number::parse_int(set.member_in(&row.key()?)?) {
+            Some(integer) => integers.push(integer),
+            None => return Ok(None),
         }
     }
-    Ok(true)
+    Ok(Some(integers))
 }

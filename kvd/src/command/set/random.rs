@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 
-use super::{Answer, listed, members, ordered};
+use super::{Answer, members, ordered, write_members};
 use crate::command::args::{count, optional};
 use crate::command::bounded_array::BoundedArray;
 use crate::command::flag_sets::{COSTLY, FAST};
 use crate::command::random::{Random, Sample};
+use crate::command::range_reply::RangeReply;
 use crate::command::result_limit::{ResultSize, limits_removal};
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
@@ -115,7 +116,10 @@ fn srandmember(call: &Call<'_>, view: &View<'_>) -> Answer {
     match sample {
         None if len == 0 => Ok(Reply::Null),
         None => member(random.below(len)),
-        Some(sample) if sample.is_all(len) => listed(call, &set).map(Reply::Array),
+        Some(sample) if sample.is_all(len) => RangeReply::build(call, |reply| {
+            reply.array(len)?;
+            write_members(&set, reply)
+        }),
         Some(sample) => {
             BoundedArray::collect(call, sample.ranks(random, len)?.into_iter().map(member))
         }

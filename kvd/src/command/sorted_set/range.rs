@@ -3,9 +3,10 @@
 use std::ops::Range;
 
 use super::interval::{By, Interval};
-use super::output::{self, NewSet};
+use super::output::NewSet;
 use crate::command::args::{error, integer, is_word, syntax_error};
-use crate::command::flag_sets::{FAST, GROWS, RANGE_READ};
+use crate::command::flag_sets::{FAST, GROWS};
+use crate::command::range_reply::{RangeReply, range_read};
 use crate::command::result_limit::ResultSize;
 use crate::command::traits::{Family, Shape};
 use crate::command::window::Window;
@@ -15,23 +16,26 @@ use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
-    Spec::read("zrange", -4, |call, view| range(call, view, Form::General))
-        .keys(1, 1, 1)
-        .shape(Shape::FlatPairs)
-        .flags(RANGE_READ)
-        .complexity("O(log N + M) with M members returned")
-        .about(
-            Family::SortedSet,
-            "1.2.0",
-            "key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
-            "Returns the members between two ranks, scores or names",
-        ),
-    Spec::read("zrevrange", -4, |call, view| {
-        range(call, view, Form::Descending(By::Rank))
+    range_read!("zrange", -4, |call, view, reply| range(
+        call,
+        view,
+        reply,
+        Form::General
+    ))
+    .keys(1, 1, 1)
+    .shape(Shape::FlatPairs)
+    .complexity("O(log N + M) with M members returned")
+    .about(
+        Family::SortedSet,
+        "1.2.0",
+        "key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
+        "Returns the members between two ranks, scores or names",
+    ),
+    range_read!("zrevrange", -4, |call, view, reply| {
+        range(call, view, reply, Form::Descending(By::Rank))
     })
     .keys(1, 1, 1)
     .shape(Shape::FlatPairs)
-    .flags(RANGE_READ)
     .complexity("O(log N + M) with M members returned")
     .about(
         Family::SortedSet,
@@ -39,12 +43,11 @@ pub(crate) const ROWS: &[Spec] = &[
         "key start stop [WITHSCORES]",
         "Returns the members between two ranks, counted from the highest score",
     ),
-    Spec::read("zrangebyscore", -4, |call, view| {
-        range(call, view, Form::Ascending(By::Score))
+    range_read!("zrangebyscore", -4, |call, view, reply| {
+        range(call, view, reply, Form::Ascending(By::Score))
     })
     .keys(1, 1, 1)
     .shape(Shape::FlatPairs)
-    .flags(RANGE_READ)
     .complexity("O(log N + M) with M members returned")
     .about(
         Family::SortedSet,
@@ -52,12 +55,11 @@ pub(crate) const ROWS: &[Spec] = &[
         "key min max [WITHSCORES] [LIMIT offset count]",
         "Returns the members between two scores",
     ),
-    Spec::read("zrevrangebyscore", -4, |call, view| {
-        range(call, view, Form::Descending(By::Score))
+    range_read!("zrevrangebyscore", -4, |call, view, reply| {
+        range(call, view, reply, Form::Descending(By::Score))
     })
     .keys(1, 1, 1)
     .shape(Shape::FlatPairs)
-    .flags(RANGE_READ)
     .complexity("O(log N + M) with M members returned")
     .about(
         Family::SortedSet,
@@ -65,11 +67,10 @@ pub(crate) const ROWS: &[Spec] = &[
         "key max min [WITHSCORES] [LIMIT offset count]",
         "Returns the members between two scores, highest first",
     ),
-    Spec::read("zrangebylex", -4, |call, view| {
-        range(call, view, Form::Ascending(By::Lex))
+    range_read!("zrangebylex", -4, |call, view, reply| {
+        range(call, view, reply, Form::Ascending(By::Lex))
     })
     .keys(1, 1, 1)
-    .flags(RANGE_READ)
     .complexity("O(log N + M) with M members returned")
     .about(
         Family::SortedSet,
@@ -77,11 +78,10 @@ pub(crate) const ROWS: &[Spec] = &[
         "key min max [LIMIT offset count]",
         "Returns the members between two names",
     ),
-    Spec::read("zrevrangebylex", -4, |call, view| {
-        range(call, view, Form::Descending(By::Lex))
+    range_read!("zrevrangebylex", -4, |call, view, reply| {
+        range(call, view, reply, Form::Descending(By::Lex))
     })
     .keys(1, 1, 1)
-    .flags(RANGE_READ)
     .complexity("O(log N + M) with M members returned")
     .about(
         Family::SortedSet,
@@ -186,16 +186,24 @@ impl<'a> Query<'a> {
     }
 }
 
-fn range(call: &Call<'_>, view: &View<'_>, form: Form) -> Result<Reply, Failure> {
+fn range(
+    call: &Call<'_>,
+    view: &View<'_>,
+    reply: &mut RangeReply<'_>,
+    form: Form,
+) -> Result<(), Failure> {
     let query = Query::parse(&call.args[2..], form)?;
     let set = SortedSet::open(view, call.args[1])?;
     let ranks = query.ranks(&set)?;
-    output::array(
-        call,
-        ranks.end - ranks.start,
-        set.range(ranks, query.reverse),
-        query.with_scores,
-    )
+    if query.with_scores {
+        reply.scored_array(ranks.end - ranks.start)?;
+        set.for_each(ranks, query.reverse, |member, score| {
+            reply.scored(member, score)
+        })
+    } else {
+        reply.array(ranks.end - ranks.start)?;
+        set.for_each(ranks, query.reverse, |member, _| reply.bulk(member))
+    }
 }
 
 fn zrangestore(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {

@@ -1,13 +1,15 @@
 //! Commands on the entries of one stream: XADD, XTRIM, XDEL, XLEN, XRANGE and XSETID.
 
+use std::ops::Range;
+
 use super::ids::{self, NewId};
 use super::trim::Trim;
-use super::{Answer, clamped, list, number, open_existing, option_pairs};
+use super::{Answer, clamped, number, open_existing, option_pairs};
 use crate::command::args::{error, integer, is_word, syntax_error};
-use crate::command::bounded_array::BoundedArray;
-use crate::command::flag_sets::{FAST, GROWS, RANGE_READ};
+use crate::command::flag_sets::{FAST, GROWS};
+use crate::command::range_reply::{RangeReply, range_read};
 use crate::command::traits::Family;
-use crate::command::{Call, Spec};
+use crate::command::{Call, Failure, Spec};
 use crate::keyspace::streams::{Id, Stream};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
@@ -51,26 +53,28 @@ pub(crate) const ROWS: &[Spec] = &[
         "key",
         "Returns the number of entries in a stream",
     ),
-    Spec::read("xrange", -4, |call, view| range(call, view, false))
-        .keys(1, 1, 1)
-        .flags(RANGE_READ)
-        .complexity("O(log N + M) with N entries and M returned")
-        .about(
-            Family::Stream,
-            "5.0.0",
-            "key start-id end-id [COUNT count]",
-            "Returns the entries between two ids",
-        ),
-    Spec::read("xrevrange", -4, |call, view| range(call, view, true))
-        .keys(1, 1, 1)
-        .flags(RANGE_READ)
-        .complexity("O(log N + M) with N entries and M returned")
-        .about(
-            Family::Stream,
-            "5.0.0",
-            "key end-id start-id [COUNT count]",
-            "Returns the entries between two ids, newest first",
-        ),
+    range_read!("xrange", -4, |call, view, reply| range(
+        call, view, reply, false
+    ))
+    .keys(1, 1, 1)
+    .complexity("O(log N + M) with N entries and M returned")
+    .about(
+        Family::Stream,
+        "5.0.0",
+        "key start-id end-id [COUNT count]",
+        "Returns the entries between two ids",
+    ),
+    range_read!("xrevrange", -4, |call, view, reply| range(
+        call, view, reply, true
+    ))
+    .keys(1, 1, 1)
+    .complexity("O(log N + M) with N entries and M returned")
+    .about(
+        Family::Stream,
+        "5.0.0",
+        "key end-id start-id [COUNT count]",
+        "Returns the entries between two ids, newest first",
+    ),
     Spec::write("xsetid", -3, xsetid)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
@@ -174,27 +178,37 @@ fn xlen(call: &Call<'_>, view: &View<'_>) -> Answer {
     Ok(number(Stream::open(view, call.args[1])?.len()))
 }
 
-fn range(call: &Call<'_>, view: &View<'_>, reverse: bool) -> Answer {
+fn range(
+    call: &Call<'_>,
+    view: &View<'_>,
+    reply: &mut RangeReply<'_>,
+    reverse: bool,
+) -> Result<(), Failure> {
     let ids = match reverse {
         false => ids::range(call.args[2], call.args[3])?,
         true => ids::range(call.args[3], call.args[2])?,
     };
-    let mut count = usize::MAX;
+    let mut count = u64::MAX;
     for pair in option_pairs(&call.args[4..]) {
         match pair? {
-            [option, value] if is_word(option, "COUNT") => count = clamped(value)? as usize,
+            [option, value] if is_word(option, "COUNT") => count = clamped(value)?,
             _ => return Err(syntax_error().into()),
         }
     }
     let stream = Stream::open(view, call.args[1])?;
     if stream.exists() && count == 0 {
-        return Ok(Reply::NullArray);
+        return reply.null_array();
     }
-    list(
-        BoundedArray::new(call),
-        stream.range(ids, reverse)?.take(count),
-        Reply::from,
-    )
+    let Range { start, end } = stream.ranks(ids)?;
+    let len = count.min(end - start);
+    let first = if reverse { end - len } else { start };
+    reply.array(len)?;
+    stream.for_each(first..first + len, reverse, |id, fields| {
+        reply.array(2)?;
+        reply.bulk(id.format(&mut [0; _]))?;
+        reply.array(fields.len() as u64)?;
+        fields.iter().try_for_each(|field| reply.bulk(field))
+    })
 }
 
 /// The arguments of XSETID.

@@ -24,7 +24,7 @@ type Answer = Result<Reply, Failure>;
 
 impl From<Id> for Reply {
     fn from(id: Id) -> Self {
-        Reply::bulk(id.to_string())
+        Reply::bulk_from(id.format(&mut [0; _]))
     }
 }
 

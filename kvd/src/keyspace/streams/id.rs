@@ -5,6 +5,9 @@ use std::fmt;
 use crate::keyspace::Failure;
 use crate::keyspace::collection::damaged;
 
+/// Two numbers of 20 digits and a dash.
+const TEXT_BYTES_MAX: usize = 41;
+
 /// A time in milliseconds, and a sequence number within it.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Id {
@@ -23,6 +26,19 @@ impl Id {
 
     pub(crate) fn predecessor(self) -> Option<Id> {
         self.number().checked_sub(1).map(Id::from_number)
+    }
+
+    /// The same text as `to_string`, several times faster.
+    pub(crate) fn format(self, text: &mut [u8; TEXT_BYTES_MAX]) -> &[u8] {
+        let mut digits = itoa::Buffer::new();
+        let ms = digits.format(self.ms).as_bytes();
+        let dash = ms.len();
+        text[..dash].copy_from_slice(ms);
+        text[dash] = b'-';
+        let sequence = digits.format(self.sequence).as_bytes();
+        let end = dash + 1 + sequence.len();
+        text[dash + 1..end].copy_from_slice(sequence);
+        &text[..end]
     }
 
     /// Bytes that sort as ids do.

@@ -20,6 +20,7 @@ mod lag;
 use std::ops::{Bound, Range, RangeBounds};
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 pub(crate) use self::groups::{Consumer, Group, NAME_BYTES_MAX, Pending};
 pub(crate) use self::id::Id;
@@ -88,7 +89,7 @@ impl<'a> Stream<'a> {
 
     /// The number of entries with these ids.
     pub(crate) fn count(&self, ids: impl RangeBounds<Id>) -> Result<u64, Failure> {
-        let ranks = self.id_ranks(ENTRIES, &[], ids)?;
+        let ranks = self.ranks(ids)?;
         Ok(ranks.end - ranks.start)
     }
 
@@ -105,11 +106,35 @@ impl<'a> Stream<'a> {
         ids: impl RangeBounds<Id>,
         reverse: bool,
     ) -> Result<impl Iterator<Item = Result<StreamEntry, Failure>>, Failure> {
-        let ranks = self.id_ranks(ENTRIES, &[], ids)?;
+        let ranks = self.ranks(ids)?;
         Ok(self.trees.entries(ENTRIES, ranks, reverse).map(|row| {
             let Entry { key, value } = row?;
             StreamEntry::decode(Id::split_last(&key)?.1, &value)
         }))
+    }
+
+    /// The ranks of the entries with these ids.
+    pub(crate) fn ranks(&self, ids: impl RangeBounds<Id>) -> Result<Range<u64>, Failure> {
+        self.id_ranks(ENTRIES, &[], ids)
+    }
+
+    /// Lends `visit` the id of each entry with these ranks, and its alternating names and values.
+    pub(crate) fn for_each<E: From<Failure>>(
+        &self,
+        ranks: Range<u64>,
+        reverse: bool,
+        mut visit: impl FnMut(Id, &[&[u8]]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut rows = self.trees.entries(ENTRIES, ranks, reverse);
+        while let Some(row) = rows.next_row()? {
+            let (value, mut at) = (row.value()?, 0);
+            let mut fields = SmallVec::<[&[u8]; 16]>::new();
+            while at < value.len() {
+                fields.push(sized(&value, &mut at).ok_or_else(damaged)?);
+            }
+            visit(Id::split_last(&row.key()?)?.1, &fields)?;
+        }
+        Ok(())
     }
 
     /// The id of the first entry; zero if there is none.

@@ -101,7 +101,7 @@ impl<S: Service> Connection<S> {
         started: Instant,
     ) -> Option<Answered> {
         let quick = |request: &Request| {
-            request.spec.has(Flags::RANGE_READ)
+            request.spec.is_range_read()
                 || request.spec.is_cheap(request.args.len()) && !request.spec.has(Flags::LOCAL)
         };
         let here = self.reply_mode == ReplyMode::On
@@ -180,19 +180,18 @@ impl<S: Service> Connection<S> {
                     Err(reply) => reply,
                 }
             } else {
-                let is_range = request.spec.has(Flags::RANGE_READ);
-                let call = Call {
+                let mut call = Call {
                     args: &request.args.slices(),
                     seed: self.shared.env.random.next(),
-                    room: if is_range {
-                        INLINE_RANGE_BYTES_MAX
-                    } else {
-                        REPLY_BYTES_MAX
-                    },
+                    room: REPLY_BYTES_MAX,
                 };
-                let lookups = view.lookups();
-                let reply = command::run_read(request.spec, &call, &view)?;
-                if is_range && reply.is_error() {
+                if request.spec.is_range_read() {
+                    call.room = INLINE_RANGE_BYTES_MAX;
+                    let (lookups, out) = (view.lookups(), &mut self.socket.out);
+                    if command::run_range(request.spec, &call, &view, self.protocol, out)? {
+                        ran.requests += 1;
+                        continue;
+                    }
                     return Ok(Ran {
                         order: ran.order - 1,
                         lookups,
@@ -200,6 +199,7 @@ impl<S: Service> Connection<S> {
                         ..ran
                     });
                 }
+                let reply = command::run_read(request.spec, &call, &view)?;
                 request.shaped(reply, self.protocol)
             };
             if let Some(prefix) = reply.error_prefix() {
