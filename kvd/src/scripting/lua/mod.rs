@@ -2,6 +2,7 @@
 //! [`Host`].
 
 mod bit;
+mod bridge;
 mod compile;
 mod convert;
 mod errors;
@@ -14,6 +15,7 @@ mod protect;
 mod recent;
 mod redis;
 mod registration;
+mod stack;
 mod strings;
 mod structs;
 #[cfg(test)]
@@ -22,8 +24,9 @@ mod tests;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Table, Value, VmState};
+use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Value, VmState};
 
+use self::bridge::Ending;
 pub use self::fuzz::{fuzz_json, fuzz_msgpack, fuzz_patterns, fuzz_structs};
 use self::native::{Run, run};
 use self::recent::Recent;
@@ -221,20 +224,13 @@ impl Interpreter {
         } else {
             &self.run_script
         };
-        let result = lua.scope(|scope| {
-            let dispatch = scope.create_function_mut(
-                |lua, (args, count, dry_run): (Table, usize, bool)| {
-                    redis::dispatch(lua, host, &args, count, dry_run)
-                },
-            )?;
-            let (keys, args) = (convert::strings(lua, keys)?, convert::strings(lua, args)?);
-            entry.call::<(bool, Value, Value)>((&program.function, dispatch, keys, args))
-        });
-        let reply = result.and_then(|(ok, value, status)| match ok {
-            true => convert::to_reply(lua, &value),
-            false => Ok(errors::script_failure(lua, &program.name, &value, &status)),
-        });
-        reply.unwrap_or_else(|error| self.failure("", &error))
+        match bridge::invoke(lua, entry, &program.function, [keys, args], host) {
+            Ok(Ending::Returned(reply)) => reply,
+            Ok(Ending::Failed { problem, status }) => {
+                errors::script_failure(lua, &program.name, &problem, &status)
+            }
+            Err(error) => self.failure("", &error),
+        }
     }
 
     fn failure(&self, context: &str, error: &mlua::Error) -> Reply {

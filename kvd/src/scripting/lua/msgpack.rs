@@ -1,9 +1,12 @@
 //! The `cmsgpack` library: MessagePack without the binary and extension types.
 
-use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value};
+use std::ffi::c_int;
+
+use mlua::{Error, Lua, LuaString, MultiValue, Result, Table, Value, ffi};
 
 use super::errors::depth_error;
 use super::native::{Args, Meter, Output, RESULTS_MAX, VALUE_STEPS, array_extent, define};
+use super::stack::{push_bytes, reserve_level};
 
 /// As in Redis, deeper tables are packed as nil, which also ends cycles.
 const PACK_DEPTH_MAX: usize = 16;
@@ -108,6 +111,7 @@ fn put_table(out: &mut Output, table: &Table, depth: usize) -> Result<()> {
 }
 
 /// Without limit and offset, returns all values. Otherwise the next offset comes first, -1 at the end.
+#[expect(unsafe_code, reason = "mlua makes a protected call for each value")]
 fn unpack(args: &Args<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
     let input = args.bytes(1)?;
     if limit < 0 || offset < 0 {
@@ -122,19 +126,17 @@ fn unpack(args: &Args<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
         )));
     };
     let mut decoder = Decoder {
-        lua: args.lua,
         meter: Meter::new(args.lua),
         rest,
     };
-    let (mut values, all) = (MultiValue::new(), limit == 0 && offset == 0);
-    while !decoder.rest.is_empty() && (all || values.len() < limit as usize) {
-        if values.len() == RESULTS_MAX - 2 * UNPACK_DEPTH_MAX {
-            return Err(Error::runtime(
-                "too many return values at once; use unpack_one or unpack_limit instead.",
-            ));
-        }
-        values.push_back(decoder.value(0)?);
-    }
+    let (mut decoded, all) = (Ok(()), limit == 0 && offset == 0);
+    let count = if all { usize::MAX } else { limit as usize };
+    // SAFETY: the call is protected, and the closure owns nothing.
+    let mut values: MultiValue = unsafe {
+        args.lua
+            .exec_raw((), |state| decoded = decoder.push_values(state, count))?
+    };
+    decoded?;
     if !all {
         values.push_front(Value::Integer(match decoder.rest.len() {
             0 => -1,
@@ -146,62 +148,101 @@ fn unpack(args: &Args<'_>, limit: i64, offset: i64) -> Result<MultiValue> {
 
 /// What a type byte and its length or number stand for.
 enum Head {
-    Scalar(Value),
+    Nil,
+    Boolean(bool),
+    Number(f64),
     Text(u64),
     Array(u64),
     Map(u64),
 }
 
 struct Decoder<'a> {
-    lua: &'a Lua,
     meter: Meter,
     rest: &'a [u8],
 }
 
+#[expect(unsafe_code, reason = "mlua makes a protected call for each value")]
 impl<'a> Decoder<'a> {
-    fn value(&mut self, depth: usize) -> Result<Value> {
-        let (len, is_map) = match self.head()? {
-            Head::Scalar(value) => return Ok(value),
-            Head::Text(len) => {
-                return self
-                    .lua
-                    .create_string(self.take(len as usize)?)
-                    .map(Value::String);
+    /// Pushes at most `count` values. After a failure the stack is empty.
+    ///
+    /// # Safety
+    ///
+    /// As in [`super::stack`].
+    unsafe fn push_values(&mut self, state: *mut ffi::lua_State, count: usize) -> Result<()> {
+        for pushed in 0..count {
+            if self.rest.is_empty() {
+                break;
             }
-            Head::Array(len) => (len, false),
-            Head::Map(len) => (len, true),
-        };
-        if depth == UNPACK_DEPTH_MAX {
-            return Err(depth_error(
-                "Found too many nested data structures in input.",
-            ));
-        }
-        let table = self.lua.create_table()?;
-        for index in 1..=len as i64 {
-            let key = if is_map {
-                self.value(depth + 1)?
-            } else {
-                Value::Integer(index)
+            let result = match pushed == RESULTS_MAX - 2 * UNPACK_DEPTH_MAX {
+                true => Err(Error::runtime(
+                    "too many return values at once; use unpack_one or unpack_limit instead.",
+                )),
+                // SAFETY: the caller's promise is passed on.
+                false => unsafe { self.push_value(state, 0) },
             };
-            if key.is_nil() || key.as_number().is_some_and(f64::is_nan) {
-                return Err(Error::runtime("table index is nil or NaN"));
-            }
-            table.raw_set(key, self.value(depth + 1)?)?;
+            // SAFETY: this only removes values.
+            result.inspect_err(|_| unsafe { ffi::lua_settop(state, 0) })?;
         }
-        Ok(Value::Table(table))
+        Ok(())
+    }
+
+    /// Safe like [`Self::push_values`].
+    unsafe fn push_value(&mut self, state: *mut ffi::lua_State, depth: usize) -> Result<()> {
+        let head = self.head()?;
+        // SAFETY: each value has its slots reserved, and a table stays below its key and value.
+        unsafe {
+            reserve_level(state);
+            match head {
+                Head::Nil => ffi::lua_pushnil(state),
+                Head::Boolean(truth) => ffi::lua_pushboolean(state, truth.into()),
+                Head::Number(number) => ffi::lua_pushnumber(state, number),
+                Head::Text(len) => {
+                    let text = self.take(len as usize)?;
+                    push_bytes(state, text);
+                }
+                Head::Array(_) | Head::Map(_) if depth == UNPACK_DEPTH_MAX => {
+                    return Err(depth_error(
+                        "Found too many nested data structures in input.",
+                    ));
+                }
+                Head::Array(len) => {
+                    ffi::lua_createtable(state, 0, 0);
+                    for index in 1..=len {
+                        self.push_value(state, depth + 1)?;
+                        // The input, which is within the heap limit, has a byte for each item.
+                        ffi::lua_rawseti_(state, -2, index as c_int);
+                    }
+                }
+                Head::Map(len) => {
+                    ffi::lua_createtable(state, 0, 0);
+                    for _ in 0..len {
+                        self.push_value(state, depth + 1)?;
+                        let kind = ffi::lua_type(state, -1);
+                        if kind == ffi::LUA_TNIL
+                            || kind == ffi::LUA_TNUMBER && ffi::lua_tonumber(state, -1).is_nan()
+                        {
+                            return Err(Error::runtime("table index is nil or NaN"));
+                        }
+                        self.push_value(state, depth + 1)?;
+                        ffi::lua_rawset(state, -3);
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     fn head(&mut self) -> Result<Head> {
         self.meter.spend(VALUE_STEPS)?;
-        let number = |number: f64| Head::Scalar(Value::Number(number));
+        let number = Head::Number;
         let tag = self.take(1)?[0];
         Ok(match tag {
             0..=0x7f | 0xe0.. => number((tag as i8).into()),
             0x80..=0x8f => Head::Map((tag & 0xf).into()),
             0x90..=0x9f => Head::Array((tag & 0xf).into()),
             0xa0..=0xbf => Head::Text((tag & 0x1f).into()),
-            0xc0 => Head::Scalar(Value::Nil),
-            0xc2 | 0xc3 => Head::Scalar(Value::Boolean(tag == 0xc3)),
+            0xc0 => Head::Nil,
+            0xc2 | 0xc3 => Head::Boolean(tag == 0xc3),
             0xca => number(f32::from_bits(self.unsigned(4)? as u32).into()),
             0xcb => number(f64::from_bits(self.unsigned(8)?)),
             0xcc..=0xcf => number(self.unsigned(1 << (tag - 0xcc))? as f64),

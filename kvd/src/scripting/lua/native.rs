@@ -18,11 +18,17 @@ use crate::scripting::budget::{Aborted, Budget};
 /// Steps, each about one byte of work, between two readings of the clock.
 const STEPS_PER_CHECK: usize = 16 << 10;
 
+/// The initial capacity of an [`Output`].
+const OUTPUT_BYTES: usize = 128;
+
 /// The steps that one Lua value costs.
 pub(super) const VALUE_STEPS: usize = 64;
 
 /// The most values that a function returns. mlua can refer to fewer than 8,000 at once.
 pub(super) const RESULTS_MAX: usize = 7900;
+
+/// The Lua error that ends an aborted script. Its caller gets the reason instead.
+pub(super) const ABORTED: &str = "the script was aborted";
 
 /// The state of the running script. Nothing of it reaches the next one.
 pub(super) struct Run {
@@ -62,13 +68,13 @@ pub(super) fn run(lua: &Lua) -> AppDataRefMut<'_, Run> {
 
 impl From<Aborted> for Error {
     fn from(_: Aborted) -> Self {
-        Error::runtime("the script was aborted")
+        Error::runtime(ABORTED)
     }
 }
 
 /// Checks the budget in loops that the instruction hook cannot interrupt.
 pub(super) struct Meter {
-    budget: Arc<Budget>,
+    pub(super) budget: Arc<Budget>,
     steps: usize,
 }
 
@@ -81,6 +87,11 @@ impl Meter {
     }
 
     pub(super) fn spend(&mut self, steps: usize) -> Result<()> {
+        Ok(self.count(steps)?)
+    }
+
+    /// Like [`Self::spend`], with an error that needs no dropping.
+    pub(super) fn count(&mut self, steps: usize) -> std::result::Result<(), Aborted> {
         self.steps += steps;
         if self.steps >= STEPS_PER_CHECK {
             self.steps = 0;
@@ -105,7 +116,7 @@ impl Output {
     pub(super) fn new(lua: &Lua) -> Self {
         Output {
             meter: Meter::new(lua),
-            bytes: Vec::new(),
+            bytes: Vec::with_capacity(OUTPUT_BYTES),
         }
     }
 
@@ -250,7 +261,7 @@ pub(super) fn helpers(lua: &Lua) -> Result<Table> {
 }
 
 /// Wraps a Lua function in a C function. A tail call to a Lua function erases the caller's frame, so
-/// an error in `return redis.call(...)` would have no line number.
+/// an error in `return unpack(...)` would have no line number.
 #[expect(
     unsafe_code,
     reason = "mlua's callbacks limit the number of arguments and turn error values into text"

@@ -1,14 +1,13 @@
 //! The `redis` table, and the random numbers that replace those of `math`.
 
 use mlua::{Error, Lua, Result, Table, Value};
-use smallvec::SmallVec;
 
-use super::Host;
-use super::convert::{self, line, single};
+use super::bridge;
+use super::convert::{line, single};
 use super::errors::api_error;
-use super::native::{Args, Output, as_number, define, run};
-use crate::command::{self, REDIS_VERSION};
-use crate::resp::{Protocol, Reply};
+use super::native::{Args, define, run};
+use crate::command::REDIS_VERSION;
+use crate::resp::Protocol;
 use crate::scripting::sha1_hex;
 
 const CONSTANTS: [(&str, u8); 9] = [
@@ -26,12 +25,6 @@ const CONSTANTS: [(&str, u8); 9] = [
 /// `redis.log` truncates a message to this length.
 const LOG_BYTES_MAX: usize = 4096;
 
-/// The digits that represent any double exactly enough to read it back.
-const ARGUMENT_DIGITS: usize = 17;
-
-const NO_ARGUMENTS: &str = "Please specify at least one argument for this redis lib call";
-
-/// `sandbox.lua` adds `call`, `pcall` and `acl_check_cmd`.
 pub(super) fn library(lua: &Lua) -> Result<Table> {
     let table = lua.create_table_from(CONSTANTS)?;
     let parts = REDIS_VERSION
@@ -42,6 +35,7 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
         parts.fold(0, |number, part| number << 8 | part),
     )?;
     table.raw_set("REDIS_VERSION", REDIS_VERSION)?;
+    bridge::install(lua, &table)?;
     define(lua, &table, "log", log)?;
     define(lua, &table, "setresp", setresp)?;
     define(lua, &table, "set_repl", set_repl)?;
@@ -57,56 +51,6 @@ pub(super) fn library(lua: &Lua) -> Result<Table> {
     define(lua, &table, "breakpoint", |_| Ok(false))?;
     define(lua, &table, "debug", |_| Ok(()))?;
     Ok(table)
-}
-
-/// Executes the command in `args`, and returns its reply and whether that is an error. A dry run
-/// only replies whether the command is allowed.
-pub(super) fn dispatch(
-    lua: &Lua,
-    host: &mut dyn Host,
-    args: &Table,
-    count: usize,
-    dry_run: bool,
-) -> Result<(Value, bool)> {
-    let reply = call(lua, host, args, count, dry_run)?;
-    Ok((convert::to_value(lua, &reply)?, reply.is_error()))
-}
-
-fn call(
-    lua: &Lua,
-    host: &mut dyn Host,
-    args: &Table,
-    count: usize,
-    dry_run: bool,
-) -> Result<Reply> {
-    if count == 0 {
-        return Ok(Reply::error(format!("ERR {NO_ARGUMENTS}")));
-    }
-    let (mut out, mut ranges) = (Output::new(lua), SmallVec::<[_; 8]>::new());
-    for position in 1..=count {
-        let (start, value) = (out.bytes.len(), args.raw_get(position)?);
-        match (as_number(&value), value) {
-            (Some(number), _) => {
-                out.put(convert::format_general(number, ARGUMENT_DIGITS).as_bytes())?
-            }
-            (_, Value::String(text)) => out.put(&text.as_bytes())?,
-            _ => {
-                return Ok(Reply::error(
-                    "ERR Lua redis lib command arguments must be strings or integers",
-                ));
-            }
-        }
-        ranges.push(start..out.bytes.len());
-    }
-    let args: SmallVec<[&[u8]; 8]> = ranges.into_iter().map(|range| &out.bytes[range]).collect();
-    if dry_run {
-        return Ok(match command::lookup(&args) {
-            Ok(spec) => Reply::Int(host.allows(spec, &args).into()),
-            Err(_) => Reply::error("ERR Invalid command passed to redis.acl_check_cmd()"),
-        });
-    }
-    let protocol = run(lua).protocol;
-    Ok(host.call(&args, protocol)?)
 }
 
 fn sha1hex(args: &Args<'_>) -> Result<String> {

@@ -266,26 +266,6 @@ env.string.gsub = as_c_function(function(text, pattern, replacement, limit)
   return concat(pieces), count
 end)
 
--- The `redis` table. Arguments go to Rust in a table, since mlua cannot take 8,000 of them.
-
-local dispatch
-
-env.redis.call = as_c_function(function(...)
-  local reply, failed = dispatch({ ... }, select("#", ...))
-  if failed then error(reply) end
-  return reply
-end)
-
-function env.redis.pcall(...)
-  return (dispatch({ ... }, select("#", ...)))
-end
-
-env.redis.acl_check_cmd = as_c_function(function(...)
-  local reply, failed = dispatch({ ... }, select("#", ...), true)
-  if failed then error(reply) end
-  return reply == 1
-end)
-
 -- While a library loads, it sees only a part of the `redis` table.
 local loading_redis = { register_function = native.register_function }
 for name, value in pairs(env.redis) do
@@ -309,13 +289,13 @@ end
 local _, globals_meta = protect(strict(env), globals)
 globals_meta.__metatable = protect({})
 
-local function run_script(f, commands, keys, args)
-  dispatch, globals_meta.__index, env.KEYS, env.ARGV = commands, env, keys, args
+local function run_script(f, keys, args)
+  globals_meta.__index, env.KEYS, env.ARGV = env, keys, args
   return xpcall(f, native.locate)
 end
 
-local function run_function(f, commands, keys, args)
-  return run_script(function() return (f(keys, args)) end, commands)
+local function run_function(f, keys, args)
+  return run_script(function() return (f(keys, args)) end)
 end
 
 local function run_library(f)
