@@ -61,6 +61,8 @@ mod points {
         "leader_restored",
         // A member confirms a leader even if it has voted in a higher term.
         "unheld_barrier",
+        // Scripts take effect although an entry that they were computed on did not.
+        "stale_scripts",
     ];
 
     static PLANTED: OnceLock<&'static str> = OnceLock::new();

@@ -96,6 +96,7 @@ pub(crate) struct Event {
 }
 
 /// The result of a [`Txn`]: the successor of [`Changes`].
+#[derive(Clone)]
 pub(crate) struct Finished {
     pub(crate) memtable: Layer,
     pub(crate) databases: Databases,

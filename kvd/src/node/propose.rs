@@ -6,12 +6,16 @@
 //! request, with the term that the leader must still lead. Without a leader that is in contact,
 //! batches are held for a bounded time (see `deadlines`).
 //!
+//! Scripts run before the append (see `scripts`), possibly while the previous entry commits (see
+//! `pipeline`).
+//!
 //! A batch is done if its entry was applied here or answered by the leader. It may be proposed
 //! again only if it was refused before the append, or applied as void (see `scripts`). Any other
 //! outcome is unknown and never retried.
 
 mod deadlines;
 mod forward;
+mod pipeline;
 mod scripts;
 
 use std::collections::VecDeque;
@@ -25,8 +29,9 @@ use openraft::vote::leader_id_std::CommittedLeaderId;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use self::deadlines::InFlight;
+use self::deadlines::{InFlight, Parked};
 use self::forward::{Leader, Origins};
+use self::pipeline::{Pipeline, Predecessors};
 use self::scripts::ScriptClock;
 use super::core::{Core, Leadership};
 use super::disk::grows;
@@ -142,7 +147,9 @@ pub(super) struct Proposer {
     origins: Origins,
     sequence: AtomicU64,
     in_flight: InFlight,
+    parked: Parked,
     scripts: ScriptClock,
+    pipeline: Pipeline,
 }
 
 /// Batches of one entry, as long as their outcome is not known.
@@ -170,7 +177,10 @@ impl Drop for Unanswered {
 /// The right to append an entry.
 struct Turn {
     entry: OwnedSemaphorePermit,
-    uncommitted: OwnedSemaphorePermit,
+    /// `None` while the previous entry is not committed. Scripts may run then, but nothing is appended.
+    uncommitted: Option<OwnedSemaphorePermit>,
+    /// The entries that its scripts run on, unless the whole log is applied.
+    predecessors: Option<Predecessors>,
 }
 
 impl Proposer {
@@ -188,7 +198,9 @@ impl Proposer {
             origins: Origins::default(),
             sequence: AtomicU64::new(incarnation << 40),
             in_flight: InFlight::default(),
+            parked: Parked::default(),
             scripts: ScriptClock::default(),
+            pipeline: Pipeline::default(),
         }
     }
 
@@ -200,7 +212,8 @@ impl Proposer {
     async fn turn(&self) -> Turn {
         Turn {
             entry: acquire(&self.entries).await,
-            uncommitted: acquire(&self.uncommitted).await,
+            uncommitted: Some(acquire(&self.uncommitted).await),
+            predecessors: None,
         }
     }
 
@@ -328,6 +341,13 @@ impl Core {
             };
             match leader {
                 Leadership::Mine { term } => {
+                    if let Some(turn) = self.early_turn(term) {
+                        if self.append(term, turn).await.is_none() {
+                            // Otherwise this would repeat until the previous entry is committed.
+                            self.proposer.pipeline.reset();
+                        }
+                        continue;
+                    }
                     // An entry that finds no majority must not hold up the others' refusal.
                     let turn = tokio::select! {
                         biased;
@@ -369,8 +389,23 @@ impl Core {
         }
     }
 
-    async fn append(self: &Arc<Self>, term: u64, turn: Turn) {
-        let (jobs, scripted) = self.take_jobs(term).await;
+    /// A turn for scripts that run while the previous entry commits.
+    fn early_turn(&self, term: u64) -> Option<Turn> {
+        Some(Turn {
+            predecessors: Some(self.uncommitted_predecessors(term)?),
+            entry: self.proposer.entries.clone().try_acquire_owned().ok()?,
+            uncommitted: None,
+        })
+    }
+
+    /// Turns queued batches into an entry. `None` if nothing was appended.
+    async fn append(self: &Arc<Self>, term: u64, mut turn: Turn) -> Option<()> {
+        let (jobs, scripted) = self.take_jobs(term, &mut turn).await;
+        let is_early = turn.uncommitted.is_none();
+        if is_early && !scripted {
+            self.proposer.push_back_to_front(jobs);
+            return None;
+        }
         let (stale, jobs): (Vec<_>, Vec<_>) = jobs
             .into_iter()
             .partition(|job| job.term.is_some_and(|expected| expected != term));
@@ -383,7 +418,8 @@ impl Core {
             false => self.leader_time(term).await,
         };
         let Some(time_ms) = time_ms else {
-            return self.try_again(jobs);
+            self.try_again(jobs);
+            return None;
         };
         // The leader has its time only after it has applied all earlier terms, so its users are current.
         let users = self.scripts.access.directory().users;
@@ -396,7 +432,7 @@ impl Core {
             .partition(|job| self.disk.spend(job.group.bytes()) || !grows(&job.group));
         answer_unlogged(full, &outcome::disk_full());
         if jobs.is_empty() {
-            return;
+            return None;
         }
         let mut groups: Vec<Group> = jobs.iter().map(|job| job.group.clone()).collect();
         let raises = jobs.iter().filter_map(|job| job.raises);
@@ -406,16 +442,21 @@ impl Core {
             seed: self.env.random.next(),
             limits: self.settings.limits.keyspace(),
         };
-        let mut messages = Vec::new();
+        let (mut messages, mut result) = (Vec::new(), None);
         if scripted {
-            let Some(prepared) = self.prepare(term, stamp, &mut jobs, groups).await else {
-                return;
-            };
+            let (prepared, took) = self
+                .prepare(term, stamp, &mut jobs, groups, &mut turn)
+                .await?;
             (groups, messages) = (prepared.groups, prepared.messages);
-            groups.push(prepared.guard);
+            if !(is_early && planted!("stale_scripts")) {
+                groups.push(prepared.guard);
+            }
+            result = prepared
+                .computed
+                .map(|computed| (computed, prepared.index, took));
         }
-        self.metrics
-            .entry(jobs.iter().map(|job| job.group.len() as u64).sum());
+        let commands: usize = jobs.iter().map(|job| job.group.len()).sum();
+        self.metrics.entry(commands as u64);
         let now = Instant::now();
         let phases = self.log.phases();
         if let Some(oldest) = jobs.iter().map(|job| job.since).min() {
@@ -426,8 +467,15 @@ impl Core {
             since: Some(now),
         };
         drop(groups);
+        let tip = result.map(|(computed, index, took)| {
+            self.machine
+                .precomputed()
+                .add(proposal.bytes.clone(), computed);
+            let per_command = took / commands.max(1) as u32;
+            self.proposer.pipeline.advance(term, index, per_command)
+        });
         let core = self.clone();
-        let Turn { entry, uncommitted } = turn;
+        let (entry, uncommitted) = (turn.entry, turn.uncommitted.expect("scripts wait for it"));
         let unanswered = Unanswered::new(&self.proposer.unanswered, jobs.len());
         let (uncommitted, deadline) = (Arc::new(uncommitted), now + self.settings.write_timeout);
         let appended = self.proposer.in_flight.add(jobs, &uncommitted, deadline);
@@ -456,6 +504,13 @@ impl Core {
                 Err(_) => drop(jobs),
             }
         });
+        let slot = match tip {
+            Some(tip) => slot.notifying_commit(move |log_id| tip.committed_as(log_id)),
+            None => {
+                self.proposer.pipeline.reset();
+                slot
+            }
+        };
         // An error means that Raft has stopped; the slot is dropped then, or called.
         drop(
             self.raft
@@ -464,6 +519,7 @@ impl Core {
                 .responder(slot)
                 .await,
         );
+        Some(())
     }
 
     /// Puts back batches that were refused before they were appended.

@@ -113,6 +113,7 @@ impl RaftTypeConfig for TypeConfig {
 pub struct ReplySlot<T> {
     reply: Box<dyn FnOnce(T) + Send>,
     until_committed: Option<Box<dyn Send>>,
+    committed: Option<Box<dyn FnOnce(LogId) + Send>>,
 }
 
 impl<T> ReplySlot<T> {
@@ -121,12 +122,22 @@ impl<T> ReplySlot<T> {
         ReplySlot {
             reply: Box::new(f),
             until_committed: Some(Box::new(held)),
+            committed: None,
         }
+    }
+
+    /// Also calls `f` at the commit, before `held` is dropped.
+    pub(crate) fn notifying_commit(mut self, f: impl FnOnce(LogId) + Send + 'static) -> Self {
+        self.committed = Some(Box::new(f));
+        self
     }
 }
 
 impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ReplySlot<T> {
-    fn on_commit(&mut self, _: LogId) {
+    fn on_commit(&mut self, log_id: LogId) {
+        if let Some(committed) = self.committed.take() {
+            committed(log_id);
+        }
         self.until_committed = None;
     }
 

@@ -18,6 +18,9 @@ const COMMAND: u8 = 0;
 const SET_SYSTEM: u8 = 1;
 const REMOVE_SYSTEM: u8 = 2;
 
+/// Room for a few short commands, so that most scripts allocate once.
+const RESERVED_BYTES_MIN: usize = 256;
+
 #[derive(Default)]
 pub(crate) struct Effects {
     pub(crate) encoded: Vec<u8>,
@@ -26,14 +29,27 @@ pub(crate) struct Effects {
     message_bytes: usize,
     /// The script ran a read command, so client tracking covers its declared keys.
     pub(crate) has_read: bool,
+    /// Something was rolled back that is not logged. That leaves traces in the transaction, such as
+    /// used version numbers, so its bytes may differ from those that applying the effects gives.
+    pub(crate) has_rolled_back: bool,
 }
 
 impl Effects {
+    /// Those of a script whose writes were discarded.
+    pub(super) fn discarded() -> Self {
+        Effects {
+            has_rolled_back: true,
+            ..Effects::default()
+        }
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         self.encoded.len() + self.message_bytes
     }
 
     pub(super) fn command(&mut self, db: Db, call: &Call<'_>) {
+        let bytes: usize = call.args.iter().map(|arg| 4 + arg.len()).sum();
+        self.encoded.reserve((14 + bytes).max(RESERVED_BYTES_MIN));
         self.encoded.extend([COMMAND, db.number()]);
         self.encoded.extend(call.seed.to_le_bytes());
         self.encoded.extend((call.args.len() as u32).to_le_bytes());

@@ -155,7 +155,7 @@ impl<'e, 'a> Execution<'e, 'a> {
         if let Data::Txn(txn, savepoint) = self.data {
             txn.rollback(savepoint.start());
         }
-        Ok((error, Effects::default()))
+        Ok((error, Effects::discarded()))
     }
 
     pub(super) fn check_size(&self, reply_bytes: usize) -> Result<(), Reply> {

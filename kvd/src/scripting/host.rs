@@ -89,6 +89,7 @@ impl Execution<'_, '_> {
         if reply.is_error() {
             // It is not logged, so nothing of it may stay.
             txn.rollback(before);
+            self.effects.has_rolled_back = true;
         } else {
             self.effects.command(txn.db(), call);
             self.grows |= spec.has(Flags::DENYOOM);

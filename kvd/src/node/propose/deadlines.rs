@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
-use super::{Job, Outcome};
+use super::{Job, Outcome, refuse};
 use crate::node::core::{Core, Leadership};
 
 /// How often deadlines are checked.
@@ -24,6 +24,33 @@ impl Appended {
     /// Empty after the deadline.
     pub(super) fn take(&self) -> Vec<Job> {
         std::mem::take(&mut self.0.lock().expect("no panic while held"))
+    }
+}
+
+/// Batches whose scripts run while an earlier entry is not committed. The sync of that entry may
+/// block the proposer's thread, so they wait where their deadlines are enforced.
+#[derive(Default)]
+pub(super) struct Parked(Mutex<Vec<Job>>);
+
+impl Parked {
+    /// Parks `jobs` until `wait` ends, and returns whether they are back. If one is overdue
+    /// meanwhile, all are refused.
+    pub(super) async fn during(&self, jobs: &mut Vec<Job>, wait: impl Future<Output = ()>) -> bool {
+        *self.lock() = std::mem::take(jobs);
+        wait.await;
+        *jobs = std::mem::take(&mut self.lock());
+        !jobs.is_empty()
+    }
+
+    fn expire(&self, is_overdue: impl Fn(&Job) -> bool) {
+        let mut jobs = self.lock();
+        if jobs.iter().any(is_overdue) {
+            refuse(std::mem::take(&mut jobs));
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Job>> {
+        self.0.lock().expect("no panic while held")
     }
 }
 
@@ -91,6 +118,9 @@ impl Core {
                 .is_in_long_apply()
                 .then(|| now + core.settings.write_timeout);
             core.proposer.in_flight.expire(now, extension);
+            core.proposer
+                .parked
+                .expire(|job| job.hold_until + core.settings.write_timeout <= now);
             core.expire_queued();
         }
     }

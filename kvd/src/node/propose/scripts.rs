@@ -10,14 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{ENTRY_BYTES_MAX, Job, Outcome, answer_unlogged};
+use super::{ENTRY_BYTES_MAX, Job, Outcome, Turn, acquire, answer_unlogged};
 use crate::env;
 use crate::node::core::{Core, Leadership};
 use crate::raft::apply::batch::resets_time;
 use crate::raft::apply::executor::Stop;
-use crate::raft::apply::rehearsal::{Control, Prepared, Rehearsal, batch_time, has_scripts};
+use crate::raft::apply::precomputed::Overlay;
+use crate::raft::apply::rehearsal::{Base, Control, Prepared, Rehearsal, batch_time, has_scripts};
 use crate::raft::entry::{Group, Stamp};
 use crate::resp::Reply;
 use crate::scripting::Allowance;
@@ -72,22 +73,29 @@ fn any(jobs: &[Job]) -> bool {
 }
 
 impl Core {
-    /// Takes the jobs of the next entry, and tells whether they have scripts. If so, it first waits
-    /// until the whole log is applied, and takes nothing if `term` ends meanwhile.
-    pub(super) async fn take_jobs(&self, term: u64) -> (Vec<Job>, bool) {
-        let jobs = self.proposer.take();
+    /// Takes the jobs of the next entry, and tells whether they have scripts. Those need the state after
+    /// the whole log. Unless `turn` has or can get the predecessors for that, it first waits until the
+    /// log is applied, and takes nothing if `term` ends meanwhile.
+    pub(super) async fn take_jobs(&self, term: u64, turn: &mut Turn) -> (Vec<Job>, bool) {
+        let mut jobs = self.proposer.take();
         if !any(&jobs) {
             return (jobs, false);
         }
-        self.proposer.push_back_to_front(jobs);
-        let (mut progress, mut leadership) = (self.machine.progress(), self.leadership_changes());
-        let last = self.log.stats().last_index;
-        tokio::select! {
-            biased;
-            _ = leadership.wait_for(|now| *now != Leadership::Mine { term }) => return (Vec::new(), false),
-            _ = progress.wait_for(|progress| progress.index >= last) => {}
+        if turn.predecessors.is_none() {
+            turn.predecessors = self.committed_predecessors(term);
         }
-        let mut jobs = self.proposer.take();
+        if turn.predecessors.is_none() {
+            self.proposer.push_back_to_front(jobs);
+            let (mut progress, mut leadership) =
+                (self.machine.progress(), self.leadership_changes());
+            let last = self.log.stats().last_index;
+            tokio::select! {
+                biased;
+                _ = leadership.wait_for(|now| *now != Leadership::Mine { term }) => return (Vec::new(), false),
+                _ = progress.wait_for(|progress| progress.index >= last) => {}
+            }
+            jobs = self.proposer.take();
+        }
         // A reset acts at the start of its entry, so it must not be among batches that may be deferred.
         if let Some(reset) = jobs.iter().position(|job| resets_time(&job.group)) {
             self.proposer
@@ -113,20 +121,53 @@ impl Core {
     }
 
     /// Runs the scripts on a worker. Leaves in `jobs` those that are in the entry, and requeues or
-    /// answers the others.
+    /// answers the others. Also returns how long the scripts took. After that, `turn` is complete.
     pub(super) async fn prepare(
         self: &Arc<Self>,
         term: u64,
         stamp: Stamp,
         jobs: &mut Vec<Job>,
         groups: Vec<Group>,
-    ) -> Option<Prepared> {
+        turn: &mut Turn,
+    ) -> Option<(Prepared, Duration)> {
         let (run, kills) = (
             Run::start(&self.proposer.scripts),
             self.scripts.running.kills(),
         );
-        let mut work = std::pin::pin!(self.rehearse(stamp, groups, run.control.clone()));
-        let mut result = timeout(SLOW_AFTER, &mut work).await;
+        let slow_at = Instant::now() + SLOW_AFTER;
+        let overlays = turn
+            .predecessors
+            .as_mut()
+            .map(|predecessors| std::mem::take(&mut predecessors.overlays));
+        let work = self.rehearse(
+            stamp,
+            groups,
+            overlays.unwrap_or_default(),
+            run.control.clone(),
+        );
+        let mut work = std::pin::pin!(work);
+        let mut result = if turn.uncommitted.is_some() {
+            timeout_at(slow_at, &mut work).await
+        } else {
+            let mut result = None;
+            let both = async {
+                result = Some(timeout_at(slow_at, &mut work).await);
+                let committed = acquire(&self.proposer.uncommitted);
+                turn.uncommitted = timeout_at(slow_at, committed).await.ok();
+            };
+            let is_wanted = self.proposer.parked.during(jobs, both).await;
+            let obstacle = match (&turn.predecessors, &turn.uncommitted) {
+                (_, Some(_)) if is_wanted && planted!("stale_scripts") => None,
+                (Some(predecessors), Some(_)) if is_wanted => self.obstacle(predecessors),
+                _ => Some("the previous entry is not committed"),
+            };
+            if let Some(reason) = obstacle {
+                tracing::debug!(reason, "discarded the results of scripts");
+                self.proposer.push_back_to_front(std::mem::take(jobs));
+                return None;
+            }
+            result?
+        };
         if result.is_err() {
             self.proposer
                 .push_back_to_front(jobs.split_off(run.control.close()));
@@ -158,7 +199,7 @@ impl Core {
             result = finished;
         }
         let error = match result {
-            Ok(Some(Ok(prepared))) if run.control.is_cancelled() => {
+            Ok(Some((Ok(prepared), took))) if run.control.is_cancelled() => {
                 let (alone, rest): (Vec<_>, Vec<_>) = jobs
                     .drain(prepared.groups.len()..)
                     .partition(|job| job.shares_response);
@@ -166,13 +207,13 @@ impl Core {
                     job.finish(Outcome::SendAlone);
                 }
                 self.proposer.push_back_to_front(rest);
-                return Some(prepared).filter(|_| !jobs.is_empty());
+                return Some((prepared, took)).filter(|_| !jobs.is_empty());
             }
-            Ok(Some(Ok(prepared))) => {
+            Ok(Some((Ok(prepared), took))) => {
                 self.proposer
                     .push_back_to_front(jobs.split_off(prepared.groups.len().max(1)));
                 if !prepared.groups.is_empty() {
-                    return Some(prepared);
+                    return Some((prepared, took));
                 }
                 answer_unlogged(
                     std::mem::take(jobs),
@@ -181,7 +222,7 @@ impl Core {
                 return None;
             }
             Ok(failed) => {
-                if let Some(Err(Stop::Engine(error))) = failed {
+                if let Some((Err(Stop::Engine(error)), _)) = failed {
                     self.engine_failed(&error);
                 }
                 "ERR internal error"
@@ -198,19 +239,21 @@ impl Core {
         None
     }
 
-    /// `None` if the worker has panicked.
+    /// Also returns how long the worker took to start and finish. `None` if it has panicked.
     async fn rehearse(
         &self,
         stamp: Stamp,
         groups: Vec<Group>,
+        overlays: Vec<Arc<Overlay>>,
         control: Arc<Control>,
-    ) -> Option<Result<Prepared, Stop>> {
+    ) -> Option<(Result<Prepared, Stop>, Duration)> {
+        let began = Instant::now();
         let (scripts, disk, store) = (
             Arc::clone(&self.scripts),
             self.disk.clone(),
             self.machine.store().clone(),
         );
-        let (expired, bytes) = (
+        let (expiry_floor, bytes) = (
             self.machine.expiry_floor(),
             script_bytes_max(self.settings.limits.group_bytes_max),
         );
@@ -220,14 +263,19 @@ impl Core {
                 reserve: &|bytes| disk.spend(bytes),
                 cancelled: Some(&control.cancelled),
             };
-            Rehearsal {
+            let rehearsal = Rehearsal {
                 scripts: &scripts,
                 stamp,
                 allowance,
                 entry_bytes: ENTRY_BYTES_MAX,
                 control: &control,
-            }
-            .prepare(&store, expired, &groups)
+            };
+            let base = Base {
+                store: &store,
+                expiry_floor,
+                overlays: &overlays,
+            };
+            (rehearsal.prepare(&base, &groups), began.elapsed())
         })
         .await
     }

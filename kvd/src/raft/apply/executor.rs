@@ -3,6 +3,7 @@
 //! Replies depend only on the entry and the state, never on a clock or a random source. An engine
 //! failure stops this node. A command failure is a reply, the same on every node.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use openraft::EntryPayload;
@@ -11,6 +12,7 @@ pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
 use super::batch::{resets_time, run_command, run_group};
 use super::notify::{Authored, Notifications};
 use super::position::Position;
+use super::precomputed::{Computed, Precomputed};
 use super::prepared::Guard;
 use crate::access::Access;
 use crate::command::acl::USERS_KEY;
@@ -19,6 +21,7 @@ use crate::keyspace::{Databases, Db, Failure, Finished, OPERATIONS_LEVEL, State,
 use crate::push::Audience;
 use crate::raft::entry::{self, Group, Stamp};
 use crate::raft::types::{Applied, Entry, StoredMembership};
+use crate::resp::Reply;
 use crate::storage::{self, Store};
 
 /// How many due keys one entry removes, so that a wave of expiries cannot make an entry long.
@@ -56,6 +59,7 @@ pub struct Executor {
     access: Arc<Access>,
     /// Bytes applied since the last `take_applied_bytes`.
     applied_bytes: usize,
+    precomputed: Arc<Precomputed>,
 }
 
 /// How far entries were applied.
@@ -83,6 +87,27 @@ pub struct Outcome {
     authored: Vec<Authored>,
 }
 
+impl Outcome {
+    pub(super) fn new() -> Self {
+        Outcome {
+            applied: Applied::default(),
+            origins: Vec::new(),
+            expired: 0,
+            asked: false,
+            authored: Vec::new(),
+        }
+    }
+
+    /// Adds the replies of a batch, and the range of its keyspace events.
+    pub(super) fn add(&mut self, group: &Group, replies: Vec<Reply>, events: Range<usize>) {
+        self.applied.groups.push(replies);
+        self.origins.push((group.origin, group.sequence));
+        if let Some(author) = group.author {
+            self.authored.push(Authored { author, events });
+        }
+    }
+}
+
 impl Executor {
     /// Resumes from the engine's mark.
     ///
@@ -102,6 +127,7 @@ impl Executor {
             audience: Arc::default(),
             access: Arc::default(),
             applied_bytes: 0,
+            precomputed: Arc::default(),
         })
     }
 
@@ -152,6 +178,11 @@ impl Executor {
         &self.progress.position
     }
 
+    /// Takes the results of entries that this node has executed before their append.
+    pub(super) fn precomputed(&self) -> &Arc<Precomputed> {
+        &self.precomputed
+    }
+
     /// The store, for reads.
     pub fn store(&self) -> &Arc<Store> {
         &self.store
@@ -185,6 +216,7 @@ impl Executor {
             ..Progress::default()
         };
         self.databases = None;
+        self.precomputed.discard_through(u64::MAX);
         self.audience.all_changed();
         self.publish_users()
     }
@@ -203,17 +235,34 @@ impl Executor {
     ) -> Result<Vec<Outcome>, Stop> {
         let mut entries = entries.peekable();
         let mut outcomes = Vec::new();
-        while entries.peek().is_some() {
-            self.apply_batch(&mut entries, &mut outcomes)?;
+        while let Some(&entry) = entries.peek() {
+            let first = outcomes.len();
+            // Decided once, because clients change it at any time.
+            let with_events = wants_events(&self.audience);
+            let precomputed = self.precomputed.take(entry);
+            let (changes, progress) = match precomputed {
+                Some(computed) if computed.has_events == with_events => {
+                    entries.next();
+                    self.adopt(entry, computed, &mut outcomes)?
+                }
+                _ => self.execute(&mut entries, with_events, &mut outcomes)?,
+            };
+            self.show(changes, progress, &outcomes[first..])?;
+            self.precomputed.discard_through(self.position().index());
+            if outcomes.last().is_some_and(|outcome| outcome.asked) {
+                (self.on_asked)(&self.progress.position, &self.store)?;
+            }
         }
         Ok(outcomes)
     }
 
-    fn apply_batch<'e>(
+    /// Executes `entries` up to the first that requests a digest. Nothing is visible yet.
+    fn execute<'e>(
         &mut self,
         entries: &mut impl Iterator<Item = &'e Entry>,
+        with_events: bool,
         outcomes: &mut Vec<Outcome>,
-    ) -> Result<(), Stop> {
+    ) -> Result<(Finished, Progress), Stop> {
         let databases = self.databases()?;
         let base = self.store.latest();
         let mut progress = self.progress.clone();
@@ -223,19 +272,43 @@ impl Executor {
             progress.position.index(),
             progress.position.time_ms,
         );
-        if self.audience.topics.hear_events() || self.audience.tracking.needs_authors() {
+        if with_events {
             txn.note_events();
         }
-        let first = outcomes.len();
-        let asked = progress.apply_entries(entries, &mut txn, outcomes)?;
-        let changes = txn.end();
-        // Otherwise the store would copy its list of memtables.
-        drop(base);
-        self.show(changes, progress, &outcomes[first..])?;
-        if asked {
-            (self.on_asked)(&self.progress.position, &self.store)?;
+        for entry in entries {
+            let outcome = apply(entry, &mut txn, &mut progress)?;
+            progress.passed(entry);
+            let asked = outcome.asked;
+            outcomes.push(outcome);
+            if asked {
+                break;
+            }
         }
-        Ok(())
+        Ok((txn.end(), progress))
+    }
+
+    /// Gives what [`Self::execute`] would give for `entry`. A debug build checks that.
+    fn adopt(
+        &mut self,
+        entry: &Entry,
+        computed: Computed,
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<(Finished, Progress), Stop> {
+        // Notifications compare with the state before the entry.
+        self.databases()?;
+        // It is shared while the next entry's scripts read it.
+        let mut state = Arc::unwrap_or_clone(computed.state);
+        state.progress.passed(entry);
+        #[cfg(debug_assertions)]
+        {
+            let (entries, mut expected) = (&mut std::iter::once(entry), Vec::new());
+            let (changes, progress) = self.execute(entries, computed.has_events, &mut expected)?;
+            let ours = (&state.changes, &computed.outcome);
+            super::precomputed::assert_same(ours, (&changes, &expected[0]));
+            assert_eq!(state.progress.position, progress.position);
+        }
+        outcomes.push(computed.outcome);
+        Ok((state.changes, state.progress))
     }
 
     /// The state of database 0 after the last entry.
@@ -287,6 +360,10 @@ impl Progress {
         }
     }
 
+    pub(super) fn time_ms(&self) -> u64 {
+        self.position.time_ms
+    }
+
     /// Takes time, level and limits from the stamp, and removes expired keys. Returns their number.
     pub(super) fn begin_entry(
         &mut self,
@@ -320,27 +397,24 @@ impl Progress {
         Ok(removed)
     }
 
-    /// Applies `entries` up to the first that requests a digest, and returns whether one did.
-    fn apply_entries<'e>(
-        &mut self,
-        entries: &mut impl Iterator<Item = &'e Entry>,
-        txn: &mut Txn<'_>,
-        outcomes: &mut Vec<Outcome>,
-    ) -> Result<bool, Stop> {
-        for entry in entries {
-            let outcome = apply(entry, txn, self)?;
-            self.position.log_id = Some(entry.log_id);
-            if matches!(entry.payload, EntryPayload::Normal(_)) {
-                self.stamped = entry.log_id.index;
-            }
-            let asked = outcome.asked;
-            outcomes.push(outcome);
-            if asked {
-                return Ok(true);
-            }
+    /// Must follow the last batch of an entry.
+    pub(super) fn end_entry(&mut self, txn: &mut Txn<'_>) {
+        if txn.take_ended_import() {
+            (self.expired_ms, self.due_left) = (0, true);
         }
-        Ok(false)
     }
+
+    fn passed(&mut self, entry: &Entry) {
+        self.position.log_id = Some(entry.log_id);
+        if matches!(entry.payload, EntryPayload::Normal(_)) {
+            self.stamped = entry.log_id.index;
+        }
+    }
+}
+
+/// Whether some client needs keyspace events.
+pub(super) fn wants_events(audience: &Audience) -> bool {
+    audience.topics.hear_events() || audience.tracking.needs_authors()
 }
 
 fn read_position(store: &Store) -> Result<Position, Stop> {
@@ -363,13 +437,7 @@ pub(super) fn group_seed(entry_seed: u64, ordinal: usize) -> u64 {
 
 fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Outcome, Stop> {
     let index = entry.log_id.index;
-    let mut outcome = Outcome {
-        applied: Applied::default(),
-        origins: Vec::new(),
-        expired: 0,
-        asked: false,
-        authored: Vec::new(),
-    };
+    let mut outcome = Outcome::new();
     let proposal = match &entry.payload {
         EntryPayload::Normal(proposal) => proposal,
         EntryPayload::Blank => return Ok(outcome),
@@ -407,19 +475,10 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
             &mut outcome.asked,
             run_command,
         );
-        outcome
-            .applied
-            .groups
-            .push(replies.map_err(|error| error.at(index))?);
-        if let Some(author) = group.author {
-            let events = first_event..txn.event_count();
-            outcome.authored.push(Authored { author, events });
-        }
-        outcome.origins.push((group.origin, group.sequence));
+        let replies = replies.map_err(|error| error.at(index))?;
+        outcome.add(group, replies, first_event..txn.event_count());
     }
-    if txn.take_ended_import() {
-        (progress.expired_ms, progress.due_left) = (0, true);
-    }
+    progress.end_entry(txn);
     Ok(outcome)
 }
 

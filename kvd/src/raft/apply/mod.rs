@@ -8,6 +8,7 @@ mod flusher;
 mod jobs;
 mod notify;
 pub mod position;
+pub(crate) mod precomputed;
 mod prepared;
 mod progress;
 mod recovery;

@@ -8,12 +8,13 @@
 //! From feature level 4, a batch with an author ends with one more, empty `SCRIPT.EFFECTS` if none of
 //! its scripts ran a read command. The surplus reply tells the client's node not to track their keys.
 //!
-//! The results hold only for the state that they were computed from. That state was committed, so
-//! it is the same in every log, and the entry's index identifies it.
+//! The results hold only for the state that they were computed from. That state was committed before
+//! the append, so it is the same in every log, and the entry's index identifies it.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::batch::{GroupError, known_row};
 use crate::command::{self, Attempt, Call, Failure};
@@ -79,9 +80,12 @@ impl Guard {
 
 /// `once` is empty, or the token and sequence number of the ONCE around the script.
 pub(super) fn put_effects(group: &mut GroupBuilder, reply: &Reply, effects: &[u8], once: &[&[u8]]) {
-    let mut encoded = Vec::new();
+    let mut encoded = Vec::with_capacity(reply.bytes());
     put_reply(&mut encoded, reply);
-    group.command(&[&[SCRIPT_EFFECTS, &encoded, effects], once].concat());
+    let mut args = SmallVec::<[&[u8]; 5]>::from_slice(&[SCRIPT_EFFECTS, &encoded, effects]);
+    args.extend_from_slice(once);
+    group.reserve(4 + args.iter().map(|arg| 4 + arg.len()).sum::<usize>());
+    group.command(&args);
 }
 
 /// Calls `execute`, unless `once` names an execution that has happened or cannot be ruled out.

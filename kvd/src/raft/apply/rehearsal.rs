@@ -1,7 +1,8 @@
 //! Executes the leader's next entry on a scratch transaction, to replace its scripts by their results.
 //!
 //! It runs the code that applies entries, with the same time and seeds, so each script sees the state
-//! that its effects will meet.
+//! that its effects will meet. The transaction usually ends as exactly what applying the entry gives,
+//! and is then kept for that (see `precomputed`).
 
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Mutex};
@@ -10,8 +11,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::batch::{GroupError, known_row, run_command, run_group};
-use super::executor::{Progress, Stop, expiry_limit, group_seed};
+use super::executor::{Outcome, Progress, Stop, expiry_limit, group_seed, wants_events};
 use super::position::Position;
+use super::precomputed::{Computed, Overlay};
 use super::prepared::{Guard, put_effects, within_once};
 use crate::access::Caller;
 use crate::command::scripting::is_interpreted;
@@ -21,10 +23,14 @@ use crate::push::Message;
 use crate::raft::entry::{Group, GroupBuilder, Rule, Stamp};
 use crate::resp::Reply;
 use crate::scripting::{Allowance, Effects, Scripts};
-use crate::storage::Store;
+use crate::storage::{Stack, Store};
 
 /// After this time, the batches not yet started wait for the next entry.
 const ENTRY_TIME: Duration = Duration::from_millis(50);
+
+/// The result of a longer rehearsal is not kept. Its entry must be executed at apply, since the time of
+/// that tells how long its flush may hold up other writes.
+const KEPT_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// The least [`batch_time`], so that a short limit for one script still allows long pipelines.
 const BATCH_TIME_MIN: Duration = Duration::from_secs(7);
@@ -93,9 +99,32 @@ pub(crate) struct Prepared {
     pub(crate) guard: Group,
     /// To publish once the entry has taken effect.
     pub(crate) messages: Vec<Message>,
+    /// The index at which the entry takes effect.
+    pub(crate) index: u64,
+    /// What applying the entry gives, if that is known exactly.
+    pub(crate) computed: Option<Computed>,
 }
 
-/// The rewritten form of one batch.
+/// The state that an entry is prepared on.
+pub(crate) struct Base<'a> {
+    pub(crate) store: &'a Store,
+    /// An index, and the time before which no key expires in its state.
+    pub(crate) expiry_floor: (u64, u64),
+    /// The changes of the entries that may not be in the store yet, oldest first.
+    pub(crate) overlays: &'a [Arc<Overlay>],
+}
+
+/// A batch with its scripts replaced.
+struct Rewritten {
+    group: Group,
+    messages: Vec<Message>,
+    /// Those that applying it gives.
+    replies: Vec<Reply>,
+    /// The transaction is exactly as if it had been applied.
+    is_exact: bool,
+}
+
+/// A batch that is being rewritten.
 struct Rewrite {
     commands: GroupBuilder,
     messages: Vec<Message>,
@@ -104,6 +133,8 @@ struct Rewrite {
     began: Instant,
     /// Whether a script ran a read command; `None` before the first script.
     has_read: Option<bool>,
+    /// See [`Effects::has_rolled_back`].
+    has_rolled_back: bool,
 }
 
 /// Whether any of the batches needs the interpreter.
@@ -121,63 +152,84 @@ pub(crate) fn has_scripts<'a>(groups: impl IntoIterator<Item = &'a Group>) -> bo
 }
 
 impl Rehearsal<'_> {
-    /// Prepares the entry after the newest in `store`. `expired` is an index and the time before which
-    /// no key expires in its state. No batch may reset time.
-    pub(crate) fn prepare(
-        &self,
-        store: &Store,
-        expired: (u64, u64),
-        groups: &[Group],
-    ) -> Result<Prepared, Stop> {
-        let base = store.read()?;
-        let index = base.mark().index + 1;
+    /// Prepares the entry that follows `base`. No batch may reset time.
+    pub(crate) fn prepare(&self, base: &Base<'_>, groups: &[Group]) -> Result<Prepared, Stop> {
+        let stored = base.store.read()?;
+        let applied = stored.mark().index;
+        let overlays = &base.overlays[base.overlays.partition_point(|of| of.index <= applied)..];
+        let index = overlays.last().map_or(applied, |last| last.index) + 1;
         let stop = |error: GroupError| error.at(index);
-        let position = Position::from_mark(base.mark()).map_err(|error| Stop::Entry {
-            index,
-            reason: error.to_string(),
-        })?;
-        let databases = Databases::read(&base).map_err(|error| stop(error.into()))?;
-        let mut txn = Txn::begin(&base, databases, position.index(), position.time_ms);
-        let expired_ms = if expired.0 == position.index() {
-            expired.1
-        } else {
-            0
+        let mut progress = match overlays.last() {
+            Some(last) => {
+                // Applying those entries may have to wait for a flush.
+                stored.become_long();
+                last.progress.clone()
+            }
+            None => {
+                let position = Position::from_mark(stored.mark()).map_err(|error| Stop::Entry {
+                    index,
+                    reason: error.to_string(),
+                })?;
+                let (at, floor_ms) = base.expiry_floor;
+                Progress::at(position, if at == applied { floor_ms } else { 0 })
+            }
         };
+        let memtables: Vec<_> = overlays.iter().map(|overlay| overlay.memtable()).collect();
+        let state = Stack::new(&stored, &memtables);
+        let databases = Databases::read(&state).map_err(|error| stop(error.into()))?;
+        let mut txn = Txn::begin(&state, databases, index - 1, progress.time_ms());
+        let has_events = wants_events(&self.scripts.audience);
+        if has_events {
+            txn.note_events();
+        }
         let guard = Guard {
             index,
             expiry_limit: expiry_limit(
                 COMMANDS_PER_SCRIPT * groups.iter().map(Group::len).sum::<usize>(),
             ),
         };
-        Progress::at(position, expired_ms).begin_entry(
-            &mut txn,
-            index,
-            self.stamp,
-            guard.expiry_limit,
-        )?;
+        let mut outcome = Outcome::new();
+        outcome.expired = progress.begin_entry(&mut txn, index, self.stamp, guard.expiry_limit)?;
 
         let mut prepared = Prepared {
-            groups: Vec::new(),
+            groups: Vec::with_capacity(groups.len() + 1),
             guard: guard.to_group(),
             messages: Vec::new(),
+            index,
+            computed: None,
         };
-        let (began, mut bytes) = (Instant::now(), 0);
+        let (began, mut bytes, mut is_exact) = (Instant::now(), 0, true);
         for (ordinal, group) in groups.iter().enumerate() {
             if !self.control.start_batch() {
                 break;
             }
-            let seed = group_seed(self.stamp.seed, ordinal);
-            let (group, messages) = self.rewrite(group, &mut txn, seed).map_err(stop)?;
-            bytes += group.bytes() + messages.iter().map(Message::bytes).sum::<usize>();
+            let (seed, first_event) = (group_seed(self.stamp.seed, ordinal), txn.event_count());
+            let batch = self.rewrite(group, &mut txn, seed).map_err(stop)?;
+            bytes += batch.group.bytes() + batch.messages.iter().map(Message::bytes).sum::<usize>();
             if bytes > self.allowance.bytes + ERROR_BYTES || self.control.is_cancelled() {
                 // It runs again as the first of an entry, unless it is that already.
-                break;
+                return Ok(prepared);
             }
-            prepared.groups.push(group);
-            prepared.messages.extend(messages);
+            is_exact &= batch.is_exact;
+            outcome.add(&batch.group, batch.replies, first_event..txn.event_count());
+            prepared.groups.push(batch.group);
+            prepared.messages.extend(batch.messages);
             if bytes >= self.entry_bytes || began.elapsed() >= ENTRY_TIME {
                 break;
             }
+        }
+        if is_exact && began.elapsed() < KEPT_TIME_MAX {
+            progress.end_entry(&mut txn);
+            let changes = txn.end();
+            prepared.computed = Some(Computed {
+                state: Arc::new(Overlay {
+                    index,
+                    changes,
+                    progress,
+                }),
+                outcome,
+                has_events,
+            });
         }
         Ok(prepared)
     }
@@ -187,22 +239,25 @@ impl Rehearsal<'_> {
         group: &Group,
         txn: &mut Txn<'_>,
         seed: u64,
-    ) -> Result<(Group, Vec<Message>), GroupError> {
+    ) -> Result<Rewritten, GroupError> {
         let mut rewrite = Rewrite {
             commands: GroupBuilder::new(group.rule()),
             messages: Vec::new(),
             room: self.allowance.bytes.saturating_sub(group.bytes()),
             began: Instant::now(),
             has_read: None,
+            has_rolled_back: false,
         };
-        let replies = run_group(group, txn, seed, &mut false, |call, txn| {
+        let mut asks_for_digest = false;
+        let mut replies = run_group(group, txn, seed, &mut asks_for_digest, |call, txn| {
             if is_interpreted(call.args) {
                 return self.run_script(call, group.caller.as_deref(), txn, &mut rewrite);
             }
             rewrite.commands.command(call.args);
             run_command(call, txn)
         })?;
-        if group.rule() == Rule::All && replies.last().is_some_and(Reply::is_error) {
+        let has_failed = group.rule() == Rule::All && replies.last().is_some_and(Reply::is_error);
+        if has_failed {
             rewrite.messages.clear();
         }
         if rewrite.has_read == Some(false)
@@ -210,6 +265,9 @@ impl Rehearsal<'_> {
             && txn.level() >= OPERATIONS_LEVEL
         {
             put_effects(&mut rewrite.commands, &Reply::Null, &[], &[]);
+            if !has_failed {
+                replies.push(Reply::Null);
+            }
         }
         // A batch whose WATCH failed keeps only its preconditions, and fails the same way at apply.
         let group = if group.is_internal() {
@@ -217,7 +275,12 @@ impl Rehearsal<'_> {
         } else {
             group.with_commands(rewrite.commands)
         };
-        Ok((group, rewrite.messages))
+        Ok(Rewritten {
+            group,
+            messages: rewrite.messages,
+            replies,
+            is_exact: !rewrite.has_rolled_back && !asks_for_digest,
+        })
     }
 
     fn run_script(
@@ -280,85 +343,11 @@ impl Rehearsal<'_> {
         let used = rewrite.commands.bytes() - before + effects.bytes() - effects.encoded.len();
         rewrite.room = rewrite.room.saturating_sub(used);
         *rewrite.has_read.get_or_insert(false) |= effects.has_read;
+        rewrite.has_rolled_back |= effects.has_rolled_back;
         rewrite.messages.extend(effects.messages);
         Ok(reply)
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use openraft::EntryPayload;
-    use openraft::vote::leader_id_std::CommittedLeaderId;
-
-    use super::*;
-    use crate::raft::apply::executor::{Executor, Outcome};
-    use crate::raft::entry::{self, FEATURE_LEVEL};
-    use crate::raft::types::{Entry, LogId, Proposal};
-    use crate::storage::MemoryEngine;
-
-    fn stamp() -> Stamp {
-        Stamp {
-            level: FEATURE_LEVEL,
-            time_ms: 1000,
-            seed: 7,
-            limits: Default::default(),
-        }
-    }
-
-    fn group(args: &[&str]) -> Group {
-        let mut group = GroupBuilder::new(Rule::Each);
-        group.command(args);
-        group.finish()
-    }
-
-    fn prepare(executor: &Executor, groups: &[Group], entry_bytes: usize) -> Vec<Group> {
-        let rehearsal = Rehearsal {
-            scripts: &Scripts::new(Duration::from_secs(1), Arc::default()),
-            stamp: stamp(),
-            allowance: Allowance {
-                bytes: 1 << 20,
-                reserve: &|_| true,
-                cancelled: None,
-            },
-            entry_bytes,
-            control: &Control::default(),
-        };
-        let prepared = rehearsal.prepare(executor.store(), (0, 0), groups).unwrap();
-        [prepared.groups, vec![prepared.guard]].concat()
-    }
-
-    fn apply(executor: &mut Executor, groups: &[Group]) -> Outcome {
-        let entry = Entry {
-            log_id: LogId::new(CommittedLeaderId::new(1), executor.position().index() + 1),
-            payload: EntryPayload::Normal(Proposal {
-                bytes: entry::encode(stamp(), groups),
-                since: None,
-            }),
-        };
-        executor.apply([&entry].into_iter()).unwrap().remove(0)
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn results_apply_only_at_the_index_that_they_were_computed_for() {
-        let mut executor =
-            Executor::new(Arc::new(Store::new(Arc::new(MemoryEngine::new())))).unwrap();
-        let script = group(&["EVAL", "return redis.call('incr', 'n')", "0"]);
-        let groups = [script.clone(), group(&["INCR", "n"]), script];
-        let stale = prepare(&executor, &groups, usize::MAX);
-        apply(&mut executor, &[group(&["SET", "n", "10"])]);
-        let void = apply(&mut executor, &stale);
-        assert!(void.applied.groups.is_empty() && void.origins.is_empty());
-
-        let all = prepare(&executor, &groups, usize::MAX);
-        assert!(!has_scripts(&all));
-        assert_eq!(
-            apply(&mut executor, &all).applied.groups,
-            [11, 12, 13].map(|n| [Reply::Int(n)])
-        );
-        let first = prepare(&executor, &groups, 1);
-        assert_eq!(
-            apply(&mut executor, &first).applied.groups,
-            [[Reply::Int(14)]]
-        );
-    }
-}
+mod tests;

@@ -19,6 +19,7 @@ use super::executor::Executor;
 use super::flusher::Flusher;
 use super::jobs::{Job, SnapshotJob, run, spool};
 use super::position::Position;
+use super::precomputed::Precomputed;
 use super::progress::Shared;
 pub use super::progress::{Observer, Progress};
 pub use super::recovery::recover;
@@ -55,6 +56,7 @@ struct Inner {
     snapshots: Worker<SnapshotJob>,
     dir: Arc<SnapshotDir>,
     shared: Arc<Shared>,
+    precomputed: Arc<Precomputed>,
     /// Small batches may be applied on Raft's thread.
     in_place: AtomicBool,
     /// The state was made durable since Raft has asked for a snapshot.
@@ -80,6 +82,7 @@ impl StateMachine {
         observer: Arc<dyn Observer>,
     ) -> Self {
         let position = executor.position().clone();
+        let precomputed = executor.precomputed().clone();
         let progress = watch::Sender::new(Progress {
             index: position.index(),
             term: position.log_id.map_or(0, |id| id.leader_id.term),
@@ -142,6 +145,7 @@ impl StateMachine {
                 snapshots,
                 dir,
                 shared,
+                precomputed,
                 in_place: AtomicBool::new(false),
                 durable_since_snapshot: AtomicBool::new(false),
                 closed: AtomicBool::new(false),
@@ -183,6 +187,11 @@ impl StateMachine {
             .expiry_floor
             .lock()
             .expect("no panic while held")
+    }
+
+    /// The results of this node's entries with scripts that are not applied yet.
+    pub(crate) fn precomputed(&self) -> &Precomputed {
+        &self.inner.precomputed
     }
 
     /// Where the state stands.

@@ -1,0 +1,116 @@
+//! The results of entries that the leader has executed before their append, until they are applied.
+//!
+//! The apply worker publishes such a result instead of executing the entry again, and the next
+//! entry's scripts read through it meanwhile. A result is only a cache: the entry has all that is
+//! needed to compute it, as followers and a replay do.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use bytes::Bytes;
+use openraft::EntryPayload;
+
+use super::executor::{Outcome, Progress};
+use crate::command::acl::USERS_KEY;
+use crate::keyspace::Finished;
+use crate::keyspace::encoding::system_key;
+use crate::raft::types::Entry;
+use crate::storage::Memtable;
+
+/// What applying one entry gives.
+pub(crate) struct Computed {
+    pub(super) state: Arc<Overlay>,
+    pub(super) outcome: Outcome,
+    /// Whether keyspace events were collected.
+    pub(super) has_events: bool,
+}
+
+/// The changes of one entry.
+#[derive(Clone)]
+pub(crate) struct Overlay {
+    pub(super) index: u64,
+    pub(super) changes: Finished,
+    /// After the entry, except for its log id.
+    pub(super) progress: Progress,
+}
+
+impl Overlay {
+    pub(super) fn memtable(&self) -> &Memtable {
+        &self.changes.memtable
+    }
+
+    /// Scripts are checked against the applied users, so none may run on top of such an entry.
+    fn changes_users(&self) -> bool {
+        let key = system_key(USERS_KEY);
+        self.memtable().get(key.as_slice()).is_some()
+    }
+}
+
+/// Results with their encoded entries, by ascending index.
+#[derive(Default)]
+pub(crate) struct Precomputed(Mutex<VecDeque<(Bytes, Computed)>>);
+
+impl Precomputed {
+    /// Adds the result of an entry that is about to be appended. The state that it was computed on
+    /// must be committed.
+    pub(crate) fn add(&self, entry: Bytes, computed: Computed) {
+        let mut results = self.lock();
+        results.retain(|(_, earlier)| earlier.state.index < computed.state.index);
+        results.push_back((entry, computed));
+    }
+
+    /// The changes of the entries after `applied` up to `last`, if scripts can run on all of them.
+    pub(crate) fn overlays(&self, applied: u64, last: u64) -> Option<Vec<Arc<Overlay>>> {
+        let results = self.lock();
+        let overlay = |index| {
+            let mut states = results.iter().map(|(_, computed)| &computed.state);
+            states.find(|state| state.index == index && !state.changes_users())
+        };
+        (applied + 1..=last)
+            .map(|index| overlay(index).cloned())
+            .collect()
+    }
+
+    /// Removes the result for the index of `entry`, and returns it if it is that entry's.
+    pub(super) fn take(&self, entry: &Entry) -> Option<Computed> {
+        let (bytes, computed) = self
+            .lock()
+            .pop_front_if(|(_, computed)| computed.state.index == entry.log_id.index)?;
+        matches!(&entry.payload, EntryPayload::Normal(proposal) if proposal.bytes == bytes)
+            .then_some(computed)
+    }
+
+    /// Drops the results up to `index`.
+    pub(super) fn discard_through(&self, index: u64) {
+        self.lock()
+            .retain(|(_, computed)| computed.state.index > index);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(Bytes, Computed)>> {
+        self.0.lock().expect("no panic while held")
+    }
+}
+
+/// Panics unless a precomputed result is exactly what executing its entry has given.
+#[cfg(debug_assertions)]
+pub(super) fn assert_same(precomputed: (&Finished, &Outcome), executed: (&Finished, &Outcome)) {
+    // Encoded, because a reply may hold a NaN.
+    let replies = |outcome: &Outcome| {
+        let encode = |replies: &Vec<_>| {
+            let mut bytes = Vec::new();
+            for reply in replies {
+                crate::raft::reply_codec::put_reply(&mut bytes, reply);
+            }
+            bytes
+        };
+        Vec::from_iter(outcome.applied.groups.iter().map(encode))
+    };
+    let ((ours, outcome), (theirs, expected)) = (precomputed, executed);
+    assert!(ours.memtable.points().eq(theirs.memtable.points()));
+    assert_eq!(ours.databases, theirs.databases);
+    assert_eq!(ours.events, theirs.events);
+    assert_eq!(ours.flushed, theirs.flushed);
+    assert_eq!(replies(outcome), replies(expected));
+    assert_eq!(outcome.origins, expected.origins);
+    assert_eq!(outcome.expired, expected.expired);
+}

@@ -1,0 +1,168 @@
+use bytes::Bytes;
+use openraft::EntryPayload;
+use openraft::vote::leader_id_std::CommittedLeaderId;
+
+use super::*;
+use crate::raft::apply::executor::Executor;
+use crate::raft::entry::{self, FEATURE_LEVEL};
+use crate::raft::types::{Entry, LogId, Proposal};
+use crate::storage::{Flow, MemoryEngine, Range, Read as _};
+
+const COUNT: &str = "return redis.call('incr', 'n')";
+
+fn stamp() -> Stamp {
+    Stamp {
+        level: FEATURE_LEVEL,
+        time_ms: 1000,
+        seed: 7,
+        limits: Default::default(),
+    }
+}
+
+fn executor() -> Executor {
+    Executor::new(Arc::new(Store::new(Arc::new(MemoryEngine::new())))).unwrap()
+}
+
+fn group(args: &[&str]) -> Group {
+    let mut group = GroupBuilder::new(Rule::Each);
+    group.command(args);
+    group.finish()
+}
+
+fn script(body: &str) -> Group {
+    group(&["EVAL", body, "0"])
+}
+
+/// Prepares the entry after `last`, and keeps its result as the proposer does. Also returns whether
+/// there was one.
+fn prepare(leader: &Executor, last: u64, groups: &[Group], entry_bytes: usize) -> (Bytes, bool) {
+    let rehearsal = Rehearsal {
+        scripts: &Scripts::new(Duration::from_secs(1), Arc::default()),
+        stamp: stamp(),
+        allowance: Allowance {
+            bytes: 1 << 20,
+            reserve: &|_| true,
+            cancelled: None,
+        },
+        entry_bytes,
+        control: &Control::default(),
+    };
+    let results = leader.precomputed();
+    let base = Base {
+        store: leader.store(),
+        expiry_floor: (0, 0),
+        overlays: &results.overlays(leader.position().index(), last).unwrap(),
+    };
+    let prepared = rehearsal.prepare(&base, groups).unwrap();
+    assert!(!has_scripts(&prepared.groups));
+    let bytes = entry::encode(stamp(), &[prepared.groups, vec![prepared.guard]].concat());
+    let kept = prepared
+        .computed
+        .map(|computed| results.add(bytes.clone(), computed));
+    (bytes, kept.is_some())
+}
+
+fn apply(executor: &mut Executor, bytes: &Bytes) -> Vec<Vec<Reply>> {
+    let entry = Entry {
+        log_id: LogId::new(CommittedLeaderId::new(1), executor.position().index() + 1),
+        payload: EntryPayload::Normal(Proposal {
+            bytes: bytes.clone(),
+            since: None,
+        }),
+    };
+    let mut outcomes = executor.apply([&entry].into_iter()).unwrap();
+    outcomes.remove(0).applied.groups
+}
+
+fn contents(executor: &Executor) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let all = Range {
+        from: b"",
+        to: None,
+        reverse: false,
+    };
+    let (view, mut pairs) = (executor.store().read().unwrap(), Vec::new());
+    let scanned = view.scan(all, &mut |key, value| {
+        pairs.push((key.to_vec(), value.to_vec()));
+        Flow::Continue
+    });
+    scanned.unwrap();
+    pairs
+}
+
+#[tokio::test(start_paused = true)]
+async fn results_apply_only_at_the_index_that_they_were_computed_for() {
+    let mut leader = executor();
+    let groups = [script(COUNT), group(&["INCR", "n"]), script(COUNT)];
+    let (stale, _) = prepare(&leader, 0, &groups, usize::MAX);
+    let (on_stale, _) = prepare(&leader, 1, &groups, usize::MAX);
+    let other = entry::encode(stamp(), &[group(&["SET", "n", "10"])]);
+    assert_eq!(apply(&mut leader, &other), [[Reply::Ok]]);
+    assert!(apply(&mut leader, &stale).is_empty());
+    assert!(apply(&mut leader, &on_stale).is_empty());
+
+    let (all, _) = prepare(&leader, 3, &groups, usize::MAX);
+    assert_eq!(
+        apply(&mut leader, &all),
+        [11, 12, 13].map(|n| [Reply::Int(n)])
+    );
+    let (first, _) = prepare(&leader, 4, &groups, 1);
+    assert_eq!(apply(&mut leader, &first), [[Reply::Int(14)]]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn scripts_see_the_entries_that_are_not_applied_yet() {
+    let (mut leader, mut follower) = (executor(), executor());
+    let steps = [
+        ("return redis.call('rpush', 'l', 'a', 'b')", 2),
+        ("redis.call('set', 'k', 1) return redis.call('dbsize')", 2),
+        ("redis.call('lpop', 'l') return redis.call('llen', 'l')", 1),
+        ("redis.call('flushall') return redis.call('incr', 'k')", 1),
+        ("return #redis.call('keys', '*')", 1),
+    ];
+    let mut entries = Vec::new();
+    for (last, (body, _)) in steps.iter().enumerate() {
+        let (bytes, is_kept) = prepare(&leader, last as u64, &[script(body)], usize::MAX);
+        assert!(is_kept, "{body}");
+        entries.push(bytes);
+    }
+    for (bytes, (body, reply)) in entries.iter().zip(steps) {
+        for member in [&mut leader, &mut follower] {
+            assert_eq!(apply(member, bytes), [[Reply::Int(reply)]], "{body}");
+        }
+        assert_eq!(contents(&leader), contents(&follower), "{body}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_stores_the_same_bytes_after_writes_that_were_rolled_back() {
+    let (mut leader, mut follower) = (executor(), executor());
+    let bodies = [
+        "redis.call('set', 'gone', 1) return ('x'):rep(2^21)",
+        "redis.call('set', 's', 'x') redis.pcall('incr', 's') redis.call('hset', 'h', 'f', 1)",
+    ];
+    for (last, body) in bodies.into_iter().enumerate() {
+        let groups = [script(body), script(COUNT)];
+        let (bytes, is_kept) = prepare(&leader, last as u64, &groups, usize::MAX);
+        assert!(!is_kept, "{body}");
+        assert_eq!(apply(&mut leader, &bytes), apply(&mut follower, &bytes));
+        assert_eq!(contents(&leader), contents(&follower), "{body}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_leader_publishes_the_kept_result() {
+    let mut leader = executor();
+    let (bytes, _) = prepare(&leader, 0, &[script("return ('x'):rep(99)")], usize::MAX);
+    let computed = leader.precomputed().take(&Entry {
+        log_id: LogId::new(CommittedLeaderId::new(1), 1),
+        payload: EntryPayload::Normal(Proposal {
+            bytes: bytes.clone(),
+            since: None,
+        }),
+    });
+    // Executing the entry would give an equal reply in another place.
+    let place = |replies: &[Vec<Reply>]| replies[0].as_ptr();
+    let kept = place(&computed.as_ref().unwrap().outcome.applied.groups);
+    leader.precomputed().add(bytes.clone(), computed.unwrap());
+    assert_eq!(place(&apply(&mut leader, &bytes)), kept);
+}
