@@ -35,8 +35,11 @@ pub(crate) enum Rarity {
     Rare,
 }
 
+/// The bug that the `scripts` scenario looks for.
+pub(crate) const STALE_SCRIPTS: &str = "stale-scripts";
+
 /// Every bug, by name.
-pub(crate) const ALL: [(&str, Plant, Rarity); 12] = [
+pub(crate) const ALL: [(&str, Plant, Rarity); 13] = [
     ("early-sync", Plant::EarlySync, Rarity::Common),
     ("early-vote", Plant::EarlyVote, Rarity::Common),
     ("forgotten-vote", Plant::ForgottenVote, Rarity::Common),
@@ -60,6 +63,11 @@ pub(crate) const ALL: [(&str, Plant, Rarity); 12] = [
         "unheld-barrier",
         Plant::Within("unheld_barrier"),
         Rarity::Rare,
+    ),
+    (
+        STALE_SCRIPTS,
+        Plant::Within("stale_scripts"),
+        Rarity::Common,
     ),
 ];
 

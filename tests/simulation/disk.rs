@@ -233,6 +233,8 @@ pub(crate) struct Tasks {
     pub(crate) random: Random,
     /// For so many milliseconds the engine does not get on with each job that it is given.
     pub(crate) slow_store_ms: Arc<AtomicU64>,
+    /// What each single job takes in addition, such as the scripts of an entry.
+    pub(crate) job_time: Duration,
 }
 
 struct TaskWake(Notify);
@@ -264,9 +266,9 @@ impl Workers for Tasks {
     }
 
     fn run(&self, job: Box<dyn FnOnce() + Send>) {
-        let random = self.random.clone();
+        let (random, job_time) = (self.random.clone(), self.job_time);
         spawn(async move {
-            sleep(latency(&random)).await;
+            sleep(latency(&random) + job_time).await;
             job();
         });
     }

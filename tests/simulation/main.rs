@@ -6,6 +6,7 @@
 //! KVD_SEEDS=1000 cargo test --workspace --test simulation   more, starting at KVD_SEED
 //! cargo test --workspace --test simulation -- --seed 42     one seed, with its events
 //! KVD_PLANT=early-sync cargo test ... -- --seed 42          the same with an injected bug
+//! cargo test ... -- --seed 42 --scripts                     one seed of the scripts scenario
 //! ```
 //!
 //! Without `--seed` it also checks that it detects the injected [`bugs`].
@@ -26,6 +27,7 @@ mod disk;
 mod engine;
 mod net;
 mod run;
+mod scripts;
 mod world;
 
 use std::collections::BTreeMap;
@@ -36,6 +38,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use kvd_tests::{is_soak, repetitions, told};
+
+use self::run::Scenario;
+
+/// One seed in this many also runs the scripts scenario.
+const SCRIPTS_EVERY: u64 = 6;
 
 /// Seeds of which one must show an injected bug.
 const PLANTED_SEEDS: u64 = 200;
@@ -75,7 +82,11 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     if let Some(at) = args.iter().position(|arg| arg == "--seed") {
         let seed = args.get(at + 1).and_then(|seed| seed.parse().ok());
-        return one(seed.expect("--seed wants a number"));
+        let scenario = match args.iter().any(|arg| arg == "--scripts") {
+            true => Scenario::Scripts,
+            false => Scenario::RandomFaults,
+        };
+        return one(seed.expect("--seed wants a number"), scenario);
     }
     if args.iter().any(|arg| arg == "--list") {
         println!("simulation: test");
@@ -103,7 +114,7 @@ fn main() -> ExitCode {
 }
 
 /// One run, in a fresh thread of a fresh process.
-fn one(seed: u64) -> ExitCode {
+fn one(seed: u64, scenario: Scenario) -> ExitCode {
     RANDOM.store(seed, Ordering::Relaxed);
     SEEDED.store(true, Ordering::Relaxed);
     // A panic in a task would end that task only.
@@ -115,7 +126,7 @@ fn one(seed: u64) -> ExitCode {
         }
     }));
     bugs::sow();
-    let run = std::thread::spawn(move || run::run(seed));
+    let run = std::thread::spawn(move || run::run(seed, scenario));
     match run.join() {
         Ok(Ok(report)) => {
             println!("{report}");
@@ -154,7 +165,13 @@ fn all() -> ExitCode {
                     } else {
                         1
                     };
-                    let reports: Vec<_> = (0..runs).map(|_| child(seed, None)).collect();
+                    if (seed - first).is_multiple_of(SCRIPTS_EVERY)
+                        && let Err(said) = child(seed, Scenario::Scripts, None)
+                    {
+                        fail(&failed, seed, format!("with --scripts: {said}"));
+                    }
+                    let run = |_| child(seed, Scenario::RandomFaults, None);
+                    let reports: Vec<_> = (0..runs).map(run).collect();
                     for report in &reports {
                         match report {
                             Ok(report) => add_counts(&mut totals.lock().unwrap(), report),
@@ -227,8 +244,12 @@ fn find_planted(threads: usize) -> Vec<&'static str> {
                     if *rarity == bugs::Rarity::Rare && !is_soak() {
                         continue;
                     }
+                    let scenario = match *name == bugs::STALE_SCRIPTS {
+                        true => Scenario::Scripts,
+                        false => Scenario::RandomFaults,
+                    };
                     let shown = (1..=PLANTED_SEEDS)
-                        .find_map(|seed| Some((seed, child(seed, Some(name)).err()?)));
+                        .find_map(|seed| Some((seed, child(seed, scenario, Some(name)).err()?)));
                     match shown {
                         None => missed.lock().unwrap().push(*name),
                         Some((seed, said)) => {
@@ -245,9 +266,10 @@ fn find_planted(threads: usize) -> Vec<&'static str> {
 }
 
 /// Runs one seed in a process of its own.
-fn child(seed: u64, plant: Option<&str>) -> Result<String, String> {
+fn child(seed: u64, scenario: Scenario, plant: Option<&str>) -> Result<String, String> {
     let mut child = Command::new(std::env::current_exe().expect("this program"))
         .args(["--seed", &seed.to_string()])
+        .args((scenario == Scenario::Scripts).then_some("--scripts"))
         .envs(plant.map(|plant| (bugs::VARIABLE, plant)))
         .env("KVD_SIMULATION_QUIET", "1")
         .stdin(Stdio::null())

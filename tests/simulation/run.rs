@@ -8,18 +8,20 @@ use kvd::env::Random;
 use kvd::resp::Reply;
 use kvd_tests::history::{Op, Record, keys};
 use tokio::time::{Instant, sleep, timeout};
-use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::{Layer as _, SubscriberExt as _};
 use tracing_subscriber::util::SubscriberInitExt as _;
 
 use crate::clients::{self, Client};
 use crate::collections::Collections;
 use crate::net::Wires;
+use crate::scripts;
 use crate::world::{MEMBERS, World, client_addr, name, raft_addr, say};
 
 const CLIENTS: usize = 4;
 
 /// The place of the one who commands the cluster, and of the clients behind it.
-const ADMIN: usize = 10;
+pub(crate) const ADMIN: usize = 10;
 
 /// For how long things go wrong.
 const FAULT_TIME: Duration = Duration::from_secs(20);
@@ -33,10 +35,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 /// In a run's report, the prefix of each workload's count.
 pub(crate) const EXERCISED: &str = "exercised:";
 
-type Shared = Arc<tokio::sync::Mutex<World>>;
+pub(crate) type Shared = Arc<tokio::sync::Mutex<World>>;
 
 /// Asks any member; who is outside may be a cluster of its own.
-async fn command(
+pub(crate) async fn command(
     wires: &Arc<Wires>,
     random: &Random,
     outside: Option<usize>,
@@ -99,7 +101,11 @@ async fn administer(
 }
 
 /// Waits until all members are caught up and alike.
-async fn level(world: &Shared, wires: &Arc<Wires>, random: &Random) -> Result<(), String> {
+pub(crate) async fn level(
+    world: &Shared,
+    wires: &Arc<Wires>,
+    random: &Random,
+) -> Result<(), String> {
     let deadline = Instant::now() + HEAL_TIME;
     let mut last = None;
     while Instant::now() < deadline {
@@ -125,6 +131,19 @@ async fn level(world: &Shared, wires: &Arc<Wires>, random: &Random) -> Result<()
     ))
 }
 
+/// Adds all members but the last to the first.
+pub(crate) async fn form_cluster(wires: &Arc<Wires>) -> Result<(), String> {
+    for n in 1..MEMBERS - 1 {
+        let mut first = Client::connect(&wires.at(ADMIN), &client_addr(0)).await;
+        let first = first.as_mut().ok_or("node0 does not answer")?;
+        let joined = first.call(&["JOIN", &name(n), &raft_addr(n)]).await;
+        if joined != Some(Reply::Ok) {
+            return Err(format!("JOIN {}: {joined:?}", name(n)));
+        }
+    }
+    Ok(())
+}
+
 async fn live(seed: u64) -> Result<String, String> {
     let temp = tempfile::tempdir().map_err(|error| error.to_string())?;
     let random = Random::from_seed(seed);
@@ -139,14 +158,7 @@ async fn live(seed: u64) -> Result<String, String> {
     } else {
         (CLIENTS, None)
     };
-    for n in 1..MEMBERS - 1 {
-        let mut first = Client::connect(&wires.at(ADMIN), &client_addr(0)).await;
-        let first = first.as_mut().ok_or("node0 does not answer")?;
-        let joined = first.call(&["JOIN", &name(n), &raft_addr(n)]).await;
-        if joined != Some(Reply::Ok) {
-            return Err(format!("JOIN {}: {joined:?}", name(n)));
-        }
-    }
+    form_cluster(&wires).await?;
     let world: Shared = Arc::new(tokio::sync::Mutex::new(world));
     let (record, stop) = (
         Arc::<Mutex<Record>>::default(),
@@ -258,24 +270,37 @@ async fn live(seed: u64) -> Result<String, String> {
     ))
 }
 
+/// What a run does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scenario {
+    RandomFaults,
+    /// See [`scripts`].
+    Scripts,
+}
+
 /// One run.
-pub(crate) fn run(seed: u64) -> Result<String, String> {
-    if std::env::var_os("KVD_SIMULATION_QUIET").is_none() {
-        let lines = tracing_subscriber::fmt::layer()
+pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
+    let lines = std::env::var_os("KVD_SIMULATION_QUIET").is_none().then(|| {
+        let targets = Targets::new().with_target("kvd", tracing::Level::INFO);
+        tracing_subscriber::fmt::layer()
             .with_writer(std::io::stderr)
             .without_time()
-            .with_ansi(false);
-        let targets =
-            tracing_subscriber::filter::Targets::new().with_target("kvd", tracing::Level::INFO);
-        tracing_subscriber::registry()
-            .with(lines)
-            .with(targets)
-            .init();
-    }
+            .with_ansi(false)
+            .with_filter(targets)
+    });
+    let discards = scripts::Discards::default();
+    let proposer = Targets::new().with_target("kvd::node::propose", tracing::Level::DEBUG);
+    tracing_subscriber::registry()
+        .with(discards.clone().with_filter(proposer))
+        .with(lines)
+        .init();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .start_paused(true)
         .build()
         .map_err(|error| error.to_string())?;
-    runtime.block_on(live(seed))
+    match scenario {
+        Scenario::RandomFaults => runtime.block_on(live(seed)),
+        Scenario::Scripts => runtime.block_on(scripts::run(seed, discards)),
+    }
 }

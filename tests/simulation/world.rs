@@ -80,6 +80,8 @@ pub(crate) struct World {
     /// The member that is outside.
     pub(crate) outside: Option<usize>,
     pub(crate) faults: u64,
+    /// See [`Tasks::job_time`].
+    pub(crate) job_time: Duration,
     /// The last member that is heard or goes on again: it may take itself for the leader still.
     pub(crate) back: watch::Sender<usize>,
     _temp: tempfile::TempDir,
@@ -142,6 +144,7 @@ impl World {
             applied: BTreeMap::new(),
             outside: Some(MEMBERS - 1),
             faults: 0,
+            job_time: Duration::ZERO,
             back: watch::Sender::new(0),
             _temp: temp,
         }
@@ -158,6 +161,7 @@ impl World {
             workers: Arc::new(Tasks {
                 random: random.clone(),
                 slow_store_ms: member.slow_store_ms.clone(),
+                job_time: self.job_time,
             }),
             clock: member.clock.clone(),
             random: random.clone(),
@@ -312,7 +316,20 @@ impl World {
         }
     }
 
-    fn cut_off(&self, n: usize) {
+    /// A member that takes itself for the leader.
+    pub(crate) fn leader(&self) -> Option<usize> {
+        self.members.iter().position(|member| {
+            let running = member.running.as_ref();
+            running.is_some_and(|running| running.node.status().role == Role::Leader)
+        })
+    }
+
+    /// How often a member's log has been truncated.
+    pub(crate) fn truncations(&self, n: usize) -> u64 {
+        self.members[n].log.lock().unwrap().truncations
+    }
+
+    pub(crate) fn cut_off(&self, n: usize) {
         for other in 0..MEMBERS {
             self.wires.cut(n, other);
             self.wires.cut(other, n);
@@ -383,11 +400,7 @@ impl World {
             12 | 13 => {
                 // Long enough for another to lead, short enough for its own entries to be in the
                 // way afterwards, instead of a snapshot.
-                let leads = |member: &Member| {
-                    let running = member.running.as_ref();
-                    running.is_some_and(|running| running.node.status().role == Role::Leader)
-                };
-                let Some(n) = self.members.iter().position(leads) else {
+                let Some(n) = self.leader() else {
                     return Ok(());
                 };
                 say!("leader {} is partitioned briefly", name(n));
