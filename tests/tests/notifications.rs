@@ -105,7 +105,7 @@ fn a_script_tracks_its_declared_keys_only_if_it_reads() {
         let mut client = node.client();
         client.call(&["HELLO", "3"]);
         client.asks("DBSIZE; CLIENT TRACKING ON", "0; OK");
-        // The first EVAL_RO of a script is logged, and the second is not.
+        // The first EVAL_RO of a script also caches it.
         for eval in ["EVAL", "EVAL_RO", "EVAL_RO"] {
             client.asks(
                 &format!(r#"{eval} "redis.call('ping') --{eval}" 1 unread"#),

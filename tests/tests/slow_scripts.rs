@@ -138,6 +138,28 @@ fn any_node_kills_a_read_only_script_which_blocks_no_write() {
 }
 
 #[test]
+fn an_uncached_read_only_script_is_cached_and_blocks_no_write() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let nodes = start(temp.path(), 3, &["--busy-reply-threshold", "500"]);
+    let [mut caller, mut writer] = [(); 2].map(|()| follower(&nodes).client());
+    let body = "while true do end";
+    let sha = shown(&writer.call(&["EVAL_RO", "return redis.sha1hex(ARGV[1])", "0", body]));
+    assert_error(
+        writer.call(&["SCRIPT", "LOAD", body, "UNPINNED"]),
+        "wrong number",
+    );
+    caller.say(&format!(r#"EVAL_RO "{body}" 0"#));
+    until("the script runs on the follower", || {
+        shown(&writer.call(&["PING"])) == "-BUSY"
+    });
+    writer.asks("SET a 1", "OK");
+    let mut operator = nodes[leader(&nodes)].client();
+    operator.asks(&format!("SCRIPT EXISTS {sha}"), "[1]");
+    operator.asks("SCRIPT KILL", "OK");
+    assert_error(caller.receive().unwrap(), "killed by user");
+}
+
+#[test]
 fn a_running_script_moves_to_the_next_leader_and_does_not_delay_a_stop() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let mut nodes = start(temp.path(), 3, &["--busy-reply-threshold", "500"]);

@@ -108,8 +108,8 @@ impl<'e, 'a> Execution<'e, 'a> {
                 }
                 Ok(lua.call(&program, keys, args, self))
             }
-            Request::LoadScript(body) => {
-                self.load_script(lua, body, true)?;
+            Request::LoadScript { body, pin } => {
+                self.load_script(lua, body, pin)?;
                 self.grows = !self.effects.encoded.is_empty();
                 Ok(Reply::bulk(sha1_hex(body)))
             }

@@ -30,7 +30,7 @@ use self::running::Running;
 pub(crate) use self::running::not_busy;
 use crate::access::{Access, Caller};
 use crate::command::scripting::{
-    Library, decode_libraries, function_flags, is_cached, script_body,
+    Library, Request, decode_libraries, function_flags, is_cached, script_body,
 };
 use crate::command::{self, Call, Failure, Spec};
 use crate::keyspace::{Txn, View};
@@ -185,7 +185,7 @@ impl Scripts {
 
 /// Whether the request is an EVAL_RO whose script is not cached yet. Only the log can add it.
 pub(crate) fn adds_script(spec: &Spec, args: &[&[u8]], view: &View<'_>) -> storage::Result<bool> {
-    if spec.name != "eval_ro" {
+    if spec.name != "eval_ro" || Request::parse(spec, args).is_err() {
         return Ok(false);
     }
     match is_cached(view, sha1_hex(args[1]).as_bytes()) {

@@ -109,7 +109,7 @@ fn transactions_scripts_and_once_are_checked_on_a_follower() {
     assert!(answer(&mut user, "ACL LOG").contains("context multi object incr username u"));
 
     let script = "\"return redis.call('get', ARGV[1])\" 0";
-    // The first EVAL_RO goes to the leader to be cached, and the second runs locally.
+    // The first EVAL_RO is cached by the leader before it runs.
     for run in [
         format!("EVAL_RO {script}"),
         format!("EVAL_RO {script}"),

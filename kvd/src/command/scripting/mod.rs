@@ -175,6 +175,17 @@ pub(crate) fn is_interpreted(args: &[&[u8]]) -> bool {
             .is_ok_and(|spec| super::unwrapped(spec, args).0.has(Flags::INTERPRETED))
 }
 
+/// From this level on a leader understands [`caching_command`].
+pub(crate) const CACHING_LEVEL: u16 = 6;
+
+const UNPINNED: &[u8] = b"UNPINNED";
+
+/// The command that caches a script as EVAL does, without running it. No client can send it, since it
+/// has one argument too many.
+pub(crate) fn caching_command(body: &[u8]) -> [&[u8]; 4] {
+    [b"SCRIPT", b"LOAD", body, UNPINNED]
+}
+
 /// What an invocation runs.
 #[derive(Clone, Copy)]
 pub(crate) enum Source<'a> {
@@ -190,7 +201,11 @@ pub(crate) enum Request<'a> {
         keys: &'a [&'a [u8]],
         args: &'a [&'a [u8]],
     },
-    LoadScript(&'a [u8]),
+    /// A pinned script stays until SCRIPT FLUSH.
+    LoadScript {
+        body: &'a [u8],
+        pin: bool,
+    },
     LoadLibrary {
         code: &'a [u8],
         replace: bool,
@@ -204,11 +219,19 @@ pub(crate) enum Request<'a> {
 
 impl<'a> Request<'a> {
     pub(crate) fn parse(spec: &Spec, args: &'a [&'a [u8]]) -> Result<Self, Reply> {
+        if let ("script|load", [_, _, body, UNPINNED]) = (spec.name, args) {
+            return Ok(Request::LoadScript { body, pin: false });
+        }
         if !spec.accepts(args.len()) {
             return Err(super::args::wrong_arity(spec));
         }
         let source = match spec.name {
-            "script|load" => return Ok(Request::LoadScript(args[2])),
+            "script|load" => {
+                return Ok(Request::LoadScript {
+                    body: args[2],
+                    pin: true,
+                });
+            }
             "function|load" => return function::parse_load(args),
             "function|restore" => return function::parse_restore(args),
             "function|stats" => return Ok(Request::Stats),

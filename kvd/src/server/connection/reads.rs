@@ -14,10 +14,12 @@ use super::socket::Disconnected;
 use super::transaction::Watched;
 use crate::access::Caller;
 use crate::command::effect::ReplyMode;
+use crate::command::scripting::{CACHING_LEVEL, caching_command};
 use crate::command::{self, Call, Flags, REPLY_BYTES_MAX};
 use crate::env;
 use crate::keyspace::{self, Db, Lookups};
 use crate::node::{ReadLevel, Reading};
+use crate::raft::entry::{GroupBuilder, Rule};
 use crate::resp::{self, Reply};
 use crate::scripting::{self, Scripts};
 use crate::server::connection::{Connection, internal};
@@ -280,6 +282,7 @@ impl<S: Service> Connection<S> {
             && requests
                 .iter()
                 .all(|request| request.spec.is_cheap(request.args.len()));
+        let mut has_cached = false;
         for attempt in 0.. {
             let inline = cheap && self.shared.service.reads_are_fast();
             let (shared, after) = (&self.shared, self.last_write);
@@ -302,6 +305,7 @@ impl<S: Service> Connection<S> {
                 together,
                 lists_misses: self.settings.events.has_misses(),
                 may_log: level == ReadLevel::Linearizable,
+                has_cached,
             };
             let outcome = if inline {
                 let outcome = run_reads(&reading, &requests, &watched, &self.shared.scripts, how);
@@ -330,8 +334,14 @@ impl<S: Service> Connection<S> {
                 }
                 Ok(seen) if seen.needs_log => {
                     let count = if together { requests.len() } else { 1 };
-                    let replies = Box::pin(self.propose(requests[..count].iter(), &watched)).await;
-                    return (requests, replies);
+                    let logged = &requests[..count];
+                    let has_level = self.shared.service.require_level("eval_ro", CACHING_LEVEL);
+                    if Box::pin(has_level).await.is_err() {
+                        let replies = Box::pin(self.propose(logged.iter(), &watched)).await;
+                        return (requests, replies);
+                    }
+                    Box::pin(self.cache_scripts(logged)).await;
+                    has_cached = true;
                 }
                 Ok(seen) if seen.aborted => return (requests, Err(Reply::NullArray)),
                 Ok(seen) => {
@@ -357,6 +367,22 @@ impl<S: Service> Connection<S> {
             }
         }
         unreachable!("the attempts are bounded")
+    }
+
+    /// Adds the scripts of EVAL_RO requests to the replicated cache. They can also run if that fails.
+    async fn cache_scripts(&mut self, requests: &[Request]) {
+        let mut group = GroupBuilder::new(Rule::Each);
+        for request in requests
+            .iter()
+            .filter(|request| request.spec.name == "eval_ro")
+        {
+            if let Some(body) = request.args.slices().get(1) {
+                group.command(&caching_command(body));
+            }
+        }
+        if let Ok(written) = self.shared.service.propose(group.finish(), None).await {
+            self.last_write = self.last_write.max(written.index);
+        }
     }
 }
 
@@ -399,6 +425,8 @@ struct ReadOptions {
     together: bool,
     /// The client depends on a leader anyway.
     may_log: bool,
+    /// The script of the first request, or those of the transaction, have been sent to the cache.
+    has_cached: bool,
     lists_misses: bool,
 }
 
@@ -412,6 +440,7 @@ fn run_reads(
         seed,
         together,
         may_log,
+        has_cached,
         lists_misses,
     }: ReadOptions,
 ) -> Result<Seen, storage::Error> {
@@ -438,7 +467,10 @@ fn run_reads(
         };
         let reply = if !request.spec.has(Flags::INTERPRETED) {
             command::run_read(request.spec, &call, &view)?
-        } else if may_log && scripting::adds_script(request.spec, call.args, &view)? {
+        } else if may_log
+            && !(has_cached && (together || n == 0))
+            && scripting::adds_script(request.spec, call.args, &view)?
+        {
             seen.needs_log = together || n == 0;
             break;
         } else {
