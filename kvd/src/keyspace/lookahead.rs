@@ -12,8 +12,11 @@ use super::encoding::Place;
 /// The feature level that brings early rows.
 pub(super) const EARLY_ROWS_LEVEL: u16 = 6;
 
-/// The lookahead leads by a millisecond for so many rows. That is enough time to move all of them.
-const ROWS_PER_LEAD_MS: u64 = 100;
+/// The lookahead leads by enough time to move all rows. The first ones move in memory, and further
+/// ones only as fast as a busy engine takes writes.
+const FAST_ROWS: u64 = 100_000;
+const FAST_ROWS_PER_MS: u64 = 100;
+const SLOW_ROWS_PER_MS: u64 = 25;
 const LEAD_MS_MAX: u64 = 600_000;
 
 /// Both ends move in steps, so that most entries leave them unchanged.
@@ -75,7 +78,8 @@ impl Databases {
     /// How long before its time a row is visited.
     pub(super) fn lead_ms(&self) -> u64 {
         let rows: u64 = self.in_use().map(|db| self[db].state.expiring).sum();
-        (rows / ROWS_PER_LEAD_MS).min(LEAD_MS_MAX)
+        let fast = rows.min(FAST_ROWS);
+        (fast / FAST_ROWS_PER_MS + (rows - fast) / SLOW_ROWS_PER_MS).min(LEAD_MS_MAX)
     }
 
     /// The rows before this time should have been visited at `now_ms`.

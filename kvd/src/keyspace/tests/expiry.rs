@@ -142,6 +142,19 @@ fn a_wave_of_early_rows_is_moved_before_it_is_due() {
 }
 
 #[test]
+fn the_lead_grows_with_the_rows_of_all_databases() {
+    let lead_ms = |rows: u64| {
+        let mut databases = Databases::only(State::default());
+        for db in [Db::FIRST, Db::new(9).unwrap()] {
+            databases[db].state.expiring = rows / 2;
+        }
+        databases.lead_ms()
+    };
+    let leads = [0, 100_000, 1_000_000, 100_000_000].map(lead_ms);
+    assert_eq!(leads, [0, 1000, 37_000, 600_000]);
+}
+
+#[test]
 fn members_agree_while_the_lookahead_catches_up_with_a_clock_step() {
     let mut node = Node::new();
     let other = Db::new(3).unwrap();
