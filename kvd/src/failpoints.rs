@@ -108,6 +108,7 @@ mod points {
         "found_initialized",
         "found_leads",
         "found_noted",
+        "loading_checked",
         "recover_install_before",
         "recover_install_after",
         // The log.

@@ -7,6 +7,7 @@ mod clock;
 mod descriptors;
 mod net;
 mod tasks;
+mod watch;
 mod workers;
 
 use std::future::Future;
@@ -24,6 +25,7 @@ pub use self::descriptors::raise_descriptor_limit;
 pub use self::net::Tcp;
 pub(crate) use self::tasks::scoped_rng;
 pub use self::tasks::{NodeScope, in_scope, spawn, spawn_on};
+pub(crate) use self::watch::Watched;
 pub use self::workers::{Queue, Threads, Worker};
 
 /// A boxed future, so that the traits stay object-safe.

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::Node;
+use crate::env::Watched as _;
 use crate::storage::{Call, Caps, Cost, Costs, Engine, Origin};
 
 impl Node {
@@ -20,7 +21,7 @@ impl Node {
         }
         line("backend_capabilities", caps.names().join(","));
         line("backend_views", caps.contains(Caps::VIEW).to_string());
-        let applied = core.machine.progress().borrow().index;
+        let applied = core.machine.progress().current().index;
         let durable = core.machine.durable().map_or(0, |mark| mark.index());
         line("backend_applied_index", applied.to_string());
         line("backend_durable_index", durable.to_string());

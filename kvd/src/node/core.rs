@@ -25,6 +25,7 @@ use super::time::Timekeeper;
 use super::{NodeMetrics, OnFatal, Settings};
 use crate::config::Tuning;
 use crate::env::Env;
+use crate::env::Watched as _;
 use crate::raft::apply::state_machine::{Observer, StateMachine};
 use crate::raft::log::LogStore;
 use crate::raft::transport::{CallError, RaftSlot, RequestClient};
@@ -132,7 +133,7 @@ impl Observer for Watcher {
 
 impl Core {
     pub(super) fn leadership(&self) -> Leadership {
-        self.leadership.borrow().clone()
+        self.leadership.current()
     }
 
     pub(super) fn leadership_changes(&self) -> watch::Receiver<Leadership> {
@@ -244,8 +245,9 @@ impl Core {
         if self.recovered.load(Ordering::Acquire) {
             return false;
         }
+        crash_point!("loading_checked");
         let reached =
-            self.machine.progress().borrow().index >= self.recover_to.load(Ordering::Acquire);
+            self.machine.progress().current().index >= self.recover_to.load(Ordering::Acquire);
         if reached {
             self.recovered.store(true, Ordering::Release);
         }

@@ -14,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use super::core::{Core, Leadership};
 use crate::command;
 use crate::config::{ReadLevel, Tuning};
+use crate::env::Watched as _;
 use crate::keyspace::collection::ENGINE_VALUE_BYTES;
 use crate::keyspace::{DATA_TYPES_LEVEL, Db};
 use crate::raft::NodeId;
@@ -153,7 +154,7 @@ impl Core {
         // The wait may have been long enough for a member to be added or rolled back.
         self.survey().await;
         let settled = self.configurations() == 1
-            && self.changed_at() <= self.machine.progress().borrow().index;
+            && self.changed_at() <= self.machine.progress().current().index;
         if !settled || self.next_level() != Some(level) {
             return;
         }

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use super::core::{Core, Leadership};
 use super::peer::{Request, Response};
 use super::{MemberStatus, Node};
+use crate::env::Watched as _;
 use crate::raft::NodeId;
 use crate::resp::Reply;
 use crate::status::{ClusterStatus, Commands, Details, Disk, Election, Health, Member, Role};
@@ -41,7 +42,7 @@ struct Report {
 impl Node {
     /// Checks that a linearizable read would succeed now. The error reveals no names or addresses.
     pub(crate) async fn check_ready(&self) -> Result<(), &'static str> {
-        if *self.shared.stopping.borrow() {
+        if self.shared.stopping.current() {
             return Err("stopping");
         }
         let core = self.shared.core().ok_or("no cluster")?;

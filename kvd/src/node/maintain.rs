@@ -10,6 +10,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::core::Core;
 use super::membership::CAUGHT_UP_LAG_MAX;
+use crate::env::Watched as _;
 use crate::raft::log::HELD_LOGS_MAX;
 use crate::raft::{LogId, NodeId};
 use crate::storage::Caps;
@@ -50,7 +51,7 @@ impl Core {
         let (mut last_purge, mut held_back) = (0, None::<u64>);
         loop {
             every.tick().await;
-            let applied = self.machine.progress().borrow().index;
+            let applied = self.machine.progress().current().index;
             let durable = self
                 .machine
                 .durable()

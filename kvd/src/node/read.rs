@@ -28,6 +28,7 @@ use super::core::{Core, Leadership};
 use super::peer::{Request, Response};
 use super::types::{ReadLevel, Reading};
 use crate::env;
+use crate::env::Watched as _;
 use crate::exit_code;
 use crate::outcome;
 use crate::raft::apply::position::Position;
@@ -161,8 +162,8 @@ impl Core {
     /// Waits until the entry at `index` is applied.
     pub(super) async fn applied(&self, index: u64, deadline: Instant) -> Option<Progress> {
         let mut progress = self.machine.progress();
-        if progress.borrow().index >= index {
-            return Some(*progress.borrow());
+        if progress.current().index >= index {
+            return Some(progress.current());
         }
         let applied = timeout_at(deadline, progress.wait_for(|now| now.index >= index));
         let reached = applied.await.ok()?.ok()?;

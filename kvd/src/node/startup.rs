@@ -20,6 +20,7 @@ use super::time::Timekeeper;
 use super::timeouts::raft_config;
 use super::{Node, Settings, Shared, StartError};
 use crate::data_dir::{Addresses, Identity, Stage};
+use crate::env::Watched as _;
 use crate::keyspace::DATA_TYPES_LEVEL;
 use crate::keyspace::collection::ENGINE_VALUE_BYTES;
 use crate::raft::apply::executor::Executor;
@@ -382,8 +383,8 @@ impl Shared {
         while seldom.changed().await.is_ok() {}
         let state = core.raft.metrics().borrow_watched().running_state.clone();
         if let Err(error) = state
-            && !*self.stopped.borrow()
-            && !*self.stopping.borrow()
+            && !self.stopped.current()
+            && !self.stopping.current()
         {
             (self.fatal)(
                 crate::exit_code::PANIC,

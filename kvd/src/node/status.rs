@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use super::core::Core;
 use super::peer::{Request, Response};
 use super::types::{MemberStatus, Role, Status};
+use crate::env::Watched as _;
 use crate::raft::{NodeId, TypeConfig};
 
 /// How often a leader is looked for.
@@ -42,8 +43,8 @@ impl Core {
     }
 
     pub(super) fn status(&self) -> Status {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
+        // A copy, so that Raft's lock is not held while others are taken.
+        let metrics = self.raft.metrics().borrow_watched().clone();
         let membership = metrics.membership_config.membership();
         let voters: Vec<NodeId> = membership.voter_ids().collect();
         let leader = self.leader(&metrics);
@@ -103,7 +104,7 @@ impl Core {
             members,
             last_log: metrics.last_log_index.unwrap_or(0),
             committed: metrics.cluster_committed.as_ref().map_or(0, |id| id.index),
-            applied: self.machine.progress().borrow().index,
+            applied: self.machine.progress().current().index,
             snapshot: self
                 .machine
                 .durable()

@@ -13,6 +13,7 @@ use super::core::{Core, Leadership};
 use super::greeting::Answer;
 use super::leader_time::{Correction, LeaderTime, Majority, TOLERANCE_MS};
 use crate::env;
+use crate::env::Watched as _;
 use crate::keyspace::{Failure, View};
 use crate::outcome;
 use crate::raft::NodeId;
@@ -228,7 +229,7 @@ impl Core {
         let Some(now) = self.leader_time(term).await else {
             return false;
         };
-        let progress = *self.machine.progress().borrow();
+        let progress = self.machine.progress().current();
         let idle = progress.at.elapsed();
         // Local reads compute TTLs from the last entry's time, so they need to hear of a step.
         let stepped = now > progress.time_ms + (idle + POLL_INTERVAL).as_millis() as u64;
@@ -249,7 +250,7 @@ impl Core {
 
     /// Whether the last entry has left expired keys, or rows of the index that it should have visited.
     async fn has_expiry_backlog(self: &Arc<Self>) -> bool {
-        let progress = *self.machine.progress().borrow();
+        let progress = self.machine.progress().current();
         if progress.due_left {
             return true;
         }

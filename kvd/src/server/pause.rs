@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::env::Watched as _;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
@@ -54,7 +55,7 @@ impl Pause {
 
     /// Whether a command would wait at this moment.
     pub(super) fn holds(&self, writes: bool) -> bool {
-        self.deadlines.borrow().holding(writes).is_some()
+        self.deadlines.current().holding(writes).is_some()
     }
 
     /// Waits until a command may run.

@@ -26,6 +26,7 @@ pub(super) const BEING_BORN: &[Point] = &[
     ("found_initialized", 0),
     ("found_leads", 0),
     ("found_noted", 0),
+    ("loading_checked", 0),
     ("log_append_begun", 0),
     ("log_append_after", 0),
     ("log_append_after", 1),
@@ -75,4 +76,15 @@ fn a_node_ends_at_each_step_of_its_birth() {
             scope.spawn(|| half.iter().for_each(|point| born(*point)));
         }
     });
+}
+
+/// The delays make apply publish its progress while the start reads the node's status.
+#[test]
+fn reading_the_status_during_an_apply_does_not_deadlock() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let delays = "apply_before=3*sleep(300);loading_checked=1*sleep(1000)";
+    let mut node = Node::new(temp.path(), "node", "redb").env("FAILPOINTS", delays);
+    node.start();
+    assert_eq!(node.client().call(&["SET", "a", "1"]), Reply::Ok);
 }

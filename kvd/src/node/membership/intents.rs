@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{CHANGE_TIMEOUT, ChangeError, JOIN_INTENTS};
 use crate::env;
+use crate::env::Watched as _;
 use crate::node::core::{Core, Leadership};
 use crate::node::{JoinRequest, Reading};
 use crate::raft::apply::executor::META_DELETE;
@@ -63,7 +64,7 @@ impl Core {
             return;
         };
         // One may be in the log that is not committed yet.
-        *open = !intents.is_empty() || self.machine.progress().borrow().index < last;
+        *open = !intents.is_empty() || self.machine.progress().current().index < last;
         drop(open);
         told.retain(|name| intents.iter().any(|request| request.name == *name));
         for request in &intents {

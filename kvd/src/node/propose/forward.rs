@@ -10,6 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Job, Outcome};
+use crate::env::Watched as _;
 use crate::env::{self, BoxFuture};
 use crate::node::core::{AskError, Core, Leadership};
 use crate::node::peer::{Request, Response};
@@ -129,7 +130,7 @@ impl Core {
         let sent = Sent {
             to: leader.clone(),
             at: Instant::now(),
-            installed: self.machine.progress().borrow().installed,
+            installed: self.machine.progress().current().installed,
         };
         // The leader enforces the deadlines, unless it runs an older version, and the transport
         // detects a dead one.
@@ -197,7 +198,7 @@ impl Core {
             biased;
             written = &mut applied => written.map_or(Outcome::Unknown, Outcome::Done),
             () = later_term => {
-                let skipped = self.machine.progress().borrow().installed != sent.installed;
+                let skipped = self.machine.progress().current().installed != sent.installed;
                 // It may have been applied just before.
                 match applied.try_recv() {
                     Ok(written) => Outcome::Done(written),

@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{ENTRY_BYTES_MAX, Job, Outcome, Turn, acquire, answer_unlogged};
 use crate::env;
+use crate::env::Watched as _;
 use crate::node::core::{Core, Leadership};
 use crate::raft::apply::batch::resets_time;
 use crate::raft::apply::executor::Stop;
@@ -32,7 +33,7 @@ pub(super) struct ScriptClock(watch::Sender<Option<Instant>>);
 
 impl ScriptClock {
     pub(super) fn elapsed(&self) -> Option<Duration> {
-        self.0.borrow().map(|began| began.elapsed())
+        self.0.current().map(|began| began.elapsed())
     }
 }
 
@@ -115,7 +116,7 @@ impl Core {
     /// appended meanwhile would void their results.
     pub(in crate::node) async fn wait_for_scripts(&self) -> Duration {
         let (began, mut clock) = (Instant::now(), self.proposer.scripts.0.subscribe());
-        let running = *clock.borrow();
+        let running = clock.current();
         drop(clock.wait_for(|now| now.is_none() || *now != running).await);
         began.elapsed()
     }

@@ -16,6 +16,7 @@ use super::state_machine::{Observer, StateMachine};
 use super::suite_tests::{Unseen, log_of_everything, machine_of, machine_over};
 use super::throttle::Throttle;
 use crate::env::Threads;
+use crate::env::Watched as _;
 use crate::exit_code;
 use crate::keyspace::{Limits, View};
 use crate::raft::entry::{self, GroupBuilder, Rule, Stamp};
@@ -138,7 +139,7 @@ async fn an_engine_that_stands_still_delays_no_reply() {
         apply(&mut machine, set(index, "a", &index.to_string())).await;
         assert_eq!(get(machine.store(), "a"), Some(index.to_string()));
     }
-    assert_eq!(machine.progress().borrow().index, 100);
+    assert_eq!(machine.progress().current().index, 100);
     assert_eq!(machine.store().mark().unwrap().index, 100);
     assert!(engine.memory.is_empty());
     barrier.open();

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::digests::Digests;
 use super::executor::Executor;
 use super::position::Position;
+use crate::env::Watched as _;
 use crate::resp::Reply;
 
 /// How far the state machine has come.
@@ -124,7 +125,7 @@ impl Shared {
         }
         *self.expiry_floor.lock().expect("no panic while held") =
             (position.index(), executor.expiry_floor_ms());
-        let (before, now) = (*self.progress.borrow(), Instant::now());
+        let (before, now) = (self.progress.current(), Instant::now());
         // Where no leader has said what time it is, it has gone on from when one did.
         let told = installed.is_none() && executor.stamped() != before.stamped;
         let gone_on = before.time_ms + now.duration_since(before.at).as_millis() as u64;

@@ -12,6 +12,7 @@ use super::position::Position;
 use super::state_machine::{Observer, StateMachine, recover};
 use crate::env::SystemClock;
 use crate::env::Tcp;
+use crate::env::Watched as _;
 use crate::env::{Env, Random, Threads};
 use crate::raft::log::{Journal as _, LogStore, MemoryDisk, MemoryJournal, held};
 use crate::raft::snapshot::SnapshotDir;
@@ -151,7 +152,7 @@ async fn a_snapshot_that_ends_below_the_state_changes_nothing() {
         installed.unwrap();
         assert_eq!(machine.position().index(), stands, "{offered} was offered");
         assert_eq!(machine.store().mark().unwrap().index, stands);
-        assert_eq!(machine.progress().borrow().index, stands);
+        assert_eq!(machine.progress().current().index, stands);
     }
 }
 

@@ -23,6 +23,7 @@ use super::hold::{Hold, Holds};
 use super::journal::{Journal, JournalState};
 use super::record::Body;
 use super::restart::{RestartError, RestartState, check_restart, kept_after_snapshot};
+use crate::env::Watched as _;
 use crate::fs::sync_dir;
 use crate::raft::codec::Payload;
 use crate::raft::phases::Phases;
@@ -253,7 +254,7 @@ impl LogStore {
 
     /// The entries below this index are on this node's disk.
     pub fn flushed(&self) -> u64 {
-        *self.inner.flushed.borrow()
+        self.inner.flushed.current()
     }
 
     /// Waits until the entry at `index` is on this node's disk.

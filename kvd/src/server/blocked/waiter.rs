@@ -55,6 +55,7 @@ impl Waiter {
         }
     }
 
+    #[expect(clippy::disallowed_methods, reason = "the guard ends here")]
     pub(super) fn is_waiting(&self) -> bool {
         matches!(*self.state.borrow(), State::Waiting)
     }
@@ -87,7 +88,9 @@ impl Waiter {
             self.until(|state| !matches!(state, State::Attempting))
                 .await;
             self.stop_waiting(State::Done(reply.clone().into()));
-            if matches!(*self.state.borrow(), State::Done(_) | State::Gone) {
+            #[expect(clippy::disallowed_methods, reason = "the guard ends here")]
+            let has_ended = matches!(*self.state.borrow(), State::Done(_) | State::Gone);
+            if has_ended {
                 return;
             }
         }
