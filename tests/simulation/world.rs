@@ -189,7 +189,7 @@ impl World {
                 },
                 log_bytes_max: 6000,
                 // Little enough that what was read is pushed out by what is read.
-                read_cache_bytes: 320 << 10,
+                read_cache_bytes: 4 << 10,
                 staleness_max: None,
                 free_bytes_min: Some(0),
                 join: Vec::new(),
@@ -219,7 +219,10 @@ impl World {
                 .bind(&client_addr(n))
                 .await
                 .expect("it can be bound");
-            let node = Node::start(parts, peers).await?;
+            // The smallest budget, so that checkpoints come all the time.
+            let mut tuning = kvd::config::Tuning::default();
+            tuning.maxmemory = Some(1);
+            let node = Node::start_tuned(parts, tuning, peers).await?;
             let settings = ServerSettings {
                 protected_mode: false,
                 hold: Duration::from_secs(2),

@@ -47,6 +47,7 @@ mod limits;
 mod log_check;
 mod logging;
 mod member;
+mod memory;
 mod migrate;
 mod modules;
 mod node_commands;

@@ -24,7 +24,6 @@ const REDIS_ONLY: &[&str] = &[
     "include",
     "logfile",
     "masterauth",
-    "maxmemory",
     "maxmemory-policy",
     "pidfile",
     "replicaof",

@@ -21,6 +21,7 @@ mod flags;
 mod http;
 mod inert;
 mod members;
+mod memory;
 mod policy;
 #[cfg(test)]
 mod reference;
@@ -40,6 +41,7 @@ mod units;
 pub use self::address::{is_loopback, is_wildcard, reachable};
 pub use self::flags::{node_flags, rewrite_arguments};
 pub(crate) use self::inert::InertParameters;
+pub(crate) use self::memory::MemoryPlan;
 pub use self::policy::{
     ConfigLimits, DebugCommand, LogFormat, LogLevel, ReadLevel, RedirectMode, entry_bytes_within,
 };

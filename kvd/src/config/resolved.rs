@@ -124,6 +124,10 @@ impl NodeConfig {
             query_buffer_bytes_max: values.client_query_buffer_limit,
             script_time_limit: values.script_time_limit,
             tracked_keys_max: values.tracking_table_max_keys,
+            maxmemory: values.maxmemory,
+            memory: None,
+            recovery_target: values.recovery_target,
+            log_size_is_set: given.contains(&"max-log-bytes"),
         };
         let config = Config::from_values(values.clone(), start.bootstrap, start.join);
         // As in Redis, CONFIG GET reports an absolute path.
@@ -189,6 +193,11 @@ impl NodeConfig {
 }
 
 impl Values {
+    pub(super) fn sizes_only_engine_cache(&self) -> bool {
+        let mut options = self.backend_opt.iter().flat_map(|pair| engine_option(pair));
+        self.maxmemory.is_none() && options.any(|(name, _)| name.starts_with("cache"))
+    }
+
     /// Copies in the tuning of a node that was configured without the table.
     pub(crate) fn with_tuning(self, tuning: &Tuning) -> Self {
         Values {
@@ -202,6 +211,8 @@ impl Values {
             client_query_buffer_limit: tuning.query_buffer_bytes_max,
             script_time_limit: tuning.script_time_limit,
             tracking_table_max_keys: tuning.tracked_keys_max,
+            maxmemory: tuning.maxmemory,
+            recovery_target: tuning.recovery_target,
             ..self
         }
     }
@@ -263,15 +274,11 @@ fn resolve_password(values: &mut Values, warnings: &mut Vec<String>) -> Result<(
     }
 }
 
-/// The read cache normally takes most of the memory for caches. An operator who sizes only the
-/// engine's cache has put the budget there.
+/// The read cache normally takes most of the memory budget. An operator who sizes only the engine's
+/// cache has put the budget there.
 fn size_read_cache(values: &mut Values, given: &[&str]) {
     const BESIDE_ENGINE_CACHE: usize = 48 << 20;
-    let mut options = values
-        .backend_opt
-        .iter()
-        .flat_map(|pair| engine_option(pair));
-    if !given.contains(&"read-cache-bytes") && options.any(|(name, _)| name.starts_with("cache")) {
+    if !given.contains(&"read-cache-bytes") && values.sizes_only_engine_cache() {
         values.read_cache_bytes = BESIDE_ENGINE_CACHE;
     }
 }

@@ -82,11 +82,20 @@ settings! {
         /// member
         max_entry_bytes: usize = 64 << 20,
             Size(*ENTRY_BYTES.start() as i128..=*ENTRY_BYTES.end() as i128);
-        /// Raft log size that triggers a purge
-        max_log_bytes: u64 = LOG_BYTES, Size(64 << 10..=U64_MAX);
-        /// Size of the read cache in front of the engine; 0 disables it
+        /// Memory budget for cached values, unflushed changes and the engine's cache; 0 means the
+        /// default. It does not limit the data: no key is evicted or refused
+        maxmemory: Option<usize> = None, OffAt("0", Size(0..=U64_MAX)), Live,
+            Defaults("a quarter of the machine's memory, or half of a lower cgroup limit");
+        /// Longest time from a start after a crash to the first reply. A longer one makes
+        /// checkpoints rarer
+        recovery_target: Duration = Tuning::default().recovery_target, Time(SECOND, 1..=86_400),
+            Live;
+        /// Raft log size that triggers a checkpoint and a purge
+        max_log_bytes: u64 = LOG_BYTES, Size(64 << 10..=U64_MAX),
+            Defaults("64MiB, but the purge waits for the next checkpoint");
+        /// Fixed size of the read cache in front of the engine; 0 disables it
         read_cache_bytes: usize = 160 << 20, Size(0..=U64_MAX),
-            Defaults("160MiB, or 48MiB if the engine's cache is sized with --backend-opt");
+            Defaults("the rest of --maxmemory, or 48MiB if only the engine's cache is sized");
         /// Free disk space below which commands that may grow the data are refused
         min_free_bytes: Option<u64> = None, Optional(Size(0..=U64_MAX)),
             Defaults("5% of the disk, between 16MiB and 256MiB");

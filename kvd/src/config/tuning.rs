@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use super::MemoryPlan;
+
 /// Timeouts, bootstrap and upgrade policy, and connection limits. Start from [`Tuning::default`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -31,6 +33,14 @@ pub struct Tuning {
     pub script_time_limit: Duration,
     /// The most keys that are tracked for client-side caching; 0 means no limit.
     pub tracked_keys_max: usize,
+    /// The memory budget in bytes; `None` means the default.
+    pub maxmemory: Option<usize>,
+    /// How the budget is divided; `None` until the engine is known.
+    pub(crate) memory: Option<MemoryPlan>,
+    /// The limit on the time from a start after a crash to the first reply.
+    pub recovery_target: Duration,
+    /// The log's size was set, so it binds even if it equals the default.
+    pub(crate) log_size_is_set: bool,
 }
 
 impl Tuning {
@@ -53,6 +63,10 @@ impl Default for Tuning {
             tcp_backlog: 511,
             query_buffer_bytes_max: 1 << 30,
             script_time_limit: Duration::from_secs(120),
+            maxmemory: None,
+            memory: None,
+            recovery_target: Duration::from_secs(10),
+            log_size_is_set: false,
         }
     }
 }

@@ -42,14 +42,19 @@ impl DescriptorBudget {
         (self.limit / 16).clamp(8, 256)
     }
 
+    /// For files that a compaction is writing, purged files that are being deleted, and a log that
+    /// waits for a checkpoint.
+    pub(crate) fn slack(self) -> usize {
+        (self.limit / 32).min(256)
+    }
+
     /// The most clients, given the most chunk files that the log keeps open. It is at least
     /// one, so that an operator can connect.
     pub(crate) fn clients(self, log_chunks: usize) -> usize {
         let outbound_peers = self.inbound_peers().min(128);
         // The fjall plugin sizes its cache of open tables by the same rule.
         let engine = (self.limit / 8).min(512);
-        // Files that a compaction is writing, and purged files that are being deleted.
-        let slack = (self.limit / 32).min(256);
+        let slack = self.slack();
         // Capped, so that a purge threshold meant as "never" does not lock clients out.
         let log = log_chunks.min(self.limit / 4);
         let reserved = FIXED + self.inbound_peers() + outbound_peers + engine + slack + log;

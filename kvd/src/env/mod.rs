@@ -5,6 +5,7 @@
 
 mod clock;
 mod descriptors;
+mod memory;
 mod net;
 mod tasks;
 mod watch;
@@ -22,6 +23,7 @@ use tokio::sync::oneshot;
 pub use self::clock::SystemClock;
 pub(crate) use self::descriptors::DescriptorBudget;
 pub use self::descriptors::raise_descriptor_limit;
+pub(crate) use self::memory::MemoryLimits;
 pub use self::net::Tcp;
 pub(crate) use self::tasks::scoped_rng;
 pub use self::tasks::{NodeScope, in_scope, spawn, spawn_on};

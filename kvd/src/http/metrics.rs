@@ -39,6 +39,8 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("kvd_engine_disk_bytes", "backend_disk_bytes", "Size of the engine's files"),
     ("kvd_engine_compactions_total", "backend_compactions", "Completed compactions"),
     ("kvd_memtable_bytes", "backend_waiting_bytes", "Changes not yet flushed to the engine"),
+    ("kvd_table_bytes", "backend_table_bytes", "Memory of cached values and unflushed changes"),
+    ("kvd_memory_budget_bytes", "backend_memory_budget_bytes", "Memory budget"),
     ("kvd_read_cache_hits_total", "backend_read_cache_hits", "Hits of the read cache"),
     ("kvd_read_cache_misses_total", "backend_read_cache_misses", "Misses of the read cache"),
     ("kvd_backup_bytes", "backup_last_bytes", "Size of the newest backup"),

@@ -28,7 +28,14 @@ impl Node {
         // The two are not read at one moment.
         let behind = applied.saturating_sub(durable);
         line("backend_durable_behind", behind.to_string());
-        let waiting = core.machine.store().waiting();
+        if let Some(time) = core.machine.replay_time() {
+            line("backend_replay_estimate_ms", time.as_millis().to_string());
+        }
+        let budgets = *self.shared.budgets.lock().expect("no panic while held");
+        line("backend_memory_budget_bytes", budgets.memory().to_string());
+        let counters = core.machine.store().counters();
+        line("backend_table_bytes", counters.memory.to_string());
+        let waiting = counters.unflushed;
         line("backend_waiting_bytes", waiting.bytes.to_string());
         line("backend_waiting_changes", waiting.changes.to_string());
         line("backend_waiting_layers", waiting.layers.to_string());

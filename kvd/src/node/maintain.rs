@@ -1,25 +1,31 @@
 //! Background upkeep: flushes and syncs the engine, and purges the log.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
+use super::budgets::Budgets;
 use super::core::Core;
 use super::membership::CAUGHT_UP_LAG_MAX;
+use crate::config::LOG_BYTES;
+use crate::env::DescriptorBudget;
 use crate::env::Watched as _;
-use crate::raft::log::HELD_LOGS_MAX;
+use crate::raft::log::{self, HELD_LOGS_MAX};
 use crate::raft::{LogId, NodeId};
 use crate::storage::Caps;
 
 /// A trickle of writes is flushed after this long, so that the engine sees deletes and FLUSHALL.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(15);
 
-/// The engine's sync interval when idle and under load. It bounds the replay after a crash and how
-/// long freed pages stay unusable; longer intervals write each page less often.
+/// With more unflushed keys than this, a flush is worth putting off: a short pause causes none.
+const TRICKLE_KEYS_MAX: usize = 1 << 14;
+
+/// The engine's sync interval when idle and under load. It bounds how long freed pages stay
+/// unusable; longer intervals write each page less often.
 const SYNC_INTERVAL_IDLE: Duration = Duration::from_secs(2);
 const SYNC_INTERVAL_BUSY: Duration = Duration::from_secs(60);
 
@@ -30,21 +36,32 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay before a failed snapshot of a volatile engine is retried.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(5);
 
-/// Log growth that triggers an engine sync.
-const SYNCED_BYTES: u64 = 64 << 20;
+/// A log of the default size forces a checkpoint at this much per second of the recovery target.
+const LOG_BYTES_PER_SECOND: u64 = 128 << 20;
+
+/// The most that a log of the default size grows between two purges. An absent member doubles it,
+/// and every chunk is an open file.
+fn default_log_bytes_max(recovery_target: Duration) -> u64 {
+    let files = log::open_files_max(LOG_BYTES) + DescriptorBudget::current().slack();
+    let wanted = LOG_BYTES_PER_SECOND.saturating_mul(recovery_target.as_secs());
+    wanted.clamp(LOG_BYTES, log::bytes_of_files(files / 3))
+}
 
 impl Core {
-    /// Keeps the engine durable and the log short.
-    pub(super) async fn run_upkeep(self: Arc<Self>) {
+    /// Keeps the engine durable and the log short. Under load the flusher begins most checkpoints
+    /// by itself.
+    pub(super) async fn run_upkeep(self: Arc<Self>, budgets: Arc<Mutex<Budgets>>) {
         let mut every = interval(Duration::from_millis(250));
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let durable_engine = self.machine.store().engine().caps().contains(Caps::DURABLE);
         let log_bytes_max = self.settings.log_bytes_max;
+        let log_waits =
+            durable_engine && !self.tuning.log_size_is_set && log_bytes_max == LOG_BYTES;
         // What an earlier run left counts as well.
         let stats = self.log.stats();
         let (mut kept, mut purged_at) = (stats.bytes, stats.appended_bytes);
-        let mut synced = Instant::now();
-        let (mut synced_bytes, mut applied_before) = (stats.appended_bytes, 0);
+        let mut synced = (self.durable_index(), Instant::now());
+        let mut applied_before = (0, Instant::now());
         let mut flushed = (0, Instant::now());
         let (mut compactions, mut purge_again) = (0, false);
         // `held_back` is the log offset since which snapshot transfers have blocked purges.
@@ -52,37 +69,46 @@ impl Core {
         loop {
             every.tick().await;
             let applied = self.machine.progress().current().index;
-            let durable = self
-                .machine
-                .durable()
-                .map_or(0, |position| position.index());
+            let durable = self.durable_index();
+            let mut checkpointed = durable > synced.0;
+            if checkpointed {
+                // It covers what was admitted before the previous one ended.
+                self.sync_ended().await;
+                self.disk.sync_begins();
+                synced = (durable, Instant::now());
+            }
             let appended = self.log.stats().appended_bytes;
+            let log_bytes = kept + (appended - purged_at);
             // Where space is short, the log gives back what it can.
-            let short = self.disk.is_below() && kept + (appended - purged_at) > 0;
+            let short = self.disk.is_below() && log_bytes > 0;
             // A purge that a snapshot transfer blocked is repeated when the transfer ends.
             let hold_released = held_back.is_some() && self.held_from().is_none();
             let disk = self.disk.budget();
-            let bytes_max = match disk.is_low() {
-                true => log_bytes_max.min(disk.floor / 8),
-                false => log_bytes_max,
+            let bytes_max = match (disk.is_low(), log_waits) {
+                (true, _) => log_bytes_max.min(disk.floor / 8),
+                (false, true) => {
+                    let budgets = *budgets.lock().expect("no panic while held");
+                    default_log_bytes_max(budgets.recovery_target)
+                }
+                (false, false) => log_bytes_max,
             };
             // A compaction returns the log's space too. Under load that takes two purges, as the
             // first only closes the open chunk.
             let completed = self.compaction.completed.load(Ordering::Relaxed);
             let compacted = std::mem::replace(&mut compactions, completed) != completed;
             let reclaim = std::mem::replace(&mut purge_again, compacted) || compacted;
-            let purge_due =
-                short || hold_released || reclaim || kept + (appended - purged_at) > bytes_max;
-            let idle = applied == applied_before;
-            applied_before = applied;
-            let interval = match idle {
+            let purge_due = short || hold_released || reclaim || log_bytes > bytes_max;
+            let idle = applied == applied_before.0;
+            if !idle {
+                applied_before = (applied, Instant::now());
+            }
+            let is_trickle = self.machine.store().waiting().changes <= TRICKLE_KEYS_MAX;
+            let paused = idle && (is_trickle || applied_before.1.elapsed() >= SYNC_INTERVAL_IDLE);
+            let interval = match paused {
                 true => SYNC_INTERVAL_IDLE,
                 false => SYNC_INTERVAL_BUSY,
             };
-            let sync_due = durable_engine
-                && (synced.elapsed() >= interval
-                    || appended - synced_bytes >= SYNCED_BYTES
-                    || disk.needs_sync());
+            let sync_due = durable_engine && (synced.1.elapsed() >= interval || disk.needs_sync());
             if applied > durable && (sync_due || purge_due) {
                 self.disk.sync_begins();
                 let kept = self.machine.make_durable().await;
@@ -96,14 +122,16 @@ impl Core {
                     sleep(SNAPSHOT_RETRY).await;
                     continue;
                 }
-                (synced, synced_bytes) = (Instant::now(), appended);
-            } else if applied <= durable && (sync_due || synced.elapsed() >= SYNC_INTERVAL_IDLE) {
+                (synced, checkpointed) = ((self.durable_index(), Instant::now()), true);
+            } else if applied <= durable && (sync_due || synced.1.elapsed() >= SYNC_INTERVAL_IDLE) {
                 // Entries that a leader sends again and again must not count for ever.
                 self.disk.sync_begins();
                 self.sync_ended().await;
-                synced = Instant::now();
+                synced.1 = Instant::now();
             }
-            if purge_due {
+            // A log that the start found may be durable already.
+            let is_covered = checkpointed || applied <= durable;
+            if purge_due || is_covered && log_bytes > log_bytes_max {
                 let held = held_back.map_or(0, |since| appended - since);
                 if short || held > HELD_LOGS_MAX.saturating_mul(log_bytes_max) {
                     self.log.give_up_holds();
@@ -125,7 +153,7 @@ impl Core {
             if flushed_changes != flushed.0 {
                 flushed = (flushed_changes, Instant::now());
             }
-            if idle || flushed.1.elapsed() >= FLUSH_INTERVAL {
+            if is_trickle && (idle || flushed.1.elapsed() >= FLUSH_INTERVAL) {
                 self.machine.store_all().await;
                 flushed.1 = Instant::now();
             }
@@ -133,6 +161,11 @@ impl Core {
                 tracing::warn!(%error, "received snapshot files could not be removed");
             }
         }
+    }
+
+    fn durable_index(&self) -> u64 {
+        let durable = self.machine.durable();
+        durable.map_or(0, |position| position.index())
     }
 
     /// Each follower's match index; `None` unless this node leads.
@@ -154,10 +187,8 @@ impl Core {
     /// needs are kept, so an absent member at most doubles the log before it needs a snapshot.
     /// Returns the durable index; `None` once Raft has stopped.
     async fn purge_log(&self, last_purge: u64) -> Option<u64> {
-        let durable = self
-            .machine
-            .durable()
-            .map_or(0, |position| position.index());
+        let durable = self.durable_index();
+        self.machine.offer_durable_as_snapshot();
         self.raft.trigger().snapshot().await.ok()?;
         // Raft cuts no further than the last snapshot that it knows of.
         let mut raft_state = self.raft.data_metrics();

@@ -5,6 +5,7 @@
 mod announce;
 mod backend;
 mod bootstrap;
+mod budgets;
 mod client_addrs;
 mod compaction;
 mod compare;
@@ -44,6 +45,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use self::announce::Moved;
+use self::budgets::Budgets;
 use self::core::{Core, Leadership};
 use self::disk::DiskGuard;
 pub use self::error::StartError;
@@ -160,6 +162,7 @@ pub struct Node {
 
 struct Shared {
     tuning: Tuning,
+    budgets: Arc<Mutex<Budgets>>,
     /// The newest feature level that the engine can store, once it has been opened.
     storable_level: std::sync::OnceLock<u16>,
     settings: Settings,
@@ -258,6 +261,10 @@ impl Node {
         let shared = Arc::new(Shared {
             scripts: Arc::new(Scripts::new(tuning.script_time_limit, audience.clone())),
             wire: timeouts::transport_limits(&tuning),
+            budgets: Arc::new(Mutex::new(Budgets::new(
+                &tuning,
+                parts.settings.read_cache_bytes,
+            ))),
             tuning,
             storable_level: Default::default(),
             settings: parts.settings,
@@ -657,6 +664,7 @@ impl Node {
         let gate = Arc::new(PeerPort { node: self.clone() });
         let running = self.shared.open(gate).await?;
         *self.shared.running.write().expect("no panic while held") = Some(running);
+        self.impose_budgets();
         Ok(())
     }
 

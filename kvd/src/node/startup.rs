@@ -106,7 +106,9 @@ impl Shared {
             let error = storage::Error::new(storage::ErrorKind::TooLarge, message);
             return Err(StartError::Engine(error));
         }
-        let store = Arc::new(Store::new(engine).with_cache(self.settings.read_cache_bytes));
+        let seed = identity.incarnations.latest().map_or(0, |start| start.id);
+        let store = Arc::new(Store::with_seed(engine, seed));
+        store.set_budget(self.budgets.lock().expect("no panic while held").store());
         if store.views_block_stores() {
             tracing::warn!(
                 backend = store.engine().name(),
@@ -231,7 +233,7 @@ impl Shared {
             self.spawn(core.clone().run_intents()),
             self.spawn(core.clone().run_clock()),
             self.spawn(core.clone().run_ticks()),
-            self.spawn(core.clone().run_upkeep()),
+            self.spawn(core.clone().run_upkeep(self.budgets.clone())),
             self.spawn(self.clone().greet(core.clone())),
             self.spawn(core.clone().run_freshness()),
             self.spawn(core.clone().run_users()),

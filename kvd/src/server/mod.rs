@@ -228,6 +228,8 @@ impl<S: Service> Shared<S> {
             (self.set_log_level)(changed.values.log_level);
         }
         changed.configure(self.service.audience(), &self.scripts);
+        self.service
+            .set_budgets(changed.values.maxmemory, changed.values.recovery_target);
         self.access().log.set_limit(changed.values.acllog_max_len);
         *self.settings.lock().expect("no panic while held") = changed.into();
         self.settings_changes.fetch_add(1, SeqCst);

@@ -74,6 +74,9 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn backend_info(&self) -> Vec<(String, String)>;
     /// Sets an engine option, given as `name=value`.
     fn set_backend_option(&self, option: &str) -> Result<(), String>;
+    /// Changes the memory budget and the recovery target.
+    #[doc(hidden)]
+    fn set_budgets(&self, _maxmemory: Option<usize>, _recovery_target: Duration) {}
     /// The lines of INFO's `# Raft`.
     fn raft_info(&self) -> Vec<(String, String)>;
     /// Begins a graceful stop.
@@ -321,6 +324,10 @@ impl Service for Node {
 
     fn set_backend_option(&self, option: &str) -> Result<(), String> {
         Node::set_backend_option(self, option)
+    }
+
+    fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration) {
+        Node::set_budgets(self, maxmemory, recovery_target);
     }
 
     fn raft_info(&self) -> Vec<(String, String)> {

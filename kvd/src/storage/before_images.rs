@@ -5,7 +5,7 @@
 //! for [`TURN_ENTRIES`] or [`TURN_BYTES`], the flusher for one batch.
 //!
 //! ```text
-//! the memtables that the reader knows      newest
+//! the snapshot of the table            newest
 //! what the engine had before           from here on as it was when the reader came
 //! the engine, which changes            oldest
 //! ```
@@ -34,7 +34,7 @@ pub const KEPT_BYTES_MAX: usize = 256 << 20;
 /// The approximate memory per before-image, besides its key and value.
 const KEPT_OVERHEAD: usize = 96;
 
-/// The before-images of all readers that hold the same memtables.
+/// The before-images of all readers that hold the same snapshot.
 #[derive(Default)]
 pub(super) struct BeforeImages {
     /// The old values. Read-locked during a reader's turn.
@@ -174,7 +174,7 @@ impl<'a> Turn<'a> {
         value: &[u8],
         out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
     ) -> Flow {
-        // Memtable entries past the edge wait for the next turn, since unread engine entries may
+        // Unflushed entries past the edge wait for the next turn, since unread engine entries may
         // precede them. Those before it must be emitted now.
         let is_past_edge = { self.edge.borrow() }
             .as_deref()

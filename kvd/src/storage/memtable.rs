@@ -2,14 +2,11 @@
 
 use std::collections::{BTreeMap, btree_map};
 use std::ops::Bound;
-use std::sync::OnceLock;
 
 use bytes::Bytes;
 
-use super::bloom::BloomFilter;
-use super::cache::Cache;
 use super::memtable_key::{Key, LayerKey, SearchKey};
-use super::{Engine, KeyCount, Mark, Op, Range, Read, Result};
+use super::{Engine, KeyCount, Mark, Op, Range, Read, Result, Stack};
 
 /// An ordered set of changes: a value or a removal for single keys, and ranges that are removed.
 ///
@@ -25,16 +22,6 @@ pub struct Memtable {
     bytes: usize,
     /// The key ranges that are counted, in ascending order.
     counts: Vec<KeyCount>,
-    /// Caches that are valid once it is immutable.
-    sealed: Option<Sealed>,
-}
-
-#[derive(Debug, Clone, Default)]
-struct Sealed {
-    /// A filter over `points`, built at the first lookup.
-    filter: OnceLock<Option<BloomFilter>>,
-    /// Its delta for each key count, computed on first use.
-    added: Vec<OnceLock<i64>>,
 }
 
 impl AsRef<Memtable> for Memtable {
@@ -65,7 +52,6 @@ impl Memtable {
     /// Sets a value or tombstone and returns the previous point entry.
     pub(crate) fn set(&mut self, key: LayerKey, value: Option<Bytes>) -> Option<Option<Bytes>> {
         let key_bytes = key.len();
-        self.sealed = None;
         self.bytes += key_bytes + value.as_ref().map_or(0, Bytes::len);
         let old = self.points.insert(key, value);
         if let Some(old) = &old {
@@ -129,7 +115,6 @@ impl Memtable {
         for (from, to) in &later.ranges {
             self.delete_range(from, to);
         }
-        self.sealed = None;
         if !later.counts.is_empty() {
             self.counts = later.counts;
         }
@@ -144,27 +129,6 @@ impl Memtable {
         self.bytes = bytes_of(&self.points);
     }
 
-    /// The changes of all these memtables, of which the last is the newest.
-    pub fn joined<L: AsRef<Memtable>>(layers: &[L]) -> Memtable {
-        if layers.iter().any(|layer| layer.as_ref().removes_ranges()) {
-            let mut joined = Memtable::new();
-            for layer in layers {
-                joined.absorb(layer.as_ref().clone());
-            }
-            return joined;
-        }
-        let points = layers.iter().flat_map(|layer| &layer.as_ref().points);
-        // Of equal keys the last one stays.
-        let points: Points = points.map(|(k, v)| (k.clone(), v.clone())).collect();
-        let bytes = bytes_of(&points);
-        Memtable {
-            points,
-            bytes,
-            counts: counts_of(layers).to_vec(),
-            ..Memtable::default()
-        }
-    }
-
     /// Counts the keys that `tally` selects, replacing the previous selection.
     pub fn count(&mut self, tally: KeyCount) {
         self.count_all(vec![tally]);
@@ -174,7 +138,6 @@ impl Memtable {
     /// here are no longer counted.
     pub(crate) fn count_all(&mut self, counts: Vec<KeyCount>) {
         self.counts = counts;
-        self.sealed = None;
     }
 
     pub(super) fn counts(&self) -> &[KeyCount] {
@@ -183,30 +146,13 @@ impl Memtable {
 
     /// How many keys of `tally` it adds to those of `before`, which has all that is older.
     pub(super) fn added(&self, tally: &KeyCount, before: &dyn Read) -> Result<i64> {
-        let position = self.counts.iter().position(|count| count == tally);
-        let known = self
-            .sealed
-            .as_ref()
-            .zip(position)
-            .map(|(sealed, at)| &sealed.added[at]);
-        if let Some(added) = known.and_then(OnceLock::get) {
-            return Ok(*added);
-        }
         let mut added = 0;
         let points = between(&self.points, &tally.prefix, None);
         for (key, value) in points.take_while(|(key, _)| key.starts_with(&tally.prefix)) {
             let was_there = before.get(key, &mut |_| {})?;
             added += i64::from(value.is_some()) - i64::from(was_there);
         }
-        Ok(known.map_or(added, |known| *known.get_or_init(|| added)))
-    }
-
-    /// Marks the memtable as immutable, which enables its Bloom filter.
-    pub fn seal(&mut self) {
-        self.sealed = Some(Sealed {
-            filter: OnceLock::new(),
-            added: vec![OnceLock::new(); self.counts.len()],
-        });
+        Ok(added)
     }
 
     /// The entry for `key`: none, a tombstone or a value.
@@ -215,20 +161,6 @@ impl Memtable {
             Some(value) => Some(value.as_ref()),
             None => self.covering(key).map(|_| None),
         }
-    }
-
-    /// The same, by a key whose hash is known.
-    pub(super) fn get_hashed(&self, key: &[u8], hash: u64) -> Option<Option<&Bytes>> {
-        match self.filter() {
-            Some(filter) if !filter.may_hold(hash) => self.covering(key).map(|_| None),
-            _ => self.get(key),
-        }
-    }
-
-    fn filter(&self) -> Option<&BloomFilter> {
-        let filter = &self.sealed.as_ref()?.filter;
-        let made = || BloomFilter::new(self.points.keys().map(|key| &**key));
-        filter.get_or_init(made).as_ref()
     }
 
     /// The removed range that holds `key`.
@@ -272,7 +204,15 @@ impl Memtable {
     ///
     /// The engine's own failure.
     pub fn write_to(&self, engine: &dyn Engine, mark: &Mark) -> Result<()> {
-        with_batch(engine, None, &[self], |batch| engine.write(batch, mark))
+        let layers = [self];
+        let after = Stack::new(engine, &layers);
+        let numbers = self.counts.iter().map(|count| after.count(count));
+        let numbers = numbers.map(|number| number.map(i64::to_le_bytes));
+        let numbers = numbers.collect::<Result<Vec<_>>>()?;
+        let mut batch = self.ops();
+        let counts = self.counts.iter().zip(&numbers);
+        batch.extend(counts.map(|(count, number)| Op::Put(&count.number, number)));
+        engine.write(&batch, mark)
     }
 
     /// Whether ranges are removed.
@@ -301,72 +241,6 @@ impl Memtable {
     ) -> btree_map::Range<'_, LayerKey, Option<Bytes>> {
         between(&self.points, range.from, range.to)
     }
-}
-
-/// The key counts of the newest of these memtables that has any.
-fn counts_of<L: AsRef<Memtable>>(layers: &[L]) -> &[KeyCount] {
-    let mut counts = layers.iter().map(|layer| layer.as_ref().counts());
-    counts
-        .rfind(|counts| !counts.is_empty())
-        .unwrap_or_default()
-}
-
-/// Calls `write` with these memtables as one batch, including the updated key count.
-pub(super) fn with_batch<L: AsRef<Memtable>, T>(
-    engine: &dyn Read,
-    cache: Option<&Cache>,
-    layers: &[L],
-    write: impl FnOnce(&[Op<'_>]) -> Result<T>,
-) -> Result<T> {
-    let mut keys = Vec::new();
-    let mut batch = batch_of(layers, &mut keys);
-    let mut numbers = Vec::new();
-    for count in counts_of(layers) {
-        numbers.push((
-            &count.number,
-            count.after(engine, cache, layers, &batch)?.to_le_bytes(),
-        ));
-    }
-    batch.extend(numbers.iter().map(|(key, number)| Op::Put(key, number)));
-    write(&batch)
-}
-
-/// Merges memtables into one batch, deduplicated unless there are range tombstones. Keys are copied
-/// into `keys` for cache locality.
-pub(super) fn batch_of<'a, L: AsRef<Memtable>>(
-    layers: &'a [L],
-    keys: &'a mut Vec<u8>,
-) -> Vec<Op<'a>> {
-    let layers = || layers.iter().map(AsRef::as_ref);
-    if layers().any(Memtable::removes_ranges) {
-        return layers().flat_map(Memtable::ops).collect();
-    }
-    let mut points = Vec::with_capacity(layers().map(Memtable::len).sum());
-    let of_all = layers().flat_map(|layer| &layer.points);
-    // With their beginnings, which order nearly all of them without a look elsewhere.
-    points.extend(of_all.map(|(key, value)| (key.head(), &**key, value)));
-    // Stable, and quick with what is in order for long stretches.
-    points.sort_by(|a, b| a.0.cmp(&b.0).then_with(|| a.1.cmp(b.1)));
-    points.dedup_by(|later, earlier| {
-        let same = later.0 == earlier.0 && later.1 == earlier.1;
-        if same {
-            *earlier = *later;
-        }
-        same
-    });
-    keys.resize(points.iter().map(|(_, key, _)| key.len()).sum(), 0);
-    let mut room = &mut keys[..];
-    let ops = points.into_iter().map(|(_, key, value)| {
-        let own = room
-            .split_off_mut(..key.len())
-            .expect("there is room for all");
-        own.copy_from_slice(key);
-        match value {
-            Some(value) => Op::Put(own, value),
-            None => Op::Delete(own),
-        }
-    });
-    ops.collect()
 }
 
 fn bytes_of(points: &Points) -> usize {

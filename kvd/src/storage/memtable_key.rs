@@ -34,11 +34,6 @@ impl From<&[u8]> for LayerKey {
 }
 
 impl LayerKey {
-    /// What orders it most of the time.
-    pub(super) fn head(&self) -> Head {
-        self.head
-    }
-
     /// How it stands to a key that is looked up.
     pub(super) fn cmp_to(&self, sought: &SearchKey<'_>) -> Ordering {
         compare(self.parts(), sought.parts())

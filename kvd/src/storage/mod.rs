@@ -1,29 +1,28 @@
-//! The storage layer: memtables and a read cache over an [`Engine`]. A [`Store`] gives consistent
+//! The storage layer: a write-back table over an [`Engine`]. A [`Store`] gives consistent
 //! reads whether or not the engine has views.
 //!
 //! Everything here blocks and knows no command, clock, task or socket. One thread applies, one
 //! flushes, and many read.
 
 mod before_images;
-mod bloom;
-mod cache;
 mod call_stats;
 mod key_count;
+mod key_filter;
 mod memory;
 mod memtable;
 mod memtable_key;
 mod plugin;
-mod recency;
+mod runs;
+mod snapshot;
 mod stack;
 mod store;
+mod table;
 #[cfg(test)]
 pub(crate) mod test_engine;
 #[cfg(test)]
 mod tests;
-mod unflushed;
 
 pub use before_images::KEPT_BYTES_MAX;
-pub use cache::CacheCounts;
 pub use call_stats::{Call, Cost, Costs, READS_PER_SAMPLE, Stopwatch};
 pub use key_count::KeyCount;
 #[doc(hidden)]
@@ -36,8 +35,9 @@ pub use memtable::Memtable as Layer;
 pub(crate) use memtable_key::LayerKey;
 pub use plugin::{Calls, Origin, PluginEngine};
 pub use stack::Stack;
-pub use store::{Latest, ReadView, Store};
-pub use unflushed::Amount;
+pub use store::{Amount, Latest, ReadView, Store};
+pub(crate) use store::{Budget, Counters};
+pub use table::CacheCounts;
 
 /// Reads of one ordered keyspace of byte strings.
 ///
@@ -66,8 +66,8 @@ pub trait Read {
         self.count_while(tally, &mut || true)
     }
 
-    /// Like [`count`](Self::count), but stops looking up unflushed keys once `keep_going` returns
-    /// false, and then returns a slightly older count.
+    /// Like [`count`](Self::count), but a [`Stack`] stops looking up its memtables' keys once
+    /// `goes_on` returns false, and then returns an older count.
     ///
     /// # Errors
     ///

@@ -7,7 +7,7 @@ use std::collections::{BinaryHeap, btree_map};
 use bytes::Bytes;
 
 use super::memtable_key::{LayerKey, SearchKey};
-use super::{Flow, KeyCount, Memtable, Range, Read, Result, bloom};
+use super::{Flow, KeyCount, Memtable, Range, Read, Result};
 
 /// How many entries of the base a range tombstone may hide in a row before the scan seeks past it.
 const HIDDEN_RUN_MAX: u32 = 16;
@@ -36,12 +36,8 @@ impl<'a, L: AsRef<Memtable>> Stack<'a, L> {
 
 impl<L: AsRef<Memtable>> Read for Stack<'_, L> {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        let hash = match self.layers {
-            [] => return self.base.get(key, out),
-            _ => bloom::hash(key),
-        };
         for layer in self.layers.iter().rev() {
-            match layer.as_ref().get_hashed(key, hash) {
+            match layer.as_ref().get(key) {
                 Some(Some(value)) => {
                     out(value);
                     return Ok(true);

@@ -22,6 +22,8 @@ pub(crate) struct TestEngine {
     pub(crate) viewed: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// The most entries that it had to show at once.
     pub(crate) longest_scan: Arc<AtomicUsize>,
+    /// The point reads outside views.
+    pub(crate) gets: AtomicUsize,
 }
 
 impl TestEngine {
@@ -36,12 +38,14 @@ impl TestEngine {
             replaced: OnceLock::new(),
             viewed: OnceLock::new(),
             longest_scan: Arc::default(),
+            gets: AtomicUsize::new(0),
         }
     }
 }
 
 impl Read for TestEngine {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
+        self.gets.fetch_add(1, Ordering::Relaxed);
         self.memory.get(key, out)
     }
 

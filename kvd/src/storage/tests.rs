@@ -10,6 +10,7 @@ use super::test_engine::TestEngine;
 use super::*;
 
 mod long_reads;
+mod table;
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -180,12 +181,8 @@ proptest! {
             key.len() + value.map_or(0, |value| value.len())
         }).sum();
         prop_assert_eq!(joined[0].bytes(), bytes);
-        let mut keys = Vec::new();
-        let (engine, batch) = (MemoryEngine::new(), memtable::batch_of(&stored, &mut keys));
-        if !ranges_too {
-            prop_assert_eq!(&batch, &joined[0].ops());
-        }
-        engine.write(&batch, &mark(1)).unwrap();
+        let engine = MemoryEngine::new();
+        joined[0].write_to(&engine, &mark(1)).unwrap();
         prop_assert_eq!(collect(&engine, ALL, usize::MAX), all);
     }
 
@@ -421,6 +418,9 @@ fn reads_are_consistent_while_changes_are_stored_without_views() {
 enum Step {
     Apply(Vec<Change>),
     Tidy,
+    Tend,
+    Cache(usize),
+    Close(usize),
     Store,
     StoreAll,
     Unseen,
@@ -431,8 +431,11 @@ enum Step {
 
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
-        12 => prop::collection::vec(change(), 0..6).prop_map(Step::Apply),
-        4 => Just(Step::Tidy),
+        12 => prop::collection::vec(change(), 0..9).prop_map(Step::Apply),
+        2 => Just(Step::Tidy),
+        3 => Just(Step::Tend),
+        2 => prop::sample::select(&[0, 1 << 10, 1 << 12, CACHE_BYTES][..]).prop_map(Step::Cache),
+        2 => (0_usize..4).prop_map(Step::Close),
         2 => Just(Step::Store),
         1 => Just(Step::StoreAll),
         1 => Just(Step::Unseen),
@@ -464,8 +467,9 @@ fn looks_like(read: &dyn Read, model: &Model) {
     };
     assert_eq!(collect(read, reverse, 5), expected(model, reverse, 5));
     for first in 0..7 {
-        let key = [first];
-        assert_eq!(value(read, &key), model.get(&key[..]).cloned());
+        for key in [&[first][..], &[first, 0], &[first, 1]] {
+            assert_eq!(value(read, key), model.get(key).cloned());
+        }
     }
 }
 
@@ -501,6 +505,10 @@ fn a_store_reads_as_if_nothing_waited(caps: Caps, at_length: bool, steps: &[Step
                 store.apply(layer, mark(index)).unwrap();
             }
             Step::Tidy => store.tidy(),
+            Step::Tend => store.tend().unwrap(),
+            Step::Cache(bytes) => store.set_budget(Budget::for_cache(*bytes)),
+            Step::Close(nth) if *nth < views.len() => drop(views.remove(*nth)),
+            Step::Close(_) => {}
             Step::Store => {
                 let waited = store.waiting().layers > 0;
                 assert_eq!(store.store_some(u64::MAX).unwrap() > 0, waited);
@@ -534,6 +542,9 @@ fn a_store_reads_as_if_nothing_waited(caps: Caps, at_length: bool, steps: &[Step
     }
     drop(views);
     let durable = store.sync().unwrap();
+    store.set_budget(Budget::for_cache(0));
+    store.tend().unwrap();
+    assert_eq!((store.cache_counts().bytes, store.retained_bytes()), (0, 0));
     if caps.contains(Caps::DURABLE) {
         assert_eq!(durable.index, index);
         memory.crash();
@@ -643,15 +654,9 @@ fn the_mark_of_the_first_layer_is_seen() {
     assert_eq!(value(&view, b"a"), Some(b"1".to_vec()));
 }
 
-/// However many memtables are applied, a read looks through few, the fewer the more is read, and the
-/// engine gets them as few batches.
+/// However many memtables are applied, a scan merges few runs, and the engine gets one batch.
 #[test]
-fn many_small_layers_become_few() {
-    assert!(most_layers(true) < 30);
-    assert!(most_layers(false) < 50);
-}
-
-fn most_layers(read: bool) -> usize {
+fn many_small_batches_make_few_runs() {
     let batches = Arc::new(AtomicUsize::new(0));
     let count = batches.clone();
     let engine = TestEngine::new(Caps::VIEW, move |memory, batch, mark| {
@@ -664,9 +669,6 @@ fn most_layers(read: bool) -> usize {
         store
             .apply(layer(&[Op::Put(&index.to_be_bytes(), b"1")]), mark(index))
             .unwrap();
-        if read {
-            drop(store.read().unwrap());
-        }
         store.tidy();
         most = most.max(store.waiting().layers);
     }
@@ -675,7 +677,7 @@ fn most_layers(read: bool) -> usize {
     store.store_all().unwrap();
     assert_eq!(batches.load(Ordering::Relaxed), 1);
     assert_eq!(collect(&**store.engine(), ALL, usize::MAX).len(), 10_000);
-    most
+    assert!(most < 40, "{most}");
 }
 
 /// Much that waits reaches the engine in bounded batches, each with its own mark, and a crash
@@ -756,30 +758,6 @@ fn counted_layer(prefix: u8, changes: &[(u8, bool)]) -> (Memtable, KeyCount) {
     }
     layer.count(tally.clone());
     (layer, tally)
-}
-
-#[test]
-fn a_count_that_is_cut_short_is_of_an_earlier_state() {
-    let store = Store::new(Arc::new(MemoryEngine::new()));
-    let (_, tally) = counted_layer(0, &[]);
-    for step in 0..4 {
-        let (layer, _) = counted_layer(0, &[(2 * step, true), (2 * step + 1, true)]);
-        store.apply(layer, mark(u64::from(step) + 1)).unwrap();
-        if step == 0 {
-            store.store_all().unwrap();
-        }
-    }
-    let read = store.read().unwrap();
-    for layers in 0..=3 {
-        let mut left = layers;
-        let counted = read.count_while(&tally, &mut || {
-            left -= 1;
-            left >= 0
-        });
-        let counted = counted.unwrap();
-        assert_eq!(counted, 2 + 2 * layers);
-    }
-    assert_eq!(read.count(&tally).unwrap(), 8);
 }
 
 proptest! {

@@ -92,7 +92,8 @@ impl<'a> Cluster<'a> {
         let mut node = node
             .with(&["--announce-raft-addr", &addr])
             .with(&["--hold", HOLD_MS, "--max-log-bytes", LOG_BYTES])
-            .with(&["--min-free-bytes", &floor])
+            // Small enough to force checkpoints and evictions.
+            .with(&["--maxmemory", "1mb", "--min-free-bytes", &floor])
             .log_in(&self.root);
         if told("KVD_CHAOS_TLS").is_some_and(|tls| tls != 0) {
             let source = source_address(node.raft_port).to_string();

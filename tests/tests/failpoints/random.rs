@@ -52,7 +52,12 @@ fn members_end_at_random_points_while_clients_write() {
     let mut below = |end: usize| random.next_u64() as usize % end;
     let temp = tempfile::tempdir().unwrap();
     let node = |(n, backend)| {
-        Node::new(temp.path(), &format!("node{n}"), backend).with(&["--max-log-bytes", "65536"])
+        Node::new(temp.path(), &format!("node{n}"), backend).with(&[
+            "--max-log-bytes",
+            "65536",
+            "--maxmemory",
+            "256kb",
+        ])
     };
     let backends = ["redb", "sled", "memory"];
     let mut cluster = Cluster::over(backends.into_iter().enumerate().map(node).collect());

@@ -78,6 +78,10 @@ async fn serve(
     let config = node_config.config();
     let plugin = plugin::load_for(&config.backend, &config.limits.keyspace())?;
     let description = plugin.describe();
+    if let Some(warning) = node_config.plan_memory(&description.options) {
+        tracing::warn!("{warning}");
+    }
+    let config = node_config.config();
     let birth = Birth {
         name: config.name.clone(),
         backend: description.name.clone(),

@@ -5,11 +5,14 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::EntryPayload;
+use tokio::time::Instant;
 
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
 use super::batch::{resets_time, run_command, run_group};
+use super::checkpoints::replay_work;
 use super::notify::{Authored, Notifications};
 use super::position::Position;
 use super::precomputed::{Computed, Precomputed};
@@ -60,6 +63,8 @@ pub struct Executor {
     /// Bytes applied since the last `take_applied_bytes`.
     applied_bytes: usize,
     precomputed: Arc<Precomputed>,
+    /// See [`Self::take_replay_work`].
+    replay_work: Duration,
 }
 
 /// How far entries were applied.
@@ -128,6 +133,7 @@ impl Executor {
             access: Arc::default(),
             applied_bytes: 0,
             precomputed: Arc::default(),
+            replay_work: Duration::ZERO,
         })
     }
 
@@ -171,6 +177,11 @@ impl Executor {
     /// How many bytes were given to the store since this was asked for last.
     pub fn take_applied_bytes(&mut self) -> usize {
         std::mem::take(&mut self.applied_bytes)
+    }
+
+    /// The time that a replay would take for the entries that were applied since the last call.
+    pub(super) fn take_replay_work(&mut self) -> Duration {
+        std::mem::take(&mut self.replay_work)
     }
 
     /// The applied position.
@@ -233,7 +244,14 @@ impl Executor {
         &mut self,
         entries: impl Iterator<Item = &'e Entry>,
     ) -> Result<Vec<Outcome>, Stop> {
-        let mut entries = entries.peekable();
+        let (began, mut log_bytes) = (Instant::now(), 0);
+        let mut entries = entries
+            .inspect(|entry| {
+                if let EntryPayload::Normal(proposal) = &entry.payload {
+                    log_bytes += proposal.bytes.len();
+                }
+            })
+            .peekable();
         let mut outcomes = Vec::new();
         while let Some(&entry) = entries.peek() {
             let first = outcomes.len();
@@ -253,6 +271,8 @@ impl Executor {
                 (self.on_asked)(&self.progress.position, &self.store)?;
             }
         }
+        drop(entries);
+        self.replay_work += replay_work(began.elapsed(), log_bytes);
         Ok(outcomes)
     }
 
@@ -341,7 +361,8 @@ impl Executor {
         }
         let notifications =
             Notifications::prepare(&self.audience, self.databases.as_ref(), &changes);
-        self.applied_bytes += self.store.apply(changes.memtable, mark)?;
+        let bytes = self.store.apply(changes.memtable, mark)?;
+        self.applied_bytes = self.applied_bytes.saturating_add(bytes);
         (self.progress, self.databases) = (progress, Some(changes.databases));
         notifications.send(
             &changes.events,

@@ -1,16 +1,17 @@
-//! The flusher: a worker that writes memtables to the engine, and syncs and compacts it.
+//! The flusher: a worker that writes the table to the engine, and syncs and compacts it.
 //!
 //! It flushes late, since large batches are cheaper per change and skip overwritten values. The
 //! backlog is bounded: applying is throttled as it grows, and stops at the limit.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
-use super::backlog::{FLUSH_THRESHOLD, UNFLUSHED_MAX, Unsynced, fraction, pressure_of, reached};
+use super::checkpoints::Checkpoints;
 use super::position::Position;
 use super::progress::{Observer, Shared};
 use super::throttle::Throttle;
@@ -21,13 +22,13 @@ use crate::raft::log::LogStore;
 use crate::raft::snapshot;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::types::LogId;
-use crate::storage::{self, Amount, ErrorKind, Store};
+use crate::storage::{self, Caps, ErrorKind, Store};
 
 /// Sweep steps per job; flushes get their turn between jobs.
 const SWEEP_STEPS: usize = 16;
 
 enum Job {
-    Flush,
+    Checkpoint,
     FlushAll {
         done: oneshot::Sender<bool>,
     },
@@ -58,9 +59,7 @@ pub(super) struct Flusher {
     store: Arc<Store>,
     throttle: Arc<Throttle>,
     room: Room,
-    unsynced: Unsynced,
-    /// The unflushed changes from log replay, which do not count against the limit.
-    left: Arc<Mutex<Amount>>,
+    checkpoints: Arc<Checkpoints>,
 }
 
 /// Notified when the backlog shrinks; true once the flusher has stopped.
@@ -74,7 +73,7 @@ struct FlushWorker {
     observer: Arc<dyn Observer>,
     throttle: Arc<Throttle>,
     room: Room,
-    unsynced: Unsynced,
+    checkpoints: Arc<Checkpoints>,
     sweeper: Sweeper,
 }
 
@@ -85,12 +84,12 @@ impl Flusher {
         shared: Arc<Shared>,
         log: LogStore,
         observer: Arc<dyn Observer>,
+        replayed: Duration,
     ) -> Self {
         let room = Room::new(false);
-        let left = Arc::new(Mutex::new(store.waiting()));
         let asked = Arc::new(AtomicBool::new(false));
         let throttle = Arc::<Throttle>::default();
-        let unsynced = Unsynced::new(&store);
+        let checkpoints = Arc::new(Checkpoints::new(store.clone(), replayed));
         let mut state = FlushWorker {
             store: store.clone(),
             shared,
@@ -98,13 +97,13 @@ impl Flusher {
             observer,
             throttle: throttle.clone(),
             room: room.clone(),
-            unsynced: unsynced.clone(),
+            checkpoints: checkpoints.clone(),
             sweeper: Sweeper::default(),
         };
         let again = asked.clone();
         let worker = Worker::start(&*env.workers, "kvd-store", move |jobs| {
             for job in jobs {
-                if matches!(job, Job::Flush) {
+                if matches!(job, Job::Checkpoint) {
                     again.store(false, Ordering::Release);
                 }
                 state.throttle.flush_started(Instant::now());
@@ -122,40 +121,23 @@ impl Flusher {
             store,
             throttle,
             room,
-            unsynced,
-            left,
+            checkpoints,
         };
         // Log replay may have left a backlog.
         flusher.wake();
         flusher
     }
 
-    /// Reports newly applied bytes. Never blocks.
-    pub(super) fn applied(&self, bytes: usize) {
-        self.throttle.applied(bytes);
+    /// Reports the replay work of newly applied entries. Never blocks.
+    pub(super) fn applied(&self, work: Duration) {
+        self.checkpoints.add(work);
         self.wake();
     }
 
-    /// Schedules a flush if one is due.
+    /// Schedules a checkpoint if one is due.
     fn wake(&self) {
-        if self.unsynced.is_due() && !self.asked.swap(true, Ordering::AcqRel) {
-            self.worker.submit(Job::Flush);
-        }
-    }
-
-    /// The unflushed changes, without those from log replay.
-    fn waiting(&self) -> Amount {
-        let now = self.store.waiting();
-        let mut left = self.left.lock().expect("no panic while held");
-        *left = Amount {
-            bytes: left.bytes.min(now.bytes),
-            changes: left.changes.min(now.changes),
-            layers: left.layers.min(now.layers),
-        };
-        Amount {
-            bytes: now.bytes - left.bytes,
-            changes: now.changes - left.changes,
-            layers: now.layers - left.layers,
+        if self.checkpoints.is_due() && !self.asked.swap(true, Ordering::AcqRel) {
+            self.worker.submit(Job::Checkpoint);
         }
     }
 
@@ -166,14 +148,10 @@ impl Flusher {
             if *changes.borrow_and_update() {
                 return Err(ended());
             }
-            let (waiting, new) = (self.waiting(), self.unsynced.new_changes());
-            if !reached(waiting, UNFLUSHED_MAX) && new < self.unsynced.limit() {
-                let mut full = pressure_of(self.unsynced.changes(), new);
-                let [taken, from, max] =
-                    [waiting, FLUSH_THRESHOLD, UNFLUSHED_MAX].map(|of| of.bytes as u64);
-                full.new = full.new.max(fraction(taken, from, max));
+            let pressure = self.checkpoints.pressure();
+            if pressure < 1.0 {
                 let storing = self.store.being_stored();
-                if let Some(pause) = self.throttle.pause(full, storing, Instant::now()) {
+                if let Some(pause) = self.throttle.pause(pressure, storing, Instant::now()) {
                     sleep(pause).await;
                 }
                 return Ok(());
@@ -198,7 +176,7 @@ impl Flusher {
         wait.await.unwrap_or(false)
     }
 
-    /// Compacts the engine. Changes accumulate in memtables meanwhile.
+    /// Compacts the engine. Changes accumulate in the table meanwhile.
     pub(super) async fn compact(&self) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
         self.worker.submit(Job::Compact { done });
@@ -207,14 +185,25 @@ impl Flusher {
 
     /// Sets how many changes may be applied between two syncs.
     pub(super) fn limit_unsynced(&self, changes: u64) {
-        if self.unsynced.set_limit(changes) {
+        if self.checkpoints.set_changes_max(changes) {
             self.room.send_modify(|_| {});
         }
     }
 
+    /// Also makes a changed memory budget take effect.
+    pub(super) fn set_recovery_target(&self, target: Duration) {
+        self.checkpoints.set_target(target);
+        self.room.send_modify(|_| {});
+        self.wake();
+    }
+
+    pub(super) fn replay_time(&self) -> Option<Duration> {
+        self.checkpoints.replay_time()
+    }
+
     /// Whether a shortage of disk space forces small batches.
     pub(super) fn is_limited(&self) -> bool {
-        self.unsynced.is_limited()
+        self.checkpoints.is_limited()
     }
 
     /// Makes all that is applied durable.
@@ -262,10 +251,10 @@ impl FlushWorker {
     fn run(&mut self, job: Job) -> bool {
         match job {
             // The previous job has flushed these changes already.
-            Job::Flush if !self.unsynced.is_due() => true,
-            Job::Flush => match self.store_some(u64::MAX) {
-                Ok(_) if self.unsynced.is_sync_due() => self.sync(None),
-                Ok(_) => true,
+            Job::Checkpoint if !self.checkpoints.is_due() => true,
+            Job::Checkpoint => match self.store_all() {
+                Ok(()) if self.store.engine().caps().contains(Caps::DURABLE) => self.sync(None),
+                Ok(()) => true,
                 Err(error) => self.engine_failed(&error),
             },
             Job::FlushAll { done } => match self.store_all() {
@@ -290,7 +279,8 @@ impl FlushWorker {
                             tracing::info!(index = position.index(), "a snapshot was installed");
                             self.sweeper = Sweeper::default();
                             self.durable(position);
-                            self.unsynced.mark_synced();
+                            self.checkpoints.set_flushed(self.checkpoints.applied(), 0);
+                            self.checkpoints.set_synced();
                             self.room.send_replace(false);
                         }
                         drop(done.send(Ok(installed.is_some())));
@@ -349,14 +339,16 @@ impl FlushWorker {
     }
 
     fn store_all(&self) -> storage::Result<()> {
-        let wanted = self.store.newest();
+        let (work, wanted) = (self.checkpoints.applied(), self.store.newest());
+        let keys = self.store.waiting().changes;
         while self.store_some(wanted)? {}
+        self.checkpoints.set_flushed(work, keys);
         Ok(())
     }
 
     fn sync_stored(&self) -> storage::Result<io::Result<Position>> {
         let mark = self.store.sync_stored()?;
-        self.unsynced.mark_synced();
+        self.checkpoints.set_synced();
         self.room.send_replace(false);
         let position = Position::from_mark(&mark).map_err(io::Error::other);
         if let Ok(position) = &position {
@@ -372,6 +364,9 @@ impl FlushWorker {
 
     /// Deletes some garbage, and reports whether more is left.
     fn sweep(&mut self, steps: usize, done: oneshot::Sender<bool>) -> bool {
+        if let Err(error) = self.store.tend() {
+            return self.engine_failed(&error);
+        }
         let mut more = false;
         for _ in 0..steps {
             let continued = more;
@@ -381,7 +376,7 @@ impl FlushWorker {
                 Err(error) => return self.fail(exit_code::IO, &format!("engine: {error}")),
             };
             // Freed pages become reusable only after a sync.
-            if (more || continued) && self.unsynced.is_limited() && !self.sync(None) {
+            if (more || continued) && self.checkpoints.is_limited() && !self.sync(None) {
                 return false;
             }
             if !more {

@@ -7,14 +7,12 @@ use futures_util::{FutureExt as _, stream};
 use openraft::EntryPayload;
 use openraft::RaftSnapshotBuilder as _;
 use openraft::storage::{EntryResponder, RaftStateMachine as _};
-use tokio::time::Instant;
 
-use super::backlog::{FLUSH_THRESHOLD, UNFLUSHED_MAX, pressure_of};
+use super::checkpoints::Checkpoints;
 use super::executor::Executor;
 use super::replay::replay;
 use super::state_machine::{Observer, StateMachine};
 use super::suite_tests::{Unseen, log_of_everything, machine_of, machine_over};
-use super::throttle::Throttle;
 use crate::env::Threads;
 use crate::env::Watched as _;
 use crate::exit_code;
@@ -24,7 +22,16 @@ use crate::raft::log::{Body, Journal as _, LogStore, MemoryDisk, MemoryJournal};
 use crate::raft::types::{Entry, Proposal, TypeConfig, log_id};
 use crate::resp::Reply;
 use crate::storage::test_engine::TestEngine;
-use crate::storage::{Caps, Engine as _, Error, ErrorKind, MemoryEngine, Store};
+use crate::storage::{Budget, Caps, Engine as _, Error, ErrorKind, MemoryEngine, Store};
+
+/// The limit on unflushed bytes in the tests that set one. A checkpoint is due at half of it.
+const UNFLUSHED_MAX: usize = 32 << 20;
+
+const BUDGET: Budget = Budget {
+    total: 48 << 20,
+    cache: usize::MAX,
+    unflushed: UNFLUSHED_MAX,
+};
 
 /// Where the engine's writes stand still.
 #[derive(Default)]
@@ -164,13 +171,14 @@ async fn beyond_the_bound_nothing_is_applied_until_the_engine_gets_on() {
         observer.clone(),
     );
     drop(observer.store.set(machine.store().clone()));
-    let value = "x".repeat(1 << 20);
+    machine.store().set_budget(BUDGET);
+    let value = "x".repeat(1_000_000);
     let mut index = 0;
-    while machine.store().waiting().bytes < UNFLUSHED_MAX.bytes {
+    while machine.store().waiting().bytes < UNFLUSHED_MAX {
         index += 1;
         apply(&mut machine, set(index, &format!("key:{index}"), &value)).await;
     }
-    assert!(machine.store().waiting().bytes < UNFLUSHED_MAX.bytes + (2 << 20));
+    assert!(machine.store().waiting().bytes < UNFLUSHED_MAX + (2 << 20));
     tokio::task::block_in_place(|| barrier.wait_for_one());
     let mut applying = Box::pin(apply(&mut machine, set(index + 1, "last", "1")));
     for _ in 0..1000 {
@@ -181,7 +189,7 @@ async fn beyond_the_bound_nothing_is_applied_until_the_engine_gets_on() {
     applying.await;
     let seen = observer.waiting.lock().unwrap().clone();
     assert_eq!(seen.len() as u64, index + 1);
-    assert!(seen[seen.len() - 1] < UNFLUSHED_MAX.bytes);
+    assert!(seen[seen.len() - 1] < UNFLUSHED_MAX);
     machine.close().await.unwrap();
 }
 
@@ -189,7 +197,7 @@ async fn beyond_the_bound_nothing_is_applied_until_the_engine_gets_on() {
 /// waits.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_comes_during_a_batch_waits_until_it_is_worth_one() {
-    const DUE: usize = FLUSH_THRESHOLD.bytes >> 20;
+    const DUE: usize = UNFLUSHED_MAX >> 21;
     let temp = tempfile::tempdir().unwrap();
     let (barrier, batches) = (
         Arc::new(Barrier::default()),
@@ -208,6 +216,7 @@ async fn what_comes_during_a_batch_waits_until_it_is_worth_one() {
         temp.path(),
         Arc::new(Unseen),
     );
+    machine.store().set_budget(BUDGET);
     let value = "x".repeat(1 << 20);
     let mut index = 0;
     for few in [1, 0] {
@@ -283,41 +292,66 @@ fn what_was_applied_and_not_stored_is_applied_again() {
     assert_eq!(digests.len(), 1);
 }
 
-/// More than may wait else is committed at a start, and the engine stands still: it is carried out
-/// up to the last entry that is known to be committed, and delays nothing that comes then.
-#[tokio::test(flavor = "multi_thread")]
-async fn what_a_start_carries_out_again_waits_for_no_engine() {
-    let temp = tempfile::tempdir().unwrap();
-    let barrier = Arc::new(Barrier::default());
-    let engine = engine_behind(&barrier);
-    let value = "x".repeat(1 << 20);
-    let committed = (UNFLUSHED_MAX.bytes >> 20) as u64 + 6;
+/// A log of `count` committed SETs of a million bytes, and one more that is not committed.
+fn log_of_large_sets(count: u64) -> LogStore {
+    let value = "x".repeat(1_000_000);
     let mut journal = MemoryJournal::open(MemoryDisk::default());
-    for index in 0..=committed + 1 {
+    for index in 0..=count {
         let entry = set(index, &format!("key:{index}"), &value);
         let body = Body::of(&entry.payload);
         journal.append(entry.log_id, body).unwrap();
     }
-    journal.save_committed(log_id(1, committed)).unwrap();
-    let log = LogStore::over(Box::new(journal), Arc::new(|_| {}));
+    journal.save_committed(log_id(1, count - 1)).unwrap();
+    LogStore::over(Box::new(journal), Arc::new(|_| {}))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_within_the_budget_does_not_wait_for_the_engine() {
+    let temp = tempfile::tempdir().unwrap();
+    let barrier = Arc::new(Barrier::default());
+    let engine = engine_behind(&barrier);
+    let (count, log) = (24, log_of_large_sets(24));
     let store = Arc::new(Store::new(engine.clone()));
+    store.set_budget(BUDGET);
     let mut executor = Executor::new(store.clone()).unwrap();
-    assert_eq!(
-        replay(&log, &mut executor, &Threads).await.unwrap(),
-        committed + 1
-    );
+    assert_eq!(replay(&log, &mut executor, &Threads).await.unwrap(), count);
     assert_eq!(replay(&log, &mut executor, &Threads).await.unwrap(), 0);
-    assert_eq!(store.mark().unwrap().index, committed);
-    assert!(store.waiting().bytes > UNFLUSHED_MAX.bytes && engine.memory.is_empty());
+    assert_eq!(store.mark().unwrap().index, count - 1);
     let mut machine = machine_of(executor, log, temp.path(), Arc::new(Unseen));
-    let last = committed + 1;
-    apply(&mut machine, set(last, "last", "1")).await;
+    tokio::task::block_in_place(|| barrier.wait_for_one());
+    apply(&mut machine, set(count, "last", "1")).await;
     assert_eq!(get(machine.store(), "last").as_deref(), Some("1"));
     let first = get(machine.store(), "key:0").map(|value| value.len());
-    assert_eq!(first, Some(value.len()));
+    assert_eq!(first, Some(1_000_000));
+    assert!(engine.memory.is_empty());
     barrier.open();
-    assert_eq!(machine.make_durable().await.unwrap().index(), last);
+    assert_eq!(machine.make_durable().await.unwrap().index(), count);
     machine.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_beyond_the_budget_makes_checkpoints() {
+    let largest = Arc::new(Mutex::new(0));
+    let seen = largest.clone();
+    let caps = Caps::DURABLE.with(Caps::VIEW);
+    let engine = Arc::new(TestEngine::new(caps, move |memory, batch, mark| {
+        let mut largest = seen.lock().unwrap();
+        *largest = batch.len().max(*largest);
+        memory.write(batch, mark)
+    }));
+    let store = Arc::new(Store::new(engine.clone()));
+    store.set_budget(Budget {
+        unflushed: 8 << 20,
+        ..BUDGET
+    });
+    let mut executor = Executor::new(store.clone()).unwrap();
+    let log = log_of_large_sets(40);
+    assert_eq!(replay(&log, &mut executor, &Threads).await.unwrap(), 40);
+    assert!(store.waiting().bytes < 8 << 20);
+    // Eight values, the key count and the state.
+    assert!((1..=10).contains(&*largest.lock().unwrap()));
+    engine.memory.crash();
+    assert!(engine.mark().unwrap().index >= 31);
 }
 
 #[tokio::test]
@@ -331,37 +365,35 @@ async fn what_raft_still_brings_after_its_end_is_no_failure() {
     assert_eq!(machine.position().index(), 1);
 }
 
-#[test]
-fn what_came_since_the_start_is_not_taken_for_what_the_start_has_left() {
-    let (new, left) = (450_000, 150_000);
-    assert_eq!(pressure_of(new, new).replayed, 0.0);
-    assert!(pressure_of(left + new, new).replayed > 0.5);
+fn checkpoints(replayed: Duration) -> Checkpoints {
+    let store = Arc::new(Store::new(Arc::new(MemoryEngine::new())));
+    Checkpoints::new(store, replayed)
 }
 
-/// It is killed every three seconds, always before its engine was synced, and clients write as fast as
-/// they are let: the first starts have hundreds of thousands of changes more to carry out each, later ones
-/// few.
 #[test]
-fn a_node_that_is_killed_again_and_again_carries_out_little_more_each_time() {
-    const AT_ONCE: u64 = 800;
-    let mut left = Vec::from([0]);
-    let now = Instant::now();
-    for _ in 0..10 {
-        let (before, mut new, mut time) = (left[left.len() - 1], 0, 0.0);
-        let throttle = Throttle::default();
-        throttle.flush_started(now);
-        while time < 3.0 {
-            let at = now + Duration::from_secs_f64(time);
-            if let Some(pause) = throttle.pause(pressure_of(before + new, new), 0, at) {
-                time += pause.as_secs_f64();
-            }
-            throttle.applied(AT_ONCE as usize * 240);
-            new += AT_ONCE;
-            time += AT_ONCE as f64 / 200_000.0;
-        }
-        left.push(before + new);
-    }
-    assert!(left[1] > 200_000 && left[10] - left[9] < 40_000, "{left:?}");
+fn the_recovery_target_decides_when_a_checkpoint_is_due() {
+    let checkpoints = checkpoints(Duration::ZERO);
+    checkpoints.add(Duration::from_secs(4));
+    assert!(!checkpoints.is_due() && checkpoints.pressure() == 0.0);
+    checkpoints.set_target(Duration::from_secs(6));
+    assert!(checkpoints.is_due() && checkpoints.pressure() < 1.0);
+    // Work that arrives during the checkpoint stops at the target, and is left after it.
+    let covered = checkpoints.applied();
+    checkpoints.add(Duration::from_secs(2));
+    checkpoints.set_flushed(covered, 0);
+    assert_eq!(checkpoints.pressure(), 1.0);
+    checkpoints.set_synced();
+    assert_eq!(checkpoints.replay_time(), Some(Duration::from_secs(2)));
+    assert!(!checkpoints.is_due());
+}
+
+#[test]
+fn a_long_replay_leaves_a_little_room_for_writes() {
+    let checkpoints = checkpoints(Duration::from_secs(20));
+    checkpoints.add(Duration::from_millis(500));
+    assert!(checkpoints.is_due() && checkpoints.pressure() < 1.0);
+    checkpoints.add(Duration::from_millis(500));
+    assert_eq!(checkpoints.pressure(), 1.0);
 }
 
 /// Over an engine that keeps nothing it would take a second file of the whole state.

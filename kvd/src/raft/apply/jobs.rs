@@ -70,7 +70,7 @@ pub(super) fn run(
                 log.phases().apply.note(since.elapsed());
                 drop(done.send(Ok(())));
                 // Now that everyone has their answers.
-                flusher.applied(executor.take_applied_bytes());
+                flusher.applied(executor.take_replay_work());
                 executor.store().tidy();
                 true
             }

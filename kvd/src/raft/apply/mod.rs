@@ -1,7 +1,7 @@
 //! The apply path: committed entries become memtables, and the flusher writes those to the engine.
 
-mod backlog;
 pub(crate) mod batch;
+mod checkpoints;
 mod digests;
 pub mod executor;
 mod flusher;

@@ -1,8 +1,8 @@
 //! Replays, at start-up, the committed entries that the engine does not have on disk.
 //!
 //! openraft would do so a few entries at a time, and no faster than the engine stores them. Here they
-//! go into a few memtables, which are flushed while the node already serves. The slow part is reading
-//! from a cold engine, so workers prefetch the keys of the next entries, in the engine's order.
+//! go into the table, which is flushed while the node already serves. The slow part is reading from a
+//! cold engine, so workers prefetch the keys of the next entries, in the engine's order.
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,14 +20,11 @@ use crate::raft::log::LogStore;
 use crate::raft::types::{Entry, LogId};
 use crate::storage::{Read as _, Store};
 
-/// The bytes of entries per memtable. Reads search every memtable until it is flushed.
+/// The bytes of entries per batch.
 const LAYER_BYTES: usize = 1 << 20;
 
 /// The number of batches prefetched ahead.
 const AHEAD: usize = 2;
-
-/// The approximate limit on unflushed bytes. The excess is flushed during the replay.
-const WAITING_BYTES_MAX: usize = 256 << 20;
 
 /// Why the replay failed.
 #[derive(Debug, thiserror::Error)]
@@ -70,12 +67,15 @@ pub async fn replay(
         // Without the worker this is only slower.
         let _ = prefetched.await;
         executor.apply(entries.iter())?;
-        while store.waiting().bytes > WAITING_BYTES_MAX {
-            store.store_some(u64::MAX).map_err(Stop::Engine)?;
+        store.tidy();
+        // The rest of the budget is for the writes that come during the first checkpoint.
+        let counters = store.counters();
+        if counters.unflushed.bytes > counters.unflushed_bytes_max / 8 * 7 {
+            store.sync().map_err(Stop::Engine)?;
+        } else {
+            store.tend().map_err(Stop::Engine)?;
         }
     }
-    // Replayed bytes do not count for the write throttle.
-    executor.take_applied_bytes();
     Ok(next - begin.min(next))
 }
 
@@ -108,15 +108,6 @@ fn prefetch(
     wait
 }
 
-/// Whether a command is a blind write, as long as no key has an expiry.
-fn only_writes(args: &[&[u8]]) -> bool {
-    match args {
-        [name, _, _] => name.eq_ignore_ascii_case(b"SET"),
-        [name, ..] => name.eq_ignore_ascii_case(b"MSET"),
-        [] => false,
-    }
-}
-
 /// Errors are ignored: they recur when the entries are applied.
 fn look_up(store: &Store, entries: &[Entry]) {
     let Ok(view) = store.read() else { return };
@@ -135,9 +126,6 @@ fn look_up(store: &Store, entries: &[Entry]) {
             let (mut commands, mut args) = (group.commands(), Vec::new());
             let mut state = databases.state(group.db);
             while let Ok(true) = commands.next_into(&mut args) {
-                if state.expiring == 0 && only_writes(&args) {
-                    continue;
-                }
                 if let Ok(spec) = command::lookup(&args) {
                     if let Some(db) = command::selected(spec, &args) {
                         state = databases.state(db);

@@ -126,6 +126,7 @@ impl StateMachine {
             shared.clone(),
             log.clone(),
             observer.clone(),
+            executor.take_replay_work(),
         );
         let (state, phases, later) = (shared.clone(), log.clone(), flusher.clone());
         let apply = Worker::start(&*env.workers, "kvd-apply", move |jobs| {
@@ -240,6 +241,14 @@ impl StateMachine {
         Ok(position)
     }
 
+    /// Lets Raft's next snapshot be the durable state as it is, without another checkpoint.
+    pub(crate) fn offer_durable_as_snapshot(&self) {
+        if self.durable().is_some() {
+            let offered = &self.inner.durable_since_snapshot;
+            offered.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Writes a snapshot file for a volatile engine.
     async fn keep_snapshot(&self) -> io::Result<Position> {
         let (done, wait) = oneshot::channel();
@@ -291,6 +300,15 @@ impl StateMachine {
     /// Sets how many changes may be applied between two syncs of the engine.
     pub(crate) fn limit_unsynced(&self, changes: u64) {
         self.inner.flusher.limit_unsynced(changes);
+    }
+
+    pub(crate) fn set_recovery_target(&self, target: std::time::Duration) {
+        self.inner.flusher.set_recovery_target(target);
+    }
+
+    /// The estimated time of a replay after a crash now; `None` for a volatile engine.
+    pub(crate) fn replay_time(&self) -> Option<std::time::Duration> {
+        self.inner.flusher.replay_time()
     }
 
     /// Removes received snapshot files that the log has moved past.

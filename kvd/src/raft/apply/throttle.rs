@@ -12,9 +12,6 @@ const TARGET_PRESSURE: f64 = 0.45;
 /// Beyond the target, the share of the remaining headroom to use until the flush should end.
 const REMAINDER_SHARE: f64 = 0.25;
 
-/// The delay per entry at a replay pressure of 1, in multiples of the engine's time for it.
-const REPLAY_PENALTY: f64 = 4.0;
-
 /// Shorter pauses than a timer can tell are saved up.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
@@ -31,16 +28,7 @@ const CREDIT_MAX: Duration = Duration::from_millis(5);
 const SAMPLE_BYTES_MIN: usize = 8 << 20;
 
 /// The assumed seconds per byte until the first measurement.
-const BYTE_FIRST_S: f64 = 1.0 / (8 << 20) as f64;
-
-/// The backlog as a fraction of its limit.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Pressure {
-    /// From changes since startup: 0 to 1.
-    pub(super) new: f64,
-    /// From replayed changes; it may exceed 1 and never stops writes.
-    pub(super) replayed: f64,
-}
+const BYTE_FIRST_S: f64 = 1.0 / (64 << 20) as f64;
 
 /// Tracks the flush rate and the apply rate.
 #[derive(Debug, Default)]
@@ -51,9 +39,7 @@ struct State {
     /// The moving average of seconds per flushed byte.
     byte_s: Option<f64>,
     busy: Option<Busy>,
-    /// Bytes applied since the last call of `pause`.
-    applied_bytes: f64,
-    /// When that was, and how full it was.
+    /// The time and the pressure of the last call of `pause`.
     asked: Option<(Instant, f64)>,
     /// The delay owed before the next entry; negative for a credit.
     debt_s: f64,
@@ -102,16 +88,11 @@ impl Throttle {
         }
     }
 
-    /// This much was applied.
-    pub(super) fn applied(&self, bytes: usize) {
-        self.lock().applied_bytes += bytes as f64;
-    }
-
-    /// How long to wait before more is applied, where the engine is getting `storing` bytes, or none.
-    pub(super) fn pause(&self, full: Pressure, storing: usize, now: Instant) -> Option<Duration> {
+    /// How long to wait before more is applied, while the engine is getting `storing` bytes. The
+    /// pressure `full` is between 0 and 1.
+    pub(super) fn pause(&self, full: f64, storing: usize, now: Instant) -> Option<Duration> {
         let mut state = self.lock();
-        let applied = std::mem::take(&mut state.applied_bytes);
-        let (asked, was_full) = state.asked.replace((now, full.new)).unwrap_or((now, 0.0));
+        let (asked, was_full) = state.asked.replace((now, full)).unwrap_or((now, full));
         let byte_s = state.byte_s.unwrap_or(BYTE_FIRST_S);
         let Some(busy) = &mut state.busy else {
             state.debt_s = 0.0;
@@ -123,11 +104,10 @@ impl Throttle {
         // An overdue flush, as with a cold cache, is assumed to need as long again as it is
         // overdue.
         let needed_s = (expected_s - busy_s).abs().max(expected_s / 8.0);
-        let room = (TARGET_PRESSURE - full.new).max((1.0 - full.new) * REMAINDER_SHARE);
-        let new_s = (full.new - was_full).max(0.0) * needed_s / room;
-        let left_s = applied * byte_s * full.replayed * REPLAY_PENALTY;
+        let room = (TARGET_PRESSURE - full).max((1.0 - full) * REMAINDER_SHARE);
+        let new_s = (full - was_full).max(0.0) * needed_s / room;
         let passed_s = now.duration_since(asked).as_secs_f64();
-        let debt_s = state.debt_s + new_s.max(left_s) - passed_s;
+        let debt_s = state.debt_s + new_s - passed_s;
         state.debt_s = debt_s.clamp(-CREDIT_MAX.as_secs_f64(), DEBT_MAX.as_secs_f64());
         (state.debt_s >= PAUSE_MIN.as_secs_f64())
             .then(|| Duration::from_secs_f64(state.debt_s).min(PAUSE_MAX))
@@ -200,14 +180,7 @@ mod tests {
                 Some(at) if full >= 1.0 => at - now,
                 _ => {
                     let storing = done.map_or(0, |_| BATCH * CHANGE_BYTES);
-                    let pause = throttle.pause(
-                        Pressure {
-                            new: full,
-                            replayed: 0.0,
-                        },
-                        storing,
-                        now,
-                    );
+                    let pause = throttle.pause(full, storing, now);
                     // Timers are late.
                     pause.map_or(Duration::ZERO, |pause| pause + Duration::from_micros(700))
                 }
@@ -217,7 +190,6 @@ mod tests {
             late += u32::from(waited > Duration::from_millis(45));
             now += waited + Duration::from_secs_f64(entry_s);
             new += ENTRY;
-            throttle.applied(ENTRY * CHANGE_BYTES);
         }
     }
 

@@ -48,6 +48,11 @@ pub(crate) fn open_files_max(log_bytes_max: u64) -> usize {
     usize::try_from(bytes.div_ceil(files::CHUNK_BYTES)).unwrap_or(usize::MAX)
 }
 
+/// The size of a log with this many chunk files.
+pub(crate) fn bytes_of_files(files: usize) -> u64 {
+    files::CHUNK_BYTES.saturating_mul(files as u64)
+}
+
 #[cfg(test)]
 pub(super) use store::tests::held;
 

@@ -139,7 +139,6 @@ fn parameters(settings: &LiveSettings) -> BTreeMap<&'static str, String> {
         ("appendonly", "yes"),
         ("client-output-buffer-limit", output_limits.as_str()),
         ("databases", &DATABASES.to_string()),
-        ("maxmemory", "0"),
         ("maxmemory-policy", "noeviction"),
         ("save", ""),
     ];

@@ -6,9 +6,6 @@ mod usage;
 use std::fmt::Display;
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
-
-use tokio::time::Instant;
 
 use self::usage::{Usage, human};
 use super::{Server, Service, Shared, cluster};
@@ -19,10 +16,6 @@ use crate::keyspace::{Failure, View};
 use crate::metrics::{LOG_LINES_DROPPED, line};
 use crate::node::{ReadLevel, Status};
 use crate::push::Family;
-
-/// The time that INFO spends counting unflushed keys before it falls back to a recent count. DBSIZE
-/// is always exact.
-const COUNTED_FOR: Duration = Duration::from_millis(500);
 
 /// The text of one INFO reply, while it is built.
 pub(super) struct Info<'a, S> {
@@ -144,12 +137,13 @@ impl<'a, S: Service> Info<'a, S> {
     }
 
     fn memory(&mut self) {
+        let maxmemory = self.shared.settings().values.maxmemory.unwrap_or(0);
         for (name, bytes) in [
             ("used_memory", self.usage.resident_bytes),
             ("used_memory_rss", self.usage.resident_bytes),
             ("used_memory_peak", self.usage.resident_peak_bytes),
             ("total_system_memory", self.usage.machine_bytes),
-            ("maxmemory", 0),
+            ("maxmemory", maxmemory as u64),
         ] {
             self.field(name, bytes);
             self.field(&format!("{name}_human"), human(bytes));
@@ -235,9 +229,9 @@ impl<S: Service> Shared<S> {
 
 /// A field for each database that holds keys.
 fn keyspace(view: &View<'_>) -> Result<Vec<(String, String)>, Failure> {
-    let (mut fields, began) = (Vec::new(), Instant::now());
+    let mut fields = Vec::new();
     for view in view.databases_in_use()? {
-        let keys = view.records_len_while(&mut || began.elapsed() < COUNTED_FOR)?;
+        let keys = view.records_len()?;
         if keys > 0 {
             let (expires, ttl) = (view.state().expiring, view.average_ttl_ms()?);
             let text = format!("keys={keys},expires={expires},avg_ttl={ttl}");

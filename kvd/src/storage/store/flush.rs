@@ -1,86 +1,127 @@
-//! The flush path: writes memtables to the engine, syncs it, and replaces its contents.
+//! The flush path: writes generations to the engine, syncs it, and replaces its contents.
 //!
 //! Only one thread, the flusher, may call these methods.
 
-use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
 
 use super::Store;
 use crate::storage::before_images::{self, BeforeImages};
-use crate::storage::unflushed::{Frozen, FrozenList};
-use crate::storage::{Error, ErrorKind, Feed, Mark, Memtable, Op, Result, memtable};
+use crate::storage::key_filter::Filters;
+use crate::storage::runs::{Keys, Run};
+use crate::storage::snapshot::Snapshot;
+use crate::storage::table::Version;
+use crate::storage::{Error, ErrorKind, Feed, Flow, Mark, Memtable, Op, Range, Result};
+
+/// The versions that the flusher handles before it lets the apply thread have the table.
+const STEP_VERSIONS: usize = 2048;
 
 impl Store {
-    /// Flushes the oldest memtables up to number `wanted` as one bounded batch. Returns their size
-    /// in bytes; 0 if there were none.
+    /// Flushes the oldest generation as one batch, unless it began after the memtable `wanted`.
+    /// Returns its size in bytes; 0 if there was none.
     ///
     /// # Errors
     ///
     /// The engine's own failure; nothing more may be stored after one.
     pub fn store_some(&self, wanted: u64) -> Result<usize> {
-        let (memtables, readers) = {
-            let mut state = self.shared.lock();
-            loop {
-                if let Some((before, needed)) = state.over_budget(self.kept_bytes_max) {
-                    drop(state);
-                    before.stop_capturing(needed);
-                    state = self.shared.lock();
-                }
-                let known = state.known();
-                let memtables = state.waiting.take(wanted, known);
-                let oldest = state.waiting.memtables().first();
-                if !memtables.is_empty() || oldest.is_none_or(|frozen| frozen.first > wanted) {
-                    let newest = memtables.last().map_or(0, |frozen| frozen.number);
-                    break (memtables, state.kept_for(newest));
-                }
-                state = self.shared.wait(state);
-            }
-        };
-        // Under load the apply thread holds each batch at the moment when its flush ends.
-        self.retire(Vec::new());
-        if let Some(cache) = &self.cache {
-            cache.maintain_filter(&*self.engine)?;
-        }
-        let Some(newest) = memtables.last() else {
+        self.tend()?;
+        let Some((snapshot, runs, keys)) = self.take_oldest(wanted) else {
             return Ok(0);
         };
+        let mut versions = Vec::with_capacity(keys);
+        versions.extend(Keys::all(&runs).filter_map(|key| snapshot.version(key)));
+        let (table, sequence) = (snapshot.table.clone(), snapshot.sequence());
+        let mark = snapshot.marked().clone();
+        drop((snapshot, runs));
+        self.filters().insert(&table, &versions);
+        let readers = self.wait_for_readers(sequence);
         crash_point!("store_taken");
-        let generation =
-            memtable::with_batch(&*self.engine, self.cache.as_deref(), &memtables, |batch| {
-                self.write_under(&readers, batch, &newest.mark)?;
-                Ok(self.renew_cache(batch))
-            })?;
-        let before = {
-            let mut state = self.shared.lock();
-            state.generation = generation;
-            state.stored_changes = newest.changes;
-            state.waiting.stored()
-        };
+        self.write_under(&readers, &batch_of(&versions), &mark)?;
+        let mut writer = self.shared.writer();
+        writer.set_flushed();
+        self.shared.publish(&writer);
+        // Without the ended leases, fewer versions are retained below.
+        writer.trim(0);
+        drop(writer);
         crash_point!("store_dropped");
-        drop(before);
-        let bytes = memtables.iter().map(|frozen| frozen.bytes).sum();
-        self.retire(memtables);
-        Ok(bytes)
+        while !versions.is_empty() {
+            let step = versions.split_off(versions.len().saturating_sub(STEP_VERSIONS));
+            let writer = &mut *self.shared.writer();
+            let caches = writer.caches();
+            table.settle(&mut writer.retention, &step, caches);
+        }
+        let mut writer = self.shared.writer();
+        let flushed = writer.sealed.pop_front().expect("it was being flushed");
+        writer.trim(STEP_VERSIONS);
+        self.shared.publish(&writer);
+        Ok(flushed.generation.bytes)
     }
 
-    /// Updates the cache with a flushed batch and returns the new generation.
-    fn renew_cache(&self, batch: &[Op<'_>]) -> u64 {
-        let Some(cache) = &self.cache else { return 0 };
-        let generation = cache.begin();
-        for op in batch {
-            match op {
-                Op::Put(key, value) => cache.changed(key, Some(value)),
-                Op::Delete(key) => cache.changed(key, None),
-                Op::DeleteRange(..) => cache.clear(),
+    /// The snapshot, the runs and the number of keys of the oldest generation.
+    fn take_oldest(&self, wanted: u64) -> Option<(Arc<Snapshot>, Vec<Arc<Run>>, usize)> {
+        let is_wanted = |first: Option<u64>| first.is_some_and(|first| first <= wanted);
+        let mut writer = self.shared.writer();
+        if writer.sealed.is_empty() && is_wanted(writer.open.first) {
+            writer.seal();
+        }
+        let oldest = writer.sealed.front_mut()?;
+        let snapshot = oldest
+            .snapshot
+            .take_if(|_| is_wanted(oldest.generation.first))?;
+        let taken = (
+            snapshot,
+            oldest.generation.runs.clone(),
+            oldest.generation.keys,
+        );
+        self.shared.publish(&writer);
+        Some(taken)
+    }
+
+    /// Waits until the readers of an engine without views allow the batch `sequence` to be flushed.
+    /// Returns the before-images to extend.
+    fn wait_for_readers(&self, sequence: u64) -> Vec<Arc<BeforeImages>> {
+        loop {
+            self.limit_before_images();
+            let state = self.shared.lock();
+            if state.known() >= sequence {
+                return state.kept_for(sequence);
+            }
+            drop(self.shared.wait(state));
+        }
+    }
+
+    fn limit_before_images(&self) {
+        let excess = self.shared.lock().over_budget(self.kept_bytes_max);
+        if let Some((before, needed)) = excess {
+            before.stop_capturing(needed);
+        }
+    }
+
+    /// The work between flushes: builds the key filter, frees what readers no longer need, and
+    /// evicts down to the budget.
+    pub(crate) fn tend(&self) -> Result<()> {
+        self.limit_before_images();
+        let mut filters = self.filters();
+        let lookups = self.shared.absent_lookups.swap(0, Ordering::Relaxed);
+        let (table, bytes_max) = {
+            let writer = self.shared.writer();
+            (writer.current.table.clone(), writer.filter_bytes_max())
+        };
+        filters.advance(&*self.engine, &table, lookups, bytes_max)?;
+        loop {
+            let mut writer = self.shared.writer();
+            writer.set_filter(filters.complete());
+            writer.filter_bytes = filters.memory();
+            let more = writer.trim(STEP_VERSIONS);
+            self.shared.publish(&writer);
+            if !more {
+                return Ok(());
             }
         }
-        generation
     }
 
-    /// Frees the flushed memtables that no reader holds.
-    fn retire(&self, memtables: Vec<Arc<Frozen>>) {
-        let mut stored = self.stored.lock().expect("no panic while held");
-        stored.extend(memtables);
-        stored.retain(|frozen| Arc::strong_count(frozen) > 1);
+    fn filters(&self) -> MutexGuard<'_, Filters> {
+        self.filters.lock().expect("no panic while held")
     }
 
     fn write_under(
@@ -116,8 +157,8 @@ impl Store {
         Ok(())
     }
 
-    /// Writes changes that no reader of the newest state can see, keeping the engine's mark and
-    /// bypassing the cache. Returns `false`, without writing, while a long reader's before-images
+    /// Writes changes that no reader of the newest state can see, keeping the engine's mark.
+    /// Returns `false`, without writing, while a long reader's before-images
     /// are at their limit.
     ///
     /// # Errors
@@ -134,8 +175,34 @@ impl Store {
             }
             state.kept_for(u64::MAX)
         };
+        let keys = self.keys_changed_by(batch)?;
         self.write_under(&readers, batch, &mark)?;
+        let writer = &mut *self.shared.writer();
+        for key in &keys {
+            writer.current.table.forget(&mut writer.retention, key);
+        }
         Ok(true)
+    }
+
+    fn keys_changed_by(&self, batch: &[Op<'_>]) -> Result<Vec<Vec<u8>>> {
+        let mut keys = Vec::new();
+        for op in batch {
+            match *op {
+                Op::Put(key, _) | Op::Delete(key) => keys.push(key.to_vec()),
+                Op::DeleteRange(from, to) => {
+                    let range = Range {
+                        from,
+                        to: Some(to),
+                        reverse: false,
+                    };
+                    self.engine.scan(range, &mut |key, _| {
+                        keys.push(key.to_vec());
+                        Flow::Continue
+                    })?;
+                }
+            }
+        }
+        Ok(keys)
     }
 
     /// Applies and flushes a memtable, for a caller with exclusive use of the store.
@@ -170,7 +237,7 @@ impl Store {
         durable
     }
 
-    /// Replaces the engine's contents and drops all memtables. Nothing may be applied meanwhile.
+    /// Replaces the engine's contents and empties the table. Nothing may be applied meanwhile.
     ///
     /// # Errors
     ///
@@ -183,32 +250,30 @@ impl Store {
                 state = self.shared.wait(state);
             }
         }
-        // Before the engine holds anything else: readers of this generation, whose views may be of
-        // either contents, find nothing here from now on, and add nothing.
-        let generation = self.cache.as_ref().map_or(0, |cache| {
-            let generation = cache.begin();
-            cache.clear();
-            generation
-        });
         crash_point!("engine_replace_before");
         let replaced = self.engine.replace(feed, mark);
         crash_point!("engine_replace_after");
-        let mut state = self.shared.lock();
-        let mut before = FrozenList::default();
+        let mut before = None;
         if replaced.is_ok() {
-            // Clearing them earlier would show readers an older state.
-            before = state.waiting.clear();
-            state.generation = generation;
-            state.stored_changes = state.changes;
-            state.mark = Some(Arc::new(mark.clone()));
-            state.counted = None;
+            *self.filters() = Filters::default();
+            let mut writer = self.shared.writer();
+            before = Some(writer.restart(mark.clone()));
+            writer.trim(0);
+            self.shared.publish(&writer);
         }
-        state.replacing = false;
-        drop(state);
+        self.shared.lock().replacing = false;
         self.shared.changed.notify_all();
         drop(before);
         replaced
     }
+}
+
+fn batch_of(versions: &[Version]) -> Vec<Op<'_>> {
+    let ops = versions.iter().map(|version| match version.value() {
+        Some(value) => Op::Put(version.key(), value),
+        None => Op::Delete(version.key()),
+    });
+    ops.collect()
 }
 
 /// The error for a batch that the engine rejected although it is within its limits.

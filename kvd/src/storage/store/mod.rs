@@ -1,64 +1,76 @@
-//! An engine and its unflushed changes.
+//! An engine and the write-back table in front of it.
 //!
 //! Changes are visible once [applied](Store::apply) and are [flushed](Store::store_some) later in
 //! large batches, so clients never wait for the engine. One thread applies and one flushes; they
 //! may be the same.
 
+mod apply;
 mod flush;
 mod pins;
 mod read;
+mod writer;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 use self::pins::Readers;
 pub use self::read::{Latest, ReadView};
+pub use self::writer::Amount;
+pub(crate) use self::writer::Budget;
+use self::writer::Writer;
 use super::before_images::KEPT_BYTES_MAX;
-use super::cache::{Cache, CacheCounts};
-use super::recency::Recency;
-use super::unflushed::{Amount, Frozen, Unflushed};
-use super::{Caps, Engine, KeyCount, Mark, Memtable, Result};
+use super::key_filter::Filters;
+use super::snapshot::Snapshot;
+use super::table::CacheCounts;
+use super::{Caps, Engine, Mark, Result};
 
 /// An engine with changes over it, for many readers.
 pub struct Store {
     engine: Arc<dyn Engine>,
     shared: Arc<Shared>,
-    /// The read cache, if enabled.
-    cache: Option<Arc<Cache>>,
+    /// The flusher's.
+    filters: Mutex<Filters>,
     /// The memory limit of before-images.
     kept_bytes_max: usize,
-    /// Flushed memtables that readers still hold. The flusher frees them, since that is slow.
-    stored: Mutex<Vec<Arc<Frozen>>>,
 }
 
-#[derive(Default)]
 struct Shared {
+    /// Held while the table changes. Lock it before `state`; readers only try it.
+    writer: Mutex<Writer>,
     state: Mutex<State>,
     /// Readers of an engine without views have gone.
     changed: Condvar,
-    /// There was a read since the last memtable merge.
-    read: AtomicBool,
-    recency: Recency,
+    /// Engine reads that found nothing, since the key filter was last built on.
+    absent_lookups: AtomicU64,
 }
 
-#[derive(Default)]
+/// What the writer has published, and the readers of an engine without views.
 struct State {
-    waiting: Unflushed,
-    /// How many changes were ever applied, and how many of them the engine has got.
-    changes: u64,
-    stored_changes: u64,
-    /// The mark of the newest state; `None` until first needed.
-    mark: Option<Arc<Mark>>,
-    /// The newest key count, for an engine without views; `None` while it equals the engine's.
-    counted: Option<Arc<[(KeyCount, i64)]>>,
-    /// The cache generation that includes every completed flush.
-    generation: u64,
-    /// Readers of an engine without views, by the newest memtable they hold. Later memtables may be
-    /// flushed only with before-images.
+    current: Arc<Snapshot>,
+    counters: Counters,
+    /// By the batch that they read. Later batches may be flushed only with before-images.
     readers: BTreeMap<u64, Readers>,
     /// The engine's contents are being replaced: an engine without views has no readers meanwhile.
     replacing: bool,
+}
+
+/// A store's backlog and memory at one moment.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Counters {
+    pub(crate) unflushed: Amount,
+    /// The deletions among the unflushed changes, with those that have cancelled a put.
+    pub(crate) deletions: usize,
+    /// The part of the unflushed bytes that is being flushed.
+    pub(crate) flushing_bytes: usize,
+    /// The unflushed bytes at which a flush is due, and at which applying must wait for it.
+    pub(crate) flush_bytes: usize,
+    pub(crate) unflushed_bytes_max: usize,
+    /// How many changes were ever applied, and how many of them have been flushed.
+    pub(crate) changes: u64,
+    pub(crate) flushed_changes: u64,
+    /// Everything that the table and the key filter hold.
+    pub(crate) memory: usize,
 }
 
 impl Shared {
@@ -69,38 +81,78 @@ impl Shared {
     fn wait<'t>(&self, state: MutexGuard<'t, State>) -> MutexGuard<'t, State> {
         self.changed.wait(state).expect("no panic while held")
     }
+
+    fn writer(&self) -> MutexGuard<'_, Writer> {
+        self.writer.lock().expect("no panic while held")
+    }
+
+    /// Shows the writer's snapshot and counters to readers.
+    fn publish(&self, writer: &Writer) {
+        let (current, counters) = (writer.current.clone(), writer.counters());
+        let mut state = self.lock();
+        state.counters = counters;
+        let before = std::mem::replace(&mut state.current, current);
+        drop(state);
+        drop(before);
+    }
 }
 
 impl Store {
     /// Takes an opened engine.
     pub fn new(engine: Arc<dyn Engine>) -> Self {
+        Self::with_seed(engine, 0)
+    }
+
+    /// The same, with a seed for the table's hash that clients do not know.
+    pub(crate) fn with_seed(engine: Arc<dyn Engine>, seed: u64) -> Self {
+        let writer = Writer::new(seed, engine.caps());
+        let state = State {
+            current: writer.current.clone(),
+            counters: writer.counters(),
+            readers: BTreeMap::new(),
+            replacing: false,
+        };
         Store {
             engine,
-            shared: Arc::default(),
-            cache: None,
+            shared: Arc::new(Shared {
+                writer: Mutex::new(writer),
+                state: Mutex::new(state),
+                changed: Condvar::new(),
+                absent_lookups: 0.into(),
+            }),
+            filters: Mutex::default(),
             kept_bytes_max: KEPT_BYTES_MAX,
-            stored: Mutex::default(),
         }
     }
 
     /// Enables a read cache of at most `bytes_max`; 0 disables it. A volatile engine gets none.
     #[must_use]
-    pub fn with_cache(mut self, bytes_max: usize) -> Self {
-        if self.engine.caps().contains(Caps::DURABLE) {
-            self.cache = Cache::new(bytes_max).map(Arc::new);
-        }
+    pub fn with_cache(self, bytes_max: usize) -> Self {
+        self.set_budget(Budget::for_cache(bytes_max));
         self
+    }
+
+    /// A lower budget takes effect as the flusher [tends](Self::tend) and flushes the store.
+    pub(crate) fn set_budget(&self, budget: Budget) {
+        let mut writer = self.shared.writer();
+        writer.set_budget(budget);
+        writer.trim(0);
+        self.shared.publish(&writer);
     }
 
     /// The read cache's statistics.
     pub fn cache_counts(&self) -> CacheCounts {
-        let cache = self.cache.as_ref();
-        cache.map_or(CacheCounts::default(), |cache| cache.counts())
+        self.current().table.counts()
     }
 
     #[cfg(test)]
     pub(super) fn bound_kept(&mut self, bytes_max: usize) {
         self.kept_bytes_max = bytes_max;
+    }
+
+    #[cfg(test)]
+    pub(super) fn retained_bytes(&self) -> usize {
+        self.shared.writer().retention.bytes()
     }
 
     /// The engine, for its names, properties and limits. Its contents may be stale.
@@ -118,24 +170,28 @@ impl Store {
         self.shared.lock().kept_bytes()
     }
 
+    pub(crate) fn counters(&self) -> Counters {
+        self.shared.lock().counters
+    }
+
     /// The size of the unflushed changes.
     pub fn waiting(&self) -> Amount {
-        self.shared.lock().waiting.amount()
+        self.counters().unflushed
     }
 
     /// The size of the running flush, in bytes.
     pub fn being_stored(&self) -> usize {
-        self.shared.lock().waiting.taken_bytes()
+        self.counters().flushing_bytes
     }
 
     /// How many changes were applied since this was opened.
     pub fn changes(&self) -> u64 {
-        self.shared.lock().changes
+        self.counters().changes
     }
 
     /// How many of those changes have been flushed.
     pub fn stored_changes(&self) -> u64 {
-        self.shared.lock().stored_changes
+        self.counters().flushed_changes
     }
 
     /// The mark of the newest state.
@@ -144,76 +200,24 @@ impl Store {
     ///
     /// The engine's own failure.
     pub fn mark(&self) -> Result<Mark> {
-        let mut state = self.shared.lock();
-        Ok(Mark::clone(&*self.newest_mark(&mut state)?))
-    }
-
-    fn newest_mark(&self, state: &mut State) -> Result<Arc<Mark>> {
-        match &state.mark {
-            Some(mark) => Ok(mark.clone()),
-            None => {
-                let mark = Arc::new(self.engine.mark()?);
-                Ok(state.mark.insert(mark).clone())
-            }
-        }
-    }
-
-    /// Makes a memtable and its mark visible, and returns its size in bytes. Only the apply thread
-    /// may call this.
-    ///
-    /// # Errors
-    ///
-    /// The engine's own failure; nothing was applied then.
-    pub fn apply(&self, layer: Memtable, mark: Mark) -> Result<usize> {
-        let counted = self.count_after(&layer)?;
-        self.shared
-            .recency
-            .record(&layer, self.newest() + 1, self.waiting().changes);
-        let newest = Arc::new(mark.clone());
-        let mut frozen = Frozen::new(layer, mark);
-        let mut state = self.shared.lock();
-        state.mark = Some(newest);
-        state.counted = counted;
-        state.changes += frozen.layer.len() as u64;
-        frozen.changes = state.changes;
-        Ok(state.waiting.push(frozen))
-    }
-
-    /// Without views a reader cannot tell which memtables are flushed, so keys are counted at apply
-    /// time.
-    fn count_after(&self, layer: &Memtable) -> Result<Option<Arc<[(KeyCount, i64)]>>> {
-        if !self.views_block_stores() {
-            return Ok(None);
-        }
-        let counted = self.shared.lock().counted.clone();
-        if layer.counts().is_empty() {
-            return Ok(counted);
-        }
-        let after = layer.counts().iter().map(|count| {
-            let before = match read::number_of(counted.as_deref(), count) {
-                Some(number) => number,
-                // No memtable has changed these keys yet.
-                None => self.engine.count(count)?,
-            };
-            Ok((count.clone(), before + layer.added(count, &self.latest())?))
-        });
-        after.collect::<Result<_>>().map(Some)
-    }
-
-    /// Merges small memtables, so that reads search few. The apply thread calls this after
-    /// replying.
-    pub fn tidy(&self) {
-        let read = self.shared.read.swap(false, Ordering::Relaxed);
-        loop {
-            let joining = self.shared.lock().waiting.to_merge(read);
-            let Some(joining) = joining else { return };
-            let joined = joining.join();
-            self.shared.lock().waiting.joined(joined, &joining);
-        }
+        Ok(self.marked(&self.shared.lock())?.marked().clone())
     }
 
     /// The number of the newest memtable; they are counted as they are applied.
     pub fn newest(&self) -> u64 {
-        self.shared.lock().waiting.number()
+        self.shared.lock().current.sequence()
+    }
+
+    fn current(&self) -> Arc<Snapshot> {
+        self.shared.lock().current.clone()
+    }
+
+    /// The current snapshot, with its mark set. Nothing was applied or flushed while it has none.
+    fn marked(&self, state: &State) -> Result<Arc<Snapshot>> {
+        if state.current.mark.get().is_none() {
+            let mark = self.engine.mark()?;
+            state.current.mark.get_or_init(|| mark);
+        }
+        Ok(state.current.clone())
     }
 }

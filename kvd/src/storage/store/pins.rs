@@ -7,7 +7,7 @@ use super::{Shared, State};
 use crate::storage::before_images::{BeforeImages, KEPT_BYTES_MAX, Turn};
 use crate::storage::{Engine, Error, ErrorKind, Result};
 
-/// Readers that know the same memtables.
+/// Readers that know the same state.
 #[derive(Default)]
 pub(super) struct Readers {
     /// Short reads, which a flush waits for.
@@ -38,7 +38,7 @@ pub(super) enum Kind {
 }
 
 impl State {
-    /// The newest memtable that the readers allow to be flushed.
+    /// The newest batch that the readers allow to be flushed.
     pub(super) fn known(&self) -> u64 {
         let mut waited_for = self.readers.iter().filter(|(_, readers)| {
             readers.short > 0 || readers.long > 0 && readers.before.is_full()
@@ -46,7 +46,7 @@ impl State {
         waited_for.next().map_or(u64::MAX, |(number, _)| *number)
     }
 
-    /// The before-images to extend when memtable `number` is flushed.
+    /// The before-images to extend when batch `number` is flushed.
     pub(super) fn kept_for(&self, number: u64) -> Vec<Arc<BeforeImages>> {
         let readers = self.readers.range(..number);
         let kept = readers.filter(|(_, readers)| {

@@ -1,0 +1,212 @@
+//! Decides when a checkpoint is due, and how close the backlog is to its limits.
+//!
+//! A checkpoint flushes the table and syncs the engine. Its cost grows with the data rather than with
+//! the writes since the last one, so it comes as late as three limits allow: the memory budget, the
+//! recovery target and free disk space.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use crate::storage::{Caps, Counters, Store};
+
+/// The limit on the time from a start after a crash to the first reply, until one is set.
+const RECOVERY_TARGET: Duration = Duration::from_secs(10);
+
+/// The share of the target that the replay may take. The rest is for the start, and for error.
+const REPLAY_SHARE: f64 = 0.85;
+
+/// A checkpoint begins at this share of the replay's limit. Writes go on in the rest.
+const DUE_SHARE: f64 = 0.6;
+
+/// The share of the limit that new writes get at least while a replay's checkpoint runs. It keeps
+/// the node serving, and is all that each further crash can add.
+const AFTER_REPLAY_SHARE: f64 = 0.1;
+
+/// A replay starts with an empty table, so it reads each key from the engine once.
+const COLD_KEY_TIME: Duration = Duration::from_nanos(2500);
+
+/// A start reads each byte of the log to check it, and again to replay it.
+const LOG_KIB_TIME: Duration = Duration::from_nanos(2000);
+
+/// Scans must skip unflushed deletions. So many cause a checkpoint, if they are most of it.
+const DELETIONS_MAX: usize = 3 << 16;
+
+/// A disk that allows fewer unsynced changes is short of space.
+const LIMITED_CHANGES: u64 = 3 << 16;
+
+/// The lowest limit that a full disk may impose, so that deletes still make progress.
+const UNSYNCED_MIN: u64 = 256;
+
+/// The time that it would take to replay entries of `log_bytes` with a warm table.
+pub(super) fn replay_work(apply_time: Duration, log_bytes: usize) -> Duration {
+    apply_time + LOG_KIB_TIME.mul_f64(log_bytes as f64 / 1024.0)
+}
+
+/// Tracks what a crash would lose from the engine.
+pub(super) struct Checkpoints {
+    store: Arc<Store>,
+    /// A volatile engine loses everything, whatever is done.
+    is_durable: bool,
+    state: Mutex<State>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct State {
+    target: Duration,
+    /// The total replay work that was applied, flushed and synced.
+    applied: Duration,
+    flushed: Duration,
+    synced: Duration,
+    /// The keys that were flushed since the last sync.
+    flushed_keys: usize,
+    /// The total number of synced changes, and how many more the disk has room for.
+    synced_changes: u64,
+    changes_max: u64,
+    /// The replay time that the start left, until the first sync.
+    inherited: Duration,
+    inherited_changes: u64,
+}
+
+/// A quantity that makes a checkpoint due, and stops writes at its limit.
+struct Gauge {
+    now: f64,
+    due: f64,
+    max: f64,
+}
+
+impl Gauge {
+    /// Adjusts for an amount that was there at the start, which must not stop writes by itself.
+    fn after(self, inherited: f64) -> Self {
+        Gauge {
+            now: self.now,
+            due: self.due,
+            max: self.max.max(inherited + self.max * AFTER_REPLAY_SHARE),
+        }
+    }
+
+    fn pressure(&self) -> f64 {
+        match self.now >= self.max {
+            true => 1.0,
+            false => ((self.now - self.due) / (self.max - self.due)).max(0.0),
+        }
+    }
+}
+
+impl Checkpoints {
+    /// `replayed` is the work of the replay at the start.
+    pub(super) fn new(store: Arc<Store>, replayed: Duration) -> Self {
+        let counters = store.counters();
+        let mut state = State {
+            target: RECOVERY_TARGET,
+            applied: replayed,
+            synced_changes: counters.flushed_changes,
+            changes_max: u64::MAX,
+            inherited_changes: counters.changes - counters.flushed_changes,
+            ..State::default()
+        };
+        state.inherited = state.replay_time(&counters);
+        Checkpoints {
+            is_durable: store.engine().caps().contains(Caps::DURABLE),
+            store,
+            state: Mutex::new(state),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no panic while held")
+    }
+
+    pub(super) fn set_target(&self, target: Duration) {
+        self.lock().target = target;
+    }
+
+    /// Sets how many changes the disk has room for between two syncs. Returns whether that is more.
+    pub(super) fn set_changes_max(&self, changes: u64) -> bool {
+        let changes = changes.max(UNSYNCED_MIN);
+        std::mem::replace(&mut self.lock().changes_max, changes) < changes
+    }
+
+    /// Whether a shortage of disk space forces small batches.
+    pub(super) fn is_limited(&self) -> bool {
+        self.is_durable && self.lock().changes_max < LIMITED_CHANGES
+    }
+
+    /// Adds the [`replay_work`] of applied entries.
+    pub(super) fn add(&self, work: Duration) {
+        self.lock().applied += work;
+    }
+
+    /// The work that a flush which begins now will cover.
+    pub(super) fn applied(&self) -> Duration {
+        self.lock().applied
+    }
+
+    pub(super) fn set_flushed(&self, work: Duration, keys: usize) {
+        let mut state = self.lock();
+        state.flushed = work;
+        state.flushed_keys += keys;
+    }
+
+    /// Records that everything flushed is now durable.
+    pub(super) fn set_synced(&self) {
+        let synced_changes = self.store.stored_changes();
+        let mut state = self.lock();
+        if synced_changes >= state.synced_changes + state.inherited_changes {
+            (state.inherited, state.inherited_changes) = (Duration::ZERO, 0);
+        }
+        (state.synced, state.flushed_keys) = (state.flushed, 0);
+        state.synced_changes = synced_changes;
+    }
+
+    /// The estimated time of a replay after a crash now; `None` for a volatile engine.
+    pub(super) fn replay_time(&self) -> Option<Duration> {
+        let counters = self.store.counters();
+        self.is_durable.then(|| self.lock().replay_time(&counters))
+    }
+
+    fn gauges(&self, counters: &Counters) -> impl Iterator<Item = Gauge> + use<> {
+        let memory = Gauge {
+            now: counters.unflushed.bytes as f64,
+            due: counters.flush_bytes as f64,
+            max: counters.unflushed_bytes_max as f64,
+        };
+        let state = *self.lock();
+        let limit = state.target.as_secs_f64() * REPLAY_SHARE;
+        let time = Gauge {
+            now: state.replay_time(counters).as_secs_f64(),
+            due: limit * DUE_SHARE,
+            max: limit,
+        };
+        let room = state.changes_max;
+        let disk = Gauge {
+            now: counters.changes.saturating_sub(state.synced_changes) as f64,
+            due: (room / 2).max(room.min(LIMITED_CHANGES)) as f64,
+            max: room as f64,
+        };
+        let durability = [
+            time.after(state.inherited.as_secs_f64()),
+            disk.after(state.inherited_changes as f64),
+        ];
+        let count = if self.is_durable { durability.len() } else { 0 };
+        durability.into_iter().take(count).chain([memory])
+    }
+
+    pub(super) fn is_due(&self) -> bool {
+        let counters = self.store.counters();
+        counters.deletions > DELETIONS_MAX.max(counters.unflushed.changes / 2)
+            || self.gauges(&counters).any(|gauge| gauge.now >= gauge.due)
+    }
+
+    /// 0 until a checkpoint is due, and 1 when applying must wait for it.
+    pub(super) fn pressure(&self) -> f64 {
+        let gauges = self.gauges(&self.store.counters());
+        gauges.map(|gauge| gauge.pressure()).fold(0.0, f64::max)
+    }
+}
+
+impl State {
+    fn replay_time(&self, counters: &Counters) -> Duration {
+        let keys = counters.unflushed.changes + self.flushed_keys;
+        self.applied - self.synced + COLD_KEY_TIME.mul_f64(keys as f64)
+    }
+}

@@ -1,0 +1,103 @@
+//! The state after one applied batch, as an overlay of the table on the engine.
+
+use std::sync::{Arc, OnceLock};
+
+use super::key_filter::KeyFilter;
+use super::runs::{Keys, Run};
+use super::table::{Lease, Table, Version};
+use super::{Flow, Mark, Range, Read, Result};
+
+/// Every reader of one state shares its snapshot.
+pub(super) struct Snapshot {
+    pub(super) table: Arc<Table>,
+    pub(super) lease: Arc<Lease>,
+    /// Unset until the first batch or the first reader, since reading the engine's may fail.
+    pub(super) mark: OnceLock<Mark>,
+    /// The keys that changed after the lease's flushed batch.
+    pub(super) runs: Vec<Arc<Run>>,
+    /// Holds every key that the engine had at that batch.
+    pub(super) filter: Option<Arc<KeyFilter>>,
+}
+
+impl Snapshot {
+    pub(super) fn sequence(&self) -> u64 {
+        self.lease.sequence
+    }
+
+    /// The mark of a snapshot that was applied or has a reader.
+    pub(super) fn marked(&self) -> &Mark {
+        self.mark.get().expect("set before it is read")
+    }
+
+    /// Whether the engine certainly lacks a key that the table lacks.
+    pub(super) fn excludes(&self, hash: u64) -> bool {
+        let filter = self.filter.as_ref();
+        filter.is_some_and(|filter| filter.excludes(hash))
+    }
+
+    /// `None` leaves the answer to the engine.
+    pub(super) fn version(&self, key: &[u8]) -> Option<Version> {
+        let hash = self.table.hash(key);
+        self.table.peek(hash, key, self.sequence(), Version::clone)
+    }
+
+    /// Scans this state. `base` is the engine at any moment from the flushed batch to this one.
+    pub(super) fn scan(
+        &self,
+        base: &dyn Read,
+        range: Range<'_>,
+        out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
+    ) -> Result<()> {
+        if range.to.is_some_and(|to| range.from >= to) {
+            return Ok(());
+        }
+        let mut changed = Keys::new(&self.runs, range);
+        if changed.peek().is_none() {
+            return base.scan(range, out);
+        }
+        let mut stopped = false;
+        base.scan(range, &mut |key, value| {
+            let precedes = |next: &[u8]| {
+                if range.reverse {
+                    next > key
+                } else {
+                    next < key
+                }
+            };
+            let mut flow = self.emit_while(&mut changed, precedes, out);
+            if flow == Flow::Continue {
+                let is_changed = changed.peek() == Some(key) && changed.next().is_some();
+                flow = match is_changed.then(|| self.version(key)).flatten() {
+                    Some(version) => emit(&version, out),
+                    None => out(key, value),
+                };
+            }
+            stopped = flow == Flow::Stop;
+            flow
+        })?;
+        if !stopped {
+            self.emit_while(&mut changed, |_| true, out);
+        }
+        Ok(())
+    }
+
+    fn emit_while(
+        &self,
+        changed: &mut Keys<'_>,
+        is_due: impl Fn(&[u8]) -> bool,
+        out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
+    ) -> Flow {
+        while changed.peek().is_some_and(&is_due) {
+            let version = changed.next().and_then(|key| self.version(key));
+            if version.is_some_and(|version| emit(&version, out) == Flow::Stop) {
+                return Flow::Stop;
+            }
+        }
+        Flow::Continue
+    }
+}
+
+fn emit(version: &Version, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Flow {
+    let value = version.value();
+    value.map_or(Flow::Continue, |value| out(version.key(), value))
+}

@@ -1,0 +1,121 @@
+//! The apply path: moves a memtable into the table, and keeps the key counts.
+
+use super::Store;
+use super::writer::FLUSH_OVERHEAD;
+use crate::storage::snapshot::Snapshot;
+use crate::storage::table::Change;
+use crate::storage::{Flow, KeyCount, Mark, Memtable, Op, Range, Read, Result};
+
+/// The least trimming that a batch does, in versions.
+const TRIM_EFFORT_MIN: usize = 1024;
+
+/// The size of the smallest version, by which a batch's bytes are turned into trimming effort.
+const VERSION_BYTES_MIN: usize = 64;
+
+impl Store {
+    /// Makes a memtable and its mark visible, and returns its size in bytes. Only the apply thread
+    /// may call this.
+    ///
+    /// # Errors
+    ///
+    /// The engine's own failure; nothing was applied then.
+    pub fn apply(&self, layer: Memtable, mark: Mark) -> Result<usize> {
+        let applied = layer.len();
+        let layer = self.without_ranges(layer)?;
+        let before = self.current();
+        let (mut changes, added) = self.changes_of(&layer, &before)?;
+        let numbers = self.counts_after(layer.counts(), &added)?;
+        for (key, number) in &numbers {
+            let change = Change {
+                hash: before.table.hash(key),
+                key,
+                value: Some(number),
+                is_new: false,
+            };
+            match changes.binary_search_by(|other| other.key.cmp(key)) {
+                Ok(at) => changes[at] = change,
+                Err(at) => changes.insert(at, change),
+            }
+        }
+        drop(before);
+        let bytes = layer.bytes() + changes.len() * FLUSH_OVERHEAD;
+        let mut writer = self.shared.writer();
+        writer.write(&changes, bytes, mark);
+        writer.count_changes(applied);
+        self.shared.publish(&writer);
+        writer.trim(TRIM_EFFORT_MIN + bytes / VERSION_BYTES_MIN);
+        Ok(bytes)
+    }
+
+    /// Merges small runs, so that scans search few. The apply thread calls this after replying.
+    pub fn tidy(&self) {
+        self.shared.writer().merge_runs();
+    }
+
+    /// The memtable's changes, and how many keys they add to each of its counts.
+    fn changes_of<'m>(
+        &self,
+        layer: &'m Memtable,
+        before: &Snapshot,
+    ) -> Result<(Vec<Change<'m>>, Vec<i64>)> {
+        let (table, counts) = (&before.table, layer.counts());
+        let mut added = vec![0; counts.len()];
+        let mut changes = Vec::with_capacity(layer.len() + counts.len());
+        for (key, value) in layer.points() {
+            let hash = table.hash(key);
+            let count = counts.iter().position(|of| key.starts_with(&of.prefix));
+            let known = table.peek(hash, key, before.sequence(), |old| old.value().is_some());
+            let is_new = known.is_none()
+                && (before.excludes(hash)
+                    || count.is_some() && !self.shared.get(&*self.engine, key, &mut |_| {})?);
+            if let Some(count) = count {
+                added[count] += i64::from(value.is_some()) - i64::from(known.unwrap_or(!is_new));
+            }
+            changes.push(Change {
+                hash,
+                key,
+                value: value.map(|value| &value[..]),
+                is_new,
+            });
+        }
+        Ok((changes, added))
+    }
+
+    /// The keys and new values of the counts that change.
+    fn counts_after<'c>(
+        &self,
+        counts: &'c [KeyCount],
+        added: &[i64],
+    ) -> Result<Vec<(&'c [u8], [u8; 8])>> {
+        let changed = counts.iter().zip(added).filter(|(_, added)| **added != 0);
+        let after = |(count, added): (&'c KeyCount, &i64)| {
+            let number = self.latest().count(count)? + added;
+            Ok((&count.number[..], number.to_le_bytes()))
+        };
+        changed.map(after).collect()
+    }
+
+    /// Turns range deletions into deletions of single keys. Commands make none.
+    fn without_ranges(&self, layer: Memtable) -> Result<Memtable> {
+        if !layer.removes_ranges() {
+            return Ok(layer);
+        }
+        let mut points = Memtable::new();
+        for (from, to) in layer.ranges() {
+            let range = Range {
+                from,
+                to: Some(to),
+                reverse: false,
+            };
+            self.latest().scan(range, &mut |key, _| {
+                points.apply(Op::Delete(key));
+                Flow::Continue
+            })?;
+        }
+        for (key, value) in layer.points() {
+            points.set(key.into(), value.cloned());
+        }
+        points.count_all(layer.counts().to_vec());
+        Ok(points)
+    }
+}

@@ -1,0 +1,130 @@
+//! Keeps a replaced or evicted version only while a snapshot needs it.
+//!
+//! A snapshot needs the versions that it sees and that its engine state lacks. Each such version is
+//! listed under the newest snapshot that needs it. When that one ends, the version passes to the
+//! next, or is freed. So a version is held once however many read it, and a long reader holds at
+//! most what was unflushed when it began.
+
+use std::sync::{Arc, Weak};
+
+use super::{Shard, Table, Version, spread};
+
+/// Keeps the versions of one snapshot in the table.
+#[derive(Debug)]
+pub(in crate::storage) struct Lease {
+    /// The batch whose state is read.
+    pub(in crate::storage) sequence: u64,
+    /// The engine held at least this batch when the lease began.
+    pub(in crate::storage) flushed: u64,
+}
+
+/// The leases of one table, and the versions that are retained for them.
+#[derive(Default)]
+pub(in crate::storage) struct Retention {
+    /// Ascending in both numbers.
+    holders: Vec<Holder>,
+    /// The versions of ended leases, until they are passed on or freed.
+    orphans: Vec<Retained>,
+    bytes: usize,
+    /// The shard that the eviction clock visits next.
+    pub(super) next_shard: usize,
+}
+
+struct Holder {
+    lease: Weak<Lease>,
+    sequence: u64,
+    flushed: u64,
+    retained: Vec<Retained>,
+}
+
+/// Names a version in [`Shard::retained`].
+#[derive(Clone, Copy)]
+struct Retained {
+    hash: u32,
+    address: usize,
+    sequence: u64,
+    until: u64,
+}
+
+impl Retention {
+    /// Begins the newest lease. Neither number may be below an earlier lease's, and the caller holds
+    /// it until it begins the next.
+    pub(in crate::storage) fn lease(&mut self, sequence: u64, flushed: u64) -> Arc<Lease> {
+        let lease = Arc::new(Lease { sequence, flushed });
+        self.holders.push(Holder {
+            lease: Arc::downgrade(&lease),
+            sequence,
+            flushed,
+            retained: Vec::new(),
+        });
+        lease
+    }
+
+    /// The memory of the retained versions.
+    pub(in crate::storage) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The batch after the newest lease.
+    pub(super) fn next_sequence(&self) -> u64 {
+        self.holders.last().map_or(0, |newest| newest.sequence + 1)
+    }
+
+    /// Retains a version that has just left `shard`, if a lease needs it.
+    pub(super) fn offer(&mut self, table: &Table, shard: &mut Shard, version: Version) {
+        let retained = Retained {
+            hash: version.hash(),
+            address: version.address(),
+            sequence: version.sequence(),
+            until: self.next_sequence(),
+        };
+        if version.is_written() && self.assign(retained) {
+            self.bytes += version.memory();
+            table.resizing(&mut shard.retained, |all| {
+                let item = (version, retained.until);
+                all.insert_unique(spread(retained.hash), item, |(old, _)| spread(old.hash()));
+            });
+        }
+    }
+
+    /// Lists a version under the newest lease that needs it, and returns whether there is one.
+    fn assign(&mut self, version: Retained) -> bool {
+        let end = self.holders.partition_point(|holder| {
+            holder.flushed < version.sequence && holder.sequence < version.until
+        });
+        let newest = self.holders[..end].last_mut();
+        let needing = newest.filter(|holder| holder.sequence >= version.sequence);
+        needing
+            .map(|holder| holder.retained.push(version))
+            .is_some()
+    }
+
+    /// Passes on or frees up to `count` versions of ended leases. Returns whether more are left.
+    pub(in crate::storage) fn release(&mut self, table: &Table, count: usize) -> bool {
+        self.holders.retain_mut(|holder| {
+            let lives = holder.lease.strong_count() > 0;
+            if !lives {
+                self.orphans.append(&mut holder.retained);
+            }
+            lives
+        });
+        for _ in 0..count {
+            let Some(version) = self.orphans.pop() else {
+                break;
+            };
+            if self.assign(version) {
+                continue;
+            }
+            let mut shard = table.shard(version.hash);
+            let is_it = |(old, _): &(Version, u64)| old.address() == version.address;
+            let entry = shard.retained.find_entry(spread(version.hash), is_it);
+            let (old, _) = entry.ok().expect("a listed version is retained").remove().0;
+            table.shrink(&mut shard.retained, |(old, _)| old.hash());
+            self.bytes -= old.memory();
+        }
+        if self.orphans.is_empty() {
+            self.orphans.shrink_to(count);
+        }
+        !self.orphans.is_empty()
+    }
+}

@@ -1,0 +1,125 @@
+//! One value of one key, as the table holds it.
+
+use std::sync::Arc;
+
+/// The counters in front of an `Arc`'s contents.
+const ARC_BYTES: usize = 16;
+
+const FLAG_BITS: u32 = 8;
+const TOMBSTONE: u64 = 1;
+/// Applied rather than read from the engine.
+const WRITTEN: u64 = 2;
+const DIRTY: u64 = 4;
+const FRESH: u64 = 8;
+const USED: u64 = 16;
+
+/// A key with its value or tombstone. Clones share the bytes.
+#[derive(Clone)]
+pub(in crate::storage) struct Version {
+    /// The key, then the value.
+    bytes: Arc<[u8]>,
+    /// The sequence number above the flags.
+    stamp: u64,
+    hash: u32,
+    key_bytes: u32,
+}
+
+impl Version {
+    fn new(hash: u32, key: &[u8], value: &[u8], stamp: u64) -> Self {
+        // Collecting an iterator of known length allocates once.
+        let mut bytes: Arc<[u8]> = std::iter::repeat_n(0, key.len() + value.len()).collect();
+        let own = Arc::get_mut(&mut bytes).expect("not shared yet");
+        let (front, back) = own.split_at_mut(key.len());
+        front.copy_from_slice(key);
+        back.copy_from_slice(value);
+        Version {
+            bytes,
+            stamp,
+            hash,
+            key_bytes: u32::try_from(key.len()).expect("keys are shorter than 4 GiB"),
+        }
+    }
+
+    /// The change that the batch `sequence` makes.
+    pub(super) fn written(hash: u32, key: &[u8], value: Option<&[u8]>, sequence: u64) -> Self {
+        let flags = WRITTEN | DIRTY | if value.is_none() { TOMBSTONE } else { 0 };
+        let stamp = sequence << FLAG_BITS | flags;
+        Self::new(hash, key, value.unwrap_or_default(), stamp)
+    }
+
+    /// A value that the engine has held since the batch `sequence` or longer.
+    pub(super) fn cached(hash: u32, key: &[u8], value: &[u8], sequence: u64) -> Self {
+        Self::new(hash, key, value, sequence << FLAG_BITS)
+    }
+
+    pub(in crate::storage) fn key(&self) -> &[u8] {
+        &self.bytes[..self.key_bytes as usize]
+    }
+
+    /// `None` for a tombstone.
+    pub(in crate::storage) fn value(&self) -> Option<&[u8]> {
+        (self.stamp & TOMBSTONE == 0).then(|| &self.bytes[self.key_bytes as usize..])
+    }
+
+    /// The first batch in whose state it is known to be current.
+    pub(super) fn sequence(&self) -> u64 {
+        self.stamp >> FLAG_BITS
+    }
+
+    pub(super) fn hash(&self) -> u32 {
+        self.hash
+    }
+
+    pub(super) fn has_key(&self, hash: u32, key: &[u8]) -> bool {
+        self.hash == hash && self.key() == key
+    }
+
+    /// Identifies the version among all that exist, without reading its bytes.
+    pub(super) fn address(&self) -> usize {
+        self.bytes.as_ptr().addr()
+    }
+
+    /// The length of the key and the value.
+    pub(super) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
+    /// The resident size of its allocation. jemalloc has four size classes per power of two.
+    pub(super) fn memory(&self) -> usize {
+        let bytes = ARC_BYTES + self.len();
+        bytes.next_multiple_of((bytes.next_power_of_two() / 8).clamp(16, 4096))
+    }
+
+    pub(super) fn is_written(&self) -> bool {
+        self.stamp & WRITTEN != 0
+    }
+
+    /// Whether the engine may lack it.
+    pub(super) fn is_dirty(&self) -> bool {
+        self.stamp & DIRTY != 0
+    }
+
+    pub(super) fn set_clean(&mut self) {
+        self.stamp &= !(DIRTY | FRESH);
+    }
+
+    /// Whether neither the engine nor an earlier generation has its key.
+    pub(super) fn is_fresh(&self) -> bool {
+        self.stamp & FRESH != 0
+    }
+
+    pub(super) fn set_fresh(&mut self) {
+        self.stamp |= FRESH;
+    }
+
+    pub(super) fn set_used(&mut self) {
+        self.stamp |= USED;
+    }
+
+    /// Whether it was used since the last call.
+    pub(super) fn take_used(&mut self) -> bool {
+        let used = self.stamp & USED != 0;
+        self.stamp &= !USED;
+        used
+    }
+}
