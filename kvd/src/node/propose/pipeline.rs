@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::env::Watched as _;
 use crate::node::core::Core;
 use crate::raft::apply::precomputed::Overlay;
 use crate::raft::apply::rehearsal::has_scripts;
@@ -105,7 +106,7 @@ impl Core {
         if tip.term != term || self.log.stats().last_index > tip.index {
             return None;
         }
-        let applied = self.machine.progress().borrow().index;
+        let applied = self.machine.progress().current().index;
         let overlays = self.machine.precomputed().overlays(applied, tip.index)?;
         Some(Predecessors { tip, overlays })
     }

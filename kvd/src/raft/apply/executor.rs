@@ -316,6 +316,7 @@ impl Executor {
     ) -> Result<(Finished, Progress), Stop> {
         // Notifications compare with the state before the entry.
         self.databases()?;
+        self.replay_work += computed.time;
         // It is shared while the next entry's scripts read it.
         let mut state = Arc::unwrap_or_clone(computed.state);
         state.progress.passed(entry);

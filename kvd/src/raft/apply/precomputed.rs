@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -23,6 +24,8 @@ pub(crate) struct Computed {
     pub(super) outcome: Outcome,
     /// Whether keyspace events were collected.
     pub(super) has_events: bool,
+    /// How long it took, with Lua: an upper bound for its replay.
+    pub(super) time: Duration,
 }
 
 /// The changes of one entry.

@@ -229,6 +229,7 @@ impl Rehearsal<'_> {
                 }),
                 outcome,
                 has_events,
+                time: began.elapsed(),
             });
         }
         Ok(prepared)
