@@ -1,7 +1,7 @@
 //! What a view or a collection reads from.
 
 use super::txn::ChangedPages;
-use crate::storage::{Flow, KeyCount, Memtable, Range, Read, Result, Stack};
+use crate::storage::{Flow, KeyCount, Memtable, Range, Read, Result, ShortKey, Stack};
 
 /// A base with a transaction's changes over it, or with none.
 ///
@@ -39,6 +39,10 @@ impl<'a> Source<'a> {
 }
 
 impl Read for Source<'_> {
+    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
+        self.stack.prefetch(keys);
+    }
+
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         self.stack.get(key, out)
     }

@@ -174,6 +174,23 @@ impl<'a> View<'a> {
         self.lookups.get()
     }
 
+    /// A hint that `keys` are about to be used.
+    pub(crate) fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        /// Hashing a longer key twice would cost more than the hint saves.
+        const PREFETCHED_KEY_BYTES_MAX: usize = 256;
+        let mut last: &[u8] = &[];
+        let is_worth = |key: &&'k [u8]| {
+            key.len() <= PREFETCHED_KEY_BYTES_MAX && std::mem::replace(&mut last, key) != *key
+        };
+        let engine_key = |key| {
+            encoding::record_key(self.state.epoch, key)
+                .as_slice()
+                .into()
+        };
+        self.read()
+            .prefetch(&mut keys.filter(is_worth).map(engine_key));
+    }
+
     /// The counters and the epoch.
     pub fn state(&self) -> &State {
         &self.state

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use super::table::{Table, Version};
+use super::table::Table;
 use super::{Engine, Flow, Range, Result};
 
 /// A full filter takes about 4% of the absent keys for present.
@@ -109,13 +109,9 @@ impl Filters {
         self.all().map(KeyFilter::memory).sum()
     }
 
-    /// Adds the keys that the engine is about to get.
-    pub(super) fn insert(&self, table: &Table, batch: &[Version]) {
-        for filter in self.all() {
-            for version in batch.iter().filter(|version| version.value().is_some()) {
-                filter.insert(table.hash(version.key()));
-            }
-        }
+    /// Adds a key that the engine is about to get.
+    pub(super) fn insert(&self, hash: u64) {
+        self.all().for_each(|filter| filter.insert(hash));
     }
 
     /// Builds as far as `absent_lookups` more have paid for, a filter of at most `bytes_max`.

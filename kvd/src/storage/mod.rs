@@ -39,6 +39,9 @@ pub use store::{Amount, Latest, ReadView, Store};
 pub(crate) use store::{Budget, Counters};
 pub use table::CacheCounts;
 
+/// An engine key that usually needs no allocation.
+pub(crate) type ShortKey = smallvec::SmallVec<[u8; 64]>;
+
 /// Reads of one ordered keyspace of byte strings.
 ///
 /// Callbacks get slices that live only during the call, and never call back into the same reader.
@@ -56,6 +59,10 @@ pub trait Read {
     ///
     /// The engine's own failure.
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()>;
+
+    /// A hint that these keys are about to be read or written. It has no visible effect.
+    #[doc(hidden)]
+    fn prefetch(&self, _keys: &mut dyn Iterator<Item = ShortKey>) {}
 
     /// The number of keys that `tally` counts.
     ///

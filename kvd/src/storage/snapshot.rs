@@ -4,8 +4,8 @@ use std::sync::{Arc, OnceLock};
 
 use super::key_filter::KeyFilter;
 use super::runs::{Keys, Run};
-use super::table::{Lease, Table, Version};
-use super::{Flow, Mark, Range, Read, Result};
+use super::table::{Lease, PREFETCH_KEYS, Table, Version};
+use super::{Flow, Mark, Range, Read, Result, ShortKey};
 
 /// Every reader of one state shares its snapshot.
 pub(super) struct Snapshot {
@@ -36,9 +36,34 @@ impl Snapshot {
     }
 
     /// `None` leaves the answer to the engine.
-    pub(super) fn version(&self, key: &[u8]) -> Option<Version> {
+    fn version(&self, key: &[u8]) -> Option<Version> {
         let hash = self.table.hash(key);
         self.table.peek(hash, key, self.sequence(), Version::clone)
+    }
+
+    pub(super) fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
+        let table = &self.table;
+        if table.is_worth_prefetching() {
+            let mut hashes = keys.map(|key| table.hash(&key) as u32).peekable();
+            while hashes.peek().is_some() {
+                table.prefetch(hashes.by_ref().take(PREFETCH_KEYS));
+            }
+        }
+    }
+
+    /// Visits the versions of the keys in `runs`, in key order, with their hashes.
+    pub(super) fn for_each_version(&self, runs: &[Arc<Run>], mut out: impl FnMut(u64, Version)) {
+        let (table, mut window) = (&self.table, Vec::with_capacity(PREFETCH_KEYS));
+        let mut keys = Keys::all(runs).map(|key| (table.hash(key), key)).peekable();
+        while keys.peek().is_some() {
+            window.extend(keys.by_ref().take(PREFETCH_KEYS));
+            table.prefetch(window.iter().map(|(hash, _)| *hash as u32));
+            for (hash, key) in window.drain(..) {
+                if let Some(version) = table.peek(hash, key, self.sequence(), Version::clone) {
+                    out(hash, version);
+                }
+            }
+        }
     }
 
     /// Scans this state. `base` is the engine at any moment from the flushed batch to this one.

@@ -7,7 +7,7 @@ use std::collections::{BinaryHeap, btree_map};
 use bytes::Bytes;
 
 use super::memtable_key::{LayerKey, SearchKey};
-use super::{Flow, KeyCount, Memtable, Range, Read, Result};
+use super::{Flow, KeyCount, Memtable, Range, Read, Result, ShortKey};
 
 /// How many entries of the base a range tombstone may hide in a row before the scan seeks past it.
 const HIDDEN_RUN_MAX: u32 = 16;
@@ -47,6 +47,10 @@ impl<L: AsRef<Memtable>> Read for Stack<'_, L> {
             }
         }
         self.base.get(key, out)
+    }
+
+    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
+        self.base.prefetch(keys);
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {

@@ -104,6 +104,24 @@ pub(super) fn run_group(
     Ok(replies)
 }
 
+/// Hints at the keys of an entry's commands. The first argument is nearly always one.
+pub(super) fn prefetch(groups: &[Group], txn: &mut Txn<'_>) {
+    for groups in groups.chunk_by(|a, b| a.db == b.db) {
+        let (mut all, mut args) = (groups.iter().map(Group::commands), Vec::new());
+        let mut commands = all.next();
+        let keys = std::iter::from_fn(|| {
+            loop {
+                match commands.as_mut()?.next_into(&mut args) {
+                    Ok(true) if args.len() > 1 => return Some(args[1]),
+                    Ok(true) => {}
+                    _ => commands = all.next(),
+                }
+            }
+        });
+        txn.in_database(groups[0].db, |txn| txn.view().prefetch(keys));
+    }
+}
+
 /// Whether `group` is the command that resets replicated time.
 pub(crate) fn resets_time(group: &Group) -> bool {
     let mut args = Vec::new();

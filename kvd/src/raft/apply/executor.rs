@@ -11,7 +11,7 @@ use openraft::EntryPayload;
 use tokio::time::Instant;
 
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
-use super::batch::{resets_time, run_command, run_group};
+use super::batch::{prefetch, resets_time, run_command, run_group};
 use super::checkpoints::replay_work;
 use super::notify::{Authored, Notifications};
 use super::position::Position;
@@ -488,6 +488,7 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
         |guard| guard.expiry_limit,
     );
     outcome.expired = progress.begin_entry(txn, index, stamp, limit)?;
+    prefetch(&groups, txn);
     for (ordinal, group) in groups.iter().enumerate() {
         let first_event = txn.event_count();
         let replies = run_group(

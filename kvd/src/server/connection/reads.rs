@@ -155,6 +155,10 @@ impl<S: Service> Connection<S> {
         order: &[Option<Reply>],
     ) -> Result<Ran, storage::Error> {
         let view = reading.database(self.db).map_err(failed)?;
+        if requests.len() > 1 {
+            let with_key = requests.iter().filter(|request| request.args.len() > 1);
+            view.prefetch(with_key.map(|request| &request.args[1][..]));
+        }
         let mut ran = Ran::default();
         let begin = self.socket.out.len();
         let mut left = requests.iter();

@@ -8,7 +8,7 @@ use std::sync::{Arc, MutexGuard};
 use super::Store;
 use crate::storage::before_images::{self, BeforeImages};
 use crate::storage::key_filter::Filters;
-use crate::storage::runs::{Keys, Run};
+use crate::storage::runs::Run;
 use crate::storage::snapshot::Snapshot;
 use crate::storage::table::Version;
 use crate::storage::{Error, ErrorKind, Feed, Flow, Mark, Memtable, Op, Range, Result};
@@ -29,11 +29,17 @@ impl Store {
             return Ok(0);
         };
         let mut versions = Vec::with_capacity(keys);
-        versions.extend(Keys::all(&runs).filter_map(|key| snapshot.version(key)));
+        let filters = self.filters();
+        snapshot.for_each_version(&runs, |hash, version| {
+            if version.value().is_some() {
+                filters.insert(hash);
+            }
+            versions.push(version);
+        });
+        drop(filters);
         let (table, sequence) = (snapshot.table.clone(), snapshot.sequence());
         let mark = snapshot.marked().clone();
         drop((snapshot, runs));
-        self.filters().insert(&table, &versions);
         let readers = self.wait_for_readers(sequence);
         crash_point!("store_taken");
         self.write_under(&readers, &batch_of(&versions), &mark)?;

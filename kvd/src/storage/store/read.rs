@@ -7,7 +7,7 @@ use super::pins::{Kind, Pin};
 use super::{Shared, Store};
 use crate::storage::before_images::SHORT_GETS;
 use crate::storage::snapshot::Snapshot;
-use crate::storage::{Engine, EngineView, Flow, Mark, Range, Read, Result};
+use crate::storage::{Engine, EngineView, Flow, Mark, Range, Read, Result, ShortKey};
 
 /// The versions that a reader may evict to make room.
 const TRIM_EFFORT: usize = 1024;
@@ -140,6 +140,10 @@ pub struct Latest<'a> {
 }
 
 impl Read for Latest<'_> {
+    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
+        self.snapshot.prefetch(keys);
+    }
+
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         let Store { engine, shared, .. } = self.store;
         shared.get_through(&self.snapshot, &**engine, key, out)
@@ -185,6 +189,12 @@ impl ReadView {
 }
 
 impl Read for ReadView {
+    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
+        if let Source::View(snapshot, _) | Source::Pinned { snapshot, .. } = &self.source {
+            snapshot.prefetch(keys);
+        }
+    }
+
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         match &self.source {
             Source::View(snapshot, view) => self.shared.get_through(snapshot, &**view, key, out),

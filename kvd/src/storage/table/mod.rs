@@ -7,6 +7,7 @@
 //! Any thread may look up and cache. Everything else needs the [`Retention`], which has one owner.
 
 mod eviction;
+mod prefetch;
 mod retention;
 mod version;
 
@@ -17,6 +18,7 @@ use std::sync::{Mutex, MutexGuard};
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
+pub(super) use self::prefetch::PREFETCH_KEYS;
 pub(super) use self::retention::{Lease, Retention};
 pub(super) use self::version::Version;
 
@@ -244,7 +246,10 @@ impl Table {
     /// Makes flushed versions clean, or removes them if they are not worth caching.
     pub(super) fn settle(&self, retention: &mut Retention, flushed: &[Version], caches: bool) {
         let mut clean = 0;
-        for version in flushed {
+        for (n, version) in flushed.iter().enumerate() {
+            if n % PREFETCH_KEYS == 0 {
+                self.prefetch(flushed[n..].iter().take(PREFETCH_KEYS).map(Version::hash));
+            }
             let shard = &mut *self.shard(version.hash());
             let is_same = |other: &Version| other.address() == version.address();
             let Ok(mut entry) = shard.newest.find_entry(spread(version.hash()), is_same) else {

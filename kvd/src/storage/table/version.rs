@@ -79,6 +79,15 @@ impl Version {
         self.bytes.as_ptr().addr()
     }
 
+    /// Reads a byte from each of its first cache lines.
+    pub(super) fn touch(&self) -> u8 {
+        let byte = |at: usize| self.bytes.get(at.min(self.len().saturating_sub(1)));
+        [0, 64, 128]
+            .into_iter()
+            .filter_map(byte)
+            .fold(0, |sum, byte| sum ^ byte)
+    }
+
     /// The length of the key and the value.
     pub(super) fn len(&self) -> usize {
         self.bytes.len()
