@@ -107,3 +107,19 @@ fn a_log_of_the_default_size_is_purged_after_a_checkpoint() {
         node.info_number("backend_replay_estimate_ms") == 0
     });
 }
+
+#[test]
+fn a_large_backlog_is_flushed_when_writes_pause() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    for engine in ["redb", "memory"] {
+        let mut node = Node::new(temp.path(), engine, engine);
+        node.start();
+        let mut mset = vec!["MSET".to_owned()];
+        mset.extend((0..20_000).flat_map(|n| [format!("key:{n}"), "x".to_owned()]));
+        assert_eq!(node.client().call(&mset), Reply::Ok);
+        until("the changes are flushed", || {
+            node.info_number("backend_waiting_changes") == 0
+        });
+    }
+}

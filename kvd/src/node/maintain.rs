@@ -153,7 +153,9 @@ impl Core {
             if flushed_changes != flushed.0 {
                 flushed = (flushed_changes, Instant::now());
             }
-            if is_trickle && (idle || flushed.1.elapsed() >= FLUSH_INTERVAL) {
+            // A volatile engine has no checkpoint that would flush a larger backlog.
+            let is_cheap = is_trickle || !durable_engine;
+            if is_cheap && (idle || flushed.1.elapsed() >= FLUSH_INTERVAL) {
                 self.machine.store_all().await;
                 flushed.1 = Instant::now();
             }
