@@ -46,7 +46,7 @@ fn config_set_changes_the_budget_and_loses_no_key() {
     assert_eq!(reply, Reply::Ok);
     assert_eq!(parameter(&node, "maxmemory"), Reply::bulk("16777216"));
     assert_eq!(node.info_number("maxmemory"), 16 << 20);
-    // The engine's cache and the process have 12 MiB.
+    // The engine's cache and the process have the rest.
     until("the table has shrunk", || {
         node.info_number("backend_table_bytes") <= 4 << 20
     });

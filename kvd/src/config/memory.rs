@@ -15,8 +15,8 @@ const CGROUP_PART: u64 = 2;
 /// The default where neither can be read.
 const UNKNOWN_DEFAULT: u64 = 1 << 30;
 
-/// The program, the log's cache and connections get this, or a quarter of a small budget.
-const PROCESS_BYTES: usize = 32 << 20;
+/// The program, the log's cache and connections get this, or half of a small budget.
+const PROCESS_BYTES: usize = 48 << 20;
 
 /// The table gets at least this, whatever the budget.
 const TABLE_BYTES_MIN: usize = 16 << 10;
@@ -62,7 +62,7 @@ impl MemoryPlan {
     /// The store's share. Explicit cache sizes hold even if they exceed the budget.
     pub(crate) fn store(&self, maxmemory: Option<usize>) -> Budget {
         let total = self.total(maxmemory);
-        let rest = total.saturating_sub(self.engine.saturating_add(PROCESS_BYTES.min(total / 4)));
+        let rest = total.saturating_sub(self.engine.saturating_add(PROCESS_BYTES.min(total / 2)));
         let rest = rest.max(total / 8).max(TABLE_BYTES_MIN);
         let fixed = self.read_cache.unwrap_or(0);
         let unflushed = rest.saturating_sub(fixed).clamp(rest / 4, rest / 3 * 2);
@@ -164,19 +164,19 @@ mod tests {
 
     #[test]
     fn a_small_budget_lowers_the_engines_default() {
-        assert_eq!(plan(&[("maxmemory", "1gb")]), ([960, 960, 640], vec![]));
+        assert_eq!(plan(&[("maxmemory", "1gb")]), ([944, 944, 629], vec![]));
         let lowered = vec![("cache_size".to_owned(), (16 * MIB).to_string())];
-        assert_eq!(plan(&[("maxmemory", "128mb")]), ([80, 80, 53], lowered));
+        assert_eq!(plan(&[("maxmemory", "128mb")]), ([64, 64, 42], lowered));
     }
 
     #[test]
     fn explicit_cache_sizes_hold() {
         let (sizes, options) =
             plan(&[("maxmemory", "256mb"), ("backend-opt", "cache-size=128MiB")]);
-        assert_eq!((sizes, options.len()), ([96, 96, 64], 1));
+        assert_eq!((sizes, options.len()), ([80, 80, 53], 1));
         let (sizes, _) = plan(&[("maxmemory", "128mb"), ("read-cache-bytes", "200mb")]);
-        assert_eq!(sizes, [220, 200, 20]);
+        assert_eq!(sizes, [216, 200, 16]);
         let (sizes, _) = plan(&[("maxmemory", "1gb"), ("read-cache-bytes", "0")]);
-        assert_eq!(sizes, [960, 0, 640]);
+        assert_eq!(sizes, [944, 0, 629]);
     }
 }

@@ -40,6 +40,9 @@ pub(crate) const LIMITS: Limits = Limits {
 /// With more sealed memtables than this, a write flushes them itself.
 const SEALED_MAX: usize = 3;
 
+/// A batch that exceeds both this and the memtable's size is ingested as tables.
+const TABLE_FROM_BYTES: u64 = 4 << 20;
+
 /// A batch of this many changes is ingested as tables, bypassing the memtable.
 pub(crate) const TABLE_FROM: usize = if cfg!(test) { 64 } else { 1 << 14 };
 
@@ -150,7 +153,13 @@ impl Store {
     /// applied.
     pub(crate) fn write(&self, batch: &[Op<'_>], mark: Option<&Mark>) -> Result<()> {
         self.background.check()?;
-        if batch.len() >= TABLE_FROM && self.write_tables(batch, mark)? {
+        let bytes = |op: &Op<'_>| match *op {
+            Op::Put(key, value) => key.len() + value.len(),
+            Op::Delete(_) | Op::DeleteRange(..) => 0,
+        };
+        let bytes = batch.iter().map(bytes).sum::<usize>() as u64;
+        let is_large = batch.len() >= TABLE_FROM || bytes > self.memory_bytes.max(TABLE_FROM_BYTES);
+        if is_large && self.write_tables(batch, mark)? {
             return Ok(());
         }
         let mut writing = Writing {
