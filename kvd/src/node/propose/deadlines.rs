@@ -30,26 +30,32 @@ impl Appended {
 /// Batches whose scripts run while an earlier entry is not committed. The sync of that entry may
 /// block the proposer's thread, so they wait where their deadlines are enforced.
 #[derive(Default)]
-pub(super) struct Parked(Mutex<Vec<Job>>);
+pub(super) struct Parked(Mutex<Option<Vec<Job>>>);
 
 impl Parked {
     /// Parks `jobs` until `wait` ends, and returns whether they are back. If one is overdue
     /// meanwhile, all are refused.
     pub(super) async fn during(&self, jobs: &mut Vec<Job>, wait: impl Future<Output = ()>) -> bool {
-        *self.lock() = std::mem::take(jobs);
+        *self.lock() = Some(std::mem::take(jobs));
         wait.await;
-        *jobs = std::mem::take(&mut self.lock());
+        *jobs = self.lock().take().unwrap_or_default();
         !jobs.is_empty()
     }
 
     fn expire(&self, is_overdue: impl Fn(&Job) -> bool) {
-        let mut jobs = self.lock();
-        if jobs.iter().any(is_overdue) {
-            refuse(std::mem::take(&mut jobs));
+        if let Some(jobs) = &mut *self.lock()
+            && jobs.iter().any(is_overdue)
+        {
+            refuse(std::mem::take(jobs));
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Job>> {
+    /// The wait ends before a script counts as slow, so a longer one is a stalled sync.
+    fn is_waiting(&self) -> bool {
+        self.lock().is_some()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Vec<Job>>> {
         self.0.lock().expect("no panic while held")
     }
 }
@@ -132,6 +138,7 @@ impl Core {
         }
         let (now, has_leader) = (Instant::now(), self.has_leader());
         let script_time = self.proposer.scripts.elapsed();
+        let script_time = script_time.filter(|_| !self.proposer.parked.is_waiting());
         let busy = script_time.and_then(|time| self.scripts.running.busy_after(time));
         let is_held_up = match self.leadership() {
             Leadership::Mine { .. } => script_time.is_some() || self.is_in_long_apply(),
