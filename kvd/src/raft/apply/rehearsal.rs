@@ -188,7 +188,7 @@ impl Rehearsal<'_> {
                 COMMANDS_PER_SCRIPT * groups.iter().map(Group::len).sum::<usize>(),
             ),
         };
-        let mut outcome = Outcome::new();
+        let (mut outcome, entry_began) = (Outcome::new(), Instant::now());
         outcome.expired = progress.begin_entry(&mut txn, index, self.stamp, guard.expiry_limit)?;
 
         let mut prepared = Prepared {
@@ -229,7 +229,7 @@ impl Rehearsal<'_> {
                 }),
                 outcome,
                 has_events,
-                time: began.elapsed(),
+                time: entry_began.elapsed(),
             });
         }
         Ok(prepared)
