@@ -43,7 +43,7 @@ for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => process.exi
 export async function startKvd(program) {
   const network = new Network();
   let [cutOff, killed] = [false, false];
-  // A peer connection starts with the ids of its ends; see docs/peer-protocol.md.
+  // A peer connection starts with the ids of its ends; see docs/internals/peer-protocol.md.
   let leaderId = Buffer.alloc(0);
   const nodes = [];
   for (const name of ["node0", "node1", "node2"]) {

@@ -1,7 +1,7 @@
 //! Cluster errors, and the outcome that each error prefix implies.
 //!
 //! Clients decide by the prefix whether a retry is safe. A command that has entered the log must
-//! therefore never get a prefix that means "not executed". See `docs/errors.md`.
+//! therefore never get a prefix that means "not executed". See `docs/develop/errors.md`.
 
 use crate::resp::Reply;
 
@@ -133,7 +133,7 @@ mod tests {
 
     #[test]
     fn the_page_has_every_prefix_and_every_text() {
-        let page = include_str!("../../docs/errors.md");
+        let page = include_str!("../../docs/develop/errors.md");
         for (prefix, fate) in PREFIXES {
             let row = page
                 .lines()

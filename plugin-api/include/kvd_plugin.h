@@ -19,8 +19,8 @@
  *     kvd plugin check ./libkvd_mine.so
  *     kvd --backend ./libkvd_mine.so ./node0
  *
- * plugins/journal/journal.c is a complete one. docs/plugins.md is the guide; what it says of the
- * contract holds here word for word.
+ * plugins/journal/journal.c is a complete one. docs/plugins/guide.md is the guide; what it says of
+ * the contract holds here word for word.
  *
  * The contract. An engine is one map from bytes to bytes, ordered as memcmp orders (a prefix comes
  * first), and a mark that belongs to it: a number that never falls, and up to 64 KiB of bytes that

@@ -234,7 +234,7 @@ fn ride(nodes: &[Node]) {
     });
 }
 
-/// What a client does by itself, whatever the server: see docs/clients.md.
+/// What a client does by itself, whatever the server: see docs/develop/clients.md.
 fn is_own_limit(name: &str, error: &str) -> bool {
     match name {
         "node-redis" | "node-redis-cluster" => error.contains("Socket closed unexpectedly"),

@@ -65,7 +65,7 @@ impl Clients {
     }
 }
 
-/// redis-rs's cluster client, with the settings of docs/clients.md.
+/// redis-rs's cluster client, with the settings of docs/develop/clients.md.
 fn redis_rs(nodes: &[Node]) -> Output {
     let client =
         ClusterClient::builder(nodes.iter().map(|node| format!("redis://{}", node.addr())))

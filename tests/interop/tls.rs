@@ -21,9 +21,9 @@ fn shell(dir: &Path, script: &str) -> String {
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
 }
 
-/// Runs the first example of docs/tls.md.
+/// Runs the first example of docs/operate/tls.md.
 fn create_certificates(dir: &Path) {
-    let page = fs::read_to_string(repository().join("docs/tls.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/operate/tls.md")).unwrap();
     shell(
         dir,
         page.split("```")

@@ -2,8 +2,9 @@
 //! node to each other.
 //!
 //! A node is reached through its proxy, which it announces as its own address. Who dials is read
-//! from the first frame of a connection (see docs/peer-protocol.md), so what is held can be told
-//! by both ends. TLS hides that frame, so such a node dials from its own [`source_address`].
+//! from the first frame of a connection (see docs/internals/peer-protocol.md), so what is held
+//! can be told by both ends. TLS hides that frame, so such a node dials from its own
+//! [`source_address`].
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};

@@ -80,7 +80,7 @@ fn alerts_dashboard_and_manual_name_only_metrics_that_exist() {
     for file in [
         "deploy/prometheus/alerts.yml",
         "deploy/grafana/kvd.json",
-        "docs/monitoring.md",
+        "docs/operate/monitoring.md",
     ] {
         let content = std::fs::read_to_string(repository().join(file)).unwrap();
         let used: BTreeSet<_> = content

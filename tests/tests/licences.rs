@@ -1,5 +1,5 @@
-//! Licences beyond MIT and Apache-2.0 are known: `docs/licences.md` lists each crate that has one,
-//! of the workspace and of the benchmarks.
+//! Licences beyond MIT and Apache-2.0 are known: `docs/reference/licences.md` lists each crate
+//! that has one, of the workspace and of the benchmarks.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -70,7 +70,7 @@ fn choices_are_told_from_obligations() {
 
 #[test]
 fn every_other_licence_in_the_tree_is_listed() {
-    let page = fs::read_to_string(repository().join("docs/licences.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/reference/licences.md")).unwrap();
     let listed: BTreeSet<(String, String)> = page
         .lines()
         .filter_map(|line| line.strip_prefix("| `"))
@@ -83,7 +83,10 @@ fn every_other_licence_in_the_tree_is_listed() {
     found.extend(others("bench/Cargo.toml"));
     found.extend(others("plugins/lmdb/Cargo.toml"));
     let missing: Vec<_> = found.difference(&listed).collect();
-    assert!(missing.is_empty(), "not in docs/licences.md: {missing:?}");
+    assert!(
+        missing.is_empty(),
+        "not in docs/reference/licences.md: {missing:?}"
+    );
     let gone: Vec<_> = listed.difference(&found).collect();
     assert!(gone.is_empty(), "no longer in the tree: {gone:?}");
 }

@@ -759,7 +759,7 @@ fn an_engine_and_the_interface_are_measured() {
 fn the_guide_says_what_is_true() {
     let _shared = shared();
     built();
-    let page = fs::read_to_string(repository().join("docs/plugins.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/plugins/guide.md")).unwrap();
     let mut commands = 0;
     for line in page.lines() {
         let line = line.trim_start_matches("$ ");

@@ -17,7 +17,10 @@ reads. *Write* commands go through the Raft log and are on a majority's disks be
 The others act on the connection, the node or the cluster.
 ";
 
-/// The page `docs/commands.md`.
+/// Commands whose `since` is a version of Valkey.
+const FROM_VALKEY: [&str; 3] = ["client|capa", "delifeq", "msetex"];
+
+/// The page `docs/reference/commands.md`.
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
     for (family, _, title) in FAMILIES {
@@ -51,6 +54,7 @@ fn entry(spec: &Spec, page: &mut String) {
     };
     let origin = match spec.since.split_once(' ') {
         Some((_, version)) => format!("kvd {version}"),
+        None if FROM_VALKEY.contains(&spec.name) => format!("Valkey {}", spec.since),
         None => format!("Redis {}", spec.since),
     };
     write!(
@@ -69,14 +73,14 @@ mod tests {
 
     #[test]
     fn the_page_is_that_of_the_table() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/commands.md");
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/commands.md");
         if std::env::var_os("KVD_UPDATE_DOCS").is_some() {
             std::fs::write(path, reference()).expect("the page is writable");
         }
         let page = std::fs::read_to_string(path).expect("the page is there");
         assert!(
             page == reference(),
-            "KVD_UPDATE_DOCS=1 rewrites docs/commands.md"
+            "KVD_UPDATE_DOCS=1 rewrites docs/reference/commands.md"
         );
     }
 

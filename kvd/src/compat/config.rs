@@ -1,7 +1,10 @@
 //! The command-line types of release 0.1.0. They cannot grow, so the binary has its own, and
 //! [`Config::new`] passes their values to the settings table.
 
-#![allow(missing_docs, reason = "docs/configuration.md describes each flag")]
+#![allow(
+    missing_docs,
+    reason = "docs/reference/configuration.md describes each flag"
+)]
 
 use std::ffi::OsString;
 use std::path::PathBuf;

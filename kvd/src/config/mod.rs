@@ -2,7 +2,7 @@
 //!
 //! Each setting is one row in `table.rs`. The row defines the flag `--some-name`, the variable
 //! `KVD_SOME_NAME`, the file key and CONFIG parameter `some-name`, and the entry in
-//! `docs/configuration.md`.
+//! `docs/reference/configuration.md`.
 //!
 //! ```
 //! use kvd::config::{NodeConfig, Sources};

@@ -1,4 +1,4 @@
-//! Generates the tables of `docs/configuration.md` from the settings table.
+//! Generates the tables of `docs/reference/configuration.md` from the settings table.
 
 use super::Setting;
 use super::setting::Attribute;
@@ -31,7 +31,10 @@ fn tables() -> String {
 
 #[test]
 fn the_reference_page_matches_the_table() {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../docs/reference/configuration.md"
+    );
     let page = std::fs::read_to_string(path).unwrap();
     let (prose, generated) = page.split_once(MARKER).expect("the page has the marker");
     if std::env::var_os("KVD_UPDATE_DOCS").is_some() {
@@ -39,6 +42,6 @@ fn the_reference_page_matches_the_table() {
     }
     assert!(
         generated == tables(),
-        "KVD_UPDATE_DOCS=1 rewrites docs/configuration.md"
+        "KVD_UPDATE_DOCS=1 rewrites docs/reference/configuration.md"
     );
 }

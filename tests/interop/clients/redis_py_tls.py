@@ -1,4 +1,4 @@
-"""redis-py over TLS, with the files of docs/tls.md in the working directory."""
+"""redis-py over TLS, with the files of docs/operate/tls.md in the working directory."""
 
 import os
 import sys

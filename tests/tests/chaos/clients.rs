@@ -75,7 +75,7 @@ impl<'a> Shared<'a> {
     }
 }
 
-/// A key that one client alone counts up, each time once however often it asks (docs/exactly-once.md).
+/// A key that a single client increments with `ONCE` (docs/develop/errors.md).
 struct Counter {
     key: String,
     token: Option<String>,

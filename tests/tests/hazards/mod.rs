@@ -1,4 +1,4 @@
-//! Regression tests for known bugs of other Raft systems, listed in `docs/hazards.md`.
+//! Regression tests for known bugs of other Raft systems, listed in `docs/internals/hazards.md`.
 
 mod openraft;
 mod page;

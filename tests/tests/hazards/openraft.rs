@@ -1,4 +1,4 @@
-//! Pitfalls that openraft leaves to its user, listed in `docs/hazards.md`.
+//! Pitfalls that openraft leaves to its user, listed in `docs/internals/hazards.md`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

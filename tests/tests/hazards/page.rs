@@ -1,4 +1,4 @@
-//! Every row of `docs/hazards.md` names tests that exist.
+//! Every row of `docs/internals/hazards.md` names tests that exist.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -64,7 +64,7 @@ fn quoted(cell: &str) -> Vec<&str> {
 
 #[test]
 fn each_hazard_names_tests_that_there_are() {
-    let page = fs::read_to_string(repository().join("docs/hazards.md")).unwrap();
+    let page = fs::read_to_string(repository().join("docs/internals/hazards.md")).unwrap();
     let (tests, plants) = (tests(), plants());
     assert!(tests.len() > 300, "{} tests were found", tests.len());
     assert!(plants.len() > 9, "{plants:?}");

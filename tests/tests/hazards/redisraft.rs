@@ -1,4 +1,4 @@
-//! The bugs that Jepsen found in RedisRaft, listed in `docs/hazards.md`.
+//! The bugs that Jepsen found in RedisRaft, listed in `docs/internals/hazards.md`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! The records in the steps of an import. They are logged; see docs/log-format.md.
+//! The records in the steps of an import. They are logged; see docs/internals/log-format.md.
 //!
 //! The importer decodes the RDB file, so a new RDB version needs no feature level, and a collection can
 //! be cut after any item.

@@ -6,7 +6,7 @@
 //!            < floor/4           the ballast is released, so that deletes still find room
 //! ```
 //!
-//! The reserve is the working space that the engine asks for. See docs/disk-space.md.
+//! The reserve is the working space that the engine asks for. See docs/operate/sizing.md.
 
 mod ballast;
 mod budget;

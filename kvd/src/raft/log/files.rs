@@ -1,4 +1,4 @@
-//! A journal in files, in the format of the `raft-log` crate (docs/log-format.md).
+//! A journal in files, in the format of the `raft-log` crate (docs/internals/log-format.md).
 //!
 //! Records are buffered until a flush, which writes them on the caller's thread. The sync runs
 //! there or on a dedicated thread. The crate's own writer is not used, since its two thread

@@ -1,4 +1,5 @@
-//! The sections of INFO. docs/monitoring.md lists the fields whose meaning differs from Redis's.
+//! The sections of INFO. docs/operate/monitoring.md lists the fields whose meaning differs from
+//! Redis's.
 
 mod memory_stats;
 mod usage;

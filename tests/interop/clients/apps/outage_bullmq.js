@@ -13,7 +13,7 @@ const nodes = process.env.SENTINEL_PORTS.split(" ").map((port) => ({
   port: Number(port),
 }));
 
-// As in docs/clients.md.
+// As in docs/develop/clients.md.
 const timeouts = hasTimeouts && { connectTimeout: 2000, socketTimeout: 12_000 };
 const sentinelTimeouts = hasTimeouts && { sentinelCommandTimeout: 3000 };
 

@@ -19,7 +19,7 @@ app.conf.broker_transport_options = {"master_name": "mymaster"}
 app.conf.result_backend_transport_options = {"master_name": "mymaster"}
 
 if HAS_TIMEOUTS:
-    # As in docs/clients.md.
+    # As in docs/develop/clients.md.
     timeouts = {"socket_connect_timeout": 2, "socket_timeout": 3}
     brief = {"socket_connect_timeout": 0.5, "socket_timeout": 0.5}
     discovery = {"master_name": "mymaster", "sentinel_kwargs": brief}

@@ -10,7 +10,7 @@ const rootNodes = process.env.SENTINEL_PORTS.split(" ").map((port) => ({
 }));
 const report = (error) => process.stdout.write(`${new Date().toISOString()} ${error}\n`);
 
-// As in docs/clients.md.
+// As in docs/develop/clients.md.
 function connect() {
   const defaults = { socket: { connectTimeout: 2000, socketTimeout: 5000 }, pingInterval: 1000 };
   return createCluster({ rootNodes, defaults }).on("error", report).connect();

@@ -10,7 +10,7 @@ from redis.cluster import ClusterNode, RedisCluster
 from redis.exceptions import RedisClusterException
 from support import SENTINELS, repeat
 
-# As in docs/clients.md.
+# As in docs/develop/clients.md.
 TIMEOUTS = {"socket_connect_timeout": 2, "socket_timeout": 3}
 
 
