@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_does_not_know_the_starts_of_its_original() {
+    fn a_copy_lacks_later_incarnations_of_its_original() {
         let random = Random::from_seed(1);
         let mut original = started(3, &random);
         let mut copy = original.clone();
@@ -121,7 +121,7 @@ mod tests {
 
     /// One that a supervisor started again and again while its peers did not hear of it.
     #[test]
-    fn who_has_started_too_often_is_no_copy() {
+    fn a_trimmed_history_is_not_mistaken_for_a_copy() {
         let random = Random::from_seed(1);
         let mut starts = started(3, &random);
         let seen = starts.latest().unwrap();
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_starts_are_kept_and_survive_the_wire() {
+    fn incarnations_are_bounded_and_round_trip() {
         let random = Random::from_seed(1);
         for times in [0, 1, 7, 1000] {
             let starts = started(times, &random);

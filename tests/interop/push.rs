@@ -246,7 +246,7 @@ fn hear(addr: &str, talk: Talk) -> Vec<Vec<Reply>> {
 }
 
 #[test]
-fn clients_are_told_what_redis_tells_them() {
+fn push_messages_match_redis() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let redis = Redis::start(temp.path());

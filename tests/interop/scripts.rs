@@ -6,7 +6,7 @@ use kvd_tests::scripts::replay;
 use crate::programs::Redis;
 
 #[test]
-fn redis_answers_the_same_scripts_the_same() {
+fn redis_replies_match_the_scripts() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let redis = Redis::start(temp.path());

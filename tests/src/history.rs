@@ -455,7 +455,7 @@ mod tests {
     }
 
     #[test]
-    fn histories_that_one_copy_could_give_are_accepted() {
+    fn linearizable_histories_are_accepted() {
         let incr = |sum: &str, began, ended| call(Op::Incr, began, ended, Some(sum));
         for good in [
             vec![],
@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn histories_that_no_single_copy_gives_are_refused() {
+    fn non_linearizable_histories_are_refused() {
         let incr = |sum: &str, began, ended| call(Op::Incr, began, ended, Some(sum));
         for bad in [
             // A stale read.
@@ -544,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn what_takes_too_long_is_undecided_and_no_success() {
+    fn an_exhausted_search_fails_as_undecided() {
         // Each of these may be the last, after any set of the others.
         let mut calls: Vec<Call> = (0..40).map(|n| set(&n.to_string(), n, 100 + n)).collect();
         calls.push(get(Some("nothing of it"), 200, 201));
@@ -574,7 +574,7 @@ mod tests {
     }
 
     #[test]
-    fn many_counts_of_unknown_outcome_are_decided() {
+    fn many_increments_of_unknown_outcome_are_decided() {
         let mut calls: Vec<Call> = (0..60).map(|n| unknown(Op::Incr, n)).collect();
         calls.push(get(Some("30"), 100, 101));
         calls.push(call(Op::Incr, 102, 103, Some("40")));

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn time_counts_by_the_share_of_cpu_that_was_given() {
+    fn elapsed_time_is_scaled_by_the_cpu_share() {
         let second = Duration::from_secs(1);
         let before = looked(&[(1, 500, 100)]);
         // Idle, busy and alone, and a fifth of what was asked for.
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_is_seen_to_run() {
+    fn cpu_time_of_this_process_is_measured() {
         let mut before = threads();
         let mut patience = Patience::new(Duration::from_secs(3600));
         let until = Instant::now() + LOOK_EVERY;

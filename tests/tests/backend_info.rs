@@ -13,7 +13,7 @@ fn part(line: &str, name: &str) -> f64 {
 }
 
 #[test]
-fn info_says_what_the_engine_is_how_it_was_set_up_and_what_its_calls_cost() {
+fn info_reports_engine_identity_options_and_call_times() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let flags = ["--backend-opt", "cache_size=8MiB"];

@@ -55,7 +55,7 @@ fn said(args: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn the_example_in_c_keeps_the_contract() {
+fn the_c_example_passes_plugin_check() {
     let _shared = shared();
     let library = journal().to_str().unwrap();
     let (code, said) = said(&["plugin", "check", library, "--quick", "--crash", "5"]);
@@ -77,7 +77,7 @@ fn the_example_in_c_keeps_the_contract() {
 
 /// The journal is written anew in nearly every sync, also in the moment of a kill.
 #[test]
-fn the_example_in_c_keeps_its_promises_when_its_journal_is_short() {
+fn the_c_example_passes_plugin_check_with_zero_slack() {
     let _shared = shared();
     let library = journal().to_str().unwrap();
     let check = ["plugin", "check", library, "--quick", "--crash", "5"];
@@ -87,7 +87,7 @@ fn the_example_in_c_keeps_its_promises_when_its_journal_is_short() {
 
 /// Both are a record that is not whole: what tells them apart is how far the journal was synced.
 #[test]
-fn the_example_in_c_refuses_damage_and_cuts_a_torn_end_off() {
+fn the_c_example_refuses_corruption_and_truncates_a_torn_tail() {
     let _alone = alone();
     let plugin = Plugin::load(journal()).unwrap();
     let temp = tempfile::tempdir().unwrap();
@@ -123,7 +123,7 @@ fn the_example_in_c_refuses_damage_and_cuts_a_torn_end_off() {
 }
 
 #[test]
-fn a_library_in_c_says_what_it_is() {
+fn plugin_info_describes_a_c_library() {
     let _shared = shared();
     let library = journal().to_str().unwrap();
     let (code, told) = said(&["plugin", "info", library]);
@@ -161,7 +161,7 @@ fn a_library_in_c_says_what_it_is() {
 }
 
 #[test]
-fn a_node_runs_on_an_engine_in_c() {
+fn a_node_runs_on_a_c_engine() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node", journal().to_str().unwrap());
@@ -201,7 +201,7 @@ fn a_node_runs_on_an_engine_in_c() {
 }
 
 #[test]
-fn a_bad_table_is_refused_in_one_line() {
+fn a_bad_function_table_is_refused_in_one_line() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("node");
@@ -253,7 +253,7 @@ fn a_bad_table_is_refused_in_one_line() {
 
 /// Before anything is made: an engine that stops at some entry stops there again at each start.
 #[test]
-fn an_engine_that_stores_less_than_its_node_may_be_given_is_refused_when_it_is_loaded() {
+fn an_engine_with_too_low_limits_is_refused_at_load() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("node");
@@ -315,7 +315,7 @@ fn an_engine_that_stores_less_than_its_node_may_be_given_is_refused_when_it_is_l
 }
 
 #[test]
-fn what_an_engine_in_c_does_wrong_is_contained_and_named() {
+fn contract_violations_of_a_c_engine_are_contained_and_reported() {
     let _shared = shared();
     let library = rogue().to_str().unwrap();
     let (code, told) = said(&["plugin", "check", library, "--quick", "--crash=0"]);
@@ -375,7 +375,7 @@ fn what_an_engine_in_c_does_wrong_is_contained_and_named() {
 
 /// What the engine says reaches the node's log, and what it breaks ends the node in order.
 #[test]
-fn a_node_hears_an_engine_in_c_and_ends_in_order_when_it_lies() {
+fn a_node_logs_for_a_c_engine_and_exits_on_a_contract_violation() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let library = rogue().to_str().unwrap();

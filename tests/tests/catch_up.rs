@@ -49,7 +49,7 @@ fn write_beyond(nodes: &[Node], index: u64) {
 }
 
 #[test]
-fn a_member_that_was_away_while_the_log_was_cut_catches_up_by_a_snapshot() {
+fn a_member_catches_up_by_snapshot_after_a_purge() {
     let _shared = shared();
     for backends in variants(
         &[["sled", "sled", "memory"], ["fjall", "fjall", "redb"]],
@@ -229,29 +229,29 @@ fn comes_back_after_kills_at_steps(backend: &str, kills: usize) {
 }
 
 #[test]
-fn a_node_on_redb_comes_back_after_kills_at_steps_of_an_installation() {
+fn redb_recovers_from_kills_during_snapshot_install() {
     comes_back_after_kills_at_steps("redb", rounds(4, usize::MAX));
 }
 
 #[test]
-fn a_node_on_sled_comes_back_after_kills_at_steps_of_an_installation() {
+fn sled_recovers_from_kills_during_snapshot_install() {
     comes_back_after_kills_at_steps("sled", rounds(2, 100));
 }
 
 #[test]
-fn a_node_on_fjall_comes_back_after_kills_at_steps_of_an_installation() {
+fn fjall_recovers_from_kills_during_snapshot_install() {
     comes_back_after_kills_at_steps("fjall", rounds(2, 100));
 }
 
 #[test]
-fn a_volatile_node_comes_back_after_kills_at_steps_of_an_installation() {
+fn a_volatile_engine_recovers_from_kills_during_snapshot_install() {
     comes_back_after_kills_at_steps("memory", rounds(2, 100));
 }
 
 /// Each entry is longer than the log may be, so each is due to be cut once it is durable. A cut that
 /// falls between an entry's arrival and its application stops before it: one of a few must not.
 #[test]
-fn a_cut_goes_as_far_as_the_durable_state_and_not_as_the_one_of_the_cut_before() {
+fn a_purge_reaches_the_latest_durable_state() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let node = small_logs(temp.path(), &["redb"]).remove(0);

@@ -34,7 +34,7 @@ fn ttl_ms(client: &mut Client, key: &str) -> i64 {
 }
 
 #[test]
-fn a_members_clock_that_is_off_is_said_and_expires_nothing() {
+fn a_skewed_member_clock_is_logged_and_expires_nothing() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..3).map(|n| node(temp.path(), n)).collect();
@@ -64,7 +64,7 @@ fn a_members_clock_that_is_off_is_said_and_expires_nothing() {
 }
 
 #[test]
-fn a_leaders_clock_that_jumps_neither_expires_the_world_nor_stops_time() {
+fn a_leader_clock_jump_neither_expires_keys_early_nor_stops_expiry() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..3).map(|n| node(temp.path(), n)).collect();
@@ -117,7 +117,7 @@ fn set_for_an_hour(node: &Node) {
 }
 
 #[test]
-fn time_is_right_at_once_after_downtime_and_after_a_suspension() {
+fn time_catches_up_after_downtime_or_suspension() {
     let _alone = alone();
     for count in [1, 3] {
         let temp = tempfile::tempdir().unwrap();
@@ -155,7 +155,7 @@ fn time_is_right_at_once_after_downtime_and_after_a_suspension() {
 }
 
 #[test]
-fn a_sole_voter_takes_a_step_above_its_cap_only_when_told_to() {
+fn a_clock_step_above_the_cap_needs_resettime_on_a_sole_voter() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let mut node = node(temp.path(), 0).with(&["--max-clock-step", "1h"]);
@@ -171,7 +171,7 @@ fn a_sole_voter_takes_a_step_above_its_cap_only_when_told_to() {
 }
 
 #[test]
-fn a_wrong_step_is_taken_back_for_good() {
+fn resettime_permanently_undoes_a_wrong_clock_step() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..2).map(|n| node(temp.path(), n)).collect();

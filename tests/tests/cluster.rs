@@ -24,7 +24,7 @@ fn three_members_serve_reads_and_writes_on_every_node() {
 }
 
 #[test]
-fn joining_again_is_no_error_and_a_node_with_data_is_refused() {
+fn join_is_idempotent_and_refuses_a_node_with_data() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb"]);
@@ -45,7 +45,7 @@ fn joining_again_is_no_error_and_a_node_with_data_is_refused() {
 }
 
 #[test]
-fn the_loss_of_the_leader_loses_nothing() {
+fn acknowledged_writes_survive_a_leader_kill() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -76,7 +76,7 @@ fn the_loss_of_the_leader_loses_nothing() {
 }
 
 #[test]
-fn wait_tells_how_many_other_members_hold_the_write() {
+fn wait_counts_the_other_members_that_have_the_write() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "sled", "memory"]);
@@ -108,7 +108,7 @@ fn member_lines(client: &mut Client) -> Vec<String> {
 }
 
 #[test]
-fn a_member_that_is_gone_is_shown_as_failed_by_every_other_one() {
+fn every_member_reports_a_dead_member_as_failed() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -138,7 +138,7 @@ fn a_member_that_is_gone_is_shown_as_failed_by_every_other_one() {
 }
 
 #[test]
-fn a_leader_that_is_gone_is_named_to_nobody() {
+fn a_node_without_a_quorum_reports_no_leader() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -170,7 +170,7 @@ fn a_leader_that_is_gone_is_named_to_nobody() {
 }
 
 #[test]
-fn leadership_moves_by_command_and_reads_and_writes_go_on() {
+fn reads_and_writes_continue_after_a_leadership_transfer() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -207,7 +207,7 @@ fn leadership_moves_by_command_and_reads_and_writes_go_on() {
 }
 
 #[test]
-fn members_come_and_go_by_the_commands_of_redisraft() {
+fn redisraft_commands_add_and_remove_members() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb"]);
@@ -245,7 +245,7 @@ fn members_come_and_go_by_the_commands_of_redisraft() {
 }
 
 #[test]
-fn nodes_that_wait_found_a_cluster_and_enter_it_by_the_commands_of_redisraft() {
+fn redisraft_commands_bootstrap_and_join_a_cluster() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = ["node0", "node1"]
@@ -277,7 +277,7 @@ fn nodes_that_wait_found_a_cluster_and_enter_it_by_the_commands_of_redisraft() {
 }
 
 #[test]
-fn local_reads_go_on_without_a_leader_unless_their_age_is_limited() {
+fn local_reads_need_no_leader_unless_staleness_is_limited() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = ["node0", "node1", "node2"].map(|name| Node::new(temp.path(), name, "redb"));
@@ -310,7 +310,7 @@ fn local_reads_go_on_without_a_leader_unless_their_age_is_limited() {
 }
 
 #[test]
-fn a_command_that_is_sent_again_with_a_token_counts_once_also_after_a_failover() {
+fn a_retry_with_a_token_applies_once_across_a_failover() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "memory", "sled"]);
@@ -348,7 +348,7 @@ fn a_command_that_is_sent_again_with_a_token_counts_once_also_after_a_failover()
 }
 
 #[test]
-fn a_member_without_a_vote_serves_reads_and_counts_for_no_majority() {
+fn a_learner_serves_reads_and_does_not_count_for_quorum() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb"]);
@@ -381,7 +381,7 @@ fn a_member_without_a_vote_serves_reads_and_counts_for_no_majority() {
 }
 
 #[test]
-fn nodes_that_are_told_to_join_are_taken_in_without_a_command() {
+fn the_join_flag_adds_a_node_without_a_command() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let first = Node::new(temp.path(), "node0", "redb");
@@ -409,7 +409,7 @@ fn nodes_that_are_told_to_join_are_taken_in_without_a_command() {
 }
 
 #[test]
-fn a_cluster_is_born_of_the_list_of_its_members() {
+fn a_cluster_bootstraps_from_its_initial_members() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = ["c", "a", "b"]
@@ -446,7 +446,7 @@ fn a_cluster_is_born_of_the_list_of_its_members() {
 }
 
 #[test]
-fn a_member_that_comes_back_at_other_addresses_is_found_there() {
+fn a_member_can_restart_at_new_addresses() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -477,7 +477,7 @@ fn a_member_that_comes_back_at_other_addresses_is_found_there() {
 }
 
 #[test]
-fn members_find_each_other_where_most_or_all_have_moved_at_once() {
+fn members_reconnect_after_most_or_all_change_address() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -524,7 +524,7 @@ fn members_find_each_other_where_most_or_all_have_moved_at_once() {
 /// A leader that trusted a lease would answer from memory: the voter that it counted on has
 /// restarted, forgotten the lease, and elected another one.
 #[test]
-fn a_leader_that_was_paused_answers_no_read_from_before_although_a_voter_restarted() {
+fn a_paused_leader_serves_no_stale_read_after_a_voter_restart() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -550,7 +550,7 @@ fn a_leader_that_was_paused_answers_no_read_from_before_although_a_voter_restart
 }
 
 #[test]
-fn a_member_stays_where_its_join_said_whatever_it_calls_itself() {
+fn the_address_in_join_overrides_the_members_own() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut first = Node::new(temp.path(), "node0", "redb");
@@ -584,7 +584,7 @@ fn a_member_stays_where_its_join_said_whatever_it_calls_itself() {
 }
 
 #[test]
-fn the_phases_of_a_write_are_told_apart() {
+fn info_reports_each_phase_of_a_write() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "sled", "memory"]);
@@ -625,7 +625,7 @@ fn the_phases_of_a_write_are_told_apart() {
 /// A cluster of one reads without asking anyone. That ends before another voter could have
 /// committed something, and begins again when the last other voter is out.
 #[test]
-fn a_node_reads_on_its_own_only_while_it_is_the_only_voter() {
+fn only_a_sole_voter_reads_without_a_quorum_check() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = vec![Node::new(temp.path(), "node0", "memory").with(&["--hold", "1000"])];

@@ -7,7 +7,7 @@ use kvd_tests::scripts::replay;
 use kvd_tests::{Node, alone, shared, until};
 
 #[test]
-fn a_node_answers_every_script_as_redis_does() {
+fn node_replies_match_the_scripts() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
@@ -18,7 +18,7 @@ fn a_node_answers_every_script_as_redis_does() {
 }
 
 #[test]
-fn an_expired_key_is_gone_everywhere_without_anyone_asking() {
+fn active_expiry_removes_a_key_on_every_member() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = kvd_tests::cluster(temp.path(), &["redb", "sled"]);

@@ -54,7 +54,7 @@ fn assert_has_key_0(node: &Node) {
 }
 
 #[test]
-fn space_is_returned_however_the_keys_went() {
+fn space_is_reclaimed_after_delete_expiry_or_overwrite() {
     let _alone = alone();
     let remove_by = |backend, command, args: &[&[u8]]| {
         let temp = tempfile::tempdir().unwrap();

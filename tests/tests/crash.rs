@@ -237,7 +237,7 @@ fn acknowledged_writes_survive_crashes_on_mixed_engines() {
 }
 
 #[test]
-fn an_error_that_says_it_did_not_happen_never_hides_a_write() {
+fn a_definitely_refused_write_is_never_applied() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..3)

@@ -119,7 +119,7 @@ fn every_type_survives_a_snapshot_a_crash_and_a_backup_on_mixed_engines() {
 }
 
 #[test]
-fn the_space_of_a_collection_is_returned_however_its_key_went() {
+fn collection_space_is_reclaimed_after_any_kind_of_removal() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb"]);

@@ -44,7 +44,7 @@ fn a_nearly_full_disk_refuses_what_grows_and_recovers_without_a_restart() {
 }
 
 #[test]
-fn a_follower_whose_disk_is_full_is_left_behind_and_comes_level_later() {
+fn a_follower_with_a_full_disk_lags_and_catches_up_later() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let filler = temp.path().join("filler");

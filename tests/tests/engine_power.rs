@@ -51,7 +51,7 @@ fn keeps(root: &Path, library: &str, promised: u64) -> bool {
 }
 
 #[test]
-fn a_disk_that_lies_about_syncs_loses_what_engines_promised() {
+fn ignored_syncs_are_detected_as_engine_data_loss() {
     let _shared = shared();
     let shim = Shim::build().unwrap();
     for engine in ["redb", "sled", "fjall"] {

@@ -64,7 +64,7 @@ fn a_write_waits_for_the_next_leader_after_a_kill_or_a_handover() {
 /// Checkpoints and log purges, a few each second: the time to the next leader must not hang on
 /// them.
 #[test]
-fn a_write_waits_no_longer_for_the_next_leader_while_logs_are_cut() {
+fn a_write_waits_for_the_next_leader_during_log_purges() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..3)

@@ -99,7 +99,7 @@ fn serves(library: &Path, more: &[&str]) -> (String, String) {
 }
 
 #[test]
-fn a_plugin_of_the_first_release_keeps_the_contract_and_serves() {
+fn a_first_release_plugin_passes_the_check_and_serves() {
     let _shared = shared();
     is_accepted(first(), "first");
     let (info, log) = serves(first(), &["--backend-opt=label=of old"]);
@@ -108,7 +108,7 @@ fn a_plugin_of_the_first_release_keeps_the_contract_and_serves() {
 }
 
 #[test]
-fn a_plugin_in_c_of_the_first_release_keeps_the_contract_and_serves() {
+fn a_first_release_c_plugin_passes_the_check_and_serves() {
     let _shared = shared();
     is_accepted(first_c(), "first-c");
     let (info, log) = serves(first_c(), &[]);
@@ -118,7 +118,7 @@ fn a_plugin_in_c_of_the_first_release_keeps_the_contract_and_serves() {
 
 /// Both by the same call of the host: the old one says that it knows nothing of it, and goes on.
 #[test]
-fn what_came_since_is_unsupported_by_an_old_plugin_and_works_with_a_new_one() {
+fn later_api_additions_are_unsupported_only_by_old_plugins() {
     let _shared = shared();
     let given = |value: &str| vec![("slack".to_owned(), value.to_owned())];
     for old in [first(), first_c()] {
@@ -158,7 +158,7 @@ fn what_came_since_is_unsupported_by_an_old_plugin_and_works_with_a_new_one() {
 
 /// What the interface never does: the same version, and one field of another size.
 #[test]
-fn another_layout_under_the_same_version_is_refused_in_one_line() {
+fn an_abi_layout_mismatch_is_refused_in_one_line() {
     let _shared = shared();
     let folder = kit().join("other-layout");
     drop(fs::remove_dir_all(&folder));
@@ -197,7 +197,7 @@ fn another_layout_under_the_same_version_is_refused_in_one_line() {
 
 /// The frozen sources are what they were: whoever changes them changes what is promised.
 #[test]
-fn the_first_release_is_left_alone() {
+fn the_first_release_sources_are_unchanged() {
     let folder = repository().join("tests/first-release");
     let mut files: Vec<PathBuf> = Vec::new();
     let mut folders = vec![folder.clone()];

@@ -66,7 +66,7 @@ fn mutate(input: &mut Vec<u8>, other: &[u8], random: &mut StdRng) {
 }
 
 #[test]
-fn no_input_makes_a_reader_of_foreign_bytes_panic() {
+fn parsers_never_panic_on_mutated_input() {
     let _shared = shared();
     let corpora = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus");
     let (rounds, seed) = (

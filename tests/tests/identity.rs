@@ -80,7 +80,7 @@ fn a_member_with_the_directory_of_another_is_refused() {
 }
 
 #[test]
-fn a_wiped_member_serves_nothing_until_it_is_taken_in_again_under_its_old_name() {
+fn a_wiped_member_serves_nothing_until_it_rejoins() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -119,7 +119,7 @@ fn a_wiped_member_serves_nothing_until_it_is_taken_in_again_under_its_old_name()
 }
 
 #[test]
-fn what_was_taken_out_of_service_is_not_wiped_by_another_cluster() {
+fn a_fenced_node_is_not_wiped_by_joining_another_cluster() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);

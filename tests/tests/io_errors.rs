@@ -61,7 +61,7 @@ fn fail(node: &mut Node, what: &str) {
 const LOG: [&str; 2] = ["sync /log/", "write /log/"];
 
 #[test]
-fn a_node_alone_whose_log_fails_stops_and_loses_nothing() {
+fn a_single_node_stops_on_a_log_error_and_loses_nothing() {
     let _shared = shared();
     for backend in variants(&["redb"], &["memory"]) {
         let temp = tempfile::tempdir().unwrap();
@@ -84,7 +84,7 @@ fn cluster(root: &Path, backends: [&str; 3]) -> Vec<Node> {
 }
 
 #[test]
-fn the_others_go_on_when_a_members_log_or_engine_fails() {
+fn the_cluster_survives_a_members_log_or_engine_error() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), ["redb", "redb", "redb"]);
@@ -103,7 +103,7 @@ fn the_others_go_on_when_a_members_log_or_engine_fails() {
 
 /// A disk that cannot be read says nothing of what is on it: nobody must be told to wipe it.
 #[test]
-fn a_node_whose_disk_fails_at_its_start_ends_as_one_whose_disk_fails_later() {
+fn a_disk_error_at_startup_exits_with_the_io_code() {
     let _shared = shared();
     for backend in ["redb", "sled"] {
         let temp = tempfile::tempdir().unwrap();
@@ -147,7 +147,7 @@ fn a_node_whose_disk_fails_at_its_start_ends_as_one_whose_disk_fails_later() {
 }
 
 #[test]
-fn a_node_whose_engine_cannot_be_read_stops() {
+fn a_node_stops_on_an_engine_read_error() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     // Little of it fits into the engine's memory.
@@ -183,7 +183,7 @@ fn a_node_whose_engine_cannot_be_read_stops() {
 }
 
 #[test]
-fn the_others_go_on_when_an_engine_of_another_kind_fails() {
+fn the_cluster_survives_a_sled_or_fjall_io_error() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), ["redb", "sled", "fjall"]);

@@ -4,7 +4,7 @@ use kvd::resp::Reply;
 use kvd_tests::{Node, cluster, leader, shared, until};
 
 #[test]
-fn a_member_leaves_and_serves_no_more() {
+fn a_removed_member_stops_serving() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -22,7 +22,7 @@ fn a_member_leaves_and_serves_no_more() {
 }
 
 #[test]
-fn the_leader_leaves_and_the_others_go_on() {
+fn the_cluster_keeps_serving_after_the_leader_leaves() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -37,7 +37,7 @@ fn the_leader_leaves_and_the_others_go_on() {
 }
 
 #[test]
-fn a_member_leaves_although_the_leader_loses_its_majority_for_a_moment() {
+fn leave_completes_after_a_brief_loss_of_quorum() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -90,7 +90,7 @@ fn says_removed(node: &Node) -> bool {
 }
 
 #[test]
-fn a_leave_that_was_cut_short_does_not_take_out_the_next_member_of_that_name() {
+fn an_interrupted_leave_does_not_remove_a_new_member_of_the_same_name() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb", "redb"]);
@@ -137,7 +137,7 @@ fn a_leave_that_was_cut_short_does_not_take_out_the_next_member_of_that_name() {
 }
 
 #[test]
-fn a_member_that_was_taken_out_while_it_was_down_is_told_when_it_comes_back() {
+fn a_member_removed_while_down_learns_it_on_restart() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -163,7 +163,7 @@ fn a_member_that_was_taken_out_while_it_was_down_is_told_when_it_comes_back() {
 }
 
 #[test]
-fn a_member_that_was_taken_out_while_it_was_cut_off_is_told_when_it_is_back() {
+fn a_member_removed_while_unreachable_learns_it_on_return() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -180,7 +180,7 @@ fn a_member_that_was_taken_out_while_it_was_cut_off_is_told_when_it_is_back() {
 }
 
 #[test]
-fn a_deposed_leader_does_not_take_a_member_for_one_that_has_left() {
+fn a_deposed_leader_does_not_confirm_a_join_of_a_removed_member() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb", "redb"]);

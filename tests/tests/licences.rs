@@ -47,7 +47,7 @@ fn others(manifest: &str) -> BTreeSet<(String, String)> {
 }
 
 #[test]
-fn choices_are_told_from_obligations() {
+fn only_expressions_that_allow_mit_or_apache_are_plain() {
     for plain in [
         "MIT",
         "Apache-2.0",

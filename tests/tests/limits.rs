@@ -106,7 +106,7 @@ fn five_thousand_connections_are_served_without_an_election() {
 }
 
 #[test]
-fn one_clients_writes_are_one_sync_each_and_many_clients_share_them() {
+fn concurrent_writes_share_syncs_and_sequential_ones_do_not() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
@@ -178,7 +178,7 @@ fn the_replies_of_one_transaction_are_bounded() {
 }
 
 #[test]
-fn a_follower_answers_more_than_a_message_between_nodes_holds() {
+fn forwarded_replies_may_exceed_the_peer_frame_limit() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -201,7 +201,7 @@ fn a_follower_answers_more_than_a_message_between_nodes_holds() {
 
 /// The first value that it could not store would end it, and again at each start.
 #[test]
-fn a_node_whose_engine_stores_less_than_the_cluster_takes_is_not_taken_in() {
+fn join_refuses_an_engine_with_limits_below_the_clusters() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let largest = ["--max-entry-bytes", "536870912"];
@@ -226,7 +226,7 @@ fn a_node_whose_engine_stores_less_than_the_cluster_takes_is_not_taken_in() {
 
 /// Members are given another limit one by one.
 #[test]
-fn members_with_other_limits_hold_what_their_leader_takes() {
+fn followers_apply_entries_above_their_own_size_limit() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = { ["4194304", "1048576", "67108864"].iter().enumerate() }

@@ -49,7 +49,7 @@ fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
-fn a_stopped_node_is_the_same_node_on_each_other_engine() {
+fn migration_keeps_the_node_and_its_data_on_every_engine() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
@@ -115,7 +115,7 @@ fn a_stopped_node_is_the_same_node_on_each_other_engine() {
 }
 
 #[test]
-fn a_copy_to_another_engine_is_refused_where_it_would_harm() {
+fn unsafe_migrations_are_refused() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
@@ -185,7 +185,7 @@ fn a_copy_to_another_engine_is_refused_where_it_would_harm() {
 
 /// Both directories are the same node: its cluster lets in only the one that it saw last.
 #[test]
-fn of_a_nodes_old_and_new_directory_only_the_one_that_ran_first_is_let_in() {
+fn the_old_directory_is_refused_after_the_migrated_one_ran() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -232,7 +232,7 @@ fn compare(nodes: &[Node]) {
 }
 
 #[test]
-fn all_members_of_a_serving_cluster_change_engine_by_copies() {
+fn a_serving_cluster_changes_engine_by_rolling_migration() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -254,7 +254,7 @@ fn all_members_of_a_serving_cluster_change_engine_by_copies() {
 }
 
 #[test]
-fn all_members_of_a_serving_cluster_change_engine_by_leaving_and_joining() {
+fn a_serving_cluster_changes_engine_by_leave_and_join() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["memory", "memory", "memory"]);

@@ -43,7 +43,7 @@ fn newest_chunk(node: &Node) -> PathBuf {
 
 /// The engine would give out whatever is there.
 #[test]
-fn a_start_refuses_a_damaged_page_of_a_small_engine_and_says_what_to_do() {
+fn startup_refuses_a_corrupt_page_of_a_small_engine_with_a_remedy() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
@@ -126,7 +126,7 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_on_any_engine() {
 }
 
 #[test]
-fn a_damaged_backup_is_refused_before_anything_is_made() {
+fn a_corrupt_backup_is_refused_before_a_directory_is_created() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
@@ -153,7 +153,7 @@ fn a_damaged_backup_is_refused_before_anything_is_made() {
 }
 
 #[test]
-fn what_is_left_of_a_lost_majority_becomes_a_new_cluster() {
+fn a_survivor_can_force_a_new_cluster_after_quorum_loss() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     for backend in variants(&["redb", "memory"], &["sled", "fjall"]) {
@@ -192,7 +192,7 @@ fn what_is_left_of_a_lost_majority_becomes_a_new_cluster() {
 }
 
 #[test]
-fn a_recovery_that_was_cut_off_is_given_again() {
+fn an_interrupted_recovery_can_be_repeated() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
@@ -224,7 +224,7 @@ fn a_recovery_that_was_cut_off_is_given_again() {
 }
 
 #[test]
-fn damage_of_a_log_is_told_from_an_unfinished_write_and_repaired_as_far_as_one_says() {
+fn log_tools_distinguish_corruption_from_a_torn_tail_and_repair_on_request() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");

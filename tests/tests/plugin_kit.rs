@@ -99,7 +99,7 @@ fn check(library: &Path, more: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
-fn a_new_engine_is_built_outside_of_the_tree_and_passes_and_serves() {
+fn a_generated_plugin_builds_out_of_tree_passes_and_serves() {
     let _shared = shared();
     let folder = new_crate("mine");
     succeeds(&cargo(&folder, &["fmt", "--check"]));
@@ -127,7 +127,7 @@ fn a_new_engine_is_built_outside_of_the_tree_and_passes_and_serves() {
 
 /// Where the guide is followed first: in a checkout, whose workspace does not know the new crate.
 #[test]
-fn a_new_engine_in_the_checkout_is_built_without_a_flag() {
+fn a_generated_plugin_builds_in_the_checkout_without_a_flag() {
     let _shared = shared();
     let target = repository().join("target");
     fs::create_dir_all(&target).unwrap();
@@ -142,7 +142,7 @@ fn a_new_engine_in_the_checkout_is_built_without_a_flag() {
 }
 
 #[test]
-fn a_crate_is_not_written_over_another_nor_under_a_wrong_name() {
+fn plugin_new_refuses_bad_names_and_paths() {
     let temp = tempfile::tempdir().unwrap();
     let folder = temp.path().join("crate");
     let path = folder.to_str().unwrap();
@@ -176,7 +176,7 @@ fn a_crate_is_not_written_over_another_nor_under_a_wrong_name() {
 
 /// Two engines of one name could not be told apart: not their libraries, nor their directories.
 #[test]
-fn a_new_engine_is_not_given_the_name_of_one_that_comes_with_kvd() {
+fn plugin_new_refuses_the_names_of_shipped_engines() {
     let temp = tempfile::tempdir().unwrap();
     let folder = temp.path().join("crate");
     let mut names = 0;
@@ -199,7 +199,7 @@ fn a_new_engine_is_not_given_the_name_of_one_that_comes_with_kvd() {
 
 /// It says nothing of the engine, so no clause is tried.
 #[test]
-fn a_wrong_option_is_named_in_one_line_and_nothing_is_tried_with_it() {
+fn check_and_bench_refuse_a_bad_option_in_one_line() {
     let _shared = shared();
     for (option, why) in [
         ("sise=1", "unknown option 'sise' (known: "),
@@ -222,7 +222,7 @@ fn a_wrong_option_is_named_in_one_line_and_nothing_is_tried_with_it() {
 }
 
 #[test]
-fn the_shipped_engines_keep_the_contract_as_libraries() {
+fn the_shipped_plugin_libraries_pass_plugin_check() {
     let _shared = shared();
     for name in ["files", "memory", "redb", "sled", "fjall"] {
         let library = built().join(format!("libkvd_{name}.so"));
@@ -247,7 +247,7 @@ fn the_shipped_engines_keep_the_contract_as_libraries() {
 }
 
 #[test]
-fn an_engine_that_misbehaves_fails_the_clause_and_not_the_run() {
+fn a_misbehaving_engine_fails_its_clause_without_aborting_the_check() {
     let _alone = alone();
     let (code, said) = check(rogue(), &[]);
     assert_eq!(code, Some(exit::OK), "{said}");
@@ -330,7 +330,7 @@ fn node_with(fault: &str, root: &Path) -> Node {
 }
 
 #[test]
-fn a_panic_of_the_engine_ends_its_node_in_order_and_is_named() {
+fn an_engine_panic_is_logged_and_stops_the_node_cleanly() {
     let _shared = shared();
     for (fault, code) in [
         ("panic in open", exit::CONFIG),
@@ -354,7 +354,7 @@ fn a_panic_of_the_engine_ends_its_node_in_order_and_is_named() {
 
 /// It says what was refused, and that the next start meets it again.
 #[test]
-fn an_engine_that_refuses_what_its_limits_allow_is_named_when_its_node_ends() {
+fn an_engine_refusing_a_batch_within_its_limits_stops_the_node() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = node_with("refuse in write", temp.path());
@@ -380,7 +380,7 @@ fn an_engine_that_refuses_what_its_limits_allow_is_named_when_its_node_ends() {
 
 /// Its name finds no library, and is all that the directory knows.
 #[test]
-fn an_engine_that_was_given_by_a_path_is_asked_for_and_told_by_one() {
+fn offline_tools_need_and_print_the_path_of_a_custom_engine() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let library = rogue().to_str().unwrap();
@@ -413,7 +413,7 @@ fn an_engine_that_was_given_by_a_path_is_asked_for_and_told_by_one() {
 
 /// Its node ends as if nothing had happened, and says what did.
 #[test]
-fn a_panic_of_the_engines_destructor_goes_no_further() {
+fn a_panic_in_the_engines_destructor_is_contained() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = node_with("panic in drop", temp.path());
@@ -442,7 +442,7 @@ fn an_engine_that_blocks_in_a_write_does_not_block_its_node() {
 /// Its engine has no room for more, so nothing more is applied there; its log goes on, which the leader
 /// of two needs for each write.
 #[test]
-fn a_member_whose_engine_stands_still_keeps_no_writes_from_the_leader() {
+fn a_followers_stalled_engine_does_not_block_writes() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = [
@@ -468,7 +468,7 @@ fn a_member_whose_engine_stands_still_keeps_no_writes_from_the_leader() {
 
 /// A start waits for its engine, whatever comes, but says so.
 #[test]
-fn a_start_that_waits_for_its_engine_says_so() {
+fn a_stalled_engine_call_at_startup_is_logged() {
     let _shared = shared();
     for call in ["open", "sync"] {
         let temp = tempfile::tempdir().unwrap();
@@ -484,7 +484,7 @@ fn a_start_that_waits_for_its_engine_says_so() {
 }
 
 #[test]
-fn an_engine_that_lied_about_its_mark_is_found_out_by_the_next_start() {
+fn a_false_durable_mark_is_detected_at_the_next_start() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = node_with("lie in sync", temp.path());
@@ -583,7 +583,7 @@ fn a_bad_file_is_refused_in_one_line_by_every_command_and_by_a_node() {
 }
 
 #[test]
-fn a_manifest_is_told_also_of_a_file_that_cannot_be_loaded() {
+fn plugin_info_shows_the_manifest_of_an_unloadable_file() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let whole = kvd(&["plugin", "info", "memory", "--json"]);
@@ -628,7 +628,7 @@ fn a_manifest_is_told_also_of_a_file_that_cannot_be_loaded() {
 }
 
 #[test]
-fn plugins_are_listed_with_what_keeps_them_from_being_loaded() {
+fn plugin_list_shows_why_a_plugin_cannot_load() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     changed(temp.path(), "libkvd_later.so", |bytes| {
@@ -714,7 +714,7 @@ fn plugins_are_listed_with_what_keeps_them_from_being_loaded() {
 }
 
 #[test]
-fn an_engine_and_the_interface_are_measured() {
+fn plugin_bench_measures_the_engine_and_the_ffi_calls() {
     let _alone = alone();
     built();
     let args = ["--seconds", "1", "--keys", "2000", "--value-bytes", "10"];
@@ -756,7 +756,7 @@ fn an_engine_and_the_interface_are_measured() {
 
 /// The guide's commands are ones that kvd takes, and a new crate is announced as the guide has it.
 #[test]
-fn the_guide_says_what_is_true() {
+fn the_plugin_guides_commands_work_as_written() {
     let _shared = shared();
     built();
     let page = fs::read_to_string(repository().join("docs/plugins/guide.md")).unwrap();

@@ -277,7 +277,7 @@ fn acknowledged_writes_survive_a_loss_of_power_on_a_volatile_engine() {
 
 /// The test above can fail: with a disk that only says it has synced, writes are lost.
 #[test]
-fn a_disk_that_lies_about_syncs_is_found_out() {
+fn ignored_syncs_are_detected_as_lost_writes() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut powered = powered(temp.path(), "memory");

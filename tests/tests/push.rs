@@ -16,7 +16,7 @@ fn text(reply: &Reply) -> String {
 const MESSAGES: usize = 2000;
 
 #[test]
-fn what_is_published_on_any_node_is_heard_on_all_in_its_order() {
+fn published_messages_reach_every_node_in_order() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -51,7 +51,7 @@ fn what_is_published_on_any_node_is_heard_on_all_in_its_order() {
 }
 
 #[test]
-fn a_cached_key_is_forgotten_wherever_it_was_written() {
+fn a_write_on_any_node_invalidates_a_tracked_key() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "fjall", "redb"]);

@@ -26,7 +26,7 @@ fn refused_in(dir: &Path, extra: &[&str], code: i32, part: &str) {
 }
 
 #[test]
-fn every_engine_serves_and_keeps_what_was_written_over_an_orderly_stop() {
+fn every_engine_keeps_its_data_across_a_clean_restart() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     for backend in ["redb", "sled", "fjall", "memory", "plugins/redb"] {
@@ -91,7 +91,7 @@ fn a_directory_of_another_engine_is_refused() {
 }
 
 #[test]
-fn a_wrong_option_at_the_first_start_leaves_a_directory_for_any_engine() {
+fn a_failed_first_start_does_not_fix_the_backend() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wrong = ["--backend=fjall", "--backend-opt=cache_sise=1GiB"];
@@ -104,7 +104,7 @@ fn a_wrong_option_at_the_first_start_leaves_a_directory_for_any_engine() {
 
 /// What comes next in a script may be another command on the same directory.
 #[test]
-fn a_connection_that_asked_for_the_stop_closes_when_the_directory_is_free() {
+fn shutdown_closes_its_connection_after_unlocking_the_directory() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
@@ -123,7 +123,7 @@ fn a_connection_that_asked_for_the_stop_closes_when_the_directory_is_free() {
 }
 
 #[test]
-fn a_cluster_for_trying_out_takes_over_no_node_that_runs() {
+fn dev_does_not_take_over_a_running_node() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");
@@ -145,7 +145,7 @@ fn a_cluster_for_trying_out_takes_over_no_node_that_runs() {
 }
 
 #[test]
-fn a_cluster_for_trying_out_that_cannot_start_says_why() {
+fn dev_reports_why_it_cannot_start() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("dev");
@@ -166,7 +166,7 @@ fn a_cluster_for_trying_out_that_cannot_start_says_why() {
 
 /// Such a node could vote a second time in the same term.
 #[test]
-fn a_member_whose_data_was_lost_does_not_start_as_if_it_were_new() {
+fn a_member_with_lost_data_refuses_to_start() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb"]);
@@ -181,7 +181,7 @@ fn a_member_whose_data_was_lost_does_not_start_as_if_it_were_new() {
 }
 
 #[test]
-fn a_port_or_directory_in_use_is_named() {
+fn errors_name_a_port_or_directory_in_use() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "data", "redb");
@@ -198,7 +198,7 @@ fn a_port_or_directory_in_use_is_named() {
 }
 
 #[test]
-fn wrong_flags_are_named() {
+fn errors_name_the_invalid_flag() {
     let _shared = shared();
     refused(&["--nope"], exit::USAGE, "'--nope'");
     refused(
@@ -214,7 +214,7 @@ fn wrong_flags_are_named() {
 }
 
 #[test]
-fn half_a_command_is_answered_by_what_may_follow() {
+fn an_incomplete_command_lists_its_subcommands() {
     let _shared = shared();
     for command in ["backend", "data", "log", "plugin", "snapshot"] {
         let output = kvd(&[command]);
@@ -227,7 +227,7 @@ fn half_a_command_is_answered_by_what_may_follow() {
 }
 
 #[test]
-fn a_plugin_says_what_it_offers() {
+fn plugin_info_shows_name_and_capabilities() {
     let _shared = shared();
     for backend in ["redb", "sled", "fjall", "memory"] {
         built();
@@ -244,7 +244,7 @@ fn a_plugin_says_what_it_offers() {
 
 /// A shell ignores SIGINT for what it runs in the background, so who is not ready for one loses it.
 #[test]
-fn a_node_that_has_answered_once_hears_that_it_shall_stop() {
+fn sigint_stops_a_node_right_after_its_first_reply() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let addr = format!("127.0.0.1:{}", free_port());

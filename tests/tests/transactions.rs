@@ -6,7 +6,7 @@ use kvd::resp::Reply;
 use kvd_tests::{Node, cluster, leader, level_digests, shared, until};
 
 #[test]
-fn a_transaction_through_a_follower_is_one_and_its_errors_are_its_own() {
+fn a_forwarded_transaction_returns_per_command_errors() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -63,7 +63,7 @@ fn a_watched_key_is_watched_across_a_failover() {
 }
 
 #[test]
-fn a_join_whose_leader_dies_is_finished_by_the_next_one() {
+fn the_next_leader_finishes_an_interrupted_join() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);

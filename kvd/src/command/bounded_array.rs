@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_beyond_the_room_make_an_error_and_take_no_memory() {
+    fn oversized_array_is_an_error_and_frees_its_elements() {
         let call = Call {
             room: 1000,
             ..Call::new(&[], 0)

@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_is_sent_again_is_not_carried_out_again() {
+    fn a_retried_command_executes_once() {
         let mut world = World::new();
         let token = world.token();
         for _ in 0..3 {
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_remembered_is_refused_and_never_carried_out() {
+    fn forgotten_sequences_and_unknown_tokens_are_refused() {
         let mut world = World::new();
         let token = world.token();
         let refused = |reply: Reply, why: &str| {

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_is_that_of_the_table() {
+    fn commands_page_matches_the_table() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/commands.md");
         if std::env::var_os("KVD_UPDATE_DOCS").is_some() {
             std::fs::write(path, reference()).expect("the page is writable");

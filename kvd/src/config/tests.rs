@@ -21,7 +21,7 @@ fn the_flags_are_well_formed() {
 }
 
 #[test]
-fn nothing_given_means_the_defaults() {
+fn no_arguments_give_the_defaults() {
     let config = parse(&["kvd"]).unwrap();
     assert_eq!(config.addr, ADDR);
     assert_eq!(config.raft_addr, RAFT_ADDR);
@@ -43,7 +43,7 @@ fn sizing_only_the_engine_cache_shrinks_the_read_cache() {
 }
 
 #[test]
-fn a_switch_does_not_take_the_directory_for_its_value() {
+fn a_boolean_flag_does_not_consume_the_directory() {
     let config = parse(&["kvd", "--insecure-raft", "--no-bootstrap", "./node1"]).unwrap();
     assert!(!config.bootstrap && config.insecure_raft);
     assert_eq!(config.directory, PathBuf::from("./node1"));
@@ -51,7 +51,7 @@ fn a_switch_does_not_take_the_directory_for_its_value() {
 }
 
 #[test]
-fn the_originals_single_dashes_are_understood() {
+fn long_flags_accept_a_single_dash() {
     let config = parse(&[
         "kvd",
         "-addr",
@@ -70,7 +70,7 @@ fn the_originals_single_dashes_are_understood() {
 }
 
 #[test]
-fn wrong_values_are_named() {
+fn errors_name_the_invalid_value() {
     for (args, part) in [
         (
             &["kvd", "--addr", "6379"][..],
@@ -93,14 +93,14 @@ fn wrong_values_are_named() {
 }
 
 #[test]
-fn the_largest_entry_can_be_sent_to_members() {
+fn the_largest_entry_fits_in_a_peer_frame() {
     let largest = ConfigLimits::for_entry_bytes(*ENTRY_BYTES.end()).group_bytes_max;
     let frame = crate::raft::transport::Limits::default().frame_bytes_max;
     assert!(frame >= largest + (8 << 20));
 }
 
 #[test]
-fn entries_that_fit_into_an_engine_are_the_largest_that_do() {
+fn entry_bytes_within_returns_the_largest_size_that_fits() {
     let engine = |key, value, batch| storage::Limits {
         key_bytes_max: key,
         value_bytes_max: value,
@@ -133,7 +133,7 @@ fn entries_that_fit_into_an_engine_are_the_largest_that_do() {
 }
 
 #[test]
-fn flags_go_before_the_file() {
+fn flags_override_the_config_file() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("kvd.toml");
     std::fs::write(
@@ -160,7 +160,7 @@ fn an_unknown_key_in_the_file_is_named_with_its_line() {
 }
 
 #[test]
-fn loopback_addresses_are_told_apart() {
+fn loopback_addresses_are_recognized() {
     for addr in ["localhost:1", "127.0.0.1:1", "127.9.9.9:1", "[::1]:1"] {
         assert!(is_loopback(addr), "{addr}");
     }
@@ -170,7 +170,7 @@ fn loopback_addresses_are_told_apart() {
 }
 
 #[test]
-fn clients_find_a_node_where_members_do() {
+fn a_wildcard_client_address_uses_the_raft_host() {
     for (addr, raft, reached) in [
         ("0.0.0.0:6379", "10.0.0.1:19000", "10.0.0.1:6379"),
         ("[::]:6379", "[fd00::1]:19000", "[fd00::1]:6379"),
@@ -182,7 +182,7 @@ fn clients_find_a_node_where_members_do() {
 }
 
 #[test]
-fn the_first_of_the_initial_members_founds_and_the_others_ask() {
+fn the_first_initial_member_bootstraps_and_the_others_join() {
     let list = "b=h2:1,a=h1:1,c=h3:1";
     let of =
         |name: &str| parse(&["kvd", "--name", name, "--initial-members", list, "./node"]).unwrap();

@@ -40,7 +40,7 @@ fn a_peers_latest_start_is_remembered_until_the_node_is_adopted() {
 }
 
 #[test]
-fn identity_stays_and_each_start_is_noted() {
+fn identity_persists_and_starts_are_counted() {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("node0");
     let random = Random::from_seed(1);
@@ -68,7 +68,7 @@ fn a_second_process_is_refused() {
 }
 
 #[test]
-fn another_engine_is_refused_by_name() {
+fn a_backend_mismatch_error_names_both_backends() {
     let temp = tempfile::tempdir().unwrap();
     let random = Random::from_seed(1);
     let dir = DataDir::open(temp.path(), &birth(), &random).unwrap();
@@ -88,7 +88,7 @@ fn another_engine_is_refused_by_name() {
 }
 
 #[test]
-fn an_engine_that_was_never_opened_binds_nobody() {
+fn the_backend_can_change_while_the_engine_directory_is_empty() {
     let temp = tempfile::tempdir().unwrap();
     let random = Random::from_seed(1);
     let other = Birth {

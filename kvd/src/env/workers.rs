@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_job_runs_in_place_only_when_none_waits_before_it() {
+    fn a_job_runs_inline_only_when_the_queue_is_empty() {
         let (told, jobs) = mpsc::channel();
         let (go, wait) = mpsc::channel::<()>();
         let worker = Worker::start(&Threads, "test", move |jobs| {

@@ -63,7 +63,7 @@ impl Read for Small {
 }
 
 #[test]
-fn no_engine_is_asked_for_a_key_that_is_longer_than_any() {
+fn overlong_keys_never_reach_the_engine() {
     let view = View::new(&Small, 1000, 1000).unwrap();
     for bytes in [KEY_BYTES_MAX, KEY_BYTES_MAX + 1, 1 << 20] {
         assert!(!view.exists(&vec![b'k'; bytes]).unwrap());
@@ -323,7 +323,7 @@ proptest! {
     /// Two nodes that take the same entries in groups of different sizes store the same bytes,
     /// versions included.
     #[test]
-    fn grouping_of_entries_leaves_no_trace(
+    fn stored_bytes_do_not_depend_on_entry_batching(
         script in prop::collection::vec((prop::collection::vec(step(), 0..6), 0_u64..10, any::<bool>()), 1..20)
     ) {
         let contents = |group_ends: &dyn Fn(usize) -> bool| {
@@ -365,7 +365,7 @@ proptest! {
     /// A key that is there from the first call to the last is returned, whatever comes and goes
     /// between the calls.
     #[test]
-    fn scan_returns_what_exists_throughout(
+    fn scan_returns_every_key_that_exists_throughout(
         stable in prop::collection::btree_set(0_u16..400, 0..60),
         colliding_keys in 0_u8..6,
         changes in prop::collection::vec((0_u16..400, any::<bool>()), 0..200),
@@ -416,13 +416,13 @@ proptest! {
     }
 
     #[test]
-    fn stream_reader_survives_any_bytes(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn stream_reader_never_panics_on_random_bytes(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         stream::fuzz_stream(&bytes);
     }
 
     /// Damage in several places, lengths included, of a stream that was valid.
     #[test]
-    fn stream_reader_survives_damage(
+    fn stream_reader_never_panics_on_corrupt_input(
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..5),
         cut in any::<prop::sample::Index>(),
     ) {
@@ -501,7 +501,7 @@ fn stream_carries_values_larger_than_a_block() {
 }
 
 #[test]
-fn expired_key_is_absent_though_its_record_is_there() {
+fn expired_key_is_absent_before_its_record_is_removed() {
     let engine = MemoryEngine::new();
     entry(&engine, 1, 1000, |txn| {
         set(txn, b"stays", b"1");
@@ -531,7 +531,7 @@ fn expired_key_is_absent_though_its_record_is_there() {
 
 /// A key that is due by the leader's time exists until replicated time says so; the view tells.
 #[test]
-fn view_tells_that_it_met_a_due_key() {
+fn view_reports_reading_an_expired_key() {
     let engine = MemoryEngine::new();
     entry(&engine, 1, 1000, |txn| {
         set(txn, b"other", b"1");
@@ -594,7 +594,7 @@ fn versions_differ_for_every_write() {
 }
 
 #[test]
-fn limits_are_answers_and_change_nothing() {
+fn oversized_keys_and_values_fail_without_a_write() {
     let engine = MemoryEngine::new();
     let limits = Limits {
         key_bytes_max: 3,
@@ -737,7 +737,7 @@ fn sweep_removes_earlier_epochs_in_small_steps() {
 }
 
 #[test]
-fn blank_flag_and_system_entries_are_kept() {
+fn used_flag_and_system_entries_survive_flush_all() {
     let engine = MemoryEngine::new();
     assert!(!State::read(&engine).unwrap().used);
     entry(&engine, 1, 1, |txn| {
@@ -762,7 +762,7 @@ fn blank_flag_and_system_entries_are_kept() {
 }
 
 #[test]
-fn unknown_record_is_the_engines_failure() {
+fn malformed_record_is_an_engine_failure() {
     let engine = MemoryEngine::new();
     let key = encoding::record_key(0, b"k");
     for record in [
@@ -789,7 +789,7 @@ fn unknown_record_is_the_engines_failure() {
 
 /// WATCH must see what came and went in the meantime.
 #[test]
-fn an_absent_key_tells_that_it_was_there_in_between() {
+fn creating_and_removing_a_key_changes_its_absent_version() {
     let engine = MemoryEngine::new();
     let mut index = 0;
     let mut step = |change: &dyn Fn(&mut Txn<'_>)| {
@@ -826,7 +826,7 @@ fn an_absent_key_tells_that_it_was_there_in_between() {
 }
 
 #[test]
-fn an_expiry_in_an_entry_that_removed_another_key_of_the_slot_is_a_change() {
+fn expiry_changes_the_version_after_a_removal_in_the_same_slot_and_entry() {
     let engine = MemoryEngine::new();
     entry(&engine, 1, 1000, |txn| set(txn, b"{s}other", b"1"));
     entry(&engine, 2, 1000, |txn| {

@@ -167,7 +167,7 @@ mod tests {
     use super::outside;
 
     #[test]
-    fn the_time_of_the_answer_counts_for_neither_clock() {
+    fn clock_offset_excludes_the_round_trip_time() {
         assert_eq!(outside(150, 100, 200), 0);
         assert_eq!(outside(250, 100, 200), 50);
         assert_eq!(outside(40, 100, 200), -60);

@@ -137,7 +137,7 @@ mod tests {
     use crate::env;
 
     #[tokio::test(start_paused = true)]
-    async fn those_on_their_way_back_are_waited_for() {
+    async fn linger_waits_for_expected_batches() {
         let (lingering, waiting) = (Arc::new(Linger::new()), Arc::new(AtomicUsize::new(10)));
         let began = Instant::now();
         let (own, count) = (lingering.clone(), waiting.clone());
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn those_who_do_not_come_are_waited_for_more_and_more_rarely() {
+    async fn linger_backs_off_when_no_batches_arrive() {
         let lingering = Linger::new();
         let began = Instant::now();
         for _ in 0..1000 {
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_waited_for_where_all_or_few_are_there() {
+    fn linger_is_skipped_when_no_more_batches_are_expected() {
         let now = Instant::now();
         let mut load_estimate = LoadEstimate::new(now);
         assert_eq!(load_estimate.wanted(1, 1, now), None);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_gone_is_soon_forgotten() {
+    fn load_estimate_decays_after_clients_leave() {
         let now = Instant::now();
         let mut load_estimate = LoadEstimate::new(now);
         assert_eq!(load_estimate.wanted(100, 0, now), None);

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_for_a_member_is_bounded() {
+    fn the_outbox_of_a_member_is_bounded() {
         let mut outbox = Outbox::default();
         for _ in 0..100 {
             outbox.add(&message(1 << 20), "node1");

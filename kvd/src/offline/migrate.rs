@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_differs_does_not_count() {
+    fn migration_fails_if_the_copy_differs() {
         let temp = tempfile::tempdir().unwrap();
         let volatile = || MemoryEngine::with_caps(Caps::VIEW);
         let memory: OpenEngine = Arc::new(move |_| Ok(Arc::new(volatile())));

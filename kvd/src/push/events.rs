@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_told_in_the_forms_that_are_wanted() {
+    fn events_publish_on_the_configured_channels() {
         let told = |events: &str, name| {
             let events: Events = events.parse().unwrap();
             let messages = events.messages(Db::FIRST, name, &Bytes::from_static(b"k"));

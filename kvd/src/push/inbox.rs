@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_put_is_taken_in_order_and_once() {
+    fn messages_are_delivered_once_in_order() {
         let inbox = Inbox::new(Arc::default());
         assert!(!inbox.any());
         inbox.put(message(1));
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_does_not_keep_up_loses_all_of_it_and_is_told() {
+    fn overflow_drops_all_messages_and_is_reported() {
         let inbox = Inbox::new(Arc::default());
         for _ in 0..4 {
             inbox.put(message(INBOX_BYTES_MAX / 2 - 1024));

@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_is_heard_once_for_each_subscription_that_fits() {
+    fn a_message_is_delivered_once_per_matching_subscription() {
         let topics = Topics::default();
         let (a, b) = (
             Arc::new(Inbox::new(Arc::default())),
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_nobody_listens_to_any_more_are_gone() {
+    fn a_channel_is_removed_with_its_last_subscriber() {
         let topics = Topics::default();
         let inbox = Arc::new(Inbox::new(Arc::default()));
         for client in [1, 2] {

@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_read_a_key_is_told_once_that_it_changed() {
+    fn a_read_key_is_invalidated_once() {
         let tracking = Tracking::default();
         let (a, b) = (inbox(), inbox());
         assert!(!tracking.any());
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_is_told_of_whatever_was_read() {
+    fn prefix_tracking_invalidates_keys_without_a_read() {
         let tracking = Tracking::default();
         let a = inbox();
         tracking.begin(1, reader(&a, &["user:", "x"]));
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn another_connection_is_told_until_it_is_gone() {
+    fn invalidations_are_redirected_until_the_target_closes() {
         let tracking = Tracking::default();
         let (own, other) = (inbox(), inbox());
         let instead = Some((7, Arc::downgrade(&other)));
@@ -461,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn for_want_of_room_keys_are_forgotten_in_turn() {
+    fn a_full_tracking_table_evicts_and_invalidates_keys() {
         let tracking = Tracking::default();
         let a = inbox();
         tracking.begin(1, reader(&a, &[]));

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_quorum_is_waited_for_from_the_append_to_the_commit() {
+    async fn the_quorum_phase_spans_append_to_commit() {
         let phases = Phases::default();
         phases.appended(3);
         tokio::time::advance(Duration::from_millis(2)).await;

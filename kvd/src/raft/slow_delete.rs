@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_file_loses_its_name_at_once_and_its_contents_soon() {
+    fn a_large_file_is_unlinked_at_once_and_truncated_later() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("snapshot");
         let file = File::create(&path).unwrap();
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_by_another_name_stays_whole() {
+    fn a_hard_linked_file_is_not_truncated() {
         let temp = tempfile::tempdir().unwrap();
         let [path, copy] = ["snapshot", "copy"].map(|name| temp.path().join(name));
         File::create(&path).unwrap().set_len(LONG + 1).unwrap();

@@ -73,7 +73,7 @@ mod tests {
     use crate::raft::log_id;
 
     #[test]
-    fn a_term_is_stood_by_until_a_later_one_is_voted_for() {
+    fn a_term_is_current_until_a_vote_in_a_higher_term() {
         let standing = Standing::new(3);
         assert!(!standing.stands_by(2));
         assert!(standing.stands_by(3) && standing.stands_by(4));
@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_committed_counts_for_reads_of_its_own_term_only() {
+    fn a_commit_index_serves_reads_only_in_its_own_term() {
         let standing = Standing::default();
         assert_eq!(standing.committed_in(2), None);
         standing.note_committed(log_id(2, 7));

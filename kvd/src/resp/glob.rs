@@ -165,7 +165,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_its_definition(
+        fn matches_the_reference_implementation(
             pattern in prop::collection::vec(prop::sample::select(b"ab*?[]^-\\".to_vec()), 0..9),
             text in prop::collection::vec(prop::sample::select(b"abc]-".to_vec()), 0..9),
         ) {

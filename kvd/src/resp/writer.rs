@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_put_since_a_mark_can_be_taken_back() {
+    fn roll_back_discards_output_after_the_mark() {
         let long = vec![b'x'; CHAIN_LEN_MIN];
         for before in [&b""[..], b"before", &long] {
             for values in [&[&b"short"[..]][..], &[&long[..], b"short", &long], &[]] {
@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn each_reply_has_its_text_in_both_protocols() {
+    fn every_reply_type_encodes_in_both_protocols() {
         let table: Vec<(Reply, &str, &str)> = vec![
             (Reply::Ok, "+OK\r\n", "+OK\r\n"),
             (Reply::pong(), "+PONG\r\n", "+PONG\r\n"),
@@ -409,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn line_ends_never_leave_a_line() {
+    fn line_breaks_in_single_line_replies_are_replaced() {
         assert_eq!(
             written(&Reply::error("ERR a\r\n+OK\nx\r"), Protocol::Resp2),
             "-ERR a  +OK x\r\n"
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn any_pace_of_sending_sends_the_same_bytes() {
+    fn partial_writes_send_the_same_bytes() {
         for step in [1, 2, 7, 100, 5000, 100_000] {
             let mut out = OutputBuffer::new();
             let mut expected = Vec::new();

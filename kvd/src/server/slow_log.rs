@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_requests_are_kept_short() {
+    fn long_requests_are_abridged() {
         let mut args = vec![&b"SET"[..], &[b'x'; 130]];
         let short = abridged(&args);
         assert_eq!(&short[0][..], b"SET");
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_has_one_spike_the_longest() {
+    fn only_the_longest_spike_per_second_is_kept() {
         let spikes = Spikes::default();
         for (second, ms) in [(1, 5), (1, 9), (1, 7), (2, 3)] {
             spikes.note("command", second, Duration::from_millis(ms));

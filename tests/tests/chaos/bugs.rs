@@ -18,7 +18,7 @@ fn addrs(cluster: &Cluster<'_>) -> Vec<String> {
 }
 
 #[test]
-fn local_reads_taken_for_linearizable_ones_are_found() {
+fn the_checker_detects_stale_local_reads() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let report = Mutex::new(Report::new());
@@ -40,7 +40,7 @@ fn local_reads_taken_for_linearizable_ones_are_found() {
 }
 
 #[test]
-fn writes_that_are_sent_again_without_a_token_are_found() {
+fn the_checker_detects_retries_without_a_token() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let report = Mutex::new(Report::new());
@@ -62,7 +62,7 @@ fn writes_that_are_sent_again_without_a_token_are_found() {
 }
 
 #[test]
-fn disks_that_lie_about_syncs_are_found_when_all_power_goes() {
+fn the_checker_detects_ignored_syncs_after_a_power_loss() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let report = Mutex::new(Report::new());

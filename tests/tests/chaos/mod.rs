@@ -305,7 +305,7 @@ fn histories_of_real_processes_under_faults_are_linearizable() {
 /// The origin of a forwarded write finds out from its own log what became of it; but what came to it
 /// in a snapshot it has not seen.
 #[test]
-fn a_forwarded_write_that_a_snapshot_hides_is_unknown_and_not_done_twice() {
+fn a_forwarded_write_hidden_by_a_snapshot_is_unknown_and_not_repeated() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let report = Mutex::new(Report::new());

@@ -42,7 +42,7 @@ pub(super) const BEING_BORN: &[Point] = &[
 ];
 
 #[test]
-fn a_node_ends_at_each_step_of_its_birth() {
+fn a_node_recovers_from_a_crash_at_each_step_of_its_first_start() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut points = BEING_BORN.to_vec();

@@ -122,7 +122,7 @@ impl Cluster {
 }
 
 #[test]
-fn the_next_leader_finishes_a_change_of_members() {
+fn the_next_leader_finishes_a_membership_change() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::of_redb(temp.path());
@@ -163,7 +163,7 @@ fn the_next_leader_finishes_a_change_of_members() {
 }
 
 #[test]
-fn a_node_ends_at_each_step_of_being_taken_in_and_out() {
+fn a_node_recovers_from_a_crash_at_each_step_of_join_and_leave() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::of_redb(temp.path());
@@ -208,7 +208,7 @@ fn a_node_ends_at_each_step_of_being_taken_in_and_out() {
 }
 
 #[test]
-fn a_leader_ends_while_a_member_is_replaced_or_has_moved() {
+fn a_leader_crash_during_replacement_move_or_transfer_is_survived() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::of_redb(temp.path());

@@ -30,7 +30,7 @@ const DONE: [(&str, usize); 2] = [("file_renamed", 1), ("migrate_after", 0)];
 const NOTHING: [(&str, usize); 1] = [("file_created", 0)];
 
 #[test]
-fn a_copy_to_another_engine_ends_at_each_step_and_is_made_again() {
+fn migration_can_be_repeated_after_a_crash_at_each_step() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut node = Node::new(temp.path(), "node0", "redb");

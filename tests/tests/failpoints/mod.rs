@@ -197,7 +197,7 @@ impl Cluster {
 }
 
 #[test]
-fn every_point_has_a_test_that_ends_there() {
+fn every_failpoint_has_a_crash_test() {
     let tables = [
         first_start::BEING_BORN,
         writing::FOLLOWING,

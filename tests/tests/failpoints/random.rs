@@ -44,7 +44,7 @@ impl Cluster {
 }
 
 #[test]
-fn members_end_at_random_points_while_clients_write() {
+fn writes_survive_crashes_at_random_failpoints() {
     let _shared = shared();
     let (seed, rounds) = (told("KVD_SEED").unwrap_or(1), rounds(3, 200));
     eprintln!("KVD_SEED={seed} KVD_ROUNDS={rounds}");

@@ -107,7 +107,7 @@ impl Cluster {
 }
 
 #[test]
-fn a_member_ends_at_each_step_of_cutting_its_log() {
+fn a_member_recovers_from_a_crash_at_each_step_of_a_purge() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = small_logs(temp.path(), ["redb", "redb", "memory"]);
@@ -134,7 +134,7 @@ fn a_member_ends_at_each_step_of_cutting_its_log() {
 }
 
 #[test]
-fn members_end_at_each_step_of_a_snapshot_on_its_way() {
+fn members_recover_from_a_crash_at_each_step_of_a_snapshot_transfer() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = small_logs(temp.path(), ["redb", "redb", "redb"]);

@@ -100,7 +100,7 @@ fn follower_ends(cluster: &mut Cluster, point: Point, mut go_on: impl FnMut(&Sce
 }
 
 #[test]
-fn a_member_ends_at_each_step_of_a_write() {
+fn a_member_recovers_from_a_crash_at_each_step_of_a_write() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::of_redb(temp.path());
@@ -154,7 +154,7 @@ fn a_member_ends_at_each_step_of_a_write() {
 }
 
 #[test]
-fn a_member_ends_at_each_step_of_an_election_and_of_a_stop() {
+fn a_member_recovers_from_a_crash_at_each_step_of_election_and_shutdown() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::of_redb(temp.path());

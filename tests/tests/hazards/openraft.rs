@@ -30,7 +30,7 @@ fn same(digests: &[String]) {
 /// Were the log cut behind a snapshot that is still being sent, it would be stale on arrival, and so
 /// would be the next.
 #[test]
-fn a_member_catches_up_by_one_snapshot_although_logs_are_cut_meanwhile() {
+fn a_member_catches_up_by_one_snapshot_despite_concurrent_purges() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
@@ -75,7 +75,7 @@ fn a_member_catches_up_by_one_snapshot_although_logs_are_cut_meanwhile() {
 
 /// Nothing is written besides: the snapshot alone must make it level.
 #[test]
-fn a_fresh_member_is_taken_in_after_the_log_was_cut() {
+fn a_new_member_joins_after_a_log_purge() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 2, 1, &SMALL_LOG);
@@ -86,7 +86,7 @@ fn a_fresh_member_is_taken_in_after_the_log_was_cut() {
 }
 
 #[test]
-fn a_member_that_was_away_for_one_cut_needs_no_snapshot() {
+fn a_member_that_missed_one_purge_needs_no_snapshot() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
@@ -109,7 +109,7 @@ fn a_member_that_was_away_for_one_cut_needs_no_snapshot() {
 
 /// A leader that is cut off takes a write that the others never see.
 #[test]
-fn a_writer_that_waits_is_answered_when_a_snapshot_replaces_its_entry() {
+fn a_pending_write_gets_a_reply_when_a_snapshot_replaces_its_entry() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
@@ -148,7 +148,7 @@ fn a_writer_that_waits_is_answered_when_a_snapshot_replaces_its_entry() {
 
 /// The fourth member hears both the old leader and the majority that the old leader lost.
 #[test]
-fn a_leader_without_a_majority_does_not_keep_the_others_from_electing_one() {
+fn a_leader_without_a_quorum_does_not_block_an_election() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 4, 4, &[]);
@@ -164,7 +164,7 @@ fn a_leader_without_a_majority_does_not_keep_the_others_from_electing_one() {
 }
 
 #[test]
-fn a_member_that_was_cut_off_deposes_nobody_when_it_is_back() {
+fn a_member_returning_from_a_partition_does_not_depose_the_leader() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 3, 3, &[]);
@@ -182,7 +182,7 @@ fn a_member_that_was_cut_off_deposes_nobody_when_it_is_back() {
 
 /// Raft would stop taking writes at once, and only an election could end that.
 #[test]
-fn leadership_is_handed_only_to_a_voter_that_is_level() {
+fn leadership_transfers_only_to_a_caught_up_voter() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 4, 3, &[]);
@@ -219,7 +219,7 @@ fn leadership_is_handed_only_to_a_voter_that_is_level() {
 
 /// Raft counts as level who lacks less than it was told, be that everything.
 #[test]
-fn a_member_votes_only_when_it_is_level() {
+fn a_learner_is_promoted_only_when_caught_up() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 3, 2, &SMALL_LOG);
@@ -244,7 +244,7 @@ fn a_member_votes_only_when_it_is_level() {
 
 /// The follower that passed the JOIN on is gone, and the leader stays the same.
 #[test]
-fn a_member_gets_its_vote_although_nobody_waits_for_its_join_any_more() {
+fn a_join_completes_after_its_caller_is_gone() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 4, 3, &SMALL_LOG);
@@ -263,7 +263,7 @@ fn a_member_gets_its_vote_although_nobody_waits_for_its_join_any_more() {
 }
 
 #[test]
-fn members_leave_while_another_one_catches_up_and_so_does_that_one() {
+fn leave_works_while_a_learner_is_catching_up() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 4, 3, &SMALL_LOG);
@@ -294,7 +294,7 @@ fn catches_up(wired: &Wired, n: usize, asked: &mut Client) {
 }
 
 #[test]
-fn a_new_node_leads_before_it_answers() {
+fn a_new_node_is_leader_before_it_serves() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     for n in 0..rounds(2, 20) {
@@ -312,7 +312,7 @@ fn a_new_node_leads_before_it_answers() {
 
 /// A leader that replicates to itself would end with a panic.
 #[test]
-fn a_node_is_not_joined_to_itself() {
+fn a_node_cannot_join_itself() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 2, 2, &[]);
@@ -328,7 +328,7 @@ fn a_node_is_not_joined_to_itself() {
 }
 
 #[test]
-fn members_come_and_go_while_leadership_moves() {
+fn membership_changes_survive_leadership_transfers() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 4, 3, &[]);

@@ -63,7 +63,7 @@ fn quoted(cell: &str) -> Vec<&str> {
 }
 
 #[test]
-fn each_hazard_names_tests_that_there_are() {
+fn every_hazard_names_existing_tests() {
     let page = fs::read_to_string(repository().join("docs/internals/hazards.md")).unwrap();
     let (tests, plants) = (tests(), plants());
     assert!(tests.len() > 300, "{} tests were found", tests.len());

@@ -20,7 +20,7 @@ fn same(digests: &[String]) {
 
 /// There a command that was applied was intercepted and entered the log again, for ever.
 #[test]
-fn one_write_is_one_entry_with_one_effect_on_every_member() {
+fn a_write_is_one_entry_applied_once_on_every_member() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
@@ -42,7 +42,7 @@ fn one_write_is_one_entry_with_one_effect_on_every_member() {
 }
 
 #[test]
-fn two_changes_of_members_at_once_are_carried_out_one_after_the_other() {
+fn concurrent_membership_changes_are_serialized() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 5, 4, &[]);
@@ -68,7 +68,7 @@ fn two_changes_of_members_at_once_are_carried_out_one_after_the_other() {
 
 /// There reads were answered before the log was executed again.
 #[test]
-fn after_a_restart_of_all_no_read_is_answered_from_before() {
+fn no_stale_read_follows_a_full_cluster_restart() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes: Vec<Node> = (0..3)
@@ -112,7 +112,7 @@ fn after_a_restart_of_all_no_read_is_answered_from_before() {
 
 /// There clients were given the replies of others when connections between nodes broke.
 #[test]
-fn each_client_gets_its_own_replies_through_members_whose_wires_break() {
+fn forwarded_replies_reach_the_right_client_over_lossy_links() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 3, 3, &["--hold", "2000"]);
@@ -173,7 +173,7 @@ fn each_client_gets_its_own_replies_through_members_whose_wires_break() {
 
 /// There a snapshot of a state that had come as a snapshot had lost the members.
 #[test]
-fn a_snapshot_of_a_snapshot_keeps_the_members() {
+fn membership_survives_successive_snapshots() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 4, 2, &SMALL_LOG);
@@ -205,7 +205,7 @@ fn a_snapshot_of_a_snapshot_keeps_the_members() {
 
 /// There a member that was removed while it was being promoted ended the leader.
 #[test]
-fn a_member_that_is_taken_out_while_it_is_taken_in_stops_nobody() {
+fn removing_a_joining_member_does_not_stall_the_cluster() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 4, 3, &SMALL_LOG);
@@ -235,7 +235,7 @@ fn a_member_that_is_taken_out_while_it_is_taken_in_stops_nobody() {
 
 /// There a flush in the middle of loading ended the follower.
 #[test]
-fn a_snapshot_is_installed_while_clients_read_and_the_leader_flushes() {
+fn a_snapshot_installs_during_reads_and_flushall() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
@@ -282,7 +282,7 @@ fn a_snapshot_is_installed_while_clients_read_and_the_leader_flushes() {
 
 /// There clients' commands went over Raft's own connection, and elections were the price.
 #[test]
-fn large_values_that_are_forwarded_cost_no_election() {
+fn forwarding_large_values_causes_no_election() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 3, 3, &[]);
@@ -322,7 +322,7 @@ fn memory(node: &Node) -> u64 {
 
 /// There each forwarded command left something behind.
 #[test]
-fn what_was_forwarded_does_not_stay_in_memory() {
+fn forwarded_writes_do_not_leak_memory() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb"]);

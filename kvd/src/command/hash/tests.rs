@@ -37,7 +37,7 @@ fn events_come_in_the_order_of_valkey() {
 }
 
 #[test]
-fn random_fields_are_uniform_and_live_however_many_have_expired() {
+fn random_fields_are_uniform_and_skip_expired_ones() {
     for (live, expired) in [(12, 1), (30, 150), (4, 300)] {
         let mut client = partly_expired(live, expired);
         assert_uniform(client.strings("HRANDFIELD h -2000"), live);
@@ -69,7 +69,7 @@ fn a_scan_returns_each_live_field_once_while_they_are_deleted() {
 }
 
 #[test]
-fn a_write_over_an_expired_field_starts_afresh() {
+fn writes_treat_an_expired_field_as_absent() {
     let mut client = partly_expired(1, 4);
     for line in [
         "HSET h expired0 v",
@@ -126,7 +126,7 @@ fn random_names_do_not_read_values() {
 }
 
 #[test]
-fn questions_about_a_field_do_not_read_its_value() {
+fn field_metadata_commands_do_not_read_the_value() {
     let mut client = with_long_value();
     client.run("HEXPIRE h 9 FIELDS 1 f");
     let one = |reply| Reply::Array(vec![reply]);

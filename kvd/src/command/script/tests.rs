@@ -116,7 +116,7 @@ fn scripts() -> Vec<Script> {
 }
 
 #[test]
-fn commands_answer_as_their_scripts_say() {
+fn replies_match_the_scripts() {
     let update = std::env::var_os("KVD_UPDATE_SCRIPTS").is_some();
     for script in scripts().iter().filter(|script| !script.live) {
         let got = run_in_entries(script).to_text();
@@ -135,7 +135,7 @@ fn commands_answer_as_their_scripts_say() {
 }
 
 #[test]
-fn commands_answer_the_same_inside_one_transaction() {
+fn replies_are_the_same_inside_one_transaction() {
     for script in scripts().iter().filter(|script| !script.live) {
         let (apart, together) = (run_in_entries(script), run_in_one_transaction(script));
         assert_eq!(apart.to_text(), together.to_text(), "{}", script.name);
@@ -175,7 +175,7 @@ fn every_command_has_a_script() {
 }
 
 #[test]
-fn a_script_that_is_not_answered_as_it_says_fails() {
+fn replay_fails_on_an_unexpected_reply() {
     let script = Script::parse("x", "> PING\n+PONG\n> ECHO a\n\"b\"\n");
     let error = script
         .replay(&mut |step| match step {
@@ -187,7 +187,7 @@ fn a_script_that_is_not_answered_as_it_says_fails() {
 }
 
 #[test]
-fn scripts_are_read_and_written_as_they_are() {
+fn script_text_round_trips() {
     let text =
         "!kvd-only\n# why\n\n> KEYS *\n*0\n@advance 20ms\n@sorted\n> KEYS \"a b\"\n*1\n  :1\n";
     let script = Script::parse("x", text);
@@ -204,7 +204,7 @@ fn scripts_are_read_and_written_as_they_are() {
 }
 
 #[test]
-fn sorting_reaches_the_innermost_lists_only() {
+fn only_innermost_lists_are_sorted() {
     let list = |items: &[&str]| Reply::Array(items.iter().map(Reply::bulk_from).collect());
     let reply = Reply::Array(vec![Reply::bulk_from("9"), list(&["b", "a"])]);
     assert_eq!(
@@ -226,7 +226,7 @@ fn refusing(_: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, command::Failure> 
 }
 
 #[test]
-fn a_command_that_panics_or_fails_answers_and_changes_nothing() {
+fn a_panicking_or_failing_command_is_rolled_back() {
     let store = Store::new(Arc::new(MemoryEngine::new()));
     let base = store.read().expect("memory is readable");
     let mut txn =
@@ -245,7 +245,7 @@ fn a_command_that_panics_or_fails_answers_and_changes_nothing() {
 }
 
 #[test]
-fn sizes_are_checked_before_an_append() {
+fn validation_checks_key_and_value_sizes() {
     let limits = Limits {
         key_bytes_max: 4,
         value_bytes_max: 8,
@@ -268,7 +268,7 @@ fn sizes_are_checked_before_an_append() {
 }
 
 #[test]
-fn what_is_costly_stays_off_the_sockets() {
+fn costly_reads_leave_the_io_thread() {
     let cheap = |args: &[&[u8]]| {
         let spec = command::lookup(args).expect("the command exists");
         spec.is_cheap(args.len())
@@ -299,7 +299,7 @@ fn a_row_declares_its_feature_level() {
 }
 
 #[test]
-fn kinds_route_by_what_functions_do() {
+fn rows_are_classified_as_read_write_or_session() {
     let kind = |args: &[&[u8]]| command::lookup(args).expect("the command exists").kind;
     assert!(matches!(kind(&[b"get", b"a"]), Kind::Read(_)));
     assert!(matches!(kind(&[b"SET", b"a", b"1"]), Kind::Write(_)));
@@ -361,7 +361,7 @@ fn rows() -> Vec<&'static Spec> {
 proptest::proptest! {
     /// Whatever a client sends, no function panics, and what is refused changes nothing.
     #[test]
-    fn no_arguments_break_a_command(
+    fn random_arguments_never_cause_a_panic_or_partial_write(
         calls in proptest::collection::vec(
             (0..rows().len(), proptest::collection::vec(0..WORDS.len(), 0..7)),
             1..40,
@@ -388,7 +388,7 @@ proptest::proptest! {
 }
 
 #[test]
-fn a_reply_without_room_is_an_error_and_its_command_changes_nothing() {
+fn an_oversized_reply_is_an_error_and_rolls_back_its_command() {
     let store = Store::new(Arc::new(MemoryEngine::new()));
     let base = store.read().expect("memory is readable");
     let mut txn =

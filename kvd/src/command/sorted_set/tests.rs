@@ -72,7 +72,7 @@ fn long_members_are_removed_in_several_batches() {
 }
 
 #[test]
-fn names_are_found_across_scores_that_agree_with_their_order() {
+fn lex_ranges_work_when_scores_follow_member_order() {
     let mut client = TestClient::new();
     client.fill("ZADD z", 200, |n| format!("{} m{n:04}", n / 7));
     for n in 0..200 {

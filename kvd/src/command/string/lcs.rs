@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn strings_may_be_as_long_as_in_redis() {
+    fn input_size_limit_matches_redis() {
         let (a, b) = (vec![b'a'; 8000], vec![b'b'; 16_000]);
         let table = Table::new(&a, &b).unwrap();
         assert_eq!((table.length, table.pairs(&a, &b)), (0, Vec::new()));

@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_are_those_of_80_bits() {
+    fn sums_match_80_bit_arithmetic() {
         for (a, b, expected) in [
             ("10.50", "0.1", "10.6"),
             ("10.6", "-5", "5.6"),
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_infinite_has_no_text() {
+    fn infinite_sums_are_refused() {
         assert_eq!(sum("inf", "1"), None);
         assert_eq!(sum("-Infinity", "inf"), None);
         assert_eq!(sum("1.18e4932", "1.18e4932"), None);
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_refused() {
+    fn invalid_numbers_are_refused() {
         let long = "1".repeat(TEXT_BYTES_MAX);
         for text in [
             "",
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_numbers_are_read() {
+    fn the_smallest_subnormal_parses() {
         let smallest = LongDouble::parse(b"3.7e-4951").expect("not zero");
         assert_eq!(
             smallest,
@@ -538,7 +538,7 @@ mod tests {
     }
 
     #[test]
-    fn a_double_whose_text_is_near_the_middle_of_two_reads_as_itself() {
+    fn a_double_near_a_rounding_midpoint_round_trips() {
         assert_reads_as_itself(f64::from_bits(2_457_492_900_009_076_673));
     }
 
@@ -550,7 +550,7 @@ mod tests {
         }
 
         #[test]
-        fn doubles_read_as_themselves(bits: u64) {
+        fn normal_doubles_round_trip(bits: u64) {
             proptest::prop_assume!(f64::from_bits(bits).is_normal());
             assert_reads_as_itself(f64::from_bits(bits));
         }

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ballast_is_laid_and_given_up() {
+    fn ballast_is_created_and_released_with_free_space() {
         let temp = tempfile::tempdir().unwrap();
         for (free, bytes) in [
             (1 << 21, Some(1 << 18)),

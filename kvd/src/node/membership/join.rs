@@ -427,7 +427,7 @@ mod tests {
     use crate::raft::{StoredMembership, log_id};
 
     #[test]
-    fn a_member_is_level_with_nearly_all_of_the_log_and_what_made_it_a_member() {
+    fn caught_up_requires_low_lag_and_the_membership_entry() {
         let level = |last: u64, matched: Option<u64>| {
             let members = BTreeMap::from([(1, Member::default()), (2, Member::default())]);
             let membership = StoredMembership::new(Some(log_id(1, 7)), members.into());

@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_begun_is_not_said_to_have_not_happened() {
+    fn a_started_change_fails_with_an_unknown_outcome() {
         let join = Change::Join(JoinRequest {
             name: "node1".to_owned(),
             raft_addr: "h:1".to_owned(),

@@ -88,7 +88,7 @@ mod tests {
     use crate::storage::{MemoryEngine, Store};
 
     #[tokio::test]
-    async fn only_a_few_states_are_held_for_their_digests() {
+    async fn pending_digests_are_bounded() {
         let (digests, store) = (
             Digests::default(),
             Store::new(Arc::new(MemoryEngine::new())),

@@ -127,7 +127,7 @@ fn get(store: &Store, key: &str) -> Option<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_engine_that_stands_still_delays_no_reply() {
+async fn a_stalled_engine_delays_no_reply() {
     let temp = tempfile::tempdir().unwrap();
     let barrier = Arc::new(Barrier::default());
     let engine = engine_behind(&barrier);
@@ -160,7 +160,7 @@ async fn an_engine_that_stands_still_delays_no_reply() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn beyond_the_bound_nothing_is_applied_until_the_engine_gets_on() {
+async fn apply_blocks_at_the_unflushed_limit_until_a_flush_ends() {
     let temp = tempfile::tempdir().unwrap();
     let barrier = Arc::new(Barrier::default());
     let observer = Arc::new(Watching::default());
@@ -196,7 +196,7 @@ async fn beyond_the_bound_nothing_is_applied_until_the_engine_gets_on() {
 /// Each change that comes while the engine gets a batch asks for the next one, since that batch still
 /// waits.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_comes_during_a_batch_waits_until_it_is_worth_one() {
+async fn the_next_flush_waits_for_enough_changes() {
     const DUE: usize = UNFLUSHED_MAX >> 21;
     let temp = tempfile::tempdir().unwrap();
     let (barrier, batches) = (
@@ -241,7 +241,7 @@ async fn what_comes_during_a_batch_waits_until_it_is_worth_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_engine_that_fails_to_store_stops_the_node_once() {
+async fn a_failed_flush_stops_the_node_once() {
     let temp = tempfile::tempdir().unwrap();
     let observer = Arc::new(Watching::default());
     let engine = TestEngine::new(Caps::DURABLE.with(Caps::VIEW), |_, _, _| {
@@ -268,7 +268,7 @@ async fn an_engine_that_fails_to_store_stops_the_node_once() {
 /// A process that ends between apply and store finds the engine as it was, and carries the entries
 /// out again to the same contents.
 #[test]
-fn what_was_applied_and_not_stored_is_applied_again() {
+fn unflushed_entries_are_applied_again_after_a_crash() {
     let memory = Arc::new(MemoryEngine::new());
     let entries: Vec<Entry> = (1..=9)
         .map(|index| set(index, &format!("key:{}", index % 4), &index.to_string()))
@@ -355,7 +355,7 @@ async fn a_replay_beyond_the_budget_makes_checkpoints() {
 }
 
 #[tokio::test]
-async fn what_raft_still_brings_after_its_end_is_no_failure() {
+async fn apply_after_close_is_ignored() {
     let temp = tempfile::tempdir().unwrap();
     let engine = Arc::new(MemoryEngine::new());
     let mut machine = machine_over(engine, log_of_everything(), temp.path(), Arc::new(Unseen));
@@ -388,7 +388,7 @@ fn the_recovery_target_decides_when_a_checkpoint_is_due() {
 }
 
 #[test]
-fn a_long_replay_leaves_a_little_room_for_writes() {
+fn a_long_replay_leaves_headroom_for_writes() {
     let checkpoints = checkpoints(Duration::from_secs(20));
     checkpoints.add(Duration::from_millis(500));
     assert!(checkpoints.is_due() && checkpoints.pressure() < 1.0);
@@ -398,7 +398,7 @@ fn a_long_replay_leaves_a_little_room_for_writes() {
 
 /// Over an engine that keeps nothing it would take a second file of the whole state.
 #[tokio::test]
-async fn raft_is_given_the_snapshot_that_was_made_for_its_cut() {
+async fn build_snapshot_reuses_the_snapshot_made_for_a_purge() {
     let temp = tempfile::tempdir().unwrap();
     let volatile = Arc::new(MemoryEngine::with_caps(Caps::VIEW));
     let mut machine = machine_over(volatile, log_of_everything(), temp.path(), Arc::new(Unseen));

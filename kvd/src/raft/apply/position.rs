@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_written_is_the_default_position() {
+    fn an_empty_mark_is_the_default_position() {
         assert_eq!(
             Position::from_mark(&Mark::default()),
             Ok(Position::default())

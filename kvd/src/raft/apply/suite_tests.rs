@@ -116,7 +116,7 @@ async fn openrafts_suite_passes_on_the_state_machine() {
 }
 
 #[tokio::test]
-async fn a_snapshots_file_stays_until_the_cut_behind_it_is_synced() {
+async fn a_snapshot_file_stays_until_its_purge_is_synced() {
     let temp = tempfile::tempdir().unwrap();
     let (mut log, flushes) = held();
     let mut machine = machine(log.clone(), temp.path());
@@ -142,7 +142,7 @@ async fn a_snapshots_file_stays_until_the_cut_behind_it_is_synced() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_ends_below_the_state_changes_nothing() {
+async fn a_snapshot_older_than_the_state_is_ignored() {
     let temp = tempfile::tempdir().unwrap();
     let mut machine = machine(log(), temp.path());
     let files = SnapshotDir::open(temp.path()).unwrap();
@@ -158,7 +158,7 @@ async fn a_snapshot_that_ends_below_the_state_changes_nothing() {
 
 /// Raft stops for good where it believes in a snapshot and is given none.
 #[tokio::test]
-async fn where_something_may_be_cut_there_is_a_snapshot_that_covers_it() {
+async fn a_snapshot_covers_every_purgeable_entry() {
     let temp = tempfile::tempdir().unwrap();
     let mut machine = machine(log(), temp.path());
     let files = SnapshotDir::open(temp.path()).unwrap();

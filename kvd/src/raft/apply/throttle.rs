@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn an_engine_that_does_not_keep_up_is_never_idle_for_long_and_stops_nobody() {
+    fn a_slow_engine_stays_busy_without_long_write_stalls() {
         // It takes 1.9 ms for an entry.
         let level = outcome(&[5.0; 20], 0.000_5);
         assert!(level.longest < 0.025, "{}", level.longest);
@@ -203,20 +203,20 @@ mod tests {
 
     /// As where three nodes write to one disk.
     #[test]
-    fn an_engine_that_takes_now_more_and_now_less_lets_hardly_anybody_wait_for_long() {
+    fn uneven_flush_times_rarely_stall_writes() {
         let batches = [12.0, 9.0, 14.0, 10.0, 16.0, 9.0, 11.0, 13.0, 8.0, 12.0].repeat(5);
         let uneven = outcome(&batches, 0.002_5);
         assert!(uneven.late < 0.000_1, "{}", uneven.late);
     }
 
     #[test]
-    fn clients_that_are_slower_than_the_engine_are_not_slowed_down() {
+    fn writes_slower_than_the_engine_are_not_throttled() {
         assert_eq!(outcome(&[2.0; 20], 0.002).longest, 0.0);
     }
 
     /// As where its pages have to be read from the disk again, and then need not.
     #[test]
-    fn an_engine_that_becomes_slow_all_at_once_stops_nobody() {
+    fn a_sudden_engine_slowdown_causes_no_long_stall() {
         let slow = outcome(&[0.5, 0.5, 20.0, 25.0, 20.0, 0.5, 0.5], 0.000_5);
         assert!(slow.longest < 0.11, "{}", slow.longest);
     }

@@ -187,7 +187,7 @@ mod tests {
     };
 
     #[test]
-    fn a_start_that_was_cut_off_while_it_wrote_the_file_is_no_obstacle() {
+    fn a_leftover_temporary_format_file_is_replaced() {
         let temp = tempfile::tempdir().unwrap();
         let half = temp.path().join("FORMAT.tmp");
         std::fs::write(&half, b"{").unwrap();

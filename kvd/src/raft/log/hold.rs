@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_log_is_held_while_a_snapshot_is_sent_and_until_its_receiver_is_level() {
+    async fn the_log_is_retained_until_a_snapshot_receiver_catches_up() {
         let holds = Holds::default();
         let limit = |matched, last| holds.limit(&at(&[(1, last), (2, matched)]), last, FAR);
         assert_eq!(limit(0, 2000), None);
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_few_entries_are_held_too_until_the_receiver_has_them() {
+    async fn a_short_tail_is_retained_until_the_receiver_has_it() {
         let holds = Holds::default();
         let limit = |matched, last| holds.limit(&at(&[(2, matched)]), last, FAR);
         holds.begin(2, 50).arrived();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_sending_that_failed_holds_nothing_and_the_next_one_its_own() {
+    async fn a_failed_transfer_releases_only_its_own_hold() {
         let holds = Holds::default();
         let members = at(&[(2, 0)]);
         let first = holds.begin(2, 500);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn what_is_held_has_an_end() {
+    async fn holds_end_on_timeout_removal_or_request() {
         let holds = Holds::default();
         let members = at(&[(2, 0), (3, 0)]);
         let (slow, gone) = (holds.begin(2, 500), holds.begin(4, 10));

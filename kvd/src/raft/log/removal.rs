@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn files_lose_name_and_contents_and_an_end_waits_for_that() {
+    fn drop_waits_until_purged_files_are_unlinked_and_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let files = [("a", 0), ("b", 10 * MIB + 1), ("c", 50 * MIB)];
         let files = files.map(|(name, bytes)| purged(&dir, name, bytes));
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn behind_a_file_that_cannot_be_removed_all_stay() {
+    fn a_failed_removal_keeps_all_later_files() {
         let dir = tempfile::tempdir().unwrap();
         let (gone, next) = (purged(&dir, "gone", 1), purged(&dir, "next", 1));
         fs::remove_file(&gone.path).unwrap();

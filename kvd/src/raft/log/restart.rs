@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn states_that_raft_can_go_on_from_are_accepted() {
+    fn consistent_restart_states_are_accepted() {
         for fits in [
             state(0, 0, 0, 0),
             state(40, 0, 100, 100),
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_whose_log_and_state_are_gone_is_refused_and_a_newcomer_is_not() {
+    fn an_empty_log_and_state_are_refused_only_for_a_member() {
         let nothing = RestartState::default();
         assert_eq!(check_restart(&nothing), Ok(()));
         let member = RestartState {

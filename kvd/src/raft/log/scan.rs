@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_log_holds_is_what_its_records_say() {
+    fn scan_rebuilds_the_log_state_from_records() {
         let (temp, files) = log();
         assert_eq!(files.len(), 3);
         let mut appended = 0;

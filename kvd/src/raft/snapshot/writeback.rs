@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_there_whatever_its_pieces() {
+    fn writeback_preserves_the_file_contents() {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("file");
         let bytes: Vec<u8> = (0..IN_FLIGHT_MAX + 3 * PIECE + 5)

@@ -391,7 +391,7 @@ mod tests {
 
     /// The fuzzer rarely finds a message kind that no seed has.
     #[test]
-    fn the_seeds_of_fuzzing_hold_every_kind_of_message() {
+    fn the_fuzz_corpus_covers_every_message_kind() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus/peer_frames");
         let mut read = [false; 8];
         for file in std::fs::read_dir(folder).unwrap() {

@@ -491,7 +491,7 @@ fn news(last: u64) -> AppendEntriesRequest<TypeConfig> {
 }
 
 #[tokio::test]
-async fn news_of_what_is_committed_goes_out_with_the_next_entries() {
+async fn a_commit_update_is_sent_with_the_next_entries() {
     for net in nets() {
         let world = World::new(net).await;
         let mut peer = world.peer().await;
@@ -511,7 +511,7 @@ async fn news_of_what_is_committed_goes_out_with_the_next_entries() {
 }
 
 #[tokio::test]
-async fn news_of_what_is_committed_goes_out_by_itself_where_no_entries_come() {
+async fn a_commit_update_is_sent_alone_when_no_entries_follow() {
     for net in nets() {
         let world = World::new(net).await;
         let mut peer = world.peer().await;
@@ -537,7 +537,7 @@ async fn news_of_what_is_committed_goes_out_by_itself_where_no_entries_come() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn news_of_what_is_committed_goes_out_at_once_where_a_reader_waits_for_it() {
+async fn a_commit_update_is_sent_at_once_for_a_waiting_reader() {
     let world = World::new(Arc::new(MemoryNet::default())).await;
     let standing = Arc::new(Standing::default());
     let mut peer = Peers::new(world.client(), standing.clone())
@@ -615,7 +615,7 @@ async fn connection_lost_in_mid_pipeline_ends_the_stream_with_an_error() {
 }
 
 #[tokio::test]
-async fn appends_meet_the_raft_that_is_there_and_wait_while_there_is_none() {
+async fn appends_fail_without_raft_and_reach_its_replacement() {
     let world = World::new(Arc::new(MemoryNet::default())).await;
     let mut peer = world.peer().await;
     let mut ask = async |from| {
@@ -637,7 +637,7 @@ async fn appends_meet_the_raft_that_is_there_and_wait_while_there_is_none() {
 }
 
 #[tokio::test]
-async fn unused_connection_is_closed_and_made_again() {
+async fn idle_connection_is_closed_and_reopened() {
     for net in nets() {
         let world = World::new(net).await;
         let mut ctx = context(&world.net, identity(CLIENT, 1));
@@ -658,7 +658,7 @@ async fn unused_connection_is_closed_and_made_again() {
 }
 
 #[tokio::test]
-async fn silent_peer_is_given_up_although_each_caller_gives_up_sooner() {
+async fn silent_connection_is_replaced_despite_short_call_timeouts() {
     // A listener that shakes hands and then says nothing, as behind a partition.
     let net: Arc<dyn Net> = Arc::new(MemoryNet::default());
     let mut listener = net.bind("").await.unwrap();
@@ -787,7 +787,7 @@ async fn long_frames_arrive_over_a_slow_network() {
 }
 
 #[tokio::test]
-async fn call_is_lost_when_its_peer_dies_and_not_sent_without_a_connection() {
+async fn call_errors_distinguish_lost_from_not_sent() {
     for net in nets() {
         let world = World::new(net).await;
         let client = RequestClient::new(world.client());
@@ -890,7 +890,7 @@ fn hello_frame(change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn wrong_magic_and_version_are_told_and_long_frames_are_cut_off() {
+async fn handshake_refuses_bad_magic_version_and_long_frames() {
     for net in nets() {
         let world = World::new(net).await;
         let code = |answer: &[u8]| answer.get(8).map(|kind| (*kind, answer[HEAD_BYTES]));
@@ -944,7 +944,7 @@ async fn overhear(net: Arc<dyn Net>, to: String, said: oneshot::Sender<Said>) ->
 }
 
 #[tokio::test]
-async fn a_handshake_that_was_overheard_and_is_sent_again_is_refused_on_both_sides() {
+async fn a_replayed_handshake_is_refused_on_both_sides() {
     for net in nets() {
         let sesame = || Arc::new(Secret::new(b"sesame", Random::from_os())) as Arc<dyn Auth>;
         let world = World::with(net.clone(), |ctx| ctx.auth = sesame()).await;
@@ -997,7 +997,7 @@ async fn a_handshake_that_was_overheard_and_is_sent_again_is_refused_on_both_sid
 }
 
 #[tokio::test]
-async fn garbage_closes_the_connection_and_nothing_else() {
+async fn garbage_closes_only_its_own_connection() {
     let world = World::new(Arc::new(MemoryNet::default())).await;
     let mut random = StdRng::seed_from_u64(11);
     let good = hello_frame(|_| {});
@@ -1046,7 +1046,7 @@ fn damaged_messages_are_refused_without_a_panic() {
 }
 
 #[test]
-fn entries_that_do_not_follow_or_come_from_another_are_refused() {
+fn appends_with_a_gap_or_wrong_sender_are_refused() {
     let encode = |request: &AppendEntriesRequest<TypeConfig>| {
         let mut burst = Burst::default();
         burst
@@ -1073,7 +1073,7 @@ fn entries_that_do_not_follow_or_come_from_another_are_refused() {
 }
 
 #[tokio::test]
-async fn frame_limit_holds_before_memory_is_taken() {
+async fn frame_limit_is_checked_before_allocation() {
     let (mut near, far) = tokio::io::duplex(64);
     let mut reader = FrameReader::new(far, 1000);
     near.write_all(&(997u32).to_le_bytes()).await.unwrap();
@@ -1111,7 +1111,7 @@ fn meta(index: u64) -> SnapshotMeta {
 }
 
 #[tokio::test]
-async fn snapshot_of_several_megabytes_arrives_equal_with_the_meta_of_its_file() {
+async fn large_snapshot_arrives_intact_with_its_file_metadata() {
     for net in nets() {
         let world = World::new(net).await;
         let mut random = StdRng::seed_from_u64(5);
@@ -1161,7 +1161,7 @@ async fn snapshot_that_takes_long_to_verify_arrives() {
 }
 
 #[tokio::test]
-async fn damaged_piece_of_a_snapshot_is_refused_and_nothing_installed() {
+async fn corrupt_snapshot_chunk_is_refused_and_nothing_is_installed() {
     let world = World::new(Arc::new(Tcp)).await;
     let ctx = world.client();
     let conn = link::connect(&ctx, ConnKind::Snapshot, SERVER, &world.addr)

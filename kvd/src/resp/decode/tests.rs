@@ -96,7 +96,7 @@ fn near_replies() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read_again_in_any_pieces(
+    fn replies_round_trip_under_any_fragmentation(
         sent in proptest::collection::vec(any_reply(), 1..6),
         sizes in proptest::collection::vec(1..30usize, 1..10),
         resp3 in any::<bool>(),
@@ -134,13 +134,13 @@ proptest! {
     }
 
     #[test]
-    fn near_replies_never_panic(seed in any::<u8>(), stream in near_replies()) {
+    fn nearly_valid_replies_never_panic(seed in any::<u8>(), stream in near_replies()) {
         fuzz_replies(&[&[seed], &stream[..]].concat());
     }
 }
 
 #[test]
-fn each_kind_is_read() {
+fn every_reply_type_decodes() {
     let table: Vec<(&[u8], Reply)> = vec![
         (b"+OK\r\n", Reply::Ok),
         (b"+PONG\r\n", Reply::pong()),
@@ -191,7 +191,7 @@ fn each_kind_is_read() {
 }
 
 #[test]
-fn what_is_no_reply_is_refused() {
+fn malformed_replies_are_refused() {
     let table: Vec<(&[u8], DecodeError)> = vec![
         (b"PONG", DecodeError::UnknownKind(b'P')),
         (b"\r\n", DecodeError::UnknownKind(b'\r')),
@@ -248,7 +248,7 @@ fn nesting_has_a_limit() {
 }
 
 #[test]
-fn a_line_without_an_end_is_refused() {
+fn an_overlong_line_is_refused() {
     let line = |len: usize| [b"+", &vec![b'x'; len][..]].concat();
     for step in [1000, 1 << 20, usize::MAX] {
         let whole = [&line(LINE_LEN_MAX)[..], b"\r\n"].concat();
@@ -263,7 +263,7 @@ fn a_line_without_an_end_is_refused() {
 }
 
 #[test]
-fn promised_lengths_take_no_memory() {
+fn declared_lengths_allocate_nothing() {
     for promise in ["$1073741824\r\n", "*4294967295\r\n", "%4294967295\r\n"] {
         let mut decoder = ReplyDecoder::new();
         decoder.feed(promise.as_bytes());
@@ -276,7 +276,7 @@ fn promised_lengths_take_no_memory() {
 }
 
 #[test]
-fn a_bulk_shares_the_memory_it_came_in() {
+fn a_bulk_shares_the_input_buffer() {
     let mut decoder = ReplyDecoder::new();
     decoder.feed(b"$3\r\nabc\r\n+OK\r\n");
     let start = decoder.buffer.as_ptr() as usize;
@@ -288,7 +288,7 @@ fn a_bulk_shares_the_memory_it_came_in() {
 }
 
 #[test]
-fn a_long_bulk_leaves_no_memory_behind() {
+fn the_buffer_is_released_after_a_long_bulk() {
     let mut decoder = ReplyDecoder::new();
     let len = 1 << 20;
     decoder.feed(format!("${len}\r\n").as_bytes());
@@ -310,7 +310,7 @@ fn moved_by(decoder: &mut ReplyDecoder, piece: &[u8]) -> usize {
 }
 
 #[test]
-fn a_long_bulk_in_small_pieces_is_seldom_moved() {
+fn a_fragmented_bulk_needs_linear_copying() {
     let len = 8 << 20;
     let mut decoder = ReplyDecoder::new();
     decoder.feed(format!("${len}\r\n").as_bytes());
@@ -325,7 +325,7 @@ fn a_long_bulk_in_small_pieces_is_seldom_moved() {
 }
 
 #[test]
-fn a_reader_that_lags_behind_does_not_make_feeding_slow() {
+fn a_backlog_of_replies_needs_linear_copying() {
     let backlog = b"$10\r\n0123456789\r\n".repeat(100_000);
     let mut decoder = ReplyDecoder::new();
     decoder.feed(&backlog);
@@ -346,7 +346,7 @@ fn a_reader_that_lags_behind_does_not_make_feeding_slow() {
 }
 
 #[test]
-fn a_line_in_small_pieces_is_searched_once() {
+fn a_fragmented_line_is_scanned_once() {
     let mut decoder = ReplyDecoder::new();
     decoder.feed(b"+");
     for len in 1..1000 {

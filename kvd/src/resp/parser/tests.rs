@@ -162,7 +162,7 @@ fn inline_words_follow_redis_quoting() {
 }
 
 #[test]
-fn what_asks_for_nothing_is_passed_over() {
+fn empty_requests_are_skipped() {
     let (found, error) = all(b"\r\n\n*0\r\n*-1\r\n  \r\n*1\r\n$4\r\nPING\r\n\r\n");
     assert_eq!((found, error), (vec![vec![b"PING".to_vec()]], None));
 }
@@ -185,7 +185,7 @@ fn arguments_are_slices_of_the_buffer() {
 }
 
 #[test]
-fn a_request_that_would_outgrow_the_buffer_is_refused_when_it_is_promised() {
+fn an_oversized_request_is_refused_by_its_declared_length() {
     let limits = Limits {
         request_len_max: 1000,
         ..Limits::default()
@@ -197,7 +197,7 @@ fn a_request_that_would_outgrow_the_buffer_is_refused_when_it_is_promised() {
 }
 
 #[test]
-fn an_error_is_final_and_earlier_requests_stand() {
+fn an_error_is_final_and_keeps_earlier_requests() {
     let mut parser = RequestParser::new(Limits::default());
     assert!(matches!(parser.parse(b"*x\r\n"), Parsed::Error(_)));
     assert!(matches!(parser.parse(b"PING\r\n"), Parsed::Error(_)));
@@ -219,7 +219,7 @@ fn the_hint_counts_the_bytes_of_a_large_argument() {
 }
 
 #[test]
-fn a_promise_costs_no_memory() {
+fn declared_lengths_allocate_nothing() {
     let mut parser = RequestParser::new(Limits::default());
     let promised = b"*1048576\r\n$536870912\r\n";
     assert_eq!(
@@ -232,7 +232,7 @@ fn a_promise_costs_no_memory() {
 }
 
 #[test]
-fn a_long_request_in_pieces_is_read_once() {
+fn a_fragmented_request_is_scanned_once() {
     // Each piece would cost as much as all before it if the parser began again; with a hundred
     // thousand arguments that would be billions of steps.
     let mut stream = b"*100000\r\n".to_vec();
@@ -274,7 +274,7 @@ fn encoded(args: &[Vec<u8>]) -> Vec<u8> {
 
 proptest! {
     #[test]
-    fn any_pieces_give_the_same_commands(
+    fn commands_round_trip_under_any_fragmentation(
         commands in prop::collection::vec(
             prop::collection::vec(prop::collection::vec(any::<u8>(), 0..40), 1..6), 1..5),
         step in 1usize..50,
@@ -287,12 +287,12 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_mean_the_same_in_any_pieces(data in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn random_bytes_parse_the_same_under_any_fragmentation(data in prop::collection::vec(any::<u8>(), 0..200)) {
         fuzz_requests(&data);
     }
 
     #[test]
-    fn bytes_of_the_protocol_mean_the_same_in_any_pieces(
+    fn protocol_bytes_parse_the_same_under_any_fragmentation(
         data in prop::collection::vec(prop::sample::select(b"*$\r\n\n0123-\"'\\x a\0".to_vec()), 0..80),
         seed in any::<u8>(),
     ) {

@@ -70,7 +70,7 @@ impl Client<TcpStream> {
 }
 
 #[tokio::test]
-async fn short_writes_of_a_client_that_is_alone_are_proposed_where_raft_runs() {
+async fn a_sole_client_with_short_writes_moves_to_the_raft_thread() {
     let mut sides = Sides::new().await;
     let mut client = sides.client().await;
     client.sets(100).await;
@@ -103,7 +103,7 @@ async fn short_writes_of_a_client_that_is_alone_are_proposed_where_raft_runs() {
 }
 
 #[tokio::test]
-async fn anything_but_a_few_short_writes_is_done_away_from_raft() {
+async fn long_writes_and_pipelines_leave_the_raft_thread() {
     let long = "x".repeat(2000);
     let pipeline = request(&["SET", "a", "1"]).repeat(17);
     for (what, answer) in [
@@ -123,7 +123,7 @@ async fn anything_but_a_few_short_writes_is_done_away_from_raft() {
 }
 
 #[tokio::test]
-async fn clients_that_are_not_alone_keep_to_their_own_threads() {
+async fn concurrent_clients_stay_on_their_io_threads() {
     let mut sides = Sides::new().await;
     let (mut one, mut other) = (sides.client().await, sides.client().await);
     for _ in 0..100 {
@@ -140,7 +140,7 @@ async fn clients_that_are_not_alone_keep_to_their_own_threads() {
 }
 
 #[tokio::test]
-async fn a_client_of_a_node_that_does_not_lead_keeps_to_its_own_thread() {
+async fn clients_of_a_follower_stay_on_their_io_threads() {
     let mut sides = Sides::new().await;
     let mut client = sides.client().await;
     client.sets(50).await;
@@ -152,7 +152,7 @@ async fn a_client_of_a_node_that_does_not_lead_keeps_to_its_own_thread() {
 }
 
 #[tokio::test]
-async fn a_client_that_was_moved_can_be_killed_and_is_seen_to_leave() {
+async fn a_moved_client_is_unregistered_after_a_kill_or_disconnect() {
     let mut sides = Sides::new().await;
     for kill in [true, false] {
         let mut client = sides.client().await;
@@ -177,7 +177,7 @@ async fn a_client_that_was_moved_can_be_killed_and_is_seen_to_leave() {
 }
 
 #[tokio::test]
-async fn a_server_that_stops_ends_a_client_that_was_moved() {
+async fn stopping_the_server_closes_a_moved_client() {
     let mut sides = Sides::new().await;
     let mut client = sides.client().await;
     client.sets(50).await;

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_client_needs_no_password_once_there_is_none() {
+async fn clearing_requirepass_admits_connected_clients() {
     let world = World::with(ServerSettings {
         password: Some("secret".to_owned()),
         ..ServerSettings::default()
@@ -22,7 +22,7 @@ async fn a_client_needs_no_password_once_there_is_none() {
 }
 
 #[tokio::test]
-async fn nothing_is_served_before_the_password() {
+async fn commands_are_refused_before_auth() {
     let world = World::with(ServerSettings {
         password: Some("secret".to_owned()),
         ..ServerSettings::default()
@@ -65,7 +65,7 @@ async fn nothing_is_served_before_the_password() {
 }
 
 #[tokio::test]
-async fn no_more_clients_than_the_limit_are_served() {
+async fn connections_beyond_maxclients_are_refused() {
     let world = World::with(ServerSettings {
         clients_max: 1,
         ..ServerSettings::default()
@@ -88,7 +88,7 @@ async fn no_more_clients_than_the_limit_are_served() {
 }
 
 #[tokio::test]
-async fn clients_from_elsewhere_need_a_password_or_leave() {
+async fn protected_mode_refuses_remote_clients() {
     let world = World::new();
     let answer = world.client_from("192.0.2.7:4000").rest().await;
     assert!(answer.starts_with("-DENIED Redis is running in protected mode"));
@@ -101,7 +101,7 @@ async fn clients_from_elsewhere_need_a_password_or_leave() {
 }
 
 #[tokio::test]
-async fn who_may_debug_is_a_setting() {
+async fn enable_debug_command_controls_access_to_debug() {
     for (debug_command, local, remote) in [
         (DebugCommand::No, false, false),
         (DebugCommand::Local, true, false),

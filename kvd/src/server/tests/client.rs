@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn the_lines_of_clients_say_what_they_are() {
+async fn client_list_describes_each_connection() {
     let world = World::new();
     let (mut first, mut second) = (world.client(), world.client());
     first
@@ -46,7 +46,7 @@ async fn the_lines_of_clients_say_what_they_are() {
 }
 
 #[tokio::test]
-async fn resp3_is_spoken_from_hello_on() {
+async fn hello_switches_to_resp3() {
     let mut client = World::new().client();
     client.send("HELLO 3 SETNAME me\r\n").await;
     client.hears("%7\r\n$6\r\nserver\r\n$5\r\nredis\r\n").await;
@@ -81,7 +81,7 @@ async fn a_stopping_server_closes_idle_clients() {
 }
 
 #[tokio::test]
-async fn clients_are_closed_by_what_they_are() {
+async fn client_kill_matches_its_filters() {
     let world = World::new();
     let mut first = world.client_from("127.0.0.1:50001");
     let second = world.client_from("127.0.0.1:50002");
@@ -105,7 +105,7 @@ async fn clients_are_closed_by_what_they_are() {
 }
 
 #[tokio::test]
-async fn a_client_that_wants_no_replies_gets_none() {
+async fn client_reply_suppresses_replies() {
     let mut client = World::new().client();
     client
         .says(
@@ -120,7 +120,7 @@ async fn a_client_that_wants_no_replies_gets_none() {
 }
 
 #[tokio::test]
-async fn a_pause_holds_writes_and_lets_reads_and_replies_pass() {
+async fn a_write_pause_blocks_writes_but_not_reads_or_replies() {
     let world = World::new();
     let (mut operator, mut client) = (world.client(), world.client());
     operator

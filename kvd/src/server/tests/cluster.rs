@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn only_clients_that_know_of_clusters_are_sent_elsewhere() {
+async fn only_cluster_aware_clients_get_moved_redirects() {
     let world = World::new();
     world.fake.state().elsewhere = Some(Member {
         client_addr: "other:7000".to_owned(),
@@ -45,7 +45,7 @@ async fn only_clients_that_know_of_clusters_are_sent_elsewhere() {
 /// Some clients ask every server for the nodes of its cluster, and refuse commands of several slots
 /// themselves once they have seen one.
 #[tokio::test]
-async fn a_cluster_can_be_shown_as_a_single_server() {
+async fn disabling_cluster_mode_reports_a_standalone_server() {
     let world = World::with(ServerSettings {
         cluster_enabled: false,
         ..ServerSettings::default()
@@ -76,7 +76,7 @@ async fn a_cluster_can_be_shown_as_a_single_server() {
 }
 
 #[tokio::test]
-async fn who_this_node_is_and_how_it_does_is_told_without_a_leader() {
+async fn cluster_info_and_myid_work_without_a_leader() {
     let world = World::new();
     world.fake.state().leaderless = true;
     let mut client = world.client();
@@ -92,7 +92,7 @@ async fn who_this_node_is_and_how_it_does_is_told_without_a_leader() {
 }
 
 #[tokio::test]
-async fn where_the_slots_are_is_refused_in_the_nodes_own_words() {
+async fn topology_commands_return_the_nodes_error() {
     let world = World::new();
     let mut client = world.client();
     let refused = "NOCLUSTER No Raft Cluster";
@@ -105,7 +105,7 @@ async fn where_the_slots_are_is_refused_in_the_nodes_own_words() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn wait_asks_for_the_connections_own_last_write() {
+async fn wait_uses_the_connections_last_write() {
     let world = World::new();
     let mut client = world.client();
     client
@@ -132,7 +132,7 @@ async fn wait_asks_for_the_connections_own_last_write() {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_while_it_waits_is_let_go() {
+async fn a_disconnect_ends_a_blocked_wait() {
     let world = World::new();
     let mut client = world.client();
     client.send("WAIT 3 0\r\nPING\r\n").await;
@@ -146,7 +146,7 @@ async fn a_client_that_goes_while_it_waits_is_let_go() {
 }
 
 #[tokio::test]
-async fn a_wait_can_be_ended_by_another_client() {
+async fn client_unblock_ends_a_wait() {
     let world = World::new();
     let (mut client, mut operator) = (world.client(), world.client());
     operator.says("CLIENT UNBLOCK 1\r\n", ":0\r\n").await;
@@ -196,7 +196,7 @@ async fn membership_and_shutdown_reach_the_node() {
 }
 
 #[tokio::test]
-async fn nobody_is_sent_elsewhere_for_a_read_where_reads_are_local() {
+async fn local_reads_are_not_redirected() {
     let world = World::with(ServerSettings {
         read_level: ReadLevel::Local,
         follower_writes: RedirectMode::Redirect,
@@ -213,7 +213,7 @@ async fn nobody_is_sent_elsewhere_for_a_read_where_reads_are_local() {
 }
 
 #[tokio::test]
-async fn a_client_that_can_be_redirected_is_sent_to_the_leader_as_a_whole() {
+async fn a_redirect_capable_client_is_redirected_for_reads_and_writes() {
     let world = World::new();
     world.fake.state().elsewhere = Some(Member {
         client_addr: "leader:6379".to_owned(),
@@ -242,7 +242,7 @@ async fn a_client_that_can_be_redirected_is_sent_to_the_leader_as_a_whole() {
 }
 
 #[tokio::test]
-async fn a_backup_belongs_to_one_connection_and_goes_with_it() {
+async fn an_open_backup_is_owned_by_one_connection() {
     let world = World::new();
     let (mut first, mut second) = (world.client(), world.client());
     first.says("SET a 1\r\n", "+OK\r\n").await;

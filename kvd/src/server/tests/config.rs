@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn what_was_set_at_the_start_is_told_and_stays() {
+async fn immutable_settings_can_be_read_but_not_set() {
     let world = World::with(ServerSettings {
         addr: "[::1]:7000".to_owned(),
         directory: "/data".into(),
@@ -35,7 +35,7 @@ async fn what_was_set_at_the_start_is_told_and_stays() {
 }
 
 #[tokio::test]
-async fn config_set_looks_at_all_names_before_any_value() {
+async fn config_set_checks_all_names_before_any_value() {
     let world = World::new();
     let mut client = world.client();
     for (request, refused) in [
@@ -58,7 +58,7 @@ async fn config_set_looks_at_all_names_before_any_value() {
 
 /// A setting that the engine refuses keeps the others of its command from changing.
 #[tokio::test]
-async fn an_option_of_the_engine_is_set_where_the_engine_takes_it() {
+async fn config_set_passes_backend_options_to_the_engine() {
     let world = World::new();
     let mut client = world.client();
     client

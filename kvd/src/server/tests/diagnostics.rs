@@ -85,7 +85,7 @@ async fn each_key_that_a_read_looks_up_is_a_hit_or_a_miss() {
 }
 
 #[tokio::test]
-async fn info_tells_of_a_full_disk_and_of_expired_keys() {
+async fn info_reports_a_full_disk_and_expired_keys() {
     let world = World::new();
     let mut client = world.client();
     let info = client.text("INFO\r\n").await;
@@ -105,7 +105,7 @@ async fn info_tells_of_a_full_disk_and_of_expired_keys() {
 }
 
 #[tokio::test]
-async fn a_monitor_sees_what_others_ask_for_and_no_passwords() {
+async fn monitor_shows_other_clients_commands_without_passwords() {
     let world = World::new();
     let mut monitor = world.client_from("127.0.0.1:50001");
     monitor.says("MONITOR\r\n", "+OK\r\n").await;

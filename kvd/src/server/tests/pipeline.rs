@@ -33,7 +33,7 @@ async fn a_hundred_thousand_commands_of_one_pipeline_are_answered() {
 }
 
 #[tokio::test]
-async fn requests_come_in_any_pieces() {
+async fn fragmented_requests_are_reassembled() {
     let mut client = World::new().client();
     for piece in [
         "*3\r\n$3\r\nSE",
@@ -48,7 +48,7 @@ async fn requests_come_in_any_pieces() {
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_only_what_grows_of_a_pipeline() {
+async fn a_full_disk_refuses_only_the_growing_commands_of_a_pipeline() {
     let world = World::new();
     let mut client = world.client();
     client.says("SET a 1\r\n", "+OK\r\n").await;
@@ -59,7 +59,7 @@ async fn a_full_disk_refuses_only_what_grows_of_a_pipeline() {
 }
 
 #[tokio::test]
-async fn one_refusal_answers_every_command_of_a_group() {
+async fn a_refusal_is_the_reply_to_every_command_of_a_batch() {
     let world = World::new();
     let mut client = world.client();
     let down = "CLUSTERDOWN The cluster is down";
@@ -87,14 +87,14 @@ async fn one_refusal_answers_every_command_of_a_group() {
 }
 
 #[tokio::test]
-async fn quit_answers_what_came_before_and_nothing_after() {
+async fn commands_after_quit_are_ignored() {
     let mut client = World::new().client();
     client.send("SET a 1\r\nQUIT\r\nSET a 2\r\n").await;
     assert_eq!(client.rest().await, "+OK\r\n+OK\r\n");
 }
 
 #[tokio::test]
-async fn a_protocol_error_is_answered_after_what_came_before() {
+async fn a_protocol_error_follows_the_earlier_replies() {
     let mut client = World::new().client();
     client.send("SET a 1\r\n*1\r\n!3\r\nGET\r\nPING\r\n").await;
     assert_eq!(
@@ -111,7 +111,7 @@ async fn a_client_that_speaks_http_is_closed_without_an_answer() {
 }
 
 #[tokio::test]
-async fn a_command_that_does_not_exist_has_no_row() {
+async fn command_info_of_an_unknown_command_is_null() {
     let mut client = World::new().client();
     client
         .says("COMMAND INFO nosuch\r\n", "*1\r\n$-1\r\n")
@@ -119,7 +119,7 @@ async fn a_command_that_does_not_exist_has_no_row() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_that_takes_nothing_is_closed() {
+async fn a_client_that_never_reads_is_closed() {
     let world = World::new();
     let mut client = world.client();
     let value = "x".repeat(100_000);

@@ -16,7 +16,7 @@ impl World {
 }
 
 #[tokio::test]
-async fn a_subscriber_hears_messages_until_it_leaves() {
+async fn a_subscriber_receives_messages_until_it_unsubscribes() {
     let world = World::new();
     let mut client = world.client();
     client
@@ -49,7 +49,7 @@ async fn a_subscriber_hears_messages_until_it_leaves() {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_leaves_no_subscription_behind() {
+async fn a_disconnect_removes_the_clients_subscriptions() {
     let world = World::new();
     let mut client = world.client();
     client
@@ -67,7 +67,7 @@ async fn a_client_that_goes_leaves_no_subscription_behind() {
 }
 
 #[tokio::test]
-async fn messages_come_between_the_answers_of_a_client_that_speaks_resp3() {
+async fn resp3_messages_interleave_with_replies() {
     let world = World::new();
     let mut client = world.client();
     client.send("HELLO 3\r\n").await;
@@ -120,7 +120,7 @@ async fn a_transaction_may_subscribe_and_publish() {
 }
 
 #[tokio::test]
-async fn only_what_a_client_may_have_kept_is_noted() {
+async fn tracking_honours_optin_and_optout() {
     let world = World::new();
     let noted = |keys: usize| assert_eq!(world.fake.audience().tracking.noted().keys, keys);
     let mut client = world.client();
@@ -162,7 +162,7 @@ async fn only_what_a_client_may_have_kept_is_noted() {
 }
 
 #[tokio::test]
-async fn what_is_read_behind_tracking_in_a_transaction_is_noted() {
+async fn reads_after_client_tracking_in_a_transaction_are_tracked() {
     let world = World::new();
     let mut client = world.client();
     client
@@ -175,7 +175,7 @@ async fn what_is_read_behind_tracking_in_a_transaction_is_noted() {
 }
 
 #[tokio::test]
-async fn no_message_is_left_for_a_client_that_listens_no_more() {
+async fn no_message_stays_queued_after_unsubscribing() {
     let world = World::new();
     let mut client = world.client();
     let answers = "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n*3\r\n*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n\

@@ -3,7 +3,7 @@
 use super::*;
 
 #[tokio::test]
-async fn a_transaction_is_one_group() {
+async fn a_transaction_is_one_command_batch() {
     let world = World::new();
     let mut client = world.client();
     client
@@ -37,7 +37,7 @@ async fn a_transaction_may_list_keys_beside_its_writes() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_while_queueing_ends_the_transaction() {
+async fn a_queueing_error_aborts_the_transaction() {
     let mut client = World::new().client();
     client
         .says(
@@ -94,7 +94,7 @@ async fn a_transaction_fails_when_a_watched_key_has_changed() {
 }
 
 #[tokio::test]
-async fn watched_keys_that_cannot_be_read_are_not_taken_for_unchanged() {
+async fn exec_fails_if_watched_keys_cannot_be_read() {
     let world = World::new();
     let mut client = world.client();
     client
@@ -109,7 +109,7 @@ async fn watched_keys_that_cannot_be_read_are_not_taken_for_unchanged() {
 
 /// They go into the entry of the transaction.
 #[tokio::test]
-async fn watched_keys_take_room_in_a_transaction() {
+async fn watched_keys_count_against_the_transaction_limit() {
     let world = World::new();
     let mut client = world.client();
     let keys = |n: std::ops::Range<u32>| n.map(|n| format!(" {n:060000}")).collect::<String>();
@@ -145,7 +145,7 @@ async fn watched_keys_take_room_in_a_transaction() {
 }
 
 #[tokio::test]
-async fn an_unknown_outcome_of_one_command_is_not_that_of_its_transaction() {
+async fn an_unknown_outcome_of_one_command_does_not_fail_exec() {
     let world = World::new();
     let mut client = world.client();
     let once = format!("ONCE {:032} 1 INCR a\r\n", 0);

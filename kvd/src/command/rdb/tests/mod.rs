@@ -84,7 +84,7 @@ fn payloads_of_real_servers_give_the_values_that_their_commands_build() {
 }
 
 #[test]
-fn paged_collections_round_trip_if_the_reply_has_room() {
+fn paged_collections_round_trip_within_the_reply_limit() {
     for command in ["RPUSH k", "SADD k", "HSET k", "ZADD k", "XADD k * n"] {
         let mut client = TestClient::new();
         for n in 1..200 {
@@ -157,7 +157,7 @@ fn a_collection_gets_the_expiry_of_the_command() {
 }
 
 #[test]
-fn libraries_round_trip_within_their_room() {
+fn libraries_round_trip_within_the_size_limit() {
     let codes = [b"#!a".to_vec(), b"#!b".to_vec()];
     let payload = libraries::encode_libraries(&codes);
     assert_eq!(libraries::decode_libraries(&payload, 6).unwrap(), codes);

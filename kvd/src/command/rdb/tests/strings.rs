@@ -81,7 +81,7 @@ fn values_are_written_as_redis_writes_them() {
 }
 
 #[test]
-fn what_redis_compressed_is_read() {
+fn strings_compressed_by_redis_are_decoded() {
     let payload = b"\x00\xc3\x0b@Z\x03abca\xe0K\x02\x01bc\n\x00#\x806\xf9\xe2\xd0\xc7\x80";
     assert_eq!(read(payload), Ok(b"abc".repeat(30)));
     let payload = b"\x00\xc3\x06\x15\x01aa\xe0\n\x00\n\x00\xfd\x0c\xb3h\x07A?h";
@@ -98,7 +98,7 @@ fn lengths_are_read_in_each_form() {
 
 proptest! {
     #[test]
-    fn any_value_survives(value: Vec<u8>) {
+    fn any_string_round_trips(value: Vec<u8>) {
         prop_assert_eq!(read(&encode(&value)), Ok(value));
     }
 

@@ -77,7 +77,7 @@ fn history(journal: &mut FileJournal) {
 }
 
 #[test]
-fn the_crate_reads_what_is_written_here() {
+fn the_raft_log_crate_reads_our_files() {
     let temp = tempfile::tempdir().unwrap();
     let mut journal = FileJournal::open(temp.path()).unwrap();
     history(&mut journal);
@@ -97,7 +97,7 @@ fn the_crate_reads_what_is_written_here() {
 }
 
 #[test]
-fn what_the_crate_wrote_is_read_and_gone_on_with() {
+fn files_of_the_raft_log_crate_can_be_read_and_extended() {
     let temp = tempfile::tempdir().unwrap();
     let mut log = crates(temp.path());
     log.save_vote(StoredVote(Vote::new(1, 7))).unwrap();
@@ -131,7 +131,7 @@ fn what_the_crate_wrote_is_read_and_gone_on_with() {
 }
 
 #[test]
-fn entries_that_are_not_in_memory_any_more_are_read_from_their_files() {
+fn entries_evicted_from_the_cache_are_read_from_disk() {
     let temp = tempfile::tempdir().unwrap();
     let mut journal = FileJournal::open(temp.path()).unwrap();
     for index in 1..=100 {
@@ -162,7 +162,7 @@ fn entries_that_are_not_in_memory_any_more_are_read_from_their_files() {
 }
 
 #[test]
-fn what_is_written_is_what_a_sync_in_place_makes_durable() {
+fn write_out_writes_pending_records_within_its_limit() {
     let temp = tempfile::tempdir().unwrap();
     let mut journal = FileJournal::open(temp.path()).unwrap();
     journal.append(log_id(1, 1), body(1, 1000)).unwrap();
@@ -177,7 +177,7 @@ fn what_is_written_is_what_a_sync_in_place_makes_durable() {
 }
 
 #[test]
-fn no_sync_succeeds_after_one_that_failed() {
+fn syncs_keep_failing_after_the_first_failure() {
     let disk = Disk::default();
     let file = tempfile::tempfile().unwrap();
     disk.sync(&file).unwrap();
@@ -188,7 +188,7 @@ fn no_sync_succeeds_after_one_that_failed() {
 }
 
 #[test]
-fn a_chunk_without_its_first_record_was_not_begun() {
+fn a_last_chunk_without_a_header_is_removed() {
     let temp = tempfile::tempdir().unwrap();
     let mut journal = FileJournal::open(temp.path()).unwrap();
     journal.append(log_id(1, 1), body(1, 1000)).unwrap();
@@ -231,7 +231,7 @@ fn records_that_contradict_the_log_are_refused() {
 
 /// Appending a long record does not sync it; the chunk is closed with a later one.
 #[test]
-fn a_long_record_closes_no_chunk_itself() {
+fn a_long_record_defers_chunk_rotation_to_the_next_append() {
     let temp = tempfile::tempdir().unwrap();
     let mut journal = FileJournal::open(temp.path()).unwrap();
     let long = SYNCED_HERE_MAX + CHUNK_BYTES as usize;

@@ -65,7 +65,7 @@ fn length(dir: &Path) -> u64 {
 }
 
 #[test]
-fn short_flushes_leave_the_length_of_the_file_alone() {
+fn short_flushes_do_not_change_the_file_length() {
     let temp = tempfile::tempdir().unwrap();
     let mut journal = FileJournal::open(temp.path()).unwrap();
     add(&mut journal, 1..=1, 100);
@@ -89,7 +89,7 @@ fn short_flushes_leave_the_length_of_the_file_alone() {
 }
 
 #[test]
-fn a_killed_process_leaves_zeros_that_are_written_over_later() {
+fn preallocated_zeros_are_reused_after_a_kill() {
     let temp = tempfile::tempdir().unwrap();
     let mut journal = FileJournal::open(temp.path()).unwrap();
     add(&mut journal, 1..=9, 300);
@@ -104,7 +104,7 @@ fn a_killed_process_leaves_zeros_that_are_written_over_later() {
 }
 
 #[test]
-fn a_flush_that_is_there_in_part_is_cut_off_in_whichever_order_it_came() {
+fn a_partial_flush_is_truncated_in_any_sector_order() {
     let temp = tempfile::tempdir().unwrap();
     let mut journal = FileJournal::open(temp.path()).unwrap();
     add(&mut journal, 1..=5, 333);
@@ -137,7 +137,7 @@ fn a_flush_that_is_there_in_part_is_cut_off_in_whichever_order_it_came() {
 }
 
 #[test]
-fn a_record_whose_end_is_missing_within_a_sector_is_cut_off() {
+fn a_record_torn_within_a_sector_is_truncated() {
     let temp = tempfile::tempdir().unwrap();
     let mut journal = FileJournal::open(temp.path()).unwrap();
     add(&mut journal, 1..=3, 50);
@@ -156,7 +156,7 @@ fn a_record_whose_end_is_missing_within_a_sector_is_cut_off() {
 }
 
 #[test]
-fn damage_of_what_was_synced_is_not_taken_for_an_unfinished_flush() {
+fn corruption_of_synced_records_is_not_mistaken_for_a_torn_tail() {
     let temp = tempfile::tempdir().unwrap();
     let mut journal = FileJournal::open(temp.path()).unwrap();
     add(&mut journal, 1..=40, 333);
@@ -183,7 +183,7 @@ fn damage_of_what_was_synced_is_not_taken_for_an_unfinished_flush() {
 }
 
 #[test]
-fn a_scan_reads_zeros_as_the_end_and_counts_none_of_them() {
+fn a_scan_ignores_trailing_zeros() {
     let temp = tempfile::tempdir().unwrap();
     let folder = temp.path().join(crate::raft::log::store::CHUNKS);
     fs::create_dir(&folder).unwrap();

@@ -112,7 +112,7 @@ async fn a_closed_log_can_be_opened_again_at_once() {
 }
 
 #[tokio::test]
-async fn a_second_opening_is_refused_while_the_first_lives() {
+async fn an_open_log_cannot_be_opened_again() {
     let dir = tempfile::tempdir().unwrap();
     let _first = open(dir.path()).unwrap();
     assert!(open(dir.path()).is_err());
@@ -152,7 +152,7 @@ async fn a_damaged_payload_is_refused() {
 }
 
 #[tokio::test]
-async fn a_damaged_length_is_refused_and_not_taken_for_the_end() {
+async fn a_damaged_length_is_not_mistaken_for_a_torn_tail() {
     let dir = files(20).await;
     damage(dir.path(), |bytes| {
         // Before the payload stand its kind, the version, the checksum and the length.
@@ -164,7 +164,7 @@ async fn a_damaged_length_is_refused_and_not_taken_for_the_end() {
 }
 
 #[tokio::test]
-async fn a_torn_end_is_cut_off() {
+async fn a_torn_tail_is_truncated() {
     for longer in [false, true] {
         let dir = files(20).await;
         damage(dir.path(), |bytes| {
@@ -181,7 +181,7 @@ async fn a_torn_end_is_cut_off() {
 }
 
 #[tokio::test]
-async fn a_hole_is_refused_where_the_entry_is_given() {
+async fn an_append_that_leaves_a_gap_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path()).unwrap();
     fill(&mut log, 3).await;
@@ -274,7 +274,7 @@ pub(crate) fn held() -> (LogStore, mpsc::Receiver<Flushed>) {
 }
 
 #[tokio::test]
-async fn nothing_is_reported_before_its_flush_has_ended() {
+async fn writes_complete_only_after_their_flush() {
     let (log, begun) = held();
     let mut own = log.clone();
     let vote = crate::env::spawn(async move { own.save_vote(&Vote::new(1, 9)).await });
@@ -390,7 +390,7 @@ impl Journal for InPlace {
 }
 
 #[tokio::test]
-async fn a_failed_sync_in_place_ends_the_log() {
+async fn a_failed_inline_sync_is_fatal() {
     let told = Arc::new(AtomicUsize::new(0));
     let count = told.clone();
     let fatal: OnFatal = Arc::new(move |_| {
@@ -413,7 +413,7 @@ async fn a_failed_sync_in_place_ends_the_log() {
 }
 
 #[tokio::test]
-async fn who_appends_does_not_wait_for_a_disk_that_was_slow_just_before() {
+async fn inline_sync_is_skipped_after_a_slow_sync() {
     let flushes = Arc::new(AtomicUsize::new(0));
     let journal = InPlace(
         MemoryJournal::open(MemoryDisk::default()),
@@ -434,7 +434,7 @@ async fn who_appends_does_not_wait_for_a_disk_that_was_slow_just_before() {
 }
 
 #[tokio::test]
-async fn a_failed_flush_ends_the_log() {
+async fn a_failed_flush_is_fatal() {
     let told = Arc::new(AtomicUsize::new(0));
     let (flushes, begun) = mpsc::channel();
     let journal = Held {
@@ -466,7 +466,7 @@ async fn a_failed_flush_ends_the_log() {
 }
 
 #[tokio::test]
-async fn a_memory_log_forgets_what_was_not_flushed() {
+async fn a_memory_log_keeps_flushed_entries_after_reopening() {
     let disk = MemoryDisk::default();
     let mut log = LogStore::over(Box::new(MemoryJournal::open(disk.clone())), ignore());
     log.blocking_append([entry(1, 0)]).await.unwrap();
@@ -476,7 +476,7 @@ async fn a_memory_log_forgets_what_was_not_flushed() {
 }
 
 #[tokio::test]
-async fn a_tail_that_a_snapshot_contradicts_is_dropped_down_to_what_is_committed() {
+async fn a_tail_that_conflicts_with_a_snapshot_is_truncated_to_the_commit_index() {
     let dir = files(20).await;
     let mut log = open(dir.path()).unwrap();
     log.save_committed(Some(log_id(1, 7))).await.unwrap();
@@ -501,7 +501,7 @@ fn large(term: u64, index: u64) -> Entry {
 }
 
 #[tokio::test]
-async fn a_tail_longer_than_the_cache_is_truncated_and_written_anew() {
+async fn a_tail_longer_than_the_cache_is_truncated_and_rewritten() {
     let count = (super::super::chunk::CACHE_BYTES >> 20) as u64 + 10;
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path()).unwrap();
@@ -524,7 +524,7 @@ async fn a_tail_longer_than_the_cache_is_truncated_and_written_anew() {
 }
 
 #[tokio::test]
-async fn vote_and_commit_outlive_the_chunks_that_they_were_written_in() {
+async fn vote_and_commit_index_survive_a_purge_of_their_chunk() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = open(dir.path()).unwrap();
     let oldest = || {
