@@ -23,7 +23,7 @@ impl Places {
             .ok()
             .and_then(|exe| std::fs::canonicalize(exe).ok())
             .and_then(|exe| exe.parent().map(Path::to_owned))
-            // A test binary lies one folder below what it was built with.
+            // Test binaries are in `deps`, one level below the other artifacts.
             .map(|dir| match dir.file_name() {
                 Some(name) if name == "deps" => dir.parent().map_or(dir.clone(), Path::to_owned),
                 _ => dir,
@@ -164,7 +164,7 @@ fn in_folder(folder: &Path, places: &Places) -> Result<PathBuf, ResolveError> {
         .collect();
     libraries.sort();
     if libraries.len() > 1 {
-        // An engine may have brought libraries of its own along.
+        // The folder may also hold the engine's own dependencies.
         let plugins: Vec<_> = libraries.iter().filter(|file| has_manifest(file)).collect();
         if !plugins.is_empty() {
             libraries = plugins.into_iter().cloned().collect();
@@ -182,7 +182,7 @@ fn in_folder(folder: &Path, places: &Places) -> Result<PathBuf, ResolveError> {
             });
         }
     }
-    let Some((package, library)) = crate_names(folder) else {
+    let Some((_, library)) = crate_names(folder) else {
         return Err(ResolveError {
             message: "the folder holds neither a library nor a crate".to_owned(),
             hint: None,
@@ -226,12 +226,22 @@ fn in_folder(folder: &Path, places: &Places) -> Result<PathBuf, ResolveError> {
     }
     Err(ResolveError {
         message: format!("not built yet: no {file} in target/release or target/debug"),
-        hint: Some(format!("cargo build --release -p {package}")),
+        hint: Some(build_command(folder)),
         is_not_found: true,
     })
 }
 
-/// Whether the name of the manifest's symbol stands in the file, without loading it.
+/// The command that builds the crate in `folder`. It names the manifest, because `-p` cannot select
+/// a crate outside the current workspace, such as `plugins/lmdb`.
+fn build_command(folder: &Path) -> String {
+    let manifest = folder.join("Cargo.toml");
+    format!(
+        "cargo build --release --manifest-path {}",
+        manifest.display()
+    )
+}
+
+/// Whether the file contains the name of the manifest symbol. Does not load it.
 fn has_manifest(file: &Path) -> bool {
     let symbol = manifest::SYMBOL.as_bytes();
     std::fs::read(file).is_ok_and(|bytes| bytes.windows(symbol.len()).any(|part| part == symbol))
@@ -242,8 +252,8 @@ fn crate_names(folder: &Path) -> Option<(String, String)> {
     names_in(&std::fs::read_to_string(folder.join("Cargo.toml")).ok()?)
 }
 
-/// Reads as much of TOML as two names need: sections, dotted keys, texts on one line, comments;
-/// texts over several lines are skipped.
+/// Parses just enough TOML for the two names: sections, dotted keys, single-line strings and
+/// comments. Multi-line strings are skipped.
 fn names_in(text: &str) -> Option<(String, String)> {
     let (mut section, mut package, mut library) = (String::new(), None, None);
     let mut lines = text.lines();
@@ -339,17 +349,18 @@ fn by_name(name: &str, path: Option<&Path>, places: &Places) -> Result<PathBuf, 
         let whole = whole.unwrap_or_else(|_| path.to_owned());
         format!("no file or folder {}, and ", whole.display())
     });
-    // The name that a plugin of this name should have, or the file's own.
+    // The conventional file name, unless a file name was given.
     let file = if is_library(name) {
         &names[3]
     } else {
         &names[0]
     };
     let hint = if Path::new(name).exists() {
-        // Only a hint: taking it would be looking in the current folder.
+        // Only a hint: the working directory is never searched.
         format!("for the one in this folder, write ./{name}")
     } else if Path::new("plugins").join(name).join("Cargo.toml").is_file() {
-        format!("cargo build --release -p kvd-{name}, or kvd plugin install plugins/{name}")
+        // Building is not enough: a crate outside the workspace is not built onto the search path.
+        format!("kvd plugin install plugins/{name}, or build it and use --backend plugins/{name}")
     } else {
         format!(
             "install it with `kvd plugin install GIT_URL {name}`, which also takes a crate folder \
@@ -369,11 +380,11 @@ fn by_name(name: &str, path: Option<&Path>, places: &Places) -> Result<PathBuf, 
 /// A library on the search path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// The name in its file's name, by which it is found; with `_` where an engine's has `-`.
+    /// The name that finds it, taken from the file name; `_` stands for `-`.
     pub name: String,
     /// The file.
     pub path: PathBuf,
-    /// The file that its name finds instead, because that folder comes first.
+    /// The file earlier on the search path that shadows this one.
     pub hidden_by: Option<PathBuf>,
 }
 
@@ -393,7 +404,7 @@ pub fn found(places: &Places) -> Vec<Found> {
                 let path = absolute(&file.path()).ok()?;
                 let bare = name.strip_prefix(prefix).unwrap_or(&name);
                 let plain = bare.strip_prefix("kvd_").unwrap_or(bare);
-                // As `by_name` tries them.
+                // The order in which `by_name` tries them.
                 let order = [format!("{prefix}kvd_{plain}"), format!("{prefix}{plain}")];
                 let order = order.iter().position(|tried| *tried == name).unwrap_or(2);
                 let is_plugin = plain != "plugin_api" && (order == 0 || has_manifest(&path));

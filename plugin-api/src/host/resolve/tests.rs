@@ -48,13 +48,29 @@ fn a_crate_is_found_where_it_was_built() {
         error.to_string(),
         "not built yet: no libkvd_mine.so in target/release or target/debug"
     );
-    assert_eq!(error.hint(), Some("cargo build --release -p kvd-mine"));
     let debug = touch(dir.path().join("target/debug/libkvd_mine.so"));
     assert_eq!(resolve(spec, &Places::default()), Ok(debug.clone()));
     let release = touch(dir.path().join("target/release/libkvd_mine.so"));
     assert_eq!(resolve(spec, &Places::default()), Ok(release));
     let exe = dir.path().join("target/debug");
     assert_eq!(resolve(spec, &places(&exe)), Ok(debug));
+}
+
+#[test]
+fn build_hint_works_for_a_crate_outside_the_workspace() {
+    let dir = tempfile::tempdir().unwrap();
+    let krate = dir.path().join("plugins/mine");
+    std::fs::create_dir_all(&krate).unwrap();
+    let workspace = "[workspace]\nexclude = [\"plugins/mine\"]\n";
+    std::fs::write(dir.path().join("Cargo.toml"), workspace).unwrap();
+    std::fs::write(krate.join("Cargo.toml"), "[package]\nname = \"kvd-mine\"\n").unwrap();
+    let spec = krate.to_str().unwrap();
+    let error = resolve(spec, &Places::default()).unwrap_err();
+    let hint = format!("cargo build --release --manifest-path {spec}/Cargo.toml");
+    assert_eq!(error.hint(), Some(hint.as_str()));
+    // That command builds into the crate's own target folder.
+    let built = touch(krate.join("target/release/libkvd_mine.so"));
+    assert_eq!(resolve(spec, &Places::default()), Ok(built));
 }
 
 #[test]
