@@ -1,8 +1,8 @@
 /*
- * kvd_plugin.h: a storage engine for kvd in C, or in anything that can fill a C structure.
+ * kvd_plugin.h: the interface for kvd storage engines in C, or any language with a C ABI.
  *
- * An engine is a shared library with two symbols of plain data: a manifest, which the macro
- * KVD_PLUGIN writes, and a table of functions, `kvd_backend_v1`:
+ * An engine is a shared library that exports two data symbols: a manifest, defined by the macro
+ * KVD_PLUGIN, and a table of functions, `kvd_backend_v1`:
  *
  *     #include "kvd_plugin.h"
  *
@@ -22,35 +22,35 @@
  * plugins/journal/journal.c is a complete one. docs/plugins/guide.md is the guide; what it says of
  * the contract holds here word for word.
  *
- * The contract. An engine is one map from bytes to bytes, ordered as memcmp orders (a prefix comes
- * first), and a mark that belongs to it: a number that never falls, and up to 64 KiB of bytes that
- * are the host's own. The engine stores the mark, returns it, and never reads it.
+ * The contract. An engine is one map from bytes to bytes, in memcmp order (a prefix sorts first),
+ * and a mark: an index that never decreases, and up to 64 KiB of opaque bytes from the host. The
+ * engine stores the mark and returns it, but never interprets it.
  *
  *   1. A write applies its batch and its mark atomically: for readers, for views, and
  *      after crash recovery.
  *   2. A write is visible when it has returned. Within a batch later changes see earlier ones.
  *   3. After a crash at any moment the state is exactly that after some write, with that write's
- *      mark, not older than the mark that sync last gave out.
- *   4. A view stays as it was when it was taken.
+ *      mark, not older than the mark that sync last returned.
+ *   4. Later writes do not change a view.
  *   5. An engine declares what it supports: in `caps`, in its limits, and by leaving functions
  *      out.
  *
- * Threads. All calls block. write, sync, replace, compact, verify and close come one at a time; mark,
- * get, scan, view, property and all reads of views come from many threads at any time, also during
- * those, and each sees all of a write or nothing.
+ * Threads. All calls block. write, sync, replace, compact, verify and close are called one at a
+ * time. mark, get, scan, view, property and reads of views come from many threads, concurrently
+ * with any call, and each sees all of a write or none of it.
  *
  * Borrowed bytes, in either direction, are valid until the call that received them returns.
  * A callback is called from the thread that made the call, before the call returns, and never
  * calls back into the engine: an engine may hold a lock while it calls one.
  *
  * Functions must return normally: no C++ exceptions, no longjmp. The host contains the faults it
- * can detect, such as bytes of an absurd length, a value given twice, or a mark that never came:
+ * can detect, such as bytes of an absurd length, a value given twice, or a missing mark:
  * the call fails as KVD_CORRUPTION, the engine is not called again, and the node shuts down
  * cleanly. An undetectable fault, such as a dangling pointer, ends the process.
  *
- * Versions. This is interface 1. The table, and every structure that begins with `size`, may grow
- * at its end; `size` says what the other side knows. A library that was built with an older header
- * of interface 1 is loaded by every kvd that supports interface 1.
+ * Versions. This is interface 1. The table, and every structure that begins with `size`, may gain
+ * fields at its end; `size` tells which fields the other side has. Every kvd that supports
+ * interface 1 loads a library built with an older header of interface 1.
  */
 #ifndef KVD_PLUGIN_H
 #define KVD_PLUGIN_H
@@ -65,7 +65,7 @@
 extern "C" {
 #endif
 
-/* The interface of this header, and its own version within it. */
+/* The interface version, and the version of this header. */
 #define KVD_API_VERSION 1
 #define KVD_HEADER_VERSION "1.1.0"
 
@@ -84,30 +84,30 @@ typedef uint32_t kvd_status;
 #define KVD_CORRUPTION 3u     /* stored data is damaged: the engine is not called again */
 #define KVD_LOCKED 4u         /* from open: something else has the directory open */
 #define KVD_INCOMPATIBLE 5u   /* from open: the directory has a format that is not the engine's */
-#define KVD_INVALID_OPTION 6u /* from open: an option has a value that the engine does not take */
+#define KVD_INVALID_OPTION 6u /* from open: an option has an invalid value */
 #define KVD_TOO_LARGE 7u      /* from write: above the engine's limits; nothing was written */
-#define KVD_UNSUPPORTED 8u    /* not offered */
+#define KVD_UNSUPPORTED 8u    /* the engine does not support this call */
 #define KVD_CLOSED 9u
 #define KVD_OTHER 255u
 
 /*
- * The buffer for a failed call's message: a short fragment in lower case, without a full stop,
- * for the operator. At most `capacity` bytes with the NUL at the end. kvd_fail fills it.
+ * The buffer for a failed call's message to the operator: a short fragment in lower case, without a
+ * full stop. At most `capacity` bytes, including the NUL. kvd_fail fills it.
  */
 typedef struct kvd_error {
     char *message;
     size_t capacity;
 } kvd_error;
 
-/* A state's position in the host's history. The default, index 0 without bytes, says "nothing was
- * ever written". */
+/* A state's position in the host's log. The default mark, index 0 with no data, means that nothing
+ * was ever written. */
 typedef struct kvd_mark {
     uint64_t index;
     kvd_bytes data;
 } kvd_mark;
 
-/* One change of a batch. A kind that is not known here is KVD_UNSUPPORTED, and nothing of the batch
- * is written. */
+/* One change of a batch. For an unknown kind, return KVD_UNSUPPORTED and write nothing of the
+ * batch. */
 typedef struct kvd_op {
     uint32_t kind;
     kvd_bytes a;
@@ -118,8 +118,8 @@ typedef struct kvd_op {
 #define KVD_DELETE 2u       /* removes the key `a`; an absent one is no error */
 #define KVD_DELETE_RANGE 3u /* removes all keys >= `a` and < `b`; an empty range is no error */
 
-/* The keys >= `from`, and < `to` where `has_to` is not 0; from the last to the first where `reverse`
- * is not 0. An empty `from` is the start; a range whose end is not after its start is empty. */
+/* The keys >= `from` and, if `has_to` is non-zero, < `to`; in descending order if `reverse` is
+ * non-zero. An empty `from` means the first key. The range is empty if `to` <= `from`. */
 typedef struct kvd_range {
     kvd_bytes from;
     kvd_bytes to;
@@ -146,8 +146,8 @@ typedef struct kvd_mark_out {
 } kvd_mark_out;
 
 /*
- * The entries that replace reads, in strictly ascending order of keys. `next` returns one of the
- * numbers below; with KVD_FEED_ENTRY it has set key and value, which live until it is called again.
+ * The entries that replace reads, in strictly ascending key order. `next` returns a KVD_FEED_ code.
+ * With KVD_FEED_ENTRY it has set key and value, which are valid until its next call.
  */
 typedef struct kvd_feed {
     void *context;
@@ -158,12 +158,12 @@ typedef struct kvd_feed {
 #define KVD_FEED_ENTRY 1
 #define KVD_FEED_FAILED 2 /* the host could not read its source: return any error */
 
-/* Options: what an operator sets by `--backend-opt name=value`. The host refuses unknown names and
- * values that are not of their kind before open is called. */
+/* An option that an operator sets with `--backend-opt name=value`. The host rejects unknown names
+ * and malformed values before it calls open. */
 typedef struct kvd_option {
     const char *name;          /* lower-case letters, digits, - and _ */
     uint32_t kind;             /* KVD_OPTION_... */
-    const char *default_value; /* in force when none is given, in the operator's notation */
+    const char *default_value; /* in the same notation as --backend-opt */
     const char *help;          /* one sentence, with the unit */
 } kvd_option;
 
@@ -208,41 +208,42 @@ typedef struct kvd_open {
 
 /* Optional capabilities. */
 #define KVD_CAP_DURABLE (UINT64_C(1) << 0)   /* sync makes writes survive the loss of power */
-#define KVD_CAP_VIEW (UINT64_C(1) << 1)      /* views: the four functions of the table */
+#define KVD_CAP_VIEW (UINT64_C(1) << 1)      /* the four view functions are set */
 #define KVD_CAP_FAST_READ (UINT64_C(1) << 2) /* a get usually takes a few microseconds: kvd may call
                                                 it on the threads that serve sockets */
 #define KVD_CAP_FAST_DELETE_RANGE (UINT64_C(1) << 3) /* much cheaper than deleting each key */
 #define KVD_CAP_COMPACT (UINT64_C(1) << 4)   /* compact */
-#define KVD_CAP_VERIFY (UINT64_C(1) << 5)    /* verify checks more than that all can be read */
+#define KVD_CAP_VERIFY (UINT64_C(1) << 5)    /* verify checks integrity, not just readability */
 #define KVD_CAP_RECONFIGURE (UINT64_C(1) << 6) /* reconfigure; since 1.1 */
 
 /* The table. `engine` and `view` are the handles set by open and view; neither is NULL. */
 typedef struct kvd_backend {
     /* sizeof(kvd_backend) */
     size_t size;
-    /* KVD_CAP_..., together */
+    /* A bitwise OR of KVD_CAP_... flags. */
     uint64_t caps;
-    /* Size limits, in bytes: a key, a value, the sum of all keys and values
-     * of one batch. 0 is no limit. */
+    /* Size limits in bytes: of a key, of a value, and of all keys and values in one batch. 0 means
+     * no limit. */
     uint64_t key_bytes_max;
     uint64_t value_bytes_max;
     uint64_t batch_bytes_max;
-    /* May be NULL where there are none. */
+    /* May be NULL if the engine has no options. */
     const kvd_option *options;
     size_t options_len;
 
-    /* Opens the engine in `cx->dir`, creating it where the directory is empty. Whatever fails, it
-     * leaves nothing open. */
+    /* Opens the engine in `cx->dir`, creating it if the directory is empty. On failure it must
+     * leave nothing open. */
     kvd_status (*open)(const kvd_open *cx, void **engine, kvd_error *error);
 
-    /* Frees all resources, synced or not. Called once, after all its views were freed and no call
-     * is under way. close was called before, or the host has given the engine up. */
+    /* Frees all resources, synced or not. Called once, after all views were freed and all calls
+     * have returned. close was called before, unless the host abandoned the engine. */
     void (*free)(void *engine);
 
     /* Gives the mark of the current state, once: after open, of the recovered state. */
     kvd_status (*mark)(void *engine, const kvd_mark_out *out, kvd_error *error);
 
-    /* Gives the value of `key`, once, or gives nothing where there is none; KVD_OK either way. */
+    /* Gives the value of `key` once, or nothing if the key is absent. Returns KVD_OK in both
+     * cases. */
     kvd_status (*get)(void *engine, kvd_bytes key, const kvd_value_out *out, kvd_error *error);
 
     /* Gives the entries of a range in their order, until its end or until `give` returns
@@ -250,22 +251,22 @@ typedef struct kvd_backend {
     kvd_status (*scan)(void *engine, const kvd_range *range, const kvd_entry_out *out,
                        kvd_error *error);
 
-    /* Applies all of a batch together with `mark`, or nothing of it. Visible on return; it may be
-     * lazy: a crash may lose it, as a whole and together with all later writes. mark->index is never
-     * below that of the write before; the same mark again is allowed, and so is an empty batch. The
-     * host writes nothing more after an error. */
+    /* Applies a batch and `mark` atomically. The write is visible on return, but need not be
+     * durable: a crash may lose it, only as a whole and together with all later writes. mark->index
+     * never decreases; an unchanged mark and an empty batch are allowed. The host writes nothing
+     * more after an error. */
     kvd_status (*write)(void *engine, const kvd_op *ops, size_t ops_len, const kvd_mark *mark,
                         kvd_error *error);
 
-    /* Makes every write that returned before durable, on the disk and not only in the page cache,
-     * and gives the mark of what is durable, once. Without KVD_CAP_DURABLE it gives the default
-     * mark. The host never calls it again after an error. */
+    /* Makes all earlier writes durable (on disk, not only in the page cache) and gives the durable
+     * mark, once. Without KVD_CAP_DURABLE it gives the default mark. The host never calls it again
+     * after an error. */
     kvd_status (*sync)(void *engine, const kvd_mark_out *out, kvd_error *error);
 
-    /* Replaces the whole contents by those of `feed`, which is read to its end, with `mark`;
-     * durable on return if the engine is durable. After a crash in the middle the engine opens with
-     * the old contents, the new ones, or nothing and the default mark, never with a mixture. Views
-     * that were taken before stay as they were. */
+    /* Replaces all contents with those of `feed`, which must be read to its end, and sets `mark`.
+     * In a durable engine the result is durable on return. After a crash during this call the
+     * engine opens with the old contents, the new ones, or empty with the default mark, never with
+     * a mixture. Earlier views are unaffected. */
     kvd_status (*replace)(void *engine, const kvd_feed *feed, const kvd_mark *mark,
                           kvd_error *error);
 
@@ -278,20 +279,20 @@ typedef struct kvd_backend {
                             kvd_error *error);
     void (*view_free)(void *view);
 
-    /* From here on each may be NULL. */
+    /* The remaining functions may be NULL. */
 
-    /* Gives the names of the properties: kvd.disk.bytes (what the engine takes on disk), kvd.keys
-     * (how many keys there are), and others that begin with the engine's name. */
+    /* Gives the names of the properties: kvd.disk.bytes (disk usage), kvd.keys (the key count), and
+     * others prefixed with the engine's name. */
     kvd_status (*properties)(void *engine, const kvd_value_out *out, kvd_error *error);
 
-    /* Gives the value of a property, as a text, once; nothing where there is none. */
+    /* Gives the value of a property as text, once, or nothing if there is no such property. */
     kvd_status (*property)(void *engine, const char *name, const kvd_value_out *out,
                            kvd_error *error);
 
-    /* Gives unused space back, as far as it can while the engine is open; KVD_CAP_COMPACT. */
+    /* Returns unused space to the file system while the engine is open; KVD_CAP_COMPACT. */
     kvd_status (*compact)(void *engine, kvd_error *error);
 
-    /* Reads everything and checks whatever it can; KVD_CAP_VERIFY. */
+    /* Reads all data and runs the engine's integrity checks; KVD_CAP_VERIFY. */
     kvd_status (*verify)(void *engine, kvd_error *error);
 
     /* Makes everything durable and closes the files; at most once, and nothing but view_free and
@@ -307,7 +308,7 @@ typedef struct kvd_backend {
                               kvd_error *error);
 } kvd_backend;
 
-/* The manifest: what `kvd plugin info` reads, also of a library that cannot be loaded. */
+/* The manifest. `kvd plugin info` can read it even if the library cannot be loaded. */
 typedef struct kvd_manifest {
     char magic[8];
     uint32_t size;
@@ -360,12 +361,12 @@ typedef struct kvd_manifest {
 
 extern __attribute__((visibility("default"))) const kvd_manifest KVD_PLUGIN_MANIFEST;
 
-/* Writes the manifest of an engine: its name (lower-case letters, digits, - and _) and its version.
- * Once in a library. */
+/* Defines an engine's manifest from its name (lower-case letters, digits, - and _) and its version.
+ * Use it once per library. */
 #define KVD_PLUGIN(name_text, version_text) KVD_PLUGIN_ABOUT(name_text, version_text, NULL)
 
-/* The same with a sentence on the engine, for `kvd plugin list`: what it is good for, or what to
- * know before using it. Since 1.1. */
+/* The same, with a description for `kvd plugin list`: the engine's purpose, or a caveat. Since
+ * 1.1. */
 #define KVD_PLUGIN_ABOUT(name_text, version_text, about_text)                                      \
     KVD_SYMBOL const kvd_manifest KVD_PLUGIN_MANIFEST = {                                          \
         "KVDPLUG",          sizeof(kvd_manifest), KVD_API_VERSION, KVD_MANIFEST_FLAGS, name_text,  \
@@ -384,7 +385,7 @@ extern __attribute__((visibility("default"))) const kvd_backend kvd_backend_v1;
 #define KVD_MAY_BE_UNUSED
 #endif
 
-/* Leaves a message, as printf does, and returns `status`. */
+/* Formats a message into `error`, as printf does, and returns `status`. */
 KVD_PRINTS(3, 4)
 static inline kvd_status kvd_fail(kvd_error *error, kvd_status status, const char *format, ...)
 {
@@ -409,7 +410,7 @@ static inline void kvd_log(const kvd_host *host, uint32_t level, const char *for
     host->log(host->context, level, message);
 }
 
-/* The option of a name; NULL for one that the table does not have. */
+/* Finds an option by name; NULL if there is none. */
 KVD_MAY_BE_UNUSED
 static inline const kvd_option_value *kvd_option_among(const kvd_option_value *options,
                                                        size_t options_len, const char *name)
@@ -428,7 +429,7 @@ static inline const kvd_option_value *kvd_option_named(const kvd_open *cx, const
     return kvd_option_among(cx->options, cx->options_len, name);
 }
 
-/* Orders keys: below 0, 0 or above 0. */
+/* Compares keys, with a result like memcmp's. */
 KVD_MAY_BE_UNUSED
 static inline int kvd_compare(kvd_bytes a, kvd_bytes b)
 {

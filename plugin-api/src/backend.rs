@@ -12,7 +12,7 @@ use crate::{Caps, Error, ErrorKind, Limits, OptionSpec, Options, Result};
 pub struct Mark {
     /// Position in the host's history; grows, or stays the same, with each write.
     pub index: u64,
-    /// The host's own bytes, at most 64 KiB.
+    /// Opaque bytes from the host, at most 64 KiB.
     pub data: Vec<u8>,
 }
 
@@ -44,13 +44,13 @@ impl Mark {
 pub enum Op<'a> {
     /// Sets a key, whether it exists or not.
     Put(&'a [u8], &'a [u8]),
-    /// Removes a key; removing an absent key is no error.
+    /// Removes a key; an absent key is not an error.
     Delete(&'a [u8]),
-    /// Removes all keys `>= from` and `< to`; an empty range is no error.
+    /// Removes all keys `>= from` and `< to`; an empty range is not an error.
     DeleteRange(&'a [u8], &'a [u8]),
 }
 
-/// The part of the key order that a scan visits: keys `>= from`, and `< to` where there is a `to`.
+/// The keys that a scan visits: `>= from` and, if `to` is set, `< to`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Range<'a> {
     /// First key of the range, inclusive; empty means from the start.
@@ -82,23 +82,22 @@ pub struct OpenContext<'a> {
 ///
 /// Entries come in strictly ascending key order.
 pub trait Feed {
-    /// Hands the next entry to `out`, or returns `false` at the end.
+    /// Passes the next entry to `out`, or returns `false` at the end.
     ///
-    /// The slices live only during the call.
+    /// The slices are valid only during the call.
     ///
     /// # Errors
     ///
-    /// The host could not read its source; `replace` gives up with this error.
+    /// The host could not read its source; `replace` must return this error.
     fn next(&mut self, out: &mut dyn FnMut(&[u8], &[u8])) -> Result<bool>;
 }
 
 /// A storage engine.
 ///
-/// One ordered keyspace of byte strings. The host is the only user; it makes one call at a time of
-/// those that change something ([`write`](Self::write), [`sync`](Self::sync),
-/// [`replace`](Self::replace), [`compact`](Self::compact), [`verify`](Self::verify),
-/// [`close`](Self::close)), and reads from many threads at any time, also during these. All calls
-/// may block.
+/// One ordered keyspace of byte strings, used only by the host. The host calls
+/// [`write`](Self::write), [`sync`](Self::sync), [`replace`](Self::replace),
+/// [`compact`](Self::compact), [`verify`](Self::verify) and [`close`](Self::close) one at a time.
+/// It reads from many threads, concurrently with any call. All calls may block.
 ///
 /// Callbacks get slices that live only during the call, and must not be called after the method
 /// has returned. A host's callback never calls back into the engine.
@@ -110,8 +109,8 @@ pub trait Backend: Send + Sync + Sized + 'static {
     const NAME: &'static str;
     /// The engine's own version, for messages: usually that of the wrapped library.
     const VERSION: &'static str;
-    /// A sentence on the engine, of at most 255 bytes, for `kvd plugin list`: what it is good for,
-    /// or what to know before using it. Since 1.1 of this crate.
+    /// A description of at most 255 bytes for `kvd plugin list`: the engine's purpose, or a caveat.
+    /// Since 1.1 of this crate.
     const ABOUT: &'static str = "";
     /// The engine's optional capabilities.
     const CAPS: Caps = Caps::empty();
@@ -119,10 +118,10 @@ pub trait Backend: Send + Sync + Sized + 'static {
     const LIMITS: Limits = Limits::UNBOUNDED;
     /// The options that [`open`](Self::open) understands.
     const OPTIONS: &'static [OptionSpec] = &[];
-    /// The type of its consistent reads; `NoView<Self>` without [`Caps::VIEW`].
+    /// The type of the engine's views; `NoView<Self>` without [`Caps::VIEW`].
     type View: View;
 
-    /// Opens the engine in `cx.dir`, creating it where the directory is empty.
+    /// Opens the engine in `cx.dir`, creating it if the directory is empty.
     ///
     /// # Errors
     ///
@@ -137,25 +136,27 @@ pub trait Backend: Send + Sync + Sized + 'static {
     /// `Io` or `Corruption`.
     fn mark(&self) -> Result<Mark>;
 
-    /// Hands the value of `key` to `out`, once, and returns `true`; or returns `false`.
+    /// Calls `out` once with the value of `key` and returns `true`, or returns `false` if the key
+    /// is absent.
     ///
     /// # Errors
     ///
     /// `Io` or `Corruption`.
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool>;
 
-    /// Visits the entries of `range` in key order until the end or until `out` says stop.
+    /// Visits the entries of `range` in key order, until the end or until `out` returns
+    /// [`Flow::Stop`].
     ///
     /// # Errors
     ///
     /// `Io` or `Corruption`.
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()>;
 
-    /// Applies all of `batch`, together with `mark`, or nothing of it.
+    /// Applies `batch` and `mark` atomically.
     ///
-    /// Visible to reads on return. It may be lazy: a crash may lose it, but only as a whole and
-    /// only together with all later writes. `mark.index` is never below that of the write before;
-    /// a write with an unchanged mark is allowed.
+    /// The write is visible to reads on return, but need not be durable: a crash may lose it, only
+    /// as a whole and together with all later writes. `mark.index` never decreases; a write with an
+    /// unchanged mark is allowed.
     ///
     /// # Errors
     ///
@@ -178,14 +179,14 @@ pub trait Backend: Send + Sync + Sized + 'static {
     /// `Unsupported`, `Io`.
     fn view(&self) -> Result<Self::View>;
 
-    /// Replaces the whole contents by those of `feed`, with `mark`; durable on return if the engine
-    /// is durable.
+    /// Replaces all contents with those of `feed` and sets `mark`. In a durable engine the result
+    /// is durable on return.
     ///
-    /// `feed` is read to its end; an engine that returns `Ok` before, or in spite of the feed's
-    /// error, is not used any more.
+    /// Read `feed` to its end. The host stops using an engine that returns `Ok` earlier, or after
+    /// the feed has failed.
     ///
-    /// After a crash in the middle the engine opens with the old contents, the new ones, or empty
-    /// with [`Mark::default`].
+    /// After a crash during this call the engine opens with the old contents, the new ones, or
+    /// empty with [`Mark::default`].
     ///
     /// # Errors
     ///
@@ -213,7 +214,7 @@ pub trait Backend: Send + Sync + Sized + 'static {
         Err(Error::unsupported("compact"))
     }
 
-    /// Reads everything and checks whatever the engine can check.
+    /// Reads all data and runs the engine's integrity checks.
     ///
     /// # Errors
     ///
@@ -225,14 +226,14 @@ pub trait Backend: Send + Sync + Sized + 'static {
     /// Applies new option values while the engine is open; needs [`Caps::RECONFIGURE`]. Since 1.1
     /// of this crate.
     ///
-    /// `options` has a value for each, as [`OpenContext::options`] has. It may be called at any
-    /// time, concurrently with other calls but not with itself. It must return quickly and leave
-    /// the contents unchanged. Either all values are applied or none.
+    /// `options` has a value for every option, like [`OpenContext::options`]. The call may come at
+    /// any time, concurrently with other calls but not with itself. It must return quickly and
+    /// leave the contents unchanged. Either all values are applied or none.
     ///
     /// # Errors
     ///
-    /// `Unsupported` unless overridden; `InvalidOption` for one that cannot be changed while the
-    /// engine is open, with its name.
+    /// `Unsupported` unless overridden; `InvalidOption`, naming the option, if one cannot be
+    /// changed while the engine is open.
     fn reconfigure(&self, _options: &Options) -> Result<()> {
         Err(Error::unsupported("reconfigure"))
     }
@@ -249,7 +250,7 @@ pub trait Backend: Send + Sync + Sized + 'static {
     }
 }
 
-/// A consistent read of an engine at one moment; outlives later writes.
+/// A consistent read of an engine at one moment, unaffected by later writes.
 pub trait View: Send + Sync + 'static {
     /// The mark at that moment.
     fn mark(&self) -> &Mark;

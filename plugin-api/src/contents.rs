@@ -16,7 +16,7 @@ use std::{fmt, ops};
 
 use crate::{Feed, Flow, Mark, Op, Range, Result, View};
 
-/// A block that would be longer becomes several, unless it is a single entry.
+/// A larger block is split, unless it holds a single entry.
 const BLOCK_BYTES_MAX: usize = 4 << 10;
 
 /// Ordered entries and their mark, in memory.
@@ -36,7 +36,7 @@ struct Fence {
     block: Arc<Block>,
 }
 
-/// Some entries in ascending order; at least one.
+/// One or more entries in ascending order.
 struct Block {
     places: Vec<Place>,
     bytes: Vec<u8>,
@@ -49,11 +49,11 @@ struct Place {
 }
 
 impl Contents {
-    /// The entries of `feed`, with `mark`: what [`Backend::replace`](crate::Backend::replace) leaves.
+    /// Builds contents from `feed` and `mark`, for [`Backend::replace`](crate::Backend::replace).
     ///
     /// # Errors
     ///
-    /// The feed's own.
+    /// The feed fails.
     pub fn from_feed(feed: &mut dyn Feed, mark: &Mark) -> Result<Self> {
         let mut builder = Builder::new(BLOCK_BYTES_MAX);
         while feed.next(&mut |key, value| builder.put(key, value))? {}
@@ -78,7 +78,7 @@ impl Contents {
             if points.is_sorted_by(|a, b| key_of(a) < key_of(b)) {
                 merge(fences, points);
             } else {
-                // Of equal keys the last one stays.
+                // The last change to a key wins.
                 let sorted: BTreeMap<_, _> = points.iter().map(|op| (key_of(op), *op)).collect();
                 merge(fences, &sorted.into_values().collect::<Vec<_>>());
             }
@@ -98,7 +98,7 @@ impl fmt::Debug for Contents {
     }
 }
 
-/// None for what has no single key.
+/// The key of a point change; `None` for a range delete.
 fn key_of<'a>(op: &Op<'a>) -> Option<&'a [u8]> {
     match *op {
         Op::Put(key, _) | Op::Delete(key) => Some(key),
@@ -106,14 +106,14 @@ fn key_of<'a>(op: &Op<'a>) -> Option<&'a [u8]> {
     }
 }
 
-/// The block that holds `key`, if any does.
+/// The index of the only block that could hold `key`.
 fn block_of(fences: &[Fence], key: &[u8]) -> usize {
     let prefix = prefix_of(key);
     let begin = fences.partition_point(|fence| fence.cmp(prefix, key) != Ordering::Greater);
     begin.saturating_sub(1)
 }
 
-/// Orders as the keys do, as far as it goes.
+/// The first 16 bytes, zero-padded. Unequal prefixes order as their keys do.
 fn prefix_of(key: &[u8]) -> u128 {
     if let Some(prefix) = key.first_chunk() {
         return u128::from_be_bytes(*prefix);
@@ -198,14 +198,14 @@ fn merged(old: Option<&Block>, ops: &[Op<'_>]) -> Vec<Fence> {
     builder.finish()
 }
 
-/// Removes the keys from `from` on and below `to`.
+/// Removes the keys `>= from` and `< to`.
 fn remove(fences: &mut Vec<Fence>, from: &[u8], to: &[u8]) {
     if from >= to || fences.is_empty() {
         return;
     }
     let (first, last) = (block_of(fences, from), block_of(fences, to));
     let mut left = Builder::new(BLOCK_BYTES_MAX);
-    // Blocks between the two have nothing else.
+    // The blocks between these two lie entirely inside the range.
     let edges = [Some(first), (last > first).then_some(last)];
     for at in edges.into_iter().flatten() {
         let entries = fences[at].block.entries();
@@ -217,7 +217,7 @@ fn remove(fences: &mut Vec<Fence>, from: &[u8], to: &[u8]) {
 }
 
 impl Fence {
-    /// How the first key of the block stands to `key`, which has this prefix.
+    /// Compares the block's first key with `key`, whose prefix is `prefix`.
     fn cmp(&self, prefix: u128, key: &[u8]) -> Ordering {
         let by_prefix = self.prefix.cmp(&prefix);
         by_prefix.then_with(|| self.block.key(0).cmp(key))
@@ -269,7 +269,7 @@ impl Block {
         self.bytes.extend_from_slice(value);
     }
 
-    /// Adds entries of another block, from inclusive to exclusive.
+    /// Appends the entries `from..to` of another block.
     fn put_all(&mut self, other: &Block, from: usize, to: usize) {
         let Some(first) = other.places[from..to].first() else {
             return;
@@ -287,7 +287,7 @@ impl Block {
         self.places.extend(other.places[from..to].iter().map(moved));
     }
 
-    /// The block as it stays; none without entries.
+    /// Finishes the block; `None` if it is empty.
     fn end(mut self) -> Option<Fence> {
         self.places.shrink_to_fit();
         self.bytes.shrink_to_fit();
@@ -329,7 +329,7 @@ impl Block {
         self.below_from(0, key)
     }
 
-    /// The same, where the first `from` are known to be.
+    /// The same, given that the first `from` keys are below `key`.
     fn below_from(&self, mut from: usize, key: &[u8]) -> usize {
         let prefix = prefix_of(key);
         let mut to = self.places.len();
@@ -346,11 +346,11 @@ impl Block {
     }
 }
 
-/// Makes blocks of entries that come in ascending order.
+/// Builds blocks from entries in ascending order.
 struct Builder {
     fences: Vec<Fence>,
     block: Block,
-    /// A block ends once it has this many bytes, and before it is too long.
+    /// The target block size. A block ends earlier if the next entry would exceed the maximum.
     enough: usize,
 }
 
@@ -465,7 +465,7 @@ mod tests {
         assert!(long.into_iter().all(|block| block.places.len() == 1));
     }
 
-    /// Keys with a common beginning that is longer than what fences hold of them, and without.
+    /// Half of the keys share a prefix longer than a fence's 16 bytes.
     fn key(random: u64) -> Vec<u8> {
         let number = random / 2 % 3000;
         match random % 2 {
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn any_batch_leaves_what_a_tree_would_hold_and_clones_as_they_were() {
+    fn random_batches_match_a_model_and_leave_clones_unchanged() {
         let mut seed = 1_u64;
         let mut random = || {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

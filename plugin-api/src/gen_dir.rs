@@ -14,14 +14,13 @@ const NONE: &str = "none";
 
 /// A directory of numbered generations, of which the file `CURRENT` names the active one.
 ///
-/// A generation is a file or a directory called `gen-N`, with any contents that the engine likes.
-/// The engine builds a new one beside the old, makes it durable, and calls
-/// [`switch`](Self::switch): after a crash at any moment [`current`](Self::current) is the old
-/// one or the new one, whole. The directory is locked for as long as the value lives.
+/// A generation is a file or a directory called `gen-N`, with any contents. The engine builds a new
+/// one beside the old, makes it durable, and calls [`switch`](Self::switch). After a crash at any
+/// moment [`current`](Self::current) is the complete old or the complete new one. The directory
+/// stays locked until this value is dropped.
 ///
-/// `CURRENT` also carries the engine's format, so that a foreign directory is refused; it is
-/// written before the first generation, so that its loss is noticed instead of being taken for an
-/// empty directory.
+/// `CURRENT` also records the engine's format, so that a foreign directory is refused. It is
+/// written before the first generation, so that losing it is not mistaken for an empty directory.
 #[derive(Debug)]
 pub struct GenDir {
     dir: PathBuf,
@@ -32,9 +31,8 @@ pub struct GenDir {
 
 impl Drop for GenDir {
     fn drop(&mut self) {
-        // Closing the file is not enough: a process that was just forked has a handle to it as
-        // well until its own program begins. If unlocking fails, closing the last handle releases
-        // the lock.
+        // Closing the file is not enough: a freshly forked process shares the handle until it calls
+        // exec. If unlocking fails, closing the last handle releases the lock.
         let _ = self.lock.unlock();
     }
 }
@@ -59,19 +57,19 @@ impl Generation {
 }
 
 impl GenDir {
-    /// Locks `dir`, which exists, and reads which generation is current; removes others, which
-    /// are what a crash left of a replacement.
+    /// Locks the existing directory `dir` and reads which generation is current. Removes the
+    /// others, which an interrupted replacement left behind.
     ///
-    /// `format` is one line, such as `kvd-redb 1`; an empty directory gets it.
+    /// `format` is one line, such as `kvd-redb 1`. It is recorded if the directory is empty.
     ///
     /// # Errors
     ///
-    /// `Locked` when another `GenDir` has the directory; `Incompatible` when it holds something
-    /// else or another format; `Corruption` when `CURRENT` is lost or names what is not there;
-    /// `Io`.
+    /// `Locked` if another `GenDir` has the directory open; `Incompatible` if it holds foreign
+    /// files or another format; `Corruption` if `CURRENT` or the generation that it names is
+    /// missing; `Io`.
     pub fn open(dir: &Path, format: &str) -> Result<GenDir> {
         debug_assert!(!format.contains('\n'));
-        // Looked at before the lock file is made, to leave a foreign directory untouched.
+        // Check before creating the lock file, to leave a foreign directory untouched.
         read_current(dir, format)?;
         let lock = OpenOptions::new()
             .create(true)
@@ -105,8 +103,8 @@ impl GenDir {
         Ok(this)
     }
 
-    /// As [`open`](Self::open), and opens what is current; in a new directory it is created first,
-    /// which must make it durable.
+    /// As [`open`](Self::open), then calls `open` on the current generation. In a new directory it
+    /// calls `create` instead, which must make the first generation durable.
     ///
     /// # Errors
     ///
@@ -135,8 +133,8 @@ impl GenDir {
     ///
     /// # Errors
     ///
-    /// The outer one is that of the switch: either may be current then, and the engine must not
-    /// write to any. With the inner one, that of `build`, the old one is current as before.
+    /// The outer error is from the switch: either generation may then be current, and the engine
+    /// must not write to either. The inner error is from `build`: the old generation stays current.
     pub fn install<T>(&mut self, build: impl FnOnce(&Path) -> Result<T>) -> Result<Result<T>> {
         let next = match self.prepare() {
             Ok(next) => next,
@@ -148,7 +146,7 @@ impl GenDir {
                 Ok(Ok(built))
             }
             Err(error) => {
-                // The first error is the one that matters; the next opening removes what is left.
+                // Report the build error. If the removal fails too, the next open cleans up.
                 let _ = remove(&next.path);
                 Ok(Err(error))
             }
@@ -160,7 +158,7 @@ impl GenDir {
         self.current.map(|number| self.generation(number))
     }
 
-    /// A place for a new generation, where nothing lies.
+    /// Returns the next generation, with nothing at its path yet.
     ///
     /// # Errors
     ///
@@ -178,9 +176,10 @@ impl GenDir {
     ///
     /// # Errors
     ///
-    /// `Io` or `NoSpace`. Either one may be current then: the engine must not write to any.
+    /// `Io` or `NoSpace`. Either generation may then be current, and the engine must not write to
+    /// either.
     pub fn switch(&mut self, next: &Generation) -> Result<()> {
-        // The new generation's own directory entry must be there before anything points to it.
+        // The new generation's directory entry must be durable before `CURRENT` points to it.
         sync_dir(&self.dir)?;
         self.point_to(Some(next.number))
     }
@@ -261,7 +260,7 @@ fn read_current(dir: &Path, format: &str) -> Result<(bool, Option<u64>)> {
     }
 }
 
-/// Without `CURRENT` a directory must be empty, but for what is made before it.
+/// Without `CURRENT`, a directory may hold only the files that are created before it.
 fn refuse_contents(dir: &Path) -> Result<()> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
@@ -360,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn switched_generation_is_in_force_after_reopening() {
+    fn switched_generation_is_current_after_reopening() {
         let dir = tempfile::tempdir().unwrap();
         let mut gens = open(dir.path()).unwrap();
         for expected in 1..=3 {
@@ -376,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_built_leaves_all_others() {
+    fn failed_build_leaves_other_generations_intact() {
         let dir = tempfile::tempdir().unwrap();
         let make = |text: &'static str| move |path: &Path| Ok(fs::write(path, text)?);
         let open = |_: &Path| unreachable!("there is nothing");
@@ -389,7 +388,7 @@ mod tests {
         };
         let error = gens.install(failing).unwrap().unwrap_err();
         assert_eq!(error.to_string(), "gone");
-        // The first may still be read.
+        // The first generation stays for its readers.
         let there = |number: u64| gens.generation(number).path.exists();
         assert_eq!((1..=3).map(there).collect::<Vec<_>>(), [true, true, false]);
         drop(gens);
@@ -417,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn a_handle_that_a_forked_process_still_has_locks_nothing() {
+    fn handle_inherited_by_a_fork_does_not_keep_the_lock() {
         let dir = tempfile::tempdir().unwrap();
         let first = open(dir.path()).unwrap();
         let inherited = first.lock.try_clone().unwrap();

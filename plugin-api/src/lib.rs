@@ -1,13 +1,12 @@
 //! The stable interface between kvd and its storage engines.
 //!
-//! kvd is a distributed server that speaks the Redis protocol; where each of its nodes keeps the
-//! state is decided by a shared library. This crate is all that the author of such a library needs:
+//! kvd is a distributed server that speaks the Redis protocol. Each node stores its state in an
+//! engine that it loads from a shared library. This crate is all that such a library needs:
 //! implement [`Backend`] in safe Rust, and export it with [`export_backend!`].
 //!
 //! # An engine
 //!
-//! This engine is complete, and volatile. [`Contents`] offers a ready-made map for the same
-//! purpose.
+//! A complete in-memory engine. [`Contents`] is a ready-made map for the same purpose.
 //!
 //! ```standalone_crate
 //! use std::collections::BTreeMap;
@@ -146,24 +145,25 @@
 //! # }
 //! ```
 //!
-//! Its `Cargo.toml` says `crate-type = ["cdylib", "rlib"]` (the second for tests), with this crate
-//! as a dependency. kvd runs it as `kvd --backend path/to/libtree.so ./node0`. The library is best
-//! called `kvd_` and the engine's name: `--backend tree` then finds `libkvd_tree.so` in the folders
-//! for plugins.
+//! Its `Cargo.toml` sets `crate-type = ["cdylib", "rlib"]` (`rlib` for tests) and depends on this
+//! crate. Run it with `kvd --backend path/to/libtree.so ./node0`. If the library is named
+//! `kvd_tree`, `--backend tree` finds `libkvd_tree.so` on the plugin search path.
 //!
 //! # The contract
 //!
-//! An engine is one ordered keyspace of byte strings, and a [`Mark`] that belongs to it: a number
-//! that only grows, and some bytes of the host's. The engine keeps the mark and never reads it; to
-//! kvd it says which entries of the replicated log are in the state.
+//! An engine stores one ordered keyspace of byte strings and a [`Mark`]: an index that never
+//! decreases, and some bytes that are opaque to the engine. The mark tells kvd which entries of the
+//! replicated log the state includes.
 //!
 //! 1. A write applies its batch and its mark atomically: for readers, for views, and for
 //!    crash recovery.
-//! 2. A write is visible when it has returned. Within a batch later changes see earlier ones.
+//! 3. After a crash at any moment, the state is exactly the state after some write.
+//!    [`Backend::mark`] returns that write's mark, which is no older than the mark that
+//!    [`Backend::sync`] last returned.
 //! 3. After a crash at any moment the state is exactly that after some write; [`Backend::mark`]
 //!    returns that write's mark, and it is not older than the mark that [`Backend::sync`] last
 //!    returned.
-//! 4. A view stays as it was when it was taken.
+//! 4. Later writes do not change a view.
 //! 5. An engine declares its capabilities and limits in [`Backend::CAPS`] and [`Backend::LIMITS`].
 //!    kvd asks for nothing that is not claimed there.
 //!
@@ -171,7 +171,7 @@
 //!
 //! A client's `SET` becomes an entry of the Raft log, which a majority of the nodes has on disk
 //! before the client gets a reply. Each node then applies the entry: the changes of many commands
-//! become one call of [`Backend::write`], with the mark of the last entry among them. Now and then
+//! become one call of [`Backend::write`], with the mark of the last entry among them. Periodically
 //! kvd calls [`Backend::sync`], and may then purge the log up to the mark that it returned.
 //! After a restart it asks for [`Backend::mark`] and replays the log after it.
 //!
@@ -202,7 +202,7 @@
 //!
 //! [`Backend::OPTIONS`] lists what an operator may set by `--backend-opt name=value`, with kinds,
 //! defaults and help texts. kvd refuses unknown names and bad values before the engine is called;
-//! [`OpenContext::options`] has a value for each. An engine that claims [`Caps::RECONFIGURE`] takes
+//! [`OpenContext::options`] has a value for each. With [`Caps::RECONFIGURE`] an engine accepts
 //! new values while it is open.
 //!
 //! # Errors
@@ -210,15 +210,15 @@
 //! An engine's error is never a client's reply: the other nodes have applied the same command, so
 //! this one must stop. The reaction depends on the [`ErrorKind`] and the call:
 //!
-//! | kind | means | and then |
+//! | kind | means | effect |
 //! | --- | --- | --- |
-//! | `Locked`, `Incompatible`, `InvalidOption` | from `open`: it is in use, foreign, or wrongly set up | the node does not start |
-//! | `Io`, `NoSpace`, `Other` | the disk or the system failed | the node stops; a restart begins from what is there |
+//! | `Locked`, `Incompatible`, `InvalidOption` | from `open`: the directory is in use, its format is foreign, or an option is invalid | the node does not start |
+//! | `Io`, `NoSpace`, `Other` | the disk or the system failed | the node stops; a restart recovers from the stored state |
 //! | `Corruption` | stored data is damaged | the node stops, and the engine is not called again |
-//! | `Panic` | the engine panicked; made by this crate, not by authors | as for `Corruption` |
-//! | `TooLarge` | above the engine's limits; kvd checks them before | the node stops, and again at the next start |
-//! | `Unsupported` | `view`, `compact` or `reconfigure` without the capability | the caller does without |
-//! | `Closed` | a call after `close` | a fault of the host's |
+//! | `Panic` | the engine panicked; only this crate creates it | as for `Corruption` |
+//! | `TooLarge` | above the engine's limits; kvd checks them first | the node stops, and again at the next start |
+//! | `Unsupported` | `view`, `compact` or `reconfigure` without the capability | the caller continues without it |
+//! | `Closed` | a call after `close` | a bug in the host |
 //!
 //! A panic is caught before it leaves the library, in every call and destructor: the node reports
 //! it and shuts down cleanly. A contract violation that kvd detects, such as a `get` that returns
@@ -227,12 +227,12 @@
 //!
 //! # Threads
 //!
-//! Calls are plain and blocking; nothing is async. `write`, `sync`, `replace`, `compact`, `verify`
-//! and `close` come one at a time. Reads come from many threads, at any time, also during those, and
-//! each sees all of a write or nothing. A callback never calls back into the engine, so an engine
-//! may hold a lock while it calls one. An engine that usually answers a `get` in a few microseconds
-//! claims [`Caps::FAST_READ`], and is then called on the threads that serve sockets. An engine may
-//! have threads of its own; they must stop on `close` or on drop.
+//! All calls are synchronous and may block. `write`, `sync`, `replace`, `compact`, `verify` and
+//! `close` are called one at a time. Reads come from many threads, concurrently with any call, and
+//! each sees all of a write or none of it. A callback never calls back into the engine, so an
+//! engine may hold a lock while it calls one. An engine that usually answers a `get` in a few
+//! microseconds claims [`Caps::FAST_READ`], and is then called on the threads that serve sockets.
+//! An engine's own threads must stop on `close` or on drop.
 //!
 //! A library has its own copy of every static, including those of `log`, `tracing` and `tokio`.
 //! Records of `log` are forwarded to kvd, at its level, and so is the text of a panic; an engine
@@ -240,24 +240,23 @@
 //!
 //! # Versions
 //!
-//! A library says which interface it was built for: this is interface 1. A released interface never
-//! changes. Additions are new capabilities, options, properties, codes or optional calls, which
-//! older hosts and libraries can ignore; version 1.1 added [`Backend::ABOUT`] and
+//! A library declares the interface that it was built for; this is interface 1. A released
+//! interface never changes. Additions are new capabilities, options, properties, codes or optional
+//! calls, which older hosts and libraries can ignore; version 1.1 added [`Backend::ABOUT`] and
 //! [`Backend::reconfigure`] this way. Incompatible changes will become interface 2, alongside this
-//! one. New trait items have defaults, so existing source code still compiles. A library that was
-//! built with any 1.x of this crate is loaded by every kvd that supports interface 1, whatever
-//! compiler made either. Libraries are never unloaded: a new one takes effect when the node is
-//! restarted.
+//! one. New trait items have defaults, so existing source code still compiles. Every kvd that
+//! supports interface 1 loads a library built with any 1.x of this crate, whichever compiler built
+//! either. Libraries are never unloaded: a new one takes effect when the node restarts.
 //!
 //! # In C
 //!
-//! `include/kvd_plugin.h` of this crate is the same interface as a table of functions, for engines in
-//! C: no crate is needed for one. A host loads both alike.
+//! `include/kvd_plugin.h` declares the same interface as a table of C functions. An engine in C
+//! needs only that header. The host loads both kinds the same way.
 //!
 //! # Features
 //!
-//! An author needs none, but `testkit` for tests: the conformance suite. `host` is the other side
-//! of the FFI boundary: it finds a library, checks it and opens engines in it, as kvd does.
+//! An engine needs no feature. `testkit` adds the conformance suite for its tests. `host` is kvd's
+//! side of the FFI boundary: it finds a library, validates it and opens engines from it.
 
 #[doc(hidden)]
 pub mod abi;
@@ -288,9 +287,9 @@ pub use write_out::{begin_write_out, write_out, write_out_pieces};
 #[doc(hidden)]
 pub use abi_stable;
 
-/// Exports an engine from a library: `export_backend!(MyEngine);`, once in a crate.
+/// Exports an engine from a library. Call `export_backend!(MyEngine);` once per crate.
 ///
-/// The crate's type is `cdylib`; nothing else of the interface is its author's concern.
+/// The crate type must be `cdylib`. The macro generates all the FFI code.
 #[macro_export]
 macro_rules! export_backend {
     ($engine:ty) => {

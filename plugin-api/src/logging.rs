@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_crosses_the_border_as_itself() {
+    fn log_levels_round_trip_through_their_codes() {
         for level in [
             LevelFilter::Off,
             LevelFilter::Error,

@@ -9,10 +9,10 @@ const REGION: u8 = 2;
 /// The number of the newest region.
 const NEWEST: &[u8] = &[0, 0xff];
 
-/// The most that a stored key has in front of its chunk.
+/// The longest prefix in front of a stored key's chunk.
 const PREFIX_BYTES_MAX: usize = 9;
 
-/// The keys and values of an engine as it stores them, for [`LongKeys`].
+/// Read access to an engine's raw keys and values, for [`LongKeys`].
 pub trait Stored {
     /// As [`Backend::get`](crate::Backend::get).
     ///
@@ -21,7 +21,7 @@ pub trait Stored {
     /// The engine's own.
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool>;
 
-    /// As [`Backend::scan`](crate::Backend::scan); `out` may read while it is called.
+    /// As [`Backend::scan`](crate::Backend::scan), but `out` may itself read from the engine.
     ///
     /// # Errors
     ///
@@ -29,7 +29,7 @@ pub trait Stored {
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()>;
 }
 
-/// The same inside a batch, which reads what it has written.
+/// Write access inside a batch. Reads must see the batch's own writes.
 pub trait StoredMut: Stored {
     /// Sets a key.
     ///
@@ -46,20 +46,20 @@ pub trait StoredMut: Stored {
     fn delete(&mut self, key: &[u8]) -> Result<()>;
 }
 
-/// Stores keys of any length in an engine whose own keys have a limit, in the same order.
+/// Stores keys of any length, in order, in an engine that limits the key length.
 ///
-/// A key that is shorter than a chunk is stored as it is, in the root. Of a longer one the first
-/// chunk is stored there, and its value is the number of a region that has the rest, in the same
-/// manner: so a key costs a read for each chunk that it fills.
+/// A key shorter than a chunk is stored in the root region. For a longer key, the first chunk is
+/// stored there as a link: its value is the number of a region that holds the rest of the key in
+/// the same way. A lookup therefore costs one extra read per full chunk.
 ///
-/// Stored keys begin with the byte 1 or 2; those that begin with 0 are the engine's own, but for
-/// `00 ff`.
+/// Stored keys begin with the byte 1 or 2. Keys that begin with 0 are free for the engine's own
+/// use, except `00 ff`.
 #[derive(Debug, Clone, Copy)]
 pub struct LongKeys {
     chunk: usize,
 }
 
-/// A part of the stored keys: the root, or what one first chunk leads to.
+/// A partition of the stored keys: the root, or the target of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Region(u64);
 
@@ -98,7 +98,7 @@ impl Region {
 enum Met<'a> {
     /// An entry: its stored key, its key, its value.
     Entry(&'a [u8], &'a [u8], &'a [u8]),
-    /// The end of a region, and the stored key that leads to it.
+    /// The end of a region, and the stored key that links to it.
     End(Region, &'a [u8]),
 }
 
@@ -107,7 +107,7 @@ impl LongKeys {
     ///
     /// # Panics
     ///
-    /// These are less than 10.
+    /// `stored_bytes_max` is less than 10.
     pub const fn new(stored_bytes_max: usize) -> Self {
         assert!(stored_bytes_max > PREFIX_BYTES_MAX);
         LongKeys {
@@ -115,7 +115,7 @@ impl LongKeys {
         }
     }
 
-    /// The stored key of a key that is stored as it is; `None` for a longer one.
+    /// The stored key for a key shorter than a chunk; `None` for a longer one.
     pub fn short(self, key: &[u8]) -> Option<Vec<u8>> {
         let mut stored = Vec::with_capacity(key.len() + 1);
         self.short_in(key, &mut stored)?;
@@ -139,7 +139,7 @@ impl LongKeys {
     ///
     /// The engine's own, or `Corruption`.
     pub fn get(self, stored: &impl Stored, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        // Most keys are put together without allocating.
+        // Avoid an allocation for short keys.
         let mut short = [ROOT; 128];
         if key.len() < self.chunk.min(short.len()) {
             short[1..=key.len()].copy_from_slice(key);
@@ -234,14 +234,14 @@ impl LongKeys {
         for entry in entries {
             stored.delete(&entry)?;
         }
-        // A region comes after those that it leads to.
+        // A region comes after the regions that it links to.
         for (link, region) in links {
             remove_if_empty(stored, region, &link)?;
         }
         Ok(())
     }
 
-    /// The first chunk of a key that fills one, and the rest.
+    /// Splits off the first chunk; `None` if the key is shorter than a chunk.
     fn split(self, key: &[u8]) -> Option<(&[u8], &[u8])> {
         key.split_at_checked(self.chunk)
     }
@@ -267,7 +267,8 @@ impl LongKeys {
         Ok(Some(region.key(rest)))
     }
 
-    /// Visits the entries of a region, whose keys begin with `before`, and of those it leads to.
+    /// Visits the entries of a region and of the regions that it links to. Their keys begin with
+    /// `before`.
     fn walk(
         self,
         stored: &impl Stored,
@@ -286,7 +287,7 @@ impl LongKeys {
         let to = match range.to.map(|to| (to, self.split(to))) {
             None => region.end(),
             Some((to, None)) => region.key(to),
-            // The chunk itself leads to keys below the end.
+            // Include this chunk's link: its region may hold keys below the end.
             Some((_, Some((chunk, _)))) => [&region.key(chunk)[..], &[0]].concat(),
         };
         let bounds = Range {
@@ -319,10 +320,10 @@ impl LongKeys {
         outcome
     }
 
-    /// Continues in the region that a full chunk leads to.
+    /// Continues in the region that a full chunk links to.
     #[expect(
         clippy::too_many_arguments,
-        reason = "the state of a walk, and where it has come to"
+        reason = "passes on the state of the traversal"
     )]
     fn descend(
         self,
@@ -335,7 +336,7 @@ impl LongKeys {
         visit: &mut dyn FnMut(Met<'_>) -> Flow,
     ) -> Result<Flow> {
         let next = Region::from_link(value)?;
-        // A bound matters inside where it begins with this chunk.
+        // A bound applies inside the region only if it begins with this chunk.
         let inner = Range {
             from: range.from.strip_prefix(chunk).unwrap_or_default(),
             to: range.to.and_then(|to| to.strip_prefix(chunk)),
@@ -389,7 +390,7 @@ mod tests {
     use super::*;
     use crate::testkit::history::Random;
 
-    /// Refuses what the engines that it stands for would.
+    /// A store that, like a real engine, refuses long keys.
     #[derive(Default)]
     struct Map(BTreeMap<Vec<u8>, Vec<u8>>);
 
@@ -500,7 +501,7 @@ mod tests {
             }
             KEYS.delete_range(&mut map, b"", &[0xff; 14]).unwrap();
             let left: Vec<_> = map.0.keys().map(Vec::as_slice).collect();
-            assert_eq!(left, [NEWEST], "seed {seed}: nothing leads nowhere");
+            assert_eq!(left, [NEWEST], "seed {seed}: links to empty regions remain");
         }
     }
 

@@ -25,7 +25,7 @@ pub const FLAG_C_TABLE: u64 = 1 << 1;
 pub struct Manifest {
     /// [`MAGIC`].
     pub magic: [u8; 8],
-    /// Bytes of this structure.
+    /// The size of this structure in bytes.
     pub size: u32,
     /// The interface that it was built for.
     pub api_version: u32,
@@ -41,11 +41,11 @@ pub struct Manifest {
     pub rustc: *const c_char,
     /// The target.
     pub target: *const c_char,
-    /// A sentence on the engine; since 1.1.
+    /// A short description of the engine; since 1.1.
     pub about: *const c_char,
 }
 
-/// The bytes of the structure as interface 1 was first released: up to and with `target`.
+/// The size of the structure in the first release of interface 1: up to and including `target`.
 pub const SIZE_MIN: usize = std::mem::offset_of!(Manifest, about);
 
 #[expect(
@@ -67,13 +67,13 @@ pub const fn flags() -> u64 {
 /// The version of this crate.
 pub const PLUGIN_API: &str = concat!(env!("CARGO_PKG_VERSION"), "\0");
 
-/// The compiler of this crate.
+/// The compiler that built this crate.
 pub const RUSTC: &str = concat!(env!("KVD_RUSTC"), "\0");
 
-/// The target of this crate.
+/// The target that this crate was built for.
 pub const TARGET: &str = concat!(env!("KVD_TARGET"), "\0");
 
-/// A text with a NUL at its end, made at compile time.
+/// Copies a string into a NUL-terminated array at compile time.
 ///
 /// # Panics
 ///

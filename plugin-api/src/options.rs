@@ -38,8 +38,8 @@ impl Options {
         Ok(Options { values })
     }
 
-    /// `given`, as it crosses the interface in one piece: for each text its length, in four bytes of
-    /// little endian, and its bytes.
+    /// Encodes `given` as one buffer for the FFI boundary: each string is a 4-byte little-endian
+    /// length followed by its bytes.
     #[cfg(feature = "host")]
     pub(crate) fn pack<'a>(given: impl IntoIterator<Item = (&'a str, &'a str)>) -> Vec<u8> {
         let mut packed = Vec::new();
@@ -73,7 +73,7 @@ impl Options {
     ///
     /// # Panics
     ///
-    /// As all of these: when the specification has no option of this name and kind.
+    /// The specification has no such option. The typed getters also panic if its kind differs.
     pub fn str(&self, name: &str) -> &str {
         match self.values.get(name) {
             Some(value) => value,
@@ -86,11 +86,11 @@ impl Options {
         self.value(name, parse_size)
     }
 
-    /// As [`size`](Self::size), where there is a least value that works.
+    /// As [`size`](Self::size), with a minimum.
     ///
     /// # Errors
     ///
-    /// `InvalidOption` below it.
+    /// `InvalidOption` if the value is below `least`.
     pub fn size_at_least(&self, name: &str, least: u64) -> Result<u64> {
         let bytes = self.size(name);
         if bytes < least {
@@ -100,12 +100,12 @@ impl Options {
         Ok(bytes)
     }
 
-    /// A span of time.
+    /// A duration.
     pub fn duration(&self, name: &str) -> Duration {
         self.value(name, parse_duration)
     }
 
-    /// Whether it is switched on.
+    /// A boolean.
     pub fn bool(&self, name: &str) -> bool {
         self.value(name, parse_bool)
     }
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_fill_what_is_not_given() {
+    fn missing_options_get_their_defaults() {
         let options = Options::parse(SPECS, [("cache", "1024"), ("check", "yes")]).unwrap();
         assert_eq!((options.size("cache"), options.bool("check")), (1024, true));
         assert_eq!(options.duration("wait"), Duration::from_secs(5));
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     #[cfg(feature = "host")]
-    fn options_cross_the_interface_in_one_piece() {
+    fn packed_options_round_trip() {
         let given = [("cache", "1024"), ("label", ""), ("mode", "größer")];
         let packed = Options::pack(given);
         assert_eq!(Options::unpack(&packed).unwrap(), given);

@@ -25,7 +25,7 @@ pub enum ErrorKind {
     InvalidOption,
     /// A key, value or batch is above the engine's limits.
     TooLarge,
-    /// The engine does not offer this.
+    /// The engine does not support this call.
     Unsupported,
     /// The engine was closed.
     Closed,
@@ -132,11 +132,11 @@ impl Caps {
     pub const FAST_READ: Caps = Caps(1 << 2);
     /// `DeleteRange` costs much less than deleting each key.
     pub const FAST_DELETE_RANGE: Caps = Caps(1 << 3);
-    /// `compact` is offered.
+    /// The engine implements `compact`.
     pub const COMPACT: Caps = Caps(1 << 4);
-    /// `verify` checks more than that everything can be read.
+    /// `verify` checks integrity, not only that all data is readable.
     pub const VERIFY: Caps = Caps(1 << 5);
-    /// `reconfigure` takes new values of options while the engine is open. Since 1.1.
+    /// `reconfigure` applies new option values while the engine is open. Since 1.1.
     pub const RECONFIGURE: Caps = Caps(1 << 6);
 
     /// No capability.
@@ -154,7 +154,7 @@ impl Caps {
         self.0
     }
 
-    /// Both sets together.
+    /// The union of both sets.
     #[must_use]
     pub const fn with(self, other: Caps) -> Self {
         Caps(self.0 | other.0)
@@ -195,7 +195,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// No limit of the engine's own.
+    /// No limits.
     pub const UNBOUNDED: Limits = Limits {
         key_bytes_max: u64::MAX,
         value_bytes_max: u64::MAX,

@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::time::Duration;
 
-/// This much of the file is written at a time, in bytes: a few milliseconds of a disk.
+/// The bytes written back at a time: a few milliseconds of disk time.
 const PIECE: u64 = 512 << 10;
 
 /// Writes back the dirty pages of `file` in small ranges. Nothing is durable until the fsync that
@@ -14,7 +14,7 @@ const PIECE: u64 = 512 << 10;
 /// One large fsync occupies the disk for seconds. This sleeps after each range for `pause` (0 to 1)
 /// times as long as the range took. It does nothing where `sync_file_range` is unavailable.
 ///
-/// Returns how long the disk has written.
+/// Returns the time spent writing, without the pauses.
 ///
 /// # Errors
 ///
@@ -73,7 +73,7 @@ mod linux {
     /// A call that returns within this time had nothing to write.
     const CLEAN: Duration = Duration::from_micros(300);
 
-    /// A disk that stood still for a moment is not left alone as long again.
+    /// Caps the pause, so that a disk stall is not followed by an equally long sleep.
     const PAUSE_MAX: Duration = Duration::from_millis(20);
 
     pub(super) fn write_out_pieces(
@@ -81,12 +81,12 @@ mod linux {
         pieces: impl IntoIterator<Item = Range<u64>>,
         pause: f64,
     ) -> io::Result<Duration> {
-        // What is not a number is none.
+        // NaN counts as 0.
         let pause = if pause > 0.0 { pause.min(1.0) } else { 0.0 };
         let mut writing = Duration::ZERO;
-        // The system takes a length of 0 for all the rest of the file.
+        // To `sync_file_range`, a length of 0 means the rest of the file.
         for piece in pieces.into_iter().filter(|piece| !piece.is_empty()) {
-            #[expect(clippy::disallowed_methods, reason = "what a disk takes is real time")]
+            #[expect(clippy::disallowed_methods, reason = "measures real disk time")]
             let began = Instant::now();
             write_piece(file, &piece, WAIT)?;
             let took = began.elapsed();
@@ -106,7 +106,7 @@ mod linux {
         }
     }
 
-    /// Waits for what is under way, and for what it begins.
+    /// Waits both for writeback in progress and for the writeback that the call starts.
     const WAIT: libc::c_uint = libc::SYNC_FILE_RANGE_WAIT_BEFORE | libc::SYNC_FILE_RANGE_WAIT_AFTER;
 
     #[expect(unsafe_code, reason = "a system call that no safe library offers")]
@@ -141,7 +141,7 @@ mod tests {
     use super::{begin_write_out, write_out_pieces};
 
     #[test]
-    fn a_file_is_written_out_and_stays_as_it_is() {
+    fn write_out_leaves_the_contents_unchanged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");
         let bytes: Vec<u8> = (0..3_000_000_u32).map(|n| n as u8).collect();
@@ -152,7 +152,7 @@ mod tests {
 
     #[test]
     #[cfg(target_os = "linux")]
-    fn a_failure_is_told_and_an_empty_piece_writes_nothing() {
+    fn errors_are_reported_and_empty_ranges_are_skipped() {
         let (reader, _writer) = std::io::pipe().unwrap();
         let pipe = File::from(std::os::fd::OwnedFd::from(reader));
         let write = |piece| write_out_pieces(&pipe, iter::once(piece), 0.0);

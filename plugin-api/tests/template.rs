@@ -7,7 +7,7 @@ mod template;
 use kvd_plugin_api::{Backend as _, Mark, Op, OpenContext, Options};
 
 #[test]
-fn the_templates_engine_opens_and_holds_what_is_written() {
+fn template_engine_opens_and_reads_back_a_write() {
     let options = Options::parse(template::Engine::OPTIONS, []).unwrap();
     let dir = std::path::Path::new(".");
     let options = &options;

@@ -67,8 +67,7 @@ fn the_c_example_passes_plugin_check() {
     assert_eq!(
         untried,
         [
-            "refused_batch_changes_nothing: the engine has no limit, or none that is low enough to \
-             be tried",
+            "refused_batch_changes_nothing: the engine has no limit, or none low enough to test",
             "view_without_capability_is_unsupported: the engine claims the capability",
         ],
         "it claims all, so that all is tried that it leaves: {said}"
@@ -208,7 +207,7 @@ fn a_bad_function_table_is_refused_in_one_line() {
     for (bad, why) in [
         (
             "SIZE_SMALL",
-            "its table kvd_backend_v1 has 184 bytes, those of interface 1 have 192",
+            "its table kvd_backend_v1 has 184 bytes, but interface 1 needs at least 192",
         ),
         ("SIZE_ZERO", "its table kvd_backend_v1 has 0 bytes"),
         ("SIZE_ABSURD", "does not begin with its size"),
@@ -221,7 +220,10 @@ fn a_bad_function_table_is_refused_in_one_line() {
             "COMPACT",
             "it claims compact, but its table kvd_backend_v1 has no function 'compact'",
         ),
-        ("OPTIONS", "has 3 options, but not where they are"),
+        (
+            "OPTIONS",
+            "has 3 options, but the count or the pointer is invalid",
+        ),
         (
             "OPTION",
             "option 1 of its table kvd_backend_v1 has no default",
@@ -303,7 +305,10 @@ fn an_engine_with_too_low_limits_is_refused_at_load() {
         let check = ["plugin", "check", file, "--quick", "--crash=0"];
         let (_, told) = said(&check);
         if checks {
-            assert!(told.contains("for nodes with --max-entry-bytes"), "{told}");
+            assert!(
+                told.contains("its limits require --max-entry-bytes"),
+                "{told}"
+            );
         } else {
             assert!(!told.contains("n/a"), "nothing is tried: {told}");
             // What is too low for the least of nodes.
@@ -320,8 +325,8 @@ fn contract_violations_of_a_c_engine_are_contained_and_reported() {
     let library = rogue().to_str().unwrap();
     let (code, told) = said(&["plugin", "check", library, "--quick", "--crash=0"]);
     assert_eq!(code, Some(exit::OK), "{told}");
-    let absurd = "the engine broke its contract: it handed out bytes without an address, or more \
-                  than a gigabyte of them";
+    let absurd =
+        "the engine broke its contract: it returned a null pointer or a length above 1 GiB";
     for (fault, how) in [
         (
             "open fails",
@@ -330,15 +335,15 @@ fn contract_violations_of_a_c_engine_are_contained_and_reported() {
         ("open without an engine", "open returned without an engine"),
         (
             "mark that never comes",
-            "the engine broke its contract: a mark never came",
+            "the engine broke its contract: no mark was given",
         ),
         (
             "mark of absurd length",
-            "the engine broke its contract: a mark of an absurd length",
+            "the engine broke its contract: a mark's data is null or longer than 64 KiB",
         ),
         (
             "mark twice",
-            "the engine broke its contract: a mark came more than once",
+            "the engine broke its contract: a mark was given more than once",
         ),
         ("value of absurd length", absurd),
         ("value of some gigabytes", absurd),
@@ -346,7 +351,7 @@ fn contract_violations_of_a_c_engine_are_contained_and_reported() {
         ("key of absurd length", absurd),
         (
             "value twice",
-            "get reported one thing and handed out another",
+            "the result of get disagrees with its callback calls",
         ),
         (
             "view without a view",

@@ -229,19 +229,20 @@ fn the_shipped_plugin_libraries_pass_plugin_check() {
         let (code, said) = check(&library, &["--crash", "3"]);
         assert_eq!(code, Some(exit::OK), "{said}");
         // fjall writes nothing but what it syncs at once: a loss may never meet it in between.
-        let missed = name == "fjall" && said.contains("all was synced whenever the power was lost");
+        let missed =
+            name == "fjall" && said.contains("no simulated power loss found unsynced data");
         let (kills, power, verdict) = match name {
             // A volatile engine has nothing to lose, and nothing to look at afterwards.
-            "memory" => ("n/a", "n/a", "of which no crash can show anything"),
-            _ if missed => ("ok ", "n/a", "as far as 3 kills show"),
-            _ => ("ok ", "ok ", "as far as 3 kills and "),
+            "memory" => ("n/a", "n/a", "crash tests do not apply"),
+            _ if missed => ("ok ", "n/a", "tested with 3 kills;"),
+            _ => ("ok ", "ok ", "tested with 3 kills and "),
         };
         for (state, clause) in [(kills, "kill_leaves"), (power, "loss_of_power_leaves")] {
             let line = format!("{state}      {clause}_the_state_after_some_write: ");
             assert!(said.contains(&line), "{line}: {said}");
         }
         assert!(said.contains(verdict), "{said}");
-        let few = said.contains(": few, --crash 100 shows more");
+        let few = said.contains("; use --crash 100 for a thorough test");
         assert_eq!(few, name != "memory", "{said}");
     }
 }
@@ -746,7 +747,7 @@ fn plugin_bench_measures_the_engine_and_the_ffi_calls() {
         assert!(figure(what) > 0.0, "{said}");
     }
     let (_, interface) = said
-        .split_once("the call itself")
+        .split_once("call overhead")
         .expect("the interface's figures");
     assert!(
         interface.contains("  get ") && interface.contains(" ns"),

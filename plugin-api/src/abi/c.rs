@@ -113,7 +113,7 @@ pub struct Open {
     pub host: *const Host,
 }
 
-/// A function of the table; none where its author left it out.
+/// A function of the table; `None` if the engine omits it.
 pub type Function<F> = Option<F>;
 
 /// The table. Fields may be appended; `size` says how many there are.
@@ -168,11 +168,11 @@ pub type Property =
 pub type Reconfigure =
     unsafe extern "C" fn(*mut c_void, *const OptionValue, usize, *mut ErrorText) -> Status;
 
-/// The bytes of the table as interface 1 was first released: up to and with `close`.
+/// The size of the table in the first release of interface 1: up to and including `close`.
 pub const SIZE_MIN: usize = std::mem::offset_of!(Backend, reconfigure);
 
 impl Bytes {
-    /// Lends bytes.
+    /// Borrows a slice.
     pub fn lend(bytes: &[u8]) -> Self {
         Bytes {
             data: bytes.as_ptr(),

@@ -29,7 +29,7 @@ use abi_stable::std_types::{RBox, ROption, RResult, RSlice, RStr, RString, RVec,
 
 use crate::{Backend, Caps, Error, ErrorKind, Feed, Flow, Mark, Op, OpenContext, Options, Range};
 
-/// An error: an open code and a message.
+/// An error: an open-ended code and a message.
 #[repr(C)]
 #[derive(StableAbi, Debug)]
 pub struct AbiError {
@@ -62,7 +62,7 @@ pub struct AbiRange<'a> {
 pub const RANGE_HAS_TO: u8 = 1;
 pub const RANGE_REVERSE: u8 = 2;
 
-/// A mark that is lent.
+/// A borrowed mark.
 #[repr(C)]
 #[derive(StableAbi, Clone, Copy)]
 pub struct AbiMark<'a> {
@@ -88,7 +88,8 @@ pub struct EntrySink<'a> {
     pub _life: PhantomData<&'a mut ()>,
 }
 
-/// A callback that hands one entry to the sink and returns 1; 0 at the end; 2 when it failed.
+/// A callback that passes one entry to the sink and returns 1; it returns 0 at the end and 2 on
+/// failure.
 #[repr(C)]
 #[derive(StableAbi)]
 pub struct EntrySource<'a> {
@@ -128,7 +129,7 @@ pub struct Description {
     pub options: RVec<OptionDescription>,
 }
 
-/// One option; `kind` is open: 1 size, 2 duration, 3 bool, 4 int, 5 enum, 6 string.
+/// One option; `kind` is open-ended: 1 size, 2 duration, 3 bool, 4 int, 5 enum, 6 string.
 #[repr(C)]
 #[derive(StableAbi)]
 pub struct OptionDescription {
@@ -165,7 +166,7 @@ pub trait AbiEngine: Send + Sync {
     fn compact(&self) -> RResult<(), AbiError>;
     fn verify(&self) -> RResult<(), AbiError>;
     fn close(&self) -> RResult<(), AbiError>;
-    /// For calls that come later; an unknown `op` is `Unsupported`.
+    /// The extension point for calls added later; an unknown `op` is `Unsupported`.
     #[sabi(last_prefix_field)]
     fn ext(&self, op: u32, request: RSlice<'_, u8>, out: ValueSink<'_>) -> RResult<bool, AbiError>;
 }
@@ -192,7 +193,7 @@ impl RootModule for Plugin_Ref {
     abi_stable::declare_root_module_statics! {Plugin_Ref}
     const BASE_NAME: &'static str = "kvd_plugin";
     const NAME: &'static str = "kvd_plugin";
-    // Of the interface, not of the crate: the crate may grow without a new interface.
+    // The interface's version, not the crate's: the crate may change without a new interface.
     const VERSION_STRINGS: VersionStrings = INTERFACE_VERSION;
 }
 
@@ -220,7 +221,7 @@ impl From<AbiError> for Error {
     }
 }
 
-/// Runs a plugin's code so that no panic leaves it.
+/// Runs plugin code and turns a panic into an error.
 fn contain<T>(call: impl FnOnce() -> crate::Result<T>) -> RResult<T, AbiError> {
     match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => RResult::ROk(value),
@@ -236,16 +237,15 @@ fn contain<T>(call: impl FnOnce() -> crate::Result<T>) -> RResult<T, AbiError> {
     }
 }
 
-/// Drops what a plugin made, so that no panic leaves its destructor.
+/// Drops a plugin's value and catches a panic in its destructor.
 fn discard<T>(value: T) {
     if let Err(payload) = catch_unwind(AssertUnwindSafe(|| drop(value))) {
-        // The payload's own destructor may panic in its turn: it is leaked instead.
+        // Leak the payload: its destructor may panic too.
         std::mem::forget(payload);
     }
 }
 
-/// A plugin's value whose destructor's panic goes no further: the box that holds it is dropped by
-/// the host, across the FFI boundary.
+/// Catches a panic in the value's destructor, which the host calls across the FFI boundary.
 struct Contained<T>(ManuallyDrop<T>);
 
 impl<T> Contained<T> {
@@ -280,14 +280,14 @@ pub fn panic_text(payload: &(dyn std::any::Any + Send)) -> &str {
 
 impl ValueSink<'_> {
     pub(crate) fn give(&mut self, value: &[u8]) {
-        // SAFETY: the host lends context and function together, for the time of this call.
+        // SAFETY: the host keeps the context and the function valid for this call.
         unsafe { (self.call)(self.context, RSlice::from_slice(value)) }
     }
 }
 
 impl EntrySink<'_> {
     pub(crate) fn give(&mut self, key: &[u8], value: &[u8]) -> Flow {
-        // SAFETY: the host lends context and function together, for the time of this call.
+        // SAFETY: the host keeps the context and the function valid for this call.
         match unsafe {
             (self.call)(
                 self.context,
@@ -337,7 +337,7 @@ impl AbiMark<'_> {
     }
 }
 
-/// The feed of the host, as an author meets it.
+/// Adapts the host's entry source to [`Feed`].
 struct HostFeed<'a> {
     source: EntrySource<'a>,
     /// The source's final status; once it is set, the source is not called again, whatever the
@@ -382,7 +382,7 @@ impl Feed for HostFeed<'_> {
                 call: give,
                 _life: PhantomData,
             };
-            // SAFETY: the host lends context and function together, for the time of `replace`.
+            // SAFETY: the host keeps the context and the function valid during `replace`.
             let result = unsafe { (self.source.next)(self.source.context, sink) };
             if let Some(payload) = context.panicked {
                 self.ended = Some(SOURCE_FAILED);

@@ -20,14 +20,14 @@ use crate::abi::v1::{
 };
 use crate::{Caps, Error, ErrorKind, Flow, Mark, OptionKind, Options, Result};
 
-/// Longer than any key or value that kvd writes, and shorter than most numbers that are not lengths.
+/// A sanity limit: above any key or value that kvd writes, and below most garbage lengths.
 const BYTES_MAX: usize = 1 << 30;
 
-/// The longest message of an error, with its NUL. Each call fills as much with zeros, and a get of
-/// some nanoseconds would notice if it were much more.
+/// The longest error message, with its NUL. Every call zeroes this buffer, so a larger one would
+/// slow down `get`.
 const MESSAGE_BYTES_MAX: usize = 256;
 
-/// The longest bytes of a mark.
+/// The maximum length of a mark's data.
 const MARK_BYTES_MAX: usize = 64 << 10;
 
 /// Opens the engine of a table.
@@ -63,7 +63,7 @@ pub(super) fn open(
     });
     let mut engine = ptr::null_mut();
     call(|error| {
-        // SAFETY: the table was checked; what is lent stays where it is until the engine is freed.
+        // SAFETY: the table was checked, and the arguments stay in place until the engine is freed.
         unsafe { (table.functions.open)(&raw const *cx, &raw mut engine, error) }
     })?;
     if engine.is_null() {
@@ -87,7 +87,7 @@ fn c_text(text: &str) -> Result<CString> {
     CString::new(text).map_err(|_| Error::new(ErrorKind::Other, "a string contains a NUL"))
 }
 
-/// Options as C reads them, for as long as this lives.
+/// Options in C layout; owns the strings that they point to.
 struct Values {
     list: Vec<c::OptionValue>,
     _texts: Vec<(CString, CString)>,
@@ -135,7 +135,7 @@ extern "C" fn log(context: *mut c_void, level: u32, message: *const c_char) {
     super::load::forward(level, RStr::from_str(&name), RStr::from_str(&message));
 }
 
-/// An opened engine; it is freed when neither it nor a view of it is held any more.
+/// An open engine, freed when it and all its views have been dropped.
 struct Opened {
     table: &'static Table,
     engine: *mut c_void,
@@ -151,7 +151,7 @@ struct Lent {
     _name: CString,
 }
 
-// SAFETY: the interface says that reads come from many threads, and everything from any.
+// SAFETY: the interface allows any call from any thread, and concurrent reads.
 unsafe impl Send for Opened {}
 // SAFETY: as above.
 unsafe impl Sync for Opened {}
@@ -193,7 +193,7 @@ fn broken(what: &str) -> Error {
     )
 }
 
-/// Makes a call with room for its message.
+/// Makes a call with a buffer for its error message.
 #[inline]
 fn call(call: impl FnOnce(*mut c::ErrorText) -> c::Status) -> Result<()> {
     let mut message = [0_u8; MESSAGE_BYTES_MAX];
@@ -211,7 +211,7 @@ fn call(call: impl FnOnce(*mut c::ErrorText) -> c::Status) -> Result<()> {
 /// The error for a non-zero status.
 #[cold]
 fn failed(status: c::Status, message: &[u8]) -> Error {
-    // Without an end of its own it ends where the room does.
+    // A message without a NUL ends with the buffer.
     let end = message.iter().position(|byte| *byte == 0);
     let text = String::from_utf8_lossy(&message[..end.unwrap_or(message.len())]);
     let kind = ErrorKind::from_code(status);
@@ -225,11 +225,11 @@ fn result<T>(result: Result<T>) -> RResult<T, AbiError> {
     result.map_err(AbiError::from).into()
 }
 
-/// Bytes that an engine hands out; none where they cannot be any.
+/// Borrows bytes from an engine; `None` if the pointer or the length is invalid.
 ///
 /// # Safety
 ///
-/// Where they can be, they live and do not change during the callback.
+/// Bytes that pass these checks must stay valid and unchanged during the callback.
 #[inline]
 unsafe fn bytes<'a>(bytes: c::Bytes) -> Option<&'a [u8]> {
     match bytes.len {
@@ -240,7 +240,7 @@ unsafe fn bytes<'a>(bytes: c::Bytes) -> Option<&'a [u8]> {
     }
 }
 
-const ABSURD: &str = "it handed out bytes without an address, or more than a gigabyte of them";
+const ABSURD: &str = "it returned a null pointer or a length above 1 GiB";
 
 struct Value<'a> {
     sink: ValueSink<'a>,
@@ -249,7 +249,7 @@ struct Value<'a> {
 }
 
 unsafe extern "C" fn give_value(context: *mut c_void, value: c::Bytes) {
-    // SAFETY: `read_value` lends its context for the time of the call; bytes are the engine's word.
+    // SAFETY: `read_value` lends its context for the call; the engine guarantees the bytes.
     let (context, value) = unsafe { (&mut *context.cast::<Value<'_>>(), bytes(value)) };
     match value {
         Some(value) => {
@@ -260,7 +260,7 @@ unsafe extern "C" fn give_value(context: *mut c_void, value: c::Bytes) {
     }
 }
 
-/// Lends a callback for a value, and returns whether it was called.
+/// Runs `read` with a value callback, and returns whether it was called.
 #[inline]
 fn read_value(
     sink: ValueSink<'_>,
@@ -288,8 +288,7 @@ struct Entries<'a> {
 }
 
 unsafe extern "C" fn give_entry(context: *mut c_void, key: c::Bytes, value: c::Bytes) -> c_int {
-    // SAFETY: `read_entries` lends its context for the time of the call; bytes are the engine's
-    // word.
+    // SAFETY: `read_entries` lends its context for the call; the engine guarantees the bytes.
     let (context, key, value) = unsafe {
         (
             &mut *context.cast::<Entries<'_>>(),
@@ -342,7 +341,7 @@ struct Marks {
 }
 
 unsafe extern "C" fn give_mark(context: *mut c_void, mark: c::Mark) {
-    // SAFETY: `read_mark` lends its context for the time of the call; bytes are the engine's word.
+    // SAFETY: `read_mark` lends its context for the call; the engine guarantees the bytes.
     let (context, data) = unsafe { (&mut *context.cast::<Marks>(), bytes(mark.data)) };
     context.given += 1;
     context.mark = data
@@ -353,7 +352,7 @@ unsafe extern "C" fn give_mark(context: *mut c_void, mark: c::Mark) {
         });
 }
 
-/// Lends a callback for a mark.
+/// Runs `read` with a mark callback.
 fn read_mark(read: impl FnOnce(*const c::MarkOut, *mut c::ErrorText) -> c::Status) -> Result<Mark> {
     let mut context = Marks::default();
     let out = c::MarkOut {
@@ -363,9 +362,9 @@ fn read_mark(read: impl FnOnce(*const c::MarkOut, *mut c::ErrorText) -> c::Statu
     call(|error| read(&raw const out, error))?;
     match (context.given, context.mark) {
         (1, Some(mark)) => Ok(mark),
-        (1, None) => Err(broken("a mark of an absurd length")),
-        (0, _) => Err(broken("a mark never came")),
-        _ => Err(broken("a mark came more than once")),
+        (1, None) => Err(broken("a mark's data is null or longer than 64 KiB")),
+        (0, _) => Err(broken("no mark was given")),
+        _ => Err(broken("a mark was given more than once")),
     }
 }
 
@@ -380,14 +379,14 @@ fn give_on(mark: Result<Mark>, mut data: ValueSink<'_>) -> RResult<u64, AbiError
 struct Texts(Vec<String>);
 
 unsafe extern "C" fn give_text(context: *mut c_void, text: c::Bytes) {
-    // SAFETY: `read_texts` lends its context for the time of the call; bytes are the engine's word.
+    // SAFETY: `read_texts` lends its context for the call; the engine guarantees the bytes.
     let (context, text) = unsafe { (&mut *context.cast::<Texts>(), bytes(text)) };
     if let Some(text) = text {
         context.0.push(String::from_utf8_lossy(text).into_owned());
     }
 }
 
-/// Lends a callback for texts.
+/// Runs `read` with a callback that collects strings.
 fn read_texts(
     read: impl FnOnce(*const c::ValueOut, *mut c::ErrorText) -> c::Status,
 ) -> Result<Vec<String>> {
@@ -419,8 +418,7 @@ unsafe extern "C" fn feed_next(
         kept.1.extend_from_slice(value.as_slice());
         0
     }
-    // SAFETY: `replace` lends its context for the time of the call; the engine says where key and
-    // value go.
+    // SAFETY: `replace` lends its context for the call; the engine passes valid out-pointers.
     unsafe {
         let context = &mut *context.cast::<Fed<'_>>();
         let mut kept = (
@@ -449,7 +447,7 @@ impl CEngine {
         &self.0.table.functions
     }
 
-    /// A function that an engine may leave out.
+    /// Calls an optional function; `None` if the engine omits it.
     fn optional(&self, function: Option<c::Plain>) -> Option<Result<()>> {
         // SAFETY: the engine is open.
         function.map(|function| call(|error| unsafe { function(self.0.engine, error) }))
@@ -466,7 +464,7 @@ impl CEngine {
         let options = Options::parse(&table.options, Options::unpack(request)?)?;
         let values = Values::of(table, &options)?;
         call(|error| {
-            // SAFETY: as below.
+            // SAFETY: the engine is open; the options and the error buffer outlive the call.
             unsafe {
                 reconfigure(
                     self.0.engine,
@@ -482,7 +480,7 @@ impl CEngine {
 impl AbiEngine for CEngine {
     fn mark(&self, data: ValueSink<'_>) -> RResult<u64, AbiError> {
         let mark = read_mark(|out, error| {
-            // SAFETY: the engine is open; callback and room are lent for the call. So below.
+            // SAFETY: the engine is open; the callback and the error buffer outlive the call.
             unsafe { (self.functions().mark)(self.0.engine, out, error) }
         });
         give_on(mark, data)

@@ -8,13 +8,13 @@ use super::load::{Description, LoadError, Manifest, OptionInfo};
 use crate::abi::c;
 use crate::{Caps, Limits, OptionKind, OptionSpec};
 
-/// No table is larger: what says so is something else.
+/// A larger `size` means that the symbol is not a table.
 const SIZE_MAX: usize = 64 << 10;
 
-/// No engine has more options: a count that says so was never set.
+/// A larger option count must be uninitialized.
 const OPTIONS_MAX: usize = 4096;
 
-/// A checked table, and what it says in words. It is never unloaded, as its library is not.
+/// A validated table and its description. Never freed, like its library.
 #[derive(Debug)]
 pub(super) struct Table {
     pub(super) functions: Functions,
@@ -22,7 +22,7 @@ pub(super) struct Table {
     description: Description,
 }
 
-/// The functions that an engine must have, and those that it may have.
+/// An engine's required and optional functions.
 #[derive(Debug)]
 pub(super) struct Functions {
     pub(super) open: c::OpenEngine,
@@ -80,7 +80,7 @@ impl Table {
 
     /// # Safety
     ///
-    /// The table's texts live for ever.
+    /// The table's strings must be static.
     unsafe fn read(table: c::Backend, manifest: &Manifest) -> Result<Table, LoadError> {
         if manifest.name.is_empty() {
             return Err(LoadError::new("its manifest has no name for the engine"));
@@ -121,7 +121,7 @@ impl Table {
         if caps.contains(Caps::RECONFIGURE) {
             claimed(table.reconfigure, "reconfigure", "reconfigure")?;
         }
-        // SAFETY: the caller's word.
+        // SAFETY: guaranteed by the caller.
         let options = unsafe { options(&table) }?;
         let limit = |limit: u64| if limit == 0 { u64::MAX } else { limit };
         let description = Description {
@@ -151,7 +151,7 @@ impl Table {
     }
 }
 
-/// Copies as much of a table as both sides know; what the library does not have stays empty.
+/// Copies the fields that both sides know; the rest stay zero.
 ///
 /// # Safety
 ///
@@ -162,7 +162,7 @@ unsafe fn copy(at: *const c::Backend) -> Result<c::Backend, LoadError> {
         let size = (&raw const (*at).size).read_unaligned();
         if size < c::SIZE_MIN {
             return Err(LoadError::new(format!(
-                "its table kvd_backend_v1 has {size} bytes, those of interface 1 have {} and more",
+                "its table kvd_backend_v1 has {size} bytes, but interface 1 needs at least {}",
                 c::SIZE_MIN
             )));
         }
@@ -171,7 +171,7 @@ unsafe fn copy(at: *const c::Backend) -> Result<c::Backend, LoadError> {
                 "its table kvd_backend_v1 does not begin with its size, but with {size}"
             )));
         }
-        // Numbers, and pointers that may be null: all zero is a value of it.
+        // The table holds only integers and nullable pointers, so all zeros is valid.
         let mut table: c::Backend = std::mem::zeroed();
         std::ptr::copy_nonoverlapping(
             at.cast::<u8>(),
@@ -197,17 +197,17 @@ fn claimed<F>(function: Option<F>, name: &str, cap: &str) -> Result<F, LoadError
 
 /// # Safety
 ///
-/// The table's texts live for ever.
+/// The table's strings must be static.
 unsafe fn options(table: &c::Backend) -> Result<Vec<OptionSpec>, LoadError> {
     if table.options_len > OPTIONS_MAX || (table.options_len > 0 && table.options.is_null()) {
         return Err(LoadError::new(format!(
-            "its table kvd_backend_v1 has {} options, but not where they are",
+            "its table kvd_backend_v1 has {} options, but the count or the pointer is invalid",
             table.options_len
         )));
     }
     (0..table.options_len)
         .map(|at| {
-            // SAFETY: the library says that there are as many.
+            // SAFETY: the table declares this many options.
             let option = unsafe { &*table.options.add(at) };
             let text = |text: *const c_char, what: &str| {
                 if text.is_null() {
@@ -216,9 +216,9 @@ unsafe fn options(table: &c::Backend) -> Result<Vec<OptionSpec>, LoadError> {
                         at + 1
                     )));
                 }
-                // SAFETY: a text that ends with a NUL, by the caller's word.
+                // SAFETY: the caller guarantees a NUL-terminated string.
                 let text = unsafe { CStr::from_ptr(text) };
-                // Like the library itself, which is never unloaded.
+                // Leaked, like the library itself, which is never unloaded.
                 Ok(&*Box::leak(
                     text.to_string_lossy().into_owned().into_boxed_str(),
                 ))
@@ -240,7 +240,7 @@ mod tests {
 
     const HEADER: &str = include_str!("../../include/kvd_plugin.h");
 
-    /// The number that the header has for a name.
+    /// The value of a `#define` in the header.
     fn number(name: &str) -> u64 {
         let start = format!("#define {name} ");
         let line = HEADER.lines().find_map(|line| line.strip_prefix(&start));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn the_header_has_the_numbers_of_the_interface() {
+    fn header_constants_match_the_rust_abi() {
         for (name, expected) in [
             ("KVD_API_VERSION", manifest::API_VERSION.into()),
             ("KVD_MANIFEST_DEBUG", manifest::FLAG_DEBUG),

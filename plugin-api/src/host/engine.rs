@@ -18,29 +18,28 @@ use crate::{Caps, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, Options, Range
 
 /// An opened engine.
 ///
-/// After a panic in the plugin or a report of damage it is poisoned: every later call, also of its
-/// views, returns that error without entering the plugin. After [`close`](Self::close) every call
-/// returns an error of kind [`ErrorKind::Closed`], in the same way.
+/// A panic in the plugin or a `Corruption` error poisons the engine: every later call on it or its
+/// views returns that error without entering the plugin. After [`close`](Self::close), every call
+/// likewise returns [`ErrorKind::Closed`].
 ///
-/// A callback that panics stops the call that it was given to; its panic resumes in the caller,
-/// and the engine can still be used. A callback is never called again after it has panicked or
-/// said [`Flow::Stop`].
+/// A panic in a callback stops the call and resumes in the caller; the engine stays usable. A
+/// callback is never called again after it has panicked or returned [`Flow::Stop`].
 pub struct Engine {
     engine: v1::EngineBox,
     description: Description,
     end: End,
-    /// New options come one at a time.
+    /// Serializes calls of `reconfigure`.
     reconfiguring: Mutex<()>,
 }
 
-/// A consistent read of an engine; it ends when its engine does.
+/// A consistent read of an engine. It fails once the engine is closed or poisoned.
 pub struct EngineView {
     view: v1::ViewBox,
     mark: Mark,
     end: End,
 }
 
-/// Why nothing enters the plugin any more, once that is so; shared by an engine and its views.
+/// The error that closed or poisoned an engine; shared with its views.
 #[derive(Clone, Default)]
 struct End(Arc<OnceLock<Error>>);
 
@@ -52,7 +51,7 @@ impl End {
         }
     }
 
-    /// Passes a result of the plugin on; after a panic or damage it is the last one.
+    /// Converts a plugin's result. A panic or corruption poisons the engine.
     fn note<T>(&self, result: std::result::Result<T, AbiError>) -> Result<T> {
         result.map_err(|error| {
             let error = Error::from(error);
@@ -63,7 +62,7 @@ impl End {
         })
     }
 
-    /// The plugin did what no engine may do; nothing else of it can be believed then.
+    /// Reports a contract violation and poisons the engine.
     fn broken<T>(&self, what: &str) -> Result<T> {
         let message = format!("the engine broke its contract: {what}");
         let error = Error::new(ErrorKind::Corruption, message);
@@ -71,7 +70,7 @@ impl End {
         Err(error)
     }
 
-    /// Returns whether this was the first reason, which stays.
+    /// Records the error unless one is already set, and returns whether it did.
     fn set(&self, error: &Error) -> bool {
         self.0.set(error.clone()).is_ok()
     }
@@ -102,7 +101,7 @@ impl Engine {
         self.description.caps
     }
 
-    /// The largest things it can store.
+    /// The engine's size limits.
     pub fn limits(&self) -> Limits {
         self.description.limits
     }
@@ -196,8 +195,8 @@ impl Engine {
     ///
     /// # Errors
     ///
-    /// The feed's own, or the engine's. An engine that panics or reports damage on a failing feed
-    /// is poisoned although the feed's error is returned.
+    /// The feed's error, or the engine's. If the feed fails and the engine then panics or reports
+    /// corruption, the feed's error is returned and the engine is poisoned.
     pub fn replace(&self, feed: &mut dyn Feed, mark: &Mark) -> Result<()> {
         self.check()?;
         let mut context = Fed {
@@ -212,8 +211,7 @@ impl Engine {
             _life: PhantomData,
         };
         let result = self.engine.replace(source, lend(mark)).into_result();
-        // The engine's own panic or damage is noted first: the feed's failure may have caused it,
-        // but hides nothing.
+        // Record the engine's panic or corruption first, even if the feed's failure caused it.
         let result = self.plain(result);
         let result = match context.ended {
             Some(v1::SOURCE_END) => result,
@@ -270,12 +268,12 @@ impl Engine {
         self.plain(self.engine.verify().into_result())
     }
 
-    /// As [`Backend::reconfigure`](crate::Backend::reconfigure), with what was given; the options
-    /// that are not get their defaults.
+    /// As [`Backend::reconfigure`](crate::Backend::reconfigure). Omitted options get their
+    /// defaults.
     ///
     /// # Errors
     ///
-    /// The engine's own; `Unsupported` of one that knows nothing of it.
+    /// The engine's error; `Unsupported` if it cannot be reconfigured.
     pub fn reconfigure(&self, options: &[(String, String)]) -> Result<()> {
         self.check()?;
         let options = self.description.canonical(options);
@@ -300,14 +298,14 @@ impl Engine {
         .map(drop)
     }
 
-    /// As [`Backend::close`](crate::Backend::close); the plugin sees at most one of these.
+    /// As [`Backend::close`](crate::Backend::close). Only the first call reaches the plugin.
     ///
     /// # Errors
     ///
     /// The engine's own; `Closed` when it was closed before.
     pub fn close(&self) -> Result<()> {
         self.check()?;
-        // Of two at once, one enters the plugin.
+        // Of two concurrent calls, only one enters the plugin.
         if !self
             .end
             .set(&Error::new(ErrorKind::Closed, "the engine is closed"))
@@ -355,7 +353,7 @@ impl EngineView {
     }
 }
 
-/// Of a call that answers without bytes.
+/// The sink for a call that returns no bytes.
 unsafe extern "C" fn take_nothing(_context: *mut (), _value: RSlice<'_, u8>) {}
 
 fn lend(mark: &Mark) -> AbiMark<'_> {
@@ -383,8 +381,8 @@ unsafe extern "C" fn take_value(context: *mut (), value: RSlice<'_, u8>) {
     }
 }
 
-/// Lends a callback, and returns how often it was called; its panic resumes here, after the
-/// plugin has returned.
+/// Runs `call` with `out` as its sink, and also returns how often the sink was called. A panic in
+/// `out` resumes after the plugin has returned.
 fn with_value<T>(
     end: &End,
     out: &mut dyn FnMut(&[u8]),
@@ -414,7 +412,7 @@ fn read_value(
 ) -> Result<bool> {
     let (found, given) = with_value(end, out, call)?;
     if given != usize::from(found) {
-        return end.broken("get reported one thing and handed out another");
+        return end.broken("the result of get disagrees with its callback calls");
     }
     Ok(found)
 }
@@ -426,7 +424,7 @@ fn read_mark(
     let mut data = Vec::new();
     let (index, given) = with_value(end, &mut |bytes| data.extend_from_slice(bytes), call)?;
     if given != 1 {
-        return end.broken("a mark came without its data");
+        return end.broken("a mark's data was not given exactly once");
     }
     Ok(Mark { index, data })
 }

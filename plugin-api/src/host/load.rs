@@ -15,7 +15,7 @@ use crate::abi::v1;
 use crate::options::{canonical, find_named};
 use crate::{Backend, Caps, Error, ErrorKind, Limits, OptionKind, manifest};
 
-/// Why a library cannot be used: one line, and perhaps what to do about it.
+/// Why a library cannot be used: a one-line message and an optional hint.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct LoadError {
@@ -38,7 +38,7 @@ impl LoadError {
         self.hint.as_deref()
     }
 
-    /// More than fits into a line, for the debug log.
+    /// Longer details, for the debug log.
     pub fn details(&self) -> Option<&str> {
         self.details.as_deref()
     }
@@ -63,7 +63,7 @@ pub struct Manifest {
     pub rustc: String,
     /// The target.
     pub target: String,
-    /// A sentence on the engine; empty where it has none.
+    /// A short description of the engine; may be empty.
     pub about: String,
 }
 
@@ -76,7 +76,7 @@ pub struct Description {
     pub version: String,
     /// The engine's optional capabilities.
     pub caps: Caps,
-    /// The largest things it can store.
+    /// The engine's size limits.
     pub limits: Limits,
     /// Its options.
     pub options: Vec<OptionInfo>,
@@ -110,7 +110,7 @@ pub struct OptionInfo {
     pub help: String,
 }
 
-/// A loaded library. It is never unloaded: what it gave out may live anywhere.
+/// A loaded library. It is never unloaded, because pointers into it may live anywhere.
 #[derive(Clone)]
 pub struct Plugin {
     path: PathBuf,
@@ -125,19 +125,19 @@ pub(super) enum Root {
     C(&'static Table),
 }
 
-/// Reads the manifest of a library, also of one that cannot be used.
+/// Reads a library's manifest, even if the library is incompatible.
 ///
-/// This loads the library, which runs its constructors: naming a file is trusting it.
+/// This loads the library and so runs its constructors. Use it only on trusted files.
 ///
 /// # Errors
 ///
-/// It is no library, no plugin, or anyone may write to it.
+/// The file is not a library, is not a plugin, or is world-writable.
 pub fn read_manifest(path: &Path) -> Result<Manifest, LoadError> {
     open_library(path).map(|(_, manifest)| manifest)
 }
 
 impl Plugin {
-    /// Loads the library at `path` and checks that it fits.
+    /// Loads the library at `path` and checks that it is compatible.
     ///
     /// # Errors
     ///
@@ -230,7 +230,7 @@ impl Plugin {
 }
 
 /// Opens a statically linked engine through the same FFI boundary as a library's, to measure the
-/// boundary's overhead. Each call keeps a few hundred bytes for ever.
+/// boundary's overhead. Each call leaks a few hundred bytes.
 ///
 /// # Errors
 ///
@@ -352,7 +352,7 @@ fn open_library(path: &Path) -> Result<(&'static libloading::Library, Manifest),
 
 fn dlopen_error(error: &libloading::Error) -> LoadError {
     let cause = cause(error);
-    // The words of glibc and of musl.
+    // The messages of glibc and of musl.
     if !cause.contains("undefined symbol") && !cause.contains("symbol not found") {
         return LoadError::new(format!("not a shared library ({cause})"));
     }
@@ -363,10 +363,10 @@ fn dlopen_error(error: &libloading::Error) -> LoadError {
     }
 }
 
-/// Whether an ELF file ends before what its headers promise, as a copy under way does.
+/// Whether an ELF file is shorter than its headers say, as during an unfinished copy.
 ///
-/// The system's loader maps such a file without complaint, and the process dies of SIGBUS when it
-/// touches what is not there. Of files of other formats it is left to judge.
+/// The dynamic loader maps such a file without an error, and the process dies of SIGBUS when it
+/// touches the missing part. Other formats are left to the loader.
 fn is_cut_short(file: &Path) -> std::io::Result<bool> {
     const ELF_64_LITTLE_ENDIAN: &[u8; 6] = b"\x7fELF\x02\x01";
     let file = std::fs::File::open(file)?;
@@ -383,8 +383,8 @@ fn is_cut_short(file: &Path) -> std::io::Result<bool> {
         file.read_exact_at(&mut field[..bytes], at).ok()?;
         Some(u64::from_le_bytes(field))
     };
-    // The end of what the segments and the table of sections, which comes last, take up; none at
-    // all where even the headers are not there or make no sense.
+    // The end of the segments and of the section table, which comes last. `None` if the headers are
+    // missing or invalid.
     let end = || {
         let (table, size, count) = (read(0x20, 8)?, read(0x36, 2)?, read(0x38, 2)?);
         let (sections, section, sections_count) = (read(0x28, 8)?, read(0x3a, 2)?, read(0x3c, 2)?);
@@ -399,7 +399,7 @@ fn is_cut_short(file: &Path) -> std::io::Result<bool> {
     Ok(end().is_none_or(|end| end > meta.len()))
 }
 
-/// Copies what a manifest says.
+/// Copies a manifest out of a library.
 ///
 /// # Safety
 ///
@@ -416,7 +416,7 @@ unsafe fn copy_manifest(at: *const manifest::Manifest) -> Result<Manifest, LoadE
         if size < manifest::SIZE_MIN {
             return Err(foreign());
         }
-        // An older library has less of it: what is not there is left alone.
+        // An older library's manifest is shorter; the missing fields stay zero.
         let mut manifest = std::mem::zeroed::<manifest::Manifest>();
         std::ptr::copy_nonoverlapping(
             at.cast::<u8>(),
@@ -460,7 +460,7 @@ fn root_module(library: &libloading::Library) -> Result<v1::Plugin_Ref, String> 
         .map_err(text)
 }
 
-/// libloading's own text leaves out what the system said.
+/// The innermost error: libloading's own message omits the system's.
 fn cause(error: &libloading::Error) -> String {
     let mut text = error.to_string();
     let mut source = std::error::Error::source(error);

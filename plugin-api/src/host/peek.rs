@@ -9,8 +9,8 @@ const LOADED_SEGMENT: u64 = 1;
 const RELOCATIONS: u64 = 4;
 const DYNAMIC_SYMBOLS: u64 = 11;
 
-/// Reads the manifest of a library without running anything of it: also of one for another
-/// machine, or whose own libraries are missing.
+/// Reads a library's manifest without running its code. This works even if the library is for
+/// another machine or its dependencies are missing.
 ///
 /// Only 64-bit little-endian ELF files are understood.
 ///
@@ -27,7 +27,7 @@ pub fn peek_manifest(path: &Path) -> Result<Manifest, LoadError> {
         .ok_or_else(|| LoadError::new("not a kvd plugin (no KVD_PLUGIN_MANIFEST symbol)"))
 }
 
-/// A file of that kind. Its offsets are not trusted: an out-of-bounds read gives `None`.
+/// An ELF file. Its offsets are not trusted: an out-of-bounds read gives `None`.
 struct Elf<'a>(&'a [u8]);
 
 /// A section's header.
@@ -103,7 +103,7 @@ impl<'a> Elf<'a> {
         let symbols = sections
             .iter()
             .find(|section| section.kind == DYNAMIC_SYMBOLS)?;
-        // A length that is not true could be counted to for years.
+        // Check the bounds first, or a corrupt length would make the loop below almost endless.
         self.bytes(symbols.offset, symbols.bytes)?;
         let names = sections.get(usize::try_from(symbols.link).ok()?)?.offset;
         (0..symbols.bytes / 24).find_map(|index| {
@@ -126,7 +126,7 @@ impl<'a> Elf<'a> {
                 }
             }
         }
-        // Packed relocations leave the address in its place.
+        // Packed relocations store the address in place.
         self.number(self.at_address(address)?, 8)
     }
 
@@ -139,7 +139,7 @@ impl<'a> Elf<'a> {
             return None;
         }
         let text = |field: usize| {
-            // An older library has less of it.
+            // An older library's manifest lacks the later fields.
             if field as u64 >= size {
                 return None;
             }
@@ -167,9 +167,9 @@ impl<'a> Elf<'a> {
 mod tests {
     use super::*;
 
-    /// A damaged length must not make the reader count to it.
+    /// A corrupt length must not cause an almost endless loop.
     #[test]
-    fn a_table_of_symbols_beyond_the_file_is_no_table() {
+    fn symbol_table_beyond_the_end_of_the_file_is_rejected() {
         let mut file = vec![0; 0x80];
         file[..6].copy_from_slice(b"\x7fELF\x02\x01");
         // One section after the file header: a symbol table with an impossible length.

@@ -83,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn every_place_is_filled_in() {
+    fn every_placeholder_is_replaced() {
         let files = files("my-engine", Path::new("/some/where")).unwrap();
         let whole: String = files.into_iter().map(|(_, text)| text).collect();
         for place in [NAME, PLAIN, VERSION] {
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_no_engine_may_have_is_refused() {
+    fn invalid_engine_names_are_refused() {
         for name in ["", "Mine", "a b", "a/b", "1st", "-a", "../a", "a\"", "é"] {
             assert!(files(name, Path::new("/some/where")).is_err(), "{name}");
         }

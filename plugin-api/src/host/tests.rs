@@ -1,4 +1,4 @@
-//! Engines that panic, lie and fail, linked in and called through the ABI.
+//! Tests of the host with faulty engines that are linked in and called through the ABI.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, panic_any};
@@ -14,7 +14,7 @@ use crate::{
     Range, Result, View,
 };
 
-/// How often engines were entered, by their directory: what a poisoned engine cannot be asked.
+/// The number of calls into each engine, by directory. A poisoned engine cannot report this itself.
 static ENTERED: Mutex<BTreeMap<PathBuf, u64>> = Mutex::new(BTreeMap::new());
 
 fn entered(dir: &Path) -> u64 {
@@ -227,7 +227,7 @@ const ALL: Range<'static> = Range {
     reverse: false,
 };
 
-/// Entries, then an end, an error or a panic; counts how often it is asked.
+/// A feed of entries, then an end, an error or a panic. Counts its calls.
 struct Script {
     entries: usize,
     then: Then,
@@ -317,7 +317,7 @@ fn assert_ended(engine: &Engine, dir: &Path, kind: ErrorKind) {
 }
 
 #[test]
-fn an_engine_that_behaves_passes_everything_through() {
+fn calls_and_results_pass_through_the_abi() {
     let (dir, engine) = open("");
     let mark = Mark {
         index: 7,
@@ -335,7 +335,7 @@ fn an_engine_that_behaves_passes_everything_through() {
     assert_eq!(engine.property("rogue.fault").as_deref(), Some(""));
     assert_eq!(engine.property("other"), None);
     assert_eq!(engine.properties(), ["rogue.fault"]);
-    // A capability that this host does not know is kept, and means nothing.
+    // An unknown capability bit is kept and ignored.
     assert_eq!(engine.caps(), Rogue::CAPS);
     assert_eq!(engine.caps().names(), ["durable", "view"]);
     assert_eq!((engine.name(), engine.version()), ("rogue", "6.6.6"));
@@ -369,7 +369,7 @@ fn a_wrong_option_does_not_reach_the_engine() {
 }
 
 #[test]
-fn after_a_panic_in_any_call_the_engine_is_left_alone() {
+fn panic_in_any_call_poisons_the_engine() {
     for (name, call) in CALLS.iter().filter(|(name, _)| *name != "close") {
         for fault in [(*name).to_owned(), format!("{name} bomb")] {
             let (dir, engine) = open(&fault);
@@ -384,7 +384,7 @@ fn after_a_panic_in_any_call_the_engine_is_left_alone() {
 }
 
 #[test]
-fn a_panic_in_a_destructor_goes_no_further() {
+fn panic_in_a_destructor_is_contained() {
     for fault in ["drop", "drop bomb"] {
         let (dir, engine) = open(fault);
         let before = entered(dir.path());
@@ -401,7 +401,7 @@ fn a_panic_in_a_destructor_goes_no_further() {
 }
 
 #[test]
-fn a_panic_in_a_view_ends_the_engine_and_all_its_views() {
+fn panic_in_a_view_poisons_the_engine_and_all_its_views() {
     let (dir, engine) = open("view mark");
     assert_eq!(
         engine.view().map(drop).unwrap_err().kind(),
@@ -428,7 +428,7 @@ fn a_panic_in_a_view_ends_the_engine_and_all_its_views() {
 }
 
 #[test]
-fn error_kinds_cross_the_border_as_themselves() {
+fn error_kinds_round_trip_through_the_abi() {
     let kinds = [
         ErrorKind::Io,
         ErrorKind::NoSpace,
@@ -478,7 +478,7 @@ fn error_kinds_cross_the_border_as_themselves() {
 }
 
 #[test]
-fn a_get_that_contradicts_itself_is_damage() {
+fn inconsistent_get_is_corruption() {
     for fault in ["get gives nothing", "get gives twice", "get denies"] {
         let (dir, engine) = open(fault);
         let mut given = 0;
@@ -490,7 +490,7 @@ fn a_get_that_contradicts_itself_is_damage() {
 }
 
 #[test]
-fn a_visitor_is_not_called_after_it_said_stop() {
+fn scan_callback_is_not_called_after_stop() {
     let (_dir, engine) = open("scan goes on");
     let mut seen = Vec::new();
     let visit = &mut |key: &[u8], _: &[u8]| {
@@ -502,7 +502,7 @@ fn a_visitor_is_not_called_after_it_said_stop() {
 }
 
 #[test]
-fn a_callback_that_panics_is_not_called_again_and_its_panic_goes_on() {
+fn callback_panic_stops_the_call_and_resumes_in_the_host() {
     let (_dir, engine) = open("scan goes on");
     let mut calls = 0;
     let panicked = catch_unwind(AssertUnwindSafe(|| {
@@ -516,7 +516,7 @@ fn a_callback_that_panics_is_not_called_again_and_its_panic_goes_on() {
         Some(&"the host's own")
     );
     assert_eq!(calls, 1);
-    // It was not the engine's fault.
+    // The engine is not poisoned by the host's panic.
     let panicked = catch_unwind(AssertUnwindSafe(|| {
         engine.get(b"k", &mut |_| panic!("again"))
     }));
@@ -525,7 +525,7 @@ fn a_callback_that_panics_is_not_called_again_and_its_panic_goes_on() {
 }
 
 #[test]
-fn a_panic_of_the_engine_behind_one_of_the_host_still_ends_it() {
+fn engine_panic_after_a_callback_panic_still_poisons_it() {
     let (dir, engine) = open("scan panics at a stop");
     let panicked = catch_unwind(AssertUnwindSafe(|| {
         engine.scan(ALL, &mut |_, _| panic!("the host's own"))
@@ -538,7 +538,7 @@ fn a_panic_of_the_engine_behind_one_of_the_host_still_ends_it() {
 }
 
 #[test]
-fn a_failed_feed_is_reported_and_the_engine_goes_on() {
+fn feed_failure_is_reported_and_the_engine_stays_usable() {
     let (_dir, engine) = open("");
     let mut feed = Script::new(2, Then::Fail);
     let error = engine.replace(&mut feed, &Mark::default()).unwrap_err();
@@ -553,7 +553,7 @@ fn a_failed_feed_is_reported_and_the_engine_goes_on() {
 }
 
 #[test]
-fn an_engine_that_panics_over_a_failed_feed_is_left_alone() {
+fn engine_panic_after_a_feed_failure_poisons_it() {
     let (dir, engine) = open("replace unwraps");
     let error = engine
         .replace(&mut Script::new(1, Then::Fail), &Mark::default())
@@ -570,7 +570,7 @@ fn an_engine_that_panics_over_a_failed_feed_is_left_alone() {
 }
 
 #[test]
-fn a_feed_is_not_asked_again_after_it_failed_or_ended() {
+fn feed_is_not_read_after_it_failed_or_ended() {
     for (then, kind) in [(Then::Fail, ErrorKind::Io), (Then::Panic, ErrorKind::Panic)] {
         let (dir, engine) = open("replace swallows");
         let mut feed = Script::new(1, then);
@@ -580,7 +580,7 @@ fn a_feed_is_not_asked_again_after_it_failed_or_ended() {
             Err(payload) => assert_eq!(payload.downcast_ref(), Some(&"the feed")),
         }
         assert_eq!(feed.asked, 2);
-        // It said that all went well.
+        // The engine returned `Ok` although the feed failed.
         assert_ended(&engine, dir.path(), ErrorKind::Corruption);
     }
     let (_dir, engine) = open("replace swallows");
@@ -595,7 +595,7 @@ fn a_feed_is_not_asked_again_after_it_failed_or_ended() {
 }
 
 #[test]
-fn a_replace_that_reads_nothing_is_damage() {
+fn replace_that_ignores_its_feed_is_corruption() {
     let (dir, engine) = open("replace reads nothing");
     let error = engine
         .replace(&mut Script::new(1, Then::End), &Mark::default())
@@ -618,7 +618,7 @@ fn a_closed_engine_is_not_entered() {
     }
 }
 
-/// The engine as the interface gives it, without the host's wrapper.
+/// The raw ABI engine, without the host's wrapper.
 fn raw(dir: &Path, fault: &str) -> v1::EngineBox {
     let dir = dir.to_str().unwrap();
     let options: RVec<_> = vec![Tuple2("fault".into(), fault.into())].into();
@@ -637,7 +637,7 @@ fn no_value() -> ValueSink<'static> {
 }
 
 #[test]
-fn changes_and_calls_of_a_later_interface_are_unsupported() {
+fn unknown_ops_and_extension_calls_are_unsupported() {
     let dir = tempfile::tempdir().unwrap();
     let engine = raw(dir.path(), "");
     let before = entered(dir.path());
@@ -660,7 +660,7 @@ fn changes_and_calls_of_a_later_interface_are_unsupported() {
 }
 
 #[test]
-fn flags_of_a_later_interface_do_not_disturb_a_range() {
+fn unknown_range_flags_are_ignored() {
     let range = Range {
         from: b"a",
         to: Some(b""),
@@ -673,7 +673,7 @@ fn flags_of_a_later_interface_do_not_disturb_a_range() {
 }
 
 #[test]
-fn a_feed_code_of_a_later_interface_is_a_failure() {
+fn unknown_feed_status_is_a_failure() {
     extern "C" fn next(_context: *mut (), _sink: EntrySink<'_>) -> u8 {
         9
     }

@@ -11,7 +11,7 @@ use crate::{
 
 type Open = dyn Fn(&Path, &[(&str, &str)]) -> Result<Box<dyn Opened>> + Send + Sync;
 
-/// An engine that can be opened and tried, wherever its code is.
+/// An engine under test, either linked in or loaded from a library.
 pub struct Candidate {
     pub(super) name: String,
     pub(super) caps: Caps,
@@ -38,7 +38,7 @@ impl Candidate {
     /// The engine of a loaded library: every call crosses the FFI boundary, as kvd's calls do.
     #[cfg(feature = "host")]
     pub fn loaded(plugin: &host::Plugin) -> Self {
-        // Like the library itself, which is never unloaded.
+        // Leaked, like the library itself, which is never unloaded.
         let keep = |text: &str| -> &'static str { Box::leak(text.into()) };
         let description = plugin.describe();
         let plugin = plugin.clone();
@@ -79,7 +79,7 @@ impl Candidate {
     }
 }
 
-/// [`Backend`], once it is opened, as an object.
+/// An object-safe form of an open [`Backend`].
 pub(super) trait Opened: Send + Sync {
     fn mark(&self) -> Result<Mark>;
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool>;

@@ -29,7 +29,7 @@ use super::{Candidate, Kit};
 
 const DIR_VARIABLE: &str = "KVD_TESTKIT_CRASH_DIR";
 
-/// The lives of the history, and the call in which the process is to be killed, if it is one.
+/// The environment variables for the history's [`Lives`] and, optionally, the call to be killed in.
 const LIVES_VARIABLE: &str = "KVD_TESTKIT_CRASH_LIVES";
 const CALL_VARIABLE: &str = "KVD_TESTKIT_CRASH_CALL";
 
@@ -39,25 +39,24 @@ const SIGKILL: i32 = 9;
 /// A process that is not killed exits after this time.
 const LIFE: Duration = Duration::from_secs(60);
 
-/// How long after its first promise a process is killed, at most.
+/// The longest delay between a process's first durable mark and its kill.
 pub const DELAY_MAX: Duration = Duration::from_millis(250);
 
-/// The last call in which a process is killed that is not given time.
+/// Log2 of the highest call number in a [`Moment::In`].
 const CALL_MAX_BITS: u64 = 8;
 
 /// When a process is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
-    /// So long after its first promise, wherever it is by then.
+    /// This long after it reports its first durable mark.
     After(Duration),
-    /// In this call of its engine, counted from 1: it has written little since it was opened, and
-    /// promised little or nothing. Faulty recovery is only detectable until the data is overwritten
-    /// or replaced.
+    /// During this engine call, counted from 1, when little has been written or synced since
+    /// opening. Faulty recovery is only detectable until the data is overwritten or replaced.
     In(u64),
 }
 
 impl Moment {
-    /// One for this round, counted from 0: each kind in turn.
+    /// A random moment for this round, counted from 0. The two kinds alternate.
     pub fn of(round: u32, random: &mut Random) -> Moment {
         match round % 2 {
             0 => Moment::After(Duration::from_millis(
@@ -68,7 +67,7 @@ impl Moment {
     }
 }
 
-/// A number from 1 on, small ones as often as large ones.
+/// A random positive number, roughly log-uniform.
 fn few(random: &mut Random) -> u64 {
     let bits = random.below(CALL_MAX_BITS + 1);
     1 + random.below(1 << bits)
@@ -83,7 +82,7 @@ pub enum Told {
     Promise(u64),
 }
 
-/// A seed that is new each time.
+/// A seed taken from the clock.
 pub fn seed() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -115,7 +114,7 @@ fn try_writing(kit: &Kit<'_>, dir: &Path, lives: &Lives, tell: &mut dyn FnMut(To
     let mut random = Random::new(seed());
     let mut calls = 0;
     while start.elapsed() < LIFE {
-        // Now and then only one, so that much that was synced is a few calls old.
+        // Often a single write, so that much of the synced data is only a few calls old.
         for _ in 0..few(&mut random) {
             index += 1;
             let changes = lives.batch(index);
@@ -129,7 +128,7 @@ fn try_writing(kit: &Kit<'_>, dir: &Path, lives: &Lives, tell: &mut dyn FnMut(To
         calls += 1;
         tell(Told::Call(calls));
         let synced = engine.sync().map_err(during("sync"))?;
-        same_mark("the return of sync", &synced, &mark(durable))?;
+        same_mark("the result of sync", &synced, &mark(durable))?;
         tell(Told::Promise(durable));
         if index.is_multiple_of(11) {
             // The same contents that the batches alone would give, so the model needs no case.
@@ -147,12 +146,13 @@ fn try_writing(kit: &Kit<'_>, dir: &Path, lives: &Lives, tell: &mut dyn FnMut(To
     Ok(())
 }
 
-/// Opens the engine that a killed process, the last one of `lives`, has left in `dir`: its contents
-/// must be those of the history at its mark, which is not below `promised`. Returns the mark's index.
+/// Opens the engine that the last process of `lives` left in `dir` when it was killed. Its mark
+/// must be at least `promised`, and its contents must match the history at that mark. Returns the
+/// mark's index.
 ///
 /// # Errors
 ///
-/// How this does not hold.
+/// A description of the mismatch.
 pub fn verify(kit: &Kit<'_>, dir: &Path, promised: u64, lives: &Lives) -> Result<u64, String> {
     let engine = kit.open_in(dir).map_err(during("open after a crash"))?;
     let found = engine.mark().map_err(during("mark"))?;
@@ -167,14 +167,14 @@ pub fn verify(kit: &Kit<'_>, dir: &Path, promised: u64, lives: &Lives) -> Result
     Ok(index)
 }
 
-/// Kills a process that writes `rounds` times, and verifies what each left.
+/// Kills a writer process `rounds` times, and verifies the recovered state each time.
 ///
-/// `name` is the path of the calling test, such as `tests::survives_crashes`: the test's own
-/// binary is run again as the process, with this test alone.
+/// `name` is the path of the calling test, such as `tests::survives_crashes`. The writer is the
+/// test binary itself, run with only this test.
 ///
 /// # Panics
 ///
-/// The engine breaks its promises, or hardly wrote anything.
+/// The recovered state is wrong, or the writer made almost no progress.
 pub fn check<B: Backend>(name: &str, rounds: u32, options: &[(&str, &str)]) {
     let candidate = Candidate::of::<B>();
     let kit = Kit::new(&candidate, options);
@@ -191,12 +191,12 @@ pub fn check<B: Backend>(name: &str, rounds: u32, options: &[(&str, &str)]) {
     );
 }
 
-/// As [`check`], and each time the power is lost: what was not synced is on the disk in parts, or
-/// not at all ([`power`]). Repeats until some data has been lost.
+/// As [`check`], with a simulated power loss after each kill: some or all unsynced data is
+/// discarded ([`power`]). Repeats until some data has been lost.
 ///
 /// # Panics
 ///
-/// The engine breaks its promises, or nothing was ever unsynced; or the machine has no C compiler.
+/// The recovered state is wrong, no round had unsynced data, or there is no C compiler.
 pub fn check_power<B: Backend>(name: &str, rounds: u32, options: &[(&str, &str)]) {
     let candidate = Candidate::of::<B>();
     let kit = Kit::new(&candidate, options);
@@ -211,7 +211,7 @@ pub fn check_power<B: Backend>(name: &str, rounds: u32, options: &[(&str, &str)]
     let mut lost = 0;
     for round in 0.. {
         let mut environment = disk.environment(&shim).to_vec();
-        // An engine that writes only when it syncs has something to lose then, and hardly else.
+        // An engine that writes only during a sync has unsynced data only then, so cut one short.
         if round % 4 == 2 {
             let sync = few(&mut trial.random).to_string();
             environment.push((power::CUT_VARIABLE, sync.into()));
@@ -227,13 +227,13 @@ pub fn check_power<B: Backend>(name: &str, rounds: u32, options: &[(&str, &str)]
     }
 }
 
-/// In the process that is to be killed: writes until that happens.
+/// In the child process, writes until killed. In the parent, does nothing.
 fn write_if_asked(kit: &Kit<'_>) {
     if let Some(dir) = std::env::var_os(DIR_VARIABLE) {
         println!();
         let number = |variable| std::env::var(variable).ok()?.parse().ok();
         let lives = std::env::var(LIVES_VARIABLE).unwrap_or_default();
-        let lives = lives.parse().expect("the parent's own numbers");
+        let lives = lives.parse().expect("the parent passes a list of numbers");
         let last: Option<u64> = number(CALL_VARIABLE);
         let how = write_until_killed(kit, Path::new(&dir), &lives, &mut |told| {
             match told {
@@ -255,13 +255,13 @@ fn must<T>(what: &str, result: std::io::Result<T>) -> T {
     }
 }
 
-/// A process that is killed again and again.
+/// The state of a crash test across its rounds.
 struct Trial<'a> {
     name: &'a str,
     kit: &'a Kit<'a>,
     seed: u64,
     random: Random,
-    /// The mark that was found last.
+    /// The mark index that was recovered last.
     at: u64,
     lives: Lives,
 }
@@ -313,11 +313,11 @@ impl<'a> Trial<'a> {
             .stdout(Stdio::piped())
             .spawn()
             .expect("the test's own binary runs");
-        let stdout = child.stdout.take().expect("it was asked for");
+        let stdout = child.stdout.take().expect("stdout is piped");
         let (come, moment_came) = mpsc::channel();
         let reader = thread::spawn(move || {
             let mut synced = 0;
-            // Read to the end of the pipe, also after the kill: a promise is a promise.
+            // Read to the end of the pipe: syncs reported just before the kill count too.
             for line in BufReader::new(stdout).lines().map_while(Result::ok) {
                 let promise = line.strip_prefix("synced ");
                 if let Some(index) = promise.and_then(|index| index.parse().ok()) {
@@ -328,13 +328,13 @@ impl<'a> Trial<'a> {
                     Moment::In(_) => line.starts_with("called "),
                 };
                 if is_moment {
-                    // The other side has heard enough after one.
+                    // The receiver only waits for the first message.
                     let _ = come.send(());
                 }
             }
             synced
         });
-        // An error means that the process has ended: its environment may have had it killed.
+        // An error means that the process has already ended, possibly killed by the shim.
         let came = moment_came.recv();
         if let (Ok(()), Moment::After(delay)) = (came, moment) {
             thread::sleep(delay);

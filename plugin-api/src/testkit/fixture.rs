@@ -12,7 +12,7 @@ use super::history::{mark, write};
 ///
 /// # Errors
 ///
-/// The options' or the engine's.
+/// An option is invalid, or the engine fails to open.
 pub fn open<B: Backend>(dir: &Path, given: &[(&str, &str)]) -> Result<B> {
     let options = &Options::parse(B::OPTIONS, given.iter().copied())?;
     B::open(&OpenContext { dir, options })
@@ -22,7 +22,7 @@ pub fn open<B: Backend>(dir: &Path, given: &[(&str, &str)]) -> Result<B> {
 ///
 /// # Panics
 ///
-/// It cannot be read.
+/// The read fails.
 pub fn get(view: &impl View, key: &[u8]) -> Option<Vec<u8>> {
     let mut found = None;
     if let Err(error) = view.get(key, &mut |value| found = Some(value.to_vec())) {
@@ -36,7 +36,7 @@ pub fn get(view: &impl View, key: &[u8]) -> Option<Vec<u8>> {
 ///
 /// # Errors
 ///
-/// The file system's.
+/// A file operation fails.
 pub fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
@@ -51,7 +51,7 @@ pub fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// A feed that hands out as many entries and then fails with "source is gone".
+/// A feed that yields this many entries and then fails with "source is gone".
 pub struct FailingFeed(pub u32);
 
 impl Feed for FailingFeed {
@@ -65,11 +65,11 @@ impl Feed for FailingFeed {
     }
 }
 
-/// The engine opens with each of `right`, and refuses each of `wrong`.
+/// Asserts that the engine opens with each of `right` and rejects each of `wrong`.
 ///
 /// # Panics
 ///
-/// That is not so.
+/// The assertion fails.
 pub fn options_are_checked<B: Backend>(right: &[&[(&str, &str)]], wrong: &[(&str, &str)]) {
     let Ok(dir) = tempfile::tempdir() else {
         panic!("no temporary directory");
@@ -89,12 +89,12 @@ pub fn options_are_checked<B: Backend>(right: &[&[(&str, &str)]], wrong: &[(&str
     }
 }
 
-/// An engine that was dropped, not closed, is opened again without a pause, and has what was
-/// synced.
+/// Asserts that an engine that was dropped without `close` reopens immediately with its synced
+/// mark.
 ///
 /// # Panics
 ///
-/// That is not so.
+/// The assertion fails.
 pub fn dropped_engine_opens_again_at_once<B: Backend>(given: &[(&str, &str)]) {
     let Ok(dir) = tempfile::tempdir() else {
         panic!("no temporary directory");

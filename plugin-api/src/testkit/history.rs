@@ -8,16 +8,16 @@ use std::str::FromStr;
 
 use crate::{Backend, Feed, Flow, Mark, Op, Range, Result};
 
-/// Small numbers that are the same for the same seed, on every machine.
+/// A pseudo-random generator whose output depends only on its seed.
 pub struct Random(u64);
 
 impl Random {
-    /// Seeds that are neighbours give numbers that are not.
+    /// Creates a generator. Adjacent seeds give unrelated sequences.
     pub fn new(seed: u64) -> Self {
         Random(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
 
-    /// A number below `bound`, which is not zero.
+    /// A number below `bound`, which must not be zero.
     pub fn below(&mut self, bound: u64) -> u64 {
         self.0 ^= self.0 << 13;
         self.0 ^= self.0 >> 7;
@@ -38,7 +38,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// The change, lent.
+    /// Borrows the change as an [`Op`].
     pub fn op(&self) -> Op<'_> {
         match self {
             Change::Put(key, value) => Op::Put(key, value),
@@ -47,7 +47,7 @@ impl Change {
         }
     }
 
-    /// Carries it out on a map.
+    /// Applies the change to a map.
     pub fn apply(&self, entries: &mut BTreeMap<Vec<u8>, Vec<u8>>) {
         match self {
             Change::Put(key, value) => drop(entries.insert(key.clone(), value.clone())),
@@ -68,24 +68,24 @@ pub fn mark(index: u64) -> Mark {
     }
 }
 
-/// The processes that have gone on with a history, each from the mark that it found.
+/// The mark index at which each successive process resumed a history.
 ///
-/// Each writes values of its own, as long as those of the others: what an engine takes up again of
-/// what one of them wrote, and the next one did not find, is seen.
+/// Each process writes distinct values of the same lengths. This detects an engine that resurrects
+/// a write which an earlier recovery had dropped.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lives(Vec<u64>);
 
 impl Lives {
-    /// Another process, which finds the mark `index`.
+    /// Adds a process that resumes at the mark `index`.
     pub fn begin(&mut self, index: u64) {
-        // What was lost beyond it was written by none of those that count.
+        // Batches after `index` were lost, so they no longer belong to earlier processes.
         for life in &mut self.0 {
             *life = index.min(*life);
         }
         self.0.push(index);
     }
 
-    /// The one that wrote the batch with this index; 0 is none.
+    /// The process that wrote the batch with this index, counted from 1; 0 means none.
     fn of(&self, index: u64) -> usize {
         self.0.partition_point(|found| *found < index)
     }
@@ -128,7 +128,7 @@ fn batch_with(index: u64, letter: char) -> Vec<Change> {
     for _ in 0..1 + random.below(30) {
         changes.push(match random.below(20) {
             0..14 => {
-                // A few that engines treat specially: more than a page, more than a segment's part.
+                // A few large values, which engines store differently: above a page or a block.
                 let length = match random.below(400) {
                     0 => 200_000,
                     1..8 => 9_000,
@@ -165,7 +165,7 @@ pub fn write(backend: &impl Backend, index: u64) {
     }
 }
 
-/// The contents that the batches up to one index amount to.
+/// The expected contents after the batches up to some index.
 #[derive(Default, Clone, PartialEq, Eq, Debug)]
 pub struct Model {
     /// Keys and values.
@@ -178,7 +178,7 @@ impl Model {
         Model::after(&Lives::default(), index)
     }
 
-    /// The same, of batches that several processes have written.
+    /// As [`at`](Self::at), for batches written by several processes.
     pub fn after(lives: &Lives, index: u64) -> Model {
         let mut model = Model::default();
         for index in 1..=index {
@@ -205,7 +205,7 @@ impl Model {
     ///
     /// # Panics
     ///
-    /// It cannot be scanned.
+    /// The scan fails.
     pub fn of(backend: &impl Backend) -> Model {
         let mut model = Model::default();
         let all = Range {

@@ -8,50 +8,50 @@
 //!
 //! A clause that does not apply to an engine is skipped with a reason.
 //!
-//! Each clause has been seen to fail: an engine with one fault each breaks it, and no other clause.
+//! Each clause is tested with faulty engines that fail it and no other clause.
 //!
-//! | asked | clause | broken engines |
+//! | requirement | clause | tests with a faulty engine |
 //! | --- | --- | --- |
-//! | names are plain, each option once, every default is valid, and an unknown option is refused | `options_are_specified` | `wrong_default_is_found` |
+//! | the engine's name is valid, option names are unique, defaults are valid, and an unknown option is refused | `options_are_specified` | `wrong_default_is_found` |
 //! | an empty directory opens as an engine without keys and with the default mark | `new_engine_is_empty` | `engine_that_never_opens_is_found`, `mark_of_a_new_engine_is_found` |
-//! | get hands out the value once and returns true, or returns false | `get_returns_what_was_put` | `two_calls_for_one_get_are_found` |
-//! | keys are visited in the order of their bytes | `keys_are_in_byte_order` | `wrong_order_is_found` |
-//! | keys and values are any bytes, also none | `keys_and_values_are_any_bytes` | `text_keys_are_found` |
-//! | an empty value is a value | `empty_values_are_kept` | `lost_empty_value_is_found` |
-//! | values up to the limit are kept whole | `large_values_are_kept` | `cut_value_is_found` |
-//! | keys up to the limit are kept whole | `long_keys_are_kept` | `cut_key_is_found` |
-//! | a batch up to the limit is written as one | `large_batches_are_kept` | `cut_batch_is_found` |
-//! | a batch above a limit is refused with TooLarge, and nothing of it is written | `refused_batch_changes_nothing` | `limits_that_are_not_kept_are_found`, `part_of_a_refused_batch_is_found` |
+//! | get calls its callback once and returns true, or returns false for an absent key | `get_returns_what_was_put` | `two_calls_for_one_get_are_found` |
+//! | scans visit keys in byte order | `keys_are_in_byte_order` | `wrong_order_is_found` |
+//! | keys and values may hold any bytes, and a key may be empty | `keys_and_values_are_any_bytes` | `key_truncated_at_nul_is_found` |
+//! | an empty value is stored, not treated as a delete | `empty_values_are_kept` | `lost_empty_value_is_found` |
+//! | values up to the limit are stored in full | `large_values_are_kept` | `truncated_value_is_found` |
+//! | keys up to the limit are stored in full | `long_keys_are_kept` | `truncated_key_is_found` |
+//! | a batch up to the limit is written in full | `large_batches_are_kept` | `truncated_batch_is_found` |
+//! | a batch above a limit is refused with TooLarge, and nothing of it is written | `refused_batch_changes_nothing` | `unenforced_limits_are_found`, `part_of_a_refused_batch_is_found` |
 //! | within a batch later changes see earlier ones | `later_changes_of_a_batch_see_earlier_ones` | `range_delete_that_misses_its_own_batch_is_found` |
-//! | a write sets its mark with its batch, also with an empty one | `mark_comes_with_its_batch` | `lost_bytes_of_a_mark_are_found`, `lost_mark_of_an_empty_batch_is_found` |
-//! | a write with an unchanged mark is a write | `unchanged_mark_is_kept` | `lost_unchanged_mark_is_found` |
-//! | sync returns the mark of all that was written, or the default one without the capability durable | `sync_returns_the_durable_mark` | `sync_without_a_mark_is_found`, `sync_that_a_volatile_engine_boasts_of_is_found` |
-//! | a range delete takes the keys >= from and < to | `range_delete_keeps_to_its_bounds` | `range_delete_beyond_its_end_is_found`, `range_delete_after_its_start_is_found`, `panic_is_found` |
-//! | a scan visits the keys >= from and < to | `scan_keeps_to_its_bounds` | `scan_beyond_its_end_is_found`, `scan_after_its_start_is_found` |
+//! | a write sets its mark, even if the batch is empty | `mark_comes_with_its_batch` | `lost_bytes_of_a_mark_are_found`, `lost_mark_of_an_empty_batch_is_found` |
+//! | a write with an unchanged mark is applied | `unchanged_mark_is_kept` | `lost_unchanged_mark_is_found` |
+//! | sync returns the last write's mark, or the default mark if the engine is not durable | `sync_returns_the_durable_mark` | `sync_without_a_mark_is_found`, `durable_mark_from_a_volatile_engine_is_found` |
+//! | a range delete removes the keys >= from and < to | `range_delete_keeps_to_its_bounds` | `range_delete_beyond_its_end_is_found`, `range_delete_that_skips_its_first_key_is_found`, `panic_is_found` |
+//! | a scan visits the keys >= from and < to | `scan_keeps_to_its_bounds` | `scan_beyond_its_end_is_found`, `scan_that_skips_its_first_key_is_found` |
 //! | a reverse scan visits the same keys backwards | `reverse_scan_goes_backwards` | `ignored_reverse_is_found` |
 //! | a scan ends when its callback says stop | `scan_stops_when_told` | `ignored_stop_is_found`, `ignored_stop_of_a_reverse_scan_is_found` |
-//! | a reader beside a write sees all of its batch or nothing, and the mark that belongs to it | `readers_never_see_half_a_batch` | `half_a_batch_in_a_view_is_found`, `half_a_batch_in_a_scan_is_found` |
-//! | a view stays as it was, whatever is written later | `view_stays_as_it_was` | `view_that_changes_is_found` |
-//! | a view has the mark of its moment | `view_has_the_mark_of_its_moment` | `view_without_its_mark_is_found` |
-//! | get and scan of a view keep the same rules as those of the engine | `view_reads_as_its_engine_does` | `two_calls_for_one_get_in_a_view_are_found`, `scan_beyond_its_end_in_a_view_is_found`, `ignored_stop_in_a_view_is_found` |
-//! | a view outlives replace | `view_outlives_replace` | `view_that_ends_with_replace_is_found` |
-//! | a view may be dropped after its engine was closed | `view_may_end_after_its_engine` | `view_that_outlives_its_engine_badly_is_found` |
-//! | without the capability view, view is Unsupported | `view_without_capability_is_unsupported` | `unclaimed_view_is_found` |
-//! | after replace there is what the feed had, under its mark, and nothing else | `replace_swaps_the_whole_contents` | `old_keys_after_replace_are_found`, `lost_mark_of_replace_is_found` |
-//! | replace by an empty feed leaves nothing but the mark | `replace_by_nothing_leaves_nothing` | `ignored_empty_feed_is_found` |
-//! | what replace has put in force is durable where the engine is | `replace_is_durable` | `lazy_replace_is_found` |
+//! | a concurrent reader sees all of a batch or none of it, with the matching mark | `readers_never_see_half_a_batch` | `half_a_batch_in_a_view_is_found`, `half_a_batch_in_a_scan_is_found` |
+//! | later writes do not change a view | `view_stays_as_it_was` | `view_that_changes_is_found` |
+//! | a view keeps the mark that was current when it was taken | `view_has_the_mark_of_its_moment` | `view_without_its_mark_is_found` |
+//! | get and scan follow the same rules on a view as on the engine | `view_reads_as_its_engine_does` | `two_calls_for_one_get_in_a_view_are_found`, `scan_beyond_its_end_in_a_view_is_found`, `ignored_stop_in_a_view_is_found` |
+//! | a view stays valid after replace | `view_outlives_replace` | `view_that_ends_with_replace_is_found` |
+//! | a view may be dropped after its engine was closed | `view_may_end_after_its_engine` | `panic_when_a_view_is_dropped_after_close_is_found` |
+//! | view returns Unsupported if the capability is not claimed | `view_without_capability_is_unsupported` | `unclaimed_view_is_found` |
+//! | after replace the engine holds exactly the feed's entries and the new mark | `replace_swaps_the_whole_contents` | `old_keys_after_replace_are_found`, `lost_mark_of_replace_is_found` |
+//! | replace with an empty feed removes all keys and sets the mark | `replace_by_nothing_leaves_nothing` | `ignored_empty_feed_is_found` |
+//! | in a durable engine, replace is durable on return | `replace_is_durable` | `lazy_replace_is_found` |
 //! | replace returns its feed's error, and leaves the old contents or none | `failed_replace_leaves_old_contents_or_none` | `part_of_a_failed_replace_is_found`, `hidden_error_of_a_feed_is_found` |
-//! | opened again, the engine has the state after some write, not older than what sync returned | `reopened_engine_has_what_was_synced` | `lazy_sync_is_found`, `mark_ahead_of_its_batch_is_found` |
+//! | a reopened engine has the state after some write, no older than the last sync | `reopened_engine_has_what_was_synced` | `lazy_sync_is_found`, `mark_ahead_of_its_batch_is_found` |
 //! | close makes everything durable | `closed_engine_keeps_everything` | `lazy_close_is_found` |
-//! | a directory that is open is Locked for a second opening, which does no harm | `second_opening_is_locked` | `second_opening_is_found` |
-//! | compact works where it is claimed, and changes no contents | `compact_keeps_contents` | `compaction_that_loses_is_found`, `claimed_compaction_that_is_not_there_is_found` |
-//! | verify finds nothing wrong with sound contents | `verify_accepts_sound_contents` | `false_alarm_of_verify_is_found` |
+//! | opening a directory that is in use fails with Locked and does not disturb the first instance | `second_opening_is_locked` | `second_opening_is_found` |
+//! | compact works if it is claimed, and leaves the contents unchanged | `compact_keeps_contents` | `data_loss_in_compact_is_found`, `claimed_but_unsupported_compact_is_found` |
+//! | verify accepts undamaged contents | `verify_accepts_sound_contents` | `false_alarm_of_verify_is_found` |
 //! | each listed property has a value, and no other name has one | `properties_have_values` | `property_without_value_is_found`, `invented_property_is_found` |
-//! | options that are in force may be given again while the engine is open, unknown ones are refused, and no contents change | `reconfigure_keeps_contents` | `reconfiguration_that_loses_is_found`, `claimed_reconfiguration_that_is_not_there_is_found` |
-//! | a reader beside replace sees the old contents or the new | `readers_never_see_half_a_replacement` | `half_a_replacement_is_found`, `half_a_replacement_in_a_scan_is_found` |
-//! | sync and compact change nothing for a reader beside them | `readers_go_on_beside_sync_and_compact` | `compaction_that_readers_see_is_found` |
-//! | get and scan find the same among many keys, from anywhere, in both directions | `reads_among_many_keys_match_a_model` | `fault_of_long_scans_is_found` |
-//! | after any operations the engine is as a map would be | `random_operations_match_a_model` | `rare_fault_is_found` |
+//! | reconfigure accepts the current options, refuses unknown ones, and leaves the contents unchanged | `reconfigure_keeps_contents` | `data_loss_in_reconfigure_is_found`, `claimed_but_unsupported_reconfigure_is_found` |
+//! | during replace a reader sees either the old contents or the new | `readers_never_see_half_a_replacement` | `half_a_replacement_is_found`, `half_a_replacement_in_a_scan_is_found` |
+//! | sync and compact do not affect concurrent readers | `readers_go_on_beside_sync_and_compact` | `compaction_that_readers_see_is_found` |
+//! | with many keys, gets and scans of any range in either direction match a model | `reads_among_many_keys_match_a_model` | `truncated_long_scan_is_found` |
+//! | after random operations the engine matches a model map | `random_operations_match_a_model` | `rare_fault_is_found` |
 //!
 //! [`crash`] is tested with engines that lose synced writes or separate a mark from its batch, and
 //! [`power`] with a disk that ignores syncs. The suite does not cover damaged files (`Corruption`),
@@ -81,15 +81,15 @@ pub use self::subject::Kit;
 /// The result of one clause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// The engine keeps the clause.
+    /// The engine satisfies the clause.
     Kept,
-    /// The engine breaks the clause, in this way.
+    /// The engine violates the clause, as described.
     Broken(String),
-    /// The clause was not tried, for this reason.
+    /// The clause was skipped, for this reason.
     Skipped(&'static str),
 }
 
-/// The results of all clauses. Its text has a line for each.
+/// The results of all clauses. Displays as one line per clause.
 #[derive(Debug, Clone)]
 pub struct Report {
     engine: String,
@@ -102,7 +102,7 @@ impl Report {
         self.broken().next().is_none()
     }
 
-    /// The clauses by name, in the order in which they were tried.
+    /// The name and outcome of each clause, in run order.
     pub fn outcomes(&self) -> &[(&'static str, Outcome)] {
         &self.outcomes
     }
@@ -132,7 +132,7 @@ impl fmt::Display for Report {
     }
 }
 
-/// A clause: its name, what an engine must offer for it to apply, and the trial.
+/// A clause: its name, the capabilities that it needs, and its test.
 pub struct Clause {
     name: &'static str,
     text: &'static str,
@@ -142,11 +142,11 @@ pub struct Clause {
     try_on: fn(&Kit<'_>) -> Result<Tried, String>,
 }
 
-/// How much of a clause could be tried on an engine that keeps it.
+/// Whether a clause that did not fail tested anything.
 enum Tried {
-    /// What there is to try.
+    /// The clause ran in full.
     All,
-    /// Nothing, for this reason: what the engine is leaves nothing of the clause.
+    /// The clause does not apply to this engine, for this reason.
     Nothing(&'static str),
 }
 
@@ -157,7 +157,7 @@ impl From<()> for Tried {
 }
 
 impl Clause {
-    /// All of them, in the order in which they are tried.
+    /// All clauses, in run order.
     pub fn all() -> &'static [Clause] {
         clauses::ALL
     }
@@ -167,7 +167,7 @@ impl Clause {
         clauses::ALL.iter().find(|clause| clause.name == name)
     }
 
-    /// Its name.
+    /// The clause's name.
     pub fn name(&self) -> &'static str {
         self.name
     }
@@ -177,7 +177,7 @@ impl Clause {
         self.text
     }
 
-    /// Tries it; a panic is a way to break it.
+    /// Runs the clause. A panic counts as a failure.
     pub fn try_on(&self, kit: &Kit<'_>) -> Outcome {
         match catch_unwind(AssertUnwindSafe(|| (self.try_on)(kit))) {
             Ok(Ok(Tried::All)) => Outcome::Kept,
@@ -188,18 +188,18 @@ impl Clause {
     }
 }
 
-/// How much is tried.
+/// The size of a test run.
 #[derive(Debug, Clone, Copy)]
 struct Effort {
     /// Random operations in a row.
     steps: u32,
     /// Whether to try a fresh random seed as well as the fixed one.
     is_seeded_anew: bool,
-    /// How many times reads and writes must meet.
+    /// How many reads must overlap a write.
     meetings: u64,
-    /// Values up to this size are tried, and the engine's limit where it is below.
+    /// The largest value to test, unless the engine's limit is lower.
     value_bytes: u64,
-    /// Entries of a kilobyte where there should be many.
+    /// The number of 1 KiB entries in tests that need many.
     entries: u32,
 }
 
@@ -220,24 +220,24 @@ impl Effort {
     };
 }
 
-/// Tries all clauses on engines that are opened with `options` in temporary directories.
+/// Runs all clauses on engines that are opened with `options` in temporary directories.
 ///
-/// When the engine does not open, or a clause is broken, the clauses that rest upon it are
-/// skipped. The last ones use random numbers: a failure names its seed, and the variable
-/// `KVD_TESTKIT_SEED` of the environment repeats it.
+/// If the engine does not open or a clause fails, the clauses that depend on it are skipped. The
+/// last clauses are randomized: a failure prints its seed, and the environment variable
+/// `KVD_TESTKIT_SEED` reproduces it.
 pub fn run<B: Backend>(options: &[(&str, &str)]) -> Report {
     run_candidate(&Candidate::of::<B>(), options)
 }
 
-/// As [`run`], for an engine wherever its code is.
+/// As [`run`], for a linked or a loaded engine.
 pub fn run_candidate(candidate: &Candidate, options: &[(&str, &str)]) -> Report {
     let kit = Kit::new(candidate, options);
     let try_one = |clause: &Clause| clause.try_on(&kit);
     run_with(&candidate.name, candidate.caps, try_one, |_, _| {})
 }
 
-/// As [`run`], but each clause that applies to an engine with `caps` is tried by `try_one`, in a
-/// process of its own for example; `told` receives each result, including those of skipped clauses.
+/// As [`run`], but `try_one` runs each clause that applies to an engine with `caps`, for example in
+/// a child process. `told` receives each result, including those of skipped clauses.
 pub fn run_with(
     name: &str,
     caps: Caps,
@@ -270,7 +270,7 @@ pub fn run_with(
 ///
 /// # Panics
 ///
-/// When a clause is broken, with the names of all that are.
+/// A clause fails. The message lists every failure.
 pub fn check<B: Backend>(options: &[(&str, &str)]) {
     let report = run::<B>(options);
     if !report.is_ok() {
@@ -292,6 +292,6 @@ fn panic_text(panic: &(dyn Any + Send)) -> &str {
     } else if let Some(text) = panic.downcast_ref::<String>() {
         text
     } else {
-        "without a text"
+        "(no message)"
     }
 }

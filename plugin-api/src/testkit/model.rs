@@ -13,11 +13,11 @@ use super::subject::{
     scan,
 };
 
-/// Tried in every run.
+/// The fixed seed of every run.
 const SEED: u64 = 0x6b76_6421_6b76_6421;
 const SEED_VARIABLE: &str = "KVD_TESTKIT_SEED";
 const VIEWS_MAX: usize = 4;
-/// How many shorter examples are tried; an opening of each may take a while.
+/// The limit on shrinking attempts; each opens an engine, which may be slow.
 const ATTEMPTS_MAX: u32 = 300;
 
 pub(super) fn random_operations_match_a_model(kit: &Kit<'_>) -> Verdict {
@@ -48,7 +48,7 @@ pub(super) fn random_operations_match_a_model(kit: &Kit<'_>) -> Verdict {
     Ok(())
 }
 
-/// Keys enough for many pages, and ranges that begin and end anywhere among them.
+/// Uses enough keys to span many pages, and ranges with random bounds.
 pub(super) fn reads_among_many_keys_match_a_model(kit: &Kit<'_>) -> Verdict {
     let mut random = Random::new(SEED);
     let key = |random: &mut Random| format!("key {:03}", random.below(420)).into_bytes();
@@ -98,7 +98,7 @@ enum Step {
     },
 }
 
-/// From the last mark to the next: an index that is higher by `by`, or the same mark for 0.
+/// How the mark changes: its index grows by `by`, or it stays the same if `by` is 0.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Advance {
     by: u64,
@@ -119,7 +119,7 @@ impl Advance {
 }
 
 impl Random {
-    /// Short keys of few different bytes, so that they meet again and are prefixes of each other.
+    /// Short keys over a small alphabet, so that they often collide or are prefixes of each other.
     fn key(&mut self) -> Vec<u8> {
         let len = self.below(4);
         (0..len)
@@ -183,7 +183,7 @@ struct Failure {
     how: String,
 }
 
-/// Carries the steps out on a new engine, and looks at everything after each of them.
+/// Runs the steps on a new engine, and checks the whole state after each.
 fn play(kit: &Kit<'_>, steps: &[Step]) -> Result<(), Failure> {
     let mut at = 0;
     let played = catch_unwind(AssertUnwindSafe(|| try_playing(kit, steps, &mut at)));
@@ -269,8 +269,8 @@ fn check_range(read: &impl Read, entries: &Entries, range: Range<'_>) -> Verdict
     }
     ensure!(
         found == expected,
-        "the scan from {} to {}, reverse {}, found {} entries, expected {} (or others, or another \
-         order)",
+        "the scan from {} to {}, reverse {}, differs in its entries or their order: found {}, \
+         expected {}",
         Bytes(range.from),
         Value(range.to),
         range.reverse,
@@ -280,8 +280,8 @@ fn check_range(read: &impl Read, entries: &Entries, range: Range<'_>) -> Verdict
     Ok(())
 }
 
-/// A shorter list of steps that fails too, though perhaps in another way: steps are left out, then
-/// parts of them, for as long as something still fails and there is patience.
+/// Shrinks a failing list of steps: drops steps, then parts of steps, until nothing helps or the
+/// attempts run out. The result may fail in another way.
 fn smallest(kit: &Kit<'_>, mut steps: Vec<Step>, mut failure: Failure) -> (Vec<Step>, Failure) {
     steps.truncate(failure.at + 1);
     let mut attempts = ATTEMPTS_MAX;
@@ -293,7 +293,7 @@ fn smallest(kit: &Kit<'_>, mut steps: Vec<Step>, mut failure: Failure) -> (Vec<S
         let before = steps.clone();
         let mut piece = steps.len() / 2;
         while piece > 0 {
-            // From the end: what comes last matters most, and stays.
+            // Work backwards from the failing step.
             let mut end = steps.len();
             while end > 0 {
                 let start = end.saturating_sub(piece);
@@ -331,8 +331,8 @@ fn smallest(kit: &Kit<'_>, mut steps: Vec<Step>, mut failure: Failure) -> (Vec<S
 }
 
 impl Step {
-    /// How many ways there may be to make it simpler: each change or entry can be left out or
-    /// shortened, and the mark can lose its bytes.
+    /// The number of possible simplifications: drop or shorten each change or entry, or clear the
+    /// mark's data.
     fn parts(&self) -> usize {
         match self {
             Step::Write(changes, _) => 2 * changes.len() + 1,
@@ -341,7 +341,7 @@ impl Step {
         }
     }
 
-    /// The step with its part of this number made simpler; none where that changes nothing.
+    /// The step with simplification number `part` applied; `None` if that changes nothing.
     fn simpler(&self, part: usize) -> Option<Step> {
         let mut step = self.clone();
         match &mut step {

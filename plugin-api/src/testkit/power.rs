@@ -22,7 +22,8 @@ use tempfile::TempDir;
 
 use super::history::Random;
 
-/// Names the sync, counted from 1, in which a process is killed that writes to a [`Disk`].
+/// The environment variable that names the sync, counted from 1, in which a process that writes to
+/// a [`Disk`] is killed.
 pub const CUT_VARIABLE: &str = "KVD_POWER_CUT";
 
 /// The unit that disks and file systems write atomically.
@@ -38,9 +39,9 @@ impl Shim {
     ///
     /// # Errors
     ///
-    /// There is none, or it does not work.
+    /// There is no compiler, or compilation fails.
     pub fn build() -> Result<Shim, String> {
-        let said = |error: io::Error| format!("the library that watches syncs: {error}");
+        let said = |error: io::Error| format!("cannot build the power-loss shim: {error}");
         let shim = Shim {
             dir: tempfile::tempdir().map_err(said)?,
         };
@@ -59,7 +60,7 @@ impl Shim {
             .map_err(|error| format!("no C compiler (cc): {error}"))?;
         if !output.status.success() {
             let text = String::from_utf8_lossy(&output.stderr);
-            return Err(format!("the library that watches syncs: {text}"));
+            return Err(format!("cannot build the power-loss shim: {text}"));
         }
         Ok(shim)
     }
@@ -69,7 +70,7 @@ impl Shim {
     }
 }
 
-/// A disk that can lose its power, with one engine's directory.
+/// A simulated disk that holds one engine's directory and can lose power.
 pub struct Disk {
     engine: PathBuf,
     kept: PathBuf,
@@ -78,11 +79,11 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// A disk in `root`, which is empty, and in it the empty directory of an engine.
+    /// Creates a disk with an empty engine directory in `root`, which must be empty.
     ///
     /// # Errors
     ///
-    /// The file system's.
+    /// A file operation fails.
     pub fn new(root: &Path, seed: u64) -> io::Result<Self> {
         let root = root.canonicalize()?;
         let disk = Disk {
@@ -101,7 +102,7 @@ impl Disk {
         &self.engine
     }
 
-    /// The environment of a process that writes there.
+    /// The environment variables for a process that writes to this disk.
     pub fn environment(&self, shim: &Shim) -> [(&'static str, OsString); 3] {
         [
             ("LD_PRELOAD", shim.library().into()),
@@ -110,7 +111,7 @@ impl Disk {
         ]
     }
 
-    /// The same of a disk that only says it has synced.
+    /// As [`environment`](Self::environment), for a disk that ignores syncs.
     pub fn lying_environment(&self, shim: &Shim) -> [(&'static str, OsString); 3] {
         let mut environment = self.environment(shim);
         // Nothing is watched, so nothing that is synced from now on is kept.
@@ -118,12 +119,12 @@ impl Disk {
         environment
     }
 
-    /// Loses power once nothing writes any more: the engine's directory becomes what the disk
-    /// holds. Returns how many blocks and names were lost.
+    /// Simulates a power loss by discarding unsynced data from the engine's directory. No process
+    /// may be writing. Returns how many blocks and directory entries were lost.
     ///
     /// # Errors
     ///
-    /// The file system's.
+    /// A file operation fails.
     pub fn lose_power(&mut self) -> io::Result<u64> {
         fs::rename(&self.engine, &self.was)?;
         let mut files = HashMap::new();
@@ -141,7 +142,7 @@ impl Disk {
     ///
     /// # Errors
     ///
-    /// The file system's.
+    /// A file operation fails.
     pub fn settle(&self) -> io::Result<()> {
         fs::remove_dir_all(&self.kept)?;
         fs::create_dir(&self.kept)?;
@@ -164,7 +165,7 @@ impl Disk {
         fs::write(self.kept.join(format!("{file}.names")), names)
     }
 
-    /// Makes the directory `file`, which lay at `was`, again at `to`.
+    /// Recreates at `to` the directory with the identity `file`, now at `was`.
     fn rebuild(
         &mut self,
         was: &Path,
@@ -205,8 +206,8 @@ impl Disk {
         Ok(())
     }
 
-    /// The names of the directory `file` when it was synced, and those by which files that are new
-    /// in it since, at `dir`, were synced themselves.
+    /// The entries of the directory `file` at its last sync, plus newer files in `dir` that were
+    /// synced themselves.
     fn synced_names(&self, file: &str, dir: &Path) -> io::Result<Vec<(String, String)>> {
         let text = read(&self.kept.join(format!("{file}.names")))?.unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
@@ -220,7 +221,7 @@ impl Disk {
                 continue;
             }
             let synced = PathBuf::from(fs::read_to_string(&path)?);
-            // Empty where the kill came before the name was noted: nothing was promised of it.
+            // The path is empty if the kill came before it was recorded; that sync never returned.
             if synced.parent() != Some(dir) {
                 continue;
             }
@@ -233,7 +234,7 @@ impl Disk {
         Ok(names)
     }
 
-    /// By the block, what was synced or what was written since.
+    /// Picks the synced or the latest version of each block at random.
     fn mix(&mut self, synced: &[u8], latest: &[u8], lost: &mut u64) -> Vec<u8> {
         // A file that was extended or truncated may have its old or its new length.
         let len = if self.random.below(2) == 0 {
@@ -262,7 +263,7 @@ impl Disk {
     }
 }
 
-/// Why nothing can be said of the losses of a process that writes under `dir`, if that is so.
+/// Why power loss cannot be simulated for a process that writes under `dir`; `None` if it can.
 pub fn unseen(process: u32, dir: &Path) -> Option<&'static str> {
     let maps = fs::read_to_string(format!("/proc/{process}/maps")).unwrap_or_default();
     let dir = dir.to_string_lossy();
@@ -301,7 +302,7 @@ fn stem_of(path: &Path) -> io::Result<String> {
 fn text(name: Option<&std::ffi::OsStr>) -> io::Result<String> {
     name.and_then(|name| name.to_str())
         .map(str::to_owned)
-        .ok_or_else(|| io::Error::other("a name that is no text"))
+        .ok_or_else(|| io::Error::other("a file name is not UTF-8"))
 }
 
 fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {

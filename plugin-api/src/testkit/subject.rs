@@ -11,7 +11,7 @@ use crate::{Caps, Error, Feed, Flow, Limits, Mark, Op, Options, Range, Result, V
 use super::Effort;
 use super::candidate::{Candidate, Opened};
 
-/// Keys and values as they should be.
+/// The expected keys and values.
 pub(super) type Entries = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// The result of a clause or of one of its steps.
@@ -34,7 +34,7 @@ macro_rules! ensure {
 }
 pub(super) use ensure;
 
-/// Opens engines of one kind with the same options, and tries clauses on them.
+/// Opens engines of one kind, with the same options, for the clauses.
 pub struct Kit<'a> {
     pub(super) candidate: &'a Candidate,
     options: &'a [(&'a str, &'a str)],
@@ -42,15 +42,15 @@ pub struct Kit<'a> {
     folder: Option<&'a Path>,
 }
 
-/// An engine and its directory, which goes away with it.
+/// An engine and its temporary directory.
 pub(super) struct Subject {
-    // Before the directory, which must outlive it.
+    // Declared first, so that it is dropped before the directory.
     pub(super) backend: Box<dyn Opened>,
     dir: TempDir,
 }
 
 impl<'a> Kit<'a> {
-    /// Tries `candidate`, opened with `options`, in temporary directories.
+    /// A kit that opens `candidate` with `options` in temporary directories.
     pub fn new(candidate: &'a Candidate, options: &'a [(&'a str, &'a str)]) -> Self {
         Kit {
             candidate,
@@ -60,7 +60,7 @@ impl<'a> Kit<'a> {
         }
     }
 
-    /// The same, but in seconds rather than in minutes on a slow engine.
+    /// Makes the tests smaller: seconds rather than minutes on a slow engine.
     #[must_use]
     pub fn quick(self) -> Self {
         Kit {
@@ -69,7 +69,7 @@ impl<'a> Kit<'a> {
         }
     }
 
-    /// The same, with the engines' directories in `folder`.
+    /// Puts the engines' directories in `folder`.
     #[must_use]
     pub fn within(self, folder: &'a Path) -> Self {
         Kit {
@@ -117,7 +117,7 @@ impl<'a> Kit<'a> {
         Ok(Subject { backend, dir })
     }
 
-    /// The same with `entries` in it, under the mark 1.
+    /// Opens an engine in a new directory and writes `entries` with the mark 1.
     pub(super) fn open_with(&self, entries: &Entries) -> Verdict<Subject> {
         let subject = self.open()?;
         let puts: Vec<_> = entries
@@ -128,7 +128,7 @@ impl<'a> Kit<'a> {
         Ok(subject)
     }
 
-    /// Drops the engine and opens another in its place.
+    /// Drops the engine and reopens its directory.
     pub(super) fn reopen(&self, subject: Subject) -> Verdict<Subject> {
         let Subject { backend, dir } = subject;
         drop(backend);
@@ -225,7 +225,7 @@ pub(super) fn get(read: &impl Read, key: &[u8]) -> Verdict<Option<Vec<u8>>> {
     Ok(value)
 }
 
-/// The entries of a range in the order in which they come.
+/// The entries of a range, in scan order.
 pub(super) fn scan(read: &impl Read, range: Range<'_>) -> Verdict<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut entries = Vec::new();
     read.scan(range, &mut |key, value| {
@@ -236,7 +236,7 @@ pub(super) fn scan(read: &impl Read, range: Range<'_>) -> Verdict<Vec<(Vec<u8>, 
     Ok(entries)
 }
 
-/// Compares all entries, in whatever order they come, and the value that `get` has for each.
+/// Compares the results of a full scan, ignoring order, and of a `get` of each key.
 pub(super) fn compare(what: &str, read: &impl Read, expected: &Entries) -> Verdict {
     let found = scan(read, ALL)?.into_iter().collect();
     same(what, &found, expected)?;
@@ -281,7 +281,7 @@ pub(super) fn same_mark(what: &str, found: &Mark, expected: &Mark) -> Verdict {
     Ok(())
 }
 
-/// A mark without bytes of the host.
+/// A mark with no data.
 pub(super) fn mark(index: u64) -> Mark {
     Mark {
         index,
@@ -301,7 +301,7 @@ pub(super) fn during(what: &'static str) -> impl Fn(Error) -> String {
     move |error| format!("{what} failed: {error}")
 }
 
-/// A feed of entries that ends well, or with an error.
+/// A feed of entries, optionally ending with an error.
 pub(super) struct EntriesFeed<I> {
     pub(super) entries: I,
     pub(super) end: Option<Error>,

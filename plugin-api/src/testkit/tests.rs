@@ -1,4 +1,4 @@
-//! The suite accepts a right engine, and reports each fault under its own clause.
+//! The suite accepts a correct engine, and reports each fault under its own clause.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::marker::PhantomData;
@@ -96,7 +96,7 @@ struct State {
     mark: Mark,
 }
 
-/// Stands for the files in each directory, so that an engine can be lost and opened again.
+/// The simulated disk contents of each directory, so that an engine can be dropped and reopened.
 static DISKS: Mutex<BTreeMap<PathBuf, State>> = Mutex::new(BTreeMap::new());
 static LOCKS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
@@ -108,11 +108,11 @@ fn locks() -> MutexGuard<'static, BTreeSet<PathBuf>> {
     LOCKS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// An engine in memory, as the contract wants it but for its fault.
+/// An in-memory engine that is correct except for its fault.
 struct Memory<F> {
     dir: PathBuf,
     state: Arc<RwLock<Arc<State>>>,
-    /// Counts replacements, so that a view can tell.
+    /// Counts replacements, so that a view can detect one.
     replaced: Arc<Mutex<u64>>,
     is_closed: Arc<AtomicBool>,
     _fault: PhantomData<fn() -> F>,
@@ -128,7 +128,7 @@ struct MemoryView<F: Fault> {
     _fault: PhantomData<fn() -> F>,
 }
 
-/// Long enough for a reader on a busy machine to come by.
+/// Pauses long enough for a reader to run on a busy machine.
 fn let_readers_in() {
     thread::park_timeout(Duration::from_millis(5));
 }
@@ -573,7 +573,7 @@ macro_rules! faults {
             }
         )+
 
-        /// Which test has an engine that breaks which clause.
+        /// Each test's name and the clause that its engine breaks.
         const FAULTS: &[(&str, &str)] = &[$((stringify!($test), $clause)),+];
     };
 }
@@ -587,11 +587,11 @@ const SMALL: Limits = Limits {
 faults! {
     two_calls_for_one_get_are_found: GetCallsTwice => "get_returns_what_was_put";
     wrong_order_is_found: SignedOrder => "keys_are_in_byte_order";
-    text_keys_are_found: CutsAtNul => "keys_and_values_are_any_bytes";
+    key_truncated_at_nul_is_found: CutsAtNul => "keys_and_values_are_any_bytes";
     lost_empty_value_is_found: LosesEmptyValues => "empty_values_are_kept";
-    cut_value_is_found: CutsLargeValues => "large_values_are_kept";
-    cut_key_is_found: CutsLongKeys => "long_keys_are_kept";
-    limits_that_are_not_kept_are_found: TakesTooLarge, LIMITS: Limits = SMALL
+    truncated_value_is_found: CutsLargeValues => "large_values_are_kept";
+    truncated_key_is_found: CutsLongKeys => "long_keys_are_kept";
+    unenforced_limits_are_found: TakesTooLarge, LIMITS: Limits = SMALL
         => "refused_batch_changes_nothing";
     part_of_a_refused_batch_is_found: KeepsPartOfRefusedBatch, LIMITS: Limits = SMALL
         => "refused_batch_changes_nothing";
@@ -602,15 +602,15 @@ faults! {
     lost_mark_of_an_empty_batch_is_found: ForgetsMarkOfEmptyBatch => "mark_comes_with_its_batch";
     lost_unchanged_mark_is_found: ForgetsUnchangedMark => "unchanged_mark_is_kept";
     sync_without_a_mark_is_found: SyncReturnsDefault => "sync_returns_the_durable_mark";
-    sync_that_a_volatile_engine_boasts_of_is_found: SyncReturnsMark, CAPS: Caps = Caps::VIEW
+    durable_mark_from_a_volatile_engine_is_found: SyncReturnsMark, CAPS: Caps = Caps::VIEW
         => "sync_returns_the_durable_mark";
     range_delete_beyond_its_end_is_found: RangeDeleteTakesEnd
         => "range_delete_keeps_to_its_bounds";
-    range_delete_after_its_start_is_found: RangeDeleteSparesStart
+    range_delete_that_skips_its_first_key_is_found: RangeDeleteSparesStart
         => "range_delete_keeps_to_its_bounds";
     panic_is_found: RangeDeletePanicsBackwards => "range_delete_keeps_to_its_bounds";
     scan_beyond_its_end_is_found: ScanTakesEnd => "scan_keeps_to_its_bounds";
-    scan_after_its_start_is_found: ScanSparesStart => "scan_keeps_to_its_bounds";
+    scan_that_skips_its_first_key_is_found: ScanSparesStart => "scan_keeps_to_its_bounds";
     ignored_reverse_is_found: IgnoresReverse, CAPS: Caps = Caps::DURABLE
         => "reverse_scan_goes_backwards";
     ignored_stop_is_found: IgnoresStop => "scan_stops_when_told";
@@ -635,15 +635,15 @@ faults! {
     mark_ahead_of_its_batch_is_found: CrashTearsMark => "reopened_engine_has_what_was_synced";
     lazy_close_is_found: CloseIsLazy => "closed_engine_keeps_everything";
     second_opening_is_found: OpensTwice => "second_opening_is_locked";
-    compaction_that_loses_is_found: CompactLoses => "compact_keeps_contents";
-    claimed_compaction_that_is_not_there_is_found: CompactFails => "compact_keeps_contents";
+    data_loss_in_compact_is_found: CompactLoses => "compact_keeps_contents";
+    claimed_but_unsupported_compact_is_found: CompactFails => "compact_keeps_contents";
     false_alarm_of_verify_is_found: VerifyFails => "verify_accepts_sound_contents";
     property_without_value_is_found: HidesProperty => "properties_have_values";
     invented_property_is_found: InventsProperty => "properties_have_values";
-    reconfiguration_that_loses_is_found: ReconfigureLoses => "reconfigure_keeps_contents";
-    claimed_reconfiguration_that_is_not_there_is_found: ReconfigureFails
+    data_loss_in_reconfigure_is_found: ReconfigureLoses => "reconfigure_keeps_contents";
+    claimed_but_unsupported_reconfigure_is_found: ReconfigureFails
         => "reconfigure_keeps_contents";
-    cut_batch_is_found: CutsLargeBatches => "large_batches_are_kept";
+    truncated_batch_is_found: CutsLargeBatches => "large_batches_are_kept";
     half_a_replacement_is_found: ReplacesOneByOne => "readers_never_see_half_a_replacement";
     half_a_replacement_in_a_scan_is_found: ReplacesOneByOne, CAPS: Caps = Caps::empty()
         => "readers_never_see_half_a_replacement";
@@ -652,12 +652,12 @@ faults! {
     two_calls_for_one_get_in_a_view_are_found: ViewCallsTwice => "view_reads_as_its_engine_does";
     scan_beyond_its_end_in_a_view_is_found: ViewScanTakesEnd => "view_reads_as_its_engine_does";
     ignored_stop_in_a_view_is_found: ViewIgnoresStop => "view_reads_as_its_engine_does";
-    view_that_outlives_its_engine_badly_is_found: ViewMindsClose
+    panic_when_a_view_is_dropped_after_close_is_found: ViewMindsClose
         => "view_may_end_after_its_engine";
     wrong_default_is_found: BadDefault => "options_are_specified";
     engine_that_never_opens_is_found: OpensNever => "new_engine_is_empty";
     mark_of_a_new_engine_is_found: StartsMarked => "new_engine_is_empty";
-    fault_of_long_scans_is_found: ReverseEndsEarly => "reads_among_many_keys_match_a_model";
+    truncated_long_scan_is_found: ReverseEndsEarly => "reads_among_many_keys_match_a_model";
     rare_fault_is_found: KeepsRareDeletes => "random_operations_match_a_model";
 }
 
@@ -673,7 +673,7 @@ impl Fault for Sound {
     const LIMITS: Limits = SMALL;
 }
 
-/// The clauses that were not tried, with the reasons.
+/// The skipped clauses and their reasons.
 fn skipped<F: Fault>(options: &[(&str, &str)]) -> Vec<(&'static str, &'static str)> {
     let report = run::<Memory<F>>(options);
     assert!(report.is_ok(), "{report}");
@@ -691,9 +691,9 @@ fn sound_engine_passes_every_clause() {
     assert_eq!(skipped::<Sound>(&[("size", "2MiB")]), [(unclaimed, why)]);
 }
 
-/// An `ok` would say that something was looked at.
+/// Reporting `ok` would claim that something was tested.
 #[test]
-fn clauses_that_an_engine_leaves_nothing_of_are_skipped_with_the_reason() {
+fn inapplicable_clauses_are_skipped_with_a_reason() {
     struct Unbounded;
     impl Fault for Unbounded {
         const KIND: Kind = Kind::Nothing;
@@ -728,15 +728,15 @@ fn clauses_that_an_engine_leaves_nothing_of_are_skipped_with_the_reason() {
     );
     let found = skipped::<Volatile>(&[]);
     assert_eq!(
-        names(&found, &any("nothing outlives the engine")),
+        names(&found, &any("the engine is volatile")),
         ["replace_is_durable", "reopened_engine_has_what_was_synced"]
     );
     assert!(!names(&found, &any(unclaimed)).is_empty());
 }
 
-/// One that does not claim to compact, and says so when it is asked to.
+/// The engine does not claim `compact`, and returns `Unsupported` from it.
 #[test]
-fn a_compaction_that_is_not_there_is_not_called_tried() {
+fn unsupported_compact_is_skipped() {
     struct Uncompacted;
     impl Fault for Uncompacted {
         const KIND: Kind = Kind::CompactFails;
@@ -751,7 +751,7 @@ fn a_compaction_that_is_not_there_is_not_called_tried() {
 }
 
 #[test]
-fn wrong_option_is_named_and_nothing_else_is_tried() {
+fn invalid_option_is_the_only_reported_failure() {
     let report = run::<Memory<Sound>>(&[("sise", "1")]);
     let broken: Vec<_> = report.broken().collect();
     assert_eq!(broken.len(), 1, "{report}");
@@ -768,8 +768,7 @@ fn check_panics_with_the_name_of_the_clause() {
     check::<Memory<Broken>>(&[]);
 }
 
-/// The table in the module's documentation: what is asked, the clause, the tests with engines that
-/// break it.
+/// Checks the table in the module's documentation.
 #[test]
 fn each_clause_has_a_broken_engine_and_a_row_in_the_table() {
     let rows: Vec<String> = include_str!("mod.rs")
@@ -793,7 +792,7 @@ fn each_clause_has_a_broken_engine_and_a_row_in_the_table() {
     assert_eq!(rows, expected);
 }
 
-/// It takes eight changes in a batch and a key that is there, so that is what is left.
+/// The fault needs an existing key and a batch of eight changes, so only those remain.
 #[test]
 fn failing_operations_are_reduced_to_the_smallest_example() {
     struct Broken;
@@ -808,7 +807,7 @@ fn failing_operations_are_reduced_to_the_smallest_example() {
     assert!(steps.len() <= 2, "{report}");
     let last = steps.last().expect("a step");
     assert!(last.contains("write 8 changes: "), "{report}");
-    // Values of one byte, marks without bytes of the host.
+    // Values are cut to one byte, and marks have no data.
     assert!(example.len() < 400, "{report}");
 }
 
@@ -825,9 +824,9 @@ fn report_names_the_random_seed() {
     );
 }
 
-/// What a process that was killed has left, for engines that write their mark in time or not.
+/// Recovered states whose mark is too old or does not match the contents.
 #[test]
-fn crash_that_lost_a_promise_or_tore_a_mark_is_found() {
+fn lost_sync_or_mismatched_mark_after_a_crash_is_found() {
     let candidate = Candidate::of::<Memory<Sound>>();
     let kit = Kit::new(&candidate, &[]);
     let dir = PathBuf::from("only a name");
@@ -858,10 +857,10 @@ fn crash_that_lost_a_promise_or_tore_a_mark_is_found() {
     assert!(foreign.contains("expected 5 with 'mark 5'"), "{foreign}");
 }
 
-/// A process found the mark 3 and wrote the 4th batch. The one before it had written that too, and
-/// the 5th: they must not reappear after those of the newer one.
+/// A process recovered the mark 3 and wrote batch 4. Its predecessor's lost batches 4 and 5 must
+/// not reappear.
 #[test]
-fn what_an_earlier_process_wrote_and_nobody_found_is_not_taken_for_later_writes() {
+fn resurrected_writes_of_an_earlier_process_are_found() {
     let mut lives = Lives::default();
     lives.begin(0);
     let earlier = lives.clone();
@@ -899,7 +898,7 @@ fn what_an_earlier_process_wrote_and_nobody_found_is_not_taken_for_later_writes(
         found.starts_with("after a crash with the mark 5: at key"),
         "{found}"
     );
-    // A loss beyond what an earlier one had found.
+    // A recovery to an earlier mark than the previous process found.
     lives.begin(1);
     assert_eq!(lives.to_string(), "0,1,1");
 }

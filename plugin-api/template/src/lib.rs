@@ -1,8 +1,8 @@
 //! A storage engine for kvd: engine-name.
 //!
-//! This one keeps everything in memory, and is right as it stands. Put your own in its place, and
-//! answer the questions on the way; the first page of `kvd_plugin_api`'s documentation has the
-//! contract that they come from, and `cargo test` reports violations.
+//! This engine is in-memory and passes its tests as it is. Replace it with your own, using the
+//! questions below as a checklist. The contract is on the first page of `kvd_plugin_api`'s
+//! documentation, and `cargo test` reports violations.
 
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
@@ -23,11 +23,11 @@ impl Backend for Engine {
     // Shown below the name by `kvd plugin list`: the engine's purpose, or a caveat.
     const ABOUT: &'static str = "";
 
-    // Question 1: what can it do? Claim DURABLE when a mark that `sync` returned survives the loss
-    // of power, VIEW when a read can be isolated from later writes, FAST_READ when a `get`
-    // usually takes a few microseconds, FAST_DELETE_RANGE, COMPACT and VERIFY when they do
-    // something, RECONFIGURE when options may change while it is open. kvd asks for nothing that
-    // is not claimed. With DURABLE, the README's table is to be changed as well.
+    // Question 1: which capabilities does it have? Claim DURABLE if a mark that `sync` returned
+    // survives a power loss, VIEW if a read can be isolated from later writes, FAST_READ if a `get`
+    // usually takes a few microseconds, FAST_DELETE_RANGE, COMPACT and VERIFY if they are
+    // implemented, RECONFIGURE if options can change while it is open. kvd uses only what is
+    // claimed. If you claim DURABLE, update the README's table too.
     const CAPS: Caps = Caps::VIEW.with(Caps::FAST_READ);
 
     // Question 2: how large may keys and values be? `write` rejects the whole batch with TooLarge
@@ -41,25 +41,25 @@ impl Backend for Engine {
 
     type View = Contents;
 
-    // Question 4: what makes a directory yours, and what keeps a second process out? An empty one
-    // is created, a foreign one is Incompatible, one that is open elsewhere is Locked.
-    // `kvd_plugin_api::GenDir` does both.
+    // Question 4: how does it recognise and lock its directory? Initialise an empty directory,
+    // return Incompatible for a foreign one and Locked for one that is open elsewhere.
+    // `kvd_plugin_api::GenDir` does all of this.
     fn open(_cx: &OpenContext<'_>) -> Result<Self> {
         Ok(Engine::default())
     }
 
-    // Question 5: which write was the last that survived? This mark decides what kvd applies again.
+    // Question 5: which write was the last to survive? kvd replays its log from this mark.
     fn mark(&self) -> Result<Mark> {
         Ok(self.contents().mark().clone())
     }
 
-    // Question 6: can reads come from many threads, also during a write? They never see half of it.
+    // Question 6: are reads safe from many threads during a write? They must never see part of it.
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         self.contents().get(key, out)
     }
 
-    // Question 7: are keys in the order of their bytes, in both directions, and does the scan end
-    // when `out` says stop?
+    // Question 7: are keys visited in byte order, in both directions, and does the scan end when
+    // `out` returns `Flow::Stop`?
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
         self.contents().scan(range, out)
     }
@@ -84,16 +84,17 @@ impl Backend for Engine {
         Ok(self.contents().clone())
     }
 
-    // Question 11: what is there after a crash in the middle? The old contents, the new ones, or
-    // nothing with the default mark. Views that were taken before stay as they were.
+    // Question 11: what does a crash during this call leave? It must be the old contents, the new
+    // ones, or an empty engine with the default mark. Earlier views must be unaffected.
     fn replace(&self, feed: &mut dyn Feed, mark: &Mark) -> Result<()> {
         let contents = Contents::from_feed(feed, mark)?;
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = contents;
         Ok(())
     }
 
-    // Question 12: what would an operator like to know, and to change while the node runs? See
-    // `properties`, `property`, `compact`, `verify`, `reconfigure` and `close`, which have defaults.
+    // Question 12: what should an operator be able to inspect or change at run time? See
+    // `properties`, `property`, `compact`, `verify`, `reconfigure` and `close`, which have
+    // defaults.
 }
 
 impl Engine {

@@ -1,7 +1,7 @@
-//! The contract, clause by clause, and what a killed process leaves.
+//! The conformance suite and the crash test.
 //!
-//! An engine that claims DURABLE also wants `testkit::crash::check_power`, written as `check` is
-//! below: a kill leaves what was not synced, and only a loss of power shows a sync that is missing.
+//! If the engine claims DURABLE, add a test that calls `testkit::crash::check_power` like `check`
+//! below. A kill keeps unsynced data, so only a simulated power loss reveals a missing sync.
 
 use kvd_engine_name::Engine;
 
@@ -11,7 +11,7 @@ fn keeps_the_contract() {
 }
 
 #[test]
-fn keeps_its_promises_when_it_is_killed() {
-    let this = "keeps_its_promises_when_it_is_killed";
+fn recovers_after_a_kill() {
+    let this = "recovers_after_a_kill";
     kvd_plugin_api::testkit::crash::check::<Engine>(this, 5, &[]);
 }

@@ -14,7 +14,7 @@ fn touch(path: PathBuf) -> PathBuf {
 }
 
 #[test]
-fn a_file_is_taken_as_it_is() {
+fn file_path_resolves_to_itself() {
     let dir = tempfile::tempdir().unwrap();
     let file = touch(dir.path().join("libmine.so"));
     assert_eq!(
@@ -74,7 +74,7 @@ fn build_hint_works_for_a_crate_outside_the_workspace() {
 }
 
 #[test]
-fn an_unknown_name_lists_what_there_is() {
+fn unknown_name_lists_the_available_plugins() {
     let dir = tempfile::tempdir().unwrap();
     touch(dir.path().join("libkvd_redb.so"));
     let error = resolve("r-db", &places(dir.path()))
@@ -89,7 +89,7 @@ fn an_unknown_name_lists_what_there_is() {
 }
 
 #[test]
-fn a_path_that_is_not_there_is_named_before_the_folders_of_names() {
+fn missing_path_is_reported_before_the_search_path() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("libmine.so");
     // Twice the same folder.
@@ -114,7 +114,7 @@ fn a_path_that_is_not_there_is_named_before_the_folders_of_names() {
 }
 
 #[test]
-fn what_names_can_find_is_listed_in_their_order() {
+fn plugins_are_listed_in_search_order() {
     let (first, second) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let places = Places {
         plugin_path: vec![first.path().to_owned(), second.path().to_owned()],
@@ -143,7 +143,7 @@ fn what_names_can_find_is_listed_in_their_order() {
 }
 
 #[test]
-fn a_link_is_listed_by_the_name_that_finds_it() {
+fn symlink_is_listed_by_its_own_name() {
     let dir = tempfile::tempdir().unwrap();
     let file = touch(dir.path().join("libkvd_mine.so.1.2"));
     std::os::unix::fs::symlink(&file, dir.path().join("libkvd_mine.so")).unwrap();
@@ -179,7 +179,7 @@ fn a_crate_is_found_beside_the_executable_first() {
 }
 
 #[test]
-fn a_folder_gives_its_only_plugin() {
+fn folder_resolves_to_its_only_plugin() {
     let dir = tempfile::tempdir().unwrap();
     let spec = format!("{}/", dir.path().display());
     touch(dir.path().join("other.so"));
@@ -209,7 +209,7 @@ fn a_folder_gives_its_only_plugin() {
 }
 
 #[test]
-fn names_are_read_from_a_manifest_as_people_write_it() {
+fn crate_names_are_parsed_from_common_toml_forms() {
     let names = |text: &str| {
         let (package, library) = names_in(text)?;
         Some(format!("{package} {library}"))

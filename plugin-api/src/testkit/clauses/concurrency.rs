@@ -13,7 +13,7 @@ use super::super::subject::{
 };
 use super::some;
 
-/// How many keys the writes have that readers must see all or none of.
+/// The number of keys in each batch; a reader must see all or none.
 const GROUP: u64 = 8;
 
 /// The number of reader threads that run concurrently with the writer.
@@ -68,7 +68,7 @@ pub(super) fn readers_go_on_beside_sync_and_compact(kit: &Kit<'_>) -> Verdict<Tr
     let subject = kit.open_with(&expected)?;
     let read = |traffic: &Traffic| -> Verdict {
         while !traffic.is_over() {
-            compare("a read beside sync and compact", &subject, &expected)?;
+            compare("a read during sync and compact", &subject, &expected)?;
             traffic.meetings.fetch_add(1, Ordering::SeqCst);
         }
         Ok(())
@@ -80,7 +80,7 @@ pub(super) fn readers_go_on_beside_sync_and_compact(kit: &Kit<'_>) -> Verdict<Tr
             }
             subject.write(&[], &mark(index))?;
             subject.sync()?;
-            // Whether it works is another clause's matter.
+            // Another clause checks the result.
             drop(subject.backend.compact());
             traffic.let_others_run();
         }
@@ -89,7 +89,7 @@ pub(super) fn readers_go_on_beside_sync_and_compact(kit: &Kit<'_>) -> Verdict<Tr
     beside_readers(read, work)
 }
 
-/// Runs `write` concurrently with several `read`, all of which end as soon as one of them does.
+/// Runs `write` concurrently with several `read` threads. All stop when one of them does.
 fn beside_readers(
     read: impl Fn(&Traffic) -> Verdict + Sync,
     write: impl FnOnce(&Traffic) -> Verdict,
@@ -137,7 +137,7 @@ impl Traffic {
         self.meetings.load(Ordering::SeqCst) > 0
     }
 
-    /// For a writer that no read has met yet.
+    /// Yields the processor until a read has overlapped a write.
     fn let_others_run(&self) {
         if !self.has_met() {
             thread::yield_now();
@@ -147,7 +147,7 @@ impl Traffic {
     fn tried(&self) -> Tried {
         match self.has_met() {
             true => Tried::All,
-            false => Tried::Nothing("no read came while the engine was at work; try it again"),
+            false => Tried::Nothing("no read overlapped a write; run the check again"),
         }
     }
 }
@@ -195,7 +195,7 @@ fn read_groups(kit: &Kit<'_>, subject: &Subject, traffic: &Traffic) -> Verdict {
         let before = traffic.writes.load(Ordering::SeqCst);
         read_group(kit, subject)?;
         let after = traffic.writes.load(Ordering::SeqCst);
-        // Many reads during one write that was itself held up say no more than one.
+        // Count each overlapped write once, however many reads it spans.
         if (before % 2 == 1 || before != after) && after != last_met {
             traffic.meetings.fetch_add(1, Ordering::SeqCst);
             last_met = after;

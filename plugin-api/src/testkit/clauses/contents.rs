@@ -9,9 +9,9 @@ use super::super::subject::{
 };
 use super::names;
 
-/// Keys up to this size are tried, and the engine's limit where it is below.
+/// The longest key to test, unless the engine's limit is lower.
 const KEY_BYTES_TRIED: u64 = 4 << 10;
-/// The host's part of a mark may be this long.
+/// The maximum length of a mark's data.
 const MARK_DATA_BYTES_MAX: usize = 64 << 10;
 /// How many changes a large batch has.
 const LARGE_BATCH: u64 = 20_000;
@@ -47,7 +47,7 @@ pub(super) fn options_are_specified(kit: &Kit<'_>) -> Verdict {
     match Options::parse(&kit.candidate.options, [(unknown.as_str(), "1")]) {
         Err(error) if error.kind() == ErrorKind::InvalidOption => Ok(()),
         Err(error) => Err(format!("an unknown option gave another error: {error}")),
-        Ok(_) => Err("an unknown option was taken".into()),
+        Ok(_) => Err("an unknown option was accepted".into()),
     }
 }
 
@@ -103,7 +103,7 @@ pub(super) fn keys_are_in_byte_order(kit: &Kit<'_>) -> Verdict {
         &[0xff, 0xff],
     ];
     let subject = kit.open()?;
-    // Neither in order nor backwards.
+    // Insert in a scrambled order.
     let puts: Vec<_> = (0..keys.len())
         .map(|at| Op::Put(keys[at * 5 % keys.len()], b"value"))
         .collect();
@@ -128,7 +128,7 @@ pub(super) fn keys_and_values_are_any_bytes(kit: &Kit<'_>) -> Verdict {
         expected.insert(vec![*byte], vec![*byte; 2]);
     }
     let others = [b"".as_slice(), b"\0\0", b"a\0", b"a\0b", b"\xff\xff\xff"];
-    // In short pieces, because long keys are another clause's matter.
+    // Short keys only: another clause tests long ones.
     for key in others.into_iter().chain(all.chunks(16)) {
         expected.insert(key.to_vec(), [b"\0", key, b"\0"].concat());
     }
@@ -161,7 +161,7 @@ pub(super) fn long_keys_are_kept(kit: &Kit<'_>) -> Verdict {
     let batch = kit.limits().batch_bytes_max.saturating_sub(1);
     let bytes = KEY_BYTES_TRIED.min(kit.limits().key_bytes_max).min(batch);
     let mut expected = Entries::new();
-    // Different in their last byte alone.
+    // The keys differ only in their last byte.
     for (index, last) in [(1, b'x'), (2, b'y')] {
         let mut key = vec![b'k'; bytes as usize];
         key[bytes as usize - 1] = last;
@@ -173,11 +173,11 @@ pub(super) fn long_keys_are_kept(kit: &Kit<'_>) -> Verdict {
 
 pub(super) fn large_batches_are_kept(kit: &Kit<'_>) -> Verdict<Tried> {
     let subject = kit.open()?;
-    // Five bytes of a key and one of a value each.
+    // Each entry has a 5-byte key and a 1-byte value.
     let count = (kit.limits().batch_bytes_max / 6).min(LARGE_BATCH);
     if count == 0 {
         return Ok(Tried::Nothing(
-            "the engine takes no batch that holds anything",
+            "the engine's batch limit is too small for one entry",
         ));
     }
     let keys: Vec<String> = (0..count).map(|at| format!("{at:05}")).collect();
@@ -218,7 +218,7 @@ pub(super) fn refused_batch_changes_nothing(kit: &Kit<'_>) -> Verdict<Tried> {
         refused.push(("batch", puts));
     }
     if refused.is_empty() {
-        let why = "the engine has no limit, or none that is low enough to be tried";
+        let why = "the engine has no limit, or none low enough to test";
         return Ok(Tried::Nothing(why));
     }
     for (what, puts) in refused {
@@ -229,7 +229,7 @@ pub(super) fn refused_batch_changes_nothing(kit: &Kit<'_>) -> Verdict<Tried> {
         match subject.backend.write(&batch, &mark(2)) {
             Err(error) if error.kind() == ErrorKind::TooLarge => {}
             Err(error) => return Err(format!("a {what} above the limit: {error}")),
-            Ok(()) => return Err(format!("a {what} above the limit was taken")),
+            Ok(()) => return Err(format!("a {what} above the limit was accepted")),
         }
         same_mark("after a refused batch", &subject.mark()?, &mark(1))?;
         compare("after a refused batch", &subject, &expected)?;
@@ -252,7 +252,11 @@ pub(super) fn later_changes_of_a_batch_see_earlier_ones(kit: &Kit<'_>) -> Verdic
     ];
     subject.write(&batch, &mark(2))?;
     let expected = entries([("a", "2"), ("m3", "1"), ("z", "1")]);
-    compare("after a batch about the same keys", &subject, &expected)
+    compare(
+        "after a batch that changes keys repeatedly",
+        &subject,
+        &expected,
+    )
 }
 
 pub(super) fn mark_comes_with_its_batch(kit: &Kit<'_>) -> Verdict {
@@ -266,7 +270,7 @@ pub(super) fn mark_comes_with_its_batch(kit: &Kit<'_>) -> Verdict {
         subject.write(&[Op::Put(b"key", &[index as u8])], &mark)?;
         same_mark("after a write", &subject.mark()?, &mark)?;
     }
-    // A mark moves on without changes too.
+    // An empty batch also advances the mark.
     let last = mark(u64::MAX);
     subject.write(&[], &last)?;
     same_mark("after an empty batch", &subject.mark()?, &last)
@@ -278,7 +282,7 @@ pub(super) fn unchanged_mark_is_kept(kit: &Kit<'_>) -> Verdict {
     let batches: [&[Op<'_>]; 3] = [&[Op::Put(b"a", b"1")], &[Op::Put(b"b", b"2")], &[]];
     for batch in batches {
         subject.write(batch, &mark)?;
-        // Looked at each time: a lost mark would come back with the next write.
+        // Check after each write: the next one would restore a lost mark.
         same_mark("after a write with the same mark", &subject.mark()?, &mark)?;
     }
     let expected = entries([("a", "1"), ("b", "2")]);
@@ -295,9 +299,9 @@ pub(super) fn sync_returns_the_durable_mark(kit: &Kit<'_>) -> Verdict {
         } else {
             Mark::default()
         };
-        // The second has nothing to do.
+        // The second sync has nothing to write.
         for _ in 0..2 {
-            same_mark("the return of sync", &subject.sync()?, &durable)?;
+            same_mark("the result of sync", &subject.sync()?, &durable)?;
         }
         same_mark("after sync", &subject.mark()?, &mark(index))?;
     }

@@ -48,7 +48,7 @@ pub(super) fn closed_engine_keeps_everything(kit: &Kit<'_>) -> Verdict {
         same_mark("opened after close", &subject.mark()?, &mark(last))?;
         compare("opened after close", &subject, &history(last))?;
     }
-    // Also what came with no mark but that of a new engine.
+    // A write with the default mark must survive too.
     let subject = kit.open()?;
     subject.write(&[Op::Put(b"a", b"1")], &Mark::default())?;
     subject.backend.close().map_err(during("close"))?;
@@ -66,7 +66,7 @@ pub(super) fn second_opening_is_locked(kit: &Kit<'_>) -> Verdict {
         Err(error) => return Err(format!("a second opening gave another error: {error}")),
         Ok(_) => return Err("a directory was opened twice at the same time".into()),
     }
-    // The first one takes no harm.
+    // The first instance must still work.
     subject.write(&[Op::Put(b"a", b"new")], &mark(2))?;
     let mut expected = full;
     expected.insert(b"a".to_vec(), b"new".to_vec());
@@ -101,7 +101,7 @@ pub(super) fn verify_accepts_sound_contents(kit: &Kit<'_>) -> Verdict<Tried> {
     compare("after verify", &subject, &full)?;
     Ok(match kit.caps().contains(Caps::VERIFY) {
         true => Tried::All,
-        // One that looks at nothing has nothing to find.
+        // The default `verify` does nothing, so its success proves nothing.
         false => Tried::Nothing("the engine does not claim to verify anything"),
     })
 }
@@ -133,14 +133,14 @@ pub(super) fn reconfigure_keeps_contents(kit: &Kit<'_>) -> Verdict {
     match subject.backend.reconfigure(&[("no such option", "1")]) {
         Err(error) if error.kind() == ErrorKind::InvalidOption => {}
         Err(error) => return Err(format!("an unknown option gave another error: {error}")),
-        Ok(()) => return Err("an unknown option was taken".into()),
+        Ok(()) => return Err("an unknown option was accepted".into()),
     }
     subject.write(&[Op::Put(b"a", b"new")], &mark(2))?;
     expected.insert(b"a".to_vec(), b"new".to_vec());
     compare("written after reconfigure", &subject, &expected)
 }
 
-/// Puts one key, overwrites another, and removes the one of three writes before.
+/// Puts one key, overwrites another, and deletes the key from three writes earlier.
 pub(super) fn write_history(subject: &Subject, index: u64) -> Verdict {
     let value = index.to_string();
     let key = format!("key {index}");

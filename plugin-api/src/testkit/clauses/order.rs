@@ -55,7 +55,7 @@ pub(super) fn scan_keeps_to_its_bounds(kit: &Kit<'_>) -> Verdict {
     check_bounds(&kit.open_with(&full)?, &full)
 }
 
-/// Scans forwards; the order is another clause's matter.
+/// Checks the bounds of forward scans; another clause checks the order.
 pub(super) fn check_bounds(read: &impl Read, full: &Entries) -> Verdict {
     for (from, to) in BOUNDS {
         let range = Range {

@@ -80,7 +80,7 @@ pub(super) fn view_reads_as_its_engine_does(kit: &Kit<'_>) -> Verdict {
     order::check_stop(&view).map_err(within_view)
 }
 
-/// As kvd does when a snapshot is under way while the node stops.
+/// kvd does this when a node stops during a snapshot.
 pub(super) fn view_may_end_after_its_engine(kit: &Kit<'_>) -> Verdict {
     let full = letters();
     let subject = kit.open_with(&full)?;

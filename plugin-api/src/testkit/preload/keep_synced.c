@@ -1,20 +1,19 @@
 /*
- * Keeps what a disk would hold of the files under one directory if its power were lost now.
+ * Keeps copies of what would survive a power loss in one directory.
  *
  *   KVD_POWER_DIR   the directory that is watched
- *   KVD_POWER_KEPT  a folder for what is kept:
+ *   KVD_POWER_KEPT  a folder for the copies:
  *                     FILE            the contents of a file when its last completed sync began
  *                     FILE.names      the names in a directory then: a line "FILE NAME" for each
  *   KVD_POWER_CUT   the sync, counted from 1, in which the process is killed; absent: none
  *
- * Contents and names are copied before the sync begins and put in force, by a rename, before its
- * caller learns that it has ended: what comes while it runs may not be covered by it, and no
- * promise is older than its copy. Files are known by their inode and their time of birth, so that
- * renames are undone with the directory that they were made in, and a file is not taken for another
- * one that had its inode before.
+ * Contents and names are copied before a sync begins, since it may not cover later writes. A rename
+ * publishes the copy before the sync returns, so every completed sync has its copy. Files are
+ * identified by inode and birth time, so that renames are undone with their directory and a reused
+ * inode is not mistaken for the old file.
  *
- * Only syncs through fsync and fdatasync are seen. An engine that writes through mapped memory or
- * io_uring would be wronged.
+ * Only fsync and fdatasync are seen. An engine that writes through mmap or io_uring would wrongly
+ * appear to lose data.
  */
 #define _GNU_SOURCE
 #include "watched.h"
@@ -25,14 +24,14 @@
 #include <signal.h>
 #include <sys/stat.h>
 
-/* A copy that is missing would look like lost data: better to end at once. */
+/* Abort on any failure: a missing copy would look like lost data. */
 static void must(int holds)
 {
     if (!holds)
         abort();
 }
 
-/* What a file is known by; a path relative to a directory, or "" for that itself. */
+/* The identity of the file at `path` relative to `dir`, or of `dir` itself if `path` is "". */
 static void identity(int dir, const char *path, char *text, size_t room)
 {
     struct statx meta;
@@ -80,7 +79,8 @@ static void copy_names(const char *from, const char *to)
     while ((entry = readdir(dir)))
         if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0)
         {
-            /* It may be gone by now, and was there when the sync was asked for: either is right. */
+            /* The entry may have been removed since the sync was requested; both states are
+             * valid. */
             if (faccessat(dirfd(dir), entry->d_name, F_OK, 0) != 0)
                 continue;
             identity(dirfd(dir), entry->d_name, file, sizeof file);
@@ -113,7 +113,7 @@ static int synced(int fd, const char *name)
         kept_path(named, sizeof named, file, ".path");
         if (access(named, F_OK) != 0)
             write_text(named, path);
-        /* Also of a file that has no name any more. */
+        /* This path also works for an unlinked file. */
         snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
         copy_file(path, next);
     }

@@ -1,4 +1,4 @@
-/* What the preloaded libraries share: which files they look at. */
+/* Helpers shared by the preloaded libraries to select the files that they watch. */
 #ifndef KVD_WATCHED_H
 #define KVD_WATCHED_H
 
@@ -31,8 +31,8 @@ static inline int open_under(const char *variable, int fd, char *path, size_t ro
     return lies_under(variable, path);
 }
 
-/* What stands in the file that an environment variable names, without its end of line; 0 if there
- * is none. */
+/* Reads the first line of the file that an environment variable names; returns 0 if the file is
+ * missing or empty. */
 static inline int content_of(const char *variable, char *text, size_t room)
 {
     const char *file = getenv(variable);

@@ -62,7 +62,7 @@ pub(super) fn bench(flags: &PluginBenchFlags) -> std::result::Result<(), Failed>
         flags.seconds
     );
     if manifest.debug {
-        say!("built without optimisation: these are not the engine's figures");
+        say!("built without optimisation: these figures are not representative");
     }
     let bench = Bench {
         engine: open()?,
@@ -121,7 +121,8 @@ fn timed<T>(call: impl FnOnce() -> T) -> (T, Duration) {
     (result, start.elapsed())
 }
 
-/// Repeats `call`, which does `count` things with a number that grows, until the time is over.
+/// Repeats `call` for `time`. Each call does `count` operations and receives the number done so
+/// far.
 fn repeat(
     time: Duration,
     count: u64,
@@ -154,7 +155,7 @@ struct Bench {
 }
 
 impl Bench {
-    /// All figures.
+    /// Runs all measurements.
     fn run(&self) -> Result<()> {
         let mut writer = self.filled()?;
         let mut key = vec![0; self.key_bytes];
@@ -187,7 +188,7 @@ impl Bench {
         Ok(())
     }
 
-    /// How quickly batches of `size` are written.
+    /// Measures only writes, in batches of `size`.
     fn run_writes(&self, size: u64) -> Result<()> {
         self.filled()?.measure(size)
     }
@@ -212,7 +213,7 @@ impl Bench {
         Ok(writer)
     }
 
-    /// Keys not in the order in which they were written.
+    /// Maps `at` to a key number, in a different order than the keys were written.
     fn spread(&self, at: u64) -> u64 {
         at.wrapping_mul(7919) % self.keys
     }
@@ -227,7 +228,7 @@ struct Writer<'a> {
 
 impl Writer<'_> {
     fn measure(&mut self, size: u64) -> Result<()> {
-        // No buffer hides the disk.
+        // The final sync is timed too, so that buffering does not inflate the rate.
         let (written, took) = timed(|| -> Result<u64> {
             let (written, _) = repeat(self.bench.time, size, |at| {
                 self.write((at..at + size).map(|at| self.bench.spread(at)))?;
@@ -256,7 +257,7 @@ impl Writer<'_> {
         self.mark += 1;
         let mark = Mark {
             index: self.mark,
-            // As long as kvd's own.
+            // The size of kvd's own mark data.
             data: vec![7; 60],
         };
         self.bench.engine.write(&ops, &mark)
@@ -336,7 +337,7 @@ impl Backend for Nothing {
 
 /// Calls an engine that does nothing, directly and through the interface.
 fn interface(dir: &std::path::Path) -> Result<()> {
-    // Calls of nanoseconds need less time than those of an engine.
+    // Calls this fast need a shorter run.
     let time = Duration::from_millis(250);
     let direct = &Nothing;
     let bordered = host::open_linked::<Nothing>(dir, &[])?;
@@ -361,7 +362,7 @@ fn interface(dir: &std::path::Path) -> Result<()> {
         nanoseconds(time, || direct.write(black_box(&batch), &mark))?,
         nanoseconds(time, || bordered.write(black_box(&batch), &mark))?,
     ];
-    say!("the call itself, by an engine that does nothing: direct, through the interface");
+    say!("call overhead with a no-op engine: direct, through the interface");
     for (what, [direct, bordered]) in [("get", get), ("scan, an entry", scan), ("write", write)] {
         let more = bordered - direct;
         row(
@@ -370,7 +371,7 @@ fn interface(dir: &std::path::Path) -> Result<()> {
         );
     }
     if cfg!(debug_assertions) {
-        say!("this kvd is built without optimisation: these are not the interface's figures");
+        say!("this kvd is built without optimisation: these figures are not representative");
     }
     Ok(())
 }

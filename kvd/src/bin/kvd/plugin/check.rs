@@ -28,7 +28,7 @@ use super::{find, largest_entry, trial, workshop};
 use crate::Failed;
 use crate::output::{self, say};
 
-/// How often a process is looked at.
+/// The polling interval for child processes.
 const LOOK: Duration = Duration::from_millis(5);
 
 /// The number of rounds that reliably finds injected recovery bugs.
@@ -37,21 +37,21 @@ const ROUNDS_ENOUGH: u32 = 100;
 /// The signal of `kill -9`.
 const SIGKILL: i32 = rustix::process::Signal::KILL.as_raw();
 
-/// The name of what is tried by killing.
+/// The name of the kill test.
 const CRASH: &str = "kill_leaves_the_state_after_some_write";
 
-const CRASH_TEXT: &str = "after a kill at any moment the state is that after some write, with its \
-                          mark, not older than the mark that sync or replace last promised";
+const CRASH_TEXT: &str = "after a kill at any moment, the engine recovers the state and mark of \
+                          some write, no older than the last completed sync or replace";
 
-/// The name of what is tried by losing what was not synced.
+/// The name of the power-loss test.
 const POWER: &str = "loss_of_power_leaves_the_state_after_some_write";
 
-const POWER_TEXT: &str = "after a loss of power at any moment, with what was not synced gone in \
-                          parts, the state is that after some write, with its mark, not older \
-                          than the mark that sync or replace last promised";
+const POWER_TEXT: &str = "after a power loss at any moment, with some unsynced data lost, the \
+                          engine recovers the state and mark of some write, no older than the \
+                          last completed sync or replace";
 
 /// Power losses were simulated and survived, but none of them had anything to discard.
-const NOTHING_UNSYNCED: &str = "all was synced whenever the power was lost";
+const NOTHING_UNSYNCED: &str = "no simulated power loss found unsynced data";
 
 /// `kvd plugin check`.
 pub(super) fn check(flags: &PluginCheckFlags) -> Result<(), Failed> {
@@ -72,7 +72,7 @@ pub(super) fn check(flags: &PluginCheckFlags) -> Result<(), Failed> {
         trials.file.display()
     );
     if let Some(bytes) = entry_bytes {
-        say!("its limits are for nodes with --max-entry-bytes {bytes} or less only");
+        say!("its limits require --max-entry-bytes {bytes} or less");
     }
     let mut number = 0;
     let try_one = |clause: &testkit::Clause| {
@@ -93,7 +93,7 @@ pub(super) fn check(flags: &PluginCheckFlags) -> Result<(), Failed> {
         (CRASH, CRASH_TEXT, "kills", &|| {
             trials.crash(rounds, is_durable)
         }),
-        (POWER, POWER_TEXT, "losses of power", &|| {
+        (POWER, POWER_TEXT, "power losses", &|| {
             trials.power(rounds, is_durable)
         }),
     ];
@@ -122,7 +122,7 @@ pub(super) fn check(flags: &PluginCheckFlags) -> Result<(), Failed> {
             Some(why) => {
                 format!("passed the checks that ran, but durability was not checked: {why}")
             }
-            None => format!("keeps the contract, {}", as_far_as(&crashed, rounds)),
+            None => format!("keeps the contract ({})", evidence(&crashed, rounds)),
         };
         say!("{} {} {verdict}", engine.name, engine.version);
         return Ok(());
@@ -135,31 +135,31 @@ pub(super) fn check(flags: &PluginCheckFlags) -> Result<(), Failed> {
     Err(Failed::new(exit::CONFIG, message))
 }
 
-/// Says what is under way, where someone may be watching.
+/// Shows progress if standard output is a terminal.
 fn begin(name: &str) {
     let mut out = std::io::stdout();
     if out.is_terminal() {
-        // To the end of the line: the one before may have been longer.
+        // Erase the rest of the line: the previous one may have been longer.
         output::write(format_args!("  ...      {name}\x1b[K\r"));
-        // The line is for comfort only.
+        // Progress output is best effort.
         let _ = out.flush();
     }
 }
 
 /// The evidence for the verdict.
-fn as_far_as(crashed: &[String], rounds: u32) -> String {
+fn evidence(crashed: &[String], rounds: u32) -> String {
     let few = match rounds {
-        0..ROUNDS_ENOUGH => format!(": few, --crash {ROUNDS_ENOUGH} shows more"),
+        0..ROUNDS_ENOUGH => format!("; use --crash {ROUNDS_ENOUGH} for a thorough test"),
         _ => String::new(),
     };
     match crashed {
-        [] if rounds > 0 => "of which no crash can show anything".to_owned(),
-        [] => format!("as far as it shows without crashes{few}"),
-        _ => format!("as far as {} show{few}", crashed.join(" and ")),
+        [] if rounds > 0 => "crash tests do not apply: no data survived a restart".to_owned(),
+        [] => format!("crash tests were not run{few}"),
+        _ => format!("tested with {}{few}", crashed.join(" and ")),
     }
 }
 
-/// `tried` is how often, where that is the question.
+/// Prints one result. `tried` is the number of rounds, for a crash test.
 fn tell(name: &str, text: &str, outcome: &Outcome, tried: Option<&str>) {
     if std::io::stdout().is_terminal() {
         output::write(format_args!("\x1b[K"));
@@ -178,7 +178,7 @@ fn tell(name: &str, text: &str, outcome: &Outcome, tried: Option<&str>) {
     }
 }
 
-/// What an engine says of itself.
+/// An engine's self-description.
 struct Engine {
     name: String,
     version: String,
@@ -211,8 +211,8 @@ impl Trials<'_> {
         more: &[String],
         environment: &[(&str, OsString)],
     ) -> Result<Child, String> {
-        let failed = |error: std::io::Error| format!("a process of its own: {error}");
-        // What an earlier process in this place has left would be taken for the new one's.
+        let failed = |error: std::io::Error| format!("cannot start a child process: {error}");
+        // Remove the previous process's outcome, which would be mistaken for this one's.
         let _ = fs::remove_file(dir.join(trial::OUTCOME));
         let exe = std::env::current_exe().map_err(failed)?;
         let mut command = Command::new(exe);
@@ -293,7 +293,8 @@ impl Trials<'_> {
         })
     }
 
-    /// Options that are wrong say nothing of the engine: nothing else is tried with them.
+    /// Validates `--backend-opt` first, so that a bad option is a usage error and not a failed
+    /// clause.
     fn options(&self) -> Result<(), Failed> {
         if self.flags.backend_opt.is_empty() {
             return Ok(());
@@ -321,14 +322,14 @@ impl Trials<'_> {
         match tried.and_then(accepted) {
             Err(how) => Outcome::Broken(how),
             Ok(tried) => match tried["skipped"].as_str() {
-                // A few words for each clause, kept to the end of the process.
+                // Leaks a few words per clause.
                 Some(why) => Outcome::Skipped(Box::leak(why.into())),
                 None => Outcome::Kept,
             },
         }
     }
 
-    /// Kills a process that writes, and looks at what it has left, again and again.
+    /// Repeatedly kills a writer process and verifies the recovered state.
     fn crash(&self, rounds: u32, is_durable: bool) -> (Outcome, u32) {
         let tried = self.place("crash").and_then(|dir| {
             fs::create_dir(dir.join(trial::ENGINE)).map_err(|error| error.to_string())?;
@@ -343,21 +344,20 @@ impl Trials<'_> {
         });
         let outcome = match tried {
             Err(how) => Outcome::Broken(how),
-            Ok(0) => Outcome::Skipped("nothing outlives the engine that could be looked at"),
+            Ok(0) => Outcome::Skipped("no data survived a restart"),
             Ok(_) => Outcome::Kept,
         };
         (outcome, rounds)
     }
 
-    /// The same, and each time what was not synced is lost, in parts. It is done more often where
-    /// nothing was lost.
+    /// Like `crash`, but also discards some unsynced data. Runs extra rounds until some was lost.
     fn power(&self, rounds: u32, is_durable: bool) -> (Outcome, u32) {
         if !is_durable {
             let why = "the engine does not claim the capability";
             return (Outcome::Skipped(why), 0);
         }
         let Ok(shim) = Shim::build() else {
-            let why = "it needs a C compiler (cc) to watch what is synced";
+            let why = "simulating a power loss needs a C compiler (cc)";
             return (Outcome::Skipped(why), 0);
         };
         let (mut unseen, mut lost, mut losses) = (None, 0, 0);
@@ -402,7 +402,7 @@ struct Victim<'a> {
     is_durable: bool,
     random: history::Random,
     lives: history::Lives,
-    /// The mark that was found last, and the greatest one.
+    /// The mark index that was recovered last, and the highest one so far.
     at: u64,
     farthest: u64,
 }
@@ -420,8 +420,8 @@ impl<'a> Victim<'a> {
         }
     }
 
-    /// Starts the process, sees to it that it is killed, and returns its last promise. If the
-    /// process is killed after a delay, `seen` is called with it while it still runs.
+    /// Starts the writer, has it killed, and returns the last mark that it reported as durable. If
+    /// the kill follows a delay, `seen` is called with the process id just before it.
     fn write_and_die(
         &mut self,
         round: u32,
@@ -468,14 +468,14 @@ impl<'a> Victim<'a> {
             let how = trials.outcome(dir, ended).err();
             return Err(how.unwrap_or_else(|| "nothing was ever synced".to_owned()));
         }
-        // There is none where it had promised nothing yet. A line that has no end was never a
-        // promise.
+        // The file is missing or empty if nothing was synced. An unterminated last line does not
+        // count.
         let told = fs::read_to_string(&promises).unwrap_or_default();
         let last = told.rsplit('\n').nth(1).and_then(|line| line.parse().ok());
         Ok(last.unwrap_or(0))
     }
 
-    /// Looks at what the process has left.
+    /// Verifies the state that the writer left.
     fn look(&mut self, promised: u64) -> Result<(), String> {
         let promised = if self.is_durable {
             promised.max(self.at)
@@ -494,7 +494,7 @@ impl<'a> Victim<'a> {
     }
 }
 
-/// An outcome, unless it is that the library could not be loaded.
+/// Turns a failure to load the library into an error.
 fn accepted(outcome: Value) -> Result<Value, String> {
     match outcome["refused"].as_str() {
         Some(refused) => Err(refused.to_owned()),
@@ -502,7 +502,7 @@ fn accepted(outcome: Value) -> Result<Value, String> {
     }
 }
 
-/// Waits until the process has ended, `is_enough` says so, or the time is over.
+/// Waits until the process exits, `is_enough` returns true, or `limit` passes.
 fn wait(
     child: &mut Child,
     limit: Duration,

@@ -136,7 +136,7 @@ fn largest_entry(spec: &str, engine: &kvd_plugin_api::Limits) -> Result<Option<u
 /// Advice for the author of an engine whose limits are too low for any node.
 fn author_hint(misfit: Misfit) -> Option<String> {
     let hint =
-        "no setting makes kvd's keys so short; LongKeys of kvd-plugin-api stores longer ones";
+        "no setting makes kvd's keys this short; store long keys with kvd-plugin-api's LongKeys";
     matches!(misfit, Misfit::Key { .. }).then(|| hint.to_owned())
 }
 

@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crate_in_a_checkout_or_beside_it_depends_on_it_by_a_relative_path() {
+    fn crate_in_or_next_to_a_checkout_uses_a_relative_path() {
         let temp = tempfile::tempdir().unwrap();
         let root = fs::canonicalize(temp.path()).unwrap();
         let plugin_api = root.join("kvd/plugin-api");

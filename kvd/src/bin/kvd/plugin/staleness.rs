@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_in_a_library_makes_it_old() {
+    fn only_compiled_sources_make_a_library_stale() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str, at: u64| {
             let path = dir.path().join(name);
@@ -40,7 +40,7 @@ mod tests {
         let library = write("libmine.so", "", 20);
         let (first, second) = (write("lib.rs", "", 10), write("my engine.rs", "", 10));
         write("tests.rs", "", 30);
-        assert_eq!(changed_since(&library), None, "cargo did not make it here");
+        assert_eq!(changed_since(&library), None, "there is no dep-info file");
         let names = [&first, &second].map(|name| name.display().to_string().replace(' ', "\\ "));
         let list = format!("{}: {}\n", library.display(), names.join(" "));
         write("libmine.d", &list, 20);

@@ -1,4 +1,4 @@
-//! One trial of an engine, in a process of its own: it may block, abort or be killed.
+//! One test of an engine, in a child process because it may hang, abort or be killed.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -16,28 +16,28 @@ use serde_json::{Value, json};
 
 use crate::Failed;
 
-/// Describes the engine instead of trying it.
+/// Describes the engine instead of testing it.
 pub(super) const DESCRIBE: &str = "describe";
 
-/// Opens the engine with the options that were given: are they ones?
+/// Opens the engine to validate the given options.
 pub(super) const OPTIONS: &str = "options";
 
-/// Writes until it is killed, in the folder [`ENGINE`], and notes each promise in [`PROMISES`].
+/// Writes to the folder [`ENGINE`] until killed, and records each durable mark in [`PROMISES`].
 pub(super) const CRASH_WRITE: &str = "crash-write";
 
-/// Looks at what such a process has left.
+/// Verifies the state that a killed writer left.
 pub(super) const CRASH_VERIFY: &str = "crash-verify";
 
-/// What came of the trial, as JSON.
+/// The file with the trial's result, as JSON.
 pub(super) const OUTCOME: &str = "outcome";
 
 /// The directory of the engine that is killed.
 pub(super) const ENGINE: &str = "engine";
 
-/// How long after a call has begun a process ends itself, at most.
+/// Log2 of the longest delay, in microseconds, between the start of a call and the self-kill.
 const KILL_MICROS_MAX_BITS: u64 = 12;
 
-/// A line for each mark that was durable.
+/// The file with one line for each durable mark.
 pub(super) const PROMISES: &str = "promises";
 
 /// `kvd plugin trial`.
@@ -45,7 +45,7 @@ pub(super) fn run(flags: &PluginTrialFlags) -> Result<(), Failed> {
     let outcome = try_it(flags);
     std::fs::write(flags.dir.join(OUTCOME), outcome.to_string())
         .map_err(|error| Failed::new(exit::IO, format!("{OUTCOME}: {error}")))?;
-    // At once: what the engine has left running is of no interest any more.
+    // Exit without waiting for threads that the engine left running.
     std::process::exit(exit::OK);
 }
 
@@ -70,7 +70,7 @@ fn try_it(flags: &PluginTrialFlags) -> Value {
     if flags.trial == OPTIONS {
         let wrong = match plugin.open(&flags.dir, &flags.backend_opt) {
             Err(error) if error.kind() == ErrorKind::InvalidOption => Some(error.to_string()),
-            // Whatever else is wrong breaks a clause.
+            // Any other error is reported by a clause.
             _ => None,
         };
         return json!({ "wrong": wrong });
@@ -87,7 +87,7 @@ fn try_it(flags: &PluginTrialFlags) -> Value {
     }
     let engine = flags.dir.join(ENGINE);
     let Ok(lives) = flags.lives.parse::<Lives>() else {
-        return json!({ "broken": "the lives are not numbers" });
+        return json!({ "broken": "--lives is not a list of numbers" });
     };
     match flags.trial.as_str() {
         CRASH_WRITE => json!({ "broken": write_until_killed(&kit, &lives, flags) }),
@@ -113,7 +113,7 @@ fn write_until_killed(kit: &Kit<'_>, lives: &Lives, flags: &PluginTrialFlags) ->
         Ok(promises) => promises,
         Err(error) => return format!("{PROMISES}: {error}"),
     };
-    // One write for each line: what the system has taken survives the kill.
+    // One unbuffered write per line, so that it survives the kill.
     let mut promise = |index: u64| promises.write_all(format!("{index}\n").as_bytes());
     let mut unheard = None;
     let mut moment = flags.call.map(|call| (call, killer()));
@@ -125,7 +125,7 @@ fn write_until_killed(kit: &Kit<'_>, lives: &Lives, flags: &PluginTrialFlags) ->
             Told::Promise(index) => unheard = promise(index).err(),
             Told::Call(call) => {
                 if let Some((_, killer)) = moment.take_if(|(last, _)| *last == call) {
-                    // It waits for nothing else.
+                    // The killer thread waits only for this message.
                     let _ = killer.send(());
                 }
             }
@@ -148,7 +148,7 @@ fn killer() -> Sender<()> {
     std::thread::spawn(move || {
         if told.recv().is_ok() {
             let told = Instant::now();
-            // Sleeping is for longer times.
+            // Spin, because a sleep is too coarse.
             while told.elapsed() < delay {
                 std::hint::spin_loop();
             }
