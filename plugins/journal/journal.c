@@ -1,12 +1,12 @@
 /*
  * journal: a storage engine for kvd in C, as an example of kvd_plugin.h.
  *
- * All entries are in memory, in a tree that is never changed: a write makes new nodes on the way to
- * what it changes and shares the rest, so that a view is the root of its moment. On disk is a file
- * of records, one for each write, each with its length and its checksum. sync makes the records
- * durable, and notes in the first one how far. Opening reads them again: one that is not whole is
- * damage up to there, and behind it an end that was never finished. When the file has become much
- * longer than what it says, sync writes it anew, beside the old one, whose place it takes.
+ * All entries are in memory, in a persistent tree: a write copies the nodes on the path to its
+ * change and shares the rest, so a view is just a root. On disk is a file with one record per
+ * write, each with a length and a checksum. sync makes the records durable and stores the synced
+ * length in the first record. open replays the records: an invalid one is corruption before that
+ * length, and a torn write after it. When the file is much larger than the live data, sync writes a
+ * new file and renames it over the old one.
  *
  *     cc -O2 -shared -fPIC -pthread -I plugin-api/include \
  *         -o target/libkvd_journal.so plugins/journal/journal.c
@@ -27,7 +27,7 @@
 
 KVD_PLUGIN_ABOUT("journal", "1.0.0", "an example in C: all in memory, with a journal on disk");
 
-/* ---- The tree: a treap of nodes that nobody changes who is not alone with them. ---- */
+/* ---- The tree: a treap of reference-counted nodes, copied on write when shared. ---- */
 
 typedef struct item {
     uint64_t held;
@@ -42,8 +42,8 @@ typedef struct node {
     struct node *left, *right;
 } node;
 
-/* Memory that is missing cannot be reported from the middle of a change: the process ends, and the
- * node starts again from what is durable. */
+/* Aborts if memory runs out, which cannot be reported in the middle of a change. The node restarts
+ * from its durable state. */
 static void *memory(size_t bytes)
 {
     void *at = malloc(bytes ? bytes : 1);
@@ -73,8 +73,8 @@ static void take(uint64_t *held)
     __atomic_fetch_add(held, 1, __ATOMIC_RELAXED);
 }
 
-/* Returns whether it was the last. */
-static int let_go(uint64_t *held)
+/* Drops a reference; returns whether it was the last. */
+static int release(uint64_t *held)
 {
     return __atomic_sub_fetch(held, 1, __ATOMIC_ACQ_REL) == 0;
 }
@@ -88,17 +88,17 @@ static node *hold(node *n)
 
 static void drop(node *n)
 {
-    while (n && let_go(&n->held)) {
+    while (n && release(&n->held)) {
         node *right = n->right;
         drop(n->left);
-        if (let_go(&n->item->held))
+        if (release(&n->item->held))
             free(n->item);
         free(n);
         n = right;
     }
 }
 
-/* A new node with an item that is held for it. */
+/* A new node that takes over a reference to the item. */
 static node *made(item *of, uint64_t priority)
 {
     node *n = memory(sizeof(node));
@@ -106,8 +106,7 @@ static node *made(item *of, uint64_t priority)
     return n;
 }
 
-/* Takes a node apart: itself, without children, and the children. The node is another one where
- * somebody else can see it. */
+/* Detaches a node's children and returns the node, or a copy of it if it is shared. */
 static node *apart(node *n, node **left, node **right)
 {
     node *own = n;
@@ -147,7 +146,7 @@ static void split(node *n, kvd_bytes key, node **below, node **rest)
     }
 }
 
-/* One tree of two, of which all keys of the first come before all of the second. */
+/* Joins two trees. All keys of `a` must sort before those of `b`. */
 static node *joined(node *a, node *b)
 {
     node *left, *right;
@@ -178,8 +177,8 @@ static const node *found(const node *n, kvd_bytes key)
 
 static kvd_status visit(const node *n, const kvd_range *range, const kvd_entry_out *out)
 {
-    /* The way down, of what comes after its left (or right) side. Priorities are as good as random,
-     * so that no tree that fits into memory is as deep. */
+    /* The stack of ancestors still to visit. Priorities are pseudo-random, so no tree that fits in
+     * memory is this deep. */
     const node *way[512];
     size_t depth = 0;
     if (range->has_to && kvd_compare(range->from, range->to) >= 0)
@@ -207,7 +206,7 @@ static kvd_status visit(const node *n, const kvd_range *range, const kvd_entry_o
     }
 }
 
-/* ---- A state: a tree, what it amounts to, and its mark. ---- */
+/* ---- A state: a tree, its key and byte counts, and its mark. ---- */
 
 typedef struct state {
     node *root;
@@ -239,11 +238,11 @@ static void end(state *s)
     *s = (state){0};
 }
 
-/* What has been taken is counted out. */
-static void count_out(state *s, const node *n)
+/* Subtracts a removed subtree from the counts. */
+static void subtract_counts(state *s, const node *n)
 {
     for (; n; n = n->right) {
-        count_out(s, n->left);
+        subtract_counts(s, n->left);
         s->keys--;
         s->bytes -= n->item->key_len + n->item->value_len;
     }
@@ -256,14 +255,14 @@ static void delete_range(state *s, kvd_bytes from, kvd_bytes to)
         return;
     split(s->root, from, &before, &middle);
     split(middle, to, &middle, &rest);
-    count_out(s, middle);
+    subtract_counts(s, middle);
     drop(middle);
     s->root = joined(before, rest);
 }
 
 static void delete_one(state *s, kvd_bytes key)
 {
-    /* The key behind it is the same with a zero at its end. */
+    /* A key's successor is the key with a zero byte appended. */
     uint8_t *room = memory(key.len + 1);
     copy(room, key);
     room[key.len] = 0;
@@ -309,7 +308,7 @@ static int change(state *s, uint32_t kind, kvd_bytes a, kvd_bytes b)
     }
 }
 
-/* ---- Records: checksum, length, and as many bytes: the mark, then changes. ---- */
+/* ---- Records: a checksum, a length, and a body of the mark followed by the changes. ---- */
 
 static const char HEADER[16] = "kvd journal 2\n";
 
@@ -392,7 +391,7 @@ static void end_record(buffer *record)
     add_number(&head, checksum(record->bytes + 8, record->len - 8));
 }
 
-/* Takes bytes with their length off a rest; returns whether they were there. */
+/* Takes length-prefixed bytes from `rest`; returns 0 if it is too short. */
 static int take_bytes(kvd_bytes *rest, kvd_bytes *bytes)
 {
     if (rest->len < 8)
@@ -406,8 +405,8 @@ static int take_bytes(kvd_bytes *rest, kvd_bytes *bytes)
     return 1;
 }
 
-/* Carries out a record whose checksum is right; returns whether it made sense. */
-static int carry_out(state *s, kvd_bytes record)
+/* Applies a record whose checksum is valid; returns 0 if it is malformed. */
+static int apply_record(state *s, kvd_bytes record)
 {
     kvd_mark mark;
     if (record.len < 8)
@@ -454,9 +453,9 @@ static int write_all(int file, const uint8_t *bytes, size_t len, uint64_t at)
     return 1;
 }
 
-/* Makes a journal durable that ends at `end`, and notes that it is. The first record is no write:
- * the index of its mark says how far the journal was synced. Each sync writes over it, which it
- * survives, since a disk writes so few bytes as a whole or not at all. */
+/* Syncs a journal of length `end` and records that length. The first record is not a write: its
+ * mark's index is the synced length. Each sync overwrites it in place, which is safe because a disk
+ * writes so few bytes atomically. */
 static kvd_status sync_journal(int file, uint64_t end, kvd_error *error)
 {
     const kvd_mark synced = {end, {NULL, 0}};
@@ -464,7 +463,7 @@ static kvd_status sync_journal(int file, uint64_t end, kvd_error *error)
     kvd_status status = KVD_OK;
     begin_record(&record, synced);
     end_record(&record);
-    /* The note comes second: after a loss of power it could be there, and what it speaks of not. */
+    /* Sync the data first, or a power loss could keep the new length and lose the data. */
     if (fdatasync(file) || !write_all(file, record.bytes, record.len, sizeof(HEADER)) ||
         fdatasync(file))
         status = system_failed(error, "journal");
@@ -472,15 +471,15 @@ static kvd_status sync_journal(int file, uint64_t end, kvd_error *error)
     return status;
 }
 
-/* Reads a journal into a state, up to the first record that is not whole, and says where that is.
- * Where the journal was synced farther, that is damage, and no end that was never finished. */
+/* Replays a journal into a state up to the first invalid record, whose offset goes into `whole`. An
+ * invalid record within the synced length is corruption, not a torn write. */
 static kvd_status read_journal(int file, state *s, uint64_t *whole, kvd_error *error)
 {
     uint8_t header[sizeof(HEADER)];
     buffer record = {NULL, 0, 0};
     kvd_status status = KVD_OK;
     uint64_t at = sizeof(HEADER);
-    /* The first record says how far. Where it is not whole itself, the journal is damaged. */
+    /* The first record holds the synced length. If it is invalid, the journal is corrupt. */
     uint64_t synced = UINT64_MAX;
     struct stat stat;
     if (fstat(file, &stat))
@@ -516,9 +515,9 @@ static kvd_status read_journal(int file, state *s, uint64_t *whole, kvd_error *e
         }
         if (status != KVD_OK || checksum(record.bytes, record.len) != number_at(head))
             break;
-        if (!carry_out(s, (kvd_bytes){record.bytes + 8, record.len - 8})) {
+        if (!apply_record(s, (kvd_bytes){record.bytes + 8, record.len - 8})) {
             status = kvd_fail(error, KVD_CORRUPTION, "journal: a record at %" PRIu64
-                              " makes no sense", at);
+                              " is malformed", at);
             break;
         }
         if (at == sizeof(HEADER))
@@ -538,12 +537,12 @@ typedef struct engine {
     const kvd_host *host;
     int dir, lock, file;
     uint64_t file_len;
-    uint64_t slack; /* changes while others read it */
-    pthread_rwlock_t guard; /* of what follows, for those that read it */
+    uint64_t slack; /* atomic: reconfigure may change it at any time */
+    pthread_rwlock_t guard; /* protects `state` for readers */
     state state;
 } engine;
 
-/* A root and its mark, held for as long as somebody reads them. */
+/* A view holds a reference to a root. */
 typedef struct view {
     node *root;
 } view;
@@ -588,7 +587,7 @@ static node *root_of(engine *e)
 static kvd_status journal_scan(void *at, const kvd_range *range, const kvd_entry_out *out,
                                kvd_error *error)
 {
-    /* A scan may be long: it reads what it holds, and no write waits for it. */
+    /* A scan may be long, so it holds a root instead of the lock and never blocks a write. */
     node *root = root_of(at);
     kvd_status status = visit(root, range, out);
     (void)error;
@@ -596,7 +595,7 @@ static kvd_status journal_scan(void *at, const kvd_range *range, const kvd_entry
     return status;
 }
 
-/* Puts a state in the place of the one that is there. */
+/* Replaces the current state. */
 static void publish(engine *e, state next)
 {
     state before;
@@ -616,7 +615,7 @@ static kvd_status journal_write(void *at, const kvd_op *ops, size_t ops_len, con
     kvd_status status = KVD_OK;
     size_t op;
     next.data = NULL;
-    /* Held twice, nothing of it is changed where readers see it. */
+    /* With a second reference, changes copy the nodes that readers can see. */
     hold(next.root);
     begin_record(&record, *mark);
     for (op = 0; op < ops_len && status == KVD_OK; op++) {
@@ -641,7 +640,7 @@ static kvd_status journal_write(void *at, const kvd_op *ops, size_t ops_len, con
     return status;
 }
 
-/* Where a journal that is written anew gets its entries. */
+/* The state of a journal rewrite. */
 typedef struct writer {
     int file;
     int is_failed;
@@ -668,10 +667,9 @@ static int write_entry(void *context, kvd_bytes key, kvd_bytes value)
     return w->is_failed;
 }
 
-/* Writes a state as a journal of its own, durably, and puts it in the place of the one that is
- * there: until the rename the old one counts, after it the new one. All records have the same mark;
- * that the last of them is there is seen by how far the journal was synced. */
-static kvd_status write_anew(engine *e, const state *s, kvd_error *error)
+/* Writes a state to a new journal, syncs it, and renames it over the old one. All its records have
+ * the same mark; the synced length shows whether the last one is present. */
+static kvd_status rewrite(engine *e, const state *s, kvd_error *error)
 {
     const kvd_range all = {{NULL, 0}, {NULL, 0}, 0, 0};
     const kvd_mark not_synced = {0, {NULL, 0}};
@@ -705,7 +703,7 @@ static kvd_status write_anew(engine *e, const state *s, kvd_error *error)
 static kvd_status journal_compact(void *at, kvd_error *error)
 {
     engine *e = at;
-    return write_anew(e, &e->state, error);
+    return rewrite(e, &e->state, error);
 }
 
 static kvd_status journal_sync(void *at, const kvd_mark_out *out, kvd_error *error)
@@ -713,13 +711,13 @@ static kvd_status journal_sync(void *at, const kvd_mark_out *out, kvd_error *err
     engine *e = at;
     kvd_status status = KVD_OK;
     if (e->file_len > 2 * e->state.bytes + __atomic_load_n(&e->slack, __ATOMIC_RELAXED)) {
-        kvd_log(e->host, KVD_LOG_DEBUG, "the journal of %" PRIu64 " bytes is written anew",
+        kvd_log(e->host, KVD_LOG_DEBUG, "the journal of %" PRIu64 " bytes is rewritten",
                 e->file_len);
         status = journal_compact(e, error);
     } else {
         status = sync_journal(e->file, e->file_len, error);
     }
-    /* Nobody writes meanwhile: what is there now is what was made durable. */
+    /* No write runs during a sync, so the current mark is the durable one. */
     return status == KVD_OK ? journal_mark(e, out, error) : status;
 }
 
@@ -734,7 +732,7 @@ static kvd_status journal_replace(void *at, const kvd_feed *feed, const kvd_mark
     while ((came = feed->next(feed->context, &key, &value)) == KVD_FEED_ENTRY)
         put(&next, key, value);
     set_mark(&next, *mark);
-    status = came == KVD_FEED_END ? write_anew(e, &next, error)
+    status = came == KVD_FEED_END ? rewrite(e, &next, error)
                                   : kvd_fail(error, KVD_OTHER, "the feed failed");
     if (status == KVD_OK)
         publish(e, next);
@@ -820,7 +818,7 @@ static kvd_status journal_property(void *at, const char *name, const kvd_value_o
     return KVD_OK;
 }
 
-/* Reads the file again: it must say what is in memory. */
+/* Replays the file and compares the result with the state in memory. */
 static kvd_status journal_verify(void *at, kvd_error *error)
 {
     engine *e = at;
@@ -830,7 +828,7 @@ static kvd_status journal_verify(void *at, kvd_error *error)
     if (status == KVD_OK && (whole != e->file_len || read.keys != e->state.keys ||
                              read.bytes != e->state.bytes || read.index != e->state.index))
         status = kvd_fail(error, KVD_CORRUPTION,
-                          "journal: the file is whole up to %" PRIu64 " of %" PRIu64 " bytes",
+                          "journal: the file is valid up to %" PRIu64 " of %" PRIu64 " bytes",
                           whole, e->file_len);
     end(&read);
     return status;
@@ -876,12 +874,12 @@ static kvd_status open_files(engine *e, const char *dir, kvd_error *error)
                    : system_failed(error, "lock");
     e->file = openat(e->dir, "journal", O_RDWR | O_CLOEXEC);
     if (e->file < 0)
-        /* The first one comes into its place as every other does. */
-        return errno == ENOENT ? write_anew(e, &e->state, error) : system_failed(error, "journal");
+        /* Create the first journal as a rewrite does. */
+        return errno == ENOENT ? rewrite(e, &e->state, error) : system_failed(error, "journal");
     status = read_journal(e->file, &e->state, &whole, error);
     if (status != KVD_OK)
         return status;
-    /* What is behind was never promised; the next record must not come to stand before it. */
+    /* Cut off the unsynced tail, so that its records cannot reappear after new ones. */
     if (ftruncate(e->file, (off_t)whole) || fsync(e->file))
         return system_failed(error, "journal");
     e->file_len = whole;
@@ -905,7 +903,7 @@ static kvd_status journal_open(const kvd_open *cx, void **left, kvd_error *error
 
 static const kvd_option OPTIONS[] = {
     {"slack", KVD_OPTION_SIZE, "16MiB",
-     "the journal is written anew when it has as many bytes more than twice what it says"},
+     "the journal is rewritten when it exceeds twice the live data by this many bytes"},
 };
 
 KVD_SYMBOL const kvd_backend kvd_backend_v1 = {

@@ -17,7 +17,7 @@ use kvd_plugin_api::{
 
 use self::log::{Index, Log, Record};
 
-/// A new file is written in records of about as many bytes.
+/// The approximate record size in a rewritten file.
 const RECORD_BYTES: usize = 1 << 20;
 
 /// The per-key overhead in a record, excluding the key and value bytes.
@@ -25,7 +25,7 @@ const PUT_BYTES: u64 = 17;
 
 /// The opened engine.
 pub struct Files {
-    /// Reads hold it while they read; a write takes it for itself when its record is in the file.
+    /// Reads share the lock; a write takes it exclusively once its record is in the file.
     state: RwLock<State>,
     dir: Mutex<GenDir>,
     slack: AtomicU64,
@@ -40,14 +40,14 @@ struct State {
 }
 
 impl State {
-    /// Makes a record that is in the file part of the state.
+    /// Applies a record that has been written to the file.
     fn take(&mut self, record: &[u8]) -> Result<()> {
-        self.mark = log::carry_out(record, self.log.end(), &mut self.index)?;
+        self.mark = log::apply_record(record, self.log.end(), &mut self.index)?;
         self.log.grow(record);
         Ok(())
     }
 
-    /// The bytes that a file with nothing but what is current would have, about.
+    /// The approximate size of a file that holds only the live entries.
     fn live_bytes(&self) -> u64 {
         let puts = self.index.iter();
         puts.map(|(key, place)| key.len() as u64 + place.len + PUT_BYTES)
@@ -55,7 +55,7 @@ impl State {
     }
 }
 
-/// A state that is being written, in a file of its own.
+/// A state that is being written to a new file.
 struct Draft {
     state: State,
     record: Record,
@@ -89,10 +89,10 @@ impl Draft {
         self.state.take(&record)
     }
 
-    /// The state, whole and durable.
+    /// Completes and syncs the state.
     fn finish(mut self) -> Result<State> {
-        // Also without changes: the mark is in it. All records have the same one; that the last of
-        // them is there is seen by how far the file was synced.
+        // Flush even an empty record, for its mark. All records have the same mark; the synced
+        // length shows whether the last one is present.
         self.flush()?;
         self.state.log.sync()?;
         Ok(self.state)
@@ -100,7 +100,7 @@ impl Draft {
 }
 
 /// Writes a state into a new generation and durably switches to it.
-fn write_anew(
+fn rewrite(
     dir: &mut GenDir,
     mark: &Mark,
     fill: impl FnOnce(&mut Draft) -> Result<()>,
@@ -121,7 +121,7 @@ impl Files {
     /// Replaces the current contents.
     fn replace_by(&self, mark: &Mark, fill: impl FnOnce(&mut Draft) -> Result<()>) -> Result<()> {
         let mut dir = self.dir.lock().unwrap_or_else(PoisonError::into_inner);
-        let state = write_anew(&mut dir, mark, fill)?;
+        let state = rewrite(&mut dir, mark, fill)?;
         *self.state.write().unwrap_or_else(PoisonError::into_inner) = state;
         dir.remove_stale()
     }
@@ -147,7 +147,7 @@ impl Backend for Files {
     fn open(cx: &OpenContext<'_>) -> Result<Self> {
         let mut dir = GenDir::open(cx.dir, "kvd-files 2")?;
         let state = match dir.current() {
-            None => write_anew(&mut dir, &Mark::default(), |_| Ok(()))?,
+            None => rewrite(&mut dir, &Mark::default(), |_| Ok(()))?,
             Some(file) => {
                 let (log, index, mark) = Log::open(file.path())?;
                 State { log, index, mark }
@@ -212,7 +212,7 @@ impl Backend for Files {
         let is_long = {
             let state = self.state();
             let slack = self.slack.load(Ordering::Relaxed);
-            // The sum over all keys is taken only where it may matter.
+            // Check the slack first: `live_bytes` visits every key.
             state.log.end() > slack && state.log.end() - slack > 2 * state.live_bytes()
         };
         if is_long {
@@ -270,7 +270,7 @@ impl Backend for Files {
         let state = self.state();
         let (end, index, mark) = state.log.contents()?;
         if end != state.log.end() || mark != state.mark || index.len() != state.index.len() {
-            let message = format!("the file is whole up to {end} of {} bytes", state.log.end());
+            let message = format!("the file is valid up to {end} of {} bytes", state.log.end());
             return Err(Error::new(ErrorKind::Corruption, message));
         }
         Ok(())

@@ -30,7 +30,7 @@ pub(crate) struct Place {
     pub(crate) len: u64,
 }
 
-/// A record that is being put together.
+/// A record under construction.
 pub(crate) struct Record(Vec<u8>);
 
 impl Record {
@@ -92,7 +92,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// A new file, without records: the first one comes with the first sync.
+    /// Creates an empty file. The first sync writes its header record.
     pub(crate) fn create(path: &Path) -> Result<Self> {
         let file = File::options()
             .read(true)
@@ -120,14 +120,13 @@ impl Log {
 
     /// The end of the last complete record, and the state up to that point.
     ///
-    /// It is an error where the file was synced farther: what is not whole there is damage, and no
-    /// end that was never finished.
+    /// An invalid record within the synced length is corruption, not a torn write.
     pub(crate) fn contents(&self) -> Result<(u64, Index, Mark)> {
         let (mut end, mut index, mut mark) = (0, Index::new(), Mark::default());
-        // The first record says how far. Where it is not whole itself, the file is damaged.
+        // The first record holds the synced length. If it is invalid, the file is corrupt.
         let mut synced = u64::MAX;
         while let Some(record) = self.record(end)? {
-            mark = carry_out(&record, end, &mut index)?;
+            mark = apply_record(&record, end, &mut index)?;
             if end == 0 {
                 synced = mark.index;
             }
@@ -140,7 +139,7 @@ impl Log {
         Ok((end, index, mark))
     }
 
-    /// The record at `at`; none where there is no whole one.
+    /// The record at `at`; `None` if it is incomplete or its checksum is wrong.
     fn record(&self, at: u64) -> Result<Option<Vec<u8>>> {
         let room = self.file.metadata()?.len().saturating_sub(at);
         if room < HEAD as u64 {
@@ -172,10 +171,10 @@ impl Log {
         self.end
     }
 
-    /// Makes everything durable that was written, and notes that it is.
+    /// Syncs the file and records the synced length.
     pub(crate) fn sync(&self) -> Result<()> {
         self.file.sync_data()?;
-        // Not before: after a power loss the note could be there, and what it speaks of not.
+        // Only after the data: otherwise a power loss could keep the new length and lose the data.
         self.file.write_all_at(&synced_up_to(self.end), 0)?;
         Ok(self.file.sync_data()?)
     }
@@ -185,7 +184,7 @@ impl Log {
         room.resize(place.len as usize, 0);
         let read = self.file.read_exact_at(room, place.offset);
         read.map_err(|error| match error.kind() {
-            // It was there when its record was read or written.
+            // The file held this value when its record was read or written.
             std::io::ErrorKind::UnexpectedEof => Error::new(
                 ErrorKind::Corruption,
                 "the file ends before a value that was in it",
@@ -196,8 +195,8 @@ impl Log {
 }
 
 /// Applies a record that begins at `at`, and returns its mark.
-pub(crate) fn carry_out(record: &[u8], at: u64, index: &mut Index) -> Result<Mark> {
-    let mut rest = record.get(HEAD..).ok_or_else(senseless)?;
+pub(crate) fn apply_record(record: &[u8], at: u64, index: &mut Index) -> Result<Mark> {
+    let mut rest = record.get(HEAD..).ok_or_else(malformed)?;
     let mark = Mark {
         index: number(&mut rest)?,
         data: bytes(&mut rest)?.to_vec(),
@@ -219,33 +218,33 @@ pub(crate) fn carry_out(record: &[u8], at: u64, index: &mut Index) -> Result<Mar
                 index.append(&mut tail.split_off(value));
             }
             DELETE_RANGE => {}
-            _ => return Err(senseless()),
+            _ => return Err(malformed()),
         }
     }
     Ok(mark)
 }
 
 fn number(rest: &mut &[u8]) -> Result<u64> {
-    let (number, behind) = rest.split_first_chunk().ok_or_else(senseless)?;
+    let (number, behind) = rest.split_first_chunk().ok_or_else(malformed)?;
     *rest = behind;
     Ok(u64::from_le_bytes(*number))
 }
 
 fn bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8]> {
-    let len = usize::try_from(number(rest)?).map_err(|_| senseless())?;
-    let (bytes, behind) = rest.split_at_checked(len).ok_or_else(senseless)?;
+    let len = usize::try_from(number(rest)?).map_err(|_| malformed())?;
+    let (bytes, behind) = rest.split_at_checked(len).ok_or_else(malformed)?;
     *rest = behind;
     Ok(bytes)
 }
 
-fn senseless() -> Error {
+fn malformed() -> Error {
     Error::new(
         ErrorKind::Corruption,
         "a record with a valid checksum is malformed",
     )
 }
 
-/// Enough to tell a record that was torn or never came from a whole one.
+/// Strong enough to detect a torn or missing record.
 fn checksum(bytes: &[u8]) -> u64 {
     const PRIME: u64 = 0x9E37_79B9_7F4A_7C15;
     let mut sum = PRIME ^ bytes.len() as u64;

@@ -14,45 +14,45 @@ fn keeps_the_contract() {
     kvd_plugin_api::testkit::check::<Files>(&[]);
 }
 
-/// Nearly every sync writes the file anew.
+/// Nearly every sync rewrites the file.
 #[test]
 fn keeps_the_contract_with_short_files() {
     kvd_plugin_api::testkit::check::<Files>(&[("slack", "0")]);
 }
 
 #[test]
-fn keeps_its_promises_when_it_is_killed() {
-    let this = "keeps_its_promises_when_it_is_killed";
+fn recovers_after_a_kill() {
+    let this = "recovers_after_a_kill";
     kvd_plugin_api::testkit::crash::check::<Files>(this, 5, &[]);
 }
 
 #[test]
-fn keeps_its_promises_when_it_is_killed_with_short_files() {
-    let this = "keeps_its_promises_when_it_is_killed_with_short_files";
+fn recovers_after_a_kill_with_short_files() {
+    let this = "recovers_after_a_kill_with_short_files";
     kvd_plugin_api::testkit::crash::check::<Files>(this, 5, &[("slack", "0")]);
 }
 
 #[test]
-fn lost_power_takes_nothing_that_was_synced() {
-    let this = "lost_power_takes_nothing_that_was_synced";
+fn power_loss_keeps_synced_writes() {
+    let this = "power_loss_keeps_synced_writes";
     kvd_plugin_api::testkit::crash::check_power::<Files>(this, 5, &[]);
 }
 
 #[test]
-fn lost_power_takes_nothing_that_was_synced_with_short_files() {
-    let this = "lost_power_takes_nothing_that_was_synced_with_short_files";
+fn power_loss_keeps_synced_writes_with_short_files() {
+    let this = "power_loss_keeps_synced_writes_with_short_files";
     kvd_plugin_api::testkit::crash::check_power::<Files>(this, 5, &[("slack", "0")]);
 }
 
-/// The file that is current.
+/// The path of the current generation's file.
 fn current(dir: &Path) -> PathBuf {
     let is_current = |path: &PathBuf| path.to_string_lossy().contains("gen-");
     let mut entries = { fs::read_dir(dir).unwrap() }.map(|entry| entry.unwrap().path());
     entries.find(is_current).unwrap()
 }
 
-/// A directory whose file was synced after its second write, and has a third one; with what was
-/// synced of it, and all of it.
+/// A directory with two synced writes and an unsynced third, the file's contents at the sync, and
+/// its final contents.
 fn synced_in_part() -> (TempDir, Vec<u8>, Vec<u8>) {
     let dir = tempfile::tempdir().unwrap();
     let files: Files = fixture::open(dir.path(), &[]).unwrap();
@@ -68,7 +68,7 @@ fn synced_in_part() -> (TempDir, Vec<u8>, Vec<u8>) {
 }
 
 #[test]
-fn damage_before_the_last_sync_is_refused_and_nothing_is_cut_off() {
+fn damage_before_the_last_sync_is_refused_without_truncation() {
     let (dir, synced, whole) = synced_in_part();
     for at in 0..synced.len() {
         let mut flipped = whole.clone();
@@ -84,7 +84,7 @@ fn damage_before_the_last_sync_is_refused_and_nothing_is_cut_off() {
 }
 
 #[test]
-fn a_torn_end_behind_the_last_sync_is_cut_off() {
+fn torn_tail_after_the_last_sync_is_truncated() {
     let (dir, synced, whole) = synced_in_part();
     for at in synced.len()..whole.len() {
         let mut flipped = whole.clone();
@@ -99,9 +99,9 @@ fn a_torn_end_behind_the_last_sync_is_cut_off() {
     }
 }
 
-/// Its records have one mark, so nothing of it may be missing.
+/// All its records have the same mark, so none may be dropped.
 #[test]
-fn damage_in_a_file_that_was_written_anew_is_refused() {
+fn damage_in_a_rewritten_file_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let files: Files = fixture::open(dir.path(), &[]).unwrap();
     let value = vec![b'x'; 100_000];

@@ -17,15 +17,14 @@ use crate::error::from_lsm;
 use crate::read_points::ReadPoints;
 use crate::write_behind::{Following, WriteBehind};
 
-/// New tables are merged into the levels when there are this many runs of them, and they are not
-/// much smaller than what they are merged into. A busy node makes runs of some 17 MB: merging fewer
-/// of them writes the level below again for little.
+/// L0 is merged at this many runs, unless it is much smaller than its target level. A busy node's
+/// runs are about 17 MB: merging fewer would rewrite the target level for little gain.
 const RUNS_MIN: usize = 12;
-/// They are merged whatever their size at this many, because each is looked into by reads.
+/// L0 is merged at this many runs whatever its size, because reads check every run.
 const RUNS_MAX: usize = 16;
-/// Writes wait at this many.
+/// Writes stall at this many runs.
 const RUNS_TOO_MANY: usize = 24;
-/// Below the n-th part of the level they go to, merging would write that level again for little.
+/// L0 is not worth merging while it is smaller than its target level divided by this.
 const SHARE: u64 = 4;
 
 /// The size of a table. The first level has four of them, each further one ten times more.
@@ -123,7 +122,7 @@ impl Background {
         self.shared.written.follow()
     }
 
-    /// Why a thread has given up, if one has.
+    /// Returns the error of a failed background thread, if any.
     pub(crate) fn check(&self) -> Result<()> {
         self.shared.failure.get().cloned().map_or(Ok(()), Err)
     }
@@ -133,7 +132,7 @@ impl Background {
         self.shared.ask(|work| work.flush = true);
     }
 
-    /// There are new tables, which may be due to be merged.
+    /// Schedules a check for due merges, after new tables were added.
     pub(crate) fn merge_soon(&self) {
         self.shared.ask(|work| work.merge = true);
     }
@@ -155,7 +154,7 @@ impl Background {
         self.shared.flush()
     }
 
-    /// Moves tables that nothing overlaps down to the last level, which writes none again.
+    /// Moves non-overlapping tables to the last level without rewriting them.
     pub(crate) fn settle(&self) -> Result<()> {
         self.shared.merge_once()
     }
@@ -172,11 +171,11 @@ impl Background {
         self.check()
     }
 
-    /// Ends the threads, after what they are at.
+    /// Stops the threads once they finish their current job.
     pub(crate) fn stop(&self) {
         self.shared.ask(|work| work.stop = true);
         for thread in lock(&self.threads).drain(..) {
-            // Its panic was its failure.
+            // A panic has already been recorded as a failure.
             let _ = thread.join();
         }
     }
@@ -194,7 +193,7 @@ impl Shared {
         self.changed.notify_all();
     }
 
-    /// Does `job` whenever it was asked for, until the end or its failure.
+    /// Runs `job` on each request, until it fails or the thread is stopped.
     fn serve(&self, asked: fn(&mut Work) -> &mut bool, job: fn(&Self) -> Result<()>) {
         let mut work = lock(&self.work);
         loop {
@@ -214,9 +213,9 @@ impl Shared {
             work = lock(&self.work);
             let failed = done.is_err();
             if let Err(error) = done {
-                // The next write says the same, and then the host stops.
+                // The next write returns this error, and then the host stops.
                 log::warn!("{error}");
-                // The first failure is the one that counts.
+                // Keep the first failure.
                 let _ = self.failure.set(error);
             }
             self.changed.notify_all();
@@ -249,7 +248,7 @@ impl Shared {
             }
             let before = self.tree.current_version().id();
             self.merge_once()?;
-            // Writes may wait for it.
+            // Wake stalled writes.
             self.ask(|_| ());
             if self.tree.current_version().id() == before {
                 break;
@@ -265,10 +264,10 @@ impl Shared {
         self.tree.compact(strategy, oldest).map_err(from_lsm)
     }
 
-    /// Whether a merge is worth what it writes again.
+    /// Whether a merge is worth its write amplification.
     ///
-    /// The tree's own strategy merges whenever there are four new tables. With a sync every other
-    /// second these may be tiny, and the whole first level would be written again for each.
+    /// The tree's own strategy merges at every four new tables. With a sync every two seconds these
+    /// may be tiny, and each merge would rewrite the whole first level.
     fn is_merge_due(&self) -> bool {
         let version = self.tree.current_version();
         let new = version.l0();

@@ -5,14 +5,14 @@ use std::io;
 use kvd_plugin_api::{Error, ErrorKind};
 use lsm_tree::Error as Lsm;
 
-/// The host's error for one of the tree's.
+/// Converts an `lsm-tree` error.
 pub(crate) fn from_lsm(error: Lsm) -> Error {
     let kind = match &error {
         // The error for a truncated file.
         Lsm::Io(io) if io.kind() == io::ErrorKind::UnexpectedEof => ErrorKind::Corruption,
         Lsm::Io(io) => Error::from(io::Error::from(io.kind())).kind(),
         Lsm::InvalidVersion(_) => ErrorKind::Incompatible,
-        // All others are said of contents.
+        // All other errors are about the stored data.
         _ => ErrorKind::Corruption,
     };
     Error::new(kind, format!("fjall: {error}"))
@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_follow_what_the_host_must_decide() {
+    fn errors_map_to_the_hosts_kinds() {
         let kind = |error| from_lsm(error).kind();
         let io = |kind: io::ErrorKind| Lsm::Io(kind.into());
         assert_eq!(kind(io(io::ErrorKind::StorageFull)), ErrorKind::NoSpace);

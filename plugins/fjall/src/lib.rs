@@ -31,7 +31,7 @@ use crate::store::{LIMITS, Settings, State, Store};
 
 const FORMAT: &str = "kvd-fjall 1";
 
-/// With less the engine would do nothing but read blocks and merge tables.
+/// With less memory the engine would only read blocks and merge tables.
 const CACHE_BYTES_MIN: u64 = 1 << 20;
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
@@ -92,7 +92,7 @@ fn clean_up(writer: &Mutex<Option<Writer>>, current: &Current) {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // Before the directory's lock is given back; a view may keep the tree itself.
+        // Stop before the directory is unlocked; a view may keep the tree itself alive.
         self.store.stop();
     }
 }
@@ -187,7 +187,7 @@ impl Backend for FjallBackend {
             name: "cache_size",
             kind: OptionKind::Size,
             default: "64MiB",
-            help: "memory for blocks of tables, in bytes, beside the system's own file cache; at \
+            help: "memory for blocks of tables, in bytes, in addition to the OS page cache; at \
                    least 1MiB",
         },
         OptionSpec {
@@ -276,7 +276,7 @@ impl Backend for FjallBackend {
         let store = match installed {
             Ok(installed) => installed?,
             Err(error) => {
-                // Either tree may be current now, so nothing may be written to any.
+                // Either tree may be current now, so neither may be written to.
                 *slot = None;
                 return Err(error);
             }
@@ -342,7 +342,7 @@ impl Backend for FjallBackend {
     fn close(&self) -> Result<()> {
         let synced = self.sync();
         set_current(&self.current, None);
-        // With the threads and the lock; views may still hold the tree.
+        // Stops the threads and unlocks the directory; views may still hold the tree.
         drop(self.writer().take());
         synced.map(drop)
     }

@@ -17,7 +17,7 @@ pub(crate) struct ReadPoint {
 }
 
 impl ReadPoints {
-    /// Keeps what is readable at `at`, which is not below any that was kept before.
+    /// Pins the sequence number `at`, which must not be below any pinned earlier.
     pub(crate) fn keep(self: &Arc<Self>, at: SeqNo) -> ReadPoint {
         *self.lock().entry(at).or_default() += 1;
         ReadPoint {
@@ -37,7 +37,7 @@ impl ReadPoints {
 }
 
 impl ReadPoint {
-    /// The sequence number: writes below it are seen.
+    /// The sequence number; writes below it are visible.
     pub(crate) fn at(&self) -> SeqNo {
         self.at
     }
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_reader_counts() {
+    fn oldest_is_the_lowest_pinned_sequence_number() {
         let all = Arc::new(ReadPoints::default());
         assert_eq!(all.oldest(), 0);
         let first = all.keep(5);

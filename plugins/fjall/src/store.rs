@@ -24,13 +24,13 @@ use crate::background::{Background, TABLE_BYTES, merge_bytes_max};
 use crate::error::from_lsm;
 use crate::read_points::{ReadPoint, ReadPoints};
 
-/// The key of the mark: in front of all of the host's, which begin with 1 or 2.
+/// The mark's key. It sorts before the host's keys, which begin with 1 or 2.
 const MARK: &[u8] = &[0];
 
-/// The tree notes a key's length in 16 bits.
+/// The tree stores a key's length in 16 bits.
 const KEYS: LongKeys = LongKeys::new(u16::MAX as usize);
 
-/// The largest that were tried. The tree notes a value's length in 32 bits.
+/// The largest sizes tested. The tree stores a value's length in 32 bits.
 pub(crate) const LIMITS: Limits = Limits {
     key_bytes_max: 1 << 20,
     value_bytes_max: 512 << 20,
@@ -52,7 +52,7 @@ fn open_files() -> usize {
     limit.map_or(512, |limit| (limit / 8).clamp(8, 512) as usize)
 }
 
-/// How much of a feed's long keys is held in memory.
+/// The bytes of a feed's long-key entries that are buffered in memory.
 const LONG_BYTES: u64 = 16 << 20;
 
 /// How a tree is opened.
@@ -71,18 +71,18 @@ pub(crate) struct Store {
     cache: Arc<Cache>,
     dir: PathBuf,
     memory_bytes: u64,
-    /// Whether its directory goes with it: it was replaced, and views may still read it.
+    /// Whether to delete the directory on drop: it was replaced, but views may still read it.
     is_replaced: AtomicBool,
 }
 
 impl Store {
-    /// Opens the tree in `dir`, making it where there is none.
+    /// Opens or creates the tree in `dir`.
     pub(crate) fn open(dir: &Path, settings: Settings) -> Result<Store> {
         check_manifest(dir)?;
         let seqno = SequenceNumberCounter::default();
         let cache = Arc::new(Cache::with_capacity_bytes(settings.cache_bytes));
         let compression = if settings.is_compressed {
-            // What is new is merged again soon.
+            // The upper levels stay uncompressed, since they are soon merged again.
             CompressionPolicy::new([
                 CompressionType::None,
                 CompressionType::None,
@@ -124,7 +124,7 @@ impl Store {
         self.background.tree()
     }
 
-    /// The state as it is now, with the mark that is stored; no write may be under way.
+    /// The current state, with its stored mark. No write may be in progress.
     pub(crate) fn read(self: &Arc<Self>) -> Result<State> {
         let mut state = self.read_at(Mark::default());
         let mut mark = None;
@@ -139,7 +139,7 @@ impl Store {
         Ok(state)
     }
 
-    /// As [`read`](Self::read), where the mark is known.
+    /// As [`read`](Self::read), with a known mark.
     pub(crate) fn read_at(self: &Arc<Self>, mark: Mark) -> State {
         State {
             read_point: self.read_points.keep(self.seqno.get()),
@@ -179,8 +179,8 @@ impl Store {
         Ok(())
     }
 
-    /// Writes a batch and its mark as tables, which come into force together, if its keys are in order
-    /// and none is too long for the tree; says whether it did.
+    /// Ingests a batch and its mark atomically as tables, if its keys are sorted and fit the tree's
+    /// key limit. Returns whether it did.
     fn write_tables(&self, batch: &[Op<'_>], mark: Option<&Mark>) -> Result<bool> {
         let keys = batch.iter().map(|op| match *op {
             Op::Put(key, _) | Op::Delete(key) => Some(key),
@@ -188,7 +188,7 @@ impl Store {
         });
         let longest = keys.clone().flatten().max_by_key(|key| key.len());
         let fits = longest.and_then(|key| KEYS.short(key)).is_some();
-        // None is less than any key.
+        // A range delete has no key, and rules out ingestion.
         if !fits || keys.clone().any(|key| key.is_none()) || !keys.is_sorted_by(|a, b| a < b) {
             return Ok(false);
         }
@@ -230,7 +230,7 @@ impl Store {
         self.background.wait_for_merges()
     }
 
-    /// Makes all that was written a table, durably.
+    /// Durably flushes all writes to tables.
     pub(crate) fn sync(&self) -> Result<()> {
         self.background.check()?;
         self.tree().rotate_memtable();
@@ -309,7 +309,7 @@ impl Store {
         result
     }
 
-    /// Tries again a merge that did not fit on the disk.
+    /// Retries a merge that did not fit on the disk.
     pub(crate) fn retry_deferred_merge(&self) {
         self.background.retry_deferred_merge();
     }
@@ -318,10 +318,10 @@ impl Store {
         &self.dir
     }
 
-    /// Reads every table, and compares it with the checksum that the manifest has of it.
+    /// Compares every table with its checksum in the manifest.
     pub(crate) fn verify(&self) -> Result<()> {
         check_manifest(&self.dir)?;
-        // A version keeps its tables, whatever is merged meanwhile.
+        // Holding a version keeps its tables from being deleted by merges.
         let version = self.tree().current_version();
         for table in version.iter_tables() {
             if checksum(&table.path)? != table.checksum().into_u128() {
@@ -333,12 +333,12 @@ impl Store {
         Ok(())
     }
 
-    /// Ends its threads: from here on nothing of it writes.
+    /// Stops the background threads, so that nothing writes to the directory any more.
     pub(crate) fn stop(&self) {
         self.background.stop();
     }
 
-    /// The directory is removed with the last of its readers.
+    /// Marks the store as replaced: its directory is removed when its last reader is dropped.
     pub(crate) fn was_replaced(&self) {
         self.stop();
         self.is_replaced.store(true, Ordering::Release);
@@ -355,7 +355,7 @@ impl Store {
         (tree.disk_space() + merge_bytes_max(tree)).saturating_sub(self.disk_bytes())
     }
 
-    /// How many tables each level has, from the newest.
+    /// The table count of each level, starting with L0.
     pub(crate) fn tables(&self) -> Vec<usize> {
         let version = self.tree().current_version();
         { version.iter_levels() }
@@ -363,12 +363,12 @@ impl Store {
             .collect()
     }
 
-    /// Memory that holds what is not yet in a table.
+    /// The bytes in memtables.
     pub(crate) fn memory_used_bytes(&self) -> u64 {
         self.tree().version_memtable_size_sum()
     }
 
-    /// Memory that the cache holds.
+    /// The bytes in the block cache.
     pub(crate) fn cache_used_bytes(&self) -> u64 {
         self.cache.size()
     }
@@ -378,7 +378,7 @@ impl Drop for Store {
     fn drop(&mut self) {
         self.background.stop();
         if self.is_replaced.load(Ordering::Acquire) {
-            // The next opening of the engine removes what is left.
+            // If this fails, the next open removes the rest.
             let _ = fs::remove_dir_all(&self.dir);
         }
     }
@@ -486,8 +486,8 @@ fn scan(
     Ok(())
 }
 
-/// The file `current` names the active manifest and has its checksum, which the tree itself
-/// does not compare.
+/// Verifies the active manifest against the checksum in the file `current`, which the tree itself
+/// does not do.
 fn check_manifest(dir: &Path) -> Result<()> {
     let damaged = |what: &str| {
         let message = format!("fjall: {}: {what}", dir.display());

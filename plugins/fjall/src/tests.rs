@@ -46,17 +46,13 @@ fn killed_process_loses_nothing_that_was_synced() {
 }
 
 #[test]
-fn lost_power_takes_nothing_that_was_synced() {
+fn power_loss_keeps_synced_writes() {
     let options = &[("cache_size", "4MiB"), ("memtable_size", "1MiB")];
-    crash::check_power::<FjallBackend>(
-        "tests::lost_power_takes_nothing_that_was_synced",
-        4,
-        options,
-    );
+    crash::check_power::<FjallBackend>("tests::power_loss_keeps_synced_writes", 4, options);
 }
 
 #[test]
-fn only_what_was_synced_survives_a_lost_process() {
+fn only_synced_writes_survive_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let copy = tempfile::tempdir().unwrap();
     let backend = open_with(dir.path(), 64 << 20).unwrap();
@@ -70,10 +66,10 @@ fn only_what_was_synced_survives_a_lost_process() {
 }
 
 #[test]
-fn memory_becomes_tables_as_whole_batches() {
+fn memtable_flushes_contain_only_whole_batches() {
     let dir = tempfile::tempdir().unwrap();
     let mut at = 0;
-    // Whether the worker comes to a table before the engine goes is chance; it does in some round.
+    // A flush may or may not finish before the engine is dropped, so repeat until some have.
     for round in 1..=2000 {
         if round > 20 && at > 20 {
             break;
@@ -160,7 +156,7 @@ fn view_outlives_writes_merges_and_replacement() {
 }
 
 #[test]
-fn a_replacement_that_fails_leaves_what_older_views_read() {
+fn failed_replace_leaves_older_views_readable() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     backend.write(&[Op::Put(b"a", b"old")], &mark(1)).unwrap();
@@ -177,9 +173,9 @@ fn a_replacement_that_fails_leaves_what_older_views_read() {
     assert_eq!(backend.sync().unwrap(), mark(4));
 }
 
-/// Tables come into force while batches are being written, and neither shows.
+/// Tables are installed while batches are being written; readers must notice neither.
 #[test]
-fn readers_meet_whole_batches_while_tables_are_made_and_merged() {
+fn readers_see_whole_batches_during_flushes_and_merges() {
     const KEYS: u16 = 300;
     let dir = tempfile::tempdir().unwrap();
     let backend = open_with(dir.path(), 1 << 13).unwrap();
@@ -241,7 +237,7 @@ fn large_batches_wait_for_merges_without_any_sync() {
     let backend = open(dir.path()).unwrap();
     let keys: Vec<_> = (0..100_000_u64).map(u64::to_be_bytes).collect();
     let all: Vec<Op<'_>> = keys.iter().map(|key| Op::Put(key, b"value")).collect();
-    // Merging is slow work with all of them below.
+    // A large bottom level makes merges slow.
     backend.write(&all, &mark(1)).unwrap();
     backend.compact().unwrap();
     let some: Vec<Op<'_>> = all.into_iter().step_by(100_000 / TABLE_FROM).collect();
@@ -254,7 +250,7 @@ fn large_batches_wait_for_merges_without_any_sync() {
 }
 
 #[test]
-fn replaced_contents_lie_in_the_last_level() {
+fn replace_puts_the_contents_in_the_last_level() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     let entries = Model::at(200).entries.into_iter();
@@ -266,7 +262,7 @@ fn replaced_contents_lie_in_the_last_level() {
 }
 
 #[test]
-fn keys_longer_than_the_trees_own_are_kept_in_order() {
+fn keys_above_the_trees_limit_are_kept_in_order() {
     let long = |last: u8| [&[b'k'; 70_000][..], &[last]].concat();
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
@@ -309,7 +305,7 @@ fn foreign_directory_is_incompatible() {
 }
 
 #[test]
-fn damaged_table_is_found_by_verify_and_by_who_reads_it() {
+fn damaged_table_is_found_by_verify_and_by_reads() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     let value = [b'v'; 10_000];
@@ -379,9 +375,9 @@ fn options_are_checked_when_opening() {
     fixture::options_are_checked::<FjallBackend>(right, wrong);
 }
 
-/// A large batch goes another way than a small one; what they leave is one and the same.
+/// Large batches are ingested as tables and small ones go to the memtable, with the same result.
 #[test]
-fn batches_of_any_size_follow_each_other() {
+fn mixed_small_and_large_batches_match_a_model() {
     let dir = tempfile::tempdir().unwrap();
     let mut backend = open(dir.path()).unwrap();
     let mut model = BTreeMap::new();

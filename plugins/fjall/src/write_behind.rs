@@ -14,7 +14,7 @@ use std::time::{Duration, SystemTime};
 
 use kvd_plugin_api::write_out_pieces;
 
-/// Where the tree has its tables, in its own directory.
+/// The tree's subdirectory for tables.
 const TABLES: &str = "tables";
 
 /// This many bytes are written at a time.
@@ -29,7 +29,7 @@ const PERIOD: Duration = Duration::from_millis(10);
 /// A table that has not grown for this many polls is complete.
 const COMPLETE_AFTER: u32 = 100;
 
-/// The thread, which sleeps while no table is made.
+/// The writeback thread, which sleeps while no table is being written.
 pub(crate) struct WriteBehind {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
@@ -43,7 +43,7 @@ struct Shared {
 
 #[derive(Default)]
 struct Work {
-    /// This many threads make tables.
+    /// The number of threads that are writing tables.
     makers: usize,
     stop: bool,
 }
@@ -72,7 +72,7 @@ impl Shared {
 }
 
 impl WriteBehind {
-    /// Starts to follow the tables of the tree in `dir`, of which none is being made.
+    /// Starts watching the tables of the tree in `dir`. No table may be in progress.
     #[expect(
         clippy::disallowed_methods,
         reason = "it lives as long as the tree, and a plugin owns its threads"
@@ -90,7 +90,7 @@ impl WriteBehind {
         })
     }
 
-    /// Writes out what grows until this is dropped.
+    /// Writes back growing tables until the guard is dropped.
     pub(crate) fn follow(&self) -> Following<'_> {
         self.shared.lock().makers += 1;
         self.shared.changed.notify_all();
@@ -109,7 +109,7 @@ impl Drop for WriteBehind {
     }
 }
 
-/// Tables are made while this lives.
+/// A guard that is held while tables are being written.
 pub(crate) struct Following<'a>(&'a Shared);
 
 impl Drop for Following<'_> {
@@ -121,7 +121,7 @@ impl Drop for Following<'_> {
 /// The tracked state of the tree's folder.
 struct Tables {
     dir: PathBuf,
-    /// When it had changed as it was listed, and what was there.
+    /// The folder's modification time and file names at the last listing.
     changed: Option<SystemTime>,
     known: HashSet<OsString>,
     growing: Vec<Growing>,
@@ -129,7 +129,7 @@ struct Tables {
 
 struct Growing {
     file: File,
-    /// This many bytes are written out, in whole pieces.
+    /// The bytes written back so far, in whole pieces.
     done: u64,
     /// The number of polls that found no new data.
     rested: u32,
@@ -145,7 +145,7 @@ impl Tables {
         }
     }
 
-    /// Finds the tables that are new.
+    /// Finds new tables.
     fn look(&mut self) -> io::Result<()> {
         let changed = fs::metadata(&self.dir)?.modified()?;
         if self.changed == Some(changed) {
@@ -176,7 +176,7 @@ impl Tables {
 }
 
 impl Growing {
-    /// Writes out what has come.
+    /// Writes back the newly appended data.
     fn write_out(&mut self) -> io::Result<()> {
         let end = self.file.metadata()?.len() / PIECE * PIECE;
         if end <= self.done {
@@ -202,7 +202,7 @@ mod tests {
         let mut tables = Tables::new(temp.path().to_owned());
         tables.look().unwrap();
         tables.growing.clear();
-        // The folder's time may be as coarse as the system's clock.
+        // The folder's modification time may be too coarse to change at once.
         while tables.growing.is_empty() {
             let new = tempfile::NamedTempFile::new_in(temp.path()).unwrap();
             new.as_file().set_len(PIECE * 5 / 2).unwrap();

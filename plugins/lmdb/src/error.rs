@@ -5,7 +5,7 @@ use std::io;
 use heed::MdbError;
 use kvd_plugin_api::{Error, ErrorKind};
 
-/// The host's error for one of LMDB's.
+/// Converts an LMDB error.
 pub(crate) fn from_lmdb(error: heed::Error) -> Error {
     let kind = match &error {
         heed::Error::Io(io) => io_kind(io),
@@ -18,7 +18,7 @@ pub(crate) fn from_lmdb(error: heed::Error) -> Error {
         heed::Error::Mdb(
             MdbError::Corrupted | MdbError::PageNotFound | MdbError::Panic | MdbError::Invalid,
         ) => ErrorKind::Corruption,
-        // A view of an engine that was closed still holds it.
+        // A view of a closed engine still holds the environment.
         heed::Error::EnvAlreadyOpened => ErrorKind::Locked,
         _ => ErrorKind::Other,
     };
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_follow_what_the_host_must_decide() {
+    fn errors_map_to_the_hosts_kinds() {
         let kind = |error: MdbError| from_lmdb(heed::Error::Mdb(error)).kind();
         assert_eq!(kind(MdbError::Other(28)), ErrorKind::NoSpace);
         assert_eq!(kind(MdbError::Other(5)), ErrorKind::Io);

@@ -21,7 +21,7 @@ use crate::store::{LIMITS, State, Store};
 const FORMAT: &str = "kvd-lmdb 1";
 
 const MAP_BYTES_MIN: u64 = 1 << 20;
-/// LMDB asks for whole pages of the system; this is a multiple of every size in use.
+/// LMDB needs a multiple of the OS page size; this is a multiple of every page size in use.
 const MAP_BYTES_STEP: u64 = 64 << 10;
 
 /// The engine.
@@ -104,7 +104,7 @@ impl LmdbBackend {
         let store = match writer.generations.install(|path| build(current, path)) {
             Ok(installed) => Arc::new(installed?),
             Err(error) => {
-                // Either environment may be current now, so nothing may be written to any.
+                // Either environment may be current now, so neither may be written to.
                 *slot = None;
                 return Err(error);
             }
@@ -113,7 +113,7 @@ impl LmdbBackend {
         writer.mark = mark.clone();
         writer.is_dirty = false;
         self.publish(Some(store));
-        // Views of the old file keep it open, and its space is given back with the last of them.
+        // Views keep the old file open; its space is freed when the last one is dropped.
         writer.generations.remove_stale()
     }
 }
@@ -132,8 +132,7 @@ impl Backend for LmdbBackend {
         name: "map_size",
         kind: OptionKind::Size,
         default: "256GiB",
-        help: "how large the file may become, in bytes: address space that is reserved, and no \
-               memory; at least 1MiB",
+        help: "maximum file size, in bytes; reserves address space, not memory; at least 1MiB",
     }];
     type View = LmdbView;
 

@@ -16,20 +16,20 @@ use kvd_plugin_api::{
 
 use crate::error::from_lmdb;
 
-/// The key of the mark: in front of all of the host's, which begin with 1 or 2.
+/// The mark's key. It sorts before the host's keys, which begin with 1 or 2.
 const MARK: &[u8] = &[0];
 
-/// LMDB's own keys end here.
+/// LMDB's keys have at most 511 bytes.
 const KEYS: LongKeys = LongKeys::new(511);
 
-/// The largest that were tried. LMDB notes a value's length in 32 bits.
+/// The largest sizes tested. LMDB stores a value's length in 32 bits.
 pub(crate) const LIMITS: Limits = Limits {
     key_bytes_max: 128 << 10,
     value_bytes_max: 512 << 20,
     batch_bytes_max: u64::MAX,
 };
 
-/// How many states may be read at the same time.
+/// The maximum number of concurrent read transactions.
 const READERS_MAX: u32 = 4096;
 
 /// How much of a feed goes into one transaction.
@@ -45,7 +45,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Makes an environment in `dir`, where nothing lies, with the default mark.
+    /// Creates an environment with the default mark at `dir`, which must not exist.
     pub(crate) fn create(dir: &Path, map_bytes: usize) -> Result<Store> {
         fs::create_dir(dir)?;
         let store = Store::open(dir, map_bytes)?;
@@ -60,10 +60,10 @@ impl Store {
         options.map_size(map_bytes).max_readers(READERS_MAX);
         #[expect(
             unsafe_code,
-            reason = "what LMDB maps and which flags it is given matters"
+            reason = "mapping the file and setting flags are unsafe in heed"
         )]
         // SAFETY: the directory is locked by this engine, so nothing else changes the mapped file;
-        // the flag leaves the file whole at every moment, see `write`.
+        // the flag keeps the file consistent at every moment, see `write`.
         let env = unsafe {
             options.flags(EnvFlags::NO_META_SYNC);
             options.open(dir)
@@ -77,7 +77,7 @@ impl Store {
         Ok(Store { env, db })
     }
 
-    /// A read of its own.
+    /// Begins a read transaction.
     pub(crate) fn begin(&self) -> Result<RoTxn<'_, WithoutTls>> {
         self.env.read_txn().map_err(from_lmdb)
     }
@@ -87,7 +87,7 @@ impl Store {
         Reading { db: self.db, txn }
     }
 
-    /// The state as it is now.
+    /// A snapshot of the current state.
     pub(crate) fn state(&self) -> Result<State> {
         let txn = self.env.clone().static_read_txn().map_err(from_lmdb)?;
         let mark = self.read(&txn).mark()?;
@@ -98,13 +98,12 @@ impl Store {
         })
     }
 
-    /// Applies `batch` in one transaction, with `mark` where one is given.
+    /// Applies `batch`, and `mark` if given, in one transaction.
     ///
-    /// LMDB syncs the pages of a transaction before it writes the page that makes them the current
-    /// ones; only that page itself is left to the next sync. A power loss undoes the last
-    /// transaction as a whole, and no other, because the pages that the one before needs are not
-    /// used again before the next has begun, with its own sync first. (Without any sync, as LMDB
-    /// offers too, the file could be damaged.)
+    /// LMDB syncs a transaction's data pages before it writes the meta page; only the meta page
+    /// waits for the next sync. A power loss can undo only the last transaction, as a whole: the
+    /// previous one's pages are not reused until the next transaction, which syncs first. LMDB's
+    /// mode without any sync could corrupt the file.
     pub(crate) fn write(&self, batch: &[Op<'_>], mark: Option<&Mark>) -> Result<()> {
         let mut writing = Writing {
             db: self.db,
@@ -128,7 +127,7 @@ impl Store {
         self.env.force_sync().map_err(from_lmdb)
     }
 
-    /// Makes a new environment durable, with its name.
+    /// Syncs a new environment and its directory.
     fn sync_new(&self, dir: &Path) -> Result<()> {
         self.sync()?;
         File::open(dir)?.sync_all()?;
@@ -162,7 +161,7 @@ impl Store {
         self.sync()
     }
 
-    /// Writes what is in use to a new environment in `dir`, without gaps; durable on return.
+    /// Writes a compacted copy to a new environment in `dir`; durable on return.
     pub(crate) fn copy_to(&self, dir: &Path) -> Result<()> {
         fs::create_dir(dir)?;
         let copy = self
@@ -178,7 +177,7 @@ impl Store {
         self.env.real_disk_size().map_err(from_lmdb)
     }
 
-    /// How much of it is in use.
+    /// The bytes of the file that are in use.
     pub(crate) fn used_bytes(&self) -> Result<u64> {
         self.env.non_free_pages_size().map_err(from_lmdb)
     }
@@ -205,12 +204,12 @@ impl Reading<'_> {
         )
     }
 
-    /// As the backend's.
+    /// As `Backend::get`.
     pub(crate) fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         KEYS.get(self, key, out)
     }
 
-    /// As the backend's.
+    /// As `Backend::scan`.
     pub(crate) fn scan(
         &self,
         range: Range<'_>,

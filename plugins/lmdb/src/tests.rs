@@ -25,13 +25,9 @@ fn killed_process_loses_nothing_that_was_synced() {
 }
 
 #[test]
-fn lost_power_takes_nothing_that_was_synced() {
+fn power_loss_keeps_synced_writes() {
     let options = &[("map_size", "1GiB")];
-    crash::check_power::<LmdbBackend>(
-        "tests::lost_power_takes_nothing_that_was_synced",
-        8,
-        options,
-    );
+    crash::check_power::<LmdbBackend>("tests::power_loss_keeps_synced_writes", 8, options);
 }
 
 #[test]
@@ -64,7 +60,7 @@ fn view_outlives_writes_compaction_and_replacement() {
 }
 
 #[test]
-fn compaction_gives_space_back() {
+fn compaction_frees_disk_space() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     let size = || -> u64 {
@@ -81,7 +77,7 @@ fn compaction_gives_space_back() {
 }
 
 #[test]
-fn keys_longer_than_lmdbs_own_are_kept_in_order() {
+fn keys_above_lmdbs_limit_are_kept_in_order() {
     let long = |length: usize, last: u8| [&vec![b'k'; length][..], &[last]].concat();
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();

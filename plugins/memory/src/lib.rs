@@ -1,8 +1,7 @@
-//! A volatile engine: everything in memory, nothing after the process has ended.
+//! A volatile engine that keeps everything in memory.
 //!
-//! It is the example of a plugin, and the proof that kvd needs nothing from an engine but what the
-//! contract says: under it a cluster still survives the loss of every process at once, because the
-//! host keeps its own durable snapshot.
+//! It is an example plugin, and shows that kvd needs only the contract from an engine: a cluster on
+//! it survives the loss of every process at once, because the host keeps its own durable snapshot.
 
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
@@ -19,8 +18,7 @@ kvd_plugin_api::export_backend!(Memory);
 impl Backend for Memory {
     const NAME: &'static str = "memory";
     const VERSION: &'static str = env!("CARGO_PKG_VERSION");
-    const ABOUT: &'static str =
-        "an example: all in memory, and nothing after the process has ended";
+    const ABOUT: &'static str = "an example: all in memory, with nothing on disk";
     const CAPS: Caps = Caps::VIEW.with(Caps::FAST_READ);
     type View = Contents;
 
@@ -64,8 +62,7 @@ impl Backend for Memory {
 impl Memory {
     /// The current contents; writes block until the guard is dropped.
     ///
-    /// A read holds it instead of taking a clone of its own: that would make the next write copy
-    /// everything.
+    /// Reads hold the guard instead of cloning, which would make the next write copy shared data.
     fn contents(&self) -> RwLockReadGuard<'_, Contents> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,4 +1,4 @@
-//! A host and a library that know each other only through the file.
+//! Tests of the host against the built library, loaded from its file.
 
 use std::ffi::OsStr;
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use kvd_plugin_api::host::{Engine, EngineView, Places, Plugin, read_manifest, resolve};
 use kvd_plugin_api::{Caps, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, Range, Result};
 
-/// The library that cargo built for this test: it lies beside the test's own binary.
+/// The library that cargo built for this test, next to the test binary.
 fn library() -> PathBuf {
     let exe = std::env::current_exe().unwrap();
     let name = format!(
@@ -94,7 +94,7 @@ fn all_of(view: &EngineView) -> String {
 }
 
 #[test]
-fn a_library_says_what_it_is_before_it_is_opened() {
+fn library_describes_itself_before_it_is_opened() {
     let path = library();
     let manifest = read_manifest(&path).unwrap();
     assert_eq!(
@@ -157,7 +157,7 @@ fn an_engine_from_a_library_reads_what_was_written() {
     assert_eq!(some("b", None, true, 9), "d=4 b=");
     assert_eq!(some("", None, true, 1), "d=4");
     assert_eq!(some("d", Some("a"), false, 9), "");
-    // It is volatile, and says so.
+    // A volatile engine returns the default mark.
     assert_eq!(engine.sync().unwrap(), Mark::default());
     engine.verify().unwrap();
     assert_eq!(engine.compact().unwrap_err().kind(), ErrorKind::Unsupported);
@@ -183,7 +183,7 @@ fn a_view_outlives_writes_and_its_engine() {
     assert_eq!(value, "1");
 }
 
-/// Hands out some entries, and then ends or fails.
+/// Yields some entries, then ends or fails.
 struct Entries(Vec<(&'static str, &'static str)>, Option<Error>);
 
 impl Feed for Entries {
@@ -198,7 +198,7 @@ impl Feed for Entries {
 }
 
 #[test]
-fn a_replacement_takes_the_place_of_everything_or_of_nothing() {
+fn replace_is_all_or_nothing() {
     let (_dir, engine) = open();
     engine.write(&[Op::Put(b"old", b"1")], &mark(1)).unwrap();
     let view = engine.view().unwrap();
@@ -224,7 +224,7 @@ fn a_replacement_takes_the_place_of_everything_or_of_nothing() {
 }
 
 #[test]
-fn a_panic_in_a_callback_goes_on_in_the_host_and_the_engine_still_works() {
+fn callback_panic_resumes_in_the_host_and_the_engine_still_works() {
     struct Broken;
     impl Feed for Broken {
         fn next(&mut self, _out: &mut dyn FnMut(&[u8], &[u8])) -> Result<bool> {
@@ -300,7 +300,7 @@ fn unknown_options_are_refused_by_name() {
 }
 
 #[test]
-fn two_files_are_two_libraries() {
+fn two_library_files_load_independently() {
     let dir = tempfile::tempdir().unwrap();
     let copy = dir.path().join("libkvd_copy.so");
     std::fs::copy(library(), &copy).unwrap();
@@ -332,7 +332,7 @@ fn a_library_is_found_by_its_name_in_a_folder_of_plugins() {
 }
 
 #[test]
-fn a_library_that_is_no_plugin_is_refused() {
+fn library_that_is_not_a_plugin_is_refused() {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap();
     let is_libc = |path: &&Path| {
         let name = path.file_name().and_then(OsStr::to_str);
@@ -351,7 +351,7 @@ fn a_library_that_is_no_plugin_is_refused() {
 }
 
 #[test]
-fn a_file_that_is_no_library_is_refused() {
+fn file_that_is_not_a_library_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("libkvd_text.so");
     for bytes in [
@@ -362,7 +362,7 @@ fn a_file_that_is_no_library_is_refused() {
         std::fs::write(&path, bytes).unwrap();
         let (message, _) = refusal(&path);
         assert!(message.starts_with("not a shared library ("), "{message}");
-        // It says what the system said, not only that it said something.
+        // The message has the system's reason, not libloading's generic text.
         assert!(!message.contains("dlopen failed"), "{message}");
     }
     let (message, _) = refusal(dir.path());
@@ -370,7 +370,7 @@ fn a_file_that_is_no_library_is_refused() {
 }
 
 #[test]
-fn a_library_that_is_half_copied_is_refused_and_does_not_kill_the_host() {
+fn truncated_library_is_refused_without_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("libkvd_half.so");
     let whole = std::fs::read(library()).unwrap();
@@ -386,14 +386,14 @@ fn a_library_that_is_half_copied_is_refused_and_does_not_kill_the_host() {
 }
 
 #[test]
-fn a_file_that_is_not_there_is_refused() {
+fn missing_file_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (message, _) = refusal(&dir.path().join("libkvd_none.so"));
     assert!(message.contains("No such file"), "{message}");
 }
 
 #[test]
-fn a_file_that_anyone_may_write_to_is_refused() {
+fn world_writable_file_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("libkvd_open.so");
     std::fs::copy(library(), &path).unwrap();
@@ -405,7 +405,7 @@ fn a_file_that_anyone_may_write_to_is_refused() {
     assert_eq!(message, "anyone may write to the file");
     let real = std::fs::canonicalize(&path).unwrap();
     assert_eq!(hint, Some(format!("chmod o-w {}", real.display())));
-    // A link to it is no way around.
+    // A symbolic link to it is refused too.
     let link = dir.path().join("link.so");
     std::os::unix::fs::symlink(&path, &link).unwrap();
     assert_eq!(refusal(&link).0, message);

@@ -14,11 +14,11 @@ use crate::error::from_redb;
 use crate::pacer::Pacer;
 use crate::write_behind::{Backlog, WriteBehind};
 
-/// redb's own access to a file, but for its syncs.
+/// Wraps redb's `FileBackend` and changes how it syncs.
 #[derive(Debug)]
 pub(crate) struct DataFile {
     inner: FileBackend,
-    /// The same file.
+    /// Another handle to the same file.
     file: File,
     behind: WriteBehind,
     pacer: Arc<Pacer>,
@@ -30,10 +30,10 @@ impl DataFile {
         Self::with(OpenOptions::new().create(true).truncate(false), path, pacer)
     }
 
-    /// The file at `path`, which redb has written before.
+    /// Opens an existing redb file.
     pub(crate) fn open(path: &Path, pacer: &Arc<Pacer>) -> Result<Self> {
         let file = Self::with(&mut OpenOptions::new(), path, pacer)?;
-        // redb would take it for a new one.
+        // redb would treat an empty file as a new database.
         match file.len().map_err(from_redb)? {
             0 => Err(Error::new(ErrorKind::Corruption, "redb: the file is empty")),
             _ => Ok(file),

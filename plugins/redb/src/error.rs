@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind as IoErrorKind};
 use kvd_plugin_api::{Error, ErrorKind};
 use redb::Error as Redb;
 
-/// The host's error for one of redb's.
+/// Converts a redb error.
 pub(crate) fn from_redb(error: impl Into<Redb>) -> Error {
     let error = error.into();
     let kind = match &error {
@@ -17,7 +17,7 @@ pub(crate) fn from_redb(error: impl Into<Redb>) -> Error {
         | Redb::TableIsMultimap(_)
         | Redb::TableIsNotMultimap(_)
         | Redb::TypeDefinitionChanged { .. } => ErrorKind::Incompatible,
-        // The tables are made with the file, in one transaction.
+        // The tables are created with the file, so a file without them is foreign.
         Redb::TableDoesNotExist(_) => ErrorKind::Incompatible,
         Redb::ValueTooLarge(_) => ErrorKind::TooLarge,
         Redb::PreviousIo => ErrorKind::Io,
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn full_disk_is_told_from_other_failures() {
+    fn full_disk_is_distinguished_from_other_io_errors() {
         let full = redb::StorageError::Io(io::ErrorKind::StorageFull.into());
         assert_eq!(from_redb(full).kind(), ErrorKind::NoSpace);
         let full = redb::StorageError::Io(io::Error::from_raw_os_error(28));
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_follow_what_the_host_must_decide() {
+    fn errors_map_to_the_hosts_kinds() {
         let kind = |error: redb::DatabaseError| from_redb(error).kind();
         assert_eq!(
             kind(redb::DatabaseError::DatabaseAlreadyOpen),

@@ -1,9 +1,9 @@
 //! kvd's default storage engine: redb, a copy-on-write B-tree in one file.
 //!
-//! `write` is a redb transaction that is not made durable; `sync` is a durable, empty one, which
-//! takes all before it along. A crash rolls back to the last `sync`, as a whole. Reads use a
-//! table handle that is replaced after each write, so that a read opens no transaction, and a
-//! view is a clone of that handle.
+//! `write` is a non-durable redb transaction; `sync` is an empty durable one, which makes all
+//! earlier ones durable. A crash rolls back to the last `sync`. Reads use a table handle that is
+//! replaced after each write, so that a read opens no transaction, and a view is a clone of that
+//! handle.
 
 mod data_file;
 mod error;
@@ -27,12 +27,12 @@ use crate::store::{LIMITS, State, Store};
 
 const FORMAT: &str = "kvd-redb 1";
 
-/// Below this redb reads pages from the file again and again.
+/// With a smaller cache redb keeps rereading pages from the file.
 const CACHE_BYTES_MIN: u64 = 1 << 20;
 
-/// redb trusts what it finds, also after a crash, and gives out what a damaged page says. So a file
-/// is checked when it is opened, up to a size that delays a start by a quarter of a second at most:
-/// the check takes some 30 ms, and a disk that reads 300 MB a second has the file in 220.
+/// redb trusts its file, even after a crash, and returns data from damaged pages. Files up to this
+/// size are therefore checked on open, which delays a start by at most 250 ms: about 30 ms for the
+/// check, and 220 ms to read the file at 300 MB/s.
 const CHECKED_MAX: &str = "64MiB";
 
 const CHECK_ON_OPEN: OptionSpec = OptionSpec {
@@ -43,8 +43,7 @@ const CHECK_ON_OPEN: OptionSpec = OptionSpec {
            size in bytes up to which a file is checked",
 };
 
-/// How often `verify` looks whether the reads that were under way have ended, and how long it
-/// waits in between: about a second in all.
+/// How `verify` polls for running reads to finish: about a second in total.
 const QUIET_TRIES: u32 = 1000;
 const QUIET_PAUSE: Duration = Duration::from_millis(1);
 
@@ -56,7 +55,7 @@ const COPIED_BYTES_PER_KEY: u64 = 8 << 10;
 /// The engine.
 pub struct RedbBackend {
     settings: Settings,
-    /// `None` after `close`, and after a failure that left open which file is current.
+    /// `None` after `close`, and after a failure that leaves it unknown which file is current.
     writer: Mutex<Option<Writer>>,
     /// The state visible to reads; `None` after `close`.
     current: RwLock<Option<Arc<State>>>,
@@ -65,7 +64,7 @@ pub struct RedbBackend {
 #[derive(Clone, Copy)]
 struct Settings {
     cache_bytes: usize,
-    /// The longest file that is checked when it is opened.
+    /// The largest file that is checked on open.
     checked_bytes_max: u64,
 }
 
@@ -135,7 +134,7 @@ impl RedbBackend {
         let (store, state) = match installed {
             Ok(installed) => installed?,
             Err(error) => {
-                // Either file may be current now, so nothing may be written to any.
+                // Either file may be current now, so neither may be written to.
                 *slot = None;
                 return Err(error);
             }
@@ -144,7 +143,7 @@ impl RedbBackend {
         writer.mark = mark.clone();
         writer.is_dirty = false;
         self.publish(Some(Arc::new(state)));
-        // Views of the old file keep it open, and its space is given back with the last of them.
+        // Views keep the old file open; its space is freed when the last one is dropped.
         writer.generations.remove_stale()
     }
 }
@@ -167,7 +166,7 @@ impl Backend for RedbBackend {
             name: "cache_size",
             kind: OptionKind::Size,
             default: "32MiB",
-            help: "memory for pages of the file, in bytes, beside the system's own file cache; at \
+            help: "memory for pages of the file, in bytes, in addition to the OS page cache; at \
                    least 1MiB",
         },
         CHECK_ON_OPEN,
@@ -177,8 +176,8 @@ impl Backend for RedbBackend {
     fn open(cx: &OpenContext<'_>) -> Result<Self> {
         let cache_bytes = cx.options.size_at_least("cache_size", CACHE_BYTES_MIN)?;
         let settings = Settings {
-            // redb counts a page's 4 KiB alone. Its buffer is 16 bytes longer, and the next size that
-            // jemalloc has is 5 KiB.
+            // redb counts 4 KiB per page, but the buffer is 16 bytes longer, and jemalloc's next
+            // size class is 5 KiB.
             cache_bytes: usize::try_from((cache_bytes / 5 * 4).max(CACHE_BYTES_MIN))
                 .unwrap_or(usize::MAX),
             checked_bytes_max: checked_bytes_max(cx.options)?,
@@ -274,8 +273,7 @@ impl Backend for RedbBackend {
     }
 
     fn compact(&self) -> Result<()> {
-        // A copy into a new file, and not redb's own compaction in place: that one would shut out
-        // every read and view until it is done.
+        // Copy into a new file: redb's in-place compaction would block every read and view.
         let mut slot = self.writer();
         let state = self.current()?;
         let mut feed = CheckedFeed::new(state.feed()?, state.store().path());
@@ -300,8 +298,8 @@ impl Backend for RedbBackend {
             tries += 1;
             pause();
         };
-        // After a repair the contents may be those of an earlier sync: they are shown as they are,
-        // and the error below tells the host to stop.
+        // A repair may roll back to an earlier sync. That state is published as it is, and the
+        // error below makes the host stop.
         let reread = writer.store.read();
         let is_same = match reread {
             Ok(state) => {
@@ -325,7 +323,7 @@ impl Backend for RedbBackend {
         let synced = self.sync();
         let state = self.publish(None);
         let writer = self.writer().take();
-        // The database closes with the last one that holds it.
+        // The database closes when its last holder is dropped.
         drop(state);
         drop(writer);
         synced.map(drop)
@@ -368,7 +366,7 @@ fn checked_bytes_max(options: &Options) -> Result<u64> {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "the end of a read is nothing that can be awaited"
+    reason = "reads do not signal when they end"
 )]
 fn pause() {
     thread::sleep(QUIET_PAUSE);

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use kvd_plugin_api::write_out_pieces;
 
-/// A sync is taken to write at least so long: the next one may have more to write than the last, and
-/// of the first one nothing is known.
+/// The assumed minimum write time of a sync: the next may write more than the last, and the first
+/// has no history.
 const WRITING_MIN: Duration = Duration::from_secs(1);
 
 /// Tracks the engine's idle time and writeback time.
@@ -21,33 +21,33 @@ pub(crate) struct Pacer(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
-    /// It has had nothing to do since then.
+    /// When the last piece of work ended.
     idle_from: Instant,
-    /// Of the time since the last sync began.
+    /// The time spent since the last sync began.
     spent: Spent,
     /// The pause after each range, as a multiple of its write time.
     pause: f64,
 }
 
-/// A stretch of time from one sync to the next, but for what the processor took.
+/// How the time between two syncs was spent, excluding CPU time.
 #[derive(Debug, Default, Clone, Copy)]
 struct Spent {
-    /// Without work, and in pauses.
+    /// Time without work, including pauses.
     idle: Duration,
-    /// While a sync wrote.
+    /// Time that a sync spent writing.
     writing: Duration,
 }
 
 impl Spent {
-    /// How long the next sync may pause: half of what there was to spare, so that pauses become
-    /// shorter as soon as they leave nothing; and at most as long as it writes.
+    /// The next sync's pause factor. Pauses take half of the spare time, so that they shrink when
+    /// it runs out, and are never longer than the writes.
     fn pause(self) -> f64 {
         let writing = self.writing.max(WRITING_MIN);
         (self.idle.as_secs_f64() / writing.as_secs_f64() / 2.0).min(1.0)
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "what a disk takes is real time")]
+#[expect(clippy::disallowed_methods, reason = "measures real disk time")]
 fn now() -> Instant {
     Instant::now()
 }
@@ -65,7 +65,7 @@ impl Pacer {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes the time that `work` takes.
+    /// Runs `work`, counting the time since the previous work as idle.
     pub(crate) fn work<T>(&self, work: impl FnOnce() -> T) -> T {
         {
             let mut state = self.lock();
@@ -77,7 +77,7 @@ impl Pacer {
         done
     }
 
-    /// The same for a sync, which is going to [write files out](Self::write_out).
+    /// The same for a sync; also sets the pause for its [writeback](Self::write_out).
     pub(crate) fn sync<T>(&self, sync: impl FnOnce() -> T) -> T {
         self.work(|| {
             {
@@ -93,7 +93,7 @@ impl Pacer {
         self.lock().pause
     }
 
-    /// Writes pieces of `file` out, with the pauses that there is time for.
+    /// Writes back pieces of `file`, with the current pause.
     pub(crate) fn write_out(
         &self,
         file: &File,
@@ -112,9 +112,10 @@ impl Pacer {
 mod tests {
     use super::*;
 
-    /// Syncs that write for a second each, `period` seconds apart where they are not late.
+    /// The pause after `syncs` syncs that each write for a second, `period` seconds apart unless
+    /// they run late.
     fn pause_after(syncs: u32, period: f64) -> f64 {
-        // What a start has left is stored at once.
+        // The first sync after a start does not pause.
         let mut pause = Spent::default().pause();
         for _ in 0..syncs {
             let spent = Spent {
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn syncs_pause_where_there_is_time_for_it_and_not_where_writes_wait_for_them() {
+    fn syncs_pause_only_when_the_engine_has_idle_time() {
         assert_eq!(pause_after(0, 1.0), 0.0);
         assert_eq!(pause_after(10, 10.0), 1.0);
         assert!(pause_after(10, 1.0) < 0.01);

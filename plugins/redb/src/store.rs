@@ -26,18 +26,19 @@ pub(crate) const LIMITS: Limits = Limits {
     batch_bytes_max: u64::MAX,
 };
 
-/// How much of a feed goes into one transaction: enough to make its fsync cheap, little enough to
-/// keep what redb remembers about a transaction's pages small.
+/// The feed bytes per transaction: enough to amortize its fsync, and few enough to bound redb's
+/// per-transaction bookkeeping.
 const FILL_BYTES: usize = 64 << 20;
 
-/// The smallest page, which a change makes anew.
+/// The smallest page; every change copies at least one.
 const PAGE_BYTES: usize = 4096;
 
 /// redb merges underfull pages only on removal, so shrinking values would leave them nearly empty.
 /// After values have shrunk by this many bytes, one key is removed and reinserted.
 const JOIN_AFTER: usize = PAGE_BYTES / 4;
 
-/// This much of a file may be read ahead, whatever the engine's own cache holds: the system's has room.
+/// Read-ahead may cover this much however small the engine's cache is, since it fills the OS page
+/// cache.
 const READ_AHEAD_MIN: u64 = 64 << 20;
 
 /// An open redb file.
@@ -51,7 +52,7 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    /// Makes the file at `path`, where nothing lies.
+    /// Creates a new file at `path`.
     pub(crate) fn create(path: &Path, cache_bytes: usize) -> Result<Store> {
         let pacer = Arc::new(Pacer::new());
         let file = DataFile::create(path, &pacer)?;
@@ -63,8 +64,8 @@ impl Store {
         Store::with_database(db, path, pacer, backlog, cache_bytes)
     }
 
-    /// Opens the file at `path`, which was made before; repairs it after a crash. Every page's
-    /// checksum is compared where the file is no longer than `checked_bytes_max`.
+    /// Opens the existing file at `path`, and repairs it after a crash. Verifies every page's
+    /// checksum if the file is no larger than `checked_bytes_max`.
     pub(crate) fn open(path: &Path, cache_bytes: usize, checked_bytes_max: u64) -> Result<Store> {
         let pacer = Arc::new(Pacer::new());
         let file = DataFile::open(path, &pacer)?;
@@ -80,14 +81,14 @@ impl Store {
             .create_with_backend(file)
             .map_err(from_redb)?;
         if check {
-            // The check is a repair, which leaves what it found for the next commit to write: until
-            // then each opening would have to repair the file.
+            // The check counts as a repair, whose result is saved by the next commit. Without this
+            // commit, each later open would repair the file again.
             commit_durably(db.begin_write().map_err(from_redb)?)?;
         }
         Store::with_database(db, path, pacer, backlog, cache_bytes)
     }
 
-    /// The same over an open database with such a cache; makes the tables where there are none.
+    /// Wraps an open database with a cache of `cache_bytes`; creates the tables if there are none.
     pub(crate) fn with_database(
         db: Database,
         path: &Path,
@@ -109,12 +110,12 @@ impl Store {
             path: path.to_owned(),
             pacer,
             backlog,
-            // Half of the cache is for pages that were changed, and some of them are branches.
+            // Half of the cache holds dirty pages, and some of those are branch pages.
             piece_bytes: cache_bytes / 4,
         })
     }
 
-    /// The state as it is now, as a read that outlives later writes.
+    /// A snapshot of the current state.
     pub(crate) fn read(self: &Arc<Self>) -> Result<State> {
         let txn = self.db.begin_read().map_err(from_redb)?;
         let bytes = txn
@@ -127,7 +128,7 @@ impl Store {
         self.read_at(mark)
     }
 
-    /// As [`read`](Self::read), where the mark is known.
+    /// As [`read`](Self::read), with a known mark.
     pub(crate) fn read_at(self: &Arc<Self>, mark: Mark) -> Result<State> {
         let txn = self.db.begin_read().map_err(from_redb)?;
         let table = txn.open_table(DATA).map_err(from_redb)?;
@@ -138,16 +139,15 @@ impl Store {
         })
     }
 
-    /// Applies `batch`, and puts `mark`; a crash undoes it unless [`sync`](Self::sync) follows.
+    /// Applies `batch` and `mark`; a crash undoes them unless [`sync`](Self::sync) follows.
     ///
-    /// It takes several transactions where the pages of one would not fit into the cache: redb
-    /// writes those that do not, and at the commit reads each of them and writes it again. The file
-    /// has no mark from the first of them to the last, so that it is refused when it is opened if
-    /// one fails and the contents are made durable all the same.
+    /// A batch whose pages exceed the cache is split into several transactions, because redb would
+    /// spill the excess pages, then reread and rewrite them at commit. The mark is absent until the
+    /// last transaction, so a partial batch that becomes durable is refused on open.
     ///
     /// # Errors
     ///
-    /// Nothing was applied if a change is too large. After any other nothing more may be written.
+    /// After `TooLarge` nothing was applied. After any other error nothing more may be written.
     pub(crate) fn write(&self, batch: &[Op<'_>], mark: &Mark) -> Result<()> {
         for op in batch {
             LIMITS.check(op)?;
@@ -165,7 +165,7 @@ impl Store {
         })
     }
 
-    /// How many of these changes one transaction takes.
+    /// How many of these changes fit in one transaction.
     fn fitting(&self, ops: &[Op<'_>]) -> usize {
         let mut bytes = 0;
         let fits = |op: &&Op<'_>| {
@@ -179,14 +179,14 @@ impl Store {
         ops.iter().take_while(fits).count()
     }
 
-    /// One transaction, the last of a batch where a mark is given.
+    /// Commits one transaction. `mark` is given only for a batch's last.
     pub(crate) fn commit(&self, batch: &[Op<'_>], mark: Option<&Mark>) -> Result<()> {
         let mut txn = self.db.begin_write().map_err(from_redb)?;
         txn.set_durability(Durability::None).map_err(from_redb)?;
         let mut table = txn.open_table(DATA).map_err(from_redb)?;
         let mut shorter = 0;
         for op in batch {
-            // redb writes some pages at any change, but keeps no locks between them.
+            // Any change may spill pages. Wait between changes, where redb holds no locks.
             self.backlog.room();
             match *op {
                 Op::Put(key, value) => {
@@ -263,9 +263,9 @@ impl Store {
         Ok(())
     }
 
-    /// Checks every page's checksum; whether all was well.
+    /// Verifies every page's checksum; returns whether the file was intact.
     ///
-    /// Needs that nothing reads: no [`State`] of this store may live.
+    /// Needs exclusive access: no [`State`] of this store may exist.
     pub(crate) fn check(&mut self) -> Result<bool> {
         self.db.check_integrity().map_err(from_redb)
     }
@@ -292,7 +292,7 @@ impl Store {
 
 /// The contents at one moment.
 pub(crate) struct State {
-    // Before the store: a database is closed after its readers.
+    // Declared before the store, so that the database closes after its readers.
     table: ReadOnlyTable<&'static [u8], &'static [u8]>,
     mark: Mark,
     store: Arc<Store>,
@@ -385,7 +385,7 @@ fn covers(table: &Table<'_, &'static [u8], &'static [u8]>, from: &[u8], to: &[u8
     })
 }
 
-/// Commits with an fsync, and so that opening after a crash needs no walk of the whole file.
+/// Commits with an fsync and with quick repair, so that crash recovery need not walk the file.
 fn commit_durably(mut txn: WriteTransaction) -> Result<()> {
     txn.set_durability(Durability::Immediate)
         .map_err(from_redb)?;

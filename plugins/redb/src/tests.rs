@@ -37,17 +37,13 @@ fn killed_process_loses_nothing_that_was_synced() {
 }
 
 #[test]
-fn lost_power_takes_nothing_that_was_synced() {
+fn power_loss_keeps_synced_writes() {
     let options = &[("cache_size", "4MiB")];
-    crash::check_power::<RedbBackend>(
-        "tests::lost_power_takes_nothing_that_was_synced",
-        4,
-        options,
-    );
+    crash::check_power::<RedbBackend>("tests::power_loss_keeps_synced_writes", 4, options);
 }
 
 #[test]
-fn only_what_was_synced_survives_a_lost_process() {
+fn only_synced_writes_survive_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let copy = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
@@ -96,8 +92,8 @@ fn overwrite(backend: &RedbBackend, times: u64, sync_every: u64) {
     }
 }
 
-/// What a lazy commit frees that came since the last durable one is used again at once; the rest
-/// waits for the next durable one. So the file holds what is there a few times, and no more.
+/// A non-durable commit can immediately reuse pages allocated since the last durable one; other
+/// freed pages wait for the next. The file therefore stays within a few times the live data.
 #[test]
 fn overwriting_does_not_make_the_file_grow_with_or_without_syncs() {
     for sync_every in [10, u64::MAX] {
@@ -113,7 +109,7 @@ fn overwriting_does_not_make_the_file_grow_with_or_without_syncs() {
 }
 
 #[test]
-fn values_that_become_shorter_leave_few_pages() {
+fn shrinking_values_leave_few_pages() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     let keys: Vec<_> = (0..4000_u32).map(u32::to_be_bytes).collect();
@@ -137,7 +133,7 @@ fn values_that_become_shorter_leave_few_pages() {
 }
 
 #[test]
-fn a_dropped_view_gives_its_pages_back() {
+fn dropped_view_frees_its_pages() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     overwrite(&backend, 10, 10);
@@ -200,16 +196,17 @@ fn damaged_file_is_corruption() {
     }
 }
 
-/// Changes a bit of the first page that is full of such a value.
+/// Flips a bit in the first page that is filled with `value`.
 fn damage(file: &mut [u8], value: &[u8]) {
     let part = &value[..value.len() / 2];
     let at = file.windows(part.len()).position(|window| window == part);
     file[at.unwrap() + 100] ^= 1;
 }
 
-/// Its check is a repair, and another one would find a page that was damaged since, asked to or not.
+/// The check on open is a repair. If the next open repeated it, it would find the damaged page
+/// although the check is off.
 #[test]
-fn opening_after_a_checked_start_that_was_cut_off_needs_no_repair() {
+fn crash_after_a_checked_open_needs_no_repair() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     let value = [b'v'; 100_000];
@@ -226,7 +223,7 @@ fn opening_after_a_checked_start_that_was_cut_off_needs_no_repair() {
 }
 
 #[test]
-fn damaged_page_is_found_by_verify_and_where_the_file_is_short_by_opening_it() {
+fn damaged_page_is_found_by_verify_and_by_the_check_on_open() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     let value = [b'v'; 100_000];
@@ -253,7 +250,7 @@ fn damaged_page_is_found_by_verify_and_where_the_file_is_short_by_opening_it() {
 }
 
 #[test]
-fn verify_keeps_contents_and_names_a_view_in_its_way() {
+fn verify_keeps_contents_and_fails_while_a_view_is_held() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     (1..=20).for_each(|index| write(&backend, index));
@@ -334,7 +331,7 @@ fn unchanged_mark_is_kept_and_later_changes_see_earlier_ones() {
 }
 
 #[test]
-fn range_over_everything_leaves_room_for_later_changes() {
+fn put_after_deleting_every_key_in_the_same_batch_is_kept() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     (1..=20).for_each(|index| write(&backend, index));
@@ -356,7 +353,7 @@ fn range_over_everything_leaves_room_for_later_changes() {
     assert_eq!(entries, Model::at(20).entries.len());
 }
 
-/// A disk in memory that remembers every request, to be cut off after any of them.
+/// An in-memory disk that records every request, to simulate a power loss after any of them.
 #[derive(Debug, Clone, Default)]
 struct Disk(Arc<Mutex<DiskState>>);
 
@@ -364,7 +361,7 @@ struct Disk(Arc<Mutex<DiskState>>);
 struct DiskState {
     image: Vec<u8>,
     requests: Vec<Request>,
-    /// Whether it takes nothing more.
+    /// Whether writes fail with `StorageFull`.
     is_full: bool,
 }
 
@@ -445,7 +442,7 @@ fn store(disk: &Disk) -> Arc<Store> {
         .set_cache_size(1 << 20)
         .create_with_backend(disk.clone())
         .unwrap();
-    // As if it had less, so that a batch takes a transaction for every other change.
+    // Claim a tiny cache, so that a batch needs a transaction for every two changes.
     let (pacer, cache_bytes) = (Arc::new(Pacer::new()), 20_000);
     Arc::new(
         Store::with_database(db, Path::new("memory"), pacer, Arc::default(), cache_bytes).unwrap(),
@@ -485,8 +482,8 @@ fn part_of_a_batch_that_was_made_durable_is_refused() {
     assert_eq!(refused.kind(), ErrorKind::Corruption);
 }
 
-/// What a disk holds after losing power once it had taken `requests`: all up to the last sync,
-/// and of the others a random part, in any order as far as sectors are concerned, some torn.
+/// A disk's contents after a power loss that follows `requests`: everything up to the last sync,
+/// and a random subset of the later writes, some of them torn at sector boundaries.
 fn after_power_loss(requests: &[Request], random: &mut Random) -> Vec<u8> {
     let mut image = Vec::new();
     let synced = requests
@@ -511,7 +508,7 @@ fn after_power_loss(requests: &[Request], random: &mut Random) -> Vec<u8> {
                     }
                 }
             }
-            // A file's length is not cut by one write's loss: only growth can be missing.
+            // Only a change that grows the file can be lost.
             Request::SetLen(length) if !is_kept && *length as usize >= image.len() => {}
             Request::SetLen(_) => request.apply(&mut image),
             _ if is_kept => request.apply(&mut image),
@@ -521,8 +518,8 @@ fn after_power_loss(requests: &[Request], random: &mut Random) -> Vec<u8> {
     image
 }
 
-/// Power is lost at any moment of a run, in the middle of commits as well: the engine must open
-/// with the state after one whole batch, not older than what it had promised.
+/// After a power loss at any moment, even during a commit, the engine must open with the state
+/// after a whole batch, no older than the last sync.
 #[test]
 fn power_loss_leaves_a_whole_batch_not_older_than_the_last_sync() {
     for seed in 0..6 {
@@ -543,7 +540,7 @@ fn power_loss_leaves_a_whole_batch_not_older_than_the_last_sync() {
         drop(running);
         let requests = disk.0.lock().unwrap().requests.clone();
         for round in 0..16 {
-            // Half of them just around a sync, where the commit itself is cut.
+            // Half of the cuts fall around a sync, inside the commit.
             let mut cut = ready + random.below((requests.len() - ready) as u64) as usize;
             if round % 2 == 0 {
                 let sync = requests[cut..]

@@ -18,11 +18,11 @@ use kvd_plugin_api::write_out_pieces;
 
 use crate::pacer::Pacer;
 
-/// The file is accounted for in parts of this many bytes.
+/// Dirty bytes are tracked per part of this size.
 const PART: u64 = 512 << 10;
 
-/// This many changed bytes are written at a time, and at most a part more, where so many are close to
-/// each other: the log's syncs wait for them.
+/// The dirty bytes written back at a time, plus at most one part. It is small because the Raft
+/// log's syncs wait for it.
 const PIECE: u64 = 128 << 10;
 
 /// The most that a piece spans, in parts.
@@ -31,10 +31,10 @@ const PIECE_PARTS_MAX: u64 = 16;
 /// Writeback starts above this many dirty bytes, since redb writes only roughly in file order.
 const BEHIND: u64 = 16 << 20;
 
-/// Above this many bytes the next changes wait.
+/// Changes block above this many dirty bytes.
 const BEHIND_MAX: u64 = 32 << 20;
 
-/// The thread, and what it knows of the file.
+/// The writeback thread and its backlog.
 #[derive(Debug)]
 pub(crate) struct WriteBehind {
     backlog: Arc<Backlog>,
@@ -51,7 +51,7 @@ pub(crate) struct Backlog {
 #[derive(Debug, Default)]
 struct State {
     written: Written,
-    /// Syncs that write what is left themselves.
+    /// The number of running syncs, which write back the rest themselves.
     syncs: usize,
     has_ended: bool,
 }
@@ -65,7 +65,7 @@ impl Backlog {
         { self.changed.wait(state) }.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next piece for the thread, once there is one; `None` when it has to end.
+    /// Waits for the next piece to write back; `None` when the thread must stop.
     fn piece(&self) -> Option<Range<u64>> {
         let mut state = self.lock();
         loop {
@@ -93,7 +93,7 @@ impl Backlog {
 }
 
 impl WriteBehind {
-    /// Starts to follow what is [`written`](Self::written) to `file`.
+    /// Starts writing back the ranges of `file` that are reported to [`written`](Self::written).
     pub(crate) fn start(file: File, pacer: &Arc<Pacer>) -> io::Result<Self> {
         let backlog = Arc::<Backlog>::default();
         let (pacer, known) = (Arc::clone(pacer), Arc::clone(&backlog));
@@ -120,7 +120,7 @@ impl WriteBehind {
         Arc::clone(&self.backlog)
     }
 
-    /// The system has got `len` bytes for the file at `offset`.
+    /// Records a write of `len` bytes at `offset`.
     pub(crate) fn written(&self, offset: u64, len: usize) {
         let mut state = self.backlog.lock();
         let was_due = state.written.bytes > BEHIND;
@@ -130,7 +130,7 @@ impl WriteBehind {
         }
     }
 
-    /// What is left to be written, for a sync; the thread waits until this is dropped.
+    /// The remaining dirty pieces, for a sync. The thread pauses until the result is dropped.
     pub(crate) fn rest(&self) -> Rest<'_> {
         self.backlog.lock().syncs += 1;
         Rest(&self.backlog)
@@ -169,9 +169,9 @@ impl Drop for Rest<'_> {
 /// The parts of the file dirtied since the last write-back.
 #[derive(Debug, Default)]
 struct Written {
-    /// The bytes of each part, by its number; those that were written twice count twice.
+    /// The dirty bytes of each part, by part number; bytes written twice count twice.
     parts: BTreeMap<u64, u64>,
-    /// Of all parts.
+    /// The sum over all parts.
     bytes: u64,
 }
 
@@ -187,7 +187,7 @@ impl Written {
         self.bytes += len;
     }
 
-    /// The first piece of the file that was written to, in bytes from its beginning.
+    /// Removes the first dirty piece and returns its byte range.
     fn take(&mut self) -> Option<Range<u64>> {
         let first = *self.parts.first_key_value()?.0;
         let (mut end, mut bytes) = (first, 0);
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_piece_has_as_much_to_write_however_far_its_pages_lie_apart() {
+    fn pieces_are_sized_by_their_dirty_bytes() {
         let mut written = Written::default();
         // A page in each part, one part full of them, and one far away.
         for part in 0..4 {
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_written_out_behind_the_changes_and_a_sync_has_the_rest() {
+    fn thread_writes_back_the_excess_and_a_sync_takes_the_rest() {
         let behind = start();
         let parts = 2 * BEHIND / PART;
         for part in 0..parts {
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_wait_where_the_disk_is_far_behind_but_not_for_a_sync() {
+    fn changes_block_on_a_large_backlog_except_during_a_sync() {
         let behind = start();
         behind.written(0, 64 * BEHIND_MAX as usize);
         behind.backlog.room();

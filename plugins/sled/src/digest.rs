@@ -3,27 +3,27 @@
 
 use kvd_plugin_api::Mark;
 
-/// FNV-1a with 64 bits (<http://www.isthe.com/chongo/tech/comp/fnv/>), and a last mixing, so that
-/// sums of hashes do not cancel out. It meets accidents, not adversaries.
+/// 64-bit FNV-1a (<http://www.isthe.com/chongo/tech/comp/fnv/>), with a final mix so that sums of
+/// hashes do not cancel out. It is not cryptographic.
 const BASIS: u64 = 0xcbf2_9ce4_8422_2325;
 const PRIME: u64 = 0x0100_0000_01b3;
 
-/// The sum over some entries, in whatever order they came and went.
+/// An order-independent sum of the entries' hashes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Digest(u64);
 
 impl Digest {
-    /// An entry came, by the key that sled has.
+    /// Adds an entry, by its stored key.
     pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) {
         self.0 = self.0.wrapping_add(hash(key, value));
     }
 
-    /// An entry went.
+    /// Removes an entry.
     pub(crate) fn remove(&mut self, key: &[u8], value: &[u8]) {
         self.0 = self.0.wrapping_sub(hash(key, value));
     }
 
-    /// What is stored: the entries, and the mark that belongs to them.
+    /// The stored form, which also covers the mark.
     pub(crate) fn with(self, mark: &Mark) -> [u8; 8] {
         self.0
             .wrapping_add(hash(b"", &mark.to_bytes()))

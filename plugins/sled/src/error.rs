@@ -4,7 +4,7 @@ use std::io;
 
 use kvd_plugin_api::{Error, ErrorKind};
 
-/// The host's error for one of sled's.
+/// Converts a sled error.
 pub(crate) fn from_sled(error: sled::Error) -> Error {
     let kind = match &error {
         sled::Error::Io(io) if is_lock_conflict(io) => ErrorKind::Locked,
@@ -17,7 +17,7 @@ pub(crate) fn from_sled(error: sled::Error) -> Error {
     Error::new(kind, format!("sled: {error}"))
 }
 
-/// sled has no kind of its own for this.
+/// sled has no error kind for a lock conflict.
 fn is_lock_conflict(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::Other && error.to_string().contains("could not acquire lock")
 }

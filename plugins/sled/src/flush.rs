@@ -19,17 +19,17 @@ use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-/// The files of large values that were synced, and how long they were: one that is longer now was
-/// still being written.
+/// The synced blob files (large values) and their lengths. A blob that has grown since was still
+/// being written.
 type Blobs = HashMap<OsString, u64>;
 
 /// The tracked state of an open sled directory.
 #[derive(Default)]
 struct Known {
     synced: Blobs,
-    /// The error number of the first sync of one of its files that failed.
+    /// The errno of the first failed sync of one of its files.
     failed: Option<i32>,
-    /// It was replaced, and is going to be removed.
+    /// The directory was replaced and will be removed.
     is_replaced: bool,
 }
 
@@ -42,11 +42,11 @@ fn known() -> MutexGuard<'static, HashMap<PathBuf, Known>> {
 /// How often a caller waiting for sled checks whether the wait can still succeed.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// How often sled's logs were synced for it.
+/// The number of intercepted log syncs.
 #[cfg(all(test, wrapped))]
 pub(crate) static LOG_SYNCS: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
 
-/// A directory of sled's whose large values are watched, for as long as this lives.
+/// Tracks a sled directory's blobs and sync failures until it is dropped.
 pub(crate) struct Watched(PathBuf);
 
 impl Watched {
@@ -62,8 +62,8 @@ impl Watched {
         known().get(&self.0).map_or(0, |known| known.synced.len())
     }
 
-    /// It was replaced: sled writes once more when it is dropped, which is worth no sync, nor the end of
-    /// the node where that fails.
+    /// Marks the directory as replaced. sled writes once more on drop; that write needs no sync,
+    /// and its failure must not stop the node.
     pub(crate) fn replaced(&self) {
         if let Some(known) = known().get_mut(&self.0) {
             known.is_replaced = true;
@@ -80,8 +80,8 @@ impl Watched {
         Err(io::Error::new(error.kind(), told))
     }
 
-    /// Does `work` in a thread of its own, and leaves it to itself where a sync has failed meanwhile: sled
-    /// may wait for ever then, because it loses the news.
+    /// Runs `work` on a new thread, and abandons it if a sync fails meanwhile: sled may then hang,
+    /// because it loses the error.
     pub(crate) fn unless_failed<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -118,7 +118,7 @@ impl Drop for Watched {
     }
 }
 
-/// Syncs the files of large values that were not yet, and their names.
+/// Syncs the unsynced blob files and their directory.
 pub(crate) fn sync_blobs(dir: &Path) -> io::Result<()> {
     if known().get(dir).is_some_and(|known| known.is_replaced) {
         return Ok(());
@@ -160,7 +160,7 @@ pub(crate) fn sync_blobs(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether a file is of a directory that was replaced.
+/// Whether a file belongs to a replaced directory.
 #[cfg(wrapped)]
 fn is_replaced(file: &Path) -> bool {
     let of = |(dir, known): (&PathBuf, &Known)| known.is_replaced && file.starts_with(dir);
@@ -168,10 +168,7 @@ fn is_replaced(file: &Path) -> bool {
 }
 
 #[cfg(wrapped)]
-#[expect(
-    unsafe_code,
-    reason = "the C library's own names and shapes of functions"
-)]
+#[expect(unsafe_code, reason = "wraps functions of the C library")]
 mod wrapped {
     use std::ffi::{c_int, c_uint, c_void};
     use std::io;
@@ -184,12 +181,12 @@ mod wrapped {
         std::fs::read_link(format!("/proc/self/fd/{file}"))
     }
 
-    /// Whether a sync of this file is of no use to anybody.
+    /// Whether this file's directory was replaced, so that a sync is unnecessary.
     fn is_needless(file: c_int) -> bool {
         catch_unwind(|| path_of(file).is_ok_and(|path| is_replaced(&path))).unwrap_or(false)
     }
 
-    /// Notes what a call for this file failed with, and leaves it as the thread's error.
+    /// Records a failed call on this file, and sets `errno`.
     fn fail(file: c_int, error: &io::Error) {
         let number = error.raw_os_error().unwrap_or(libc::EIO);
         if number != libc::EINTR {
@@ -205,7 +202,7 @@ mod wrapped {
             // If the failure cannot be attributed, the caller still sees it.
             drop(noted);
         }
-        // SAFETY: it is this thread's own number, and always there.
+        // SAFETY: `errno` is thread-local and always valid.
         unsafe { *libc::__errno_location() = number };
     }
 
@@ -218,7 +215,7 @@ mod wrapped {
     ///
     /// # Safety
     ///
-    /// As of `pwrite64`.
+    /// As for `pwrite64`.
     #[unsafe(no_mangle)]
     unsafe extern "C" fn __wrap_pwrite64(
         log: c_int,
@@ -247,7 +244,7 @@ mod wrapped {
     ///
     /// # Safety
     ///
-    /// As of `fsync`.
+    /// As for `fsync`.
     #[unsafe(no_mangle)]
     unsafe extern "C" fn __wrap_fsync(file: c_int) -> c_int {
         if is_needless(file) {
@@ -270,7 +267,7 @@ mod wrapped {
         if is_needless(log) {
             return 0;
         }
-        // SAFETY: a number is passed, and a wrong one is an error.
+        // SAFETY: only a descriptor is passed, and an invalid one gives an error.
         let synced = unsafe { libc::fdatasync(log) };
         if synced != 0 {
             fail(log, &io::Error::last_os_error());

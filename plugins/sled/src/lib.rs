@@ -36,10 +36,10 @@ const RESERVE_BYTES_MAX: u64 = 1 << 30;
 /// The engine.
 pub struct SledBackend {
     settings: Settings,
-    /// `None` after `close`, and after a failure that left open which directory is current.
+    /// `None` after `close`, and after a failure that leaves it unknown which directory is current.
     writer: Mutex<Option<Writer>>,
-    /// Written to under the lock, so that a scan meets whole batches only; `None` after `close`, and
-    /// after a batch that failed.
+    /// Writes hold this lock, so that a scan sees only whole batches. `None` after `close` and
+    /// after a failed batch.
     current: RwLock<Option<Current>>,
     /// The first fatal error, kept so that later calls can report it.
     failure: OnceLock<Error>,
@@ -88,7 +88,7 @@ impl SledBackend {
         })
     }
 
-    /// Why there is nothing any more.
+    /// The error for a call after `close` or after a fatal failure.
     fn gone(&self) -> Error {
         self.failure.get().cloned().unwrap_or_else(Error::closed)
     }
@@ -130,7 +130,7 @@ impl SledBackend {
         let (store, files, digest) = match installed {
             Ok(installed) => installed?,
             Err(error) => {
-                // Either directory may be current now, so nothing may be written to any.
+                // Either directory may be current now, so neither may be written to.
                 let error = self.failed(error);
                 *slot = None;
                 return Err(error);
@@ -144,13 +144,12 @@ impl SledBackend {
             mark: mark.clone(),
             digest,
         })));
-        // It took nothing away, but a disk that fails is not passed over.
+        // A failed sync of the old directory lost no data, but a failing disk must be reported.
         replaced.check()?;
         Ok(replaced)
     }
 
-    /// Removes what was replaced; nothing may use it any more, because sled still writes when it
-    /// is dropped.
+    /// Removes the replaced directory. It must no longer be in use, because sled writes on drop.
     fn remove_replaced(slot: &Option<Writer>) -> Result<()> {
         slot.as_ref()
             .map_or(Ok(()), |writer| writer.generations.remove_stale())
@@ -162,8 +161,7 @@ kvd_plugin_api::export_backend!(SledBackend);
 impl Backend for SledBackend {
     const NAME: &'static str = "sled";
     const VERSION: &'static str = "0.34.7";
-    const ABOUT: &'static str =
-        "experimental: without views; its README says what is known of its files";
+    const ABOUT: &'static str = "experimental: no views; see its README for known problems";
     const CAPS: Caps = Caps::DURABLE.with(Caps::FAST_READ).with(Caps::COMPACT);
     const LIMITS: Limits = LIMITS;
     const OPTIONS: &'static [OptionSpec] = &[
@@ -171,7 +169,7 @@ impl Backend for SledBackend {
             name: "cache_capacity",
             kind: OptionKind::Size,
             default: "256MiB",
-            help: "memory for sled's pages, in bytes, beside the system's own file cache; at \
+            help: "memory for sled's pages, in bytes, in addition to the OS page cache; at \
                    least 1MiB",
         },
         OptionSpec {
@@ -301,7 +299,7 @@ impl Backend for SledBackend {
     }
 
     fn compact(&self) -> Result<()> {
-        // sled gives space back when it likes; a copy into a new directory does it for certain.
+        // sled frees space unpredictably; a copy into a new directory always does.
         let mut slot = self.writer();
         let (feed, mark, dir) = {
             let current = self.current();
@@ -330,7 +328,7 @@ impl Backend for SledBackend {
         let synced = self.sync();
         let current = self.publish(None);
         let writer = self.writer().take();
-        // sled first: the lock of the whole directory is given back when its files are free.
+        // Drop sled first, so that the directory is unlocked only after its files are closed.
         drop(current);
         drop(writer);
         synced.map(drop)

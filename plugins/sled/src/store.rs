@@ -16,7 +16,7 @@ use crate::digest::Digest;
 use crate::error::from_sled;
 use crate::flush::{Watched, sync_blobs};
 
-/// The key of the mark. The host's keys carry [`USER`] in front, so none can be this one.
+/// The mark's key. The host's keys are prefixed with [`USER`], so none can collide with it.
 const MARK: &[u8] = &[0];
 /// The key of the [`Digest`] over the mark and all of the host's entries.
 const DIGEST: &[u8] = &[0, 1];
@@ -24,7 +24,7 @@ const USER: u8 = 1;
 /// Above every key of the host.
 const USER_END: &[u8] = &[USER + 1];
 
-/// sled names no limits: these are the largest sizes that were tried.
+/// sled documents no limits: these are the largest sizes tested.
 pub(crate) const LIMITS: Limits = Limits {
     key_bytes_max: 64 << 20,
     value_bytes_max: 512 << 20,
@@ -34,8 +34,8 @@ pub(crate) const LIMITS: Limits = Limits {
 /// How much of a feed goes into one batch.
 const FILL_BYTES: usize = 1 << 20;
 
-/// sled's threads may hold its file for a moment after the database was dropped:
-/// opening is tried again this often, with a pause in between, for about five seconds.
+/// sled's threads may hold its file lock briefly after the database is dropped, so opening is
+/// retried for about five seconds.
 const LOCK_TRIES: u32 = 1000;
 const LOCK_PAUSE: Duration = Duration::from_millis(5);
 
@@ -51,7 +51,7 @@ pub(crate) struct Store {
     db: Db,
     tree: Tree,
     dir: PathBuf,
-    /// sled could not write something.
+    /// A write or a sync has failed.
     has_failed: AtomicBool,
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct Changes {
     digest: Digest,
 }
 
-/// The files of a store that `sync` takes care of.
+/// The files of a store that `sync` must cover.
 pub(crate) struct Files {
     dir: Watched,
     /// Open from before the first write, so that no failed write-back goes unseen.
@@ -69,10 +69,10 @@ pub(crate) struct Files {
 }
 
 impl Store {
-    /// Opens sled in `dir`, making it where there is none. What it found or made is durable then.
+    /// Opens or creates sled in `dir`, and makes its files durable.
     pub(crate) fn open(dir: &Path, settings: Settings) -> Result<(Store, Files)> {
         remove_half_made(dir)?;
-        // Before sled syncs anything by itself.
+        // Start tracking before sled's first sync.
         fs::create_dir_all(dir)?;
         let watched = Watched::new(dir)?;
         let config = sled::Config::new()
@@ -81,7 +81,7 @@ impl Store {
             .mode(settings.mode)
             .flush_every_ms(None);
         let mut tries = 0;
-        // The directory above is locked by this process, so another one is not what it waits for.
+        // This process has locked the parent directory, so no other process can hold sled's lock.
         let db = loop {
             match config.open().map_err(from_sled) {
                 Ok(db) => break db,
@@ -108,7 +108,7 @@ impl Store {
     pub(crate) fn mark(&self) -> Result<Mark> {
         match self.tree.get(MARK).map_err(from_sled)? {
             Some(bytes) => Mark::from_bytes(&bytes),
-            // As earlier versions made a new directory.
+            // Earlier versions created a directory without a mark.
             None if self.tree.is_empty() => Ok(Mark::default()),
             None => Err(Error::new(
                 ErrorKind::Corruption,
@@ -119,7 +119,7 @@ impl Store {
 
     /// The value of a key, without copying it.
     pub(crate) fn get(&self, key: &[u8]) -> Result<Option<IVec>> {
-        // Short keys are put together without allocating.
+        // Avoid an allocation for short keys.
         let mut short = [0; 128];
         let stored = match short.get_mut(..key.len() + 1) {
             Some(stored) => {
@@ -132,7 +132,7 @@ impl Store {
         stored.map_err(from_sled)
     }
 
-    /// As the backend's; a write in the middle would show.
+    /// As `Backend::scan`, but not isolated from concurrent writes.
     pub(crate) fn scan(
         &self,
         range: Range<'_>,
@@ -159,11 +159,11 @@ impl Store {
         Ok(())
     }
 
-    /// The digest of the entries as they are.
+    /// Computes the digest of the current entries.
     ///
     /// # Errors
     ///
-    /// `Corruption` when it is not the one that was written with them; sled's own.
+    /// `Corruption` if it differs from the stored digest; sled's errors.
     pub(crate) fn digest(&self, mark: &Mark) -> Result<Digest> {
         let mut digest = Digest::default();
         for entry in self.tree.range(&[USER][..]..USER_END) {
@@ -221,8 +221,8 @@ impl Store {
         })
     }
 
-    /// What each key that `batch` touches becomes. sled has no removal of a range: the keys that
-    /// are there, or were put earlier in the same batch, are removed one by one.
+    /// The final value of each key that `batch` touches. sled has no range delete, so the keys in a
+    /// range, including those put earlier in the batch, are removed one by one.
     fn expand<'a>(&self, batch: &[Op<'a>]) -> Result<BTreeMap<Vec<u8>, Option<&'a [u8]>>> {
         let mut changes: BTreeMap<Vec<u8>, Option<&[u8]>> = BTreeMap::new();
         for op in batch {
@@ -322,8 +322,8 @@ impl Drop for Store {
             return;
         }
         // sled flushes on drop, and hangs if it failed to write a large value: the buffer space
-        // reserved for that value is never released. It holds a lock of all of sled's directories
-        // meanwhile. So it is left as it is: the process is about to end.
+        // reserved for that value is never released. It then holds a lock shared by all sled
+        // databases. Leak the database instead; the process is about to end.
         mem::forget((self.db.clone(), self.tree.clone()));
     }
 }
@@ -346,7 +346,7 @@ impl Feed for StoreFeed {
 impl Files {
     /// sled's files in `dir`; existing files and their directory entries are synced.
     fn new(dir: &Path, watched: Watched) -> Result<Self> {
-        // First, so that nothing that sled writes from now on is overlooked.
+        // Open the log first, so that no later write-back error is missed.
         let files = Files {
             dir: watched,
             log: File::open(dir.join("db"))?,
@@ -363,13 +363,13 @@ impl Files {
         Ok(files)
     }
 
-    /// How many files of large values are known to be on the disk.
+    /// The number of blob files known to be synced.
     #[cfg(test)]
     pub(crate) fn synced_blobs(&self) -> usize {
         self.dir.synced()
     }
 
-    /// Nothing of these files is needed any more.
+    /// Marks these files as no longer needed.
     pub(crate) fn replaced(&self) {
         self.dir.replaced();
     }
@@ -379,18 +379,18 @@ impl Files {
         Ok(self.dir.check()?)
     }
 
-    /// Syncs what sled's flush has written: again where that was a sync, and for the first time
-    /// where nothing was put in the place of sled's own.
+    /// Syncs what sled's flush wrote. This is redundant where sled's calls are wrapped, and
+    /// necessary elsewhere.
     fn sync(&self) -> Result<()> {
-        // What the log points to comes first.
+        // Sync the blobs before the log that refers to them.
         sync_blobs(self.dir.path())?;
         self.log.sync_all()?;
         self.check()
     }
 }
 
-/// Removes what a crash left of a snapshot of sled's own index: sled would take it for a whole one,
-/// and refuse it as damaged.
+/// Removes an index snapshot that a crash left incomplete: sled would read it as a complete one and
+/// report corruption.
 fn remove_half_made(dir: &Path) -> Result<()> {
     let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),

@@ -26,7 +26,7 @@ fn open(dir: &Path) -> Result<SledBackend> {
     SledBackend::open_with(dir, SETTINGS)
 }
 
-/// What the first contents of a directory look like from below.
+/// Opens the first generation's store directly.
 fn below(dir: &Path) -> Store {
     Store::open(&dir.join("gen-1"), SETTINGS).unwrap().0
 }
@@ -42,19 +42,15 @@ fn killed_process_loses_nothing_that_was_synced() {
 }
 
 #[test]
-fn lost_power_takes_nothing_that_was_synced() {
+fn power_loss_keeps_synced_writes() {
     let options = &[("cache_capacity", "16MiB")];
-    crash::check_power::<SledBackend>(
-        "tests::lost_power_takes_nothing_that_was_synced",
-        4,
-        options,
-    );
+    crash::check_power::<SledBackend>("tests::power_loss_keeps_synced_writes", 4, options);
 }
 
-/// sled notes in its log that it is on the disk, so it must be, and what it points to as well.
+/// sled records in its log that the log is durable, so it and its blobs must really be synced.
 #[cfg(wrapped)]
 #[test]
-fn sleds_own_flush_is_a_sync_of_its_log_and_of_large_values() {
+fn sled_flush_syncs_its_log_and_blobs() {
     let dir = tempfile::tempdir().unwrap();
     let (store, files) = Store::open(dir.path(), SETTINGS).unwrap();
     assert_eq!(files.synced_blobs(), 0);
@@ -65,11 +61,11 @@ fn sleds_own_flush_is_a_sync_of_its_log_and_of_large_values() {
     assert!(LOG_SYNCS.load(Ordering::Relaxed) > before);
 }
 
-/// sled writes once more when it is dropped: of what was replaced that is worth nothing, and a disk
-/// that fails then has taken nothing away.
+/// sled writes once more on drop. For a replaced directory that write, and its failure, do not
+/// matter.
 #[cfg(wrapped)]
 #[test]
-fn what_was_replaced_is_not_synced_any_more() {
+fn replaced_directory_is_not_synced() {
     let dir = tempfile::tempdir().unwrap();
     let (store, files) = Store::open(dir.path(), SETTINGS).unwrap();
     files.replaced();
@@ -79,11 +75,11 @@ fn what_was_replaced_is_not_synced_any_more() {
     assert!(sync_of_pipe(&dir.path().join("pipe")).is_ok());
 }
 
-/// sled shortens its log in a thread of its own, and the result of the following sync is asked for
-/// much later or never.
+/// sled truncates its log on a background thread, and checks the result of the following sync much
+/// later or never.
 #[cfg(wrapped)]
 #[test]
-fn nothing_is_promised_behind_a_sync_that_failed_whoever_asked_for_it() {
+fn failed_sync_on_any_thread_fails_later_calls() {
     let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (backend, unharmed) = (open(dir.path()).unwrap(), open(other.path()).unwrap());
     write(&backend, 1);
@@ -95,7 +91,7 @@ fn nothing_is_promised_behind_a_sync_that_failed_whoever_asked_for_it() {
     let later = backend.write(&[], &mark(2)).unwrap_err();
     assert_eq!(later.to_string(), failure.to_string());
     assert_eq!(unharmed.sync().unwrap(), mark(1));
-    // Nor is it passed over where the directory is replaced before the next sync.
+    // The failure is also reported if the directory is replaced before the next sync.
     assert!(sync_of_pipe(&other.path().join("gen-1/pipe")).is_err());
     let entries = Model::at(2).entries.into_iter();
     let replaced = unharmed.replace(&mut ModelFeed(entries), &mark(2));
@@ -104,7 +100,7 @@ fn nothing_is_promised_behind_a_sync_that_failed_whoever_asked_for_it() {
 
 #[cfg(wrapped)]
 #[test]
-fn nobody_waits_for_ever_behind_a_sync_that_failed() {
+fn failed_sync_does_not_hang_a_flush() {
     let dir = tempfile::tempdir().unwrap();
     let watched = Watched::new(dir.path()).unwrap();
     assert_eq!(watched.unless_failed(|| 1).unwrap(), 1);
@@ -115,21 +111,19 @@ fn nobody_waits_for_ever_behind_a_sync_that_failed() {
     drop(never);
 }
 
-/// What `work` comes to, if it comes to an end.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a thread that waits for ever cannot be waited for"
-)]
+/// Runs `work`, and panics if it takes more than a minute.
+#[expect(clippy::disallowed_methods, reason = "a hung thread cannot be joined")]
 fn in_time<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let (tell, hear) = mpsc::channel();
     thread::spawn(move || tell.send(work()));
     let patience = std::time::Duration::from_secs(60);
-    hear.recv_timeout(patience).expect("it comes to an end")
+    hear.recv_timeout(patience)
+        .expect("the work finishes in time")
 }
 
-/// sled flushes when it is dropped, and does so in vain where it could not write a large value.
+/// sled flushes on drop, and hangs there if it could not write a large value.
 #[test]
-fn nobody_waits_for_ever_behind_a_large_value_that_was_not_written() {
+fn failed_blob_write_does_not_hang() {
     let large = || vec![7; 1 << 20];
     let dir = tempfile::tempdir().unwrap();
     let place = dir.path().to_owned();
@@ -154,20 +148,20 @@ fn nobody_waits_for_ever_behind_a_large_value_that_was_not_written() {
     assert_eq!(replaced.unwrap_err().kind(), ErrorKind::Io);
 }
 
-/// A sync that the system refuses: a pipe has no disk.
+/// A sync that always fails, because a pipe cannot be synced.
 #[cfg(wrapped)]
-#[expect(unsafe_code, reason = "the standard library makes no pipes with names")]
+#[expect(unsafe_code, reason = "the standard library has no mkfifo")]
 fn sync_of_pipe(pipe: &Path) -> std::io::Result<()> {
     let name = std::ffi::CString::new(pipe.to_str().unwrap()).unwrap();
-    // SAFETY: the name ends with a zero.
+    // SAFETY: the name is NUL-terminated.
     assert_eq!(unsafe { libc::mkfifo(name.as_ptr(), 0o600) }, 0);
     let file = fs::File::options().read(true).write(true).open(pipe);
     file.unwrap().sync_all()
 }
 
-/// After a crash at an opening; sled itself takes it for a whole one (its issue 1533).
+/// A crash during open leaves this file, which sled reads as complete (sled issue 1533).
 #[test]
-fn a_half_made_snapshot_of_sleds_index_is_no_damage() {
+fn incomplete_index_snapshot_is_not_corruption() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     (1..=5).for_each(|index| write(&backend, index));
@@ -178,7 +172,7 @@ fn a_half_made_snapshot_of_sleds_index_is_no_damage() {
 }
 
 #[test]
-fn what_was_synced_survives_a_lost_process() {
+fn synced_writes_survive_a_crash() {
     let dir = tempfile::tempdir().unwrap();
     let copy = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
@@ -214,7 +208,7 @@ fn foreign_directory_is_incompatible() {
     );
 }
 
-/// Damages what is below, which the next opening must find.
+/// Damages the underlying database, and asserts that the next open detects it.
 #[track_caller]
 fn is_corruption_after(dir: &Path, damage: impl FnOnce(&sled::Db)) {
     let store = below(dir);
@@ -234,9 +228,9 @@ fn contents_without_a_mark_are_corruption() {
     });
 }
 
-/// As after a power loss that took a part of what was not synced, from the middle.
+/// Simulates a power loss that drops data from the middle of the unsynced writes.
 #[test]
-fn contents_that_are_not_those_that_were_written_are_corruption() {
+fn digest_mismatch_is_corruption() {
     type Loss = fn(&sled::Db);
     let losses: [Loss; 4] = [
         |db| drop(db.remove(db.scan_prefix([1]).keys().next().unwrap().unwrap())),
@@ -276,7 +270,7 @@ fn a_directory_without_a_digest_gets_one_with_the_next_batch() {
 }
 
 #[test]
-fn replacement_and_compaction_take_the_place_of_the_old_contents() {
+fn replace_and_compact_remove_the_old_generations() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     (1..=20).for_each(|index| write(&backend, index));
@@ -299,7 +293,7 @@ fn replacement_and_compaction_take_the_place_of_the_old_contents() {
 }
 
 #[test]
-fn keys_like_the_marks_are_the_hosts() {
+fn host_keys_do_not_collide_with_the_mark() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     let ops = [
@@ -378,7 +372,7 @@ fn too_large_key_changes_nothing() {
 }
 
 #[test]
-fn scan_meets_whole_batches_only() {
+fn scan_sees_only_whole_batches() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
     let done = AtomicBool::new(false);

@@ -1,5 +1,5 @@
-//! The conformance suite, in a process of its own: the kill loops beside the engine start children,
-//! and between fork and exec a child holds every lock of its parent, also one that was just let go.
+//! The conformance suite, in its own process. The crash tests spawn children, and between fork and
+//! exec a child holds its parent's file locks, even one that the parent has just closed.
 
 #[test]
 fn conforms_to_the_contract() {
