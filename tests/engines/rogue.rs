@@ -95,7 +95,7 @@ impl Engine {
     }
 }
 
-/// One that delays has written everything when it is dropped in order.
+/// With `delay in sync`, the data is saved only on a clean drop.
 impl Drop for Engine {
     fn drop(&mut self) {
         misbehave(&self.fault, "drop");

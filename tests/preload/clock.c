@@ -1,7 +1,7 @@
 /*
  * Sets the wall clock of one process.
  *
- *   KVD_CLOCK a file with the number of milliseconds by which it is off; absent: it is right
+ *   KVD_CLOCK a file with the clock's offset in milliseconds; absent: no offset
  */
 #define _GNU_SOURCE
 #include "watched.h"

@@ -2,11 +2,11 @@
  * Fails or delays a node's file I/O, like a faulty or slow disk.
  *
  *   KVD_FAIL_DIR   the directory whose files are watched
- *   KVD_FAIL_ARMED a file; while it is there, what it names happens: one line with the name of the
+ *   KVD_FAIL_ARMED a file that arms a fault while it exists. It holds one line: the name of the
  *                  operation, a space, and a part of the file's path. The operations:
  *                    sync, write, read  fail
  *                    sync-once          one sync fails, and the file is removed before it does
- *                    slow-MS            each sync takes so many milliseconds more
+ *                    slow-MS            each sync is delayed by MS milliseconds
  */
 #define _GNU_SOURCE
 #include "watched.h"
@@ -19,7 +19,7 @@
 
 #define REAL(name, type) ((type)dlsym(RTLD_NEXT, name))
 
-/* What is armed for this file: the operation's name, or nothing. */
+/* Returns whether a fault is armed for this file, and leaves its operation's name in `line`. */
 static int armed(int fd, char *line, size_t room)
 {
     char path[4096], *part;
@@ -43,7 +43,7 @@ static int fails(const char *operation, int fd)
     return 1;
 }
 
-/* The same for a sync, which may also be slow, or the one that fails. */
+/* The same for a sync; also handles slow-MS and sync-once. */
 static int sync_fails(int fd)
 {
     char line[256];
@@ -58,7 +58,7 @@ static int sync_fails(int fd)
         nanosleep(&delay, NULL);
         return 0;
     }
-    /* Of several that meet here the one that removes the file fails. */
+    /* Of concurrent syncs, only the one that removes the file fails. */
     if (strcmp(line, "sync") && (strcmp(line, "sync-once") || unlink(getenv("KVD_FAIL_ARMED"))))
         return 0;
     errno = EIO;

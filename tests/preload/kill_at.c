@@ -1,13 +1,13 @@
 /*
- * Kills the process, as SIGKILL does, at a chosen step of a snapshot's installation.
+ * Kills the process with SIGKILL at a chosen step of a snapshot's installation.
  *
  *   KVD_KILL_DIR   the directory whose files are watched
  *   KVD_KILL_TRACE a file that gets one line for each step, before the step is taken
- *   KVD_KILL_AT    the number of the step that is not taken any more; absent: none
+ *   KVD_KILL_AT    the number of the step before which the process is killed; absent: none
  *
- * A step is a write, truncation, sync, rename or removal under the directory, but not in the Raft
- * log, which goes on with its own all the time. They are counted from the rename that completes a
- * received snapshot's file, which is step 0.
+ * A step is a write, truncation, sync, rename or removal under the directory, except in the Raft
+ * log, which is written concurrently. Step 0 is the rename that completes a received snapshot's
+ * file.
  */
 #define _GNU_SOURCE
 #include "watched.h"
@@ -47,7 +47,7 @@ static void step(const char *name, const char *path, int begins)
             abort();
         close(fd);
     }
-    /* The lock is kept: no other thread takes a step of its own on the way down. */
+    /* Keep the lock, so that no other thread takes a step while the process dies. */
     if (at && steps == atol(at))
         kill(getpid(), SIGKILL);
     pthread_mutex_unlock(&lock);

@@ -7,15 +7,14 @@
  *                                     the file was synced when it had this length, and nothing but
  *                                     zeros after the first USED bytes
  *                     N PATH          this name was there when its directory was synced
- *   KVD_POWER_LIE   if set, a sync reports success, is not carried out and is not noted
+ *   KVD_POWER_LIE   if set, a sync reports success, but is neither performed nor recorded
  *
- * Lengths, ends and names are read before the sync begins: what comes while it runs may not be covered.
- * A line is written, by one append, before the caller learns that its sync has ended, so no
- * acknowledgement can be older than its note. The notes live in the page cache, which survives
- * SIGKILL; nothing here needs the real disk to lose anything.
+ * Lengths and names are read before a sync begins, since it may not cover later writes. The line is
+ * appended before the sync returns, so every acknowledged sync is recorded. The notes stay in the
+ * page cache, which survives SIGKILL; the real disk need not lose anything.
  *
- * Only syncs of whole files and directories are noted. A file that is overwritten in place, as
- * storage engines do, is not described by a length; see the test for what it does with those.
+ * Only syncs of whole files and directories are recorded. A length cannot describe a file that is
+ * overwritten in place, as storage engines do; see the test for how it handles those.
  */
 #define _GNU_SOURCE
 #include "watched.h"
@@ -34,7 +33,7 @@ static void note(const char *line)
     if (!notes || len == 0)
         return;
     fd = open(notes, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
-    /* A note that is missing would look like lost data: better to end at once. */
+    /* Abort on failure: a missing note would look like lost data. */
     if (fd < 0 || write(fd, line, len) != (ssize_t)len)
         abort();
     close(fd);
@@ -48,7 +47,7 @@ static char *names(const char *path)
     char *text = NULL;
     size_t len = 0;
     FILE *out = open_memstream(&text, &len);
-    /* One that was removed since it was opened has no names. */
+    /* A directory that was removed after it was opened has no names. */
     if (!out || (!dir && errno != ENOENT))
         abort();
     if (!dir) {
@@ -63,7 +62,7 @@ static char *names(const char *path)
     return text;
 }
 
-/* Up to where there is anything but zeros; the length, where that cannot be read. */
+/* The file's length without trailing zeros; an upper bound if a read fails. */
 static long long used(int fd, long long length)
 {
     static __thread char bytes[1 << 16];
