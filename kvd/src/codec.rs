@@ -9,7 +9,7 @@ pub struct Malformed(pub &'static str);
 
 type Result<T> = std::result::Result<T, Malformed>;
 
-/// Reads fixed-width fields from the front of a buffer; values are slices of it, not copies.
+/// A cursor over a buffer of fixed-width fields. Values are zero-copy slices of the buffer.
 pub struct Reader {
     bytes: Bytes,
 }
@@ -24,7 +24,7 @@ impl Reader {
     ///
     /// # Errors
     ///
-    /// Fewer are left.
+    /// Fewer than `n` bytes remain.
     pub fn take(&mut self, n: usize, what: &'static str) -> Result<Bytes> {
         if self.bytes.len() < n {
             return Err(Malformed(what));
@@ -44,7 +44,7 @@ impl Reader {
     ///
     /// # Errors
     ///
-    /// Nothing is left.
+    /// The buffer is exhausted.
     pub fn u8(&mut self, what: &'static str) -> Result<u8> {
         Ok(self.array::<1>(what)?[0])
     }
@@ -76,28 +76,28 @@ impl Reader {
         Ok(u64::from_le_bytes(self.array(what)?))
     }
 
-    /// A value with a 32-bit length in front.
+    /// A byte string with a 32-bit length prefix.
     ///
     /// # Errors
     ///
-    /// Fewer bytes are left than promised.
+    /// Fewer bytes remain than the prefix says.
     pub fn blob(&mut self, what: &'static str) -> Result<Bytes> {
         let len = self.u32(what)? as usize;
         self.take(len, what)
     }
 
-    /// UTF-8 text with a 16-bit length in front.
+    /// UTF-8 text with a 16-bit length prefix.
     ///
     /// # Errors
     ///
-    /// Fewer bytes are left than promised, or they are not UTF-8.
+    /// Fewer bytes remain than the prefix says, or they are not UTF-8.
     pub fn text(&mut self, what: &'static str) -> Result<String> {
         let len = self.u16(what)? as usize;
         let bytes = self.take(len, what)?;
         String::from_utf8(bytes.to_vec()).map_err(|_| Malformed(what))
     }
 
-    /// All that is left.
+    /// The remaining bytes.
     pub fn rest(self) -> Bytes {
         self.bytes
     }
@@ -107,11 +107,11 @@ impl Reader {
         self.bytes.len()
     }
 
-    /// Nothing may be left.
+    /// Checks that the buffer is exhausted.
     ///
     /// # Errors
     ///
-    /// Something is.
+    /// There are trailing bytes.
     pub fn finish(self, what: &'static str) -> Result<()> {
         if self.bytes.is_empty() {
             Ok(())

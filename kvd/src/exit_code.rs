@@ -1,9 +1,9 @@
-//! The exit codes of the process; they follow sysexits(3) where it has one.
+//! The process's exit codes, which follow sysexits(3) where it has a match.
 
 use crate::data_dir::DataDirError;
 use crate::storage::{self, ErrorKind};
 
-/// Done.
+/// Success.
 pub const OK: i32 = 0;
 
 /// `kvd log verify` or a similar command found a torn record at the end of the log.
@@ -20,7 +20,7 @@ pub const USAGE: i32 = 2;
 /// An address is in use or cannot be bound.
 pub const ADDRESS: i32 = 69;
 
-/// A bug: something panicked, or Raft stopped by itself.
+/// A bug: a panic, or Raft stopped unexpectedly.
 pub const PANIC: i32 = 70;
 
 /// The log or the engine could not be read or written.
@@ -47,7 +47,7 @@ pub fn of_engine(error: &storage::Error) -> i32 {
     }
 }
 
-/// For a data directory that cannot be used.
+/// The exit code for a data directory error.
 pub fn of_data_dir(error: &DataDirError) -> i32 {
     match error {
         DataDirError::Locked(_) => LOCKED,

@@ -53,7 +53,7 @@ mod points {
     /// Bugs that are injected into kvd's own code. Most others are injected through its
     /// environment.
     pub const PLANTS: &[&str] = &[
-        // A write that may be in the log is answered as one that did not happen.
+        // A write that may be in the log is reported as not applied.
         "wrong_refusal",
         // A write that may be in the log is proposed again.
         "sent_again",
@@ -71,7 +71,7 @@ mod points {
     ///
     /// # Panics
     ///
-    /// There is no such bug, or the process has one already.
+    /// The bug is unknown, or one is already injected.
     pub fn plant(name: &'static str) {
         assert!(is_a_plant(name), "no bug is called {name}");
         assert!(PLANTED.set(name).is_ok(), "one bug at a time");
@@ -82,14 +82,14 @@ mod points {
         PLANTED.get().is_some_and(|planted| *planted == name)
     }
 
-    /// Whether a bug has this name.
+    /// Whether this is the name of an injectable bug.
     pub const fn is_a_plant(name: &str) -> bool {
         is_among(name, PLANTS)
     }
 
     /// Every crash point, in lifecycle order. Tests check their coverage against this list.
     pub const POINTS: &[&str] = &[
-        // A data directory, and the files in it that are replaced as a whole.
+        // Creating a data directory, and atomic file replacement.
         "dir_made",
         "dir_locked",
         "dir_folder_made",
@@ -100,7 +100,7 @@ mod points {
         "file_renamed",
         "file_replaced",
         "addresses_noted",
-        // A start.
+        // Startup.
         "open_engine_after",
         "open_recovered",
         "open_log_after",
@@ -124,7 +124,7 @@ mod points {
         "log_purge_before",
         "log_purge_begun",
         "log_purge_after",
-        // The state.
+        // The state machine.
         "apply_before",
         "apply_membership",
         "apply_visible",
@@ -137,7 +137,7 @@ mod points {
         "engine_sync_after",
         "sweep_before",
         "sweep_after",
-        // Snapshots: made, sent, received, installed, and dropped again.
+        // Snapshots: build, send, receive, install and removal.
         "snapshot_build_before",
         "snapshot_build_after",
         "spool_created",
@@ -187,18 +187,18 @@ mod points {
         "removed_before",
         "removed_noted",
         "removed_after",
-        // A member at another address; a handover.
+        // Address changes and leadership transfer.
         "move_before",
         "move_after",
         "transfer_before",
         "transfer_after",
-        // A copy on another engine.
+        // Engine migration.
         "migrate_begun",
         "migrate_log_copied",
         "migrate_filled",
         "migrate_checked",
         "migrate_after",
-        // An orderly stop.
+        // Graceful shutdown.
         "stop_begun",
         "stop_stepped_down",
         "stop_drained",
@@ -209,7 +209,7 @@ mod points {
         "stop_after",
     ];
 
-    /// Whether a point has this name.
+    /// Whether this is the name of a failpoint.
     pub const fn is_listed(name: &str) -> bool {
         is_among(name, POINTS)
     }
@@ -237,7 +237,7 @@ mod points {
     ///
     /// # Panics
     ///
-    /// `FAILPOINTS` names what is no point, or is not in the words of the `fail` crate.
+    /// `FAILPOINTS` names an unknown point, or is not in the syntax of the `fail` crate.
     pub fn reach(name: &str) {
         static READ: Once = Once::new();
         READ.call_once(|| {
@@ -247,7 +247,7 @@ mod points {
                     assert!(is_listed(name), "FAILPOINTS: there is no point '{name}'");
                 }
             }
-            // It would take the settings back when it is dropped.
+            // Dropping the scenario would clear the configured failpoints.
             std::mem::forget(fail::FailScenario::setup());
         });
         fail::fail_point!(name, |_| end(name));

@@ -10,7 +10,7 @@ pub fn unfinished(path: &Path) -> PathBuf {
     path.with_extension("tmp")
 }
 
-/// Replaces a file so that a crash leaves the old contents or the new ones.
+/// Replaces a file atomically: a crash leaves either the old or the new contents.
 ///
 /// # Errors
 ///
@@ -35,7 +35,7 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     synced
 }
 
-/// Makes created, renamed and removed names of a directory durable.
+/// Syncs a directory, which makes file creations, renames and removals in it durable.
 ///
 /// # Errors
 ///

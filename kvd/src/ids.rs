@@ -1,4 +1,4 @@
 //! Node identifiers.
 
-/// A node's identity: random, made with its data directory, never used again.
+/// A node's id: random, generated with its data directory, and never reused.
 pub type NodeId = u64;

@@ -16,14 +16,14 @@ const KEPT_MAX: usize = 256;
 /// One start of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incarnation {
-    /// Which start of its directory it is; the first is 1.
+    /// The start count of the data directory; the first start is 1.
     pub number: u64,
     /// Random.
     #[serde(with = "crate::hex::u64")]
     pub id: u64,
 }
 
-/// The last starts of a node, the oldest first.
+/// A node's most recent starts, oldest first.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Incarnations(Vec<Incarnation>);
@@ -41,7 +41,7 @@ impl Incarnations {
         });
     }
 
-    /// The present start; none before the first.
+    /// The current start; `None` before the first.
     pub fn latest(&self) -> Option<Incarnation> {
         self.0.last().copied()
     }
@@ -70,11 +70,11 @@ impl Incarnations {
         }
     }
 
-    /// Reads the same.
+    /// Decodes a list written by `put`.
     ///
     /// # Errors
     ///
-    /// The bytes are no such list.
+    /// The bytes are malformed.
     pub fn read(r: &mut Reader) -> Result<Self, Malformed> {
         const WHAT: &str = "incarnations";
         let count = r.u16(WHAT)?;
@@ -119,7 +119,7 @@ mod tests {
         }
     }
 
-    /// One that a supervisor started again and again while its peers did not hear of it.
+    /// A supervisor may restart a node many times while its peers cannot be reached.
     #[test]
     fn a_trimmed_history_is_not_mistaken_for_a_copy() {
         let random = Random::from_seed(1);

@@ -23,7 +23,7 @@ struct Said {
 impl Throttle {
     /// How long a repeated line is suppressed.
     const REPEAT_AFTER: Duration = Duration::from_secs(60);
-    /// Lines that are remembered.
+    /// The number of distinct lines that are tracked.
     const LINES_MAX: usize = 64;
 
     pub(crate) fn new(per_second: u32) -> Self {

@@ -30,7 +30,7 @@ struct CommandStat {
 /// Counters of one server.
 #[derive(Debug)]
 pub struct Metrics {
-    /// When the server began.
+    /// When the server started.
     pub started: Instant,
     /// Connections that were accepted.
     pub connections: AtomicU64,
@@ -38,16 +38,16 @@ pub struct Metrics {
     pub rejected: AtomicU64,
     /// Commands that were answered.
     pub commands: AtomicU64,
-    /// Bytes that came from clients.
+    /// Bytes received from clients.
     pub input_bytes: AtomicU64,
-    /// Bytes that went to clients.
+    /// Bytes sent to clients.
     pub output_bytes: AtomicU64,
     /// Successful key lookups. Reads batched with writes are not counted, since every member
     /// executes them.
     pub hits: AtomicU64,
     /// Failed key lookups.
     pub misses: AtomicU64,
-    /// Keys that had expired when the counters were set to zero.
+    /// The count of expired keys at the last reset of the counters.
     expired_before: AtomicU64,
     /// All error replies, including those whose prefix `errors` does not keep.
     error_total: AtomicU64,
@@ -78,10 +78,11 @@ impl Window {
     }
 }
 
-/// Error prefixes are kept up to this many: their number must not depend on what clients send.
+/// The maximum number of tracked error prefixes, so that clients cannot grow the table without
+/// bound.
 const ERROR_PREFIXES_MAX: usize = 128;
 
-/// Rates are taken over at least this time.
+/// The minimum window over which rates are measured.
 const RATE_WINDOW: Duration = Duration::from_millis(500);
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -151,7 +152,7 @@ impl Metrics {
         }
     }
 
-    /// Commands, bytes from clients and bytes to clients a second, over the last half second or more.
+    /// Commands, input bytes and output bytes per second, over at least the last half second.
     pub fn rates(&self) -> [f64; 3] {
         let mut window = self.window.lock().expect("no panic while held");
         let now = Instant::now();
@@ -182,7 +183,7 @@ impl Metrics {
         since_start.saturating_sub(self.expired_before.load(Relaxed))
     }
 
-    /// The total of error replies.
+    /// The total number of error replies.
     pub fn error_total(&self) -> u64 {
         self.error_total.load(Relaxed)
     }

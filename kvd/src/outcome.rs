@@ -57,7 +57,7 @@ pub fn fate(reply: &Reply) -> Option<Fate> {
         .find_map(|(known, fate)| (*known == prefix).then_some(*fate))
 }
 
-/// No leader was found, or none confirmed, within the hold: nothing was appended.
+/// No leader was found or confirmed within the hold time. Nothing was appended.
 pub(crate) fn cluster_down() -> Reply {
     Reply::error("CLUSTERDOWN The cluster is down")
 }
@@ -77,7 +77,8 @@ pub(crate) fn loading() -> Reply {
     Reply::error("LOADING kvd is replaying committed log entries")
 }
 
-/// A local read of what may be older than allowed; Redis's text for a replica without a primary.
+/// A local read would exceed the staleness limit. The text is Redis's for a replica without a
+/// primary.
 pub(crate) fn stale() -> Reply {
     Reply::error("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.")
 }
@@ -104,7 +105,7 @@ pub(crate) fn no_majority() -> Reply {
     Reply::error("TIMEOUT no majority answered in time: the outcome of the command is unknown")
 }
 
-/// A JOIN or LEAVE was forwarded, and its answer did not come.
+/// A JOIN or LEAVE was forwarded, and no response arrived.
 pub(crate) fn answer_lost() -> Reply {
     Reply::error("UNKNOWN the leader's reply was lost; repeat the command")
 }

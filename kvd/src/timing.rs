@@ -3,16 +3,15 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// The last bucket takes all that is longer: more than four minutes.
+/// The last bucket holds everything above four minutes.
 const BUCKETS: usize = 30;
 
-/// Times of one kind.
+/// A histogram of durations.
 #[derive(Debug, Default)]
 pub struct Timing {
     us: AtomicU64,
     us_max: AtomicU64,
-    /// How many took how long: `buckets[n]` took at most 2^n microseconds, and more than half of
-    /// it.
+    /// `buckets[n]` counts durations above 2^(n-1) and up to 2^n microseconds.
     buckets: [AtomicU64; BUCKETS],
 }
 
@@ -36,7 +35,7 @@ impl Timing {
         self.buckets.iter().map(|count| count.load(Relaxed)).sum()
     }
 
-    /// Their sum in microseconds.
+    /// The sum of all durations in microseconds.
     pub fn us(&self) -> u64 {
         self.us.load(Relaxed)
     }
@@ -46,7 +45,7 @@ impl Timing {
         self.us_max.load(Relaxed)
     }
 
-    /// Upper bounds in microseconds, each with how many took at most that long.
+    /// The upper bound in microseconds of each non-empty bucket, with its cumulative count.
     pub fn bounds(&self) -> Vec<(u64, u64)> {
         let (mut bounds, mut total) = (Vec::new(), 0);
         for (n, count) in self.buckets.iter().enumerate() {

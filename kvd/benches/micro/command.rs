@@ -1,4 +1,4 @@
-//! Commands on an engine in memory, from arguments to replies.
+//! Command execution on an in-memory engine, from arguments to replies.
 
 use divan::{Bencher, black_box};
 use kvd::command::{self, Call};

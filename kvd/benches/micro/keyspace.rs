@@ -1,4 +1,4 @@
-//! The encoding of keys, and reads and changes of the keyspace.
+//! Key encoding, and keyspace reads and writes.
 
 use divan::{Bencher, black_box};
 use kvd::keyspace::encoding::{record_key, split_record};
@@ -10,7 +10,7 @@ use super::{key, spread};
 /// Keys in the engine.
 const KEYS: u64 = 100_000;
 
-/// Filled through the keyspace itself.
+/// An engine populated through the keyspace API.
 pub(super) fn filled() -> MemoryEngine {
     // Without crash simulation, whose history would grow with each write.
     let caps = kvd::storage::Caps::VIEW.with(kvd::storage::Caps::FAST_READ);

@@ -10,14 +10,14 @@ use tempfile::TempDir;
 /// An entry of about one SET.
 const ENTRY_BYTES: usize = 100;
 
-/// Each append stays in the log's files.
+/// Bounded, because every append grows the log files.
 const APPENDS: u32 = 100;
 
 struct Log {
     journal: FileJournal,
     next: u64,
     body: Body,
-    // The last: it is removed when the files are closed.
+    // Declared last, so that the directory is removed after the files are closed.
     _dir: TempDir,
 }
 
@@ -56,7 +56,7 @@ fn append_and_sync(bencher: Bencher<'_, '_>, appends: u32) {
         }
         let (done, synced) = mpsc::channel();
         let flush = log.journal.flush(Box::new(move |result| {
-            // The other end waits for it.
+            // The receiver is still waiting, so this cannot fail.
             drop(done.send(result));
         }));
         flush.expect("it begins");

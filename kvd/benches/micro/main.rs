@@ -16,12 +16,12 @@ fn main() {
     divan::main();
 }
 
-/// A key as redis-benchmark has it.
+/// A key in redis-benchmark's format.
 fn key(number: u64) -> String {
     format!("key:{number:012}")
 }
 
-/// A number below `bound` that is not near the one before.
+/// Maps consecutive numbers to scattered ones below `bound`.
 fn spread(number: u64, bound: u64) -> u64 {
     number.wrapping_mul(7919) % bound
 }

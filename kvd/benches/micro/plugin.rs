@@ -1,4 +1,4 @@
-//! An engine in memory, called directly and through the interface of plugins.
+//! An in-memory engine, called directly and through the plugin interface.
 
 use std::path::Path;
 use std::sync::RwLock;
@@ -59,7 +59,7 @@ impl Backend for Mine {
     }
 }
 
-/// Both kinds of call, under one name.
+/// An engine that is called either directly or through the plugin interface.
 enum Called {
     Directly(Mine),
     Bordered(Engine),

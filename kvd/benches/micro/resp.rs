@@ -1,4 +1,4 @@
-//! Bytes to requests, and replies to bytes.
+//! Request parsing and reply encoding.
 
 use bytes::Bytes;
 use divan::counter::{BytesCount, ItemsCount};

@@ -1,4 +1,4 @@
-//! Arguments: numbers, options, and the errors that Redis gives for them.
+//! Argument parsing: numbers, options, and Redis's errors for them.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::command::Spec;
 use crate::resp::{Reply, number};
 
-/// The longest string, whatever the limits of the cluster: Redis's own.
+/// Redis's maximum string length, which applies regardless of the cluster's limits.
 pub(super) const STRING_BYTES_MAX: u64 = 512 << 20;
 
 /// The error reply with this text.
@@ -21,7 +21,7 @@ pub(super) fn syntax_error() -> Reply {
     Reply::error("ERR syntax error")
 }
 
-/// A 64-bit integer, spelled as Redis spells it: no plus sign, no leading zeros, no space.
+/// Parses a 64-bit integer as strictly as Redis: no plus sign, leading zeros or whitespace.
 pub(super) fn integer(arg: &[u8]) -> Result<i64, Reply> {
     number::parse_int(arg)
         .ok_or_else(|| Reply::error("ERR value is not an integer or out of range"))
@@ -94,7 +94,7 @@ pub(super) fn timeout_seconds(arg: &[u8]) -> Result<Option<Duration>, Reply> {
     }
 }
 
-/// Whether `arg` is this word, in any case.
+/// Whether `arg` equals `word`, ignoring case.
 pub(super) fn is_word(arg: &[u8], word: &str) -> bool {
     arg.eq_ignore_ascii_case(word.as_bytes())
 }
@@ -161,7 +161,7 @@ pub(super) fn unknown_subcommand(container: &Spec, name: &[u8]) -> Reply {
     ))
 }
 
-/// The same where Redis leaves it to the subcommand's own function to count the arguments.
+/// The error that Redis gives where the subcommand itself checks the argument count.
 pub(super) fn wrong_subcommand(container: &str, name: &[u8]) -> Reply {
     Reply::error(format!(
         "ERR unknown subcommand or wrong number of arguments for '{}'. Try {container} HELP.",
@@ -169,7 +169,7 @@ pub(super) fn wrong_subcommand(container: &str, name: &[u8]) -> Reply {
     ))
 }
 
-/// The first `room` bytes, and none from the first NUL on, where Redis's formatting stops.
+/// At most `room` bytes, up to the first NUL, where Redis's formatting stops.
 fn cut(bytes: &[u8], room: usize) -> &[u8] {
     let bytes = &bytes[..bytes.len().min(room)];
     let end = memchr::memchr(0, bytes).unwrap_or(bytes.len());
@@ -198,7 +198,7 @@ pub(super) enum Deadline {
     At(i64),
 }
 
-/// The unit and the origin of an expiry's argument.
+/// The unit of an expiry argument, and whether it is relative or absolute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Unit {
     /// Seconds from now.
@@ -233,8 +233,7 @@ impl Unit {
     }
 }
 
-/// Reads the expiry of a value that is being written, which must be positive; `command` is the
-/// name in the error.
+/// Parses the expiry option of a write, which must be positive. `command` is named in the error.
 pub(super) fn deadline(arg: &[u8], unit: Unit, command: &str) -> Result<Deadline, Reply> {
     let value = integer(arg)?;
     let ms = if unit.is_seconds() {
@@ -250,7 +249,7 @@ pub(super) fn deadline(arg: &[u8], unit: Unit, command: &str) -> Result<Deadline
 }
 
 impl Deadline {
-    /// The time in milliseconds since the epoch; an error if there is no such time.
+    /// The absolute time in milliseconds since the epoch; an error if it is out of range.
     pub(super) fn resolve(self, now_ms: u64, command: &str) -> Result<u64, Reply> {
         match self {
             Deadline::At(ms) => Some(ms),

@@ -331,7 +331,7 @@ fn client_reply(args: &[&[u8]]) -> Answer {
     Ok(Effect::ReplyMode(mode))
 }
 
-/// Capabilities that are not known are ignored, as clients of later versions may have more.
+/// Unknown capabilities are ignored, since newer clients may send more.
 fn client_capa(args: &[&[u8]]) -> Answer {
     if args[2..].iter().any(|name| is_word(name, "REDIRECT")) {
         return Ok(Effect::Client(Client::Redirectable));

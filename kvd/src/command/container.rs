@@ -28,7 +28,7 @@ pub(super) fn missing_subcommand(args: &[&[u8]]) -> Result<Effect, Reply> {
     ))
 }
 
-/// The HELP of a container, from its rows.
+/// Builds a container command's HELP text from its rows.
 fn help_text(args: &[&[u8]]) -> Result<Effect, Reply> {
     let Some(spec) = table::find(args[0]) else {
         return Err(syntax_error());

@@ -19,11 +19,11 @@ pub enum Effect {
         /// The text in standalone mode.
         single: &'static str,
     },
-    /// Answer OK, then close.
+    /// Reply OK, then close the connection.
     Quit,
     /// Switch protocol, name and user, then describe the server.
     Hello(Hello),
-    /// Forget the connection's state, and answer `+RESET`.
+    /// Reset the connection's state and reply `+RESET`.
     Reset,
     /// Check a password.
     Auth(Credentials),
@@ -44,7 +44,7 @@ pub enum Effect {
     Time,
     /// Report this node's role.
     Role,
-    /// The wall clock in seconds: all that was acknowledged is on disk.
+    /// Reply with the current time in seconds, since every acknowledged write is already on disk.
     LastSave,
     /// Read or reset the slow log.
     SlowLog(SlowLog),
@@ -52,7 +52,7 @@ pub enum Effect {
     Latency(Latency),
     /// Stream every command that this node receives.
     Monitor,
-    /// Hand leadership over.
+    /// Transfer leadership.
     TransferLeader(Successor),
     /// Add a voter, using its address as its name.
     AddNode {
@@ -63,15 +63,15 @@ pub enum Effect {
     RemoveNode(u64),
     /// End the process.
     Shutdown(Shutdown),
-    /// Do nothing on this connection for a while, then answer OK.
+    /// Sleep on this connection, then reply OK.
     Sleep(Duration),
     /// Add a member.
     Join {
-        /// The member's name from then on.
+        /// The new member's name.
         name: String,
         /// `host:port` of its Raft port.
         addr: String,
-        /// Whether it shall vote.
+        /// Whether it joins as a voter.
         voter: bool,
     },
     /// Bootstrap a cluster on a node that has none.
@@ -92,17 +92,17 @@ pub enum Effect {
     },
     /// Describe the cluster topology.
     Cluster(Cluster),
-    /// From now on this connection reads what this node has applied.
+    /// Switch this connection to local reads.
     ReadOnly,
-    /// From now on this connection's reads are as strong as the server's default.
+    /// Switch this connection back to the server's default read level.
     ReadWrite,
     /// ASKING: mark the client as cluster-aware.
     Asking,
     /// Start queueing.
     Multi,
-    /// Run what was queued.
+    /// Execute the queued commands.
     Exec,
-    /// Forget what was queued.
+    /// Discard the queued commands.
     Discard,
     /// Make the next EXEC depend on these keys.
     Watch {
@@ -129,9 +129,9 @@ pub enum Effect {
     Publish(Message),
     /// Inspect this node's subscriptions.
     Topics(Topics),
-    /// Answer how many other members hold this connection's last write.
+    /// Reply with the number of other members that have this connection's last write.
     Wait {
-        /// Answer as soon as this many do.
+        /// Reply as soon as this many have it.
         replicas: u64,
         /// The longest wait; `None` waits forever.
         timeout: Option<Duration>,
@@ -148,7 +148,7 @@ pub(super) fn ok(reply: Reply) -> Result<Effect, Reply> {
 pub struct Hello {
     /// 2 or 3; `None` keeps the current version.
     pub protocol: Option<u8>,
-    /// Checked before anything else is done.
+    /// Checked before the other options take effect.
     pub auth: Option<Credentials>,
     /// The connection's new name; empty clears it.
     pub name: Option<Bytes>,
@@ -176,9 +176,9 @@ impl std::fmt::Debug for Credentials {
 pub enum Client {
     /// The client id.
     Id,
-    /// The line of this connection.
+    /// Describes this connection.
     Info,
-    /// The lines of all connections that match.
+    /// Describes all matching connections.
     List {
         /// Only these client ids; `None` means all.
         ids: Option<Vec<u64>>,
@@ -195,7 +195,7 @@ pub enum Client {
     KillAddr(String),
     /// Closes all connections that match.
     Kill(KillFilter),
-    /// The client follows redirections of the whole connection.
+    /// The client supports `REDIRECT` replies.
     Redirectable,
     /// Unblocks a client that is in WAIT or a blocking command.
     Unblock {
@@ -206,7 +206,7 @@ pub enum Client {
     },
     /// Pauses clients.
     Pause {
-        /// How long.
+        /// The length of the pause.
         time: Duration,
         /// Pause all commands, not only writes.
         all: bool,
@@ -282,9 +282,9 @@ pub enum Unblocked {
 pub enum SlowLog {
     /// The latest entries; none means all.
     Get(Option<usize>),
-    /// How many there are.
+    /// The number of entries.
     Len,
-    /// Forget them.
+    /// Clears the log.
     Reset,
 }
 
@@ -295,9 +295,9 @@ pub enum Latency {
     Latest,
     /// All spikes of an event.
     History(String),
-    /// Forget the spikes of these events, or of all.
+    /// Clears the spikes of these events, or of all if the list is empty.
     Reset(Vec<String>),
-    /// The distributions of these commands, or of all.
+    /// The latency histograms of these commands, or of all if the list is empty.
     Histogram(Vec<String>),
 }
 
@@ -315,9 +315,9 @@ pub enum Backup {
 /// The target of a leadership transfer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Successor {
-    /// The member that is best placed.
+    /// The most suitable member.
     Any,
-    /// The node that is asked.
+    /// The node that received the command.
     This,
     /// A member by its name, or by its id in hex digits.
     Named(String),
@@ -330,11 +330,11 @@ pub struct KillFilter {
     pub id: Option<u64>,
     /// The client's address.
     pub addr: Option<String>,
-    /// The address it connected to.
+    /// The server address that the client connected to.
     pub local_addr: Option<String>,
     /// The type.
     pub kind: Option<ClientKind>,
-    /// The asking connection is spared.
+    /// Do not close the calling connection.
     pub skip_me: bool,
 }
 
@@ -345,7 +345,7 @@ pub enum ReplyMode {
     On,
     /// None.
     Off,
-    /// Not the next one.
+    /// Skip the next reply.
     Skip,
 }
 
@@ -362,7 +362,7 @@ pub enum ClientKind {
     PubSub,
 }
 
-/// Which of the library's properties CLIENT SETINFO sets.
+/// The client library attribute that CLIENT SETINFO sets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LibraryInfo {
     /// `lib-name`
@@ -376,11 +376,11 @@ pub enum LibraryInfo {
 pub enum Config {
     /// All settings whose names match one of these patterns.
     Get(Vec<Bytes>),
-    /// Sets all of these, or none: names in lower case, with values.
+    /// Sets these settings atomically. Names are in lower case.
     Set(Vec<(String, Bytes)>),
     /// Sets INFO's counters to zero.
     ResetStat,
-    /// Writes the settings into the file that they came from.
+    /// Writes the current settings back to the config file.
     Rewrite,
 }
 
@@ -389,9 +389,9 @@ pub enum Config {
 pub enum Cluster {
     /// The mapping of slots to nodes.
     Slots,
-    /// The same, in the newer form.
+    /// The slot map in the format of CLUSTER SHARDS.
     Shards,
-    /// The same, as text.
+    /// The members in the text format of CLUSTER NODES.
     Nodes,
     /// The state of the cluster, as text.
     Info,
@@ -406,10 +406,10 @@ pub enum Cluster {
 /// SHUTDOWN.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Shutdown {
-    /// Do not wait for what is in flight.
+    /// Do not wait for in-flight requests.
     pub now: bool,
     /// FORCE: shut down despite errors.
     pub force: bool,
-    /// Call off a shutdown that is under way.
+    /// Cancel a shutdown in progress.
     pub abort: bool,
 }

@@ -130,7 +130,7 @@ fn raft_transfer_leader(args: &[&[u8]]) -> Answer {
     Ok(Effect::TransferLeader(successor))
 }
 
-/// An id as INFO shows it.
+/// Parses a member id in INFO's format.
 fn member_id(arg: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(arg).ok()?;
     (text.len() == 16)

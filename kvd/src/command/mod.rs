@@ -93,7 +93,7 @@ pub(crate) use traits::has_block_option;
 /// Why a command gave no ordinary reply.
 #[derive(Debug)]
 pub enum Failure {
-    /// An error that is the answer: the same on every node. The command changes nothing.
+    /// An error reply, the same on every node. The command changes nothing.
     Answer(Reply),
     /// The engine failed: a local fault, never a reply.
     Engine(storage::Error),
@@ -124,8 +124,8 @@ fn too_large(what: What, limit: u64) -> Reply {
     }
 }
 
-/// Finds the row for a request, the one of the subcommand if there is one; the error is Redis's
-/// text. `args` holds at least the name.
+/// Finds the row of a request's command or subcommand, or returns Redis's error. `args` holds at
+/// least the name.
 pub fn lookup(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     let Some(spec) = find(args[0]) else {
         return Err(args::unknown_command(args));
@@ -136,9 +136,8 @@ pub fn lookup(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     table::find_subcommand(spec, args[1]).ok_or_else(|| args::unknown_subcommand(spec, args[1]))
 }
 
-/// Checks all of a request that needs no state: the number of arguments, their types where Redis
-/// looks at them before it looks at keys, and, for writes, the sizes of keys and values. A request
-/// that fails here did not happen.
+/// Runs the stateless checks of a request: arity, the argument types that Redis checks before it
+/// reads keys, and, for writes, key and value sizes. A request that fails here has no effect.
 pub fn validate(spec: &Spec, args: &[&[u8]], limits: &Limits) -> Result<(), Reply> {
     validate_queued(spec, args, limits)?;
     match spec.check {
@@ -173,7 +172,7 @@ fn check_sizes(spec: &Spec, args: &[&[u8]], limits: &Limits) -> Result<(), Reply
     Ok(())
 }
 
-/// Runs a command that only reads. An error reply is an `Ok`; `Err` is this node's engine failing.
+/// Runs a read-only command. An error reply is an `Ok`; `Err` means that the local engine failed.
 ///
 /// # Panics
 ///
@@ -202,8 +201,8 @@ pub(crate) fn missed_keys<'a>(spec: &Spec, args: &'a [&'a [u8]], view: &View<'_>
         .collect()
 }
 
-/// Runs GET: hands the value to `out`, and returns whether it exists. The inner error is the
-/// command's, as of [`run_read`].
+/// Runs GET: passes the value to `out` and returns whether the key exists. The inner error is the
+/// command's error reply, as in [`run_read`].
 pub fn run_get(
     spec: &Spec,
     key: &[u8],
@@ -217,13 +216,13 @@ pub fn run_get(
     }
 }
 
-/// Runs a command inside a transaction: its changes stay exactly if its reply is no error. A read
-/// runs against the transaction's view. `Err` is this node's engine failing; nothing that the
-/// transaction holds may be kept then.
+/// Runs a command in a transaction, and rolls its changes back if it replies with an error. A read
+/// sees the transaction's view. `Err` means that the local engine failed; the whole transaction
+/// must then be discarded.
 ///
 /// # Panics
 ///
-/// When the row is about the connection or the cluster.
+/// When the row is a session command.
 pub fn run_write(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, storage::Error> {
     let function = match spec.kind {
         Kind::Write(function) => function,
@@ -341,8 +340,8 @@ thread_local! {
     static CONTAINED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Whether a panic of this thread is about to be contained, because it comes from a command's
-/// function. For the process's panic hook, which ends the process on any other.
+/// Whether a panic on this thread comes from a command function and will be caught. The process's
+/// panic hook exits on any other panic.
 pub fn panic_is_contained() -> bool {
     CONTAINED.get()
 }

@@ -50,7 +50,7 @@ const PREFIX: &str = "once:";
 /// Sequence numbers remembered per token; equal to a connection's largest batch.
 const WINDOW: u64 = 1024;
 
-/// Longest reply that is kept, in bytes.
+/// Longest stored reply, in bytes.
 pub(crate) const REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// The default and the longest idle lifetime of a token, in seconds.
@@ -443,7 +443,7 @@ mod tests {
             let reply = world.call(&format!("ONCE {token} 1 INCR a"));
             assert_eq!(reply, Reply::Int(1));
         }
-        // Errors are kept too: the second time the reason is gone.
+        // Errors are stored too, and are repeated after their cause is gone.
         world.call("SET text x");
         let refused = world.call(&format!("ONCE {token} 2 INCR text"));
         assert!(refused.is_error());
@@ -453,7 +453,7 @@ mod tests {
             world.call(&format!("ONCE {token} 3 INCR text")),
             Reply::Int(6)
         );
-        // Two clients have two tokens, and FLUSHALL is no reason to do it again.
+        // Each client has its own token, and stored replies survive FLUSHALL.
         let other = world.token();
         assert_ne!(token, other);
         assert_eq!(world.call(&format!("ONCE {other} 1 INCR a")), Reply::Int(2));
@@ -509,7 +509,7 @@ mod tests {
             world.call(&format!("ONCE {token} 1 INCR a")),
             "below the window",
         );
-        // In the window, and never seen: commands of a pipeline may come in any order.
+        // A new sequence number within the window: pipelined commands may arrive in any order.
         assert_eq!(world.call(&format!("ONCE {token} 3 INCR a")), Reply::Int(4));
         assert_eq!(world.call(&format!("ONCE {token} 2 INCR a")), Reply::Int(2));
         refused(
@@ -533,7 +533,7 @@ mod tests {
             }
             world.now_ms += 20_000;
         }
-        // The last token, its end, and at most one whose end was looked at too early.
+        // At most the last token, its expiry row, and one token whose expiry was checked too early.
         assert!(world.names() <= 8, "{}", world.names());
         for _ in 0..4 {
             world.now_ms += 20_000;

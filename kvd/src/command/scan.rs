@@ -51,7 +51,7 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-/// A cursor is an unsigned number; Redis takes leading zeros and a plus sign too.
+/// Parses a cursor: an unsigned number. As in Redis, leading zeros and a plus sign are accepted.
 pub(super) fn cursor(arg: &[u8]) -> Result<u64, Reply> {
     std::str::from_utf8(arg)
         .ok()

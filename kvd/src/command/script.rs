@@ -21,7 +21,7 @@ use std::time::Duration;
 use crate::resp::parser::{Limits, Parsed, RequestParser};
 use crate::resp::{Reply, number};
 
-/// Where the scripts are.
+/// The directory of the scripts.
 pub const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/command/scripts");
 
 /// One script.
@@ -29,18 +29,18 @@ pub const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/command/scrip
 pub struct Script {
     /// The family and name, as in `string/set`.
     pub name: String,
-    /// Whether redis-server answers otherwise, for a reason that the script states.
+    /// Whether redis-server replies differently, for a reason that the script states.
     pub kvd_only: bool,
     /// Whether it runs only against the command functions, with a manual clock.
     pub offline: bool,
-    /// Whether only a server with connections can run it.
+    /// Whether it needs a real server with connections.
     pub live: bool,
     lines: Vec<Line>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
 enum Line {
-    /// Blank, a comment or a flag: kept as it is.
+    /// A blank line, comment or flag, kept verbatim.
     Text(String),
     Advance(Duration, String),
     Command {
@@ -62,11 +62,11 @@ pub enum Step<'a> {
 }
 
 impl Script {
-    /// Reads all scripts of a folder of families, in the order of their names.
+    /// Loads all scripts from a directory with one subdirectory per family, sorted by name.
     ///
     /// # Panics
     ///
-    /// When a file cannot be read, or is no script: these are files of a test.
+    /// When a file cannot be read or parsed.
     pub fn load(folder: &Path) -> Vec<Script> {
         let mut scripts: Vec<Script> = files(folder)
             .iter()
@@ -86,7 +86,7 @@ impl Script {
     ///
     /// # Panics
     ///
-    /// When it is no script.
+    /// When the text is not a valid script.
     pub fn parse(name: &str, text: &str) -> Script {
         let mut script = Script {
             name: name.to_owned(),
@@ -234,7 +234,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The arguments of a line, as an inline request; `None` when it is none.
+/// Splits a line like an inline request; `None` if it is not a valid one.
 fn split(line: &str) -> Option<Vec<Vec<u8>>> {
     let mut parser = RequestParser::new(Limits::default());
     parser.set_authenticated(true);
@@ -282,7 +282,8 @@ fn render(reply: &Reply, depth: usize, out: &mut String) {
             render(item, depth + 1, out);
         }
     };
-    // A nested reply stands two columns to the right, so every line begins with a kind or a space.
+    // Nested replies are indented by two columns, so every line starts with a type marker or a
+    // space.
     out.push_str(&"  ".repeat(depth));
     match reply {
         Reply::Ok => out.push_str("+OK\n"),
@@ -317,7 +318,7 @@ fn line(out: &mut String, mark: &str, text: &str) {
     out.push('\n');
 }
 
-/// Bytes in the quoting of redis-cli.
+/// Quotes bytes as redis-cli does.
 fn quoted(bytes: &[u8]) -> String {
     let mut out = String::from("\"");
     for byte in bytes {

@@ -6,29 +6,29 @@ use crate::command::traits::Traits;
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
-/// One command, or one subcommand of a container: everything that routing, COMMAND and the
-/// reference need to know of it.
+/// A row of the command table: everything that routing, COMMAND and the reference need to know
+/// about a command or subcommand.
 #[derive(Debug, Clone, Copy)]
 pub struct Spec {
-    /// The name in lower case; a subcommand's holds its container's, as in `config|get`.
+    /// The lower-case name. A subcommand's name includes its container's, as in `config|get`.
     pub name: &'static str,
-    /// The number of arguments with the name itself; negative means "at least".
+    /// The number of arguments, including the name; negative means "at least".
     pub arity: i32,
     /// Properties.
     pub flags: Flags,
     /// Which arguments are keys.
     pub keys: Keys,
-    /// What it does to state, with the function that does it.
+    /// Whether it is a read, a write or a session command, with its function.
     pub kind: Kind,
-    /// Checks of the arguments that need no state, beyond the arity; run before an append.
+    /// Stateless argument checks beyond the arity, run before the command is appended to the log.
     pub check: Option<CheckFn>,
     /// The family, for the reference.
     pub group: Group,
-    /// The Redis version that brought it, or kvd's for its own.
+    /// The Redis version that introduced it, or the kvd version for kvd's own commands.
     pub since: &'static str,
     /// What it does, in one line.
     pub summary: &'static str,
-    /// The arguments as people write them.
+    /// The argument syntax, as documented.
     pub syntax: &'static str,
     /// The cost in big O.
     pub complexity: &'static str,
@@ -43,7 +43,8 @@ pub enum Kind {
     Read(ReadFn),
     /// May change the keyspace: goes through the log.
     Write(WriteFn),
-    /// Is about the connection or the cluster: its function returns an effect as data.
+    /// Acts on the connection or the cluster: its function returns an effect for the server to
+    /// execute.
     Session(SessionFn),
 }
 
@@ -53,10 +54,10 @@ pub type ReadFn = fn(&Call<'_>, &View<'_>) -> Result<Reply, Failure>;
 /// A command that may write.
 pub type WriteFn = fn(&Call<'_>, &mut Txn<'_>) -> Result<Reply, Failure>;
 
-/// A command about the connection or the cluster.
+/// A command that acts on the connection or the cluster.
 pub type SessionFn = fn(&[&[u8]]) -> Result<Effect, Reply>;
 
-/// A check of arguments that needs no state.
+/// A stateless argument check.
 pub type CheckFn = fn(&[&[u8]]) -> Result<(), Reply>;
 
 /// The input of a command function. Time comes from the view.
@@ -66,7 +67,7 @@ pub struct Call<'a> {
     pub args: &'a [&'a [u8]],
     /// The random seed. A write gets it from its entry, so it is the same on every node.
     pub seed: u64,
-    /// How many bytes the reply may take.
+    /// The maximum size of the reply, in bytes.
     pub room: usize,
 }
 
@@ -103,7 +104,7 @@ pub enum Keys {
     Routed(usize),
 }
 
-/// Properties of a command, as a set. The bits are not a format: nothing stores them.
+/// A set of command flags. The bit values are never stored, so they may change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flags {
     bits: u32,
@@ -120,30 +121,30 @@ impl Flags {
     pub const READONLY: Flags = Flags::of(1 << 1);
     /// May make the store grow.
     pub const DENYOOM: Flags = Flags::of(1 << 2);
-    /// Is for administrators.
+    /// An administrative command.
     pub const ADMIN: Flags = Flags::of(1 << 3);
-    /// Is not for scripts.
+    /// Not allowed in scripts.
     pub const NOSCRIPT: Flags = Flags::of(1 << 4);
-    /// Is answered while state is being loaded.
+    /// Allowed while the state is loading.
     pub const LOADING: Flags = Flags::of(1 << 5);
-    /// Is answered by a node that has lost contact with the leader.
+    /// Allowed on a node that has lost contact with the leader.
     pub const STALE: Flags = Flags::of(1 << 6);
     /// Takes constant or logarithmic time.
     pub const FAST: Flags = Flags::of(1 << 7);
-    /// Is answered before authentication.
+    /// Allowed before authentication.
     pub const NO_AUTH: Flags = Flags::of(1 << 8);
-    /// Is not allowed between MULTI and EXEC.
+    /// Not allowed between MULTI and EXEC.
     pub const NO_MULTI: Flags = Flags::of(1 << 9);
-    /// Is not in the slow log.
+    /// Omitted from the slow log.
     pub const SKIP_SLOWLOG: Flags = Flags::of(1 << 10);
-    /// Is not answered while a dataset is replaced in the background.
+    /// Not allowed while a dataset is loaded in the background.
     pub const NO_ASYNC_LOADING: Flags = Flags::of(1 << 11);
-    /// Is answered while a script is busy.
+    /// Allowed while a script is busy.
     pub const ALLOW_BUSY: Flags = Flags::of(1 << 12);
     /// Its keys are not at fixed positions.
     pub const MOVABLE_KEYS: Flags = Flags::of(1 << 13);
 
-    /// Is about channels.
+    /// A pub/sub command.
     pub const PUBSUB: Flags = Flags::of(1 << 14);
     /// May wait for a key. Its function is one attempt, which replies null if the client must wait.
     pub(crate) const BLOCKING: Flags = Flags::of(1 << 15);
@@ -166,7 +167,7 @@ impl Flags {
     /// Is executed by the `scripting` module instead of its function. Not shown by COMMAND.
     pub(crate) const INTERPRETED: Flags = Flags::of(1 << 30);
 
-    /// The flags that clients see, in Redis's words and order.
+    /// The flags that clients see, with Redis's names and in Redis's order.
     pub const SHOWN: &'static [(Flags, &'static str)] = &[
         (Flags::WRITE, "write"),
         (Flags::READONLY, "readonly"),
@@ -196,7 +197,7 @@ impl Flags {
         }
     }
 
-    /// Both sets together.
+    /// The union of both sets.
     pub const fn with(self, other: Flags) -> Flags {
         Flags {
             bits: self.bits | other.bits,
@@ -223,9 +224,9 @@ pub enum Group {
     Server,
     /// The cluster.
     Cluster,
-    /// Channels.
+    /// Pub/sub.
     PubSub,
-    /// MULTI and its relatives.
+    /// Transactions.
     Transactions,
 }
 
@@ -286,7 +287,7 @@ impl Spec {
         Spec::new(name, arity, Kind::Write(function), Flags::WRITE)
     }
 
-    /// A row about the connection or the cluster.
+    /// A row that acts on the connection or the cluster.
     pub const fn session(name: &'static str, arity: i32, function: SessionFn) -> Spec {
         Spec::new(name, arity, Kind::Session(function), Flags::NONE)
     }
@@ -321,7 +322,7 @@ impl Spec {
         self
     }
 
-    /// The same row with what the reference says: family, version, arguments, summary.
+    /// The same row with its documentation: family, version, syntax and summary.
     pub const fn docs(
         mut self,
         group: Group,
@@ -412,7 +413,7 @@ impl Spec {
         self.name.split_once('|').map_or(self.name, |(top, _)| top)
     }
 
-    /// The name without its container's.
+    /// The name without the container prefix.
     pub fn short_name(&self) -> &'static str {
         self.name
             .split_once('|')

@@ -5,7 +5,7 @@
 
 use crate::resp::Reply;
 
-/// One argument, or several that belong together.
+/// One argument, or a group of arguments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Argument {
     name: String,
@@ -17,7 +17,7 @@ pub(super) struct Argument {
     parts: Vec<Argument>,
 }
 
-/// The arguments of a syntax.
+/// Parses a syntax string into arguments.
 pub(super) fn parse(syntax: &str) -> Vec<Argument> {
     let spaced = syntax.replace('[', " [ ").replace(']', " ] ");
     let spaced = spaced.replace('(', " ( ").replace(')', " ) ");

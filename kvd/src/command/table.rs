@@ -98,7 +98,7 @@ pub fn all() -> impl Iterator<Item = &'static Spec> {
         .flat_map(|spec| std::iter::once(spec).chain(spec.subcommands))
 }
 
-/// No row.
+/// Marks an empty slot of the hash table.
 const VACANT: u16 = u16::MAX;
 
 /// Row numbers by name hash, with linear probing.
@@ -128,10 +128,10 @@ const fn hash(name: &[u8]) -> usize {
     (hash ^ (hash >> 16)) as usize % BUCKETS
 }
 
-/// The longest name in the table is far shorter; nothing longer is hashed.
+/// Longer names are not hashed. Every name in the table is far shorter.
 const NAME_BYTES_MAX: usize = 32;
 
-/// The row of a command by its name, in any case.
+/// Finds a command's row by name, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Spec> {
     if name.len() > NAME_BYTES_MAX {
         return None;
@@ -150,7 +150,7 @@ pub fn find(name: &[u8]) -> Option<&'static Spec> {
     }
 }
 
-/// The row of a subcommand by its own name, in any case.
+/// Finds a subcommand's row by its short name, ignoring case.
 pub(super) fn find_subcommand(container: &'static Spec, name: &[u8]) -> Option<&'static Spec> {
     container
         .subcommands

@@ -11,7 +11,7 @@ use crate::storage;
 /// The range of `--max-entry-bytes`.
 pub(super) const ENTRY_BYTES: RangeInclusive<usize> = 1 << 10..=512 << 20;
 
-/// Room in an entry beside the largest value: the command's other arguments and the framing.
+/// Space in an entry in addition to the largest value, for the other arguments and the framing.
 const ENTRY_ROOM_BYTES: usize = 1 << 20;
 
 /// The consistency of a read.
@@ -19,7 +19,7 @@ const ENTRY_ROOM_BYTES: usize = 1 << 20;
 pub enum ReadLevel {
     /// Sees every write that was acknowledged before the read began.
     Linearizable,
-    /// Whatever this node has applied, but at least the connection's own writes.
+    /// Sees this node's applied state, which includes at least the connection's own writes.
     Local,
 }
 

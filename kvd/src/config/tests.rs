@@ -195,7 +195,7 @@ fn the_first_initial_member_bootstraps_and_the_others_join() {
         let parsed = parse(&["kvd", "--name", "a", "--initial-members", wrong]);
         assert!(parsed.unwrap_err().contains("initial-members"), "{wrong}");
     }
-    // The first one again, with an empty disk: its cluster is there already.
+    // The first member restarts with an empty disk while its cluster already exists.
     let again = |more: &[&str]| {
         let args = ["kvd", "--name", "a", "--initial-members", list];
         parse(&[&args, more].concat()).unwrap()

@@ -32,13 +32,13 @@ pub enum Stage {
 pub struct Identity {
     pub(super) magic: String,
     pub(super) format: u32,
-    /// This node: random, never used again.
+    /// This node's id: random and never reused.
     #[serde(with = "crate::hex::u64")]
     pub node: NodeId,
     /// The cluster; 0 while it belongs to none.
     #[serde(with = "crate::hex::u128")]
     pub cluster: u128,
-    /// The name that the cluster knows it by.
+    /// The node's name in the cluster.
     pub name: String,
     /// One incarnation per start, so that peers detect a directory restored from an old copy.
     pub incarnations: Incarnations,
@@ -90,7 +90,7 @@ pub struct Birth {
     pub found: bool,
 }
 
-/// A node's identity and a cluster's, both new. Zero means "unknown" on the wire.
+/// Generates a node id and a cluster id. Neither is zero, which means "unknown" on the wire.
 pub fn new_ids(random: &Random) -> (NodeId, u128) {
     let nonzero = || random.next() | 1 << 63;
     let cluster = u128::from(nonzero()) << 64 | u128::from(random.next());

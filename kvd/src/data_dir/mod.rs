@@ -58,7 +58,7 @@ pub enum DataDirError {
         /// What went wrong.
         source: io::Error,
     },
-    /// The `NODE` file is not one of ours, or is damaged.
+    /// The `NODE` file was not written by kvd, or is damaged.
     #[error("{}: not a kvd node file: {reason}", path.display())]
     Foreign {
         /// The file.
@@ -191,8 +191,8 @@ impl DataDir {
         })
     }
 
-    /// Makes a directory, which must be absent or without contents, for a node whose state comes from
-    /// elsewhere. It cannot be started until [`found`](Self::found) is called.
+    /// Creates a directory, which must be absent or empty, for a node whose state comes from
+    /// elsewhere. The node cannot start until [`found`](Self::found) is called.
     ///
     /// # Errors
     ///
@@ -233,7 +233,7 @@ impl DataDir {
         make_named(path)?;
         takes_copy_of(path, node)?;
         let lock = lock(path)?;
-        // Another such command may have ended in between.
+        // Check again: a concurrent migration may have finished in the meantime.
         takes_copy_of(path, node)?;
         let mut dir = DataDir {
             path: path.to_owned(),
@@ -259,8 +259,8 @@ impl DataDir {
         self.update(|identity| identity.migrating = false)
     }
 
-    /// Makes the node the only member of a new cluster, under a new identity, last known at
-    /// `addresses`. Its log and state must say the same.
+    /// Makes the node the only member of a new cluster, with a new identity and `addresses` as its
+    /// last known addresses. The caller must make the log and state agree.
     ///
     /// # Errors
     ///
@@ -298,17 +298,17 @@ impl DataDir {
         &self.identity
     }
 
-    /// Where the log lives.
+    /// The log's directory.
     pub fn log(&self) -> PathBuf {
         self.path.join(LOG)
     }
 
-    /// Where the engine lives.
+    /// The engine's directory.
     pub fn engine(&self) -> PathBuf {
         self.path.join(ENGINE)
     }
 
-    /// Where snapshots are spooled.
+    /// The directory of snapshot files.
     pub fn snapshots(&self) -> PathBuf {
         self.path.join("groups/0/snapshots")
     }
@@ -456,7 +456,7 @@ pub fn is_unused(path: &Path) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Whether neither an engine nor a log has ever been in a directory.
+/// Whether a directory has never held an engine or a log.
 fn is_bare(path: &Path) -> bool {
     let is_empty = |sub| fs::read_dir(path.join(sub)).is_ok_and(|mut files| files.next().is_none());
     is_empty(ENGINE) && is_empty(LOG)

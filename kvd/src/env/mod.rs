@@ -33,7 +33,7 @@ pub use self::workers::{Queue, Threads, Worker};
 /// A boxed future, so that the traits stay object-safe.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Both directions of one connection.
+/// A bidirectional connection.
 pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {
     /// Unused; kept for implementations written against release 0.1.0.
     #[doc(hidden)]
@@ -66,7 +66,7 @@ pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {
     fn detach(self: Box<Self>) -> Result<Detached, Stream>;
 }
 
-/// A connection on its way from one runtime to another.
+/// A connection that is being moved from one runtime to another.
 pub type Detached = Box<dyn FnOnce() -> io::Result<Stream> + Send>;
 
 impl Io for tokio::io::DuplexStream {
@@ -88,15 +88,16 @@ where
 /// Unused; kept for implementations written against release 0.1.0.
 #[doc(hidden)]
 pub trait Aside: Send + Sync {
-    /// Writes what the connection takes at once; never waits.
+    /// Writes as many bytes as possible without blocking.
     ///
     /// # Errors
     ///
-    /// `WouldBlock` when it takes nothing; otherwise the connection has failed.
+    /// `WouldBlock` if nothing can be written now; any other error means that the connection has
+    /// failed.
     fn try_write(&self, bytes: &[u8]) -> io::Result<usize>;
 }
 
-/// One connection, whatever carries it.
+/// A connection over any transport.
 pub type Stream = Box<dyn Io>;
 
 /// Opens and accepts connections.
@@ -104,7 +105,7 @@ pub trait Net: Send + Sync {
     /// Listens on `addr`, `host:port`; port 0 picks a free one.
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 
-    /// Connects to `addr`, `host:port`; Nagle's delay is off.
+    /// Connects to `addr`, `host:port`, with Nagle's algorithm disabled.
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
 
     /// Completes an accepted peer connection, for example with a TLS handshake. The caller bounds
@@ -155,7 +156,7 @@ pub async fn blocking<T: Send + 'static>(
 
 /// Wakes one worker.
 pub trait Wake: Send + Sync {
-    /// Makes the worker run (once more) soon. Never blocks.
+    /// Schedules the worker to run again. Never blocks.
     fn wake(&self);
 }
 
@@ -167,7 +168,7 @@ pub fn stopwatch() -> std::time::Duration {
 
 /// The wall clock. Only a leader stamps entries with it, through a guard against jumps.
 pub trait Clock: Send + Sync {
-    /// Microseconds since the Unix epoch, as far as this machine knows.
+    /// Microseconds since the Unix epoch, by this machine's clock.
     fn wall_us(&self) -> u64;
 
     /// The same in milliseconds.
@@ -189,12 +190,12 @@ pub struct Env {
     pub random: Random,
 }
 
-/// The one source of randomness of a node.
+/// A node's only source of randomness.
 #[derive(Clone)]
 pub struct Random(Arc<Mutex<StdRng>>);
 
 impl Random {
-    /// A source that always gives the same numbers for the same seed.
+    /// A deterministic source with this seed.
     pub fn from_seed(seed: u64) -> Self {
         Random(Arc::new(Mutex::new(StdRng::seed_from_u64(seed))))
     }

@@ -1,4 +1,4 @@
-//! The real network: TCP of the operating system, through tokio.
+//! The real network: TCP through tokio.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,7 +22,7 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// The longest keepalive time that Linux accepts.
 const KEEPALIVE_MAX: Duration = Duration::from_secs(32_767);
 
-/// TCP without Nagle's delay.
+/// TCP with Nagle's algorithm disabled.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Tcp;
 
@@ -97,8 +97,8 @@ impl Listener for Bound {
                     }
                     Err(error) if is_of_one_connection(&error) => {}
                     Err(error) => {
-                        // The caller may try again at once: it must not spin until descriptors
-                        // are free again.
+                        // Pause, so that a caller that retries at once does not spin until file
+                        // descriptors are free.
                         tokio::time::sleep(ACCEPT_PAUSE).await;
                         return Err(error);
                     }

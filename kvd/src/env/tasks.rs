@@ -45,7 +45,8 @@ impl<F: Future> Future for Pausable<F> {
 }
 
 impl NodeScope {
-    /// A node's scope. With `crashable` its tasks are remembered, for [`crash`](Self::crash).
+    /// A node's scope. With `crashable`, its tasks are tracked so that [`crash`](Self::crash) can
+    /// abort them.
     pub fn new(random: Random, crashable: bool) -> Arc<Self> {
         Arc::new(NodeScope {
             random,
@@ -124,7 +125,7 @@ pub fn in_scope<F: Future>(node: Arc<NodeScope>, future: F) -> impl Future<Outpu
     NODE.scope(node, future)
 }
 
-/// Spawns a task that belongs to the same node as the one that calls.
+/// Spawns a task that belongs to the caller's node.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place where tasks are spawned"
@@ -140,7 +141,7 @@ where
     }
 }
 
-/// Spawns such a task on another runtime.
+/// Spawns a task of the caller's node on another runtime.
 pub fn spawn_on<F>(runtime: &tokio::runtime::Handle, future: F)
 where
     F: Future<Output = ()> + Send + 'static,
@@ -151,7 +152,7 @@ where
     }
 }
 
-/// A generator of the node that calls, or one seeded by the operating system outside of any.
+/// A generator from the caller's node, or one seeded by the operating system outside any node.
 pub(crate) fn scoped_rng() -> StdRng {
     match NODE.try_with(|node| node.random.next()) {
         Ok(seed) => StdRng::seed_from_u64(seed),

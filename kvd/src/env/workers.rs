@@ -31,7 +31,7 @@ impl<J> Queue<J> {
         self.jobs.lock().expect("no panic while held").is_empty()
     }
 
-    /// Takes all jobs that wait.
+    /// Takes all queued jobs.
     pub fn take_all(&self) -> VecDeque<J> {
         std::mem::take(&mut *self.jobs.lock().expect("no panic while held"))
     }
@@ -83,12 +83,12 @@ impl<J: Send + 'static> Worker<J> {
         }
     }
 
-    /// Drops the jobs that wait.
+    /// Drops the queued jobs.
     pub fn clear(&self) {
         drop(self.queue.take_all());
     }
 
-    /// Hands over a job. Never blocks.
+    /// Queues a job. Never blocks.
     pub fn submit(&self, job: J) {
         self.queue.push(job);
         self.wake.wake();

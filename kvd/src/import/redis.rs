@@ -23,9 +23,9 @@ pub(super) const ONE_SHARD: &str =
 
 /// Where a server gets its writes from.
 pub(super) enum Upstream {
-    /// It is a primary, or does not tell.
+    /// It is a primary, or does not report its role.
     Clients,
-    /// It is a replica with a link, on which something has arrived within this time if it tells.
+    /// It is a replica whose link is up, with the time since it last received data, if reported.
     Primary(Option<Duration>),
     /// It is a replica whose link is down or still syncing.
     Lost,
@@ -140,7 +140,7 @@ impl Redis {
         self.check_upstream()
     }
 
-    /// The code of all libraries; `None` if the server does not tell.
+    /// The code of all libraries; `None` if the server does not provide it.
     pub(super) fn libraries(&mut self) -> Result<Option<Vec<Vec<u8>>>> {
         let Reply::Bulk(payload) = self.try_call(&["FUNCTION", "DUMP"])? else {
             return Ok(None);

@@ -1,4 +1,4 @@
-//! The keyspace against a model, iteration under changes, and streams.
+//! Tests of the keyspace: against a model, scans under concurrent changes, and snapshot streams.
 
 mod expiry;
 
@@ -27,7 +27,7 @@ fn store(engine: &MemoryEngine, index: u64, changes: &Changes) {
     changes.layer.write_to(engine, &mark).unwrap();
 }
 
-/// Runs one entry of changes and stores it.
+/// Applies one entry of changes and writes it to the engine.
 fn entry<T>(
     engine: &MemoryEngine,
     index: u64,
@@ -48,7 +48,7 @@ fn view(engine: &MemoryEngine, time: u64) -> View<'_> {
     View::new(engine, time, time).unwrap()
 }
 
-/// An engine that holds nothing, and has a limit.
+/// An empty engine with a key size limit.
 struct Small;
 
 impl Read for Small {
@@ -85,7 +85,7 @@ fn entries(read: &dyn Read) -> Vec<(Vec<u8>, Vec<u8>)> {
     entries
 }
 
-/// The counters and the expiry index fit the records.
+/// Checks that the counters and the expiry index match the records.
 fn assert_consistent(engine: &MemoryEngine) {
     let state = State::read(engine).unwrap();
     let (mut keys, mut expiring, mut indexed) = (0, BTreeSet::new(), BTreeSet::new());
@@ -160,9 +160,9 @@ enum Step {
     RemoveDue(u8),
     /// Time passes, and a new entry begins.
     Entry(u8),
-    /// What has been gathered is stored, and a new group begins.
+    /// The pending changes are written, and a new transaction begins.
     Store,
-    /// The engine's leftovers are removed.
+    /// Records of earlier epochs are swept.
     Sweep(u8),
 }
 
@@ -181,7 +181,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Does one step, whatever it answers.
+/// Runs one step and ignores its result.
 fn run_unchecked(txn: &mut Txn<'_>, step: &Step) {
     let mut model = Model::new();
     txn.view()
@@ -193,7 +193,7 @@ fn run_unchecked(txn: &mut Txn<'_>, step: &Step) {
     run(txn, &mut model, step);
 }
 
-/// Does one step to both, and compares what it answers.
+/// Runs one step on both the transaction and the model, and compares the results.
 fn run(txn: &mut Txn<'_>, model: &mut Model, step: &Step) {
     let time = txn.replicated_ms();
     match *step {
@@ -246,7 +246,7 @@ fn run(txn: &mut Txn<'_>, model: &mut Model, step: &Step) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..Default::default() })]
 
-    /// Whatever is done, in whichever grouping: reads are those of a map, and so is the digest.
+    /// For any steps and any batching, reads and the digest match those of a map.
     #[test]
     fn transactions_behave_as_a_map_with_expiry(
         steps in prop::collection::vec((step(), any::<bool>()), 1..120)
@@ -296,7 +296,7 @@ proptest! {
         store(&engine, index, &txn.finish());
         assert_consistent(&engine);
 
-        // The same contents, put there at once in an engine that never held anything else.
+        // The same contents, written directly to a fresh engine.
         let other = MemoryEngine::new();
         entry(&other, 7, time, |txn| {
             for (key, (value, at)) in model.iter().rev() {
@@ -307,7 +307,7 @@ proptest! {
         let digest = view(&engine, time).digest().unwrap();
         prop_assert_eq!(digest, view(&other, time).digest().unwrap());
 
-        // And through a stream.
+        // The same contents, copied through a snapshot stream.
         let mark = engine.mark().unwrap();
         let mut bytes = Vec::new();
         let written = stream::write(&engine, &mark, &mut bytes).unwrap();
@@ -320,7 +320,7 @@ proptest! {
         prop_assert_eq!(State::read(&engine).unwrap(), State::read(&other).unwrap());
     }
 
-    /// Two nodes that take the same entries in groups of different sizes store the same bytes,
+    /// Two nodes that apply the same entries in different batch sizes store the same bytes,
     /// versions included.
     #[test]
     fn stored_bytes_do_not_depend_on_entry_batching(
@@ -351,7 +351,7 @@ proptest! {
                 }
             }
             store(&engine, script.len() as u64, &group.finish());
-            // How much an earlier epoch had is counted where a group ends in it.
+            // The key count of an earlier epoch is written only if a batch ends in that epoch.
             let current = encoding::tally(State::read(&engine).unwrap().epoch).number;
             let mut entries = entries(&engine);
             entries.retain(|(key, _)| key[0] != encoding::COUNT || *key == current);
@@ -362,7 +362,7 @@ proptest! {
         prop_assert_eq!(&contents(&|number| number % 3 == 1), &together);
     }
 
-    /// A key that is there from the first call to the last is returned, whatever comes and goes
+    /// A key that exists from the first call to the last is returned, regardless of other changes
     /// between the calls.
     #[test]
     fn scan_returns_every_key_that_exists_throughout(
@@ -388,14 +388,14 @@ proptest! {
             let next = view(&engine, 1)
                 .scan(cursor, count, |key, _| step.push(key.to_vec()))
                 .unwrap();
-            // No more than asked for, but for keys of one place.
+            // At most `count` keys, except for keys that share a position.
             prop_assert!(step.len() <= count + usize::from(colliding_keys));
             seen.extend(step);
             if next == 0 {
                 break;
             }
             prop_assert!(next > cursor);
-            // A double holds it exactly.
+            // A cursor must be exactly representable as a double.
             prop_assert!(next < 1 << 53);
             cursor = next;
             index += 1;
@@ -420,7 +420,7 @@ proptest! {
         stream::fuzz_stream(&bytes);
     }
 
-    /// Damage in several places, lengths included, of a stream that was valid.
+    /// Corrupts several bytes of a valid stream, including length fields.
     #[test]
     fn stream_reader_never_panics_on_corrupt_input(
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..5),
@@ -451,7 +451,7 @@ fn small_stream() -> Vec<u8> {
     };
     let mut bytes = Vec::new();
     let header = stream::write(&engine, &mark, &mut bytes).unwrap();
-    // The state, an entry of the node, two records, one expiry, and the number of records.
+    // The state, one system entry, two records, one expiry row and the key count.
     assert_eq!((header.entries, header.keys), (6, 2));
     assert_eq!(header.bytes, bytes.len() as u64);
     bytes
@@ -521,15 +521,16 @@ fn expired_key_is_absent_before_its_record_is_removed() {
     let digest = after.digest().unwrap();
     assert_ne!(before.digest().unwrap(), digest);
     let removed = entry(&engine, 2, 2000, |txn| txn.remove_due(0, 10).unwrap().0);
-    // The record and its expiry go, and leave the slot's last removal. A state of which nothing
-    // differs from the first one is none.
+    // The record and its expiry row are deleted, and the slot's last removal is added. The state
+    // record is deleted too, because it equals the default again.
     assert_eq!((removed, engine.len()), (1, records - 2));
     assert_eq!(view(&engine, 2000).digest().unwrap(), digest);
     assert_eq!(view(&engine, 2000).next_expiry(0).unwrap(), None);
     assert_consistent(&engine);
 }
 
-/// A key that is due by the leader's time exists until replicated time says so; the view tells.
+/// A key that has expired by the leader's clock exists until replicated time reaches its expiry.
+/// The view reports that it read such a key.
 #[test]
 fn view_reports_reading_an_expired_key() {
     let engine = MemoryEngine::new();
@@ -620,7 +621,7 @@ fn oversized_keys_and_values_fail_without_a_write() {
     );
 }
 
-/// While no key expires, a SET reads nothing of the base, and writes one entry.
+/// If no key has an expiry, a SET reads nothing from the base and writes one record.
 #[test]
 fn set_reads_nothing_and_writes_once() {
     struct Counting(MemoryEngine, std::cell::Cell<(usize, usize)>);
@@ -681,7 +682,7 @@ fn slots_count_and_list_their_keys() {
     assert_eq!(all, 10);
 }
 
-/// All keys are found, also when one hash tag puts them into one slot.
+/// Every key is found, even if a hash tag puts them all in one slot.
 #[test]
 fn random_key_finds_every_key() {
     for tag in ["", "{one}"] {
@@ -703,7 +704,7 @@ fn random_key_finds_every_key() {
     assert_eq!(view(&MemoryEngine::new(), 1).random_key(5).unwrap(), None);
 }
 
-/// After a flush its leftovers go in steps of the size that was asked for, and then no more.
+/// After FLUSHALL, old records are removed in steps of the requested size until none are left.
 #[test]
 fn sweep_removes_earlier_epochs_in_small_steps() {
     let engine = MemoryEngine::new();
@@ -732,7 +733,7 @@ fn sweep_removes_earlier_epochs_in_small_steps() {
         steps += 1;
     }
     assert_eq!(steps, 50_usize.div_ceil(7));
-    // The state, the new record, and how many there are.
+    // The state, the new record and the key count.
     assert_eq!(engine.len(), 3);
 }
 
@@ -787,7 +788,7 @@ fn malformed_record_is_an_engine_failure() {
     }
 }
 
-/// WATCH must see what came and went in the meantime.
+/// WATCH must detect a key that was created and removed in the meantime.
 #[test]
 fn creating_and_removing_a_key_changes_its_absent_version() {
     let engine = MemoryEngine::new();
@@ -815,7 +816,7 @@ fn creating_and_removing_a_key_changes_its_absent_version() {
         assert!(gone >= view::ABSENT && !seen.contains(&gone));
         seen.push(gone);
     }
-    // In one entry too, and not without a reason.
+    // This also holds within one entry. Unrelated writes do not change the version.
     let both = step(&|txn| {
         set(txn, b"k", b"1");
         txn.delete(b"k").unwrap();

@@ -161,7 +161,7 @@ impl Core {
                 tracing::warn!(member = %member.name, %error, "cannot record a member's new address");
                 Response::Refused
             }
-            // It may be committed later, and is asked for again until then.
+            // The change may still commit. The member retries until it does.
             Err(_) => Response::Unknown,
         }
     }

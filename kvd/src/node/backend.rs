@@ -25,7 +25,7 @@ impl Node {
         let durable = core.machine.durable().map_or(0, |mark| mark.index());
         line("backend_applied_index", applied.to_string());
         line("backend_durable_index", durable.to_string());
-        // The two are not read at one moment.
+        // The two indexes are not read atomically.
         let behind = applied.saturating_sub(durable);
         line("backend_durable_behind", behind.to_string());
         if let Some(time) = core.machine.replay_time() {

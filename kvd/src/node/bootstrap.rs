@@ -170,7 +170,7 @@ impl Node {
         Reply::simple(format!("OK {cluster:032x}"))
     }
 
-    /// Why this node does not wait for a cluster.
+    /// The error for a node that is not waiting for a cluster.
     fn unready(&self) -> Reply {
         match self.identity().stage {
             Stage::Removed => outcome::removed(),

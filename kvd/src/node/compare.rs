@@ -24,8 +24,8 @@ const TURN: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 impl Core {
-    /// Compares all members' contents after one entry: its index, the verdict, and a name with a
-    /// digest or an error for each member.
+    /// Compares all members' contents at one entry. The reply has the index, the verdict, and each
+    /// member's name with its digest or an error.
     pub(super) async fn compare(self: &Arc<Self>) -> Reply {
         let mut group = GroupBuilder::internal();
         group.command(&[META_DIGEST]);
@@ -106,7 +106,7 @@ impl Core {
         }
     }
 
-    /// This member's own digest; refused while it is not known yet.
+    /// This member's digest; refused until it has been computed.
     pub(super) async fn digest_here(&self, index: u64) -> Response {
         match timeout(TURN, self.machine.digest_at(index)).await {
             Err(_) => Response::Refused,

@@ -56,10 +56,10 @@ pub(super) enum Leadership {
     Nobody,
 }
 
-/// Why a request to another node has no answer.
+/// Why a request to another node got no response.
 #[derive(Debug)]
 pub(super) enum AskError {
-    /// It was never sent, or was refused unread: nothing came of it.
+    /// It was never sent, or was refused before it was read, so it had no effect.
     NotSent,
     /// It may have been applied.
     Lost,
@@ -74,13 +74,13 @@ pub(super) struct Core {
     pub(super) settings: Settings,
     pub(super) tuning: Tuning,
     pub(super) env: Env,
-    /// Where Raft runs.
+    /// Raft's runtime.
     pub(super) runtime: tokio::runtime::Handle,
     pub(super) raft: Raft,
     pub(super) log: LogStore,
     pub(super) machine: StateMachine,
     pub(super) peers: RequestClient,
-    /// Where the leader's messages arrive.
+    /// Routes incoming Raft messages to this node's Raft.
     pub(super) slot: RaftSlot,
     pub(super) proposer: Arc<Proposer>,
     pub(super) barrier: Barrier,
@@ -88,12 +88,12 @@ pub(super) struct Core {
     pub(super) published: Published,
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) time: Timekeeper,
-    /// Committed when the node started; local reads wait for it.
+    /// The commit index at startup. Local reads wait until it is applied.
     pub(super) recover_to: AtomicU64,
     pub(super) recovered: AtomicBool,
     /// The last attempt to confirm the users has timed out.
     pub(super) users_unavailable: AtomicBool,
-    /// One membership change at a time; whether a JOIN may have been begun that has not ended.
+    /// Serializes membership changes. The value is whether an unfinished JOIN may exist.
     pub(super) change: tokio::sync::Mutex<bool>,
     pub(super) leadership: watch::Sender<Leadership>,
     /// The most recent elections, newest first.
@@ -140,7 +140,7 @@ impl Core {
         self.leadership.subscribe()
     }
 
-    /// The term that this node leads as the only voter, if it does.
+    /// The term, if this node is the leader and the only voter.
     ///
     /// No other node can then be elected or commit without it. Raft publishes its metrics before it
     /// handles the next message, so they lag by at most one membership change. That is safe: the
@@ -166,7 +166,7 @@ impl Core {
     pub(super) async fn run_leadership(self: Arc<Self>) {
         let mut metrics = self.raft.server_metrics();
         loop {
-            // Without other members Raft's thread waits for this node and nothing else.
+            // In a single-node cluster, Raft's thread has no peers to serve, so it may block.
             let alone = self.alone().is_some() && !self.has_peers();
             // A leader has entries to send during a sync; a follower only has to acknowledge them.
             let leads = metrics.borrow_watched().state == ServerState::Leader;
@@ -210,7 +210,7 @@ impl Core {
         }
     }
 
-    /// Asks another member.
+    /// Sends a request to another member.
     pub(super) async fn ask(
         &self,
         id: NodeId,

@@ -20,7 +20,7 @@ pub enum StartError {
     /// The log.
     #[error(transparent)]
     Log(#[from] log::OpenError),
-    /// Log and state do not fit together.
+    /// The log and the state are inconsistent.
     #[error(transparent)]
     Restart(#[from] log::RestartError),
     /// The state.
@@ -44,7 +44,7 @@ fn remedy(error: &storage::Error) -> &'static str {
     }
 }
 
-/// For a log that cannot be opened.
+/// The exit code for a log that cannot be opened.
 pub fn of_log(error: &OpenError) -> i32 {
     match error {
         OpenError::Io { .. } => IO,

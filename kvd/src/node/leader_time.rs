@@ -64,7 +64,7 @@ pub(super) enum Correction {
     Ahead(u64),
 }
 
-/// The clock of one leadership.
+/// The clock of one leader term.
 #[derive(Debug)]
 pub(super) struct LeaderTime {
     /// When it was last corrected.

@@ -57,7 +57,7 @@ impl Core {
         let log_bytes_max = self.settings.log_bytes_max;
         let log_waits =
             durable_engine && !self.tuning.log_size_is_set && log_bytes_max == LOG_BYTES;
-        // What an earlier run left counts as well.
+        // The log that an earlier run left counts too.
         let stats = self.log.stats();
         let (mut kept, mut purged_at) = (stats.bytes, stats.appended_bytes);
         let mut synced = (self.durable_index(), Instant::now());
@@ -79,7 +79,7 @@ impl Core {
             }
             let appended = self.log.stats().appended_bytes;
             let log_bytes = kept + (appended - purged_at);
-            // Where space is short, the log gives back what it can.
+            // When disk space is low, purge as much of the log as possible.
             let short = self.disk.is_below() && log_bytes > 0;
             // A purge that a snapshot transfer blocked is repeated when the transfer ends.
             let hold_released = held_back.is_some() && self.held_from().is_none();
@@ -117,14 +117,16 @@ impl Core {
                     if durable_engine {
                         return;
                     }
-                    // The log has all of it, and stays until a file of the state could be written.
+                    // Nothing is lost: the log is not purged until a snapshot file has been
+                    // written.
                     tracing::warn!(%error, "cannot write a snapshot file; retrying");
                     sleep(SNAPSHOT_RETRY).await;
                     continue;
                 }
                 (synced, checkpointed) = ((self.durable_index(), Instant::now()), true);
             } else if applied <= durable && (sync_due || synced.1.elapsed() >= SYNC_INTERVAL_IDLE) {
-                // Entries that a leader sends again and again must not count for ever.
+                // Otherwise entries that a leader keeps resending would count against the budget
+                // forever.
                 self.disk.sync_begins();
                 self.sync_ended().await;
                 synced.1 = Instant::now();
@@ -192,7 +194,7 @@ impl Core {
         let durable = self.durable_index();
         self.machine.offer_durable_as_snapshot();
         self.raft.trigger().snapshot().await.ok()?;
-        // Raft cuts no further than the last snapshot that it knows of.
+        // Raft purges no further than the last snapshot that it knows of.
         let mut raft_state = self.raft.data_metrics();
         let known = async {
             while raft_state

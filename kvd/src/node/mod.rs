@@ -86,17 +86,17 @@ pub const ELECTION: (Duration, Duration) = (
 /// A node's settings.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Where clients reach this node, as it is announced.
+    /// The announced client address.
     pub client_addr: String,
-    /// Where peers reach this node, as it is announced.
+    /// The announced Raft address.
     pub raft_addr: String,
-    /// Its name until a cluster gives it another.
+    /// The node's name, until a cluster assigns another.
     pub name: String,
     /// How long commands wait for a leader.
     pub hold: Duration,
     /// How long an appended write may take to commit before its outcome counts as unknown.
     pub write_timeout: Duration,
-    /// Sizes that are refused before the log.
+    /// Size limits, checked before a command enters the log.
     pub limits: ConfigLimits,
     /// The bytes appended to the log that trigger a purge.
     pub log_bytes_max: u64,
@@ -104,7 +104,8 @@ pub struct Settings {
     pub read_cache_bytes: usize,
     /// The staleness bound of local reads, if any.
     pub staleness_max: Option<Duration>,
-    /// Free bytes of the disk below which data may not grow; none means a share of the disk.
+    /// Commands that grow the data are refused below this much free disk space. `None` means a
+    /// fraction of the disk's size.
     pub free_bytes_min: Option<u64>,
     /// The Raft addresses that a node without a cluster asks to join.
     pub join: Vec<String>,
@@ -130,7 +131,7 @@ impl Settings {
 /// Opens the engine in a directory.
 pub type OpenEngine = Arc<dyn Fn(&Path) -> storage::Result<Arc<dyn Engine>> + Send + Sync>;
 
-/// Opens the log in a directory: [`LogStore::open`], but for simulated worlds.
+/// Opens the log in a directory. This is [`LogStore::open`] except in simulations.
 pub type OpenLog = Arc<
     dyn Fn(&Path, log::Identity, log::OnFatal) -> Result<LogStore, log::OpenError> + Send + Sync,
 >;
@@ -189,13 +190,13 @@ struct Shared {
     publishing: Arc<tokio::sync::Mutex<()>>,
     /// Held while an RDB file is written.
     exporting: tokio::sync::Mutex<()>,
-    /// Absent while the node belongs to no cluster or is being taken over.
+    /// `None` while the node belongs to no cluster or is being adopted by one.
     running: RwLock<Option<Running>>,
-    /// Where the transport finds Raft.
+    /// Gives the transport access to Raft.
     slot: transport::RaftSlot,
     auth: Arc<dyn transport::Auth>,
     wire: transport::Limits,
-    /// A client's batch may have been proposed: the node cannot be taken over any more.
+    /// A client's batch may have been proposed, so no other cluster may adopt the node.
     used: AtomicBool,
     /// Serializes lifecycle changes.
     life: tokio::sync::Mutex<()>,
@@ -212,9 +213,9 @@ pub struct Parts {
     pub dir: DataDir,
     /// Its environment.
     pub doors: Env,
-    /// Where Raft runs: a runtime that nothing else blocks.
+    /// Raft's runtime, which nothing else may block.
     pub raft_runtime: tokio::runtime::Handle,
-    /// Where everything else runs.
+    /// The runtime for everything else.
     pub io_runtime: tokio::runtime::Handle,
     /// The state shared by its tasks.
     pub scope: Arc<NodeScope>,
@@ -336,7 +337,7 @@ impl Node {
         self.shared.stopping.send_replace(true);
     }
 
-    /// Turns true when a stop has been asked for.
+    /// Becomes true when a shutdown is requested.
     pub fn stopping(&self) -> watch::Receiver<bool> {
         self.shared.stopping.subscribe()
     }
@@ -411,15 +412,15 @@ impl Node {
         self.shared.settings.limits
     }
 
-    /// Proposes a batch: on a follower it is forwarded, without a leader it is held. `early` may be
-    /// shown the replies before this returns them, but not instead.
+    /// Proposes a batch. A follower forwards it, and it is held while there is no leader. `early`
+    /// may see the replies first; they are still returned.
     ///
     /// # Errors
     ///
     /// One error for every command of the batch; its prefix gives the outcome.
     pub async fn propose(&self, group: Group, early: Option<Early>) -> Result<Written, Reply> {
-        // Before the core is looked up: a node that is being taken over looks at this after it
-        // has withdrawn the core.
+        // Set this before looking up the core: adoption checks the flag after it has withdrawn the
+        // core.
         if !group.is_internal() {
             self.core()?.check_commands(&group)?;
             self.shared.used.store(true, Ordering::SeqCst);
@@ -436,7 +437,7 @@ impl Node {
         self.core()?.await_level(name, level).await
     }
 
-    /// A consistent view that is as fresh as `level` says; a local one holds entry `after`.
+    /// A consistent view at the freshness of `level`. A local view includes at least entry `after`.
     ///
     /// # Errors
     ///
@@ -459,7 +460,7 @@ impl Node {
         {}
     }
 
-    /// Brings replicated time to the leader's.
+    /// Advances replicated time to the leader's clock.
     ///
     /// # Errors
     ///
@@ -485,7 +486,7 @@ impl Node {
         heard
     }
 
-    /// Whether a point read may run on a thread that serves sockets.
+    /// Whether a point read may run on an I/O thread.
     pub fn reads_are_fast(&self) -> bool {
         self.core().is_ok_and(|core| {
             let store = core.machine.store();
@@ -493,7 +494,7 @@ impl Node {
         })
     }
 
-    /// Where Raft runs, while this node leads.
+    /// Raft's runtime, if this node is the leader.
     pub fn leading_runtime(&self) -> Option<tokio::runtime::Handle> {
         let core = self.core().ok()?;
         matches!(core.leadership(), Leadership::Mine { .. }).then(|| core.runtime.clone())
@@ -573,8 +574,8 @@ impl Node {
         }
     }
 
-    /// Waits until `wanted` members besides the leader hold the entry at `index`, for `patience` at
-    /// most, and returns how many do; `None` when this node serves no cluster.
+    /// Waits up to `patience` until `wanted` members besides the leader have the entry at `index`,
+    /// and returns how many do; `None` if this node belongs to no cluster.
     pub async fn replicas(&self, index: u64, wanted: u64, patience: Option<Duration>) -> u64 {
         match self.core() {
             Ok(core) => core.replicas(index, wanted, patience).await,
@@ -582,11 +583,11 @@ impl Node {
         }
     }
 
-    /// Writes a snapshot that holds everything acknowledged so far; also the index where it ends.
+    /// Writes a snapshot with every write acknowledged so far, and returns it with its last index.
     ///
     /// # Errors
     ///
-    /// `CLUSTERDOWN` when no leader confirms in time, or that the disk failed.
+    /// `CLUSTERDOWN` if no leader confirms in time, or an error if the disk failed.
     pub async fn backup(&self) -> Result<(u64, Spool), Reply> {
         let core = self.core()?;
         drop(core.read(ReadLevel::Linearizable, 0).await?);
@@ -628,11 +629,11 @@ impl Node {
         }
     }
 
-    /// Gives an option of the engine, as `name=value`, another value.
+    /// Changes an engine option, given as `name=value`.
     ///
     /// # Errors
     ///
-    /// Why that cannot be.
+    /// The reason why the option was refused.
     pub fn set_backend_option(&self, option: &str) -> Result<(), String> {
         let (name, value) = option
             .split_once('=')
@@ -659,7 +660,7 @@ impl Node {
         })
     }
 
-    /// Opens log and state and starts Raft over them.
+    /// Opens the log and the state, and starts Raft on them.
     async fn open(&self) -> Result<(), StartError> {
         let gate = Arc::new(PeerPort { node: self.clone() });
         let running = self.shared.open(gate).await?;
@@ -673,12 +674,13 @@ impl Node {
         let port = Arc::new(PeerPort { node: self.clone() });
         let context = Arc::new(shared.context(port.clone()));
         let service = transport::Service::new(context, shared.slot.clone(), port.clone(), port);
-        // Not when a stop begins: a node that hands leadership over must hear of its successor.
+        // Serve until Raft has stopped, not only until shutdown begins: a leader that transfers
+        // leadership must hear from its successor.
         let mut stopped = self.shared.stopped.subscribe();
         // A socket is bound to the runtime that accepted it.
         shared.scope.spawn_on(&shared.runtime, async move {
             let stop = async {
-                // The sender lives in the node itself.
+                // The node owns the sender, so this cannot fail.
                 drop(stopped.wait_for(|stopped| *stopped).await);
             };
             transport::serve(service, listener, stop).await;

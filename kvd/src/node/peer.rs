@@ -4,7 +4,7 @@
 //! request  = kind u8 | fields        response = kind u8 | fields
 //! ```
 //!
-//! Integers are little-endian, as everywhere between nodes.
+//! Integers are little-endian, as in all peer messages.
 
 use bytes::Bytes;
 
@@ -55,14 +55,14 @@ pub(super) enum Request {
     /// Presents the sender's incarnation and asks for the wall clock. With `member`, the response
     /// may report the sender's removal.
     Greet { member: bool },
-    /// The asking member is at these addresses now.
+    /// The sender has moved to these addresses.
     Announce {
         raft_addr: String,
         client_addr: String,
     },
     /// Asks for the digest that the entry at `index` requested.
     Digest { index: u64 },
-    /// Hand leadership to this member; 0: to whichever is best placed.
+    /// Transfer leadership to this member, or to the most suitable one if it is 0.
     Transfer { to: NodeId },
     /// Asks the leader for the unreachable members.
     Absent,
@@ -70,28 +70,28 @@ pub(super) enum Request {
     Publish { messages: Vec<Message> },
 }
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Response {
     /// The batches were applied by the entries at these indices, with these replies. Index 0 means
     /// that a batch was not: it has an error for each command, or no reply if it must be sent alone.
     Done(Vec<(u64, Vec<Reply>)>),
-    /// Nothing of it was or will be done.
+    /// The request had no effect and never will.
     Refused,
     /// The outcome is unknown.
     Unknown,
     /// The member has not voted in a higher term.
     Stands,
-    /// Reads are linearizable from this entry on; the leader's time.
+    /// A read is linearizable once this index is applied. `time_ms` is the leader's time.
     Barrier { index: u64, time_ms: u64 },
-    /// The answer for the client.
+    /// The reply for the client.
     Reply(Reply),
     /// The node waits to be added.
     Adopted {
         id: NodeId,
         member: Member,
         level: u16,
-        /// It has been a member already.
+        /// Whether the node has been a member before.
         was_member: bool,
     },
     /// The engine's size limits.
@@ -102,7 +102,7 @@ pub(super) enum Response {
     TakenOut,
     /// The member addresses known to a node that is not the leader.
     Whereabouts(Vec<(NodeId, String)>),
-    /// The members that the leader does not reach.
+    /// The members that the leader cannot reach.
     Absent(Vec<NodeId>),
     /// The messages were delivered.
     Published,

@@ -268,7 +268,7 @@ impl PeerPort {
     /// many.
     async fn publish(&self, messages: Vec<Message>) -> Response {
         let shared = self.node.shared.clone();
-        // One request after the other, also where the connection of the one before has ended.
+        // Deliver requests in order, even if the previous request's connection has closed.
         let turn = shared.publishing.clone().lock_owned().await;
         let (done, wait) = oneshot::channel();
         crate::env::spawn_on(&self.node.shared.io, async move {
@@ -290,7 +290,7 @@ impl PeerPort {
         core.is_some_and(|core| core.members().iter().any(|(member, _)| *member == id))
     }
 
-    /// Becomes a member of another cluster, if this node has nothing to lose.
+    /// Joins another cluster, if this node has no data to lose.
     async fn adopt(&self, cluster: u128, name: String) -> Response {
         let shared = &self.node.shared;
         let _one = shared.life.lock().await;
@@ -391,7 +391,7 @@ impl PeerPort {
         Response::Reply(Reply::Ok)
     }
 
-    /// Takes this node out of service until its next start; whether it was in service.
+    /// Takes this node out of service until its next start. Returns whether it was in service.
     pub(super) async fn withdraw(&self) -> bool {
         let shared = &self.node.shared;
         let running = shared.running.write().expect("no panic while held").take();

@@ -51,7 +51,7 @@ const ENTRIES_UNCOMMITTED_MAX: usize = 1;
 /// The limit on entries in flight, including committed ones that are not applied yet.
 pub(super) const ENTRIES_IN_FLIGHT_MAX: usize = 4;
 
-/// Most commands of one entry.
+/// The maximum number of commands in one entry.
 pub(super) const ENTRY_COMMANDS_MAX: usize = 8192;
 
 /// An entry is not grown beyond this many bytes; a single larger batch gets one of its own.
@@ -83,7 +83,8 @@ pub(super) struct Job {
     since: Instant,
     /// The deadline for finding a leader.
     hold_until: Instant,
-    /// Set when another node forwarded it: the term that this node must lead, and no holding.
+    /// Set for a forwarded batch: it is appended only if this node leads this term, and is never
+    /// held.
     term: Option<u64>,
     /// The feature level that its entry raises the cluster to.
     raises: Option<u16>,
@@ -174,7 +175,7 @@ impl Drop for Unanswered {
     }
 }
 
-/// The right to append an entry.
+/// A permit to append one entry.
 struct Turn {
     entry: OwnedSemaphorePermit,
     /// `None` while the previous entry is not committed. Scripts may run then, but nothing is appended.
@@ -184,7 +185,7 @@ struct Turn {
 }
 
 impl Proposer {
-    /// `incarnation` makes the sequence numbers of this run unlike those of earlier ones.
+    /// `incarnation` keeps this run's sequence numbers distinct from those of earlier runs.
     pub(super) fn new(incarnation: u64) -> Self {
         Proposer {
             queue: Mutex::default(),
@@ -348,7 +349,8 @@ impl Core {
                         }
                         continue;
                     }
-                    // An entry that finds no majority must not hold up the others' refusal.
+                    // An entry that cannot reach a quorum must not delay the refusal of queued
+                    // batches.
                     let turn = tokio::select! {
                         biased;
                         turn = self.proposer.turn() => turn,
@@ -500,7 +502,7 @@ impl Core {
                 }
                 Err(ClientWriteError::ForwardToLeader(_)) => core.try_again(jobs),
                 Err(_) if planted!("sent_again") => core.try_again(jobs),
-                // Dropping the jobs says that their outcome is unknown.
+                // Dropping the jobs reports an unknown outcome.
                 Err(_) => drop(jobs),
             }
         });
@@ -511,7 +513,7 @@ impl Core {
                 slot
             }
         };
-        // An error means that Raft has stopped; the slot is dropped then, or called.
+        // An error means that Raft has stopped. The reply slot is then either dropped or called.
         drop(
             self.raft
                 .write(proposal)

@@ -26,7 +26,7 @@ const WAITING_BYTES_MAX: usize = 32 << 20;
 /// The request timeout. The transport detects a dead member sooner.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long a request that was not sent waits before it is tried once more.
+/// The delay before an unsent request is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 /// Messages published here that are not in the outboxes yet.

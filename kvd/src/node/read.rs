@@ -44,10 +44,10 @@ const ROUNDS_IN_FLIGHT_MAX: usize = 4;
 /// How long a round waits for the previous one to end.
 const ROUND_PATIENCE: Duration = Duration::from_millis(2);
 
-/// Members that are not needed for a majority are asked after this, too.
+/// After this delay, members beyond the quorum are asked too.
 const HEDGE_AFTER: Duration = Duration::from_millis(2);
 
-/// How long a refused round waits before the next try.
+/// The delay before a refused round is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 /// The read index, and the leader's time.
@@ -57,20 +57,20 @@ pub(super) struct ReadPoint {
     pub(super) time_ms: u64,
 }
 
-/// The reads that wait for the next round.
+/// The read barrier: the reads waiting for the next round.
 pub(super) struct Barrier {
     waiting: Mutex<Vec<Reader>>,
     /// The barrier has shut down.
     over: AtomicBool,
     wake: Notify,
     rounds: Arc<Semaphore>,
-    /// A round has ended.
+    /// Notified when a round ends.
     ended: Notify,
     /// The member that last confirmed this leader.
     stood: AtomicU64,
 }
 
-/// Waits for a round.
+/// A read waiting for a round.
 struct Reader {
     since: Instant,
     done: oneshot::Sender<Result<Reading, Reply>>,
@@ -128,7 +128,7 @@ impl Drop for Served<'_> {
 }
 
 impl Core {
-    /// A consistent view that is as fresh as `level` says, and holds entry `after`.
+    /// A consistent view at the freshness of `level` that includes at least entry `after`.
     pub(super) async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {
         match level {
             ReadLevel::Linearizable => self.read_linearizable().await,
@@ -296,7 +296,7 @@ impl Core {
         }
     }
 
-    /// One round, tried again until a leader confirms.
+    /// Runs one round, retrying until a leader confirms it.
     pub(super) async fn round(&self) -> ReadPoint {
         let mut leadership = self.leadership_changes();
         loop {

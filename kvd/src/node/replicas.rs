@@ -19,8 +19,8 @@ const TURN: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(50);
 
 impl Core {
-    /// Waits until `wanted` members besides the leader hold the entry at `index`, for `patience` at
-    /// most, and returns how many do.
+    /// Waits up to `patience` until `wanted` members besides the leader have the entry at `index`,
+    /// and returns how many do.
     pub(super) async fn replicas(
         self: &Arc<Self>,
         index: u64,
@@ -39,7 +39,7 @@ impl Core {
                         wanted,
                         patience_ms: turn.saturating_duration_since(now).as_millis() as u64,
                     };
-                    // The answer needs some time beyond the turn to come back.
+                    // Allow extra time for the response to travel back.
                     match self.ask(id, &member, &request, turn + TURN).await {
                         Ok(Response::Reply(Reply::Int(holders))) => Some(holders as u64),
                         _ => None,
@@ -58,7 +58,7 @@ impl Core {
         }
     }
 
-    /// The same on the leader; `None` where this node does not lead any more.
+    /// The leader's side of the wait; `None` if this node is no longer the leader.
     pub(super) async fn replicas_here(
         &self,
         index: u64,

@@ -30,7 +30,7 @@ use crate::raft::snapshot::SnapshotDir;
 use crate::raft::{Raft, log, transport};
 use crate::storage::{self, Store};
 
-/// How long a new cluster of one may take until it leads itself: some syncs of its disk.
+/// How long a new single-node cluster may take to elect itself, which needs a few disk syncs.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A core with its tasks.
@@ -348,7 +348,7 @@ impl Shared {
                 shared: self.clone(),
             },
         };
-        // It ends this task too.
+        // Spawned, because handling the removal stops the current task too.
         crate::env::spawn(async move { port.removed().await });
     }
 
@@ -368,7 +368,7 @@ impl Shared {
         // The cluster may record the address without this node hearing of it, if the address is
         // unreachable.
         self.note(|identity| {
-            // Until the cluster has heard of this one, it may know the one before.
+            // Until the cluster learns the new addresses, it may still use the previous ones.
             if identity.addresses.as_ref() != Some(&now) {
                 identity.told = Some(now.clone());
             }
@@ -377,7 +377,8 @@ impl Shared {
         self.note(|identity| (identity.addresses, identity.told) = (Some(now), None));
     }
 
-    /// Ends the process when Raft has stopped by itself: a node without it must not look alive.
+    /// Exits the process if Raft stops unexpectedly, so that a node without Raft does not look
+    /// alive.
     async fn watch_raft(self: Arc<Self>, core: Arc<Core>) {
         // The full metrics carry the error but change at every step, so wait for the server metrics
         // channel to close.

@@ -16,7 +16,7 @@ use super::types::{MemberStatus, Role, Status};
 use crate::env::Watched as _;
 use crate::raft::{NodeId, TypeConfig};
 
-/// How often a leader is looked for.
+/// The polling interval while waiting for a leader.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 impl Core {
@@ -30,7 +30,8 @@ impl Core {
         self.leader(&self.raft.metrics().borrow_watched()).is_some()
     }
 
-    /// The leader that Raft names, while it is heard; this node, while a majority answers it.
+    /// The leader according to Raft, if it was heard recently. If it is this node, a quorum must
+    /// have responded recently.
     fn leader(&self, metrics: &RaftMetrics<TypeConfig>) -> Option<NodeId> {
         let leader = metrics.current_leader?;
         let leads = if leader == self.id {
@@ -123,7 +124,7 @@ impl Core {
         loop {
             let mut status = self.status();
             self.ask_for_absent(&mut status).await;
-            // A leader without a majority is heard now and then.
+            // A leader without a quorum may still be heard occasionally.
             let voters = status.members.iter().filter(|member| member.voter);
             let there = voters.clone().filter(|member| !member.is_down).count();
             if status.leader.is_some() && there > voters.count() / 2 {
@@ -151,7 +152,7 @@ impl Core {
         }
     }
 
-    /// The members that this node, as the leader, does not reach.
+    /// The members that this node cannot reach as the leader.
     pub(super) fn absent(&self) -> Vec<NodeId> {
         let members = self.status().members.into_iter();
         let absent = members.filter(|member| member.is_down);

@@ -236,7 +236,7 @@ impl Core {
         if progress.due_left || idle >= IDLE_TICK_INTERVAL {
             return true;
         }
-        // The first entry since the start has removed what was left before.
+        // The first stamped entry since startup has removed the keys that expired earlier.
         let from_ms = match progress.stamped {
             0 => 0,
             _ => progress.time_ms,

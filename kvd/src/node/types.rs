@@ -9,16 +9,16 @@ use crate::raft::NodeId;
 use crate::resp::Reply;
 use crate::storage::ReadView;
 
-/// A node's part in its cluster at this moment.
+/// A node's current role in its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Role {
     /// Leads, and a majority has answered it recently.
     Leader,
-    /// Votes and follows; `leader` is known or not.
+    /// A voter that is not the leader. It may not know a leader.
     Follower,
-    /// Receives without a vote.
+    /// Receives entries but does not vote.
     Learner,
-    /// Belongs to no cluster yet, or no more.
+    /// Has not joined a cluster yet, or was removed.
     Outside,
 }
 
@@ -33,7 +33,7 @@ pub struct MemberStatus {
     pub voter: bool,
     /// Whether it leads.
     pub leader: bool,
-    /// Known on the leader only: the last entry that it is known to hold.
+    /// On the leader only: the last entry that the member is known to have.
     pub matched: Option<u64>,
     /// Known on the leader only: milliseconds since it was last heard.
     pub heard_ms: Option<u64>,
@@ -52,7 +52,7 @@ pub struct Status {
     pub cluster: u128,
     /// This node's name and addresses.
     pub member: Member,
-    /// Its part in the cluster.
+    /// Its role in the cluster.
     pub role: Role,
     /// The leader, where one is known.
     pub leader: Option<NodeId>,
@@ -68,7 +68,7 @@ pub struct Status {
     pub applied: u64,
     /// Last entry covered by a snapshot or by the engine's durable mark.
     pub snapshot: u64,
-    /// Last entry dropped from the log.
+    /// Last entry purged from the log.
     pub purged: u64,
     /// Whether committed entries from before the last restart are still being applied.
     pub loading: bool,
@@ -83,7 +83,7 @@ pub struct Status {
 #[derive(Clone)]
 pub struct Reading {
     contents: Arc<Contents>,
-    /// Replicated time: existence is judged by it.
+    /// Replicated time, which decides whether a key has expired.
     replicated_ms: u64,
     /// The time that TTLs are computed with.
     now_ms: u64,
@@ -98,7 +98,7 @@ struct Contents {
 }
 
 impl Reading {
-    /// Reads `view` as it is at these times, in milliseconds since the Unix epoch.
+    /// Wraps `view` with these times, in milliseconds since the Unix epoch.
     pub fn new(view: ReadView, replicated_ms: u64, now_ms: u64) -> Self {
         let state = OnceLock::new();
         Reading {
@@ -189,7 +189,7 @@ pub struct JoinRequest {
     pub name: String,
     /// Where its Raft port is, `host:port`.
     pub raft_addr: String,
-    /// Whether it shall vote; one that does not holds the data and serves reads.
+    /// Whether it joins as a voter. A learner also holds the data and serves reads.
     pub voter: bool,
 }
 

@@ -14,18 +14,18 @@ use crate::progress::{self, Bars};
 use crate::raft::log::{self, Scan};
 use crate::storage::Store;
 
-/// A node that was copied to another engine.
+/// The result of migrating a node to another engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Migrated {
     /// Its name.
     pub name: String,
-    /// The last entry that the contents hold.
+    /// The last applied entry.
     pub applied: u64,
     /// The last entry of its log.
     pub last: u64,
     /// The number of keys.
     pub keys: u64,
-    /// The digest of the contents, as `DEBUG DIGEST` of a node that has applied as much.
+    /// The digest of the contents, equal to `DEBUG DIGEST` at the same applied index.
     pub digest: String,
 }
 
@@ -35,7 +35,7 @@ pub struct Place<'a> {
     pub path: &'a Path,
     /// The engine's name.
     pub backend: &'a str,
-    /// Opens it.
+    /// Opens the engine.
     pub open_engine: &'a OpenEngine,
 }
 
@@ -101,7 +101,7 @@ pub fn migrate_with_progress(
     Ok(migrated)
 }
 
-/// Refuses a directory within the other.
+/// Fails if either directory is inside the other.
 fn apart(from: &Path, to: &Path) -> Result<(), Error> {
     // A path that does not exist yet is judged by its nearest existing ancestor.
     let to = to.ancestors().find_map(|part| {
@@ -151,7 +151,7 @@ fn fill(
         // The read end is closed by now, so the sender cannot block.
         let sent = sent.join().expect("it does not panic");
         match (sent, replaced) {
-            // A pipe without a reader says nothing of the source.
+            // A broken pipe is only a consequence of the target's error.
             (Err(stream::StreamError::Io(_)), Err(replaced)) => Err(replaced),
             (Err(sent), _) => Err(Error::Refused(format!("contents: {sent}"))),
             (Ok(_), Err(replaced)) => Err(replaced),
@@ -162,7 +162,7 @@ fn fill(
     state.make_durable()?;
     let ahead = state.position().log_id > log.state.last.max(log.state.purged);
     if ahead && state.snapshots.complete()?.is_empty() {
-        // The proof that a state beyond the log is legitimate.
+        // A snapshot file is the proof that a state ahead of the log is legitimate.
         let view = state.store.read().map_err(io::Error::other)?;
         let (position, spool) = state.snapshots.spool_out(view)?;
         state.snapshots.keep(&position, spool)?;
@@ -268,7 +268,7 @@ mod tests {
         Range, Read, Result as EngineResult,
     };
 
-    /// An engine in memory that changes the last value that it is fed.
+    /// An in-memory engine that corrupts the last value that it is given.
     struct Careless(MemoryEngine);
 
     struct Altered<'a>(&'a mut dyn Feed);
@@ -358,7 +358,7 @@ mod tests {
         }
     }
 
-    /// A stopped node with one key, on an engine that keeps nothing.
+    /// A stopped node with one key, on a volatile engine.
     fn stopped_node(root: &Path, open: &OpenEngine) -> std::path::PathBuf {
         let random = Random::from_seed(1);
         let birth = Birth {
@@ -420,7 +420,7 @@ mod tests {
             matches!(refused, DataDirError::HalfMigrated(_)),
             "{refused}"
         );
-        // What was half made is no obstacle to a better engine.
+        // The incomplete copy does not prevent a retry with a working engine.
         assert_eq!(copy(&memory).unwrap().keys, 1);
         let dir = DataDir::open_stopped(&to).unwrap();
         assert_eq!(dir.identity().backend, "other");

@@ -21,15 +21,15 @@ use crate::raft::{Entry, Member, NodeId, Proposal, Vote, log_id};
 /// The only member of a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reborn {
-    /// Its identity.
+    /// Its node id.
     pub node: NodeId,
-    /// The cluster's.
+    /// The new cluster's id.
     pub cluster: u128,
     /// Its name.
     pub name: String,
     /// The last entry of the old cluster that it holds.
     pub last: u64,
-    /// How many of those were in the log and not yet in the state.
+    /// How many entries had to be applied from the log.
     pub applied: u64,
 }
 
@@ -41,8 +41,8 @@ pub struct Reborn {
 ///
 /// # Errors
 ///
-/// It never was a member, its log is damaged, or log and state do not fit together: nothing is
-/// changed. Or a file could not be written.
+/// Nothing is changed if the node never was a member, its log is damaged, or log and state are
+/// inconsistent. Writing a file may also fail.
 pub fn force_new_cluster(
     path: &Path,
     open_engine: &OpenEngine,
@@ -90,13 +90,13 @@ pub fn force_new_cluster(
     bootstrap(dir, state, member, applied, random)
 }
 
-/// Makes a directory, which must be absent or empty, for the only member of a new cluster with the
-/// contents of a snapshot file.
+/// Restores a snapshot file into a directory, which must be absent or empty, as the only member of
+/// a new cluster.
 ///
 /// # Errors
 ///
-/// The file is no snapshot or damaged, or the directory holds something: nothing is changed. Or a
-/// file could not be written; what was made until then can be removed.
+/// Nothing is changed if the file is not a valid snapshot or the directory is not empty. If writing
+/// a file fails, the partial directory can be removed.
 pub fn restore_snapshot(
     file: &Path,
     path: &Path,
@@ -146,7 +146,7 @@ fn bootstrap(
 ) -> Result<Reborn, Error> {
     let (node, cluster) = new_ids(random);
     let last = state.position().index();
-    // The term of the first entry of all is 0, and no vote was given then.
+    // A cluster's first entry has term 0, in which there was no vote.
     let term = state.position().log_id.map_or(0, |id| id.leader_id.term) + 1;
     let forget = forget_joins(&state)?;
     let members = std::collections::BTreeMap::from([(node, member.clone())]);

@@ -11,9 +11,9 @@ use crate::raft::log::{self, Change, Contents, End, JournalState};
 /// The result of a repair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Repaired {
-    /// A copy of the log, or the part of it that was changed, as it was.
+    /// A backup of the log, or of the part that was changed.
     pub kept: Option<PathBuf>,
-    /// Bytes that were cut off, or entries that were dropped.
+    /// Bytes that were truncated, or entries that were dropped.
     pub dropped: u64,
     /// The last entry that is left; 0 for none.
     pub last: u64,
@@ -23,7 +23,8 @@ pub struct Repaired {
 ///
 /// # Errors
 ///
-/// The log is damaged elsewhere: nothing is changed. Or a file could not be written.
+/// The log is damaged before its tail, in which case nothing is changed, or a file could not be
+/// written.
 pub fn drop_tail(path: &Path) -> Result<Repaired, Error> {
     let (_dir, scan) = scan_log(path, &mut |_| {})?;
     let last = scan.state.last.map_or(0, |id| id.index);

@@ -19,13 +19,13 @@ use crate::storage::Store;
 pub struct DataReport {
     /// The engine's name and version.
     pub backend: String,
-    /// The last entry that the state holds.
+    /// The last applied entry.
     pub applied: u64,
     /// The number of keys.
     pub keys: u64,
-    /// The digest of the contents, as `DEBUG DIGEST` of a node that has applied as much.
+    /// The digest of the contents, equal to `DEBUG DIGEST` at the same applied index.
     pub digest: String,
-    /// The snapshot files, all whole.
+    /// The snapshot files, all verified.
     pub snapshots: Vec<PathBuf>,
     /// The log.
     pub log: Scan,
@@ -79,9 +79,9 @@ pub fn verify_data(path: &Path, open_engine: &OpenEngine) -> Result<DataReport, 
     Ok(report)
 }
 
-/// Reads the whole keyspace as a snapshot would, and checks it as a receiver would. Returns the
-/// number of keys and the checksum of the stream, which is the same for the same contents and
-/// position on any engine.
+/// Streams the whole keyspace as a snapshot and verifies it as a receiver would. Returns the key
+/// count and the stream's checksum, which depends only on the contents and position, not on the
+/// engine.
 pub(super) fn verify_contents(store: &Store, bar: &ProgressBar) -> Result<(u64, [u8; 32]), Error> {
     let (mut receiver, sender) = io::pipe()?;
     let read = store.read().map_err(io::Error::other)?;
@@ -91,7 +91,7 @@ pub(super) fn verify_contents(store: &Store, bar: &ProgressBar) -> Result<(u64, 
             stream::write(&read, &read.mark().clone(), &mut out).map(|_| out.sum())
         });
         let verified = stream::verify(&mut receiver);
-        // A receiver that has given up must not leave the sender waiting.
+        // Unblock the sender if verification stopped early.
         drop(receiver);
         let sent = sent.join().expect("it does not panic");
         let refused = |error| Error::Refused(format!("contents: {error}"));

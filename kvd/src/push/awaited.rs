@@ -17,7 +17,7 @@ pub(crate) enum Interest {
     SortedSet,
     /// The entries of a stream after this one.
     Entries(Id),
-    /// What a stream has not delivered to this consumer group.
+    /// Stream entries that were not yet delivered to this consumer group.
     Group(Bytes),
     /// A reply that ONCE stores. The key is the name of its system key, in the first database.
     StoredReply,

@@ -41,7 +41,7 @@ impl Monitors {
         self.lines.subscribe()
     }
 
-    /// A subscriber has gone.
+    /// Records that a monitor has disconnected.
     pub(crate) fn left(&self) {
         self.count.fetch_sub(1, Relaxed);
     }

@@ -474,7 +474,7 @@ mod tests {
         let kept = tracking.noted().keys as u32;
         assert_eq!(told + kept, count);
         assert!(told >= 100);
-        // Each of them is one that is not noted any more.
+        // Evicted keys are no longer tracked.
         tracking.changed([&long(0)[..]].into_iter());
         assert!(!a.any());
         tracking.changed([&long(count - 1)[..]].into_iter());

@@ -23,14 +23,14 @@ const PAYLOAD_MEMBERSHIP: u8 = 2;
 /// Longest name or address of a member, in bytes.
 pub const MEMBER_TEXT_BYTES_MAX: usize = 4096;
 
-/// Writes a value with a 32-bit length in front.
+/// Writes a byte string with a 32-bit length prefix.
 pub fn put_blob(out: &mut Vec<u8>, bytes: &[u8]) {
     let len = u32::try_from(bytes.len()).expect("limits keep values below 4 GiB");
     out.extend_from_slice(&len.to_le_bytes());
     out.extend_from_slice(bytes);
 }
 
-/// Writes text with a 16-bit length in front; it must be at most [`MEMBER_TEXT_BYTES_MAX`] long.
+/// Writes text with a 16-bit length prefix. It must be at most [`MEMBER_TEXT_BYTES_MAX`] long.
 pub fn put_text(out: &mut Vec<u8>, text: &str) {
     let len = u16::try_from(text.len()).expect("limits keep names and addresses short");
     out.extend_from_slice(&len.to_le_bytes());
@@ -166,13 +166,13 @@ pub fn put_stored_membership(out: &mut Vec<u8>, stored: &StoredMembership) {
 ///
 /// # Errors
 ///
-/// As for its parts.
+/// The log id or the membership is malformed.
 pub fn read_stored_membership(r: &mut Reader) -> Result<StoredMembership> {
     let id = read_log_id_option(r)?;
     Ok(StoredMembership::new(id, read_membership(r)?))
 }
 
-/// Writes a payload; it has no length of its own and ends where its container ends.
+/// Writes a payload. It has no length prefix and extends to the end of its container.
 pub fn put_payload(out: &mut Vec<u8>, payload: &Payload) {
     match payload {
         EntryPayload::Blank => out.push(PAYLOAD_BLANK),
@@ -196,7 +196,7 @@ pub const fn proposal_payload_bytes(proposal: usize) -> usize {
 ///
 /// # Errors
 ///
-/// The kind is unknown or the body is not what the kind promises.
+/// The kind is unknown, or the body does not match it.
 pub fn read_payload(bytes: Bytes) -> Result<Payload> {
     let mut r = Reader::new(bytes);
     match r.u8("payload")? {

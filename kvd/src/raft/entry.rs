@@ -194,7 +194,7 @@ pub struct Group {
     pub(crate) grant: Option<u64>,
     /// The node that a client gave the batch to; 0 for none.
     pub origin: NodeId,
-    /// The origin's number for it, unique within one run of the origin.
+    /// The batch's sequence number, unique within one run of the origin node.
     pub sequence: u64,
     precondition_count: u32,
     preconditions: Bytes,
@@ -217,7 +217,7 @@ impl Group {
         self.db.number()
     }
 
-    /// Whether these are kvd's own commands.
+    /// Whether these are kvd's internal commands.
     pub fn is_internal(&self) -> bool {
         self.flags & FLAG_INTERNAL != 0
     }
@@ -415,11 +415,11 @@ fn split_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
 /// The header shared by all commands of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stamp {
-    /// The feature level in force at the proposer.
+    /// The proposer's feature level.
     pub level: u16,
     /// The leader's time, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The seed of whatever is random.
+    /// The seed of all randomness in the entry.
     pub seed: u64,
     /// The leader's limits. Members that each applied their own could diverge.
     pub limits: Limits,
@@ -507,7 +507,7 @@ pub fn fuzz_entries(data: &[u8]) {
         while let Ok(true) = commands.next_into(&mut args) {}
         let _ = group.preconditions(|_, _| {});
     }
-    // The default limits can be written in two ways.
+    // The default limits have two encodings.
     if data[0] == FORMAT_PLAIN || stamp.limits != Limits::default() {
         assert_eq!(&encode(stamp, &groups)[..], data);
     }

@@ -28,7 +28,7 @@ const WAITING_MAX: usize = 4096;
 pub struct Phases {
     /// One for each entry: its oldest batch.
     pub queue: Timing,
-    /// One for each entry.
+    /// One for each batch of entries that were appended together.
     pub append: Timing,
     /// One for each flush.
     pub fsync: Timing,
@@ -36,14 +36,14 @@ pub struct Phases {
     pub quorum: Timing,
     /// One for each batch that was applied together.
     pub apply: Timing,
-    /// One for each batch that was stored together.
+    /// One for each batch that was flushed to the engine.
     pub engine: Timing,
     /// The last index and the time of each append.
     waiting: Mutex<VecDeque<(u64, Instant)>>,
 }
 
 impl Phases {
-    /// Entries up to `last` came into the log.
+    /// Records that entries up to `last` were appended.
     pub fn appended(&self, last: u64) {
         let mut waiting = self.waiting.lock().expect("no panic while held");
         // Truncated entries are never committed.
@@ -105,7 +105,7 @@ mod tests {
         phases.appended(3);
         tokio::time::advance(Duration::from_millis(2)).await;
         phases.appended(5);
-        // Another leader's entries in the place of 4 and 5.
+        // Another leader overwrites entries 4 and 5.
         phases.appended(4);
         phases.committed(2);
         assert_eq!(phases.quorum.count(), 0);

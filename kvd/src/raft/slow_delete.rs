@@ -13,13 +13,13 @@ use std::time::Duration;
 /// Bytes truncated per step.
 const STEP: u64 = 1 << 20;
 
-/// A shorter file goes at once.
+/// Shorter files are deleted in one step.
 const LONG: u64 = 8 << 20;
 
-/// How long others have the disk after each step of a file that was removed.
+/// The pause after each truncation step, which leaves the disk to other I/O.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Takes the contents of a file away, and calls `pause` after each step.
+/// Truncates a file in steps, and calls `pause` after each.
 pub(super) fn shrink(file: &File, mut pause: impl FnMut()) -> io::Result<()> {
     let mut len = file.metadata()?.len();
     while len > 0 {
@@ -35,7 +35,7 @@ pub(super) fn shrink(file: &File, mut pause: impl FnMut()) -> io::Result<()> {
 pub(super) fn remove(path: &Path) -> io::Result<()> {
     let file = File::options().write(true).open(path);
     fs::remove_file(path)?;
-    // What fails from here on goes when the file is closed.
+    // If truncation fails, closing the file frees the rest.
     if let Ok(file) = file
         && file
             .metadata()
@@ -70,7 +70,7 @@ mod tests {
         file.set_len(LONG + 1).unwrap();
         remove(&path).unwrap();
         assert!(!path.exists());
-        // Far more often than it has steps.
+        // Poll far more often than there are truncation steps.
         let goes = (0..2000).any(|_| {
             thread::park_timeout(PAUSE);
             file.metadata().unwrap().len() == 0

@@ -1,4 +1,4 @@
-//! The types with which kvd uses openraft.
+//! kvd's type configuration for openraft.
 
 use std::fmt;
 use std::future::Future;
@@ -38,7 +38,7 @@ pub fn log_id(term: u64, index: u64) -> LogId {
 /// A member's name and addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Member {
-    /// The name that people use.
+    /// The human-readable name.
     pub name: String,
     /// `host:port` where peers reach it.
     pub raft_addr: String,
@@ -51,7 +51,7 @@ pub struct Member {
 pub struct Proposal {
     /// The encoded list.
     pub bytes: Bytes,
-    /// When it was given to Raft, on the node that did so.
+    /// When it was proposed. Set only on the proposing node.
     pub since: Option<Instant>,
 }
 
@@ -107,9 +107,9 @@ impl RaftTypeConfig for TypeConfig {
     type ErrorSource = openraft::impls::BoxedErrorSource;
 }
 
-/// Where the outcome of a proposal goes: a function, called once, from whichever thread knows it.
+/// A callback for the outcome of a proposal. It is called at most once, from any thread.
 ///
-/// Dropping it uncalled means that the outcome is unknown; the function is then dropped uncalled.
+/// Dropping it without a call means that the outcome is unknown.
 pub struct ReplySlot<T> {
     reply: Box<dyn FnOnce(T) + Send>,
     until_committed: Option<Box<dyn Send>>,
@@ -147,7 +147,7 @@ impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for ReplySlot<T> {
     }
 }
 
-/// Tokio, with tasks and randomness that belong to a node.
+/// The Tokio runtime, with tasks and randomness scoped to a node.
 #[derive(Debug)]
 pub struct NodeRuntime(TokioRuntime);
 

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::types::LogId;
 
-/// The newest vote and commit of a node.
+/// A node's latest vote and commit state.
 #[derive(Debug, Default)]
 pub struct Standing {
     term: AtomicU64,
@@ -21,7 +21,7 @@ pub struct Standing {
 }
 
 impl Standing {
-    /// Of a node that starts with this vote's term.
+    /// The state of a node whose stored vote has this term.
     pub fn new(term: u64) -> Self {
         Standing {
             term: AtomicU64::new(term),
@@ -29,12 +29,12 @@ impl Standing {
         }
     }
 
-    /// A vote of this term is about to be given, or a leader of it to be followed.
+    /// Records that the node is about to vote or follow a leader in this term.
     pub fn note_term(&self, term: u64) {
         self.term.fetch_max(term, SeqCst);
     }
 
-    /// The highest term of a vote that was given or a leader that was followed.
+    /// The highest term in which the node voted or followed a leader.
     pub fn term(&self) -> u64 {
         self.term.load(SeqCst)
     }
@@ -44,7 +44,7 @@ impl Standing {
         self.term() <= term || planted!("unheld_barrier")
     }
 
-    /// This entry, and all before it, is committed.
+    /// Records that entries up to `id` are committed.
     pub fn note_committed(&self, id: LogId) {
         let mut committed = self.committed.lock().expect("no panic while held");
         *committed = (*committed).max(Some(id));

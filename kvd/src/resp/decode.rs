@@ -11,17 +11,17 @@ use super::{OutputBuffer, Protocol, Reply, write};
 /// reply needs.
 pub const DEPTH_MAX: usize = 64;
 
-/// Bytes of a line: a simple string, an error, a number, a length.
+/// The longest line: a simple string, error, number or length.
 pub const LINE_LEN_MAX: usize = 1024 * 1024;
 
-/// Bytes of one bulk string, verbatim string or blob error: twice what Redis lets a value be, so
-/// that a serialized value with its frame fits.
+/// The longest bulk string, verbatim string or blob error: twice Redis's value limit, so that a
+/// serialized value fits with its framing.
 pub const BLOB_LEN_MAX: usize = 1024 * 1024 * 1024;
 
-/// Items of one array, or pairs of one map: what Redis counts a collection's members with.
+/// The most items in an array or pairs in a map, which is Redis's limit on a collection's size.
 pub const ITEMS_MAX: usize = u32::MAX as usize;
 
-/// The decoder keeps at most this many bytes of an allocation that has been read to its end.
+/// The most buffer capacity that is kept once all input is consumed.
 const IDLE_CAPACITY_MAX: usize = 64 * 1024;
 
 /// A malformed reply. The stream cannot be resynchronized, so the connection must be closed.
@@ -30,14 +30,13 @@ pub enum DecodeError {
     /// An unknown type byte.
     #[error("unknown reply type byte {0:#04x}")]
     UnknownKind(u8),
-    /// A line ends in something other than a carriage return and a line feed.
+    /// A line does not end in CRLF.
     #[error("a line does not end in CR LF")]
     LineEnd,
     /// A line of more than [`LINE_LEN_MAX`] bytes.
     #[error("a line is too long")]
     LineTooLong,
-    /// A bulk string, verbatim string or blob error is followed by something other than a
-    /// carriage return and a line feed.
+    /// A bulk string, verbatim string or blob error is not followed by CRLF.
     #[error("a bulk string does not end in CR LF")]
     BlobEnd,
     /// A length or item count that is malformed, negative or above its limit.
@@ -56,8 +55,8 @@ pub enum DecodeError {
 
 /// Splits a byte stream into replies, in RESP2 and RESP3 alike.
 ///
-/// It remembers how far it got, so the cost is linear in the bytes whatever the pieces in which
-/// they come. Memory is taken only for bytes that have come, never for a length that was promised.
+/// Decoding is incremental, so its cost is linear in the input however that is fragmented. Memory
+/// is allocated only for received bytes, never for a declared length.
 ///
 /// ```
 /// use kvd::resp::{Reply, ReplyDecoder};
@@ -100,7 +99,7 @@ enum Kind {
 #[derive(Debug)]
 struct Aggregate {
     kind: Kind,
-    /// How many items are still to come; a pair of a map is two.
+    /// The number of items still expected. A map's pair counts as two.
     left: usize,
     items: Vec<Reply>,
 }
@@ -126,11 +125,11 @@ impl Aggregate {
 
 /// The item at the front of the buffer.
 enum Token {
-    /// A reply that holds no others.
+    /// A scalar reply.
     Value(Reply),
-    /// The head of a blob, whose bytes follow.
+    /// The header of a blob, whose bytes follow.
     Blob(Blob, usize),
-    /// The head of an aggregate, whose items follow.
+    /// The header of an aggregate, whose items follow.
     Open(Kind, usize),
 }
 
@@ -155,20 +154,19 @@ impl ReplyDecoder {
         }
         let len = self.buffer.len();
         if self.buffer.capacity() - len < bytes.len() {
-            // While replies share the allocation, making room copies what is left in it: doubling
-            // keeps the copies linear in what comes.
+            // While replies share the allocation, growing it copies the unread bytes. Doubling
+            // keeps the total copying linear.
             self.buffer.reserve(bytes.len().max(len));
         }
         self.buffer.extend_from_slice(bytes);
     }
 
-    /// The next reply, or nothing until more bytes have come.
+    /// The next reply, or `None` if more input is needed.
     ///
-    /// Bulk strings share the memory of the bytes they came in. Simple strings and errors that are
-    /// no UTF-8 have their odd bytes replaced.
+    /// Bulk strings share the input buffer. Invalid UTF-8 in simple strings and errors is replaced.
     ///
     /// # Errors
-    /// When the bytes are no reply; it repeats the error from then on.
+    /// The input is not a valid reply. Every later call returns the same error.
     #[expect(
         clippy::should_implement_trait,
         reason = "nothing means not yet, where an iterator's would mean never"
@@ -187,8 +185,8 @@ impl ReplyDecoder {
         result
     }
 
-    /// Whether the bytes so far end where a reply ends, as they should when a connection closes.
-    /// Nothing can be said before [`next`](Self::next) has returned nothing.
+    /// Whether the input ends at a reply boundary, as it should when a connection closes. Only
+    /// meaningful after [`next`](Self::next) has returned `None`.
     pub fn is_between_replies(&self) -> bool {
         self.failed.is_none()
             && self.buffer.is_empty()
@@ -233,7 +231,7 @@ impl ReplyDecoder {
                     }
                 }
             };
-            // A reply may be the last that the aggregates around it wait for.
+            // This reply may complete the enclosing aggregates.
             loop {
                 let Some(mut around) = self.open.pop() else {
                     return Ok(Some(reply));
@@ -249,7 +247,7 @@ impl ReplyDecoder {
         }
     }
 
-    /// Reads the line at the front, unless it has not come in full.
+    /// Takes the next line, if it is complete.
     fn take_token(&mut self) -> Result<Option<Token>, DecodeError> {
         let Some(&kind) = self.buffer.first() else {
             return Ok(None);
@@ -258,7 +256,7 @@ impl ReplyDecoder {
         if !b"+-:$*_,#(=%~>!".contains(&kind) {
             return Err(DecodeError::UnknownKind(kind));
         }
-        // Looking no further than the limit makes the answer independent of how much has come.
+        // Searching only up to the limit makes the result independent of fragmentation.
         let until = self.buffer.len().min(1 + LINE_LEN_MAX + 1);
         let Some(found) = memchr::memchr2(b'\r', b'\n', &self.buffer[self.scanned..until]) else {
             self.scanned = until;
@@ -288,7 +286,7 @@ impl ReplyDecoder {
         Ok(Some(token))
     }
 
-    /// Reads the blob at the front, unless it has not come in full.
+    /// Takes the next blob, if it is complete.
     fn take_blob(&mut self, kind: Blob, len: usize) -> Result<Option<Reply>, DecodeError> {
         if self.buffer.len() < len + 2 {
             return Ok(None);
@@ -300,7 +298,7 @@ impl ReplyDecoder {
         let bytes = self.buffer.split_to(len).freeze();
         self.buffer.advance(2);
         if self.buffer.is_empty() && len + self.buffer.capacity() > IDLE_CAPACITY_MAX {
-            // Even an empty rest would keep the blob's memory after its last reader.
+            // Even an empty buffer would keep the blob's allocation alive.
             self.buffer = BytesMut::new();
         }
         match kind {
@@ -390,8 +388,8 @@ fn text(bytes: &[u8]) -> Cow<'static, str> {
     Cow::Owned(String::from_utf8_lossy(bytes).into_owned())
 }
 
-/// Decodes `data` as a server's stream in pieces whose size comes from its first byte, and checks
-/// what must hold for any bytes at all. For fuzzing.
+/// Decodes `data` as a server's stream, in fragments sized by its first byte, and checks the
+/// invariants that hold for any input. For fuzzing.
 #[doc(hidden)]
 pub fn fuzz_replies(data: &[u8]) {
     let Some((&seed, stream)) = data.split_first() else {
@@ -412,7 +410,7 @@ pub fn fuzz_replies(data: &[u8]) {
     assert_eq!(self::written(&again), written, "writing changed a reply");
 }
 
-/// The replies of a stream that comes in pieces of `step` bytes, and the error it ended in.
+/// Decodes a stream in fragments of `step` bytes. Returns the replies and any error.
 fn replies(stream: &[u8], step: usize) -> (Vec<Reply>, Option<DecodeError>) {
     let mut decoder = ReplyDecoder::default();
     let mut found = Vec::new();

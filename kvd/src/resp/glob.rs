@@ -2,13 +2,13 @@
 
 /// Whether `text` as a whole matches `pattern`, byte by byte.
 ///
-/// `*` stands for any bytes, `?` for one, `[a-z]` and `[^a-z]` for one of or not of a class, and
-/// `\` takes the next byte as it is. A class that is not closed ends with the pattern.
-/// With `nocase`, ASCII letters match either case, except those escaped inside a class.
-/// Unlike in Redis's matcher, `*` also matches the empty text.
+/// `*` matches any bytes, `?` one byte, and `[a-z]` and `[^a-z]` one byte in or not in a class. `\`
+/// escapes the next byte. An unclosed class extends to the end of the pattern. With `nocase`, ASCII
+/// letters match either case, except those escaped inside a class. Unlike in Redis's matcher, `*`
+/// also matches the empty text.
 ///
-/// It neither recurses nor allocates: only the last star is ever tried again, so the time is at
-/// most the product of the two lengths.
+/// It neither recurses nor allocates. It backtracks only to the last star, so the time is at most
+/// the product of the two lengths.
 pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     let (mut at, mut from) = (0, 0);
     // The backtracking point of the last star.
@@ -24,7 +24,7 @@ pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
         }
         match text.get(from) {
             None => {
-                // More text cannot come, so trying a later start for the star cannot help.
+                // The text is exhausted, so backtracking cannot help.
                 return at == pattern.len();
             }
             Some(&byte) => match one(&pattern[at..], byte, nocase) {
@@ -44,7 +44,7 @@ pub fn matches(pattern: &[u8], text: &[u8], nocase: bool) -> bool {
     }
 }
 
-/// How much of the pattern's front matches `byte`, if it does.
+/// The length of the pattern's first element, if it matches `byte`.
 fn one(pattern: &[u8], byte: u8, nocase: bool) -> Option<usize> {
     let (matched, taken) = match pattern {
         [] => return None,
@@ -56,7 +56,7 @@ fn one(pattern: &[u8], byte: u8, nocase: bool) -> Option<usize> {
     matched.then_some(taken)
 }
 
-/// Whether the class at the pattern's front has `byte`, and how long it is.
+/// Whether the class at the start of the pattern contains `byte`, and the length of the class.
 fn class(pattern: &[u8], byte: u8, nocase: bool) -> (bool, usize) {
     let fold = |byte: u8| {
         if nocase {
@@ -104,7 +104,7 @@ mod tests {
 
     use super::*;
 
-    /// The definition, by recursion.
+    /// A recursive reference implementation.
     fn model(pattern: &[u8], text: &[u8]) -> bool {
         match (pattern, text) {
             ([b'*', rest @ ..], _) => (0..=text.len()).any(|skip| model(rest, &text[skip..])),

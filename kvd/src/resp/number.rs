@@ -1,6 +1,6 @@
 //! Numbers as Redis reads and writes them.
 
-/// The text of `value` as decimal, without an allocation beyond the string itself.
+/// Formats `value` in decimal, allocating only the result.
 pub fn format_int(value: i64) -> String {
     itoa::Buffer::new().format(value).to_owned()
 }
@@ -112,7 +112,7 @@ fn mantissa_is_nonzero(text: &[u8]) -> bool {
 /// Redis prints every digit of an integral double up to this magnitude.
 const PLAIN_INTEGER_MAX: f64 = (1u64 << 62) as f64;
 
-/// The shortest text that reads back as `value`, laid out as Redis 7.2 and later lay it out.
+/// The shortest text that parses back to `value`, in the format of Redis 7.2 and later.
 pub fn format_double(value: f64) -> String {
     if value.is_nan() {
         return "nan".to_owned();

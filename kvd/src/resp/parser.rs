@@ -55,10 +55,10 @@ pub enum ProtocolError {
     /// An argument length exceeds the line limit.
     #[error("Protocol error: too big bulk count string")]
     TooBigBulkCount,
-    /// An argument that does not begin with `$`; what it begins with, made printable.
+    /// An argument does not begin with `$`. Holds its first byte, made printable.
     #[error("Protocol error: expected '$', got '{0}'")]
     ExpectedBulk(char),
-    /// Quotes of an inline request that do not close, or close inside a word.
+    /// An inline request has an unclosed quote, or one that closes inside a word.
     #[error("Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
     /// More arguments than a client may send before it has authenticated.
@@ -82,19 +82,19 @@ impl ProtocolError {
 /// The result of parsing the front of the buffer.
 #[derive(Debug, PartialEq)]
 pub enum Parsed<'a> {
-    /// A whole request with at least one argument.
+    /// A complete request with at least one argument.
     Command {
         /// Its arguments, the name first.
         args: Args<'a>,
-        /// How many bytes it takes at the front of the buffer.
+        /// Its length at the front of the buffer.
         consumed: usize,
     },
     /// An empty line or array, to be skipped.
     Nothing {
-        /// How many bytes they take at the front of the buffer.
+        /// Their length at the front of the buffer.
         consumed: usize,
     },
-    /// The request has not come in full.
+    /// The request is incomplete.
     Incomplete {
         /// A lower bound on the missing bytes, at least one. The client controls it, so cap any
         /// allocation based on it.
@@ -104,7 +104,7 @@ pub enum Parsed<'a> {
     Error(ProtocolError),
 }
 
-/// Where an argument lies, as offsets. Requests are limited to what 32 bits can count.
+/// The offsets of an argument. Requests are limited to 4 GiB, so 32 bits suffice.
 #[derive(Debug, Clone, Copy, PartialEq)]
 struct Span {
     start: u32,
@@ -135,8 +135,8 @@ impl Span {
 
 /// The arguments of one request, as slices of the connection's buffer.
 ///
-/// An inline request's are slices of the parser's memory instead, since quotes and escapes had to
-/// be resolved.
+/// The arguments of an inline request are slices of the parser's own buffer instead, because they
+/// have to be unescaped.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Args<'a> {
     base: &'a [u8],
@@ -145,7 +145,7 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
-    /// How many there are, the command's name included.
+    /// The number of arguments, including the command's name.
     pub fn len(&self) -> usize {
         self.spans.len()
     }
@@ -190,7 +190,7 @@ impl<'a> Args<'a> {
 pub struct RequestParser {
     limits: Limits,
     authenticated: bool,
-    /// Everything before this offset has been understood.
+    /// Everything before this offset has been parsed.
     at: usize,
     /// No line end lies between `at` and this offset.
     scanned: usize,
@@ -199,10 +199,10 @@ pub struct RequestParser {
     /// The length of the current argument, once it is known.
     bulk_len: Option<usize>,
     spans: Vec<Span>,
-    /// The arguments of an inline request, resolved.
+    /// The unescaped arguments of an inline request.
     inline: Vec<u8>,
     failed: Option<ProtocolError>,
-    /// The last call returned a whole request, whose arguments were lent until now.
+    /// The last call returned a complete request, whose arguments borrowed from the parser.
     finished: bool,
 }
 
@@ -216,7 +216,7 @@ enum Step {
 }
 
 enum Line {
-    /// Where its carriage return stands.
+    /// The offset of its carriage return.
     EndsAt(usize),
     Incomplete,
     TooLong,
@@ -240,12 +240,12 @@ impl RequestParser {
         }
     }
 
-    /// Says whether the client may use the full limits or only those before authentication.
+    /// Selects the limits for an authenticated or an unauthenticated client.
     pub fn set_authenticated(&mut self, authenticated: bool) {
         self.authenticated = authenticated;
     }
 
-    /// Reads what stands at the front of `buffer`. After an error it repeats the error.
+    /// Parses the request at the front of `buffer`. After an error, every call returns that error.
     pub fn parse<'a>(&'a mut self, buffer: &'a [u8]) -> Parsed<'a> {
         if let Some(error) = self.failed {
             return Parsed::Error(error);
@@ -365,7 +365,7 @@ impl RequestParser {
         Ok(Step::Done)
     }
 
-    /// The length of the argument at `at`, which then stands at its first byte.
+    /// Parses the length of the argument at `at`, and advances `at` to its first byte.
     fn bulk_header(&mut self, buffer: &[u8]) -> Result<Option<usize>, ProtocolError> {
         let (len, next) = match header(buffer, self.at) {
             Some((len, next)) if buffer[self.at] == b'$' => (Some(len), next),
@@ -398,7 +398,7 @@ impl RequestParser {
     /// The line at `at`, which ends at a carriage return and the byte after it, whatever it is.
     fn line(&mut self, buffer: &[u8]) -> Line {
         let from = self.scanned.max(self.at);
-        // Looking no further than the limit makes the answer independent of how much has come.
+        // Searching only up to the limit makes the result independent of fragmentation.
         let until = buffer.len().min(self.at + self.limits.inline_len_max + 1);
         match memchr::memchr(b'\r', &buffer[from..until]) {
             Some(found) => {
@@ -468,8 +468,8 @@ fn printable(byte: u8) -> char {
     }
 }
 
-/// Parses `data` as a client's stream in pieces whose sizes come from its first byte, and checks
-/// what must hold for any bytes at all. For fuzzing.
+/// Parses `data` as a client's stream, in fragments sized by its first byte, and checks the
+/// invariants that hold for any input. For fuzzing.
 #[doc(hidden)]
 pub fn fuzz_requests(data: &[u8]) {
     let Some((&seed, stream)) = data.split_first() else {
@@ -493,7 +493,7 @@ pub fn fuzz_requests(data: &[u8]) {
     );
 }
 
-/// The requests of a stream that comes in pieces of `step` bytes, and how it ended.
+/// Parses a stream in fragments of `step` bytes. Returns the requests and how the stream ended.
 fn requests(
     stream: &[u8],
     step: usize,

@@ -7,9 +7,9 @@ use bytes::Bytes;
 /// The overhead counted for each element of a reply.
 pub(crate) const PART_BYTES: usize = 40;
 
-/// An answer to one command, independent of the protocol version it is written in.
+/// The reply to one command, independent of the protocol version.
 ///
-/// The common answers and those made of static text do not allocate.
+/// Common replies and those with static text do not allocate.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
     /// The simple string `OK`.
@@ -33,11 +33,11 @@ pub enum Reply {
     Map(Vec<(Reply, Reply)>),
     /// Members without an order; an array in RESP2.
     Set(Vec<Reply>),
-    /// A message that answers no command; an array in RESP2.
+    /// An out-of-band message; an array in RESP2.
     Push(Vec<Reply>),
     /// A double; a bulk string in RESP2.
     Double(f64),
-    /// A truth value; `0` or `1` in RESP2.
+    /// A boolean; `0` or `1` in RESP2.
     Bool(bool),
     /// An integer of any size, in decimal; a bulk string in RESP2.
     BigNumber(String),
@@ -51,12 +51,12 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// The answer to a bare PING.
+    /// The reply to a bare PING.
     pub const fn pong() -> Self {
         Reply::Simple(Cow::Borrowed("PONG"))
     }
 
-    /// The answer to a command that waits for EXEC.
+    /// The reply to a command queued by MULTI.
     pub const fn queued() -> Self {
         Reply::Simple(Cow::Borrowed("QUEUED"))
     }
@@ -114,7 +114,7 @@ impl Reply {
             }
     }
 
-    /// The first word of an error, such as `ERR` or `MOVED`; nothing for other replies.
+    /// The first word of an error, such as `ERR` or `MOVED`; `None` for other replies.
     pub fn error_prefix(&self) -> Option<&str> {
         match self {
             Reply::Error(text) => text.split(' ').next(),

@@ -11,17 +11,17 @@ use super::{Reply, number};
 /// it a copy costs less than another slice in a vectored write.
 pub const CHAIN_LEN_MIN: usize = 16 * 1024;
 
-/// An empty buffer keeps at most this many bytes of its allocation for the next reply, so that an
-/// idle connection that once got a long answer does not hold its memory.
+/// An empty buffer keeps at most this much capacity, so that an idle connection does not hold the
+/// memory of an earlier long reply.
 const IDLE_CAPACITY_MAX: usize = 64 * 1024;
 
 /// The protocol version that a connection has agreed on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Protocol {
-    /// What every connection starts with.
+    /// The default of a new connection.
     #[default]
     Resp2,
-    /// What `HELLO 3` asks for.
+    /// Selected by `HELLO 3`.
     Resp3,
 }
 
@@ -43,20 +43,20 @@ pub(crate) enum Aggregate {
     Map,
 }
 
-/// Bytes on their way to a client: short replies side by side in one allocation, long values
-/// chained between them without a copy.
+/// A client's output: short replies are copied into one allocation, and long values are chained
+/// between them without a copy.
 ///
-/// It is a [`Buf`], so a socket can be given [`Buf::chunks_vectored`] and then told how much it
-/// took with [`Buf::advance`].
+/// It is a [`Buf`]: write [`Buf::chunks_vectored`] to a socket, then call [`Buf::advance`] with the
+/// number of bytes written.
 #[derive(Debug, Default)]
 pub struct OutputBuffer {
-    /// What precedes the tail, in order; no element is empty.
+    /// The chunks before the tail, in order. None is empty.
     chained: VecDeque<Bytes>,
     chained_len: usize,
     tail: BytesMut,
 }
 
-/// A place in an output.
+/// A position in an output buffer.
 #[derive(Debug)]
 pub struct Mark {
     chained: usize,
@@ -84,12 +84,12 @@ impl OutputBuffer {
         self.tail.capacity() - self.tail.len()
     }
 
-    /// Whether all that waits is one slice.
+    /// Whether the pending output is contiguous.
     pub fn is_one_piece(&self) -> bool {
         self.chained.len() + usize::from(!self.tail.is_empty()) == 1
     }
 
-    /// Forgets what was not sent yet, as for a connection that is closed.
+    /// Discards the pending output.
     pub fn clear(&mut self) {
         self.chained.clear();
         self.chained_len = 0;
@@ -97,7 +97,7 @@ impl OutputBuffer {
         self.shrink_when_empty();
     }
 
-    /// The waiting bytes in order, in non-empty pieces.
+    /// The pending output in order, as non-empty chunks.
     pub fn chunks(&self) -> impl Iterator<Item = &[u8]> {
         let tail = Some(&self.tail[..]).filter(|tail| !tail.is_empty());
         self.chained.iter().map(|chunk| &chunk[..]).chain(tail)
@@ -145,7 +145,7 @@ impl OutputBuffer {
 
     /// Discards the bytes appended since `mark`. Nothing may have been sent in between.
     pub fn roll_back(&mut self, mark: &Mark) {
-        // What was the tail then may have been chained since.
+        // The tail at the time of the mark may have been chained since.
         if let Some(then) = self.chained.get(mark.chained) {
             self.tail = BytesMut::from(&then[..mark.tail]);
             self.chained.truncate(mark.chained);
@@ -251,9 +251,9 @@ impl Buf for OutputBuffer {
 
 /// Appends `reply` to `out` in the given version of the protocol.
 ///
-/// What RESP2 cannot say becomes what Redis makes of it: a map a flat array, a set an array, a
-/// double, a big number or a verbatim text a bulk string, a truth value an integer.
-/// Line ends in simple strings and errors become spaces.
+/// RESP3 types are downgraded for RESP2 as in Redis: a map becomes a flat array, a set an array, a
+/// boolean an integer, and a double, big number or verbatim string a bulk string. Line breaks in
+/// simple strings and errors become spaces.
 pub fn write(reply: &Reply, protocol: Protocol, out: &mut OutputBuffer) {
     let resp3 = protocol == Protocol::Resp3;
     match reply {

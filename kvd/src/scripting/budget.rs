@@ -20,7 +20,7 @@ pub(super) struct Aborted;
 pub(super) struct Budget {
     began: Instant,
     time_limit: Duration,
-    /// What the time limit's error calls the work.
+    /// The name of the work in the time limit's error.
     subject: &'static str,
     /// Never cleared, so that a script cannot catch an abort.
     abort: OnceLock<Reply>,

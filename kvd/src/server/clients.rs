@@ -126,7 +126,7 @@ impl ClientEntry {
         (info.last, info.command_bytes) = (Instant::now(), 0);
     }
 
-    /// Ends the connection as soon as it waits for something.
+    /// Closes the connection at its next wait.
     pub(super) fn kill(&self) {
         self.killed.store(true, SeqCst);
         self.waker.wake();

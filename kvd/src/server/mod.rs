@@ -190,7 +190,7 @@ impl<S: Service> Server<S> {
         }
     }
 
-    /// Connections at this moment.
+    /// The current number of connections.
     pub fn connected(&self) -> usize {
         self.shared.clients().len()
     }

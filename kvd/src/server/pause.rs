@@ -22,7 +22,7 @@ impl Deadlines {
     }
 }
 
-/// Whether commands of this node's clients are held.
+/// The state of CLIENT PAUSE on this node.
 #[derive(Debug, Default)]
 pub(super) struct Pause {
     deadlines: watch::Sender<Deadlines>,

@@ -24,7 +24,7 @@ pub trait Service: Clone + Send + Sync + 'static {
         group: Group,
         early: Option<Early>,
     ) -> impl Future<Output = Result<Written, Reply>> + Send;
-    /// A consistent view as fresh as `level` says; a local one holds entry `after`.
+    /// A consistent view at the freshness of `level`. A local view includes at least entry `after`.
     fn read(
         &self,
         level: ReadLevel,
@@ -32,13 +32,13 @@ pub trait Service: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Reading, Reply>> + Send;
     /// Reports a failed engine read, which stops the node.
     fn engine_failed(&self, error: &storage::Error);
-    /// Brings replicated time to now.
+    /// Advances replicated time to now.
     fn tick(&self) -> impl Future<Output = Result<(), Reply>> + Send;
     /// The subscriptions and tracked keys of this node's clients.
     fn audience(&self) -> &Audience;
     /// Publishes a message on all nodes, and returns the number of local receivers.
     fn publish(&self, message: Message) -> usize;
-    /// Whether point reads may run on a thread that serves sockets.
+    /// Whether point reads may run on an I/O thread.
     fn reads_are_fast(&self) -> bool;
     /// The Raft runtime, while this node is the leader. A lone writer's connection moves there.
     fn leading_runtime(&self) -> Option<tokio::runtime::Handle>;
@@ -62,11 +62,11 @@ pub trait Service: Clone + Send + Sync + 'static {
     fn enter(&self, members: Vec<String>) -> impl Future<Output = Reply> + Send;
     /// Removes a member.
     fn leave(&self, name: String) -> impl Future<Output = Reply> + Send;
-    /// Hands leadership to a member, or to whichever is best placed.
+    /// Transfers leadership to a member, or to the most suitable one.
     fn transfer(&self, to: Option<NodeId>) -> impl Future<Output = Reply> + Send;
     /// Compares all members' contents at one log index.
     fn compare(&self) -> impl Future<Output = Reply> + Send;
-    /// Writes a snapshot that holds everything acknowledged so far; also the index where it ends.
+    /// Writes a snapshot with every write acknowledged so far, and returns it with its last index.
     fn backup(&self) -> impl Future<Output = Result<(u64, Spool), Reply>> + Send;
     /// The node's status with the leader's view of the members. Waits up to `hold` for a leader.
     fn topology(&self, hold: Duration) -> impl Future<Output = Result<Status, Reply>> + Send;

@@ -15,9 +15,9 @@ pub struct ServerSettings {
     pub clients_max: usize,
     /// The password that clients must give, if any.
     pub password: Option<String>,
-    /// Whether clients from elsewhere are refused while there is no password.
+    /// Whether remote clients are refused while there is no password.
     pub protected_mode: bool,
-    /// Show clients a Redis Cluster; otherwise a single server.
+    /// Whether clients see a Redis Cluster or a standalone server.
     pub cluster_enabled: bool,
     /// The clients that may use DEBUG.
     pub debug_command: DebugCommand,

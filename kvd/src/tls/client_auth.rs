@@ -13,7 +13,7 @@ use super::PROVIDER;
 use super::certificate::Certificate;
 use super::trust::{CaFile, Trust, algorithms};
 
-/// Who connects to a port.
+/// The kind of party that connects to a port.
 #[derive(Debug)]
 enum Caller {
     Client {

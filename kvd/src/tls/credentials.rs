@@ -35,7 +35,7 @@ pub(super) struct Members {
     pub(super) dialing: Arc<ClientConfig>,
 }
 
-/// The inode, size and change time of each file, behind any symbolic links.
+/// The inode, size and change time of each file, following symbolic links.
 pub(super) type FileVersions = Vec<Option<(u64, u64, i64, i64)>>;
 
 impl Credentials {

@@ -20,7 +20,7 @@ use crate::line_queue::LineQueue;
 use crate::signals::StopSignals;
 use crate::{Failed, bare_words, logging};
 
-/// How long a node may take to answer for the first time.
+/// How long a node may take to give its first reply.
 const START_TIME: Duration = Duration::from_secs(30);
 
 /// The timeout of a JOIN.
@@ -183,7 +183,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     Ok(())
 }
 
-/// The nodes, whose ports follow each other.
+/// The nodes, on consecutive ports.
 fn nodes_of(flags: &DevFlags) -> Result<Vec<Node>, Failed> {
     let port = |name: &str, first: u16, n: u16| {
         first.checked_add(n).ok_or_else(|| {
@@ -308,18 +308,18 @@ fn join(nodes: &[Node], pids: &[u32]) -> Result<(), Failed> {
     Ok(())
 }
 
-/// One command to a node of this machine.
+/// Sends one command to a local node.
 fn call(port: u16, args: &[&str], timeout: Duration) -> std::io::Result<Reply> {
     Endpoint::new(&format!("127.0.0.1:{port}"))
         .connect(timeout)?
         .call(args)
 }
 
-/// SIGTERM to all, then waits for them.
+/// Sends SIGTERM to all nodes and waits for them to exit.
 fn stop(children: &mut BTreeMap<String, Child>) {
     for child in children.values() {
         if let Some(pid) = rustix::process::Pid::from_raw(child.id() as i32) {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
         }
     }

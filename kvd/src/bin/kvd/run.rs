@@ -210,7 +210,7 @@ async fn wait_for_stop(node: &Node, mut stop: StopSignals, mut hangup: Signal, t
     loop {
         tokio::select! {
             () = stop.recv() => break,
-            // A terminal that goes away is no reason to stop.
+            // SIGHUP, as from a closed terminal, does not stop the node.
             _ = hangup.recv() => if let Some(tls) = tls {
                 tls.request_reload();
             },
@@ -297,7 +297,7 @@ fn bind(addr: &str, flag: &str, backlog: u32) -> Result<Vec<Box<dyn Listener>>, 
     }
 }
 
-/// One thread for Raft alone: nothing on it blocks, and nothing else delays it.
+/// A dedicated thread for Raft, so that no other work delays it. Nothing on it may block.
 fn raft_runtime() -> Result<tokio::runtime::Handle, Failed> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()

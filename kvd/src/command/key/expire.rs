@@ -233,7 +233,7 @@ fn with_expiry(call: &Call<'_>, view: &View<'_>, show: impl FnOnce(i64) -> i64) 
     }))
 }
 
-/// Milliseconds as the nearest whole seconds, as Redis shows them.
+/// Rounds milliseconds to the nearest second, as Redis does.
 pub(crate) fn rounded_seconds(ms: i64) -> i64 {
     ms.saturating_add(500) / 1000
 }

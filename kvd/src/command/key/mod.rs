@@ -101,7 +101,7 @@ pub(crate) const ROWS: &[Spec] = &[
 
 type Answer = Result<Reply, Failure>;
 
-/// DEL and UNLINK: deleting is cheap for any size here, so they are one.
+/// DEL and UNLINK are the same, because deleting is cheap for values of any size.
 fn del(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let mut deleted = 0;
     for key in &call.args[1..] {

@@ -1,4 +1,4 @@
-//! The scripts, on the commands' functions.
+//! Runs the command scripts directly against the command functions.
 
 use std::sync::Arc;
 
@@ -7,17 +7,17 @@ use crate::command::{self, Action, Call, Effect, Kind, Spec, TABLE};
 use crate::keyspace::{Db, Limits, Txn, View};
 use crate::storage::{Mark, MemoryEngine, Store};
 
-/// When the scripts begin, in milliseconds since the Unix epoch.
+/// The clock at the start of a script, in milliseconds since the Unix epoch.
 const START_MS: u64 = 1_700_000_000_000;
 
-/// What everything random is drawn from.
+/// The seed of all randomness.
 const SEED: u64 = 0x1234_5678_9abc_def0;
 
 fn arguments(args: &[Vec<u8>]) -> Vec<&[u8]> {
     args.iter().map(Vec::as_slice).collect()
 }
 
-/// Finds and checks a command; the outer answer is the reply if that is all there is to do.
+/// Looks up and validates a command. `Err` is the reply if there is nothing to execute.
 fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     let spec = command::lookup(args)?;
     command::validate(spec, args, &Limits::default())?;
@@ -219,7 +219,7 @@ fn broken(_: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, command::Failure> {
     panic!("on purpose");
 }
 
-/// A function that changes something before it finds that it cannot go on.
+/// A command function that writes and then fails.
 fn refusing(_: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, command::Failure> {
     txn.set_string(b"half", b"done", crate::keyspace::Expire::Clear)?;
     Err(Reply::error("ERR no").into())
@@ -263,7 +263,7 @@ fn validation_checks_key_and_value_sizes() {
         check(&[b"SET", b"four", b"123456789"]),
         Err(Reply::error("ERR value is longer than 8 bytes"))
     );
-    // What is only read cannot make anything grow.
+    // Sizes are not checked for reads.
     assert_eq!(check(&[b"GET", b"fives"]), Ok(()));
 }
 
@@ -306,7 +306,7 @@ fn rows_are_classified_as_read_write_or_session() {
     assert!(matches!(kind(&[b"Config", b"gEt", b"*"]), Kind::Session(_)));
 }
 
-/// Arguments that commands tend to treat in ways of their own.
+/// Arguments that commands tend to treat specially.
 const WORDS: &[&str] = &[
     "",
     "a",
@@ -359,7 +359,7 @@ fn rows() -> Vec<&'static Spec> {
 }
 
 proptest::proptest! {
-    /// Whatever a client sends, no function panics, and what is refused changes nothing.
+    /// No input makes a command panic, and a refused command changes nothing.
     #[test]
     fn random_arguments_never_cause_a_panic_or_partial_write(
         calls in proptest::collection::vec(

@@ -155,7 +155,7 @@ const fn kill(name: &'static str) -> Spec {
     Spec::session(name, 2, needs_node).flags(NOSCRIPT.with(Flags::ALLOW_BUSY))
 }
 
-/// The reply for those who call a row's function directly.
+/// The reply when a row's function is called directly, without an interpreter.
 fn needs_interpreter() -> Result<Reply, Failure> {
     Err(Reply::error("ERR scripts need a running node").into())
 }

@@ -19,8 +19,8 @@ pub(crate) const ROWS: &[Spec] = &[Spec::read("lcs", -3, lcs)
         "Returns the longest common subsequence of two strings",
     )];
 
-/// Most cells of the table of one call, which grows with the product of both lengths: as many as
-/// Redis has room for, at four bytes each in 512 MiB.
+/// The maximum number of cells in the dynamic programming table, which grows with the product of
+/// both lengths. This is Redis's limit: four bytes per cell in 512 MiB.
 const CELLS_MAX: usize = 128 << 20;
 
 #[derive(Default)]
@@ -102,10 +102,10 @@ fn lcs(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
 
 /// The result of the dynamic programming pass.
 struct Table {
-    /// The length for both whole strings.
+    /// The length of the longest common subsequence of the whole strings.
     length: u32,
-    /// For each pair of prefixes, row by row: whether the first one without its last byte has more
-    /// in common with the second one than the other way round.
+    /// One bit per pair of prefixes, row by row: whether dropping the last byte of the first prefix
+    /// leaves a longer common subsequence than dropping that of the second.
     shortens_a: Vec<u64>,
     columns: usize,
 }
@@ -146,8 +146,8 @@ impl Table {
         (cell / 64, 1 << (cell % 64))
     }
 
-    /// The positions that are matched with each other, from the last to the first. Of several
-    /// subsequences of the same length it is the one that Redis finds.
+    /// The matched positions, from last to first. Among subsequences of equal length, this picks
+    /// the same one as Redis.
     fn pairs(&self, a: &[u8], b: &[u8]) -> Vec<(usize, usize)> {
         let (mut i, mut j, mut pairs) = (a.len(), b.len(), Vec::new());
         while i > 0 && j > 0 {

@@ -18,14 +18,14 @@ pub(crate) enum LongDouble {
     NotANumber,
 }
 
-/// The exponent of the smallest number, and of the largest.
+/// The exponents of the smallest and the largest number.
 const EXPONENT_MIN: i32 = -16445;
 const EXPONENT_MAX: i32 = 16320;
 
-/// Redis reads no longer text than this.
+/// Redis's limit on the length of a number's text.
 const TEXT_BYTES_MAX: usize = 5 * 1024;
 
-/// Beyond these powers of ten a number is infinite or zero, whatever its digits are.
+/// Beyond this power of ten, any number overflows or underflows.
 const POWER_LIMIT: i64 = 5000 + TEXT_BYTES_MAX as i64;
 
 /// Digits after the point.
@@ -38,8 +38,8 @@ impl LongDouble {
         exponent: 0,
     };
 
-    /// Reads a number as `strtold` does: digits, decimal or hexadecimal, with an optional sign,
-    /// point and exponent, or `inf`. No space, no NaN, nothing too large or too small.
+    /// Parses a number as `strtold` does: decimal or hexadecimal digits with an optional sign,
+    /// point and exponent, or `inf`. Whitespace, NaN, overflow and underflow are refused.
     pub(crate) fn parse(text: &[u8]) -> Option<LongDouble> {
         if text.len() >= TEXT_BYTES_MAX {
             return None;
@@ -58,7 +58,7 @@ impl LongDouble {
         }
     }
 
-    /// The sum, rounded to the nearest number, on a tie to the even one.
+    /// The sum, rounded to nearest, ties to even.
     pub(crate) fn add(self, other: LongDouble) -> LongDouble {
         use LongDouble::{Finite, Infinite, NotANumber};
         let (
@@ -107,8 +107,8 @@ impl LongDouble {
         }
     }
 
-    /// The number with up to 17 digits after the point, none of them a useless zero; `None` unless
-    /// it is finite.
+    /// Formats the number with up to 17 decimal places and no trailing zeros; `None` unless it is
+    /// finite.
     pub(crate) fn to_text(self) -> Option<String> {
         let LongDouble::Finite {
             negative,
@@ -139,7 +139,7 @@ impl LongDouble {
     }
 }
 
-/// The zero of either sign.
+/// Positive or negative zero.
 fn zero(negative: bool) -> LongDouble {
     LongDouble::Finite {
         negative,
@@ -148,8 +148,8 @@ fn zero(negative: bool) -> LongDouble {
     }
 }
 
-/// The digits and how many of them stand after the point; `None` if there is none, or what is no
-/// digit.
+/// The digits as an integer, and how many follow the point; `None` if there are no digits or a
+/// character is invalid.
 fn parse_digits(text: &[u8], base: u32) -> Option<(Natural, i64)> {
     let (whole, fraction) = match memchr::memchr(b'.', text) {
         None => (text, &[][..]),
@@ -213,7 +213,7 @@ fn parse_hexadecimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
     in_range(quotient(negative, digits, Natural::from(1), power))
 }
 
-/// The exponent after its mark: digits with an optional sign, kept within what matters.
+/// Parses an exponent with an optional sign, clamped to the relevant range.
 fn parse_power(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -233,8 +233,8 @@ fn parse_power(text: &[u8]) -> Option<i64> {
     Some(if negative { -power } else { power })
 }
 
-/// `value / 2^shift` to the nearest integer, on a tie to the even one; `rest` says that the true
-/// value is a little more than `value`.
+/// `value / 2^shift`, rounded to nearest, ties to even. `rest` is the sticky bit: the exact value
+/// is slightly above `value`.
 fn half_even_shift(value: u128, rest: bool, shift: u32) -> u128 {
     if shift == 0 {
         return value;
@@ -256,7 +256,7 @@ fn half_even_shift(value: u128, rest: bool, shift: u32) -> u128 {
     quotient + u128::from(round_up)
 }
 
-/// The number nearest to `value * 2^exponent`, or to a little more when there is a `rest`.
+/// The number nearest to `value * 2^exponent`. `rest` is the sticky bit.
 fn rounded(negative: bool, value: u128, rest: bool, exponent: i32) -> LongDouble {
     let bits = 128 - value.leading_zeros() as i32;
     let drop = (bits - 64).max(EXPONENT_MIN - exponent).max(0);
@@ -285,8 +285,8 @@ fn rounded(negative: bool, value: u128, rest: bool, exponent: i32) -> LongDouble
     }
 }
 
-/// Bits of a quotient before it is rounded: a mantissa's, one that may be needed because the first
-/// is zero, and one to round by.
+/// Bits of a quotient before rounding: the mantissa, one in case the leading bit is zero, and a
+/// rounding bit.
 const QUOTIENT_BITS: i32 = 66;
 
 /// `dividend / divisor * 2^power`, rounded. Neither is zero.
@@ -297,7 +297,7 @@ fn quotient(negative: bool, mut dividend: Natural, mut divisor: Natural, power: 
     } else {
         dividend.shift_left(shift.unsigned_abs());
     }
-    // Now their highest bits stand at the same place: the quotient is between a half and two.
+    // The highest bits are now aligned, so the quotient is between a half and two.
     let mut bits: u128 = 0;
     for _ in 0..QUOTIENT_BITS {
         bits <<= 1;
@@ -311,7 +311,8 @@ fn quotient(negative: bool, mut dividend: Natural, mut divisor: Natural, power: 
     rounded(negative, bits, !dividend.is_zero(), exponent)
 }
 
-/// An integer of any size: digits of 32 bits, the lowest first, no zeros at the end.
+/// An arbitrary-precision natural number: 32-bit limbs, least significant first, without high zero
+/// limbs.
 #[derive(Debug, Clone, Default)]
 struct Natural(Vec<u32>);
 
@@ -507,9 +508,9 @@ mod tests {
         assert_eq!(LongDouble::parse(b"1e-4952"), None);
     }
 
-    /// Reads the shortest text of a double, which lies within half a unit of the double's last
-    /// place. Rounding what was read to a double again would round twice, and a text that lies
-    /// close to the middle between two doubles would come out as the other one.
+    /// Checks that the shortest text of a double parses to within half an ulp of it. Converting the
+    /// result back to a double would round twice, which gives the wrong neighbour for a text near
+    /// the midpoint of two doubles.
     fn assert_reads_as_itself(double: f64) {
         let text = format!("{double:e}");
         let Some(LongDouble::Finite {

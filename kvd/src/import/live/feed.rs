@@ -1,4 +1,4 @@
-//! What the thread that reads from the source shares with the one that writes to the cluster.
+//! State shared by the thread that reads from the source and the one that writes to the cluster.
 
 use std::collections::VecDeque;
 use std::path::Path;

@@ -48,7 +48,7 @@ enum Broken {
 }
 
 impl Link {
-    /// Runs until a fatal error, or until nobody else has the feed.
+    /// Runs until a fatal error, or until the feed has no other owner.
     pub(super) fn run(mut self) {
         let mut reported = String::new();
         while self.is_wanted()

@@ -201,7 +201,7 @@ impl DiskGuard {
     }
 }
 
-/// Whether one of a group's commands may make the data grow.
+/// Whether any command of a batch may grow the data.
 pub(super) fn grows(group: &Group) -> bool {
     let (mut args, mut commands) = (Vec::new(), group.commands());
     while let Ok(true) = commands.next_into(&mut args) {

@@ -22,7 +22,7 @@ const RESUME_INTERVAL: Duration = Duration::from_secs(2);
 /// The suffix of an intent to add a learner.
 const NONVOTER: &str = " NONVOTER";
 
-/// The value of an intent.
+/// Encodes the stored value of a JOIN intent.
 pub(super) fn intended(raft_addr: &str, voter: bool) -> String {
     let suffix = if voter { "" } else { NONVOTER };
     format!("{raft_addr}{suffix}")
@@ -45,7 +45,7 @@ impl Core {
                     if changed.is_err() {
                         return;
                     }
-                    // Another leader may have begun some.
+                    // An earlier leader may have started a JOIN.
                     *self.change.lock().await = true;
                 }
                 () = sleep(RESUME_INTERVAL), if leads => {}
@@ -63,7 +63,7 @@ impl Core {
         let Ok(intents) = self.intents().await else {
             return;
         };
-        // One may be in the log that is not committed yet.
+        // An uncommitted intent may still be in the log.
         *open = !intents.is_empty() || self.machine.progress().current().index < last;
         drop(open);
         told.retain(|name| intents.iter().any(|request| request.name == *name));
@@ -139,7 +139,7 @@ impl Core {
             let reading = Reading::new(store.read()?, 0, 0);
             reading.view()?.systems(JOIN_INTENTS)
         });
-        // A node whose engine fails does not lead for long.
+        // Engine errors can be ignored here, because a node with a failing engine soon stops.
         let found = found
             .await
             .ok_or(ChangeError::NotLeader)?

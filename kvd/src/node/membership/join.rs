@@ -47,7 +47,7 @@ impl Core {
             Err(undone) => return Err(undone),
         }
         self.can_be_reached_from(raft_addr).await?;
-        // From here on this cluster is not blank, so no other one will take this node over.
+        // From here on this cluster is not blank, so no other cluster can adopt this node.
         let mut intent = GroupBuilder::internal();
         intent.command(&[
             META_SET,
@@ -78,7 +78,7 @@ impl Core {
             )));
         }
         if !intents.contains(request) {
-            // `run_intents` was quicker.
+            // `run_intents` has already finished the JOIN.
             return Ok(());
         }
         let ended = self.end_join(id, request).await;
@@ -198,7 +198,7 @@ impl Core {
         }
     }
 
-    /// Whether a member is still the node that was added: one that lost its disk is another node at
+    /// Whether a member is still the node that was added. A node that lost its disk has a new id at
     /// the same address.
     async fn is_itself(
         &self,
@@ -349,7 +349,8 @@ impl Core {
                 return Err(ChangeError::Refused(removed_error(name)));
             }
         }
-        // The old one goes first: two members of one name and address would be hard to tell apart.
+        // Remove the old member first, because two members with the same name and address would be
+        // ambiguous.
         if let Some((old, _)) = self.find(name)
             && old != id
         {
@@ -410,7 +411,7 @@ fn is_caught_up(
     Ok(matched >= changed && matched + CAUGHT_UP_LAG_MAX >= last)
 }
 
-/// Whether an address is one of this machine's, or cannot be found.
+/// Whether an address belongs to this machine or cannot be resolved.
 fn is_here(addr: &str) -> bool {
     let found: Vec<SocketAddr> =
         { addr.to_socket_addrs() }.map_or_else(|_| Vec::new(), Iterator::collect);

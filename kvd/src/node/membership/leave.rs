@@ -31,7 +31,7 @@ impl Core {
                 *begun = true;
                 self.forget_intent(name).await?;
             }
-            // Or it was a member when this began.
+            // The member is already gone, which counts as success.
             return Ok(());
         };
         let voters: BTreeSet<NodeId> = self

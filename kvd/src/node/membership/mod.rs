@@ -48,7 +48,7 @@ pub(super) fn removed_error(name: &str) -> Reply {
 pub(super) enum ChangeError {
     /// This node is not the leader. Changes are idempotent, so the request can be repeated there.
     NotLeader,
-    /// It cannot be done.
+    /// The change is impossible.
     Refused(Reply),
     /// The target node is unreachable and has not seen the request.
     Away(Reply),
@@ -83,7 +83,7 @@ impl From<RaftError<TypeConfig, ClientWriteError<TypeConfig>>> for ChangeError {
     }
 }
 
-/// A change of the membership that was asked for.
+/// A requested membership change.
 enum Change {
     Join(JoinRequest),
     /// Bound to the id that had the name at the start, so that a retry cannot remove a new member
@@ -166,11 +166,12 @@ impl Core {
         change.answer(begun, reply)
     }
 
-    /// `begun` turns true when part of the change is done here.
+    /// Sets `begun` once this node has made part of the change.
     async fn attempt(self: &Arc<Self>, change: &Change, begun: &mut bool) -> Reply {
         let mut deadline = Instant::now() + CHANGE_TIMEOUT;
         loop {
-            // The leader begins to wait later than this node does, and answers when it gives up.
+            // The leader's deadline starts later than this node's, and the leader responds when it
+            // expires.
             let answered_by = deadline + self.settings.hold + self.script_wait_max();
             if let Some(reply) = self.at_leader(&change.request(), answered_by).await {
                 return reply;
@@ -260,7 +261,7 @@ impl Core {
         }
     }
 
-    /// Two while a change of the voters is under way.
+    /// The number of voter sets: two during joint consensus.
     pub(super) fn configurations(&self) -> usize {
         let metrics = self.raft.server_metrics();
         let metrics = metrics.borrow_watched();

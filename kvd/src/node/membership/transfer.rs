@@ -72,7 +72,7 @@ impl Core {
         }
     }
 
-    /// The member that is best placed to lead next, or `to` if it could.
+    /// The most suitable next leader, or `to` if it is eligible.
     fn successor(&self, to: Option<NodeId>) -> Option<NodeId> {
         let status = self.status();
         let recent_ms = self.peer_timeout().as_millis() as u64;

@@ -180,10 +180,10 @@ impl Core {
         response: oneshot::Receiver<Outcome>,
     ) {
         let mut progress = self.machine.progress();
-        // Entries of the term all come before entries of a later one, and only that term's leader
-        // would have appended the batch.
+        // Only the leader of that term could have appended the batch, and all its entries precede
+        // those of later terms.
         let later_term = async {
-            // The sender lives as long as the state machine, and so does this.
+            // The state machine owns the sender and outlives this wait.
             drop(progress.wait_for(|now| now.term > sent.to.term).await);
         };
         let response = async {

@@ -228,7 +228,7 @@ impl Core {
                 }
                 "ERR internal error"
             }
-            // The worker changes nothing, so it can be left behind.
+            // The worker has no side effects, so it can be abandoned.
             Err(_) => {
                 tracing::warn!("abandoned a script that did not stop at its time limit");
                 "ERR a script in the same log entry did not stop at its time limit; nothing was written"

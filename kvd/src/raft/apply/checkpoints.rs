@@ -75,7 +75,7 @@ struct Gauge {
 }
 
 impl Gauge {
-    /// Adjusts for an amount that was there at the start, which must not stop writes by itself.
+    /// Adjusts for a backlog that existed at startup, which alone must not stop writes.
     fn after(self, inherited: f64) -> Self {
         Gauge {
             now: self.now,

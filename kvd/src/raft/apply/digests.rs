@@ -15,7 +15,7 @@ const KEPT_MAX: usize = 16;
 /// The limit on pending digests; each holds a view, which pins disk space.
 const PENDING_MAX: usize = 4;
 
-/// The last digests.
+/// The most recent digests.
 pub(super) struct Digests {
     /// By index, the oldest first; `None` where it is not computed yet.
     kept: Mutex<VecDeque<(u64, Option<Result<String, String>>)>>,
@@ -45,7 +45,7 @@ impl Digests {
         true
     }
 
-    /// Computes it, which reads all contents.
+    /// Computes the digest, which reads the whole keyspace.
     pub(super) fn compute(&self, position: &Position, view: &ReadView) {
         let digest = View::new(view, position.time_ms, position.time_ms)
             .and_then(|view| view.digest())
@@ -73,7 +73,7 @@ impl Digests {
             match found {
                 None => return None,
                 Some(Some(digest)) => return Some(digest),
-                // The sender lives as long as this does.
+                // `self` keeps the sender alive, so this cannot fail.
                 Some(None) => drop(changes.changed().await),
             }
         }

@@ -27,7 +27,8 @@ use crate::raft::types::{Applied, Entry, StoredMembership};
 use crate::resp::Reply;
 use crate::storage::{self, Store};
 
-/// How many due keys one entry removes, so that a wave of expiries cannot make an entry long.
+/// The most expired keys that one entry removes, so that a wave of expiries cannot make an entry
+/// slow.
 pub const REMOVED_PER_ENTRY_MAX: usize = 256;
 
 /// Receives the state after an entry that requested a digest.
@@ -39,7 +40,7 @@ pub enum Stop {
     /// The engine failed.
     #[error("engine: {0}")]
     Engine(#[from] storage::Error),
-    /// An entry is damaged, or from a version that this one does not understand.
+    /// An entry is damaged, or was written by a newer version.
     #[error("entry {index}: {reason}")]
     Entry {
         /// The entry's index.
@@ -75,7 +76,7 @@ pub(super) struct Progress {
     due_left: bool,
     /// No key expires before this.
     expired_ms: u64,
-    /// The last entry that carried a time; 0 before the first.
+    /// The index of the last entry with a timestamp; 0 before the first.
     stamped: u64,
 }
 
@@ -137,8 +138,8 @@ impl Executor {
         })
     }
 
-    /// Shows the state that an entry asks for to `on_asked`, which must not wait for anything to be
-    /// applied.
+    /// Calls `on_asked` with the state at each entry that requests a digest. It must not wait for
+    /// an apply.
     #[must_use]
     pub fn with_on_asked(self, on_asked: OnAsked) -> Self {
         Executor { on_asked, ..self }
@@ -169,12 +170,12 @@ impl Executor {
             .install(stored.map_err(stop)?.unwrap_or_default())?)
     }
 
-    /// The last entry that carried a time; 0 while none was applied.
+    /// The index of the last applied entry with a timestamp; 0 if there was none.
     pub fn stamped(&self) -> u64 {
         self.progress.stamped
     }
 
-    /// How many bytes were given to the store since this was asked for last.
+    /// The bytes written to the store since the last call.
     pub fn take_applied_bytes(&mut self) -> usize {
         std::mem::take(&mut self.applied_bytes)
     }
@@ -214,7 +215,7 @@ impl Executor {
         self.databases.as_ref().is_none_or(Databases::any_expiring)
     }
 
-    /// Reads the position again, after the whole contents were replaced.
+    /// Reloads the position after the contents were replaced.
     ///
     /// # Errors
     ///
@@ -232,10 +233,10 @@ impl Executor {
         self.publish_users()
     }
 
-    /// Applies `entries` in order and makes their changes visible as one memtable, or as several
-    /// where the state in between is asked for.
+    /// Applies `entries` in order and publishes their changes as one memtable, or as several if an
+    /// entry needs the intermediate state.
     ///
-    /// The replies may be given out once this has returned.
+    /// The replies may be sent once this has returned.
     ///
     /// # Errors
     ///

@@ -157,7 +157,7 @@ impl Flusher {
                 return Ok(());
             }
             self.wake();
-            // The sender lives as long as this does.
+            // `self` keeps the sender alive, so this cannot fail.
             drop(changes.changed().await);
         }
     }
@@ -206,7 +206,7 @@ impl Flusher {
         self.checkpoints.is_limited()
     }
 
-    /// Makes all that is applied durable.
+    /// Makes the applied state durable.
     pub(super) async fn sync(&self) -> io::Result<Position> {
         let (done, wait) = oneshot::channel();
         self.worker.submit(Job::Sync { done });
@@ -228,7 +228,7 @@ impl Flusher {
         wait.await.map_err(|_| ended())?
     }
 
-    /// Drops the jobs that wait.
+    /// Drops the queued jobs.
     pub(super) fn clear(&self) {
         self.worker.clear();
     }
@@ -247,7 +247,7 @@ fn exit_code_of(error: &storage::Error) -> i32 {
 }
 
 impl FlushWorker {
-    /// Does one job; `false` ends the worker.
+    /// Runs one job. Returns `false` to stop the worker.
     fn run(&mut self, job: Job) -> bool {
         match job {
             // The previous job has flushed these changes already.

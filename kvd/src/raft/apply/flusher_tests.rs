@@ -1,4 +1,4 @@
-//! What is applied while the engine does not get on, or fails.
+//! Tests of applying entries while the engine stalls or fails.
 
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::Duration;
@@ -33,10 +33,10 @@ const BUDGET: Budget = Budget {
     unflushed: UNFLUSHED_MAX,
 };
 
-/// Where the engine's writes stand still.
+/// Blocks the engine's writes until it is opened.
 #[derive(Default)]
 struct Barrier {
-    /// How many have come, and whether they may go on.
+    /// How many writes have arrived, and whether they may proceed.
     state: Mutex<(usize, bool)>,
     changed: Condvar,
 }
@@ -141,7 +141,7 @@ async fn a_stalled_engine_delays_no_reply() {
     let storing = machine.clone();
     let storing = crate::env::spawn(async move { storing.store_all().await });
     tokio::task::block_in_place(|| barrier.wait_for_one());
-    // The engine has begun to write, and does not end.
+    // The engine is now blocked in a write.
     for index in 2..=100 {
         apply(&mut machine, set(index, "a", &index.to_string())).await;
         assert_eq!(get(machine.store(), "a"), Some(index.to_string()));
@@ -151,7 +151,7 @@ async fn a_stalled_engine_delays_no_reply() {
     assert!(engine.memory.is_empty());
     barrier.open();
     storing.await.unwrap();
-    // What a key was in between the engine never gets to see; the mark tells where it stands.
+    // The engine never sees a key's intermediate values. Its mark records the position.
     assert_eq!(machine.make_durable().await.unwrap().index(), 100);
     assert_eq!(machine.durable().unwrap().index(), 100);
     machine.close().await.unwrap();
@@ -193,8 +193,8 @@ async fn apply_blocks_at_the_unflushed_limit_until_a_flush_ends() {
     machine.close().await.unwrap();
 }
 
-/// Each change that comes while the engine gets a batch asks for the next one, since that batch still
-/// waits.
+/// Every change that arrives during a flush requests another flush, because the running one still
+/// counts as unflushed.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_next_flush_waits_for_enough_changes() {
     const DUE: usize = UNFLUSHED_MAX >> 21;
@@ -265,8 +265,8 @@ async fn a_failed_flush_stops_the_node_once() {
     assert!(reason.contains("the disk is gone"), "{stopped:?}");
 }
 
-/// A process that ends between apply and store finds the engine as it was, and carries the entries
-/// out again to the same contents.
+/// After a crash between apply and flush, the engine is unchanged, and applying the entries again
+/// gives the same contents.
 #[test]
 fn unflushed_entries_are_applied_again_after_a_crash() {
     let memory = Arc::new(MemoryEngine::new());
@@ -396,7 +396,7 @@ fn a_long_replay_leaves_headroom_for_writes() {
     assert_eq!(checkpoints.pressure(), 1.0);
 }
 
-/// Over an engine that keeps nothing it would take a second file of the whole state.
+/// Otherwise a volatile engine would need a second file of the whole state.
 #[tokio::test]
 async fn build_snapshot_reuses_the_snapshot_made_for_a_purge() {
     let temp = tempfile::tempdir().unwrap();

@@ -49,7 +49,7 @@ pub(super) enum SnapshotJob {
     },
 }
 
-/// Does one job; `false` ends the worker.
+/// Runs one job. Returns `false` to stop the worker.
 pub(super) fn run(
     job: Job,
     executor: &mut Executor,
@@ -60,7 +60,7 @@ pub(super) fn run(
 ) -> bool {
     let fail = |error: String, done: oneshot::Sender<io::Result<()>>| {
         observer.stopped(exit_code::IO, &error);
-        // The receiver may be gone already, with the Raft task that waited.
+        // The Raft task that waited for the result may be gone.
         drop(done.send(Err(io::Error::other(error))));
         false
     };
@@ -69,7 +69,7 @@ pub(super) fn run(
             Ok(()) => {
                 log.phases().apply.note(since.elapsed());
                 drop(done.send(Ok(())));
-                // Now that everyone has their answers.
+                // Notify the flusher only after the replies have been sent.
                 flusher.applied(executor.take_replay_work());
                 executor.store().tidy();
                 true
@@ -120,7 +120,7 @@ fn apply(
             }
         }
     }
-    // First visible, then acknowledged.
+    // Publish the changes before acknowledging them.
     shared.publish(executor, None);
     crash_point!("apply_visible");
     for ((_, responder), outcome) in batch.into_iter().zip(outcomes) {

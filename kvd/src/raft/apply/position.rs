@@ -4,8 +4,8 @@
 //! mark data = format u8 | time ms u64 | feature level u16 | term u64 | membership
 //! ```
 //!
-//! The index is the mark's own. Because the mark is written with the data, contents and position
-//! cannot diverge.
+//! The index is stored in the mark's own index field. The mark is written atomically with the data,
+//! so contents and position cannot diverge.
 
 use bytes::Bytes;
 
@@ -25,11 +25,11 @@ fn format_of(level: u16) -> u8 {
 pub struct Position {
     /// The last applied entry.
     pub log_id: Option<LogId>,
-    /// The membership in force, with its own log id.
+    /// The current membership, with its log id.
     pub membership: StoredMembership,
     /// Replicated time: the stamp of the last applied entry.
     pub time_ms: u64,
-    /// The feature level in force.
+    /// The current feature level.
     pub level: u16,
 }
 
@@ -61,11 +61,11 @@ impl Position {
         }
     }
 
-    /// Reads a mark.
+    /// Decodes a mark.
     ///
     /// # Errors
     ///
-    /// It is not one of ours, or a newer version wrote it.
+    /// The mark is malformed, or a newer version wrote it.
     pub fn from_mark(mark: &Mark) -> Result<Self, Malformed> {
         if mark.data.is_empty() {
             return Ok(Position::default());

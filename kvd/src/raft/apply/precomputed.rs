@@ -18,7 +18,7 @@ use crate::keyspace::encoding::system_key;
 use crate::raft::types::Entry;
 use crate::storage::Memtable;
 
-/// What applying one entry gives.
+/// The result of applying one entry.
 pub(crate) struct Computed {
     pub(super) state: Arc<Overlay>,
     pub(super) outcome: Outcome,

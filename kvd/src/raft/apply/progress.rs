@@ -13,7 +13,7 @@ use super::position::Position;
 use crate::env::Watched as _;
 use crate::resp::Reply;
 
-/// How far the state machine has come.
+/// The state machine's progress.
 #[derive(Debug, Clone, Copy)]
 pub struct Progress {
     /// Index of the last applied entry.
@@ -22,14 +22,14 @@ pub struct Progress {
     pub term: u64,
     /// Replicated time.
     pub time_ms: u64,
-    /// Where the last snapshot ended that was installed since the start; 0 for none. What came
-    /// with it was not applied here entry by entry.
+    /// The last index of the latest snapshot installed since startup; 0 for none. Entries up to it
+    /// may not have been applied here individually.
     pub installed: u64,
-    /// The last entry that carried a time; 0 while none was applied since the start.
+    /// The index of the last entry with a timestamp; 0 if none was applied since startup.
     pub stamped: u64,
     /// When it was applied here.
     pub at: Instant,
-    /// Keys that are due were left for the next entry.
+    /// Some expired keys were left for the next entry to remove.
     pub due_left: bool,
     /// Some keys may have an expiry.
     pub expiring: bool,
@@ -40,7 +40,7 @@ pub trait Observer: Send + Sync {
     /// A group that came from `origin` was applied.
     fn applied(&self, origin: u64, sequence: u64, index: u64, replies: &[Reply]);
 
-    /// The state machine has stopped for good; with the exit code that says how.
+    /// The state machine has stopped permanently, with this exit code.
     fn stopped(&self, code: i32, reason: &str);
 }
 
@@ -53,9 +53,9 @@ pub(super) struct Shared {
     /// An index, and the time before which no key expires in its state.
     pub(super) expiry_floor: Mutex<(u64, u64)>,
     pub(super) digests: Digests,
-    /// Snapshots that were installed since the start.
+    /// Snapshots installed since startup.
     pub(super) installations: AtomicU64,
-    /// Keys that were removed since the start because they were due.
+    /// Expired keys removed since startup.
     pub(super) expired: AtomicU64,
     /// Deleted collections whose pages are still in the engine.
     pub(super) garbage: AtomicU64,
@@ -126,7 +126,7 @@ impl Shared {
         *self.expiry_floor.lock().expect("no panic while held") =
             (position.index(), executor.expiry_floor_ms());
         let (before, now) = (self.progress.current(), Instant::now());
-        // Where no leader has said what time it is, it has gone on from when one did.
+        // Without a new timestamp from a leader, time is still measured from the last one.
         let told = installed.is_none() && executor.stamped() != before.stamped;
         let gone_on = before.time_ms + now.duration_since(before.at).as_millis() as u64;
         let behind = Duration::from_millis(gone_on.saturating_sub(position.time_ms));

@@ -6,10 +6,10 @@ use super::position::Position;
 use crate::raft::snapshot::{self, SnapshotDir};
 use crate::storage::{self, Caps, Store};
 
-/// Opens the state: drops half-done files, and installs a complete snapshot file that is newer
-/// than the engine, as after a crash in the middle of an installation.
+/// Recovers the state: removes partial files, and installs a complete snapshot file that is newer
+/// than the engine, as after a crash during an install.
 ///
-/// Returns what a restart can begin from.
+/// Returns the position that a restart can begin from.
 ///
 /// # Errors
 ///
@@ -26,7 +26,7 @@ pub fn recover(store: &Store, dir: &SnapshotDir) -> io::Result<Option<Position>>
             && is_full(error)
             && !mark.data.is_empty()
             && store.engine().caps().contains(Caps::DURABLE)
-            // Where the engine has lost what it had, the file is all that is left.
+            // If the engine has lost its contents, the file is the only copy.
             && store.engine().mark().is_ok_and(|now| now == mark)
         {
             // The log still continues from the engine's state: it is purged only after an

@@ -101,7 +101,7 @@ pub(crate) struct Prepared {
     pub(crate) messages: Vec<Message>,
     /// The index at which the entry takes effect.
     pub(crate) index: u64,
-    /// What applying the entry gives, if that is known exactly.
+    /// The result of applying the entry, if it is known exactly.
     pub(crate) computed: Option<Computed>,
 }
 
@@ -333,7 +333,7 @@ impl Rehearsal<'_> {
             effects = Some(recorded);
             Ok(reply)
         })?;
-        // If ONCE has answered by itself, it does so again at apply.
+        // If ONCE replied without running the script, it does the same at apply.
         let logged = if effects.is_some() {
             &reply
         } else {

@@ -37,8 +37,7 @@ pub enum ReplayError {
     Stop(#[from] Stop),
 }
 
-/// Brings the state to the last entry that the log knows to be committed; returns how many entries
-/// it took.
+/// Applies the log up to its commit index. Returns the number of entries applied.
 ///
 /// # Errors
 ///
@@ -48,7 +47,7 @@ pub async fn replay(
     executor: &mut Executor,
     workers: &dyn Workers,
 ) -> Result<u64, ReplayError> {
-    // The first entry of a cluster, its membership, has the index 0.
+    // A cluster's first entry, its membership, has index 0.
     let next_of = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
     let begin = next_of(executor.position().log_id);
     let end = next_of(log.committed());

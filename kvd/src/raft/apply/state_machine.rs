@@ -33,7 +33,7 @@ use crate::storage::{Caps, Store};
 /// Most entries that are applied as one batch.
 pub const ENTRIES_PER_BATCH_MAX: usize = 1024;
 
-/// A batch is not grown beyond this many bytes of entries; a single entry may be larger.
+/// The maximum bytes of entries in one batch. A single entry may be larger.
 pub const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// The limit while disk space is short: a batch is flushed as a whole.
@@ -59,7 +59,7 @@ struct Inner {
     precomputed: Arc<Precomputed>,
     /// Small batches may be applied on Raft's thread.
     in_place: AtomicBool,
-    /// The state was made durable since Raft has asked for a snapshot.
+    /// The state has been made durable since Raft last asked for a snapshot.
     durable_since_snapshot: AtomicBool,
     /// Raft has stopped, and the engine is released.
     closed: AtomicBool,
@@ -164,12 +164,12 @@ impl StateMachine {
         self.inner.in_place.store(allowed, Ordering::Relaxed);
     }
 
-    /// Where a leader's snapshots are received.
+    /// The directory for snapshots received from a leader.
     pub fn snapshot_dir(&self) -> &Arc<SnapshotDir> {
         &self.inner.dir
     }
 
-    /// Watches how far it has come.
+    /// Watches the apply progress.
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.inner.shared.progress.subscribe()
     }
@@ -195,7 +195,7 @@ impl StateMachine {
         &self.inner.precomputed
     }
 
-    /// Where the state stands.
+    /// The applied position.
     pub fn position(&self) -> Position {
         self.inner
             .shared
@@ -215,12 +215,12 @@ impl StateMachine {
             .clone()
     }
 
-    /// How many snapshots were installed since the start.
+    /// The number of snapshots installed since startup.
     pub fn installations(&self) -> u64 {
         self.inner.shared.installations.load(Ordering::Relaxed)
     }
 
-    /// How many keys were removed since the start because they were due.
+    /// The number of expired keys removed since startup.
     pub fn expired(&self) -> u64 {
         self.inner.shared.expired.load(Ordering::Relaxed)
     }
@@ -263,7 +263,7 @@ impl StateMachine {
     /// the digest has been evicted.
     pub async fn digest_at(&self, index: u64) -> Option<Result<String, String>> {
         let mut progress = self.progress();
-        // The sender lives as long as this does.
+        // `self` keeps the sender alive, so this cannot fail.
         drop(progress.wait_for(|progress| progress.index >= index).await);
         self.inner.shared.digests.wait(index).await
     }
@@ -385,8 +385,8 @@ impl StateMachine {
                     None => break,
                 }
             }
-            // A state must not get ahead of this node's own log: a crash could keep the one and
-            // lose the other.
+            // The state must not get ahead of the local durable log, or a crash could keep the
+            // state and lose its entries.
             let last = batch.last().map_or(0, |(entry, _)| entry.log_id.index);
             self.inner.log.wait_flushed(last).await?;
             self.inner.log.phases().committed(last);
@@ -461,8 +461,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> io::Result<()> {
         let spool = match snapshot {
             SnapshotData::Spool(spool) => spool,
-            // Another state machine of this process: its state goes through a file as well, so
-            // that a crash in the middle finds it whole.
+            // A snapshot from another state machine in this process also goes through a file, so
+            // that the install can be completed after a crash.
             SnapshotData::Live(source) => self.inner.dir.take_in(source.spool().await?.1)?,
         };
         // The state never moves backwards: its entries after the snapshot were acknowledged.

@@ -1,4 +1,4 @@
-//! openraft's own suite of storage tests, over kvd's state machine, and what it does not ask.
+//! openraft's storage test suite on kvd's state machine, and cases that the suite does not cover.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -38,8 +38,8 @@ fn log() -> LogStore {
     log
 }
 
-/// The suite applies entries that it never appended, and the state machine waits until its log has
-/// what it applies: this one has everything.
+/// A log that reports every index as flushed. The suite applies entries that it never appended, and
+/// the state machine waits for its log before it applies.
 pub(super) fn log_of_everything() -> LogStore {
     let mut journal = MemoryJournal::open(MemoryDisk::default());
     journal.purge(log_id(0, u64::MAX - 1)).unwrap();
@@ -98,7 +98,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Ove
     }
 }
 
-/// The file of a state that ends at this entry.
+/// A snapshot file that ends at this entry.
 fn snapshot_at(files: &SnapshotDir, term: u64, index: u64) -> Spool {
     let source = Store::new(Arc::new(MemoryEngine::new()));
     let position = Position {
@@ -156,7 +156,7 @@ async fn a_snapshot_older_than_the_state_is_ignored() {
     }
 }
 
-/// Raft stops for good where it believes in a snapshot and is given none.
+/// Raft stops permanently if it expects a snapshot and gets none.
 #[tokio::test]
 async fn a_snapshot_covers_every_purgeable_entry() {
     let temp = tempfile::tempdir().unwrap();

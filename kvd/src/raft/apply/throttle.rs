@@ -12,10 +12,10 @@ const TARGET_PRESSURE: f64 = 0.45;
 /// Beyond the target, the share of the remaining headroom to use until the flush should end.
 const REMAINDER_SHARE: f64 = 0.25;
 
-/// Shorter pauses than a timer can tell are saved up.
+/// Pauses below the timer resolution are accumulated.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-/// No pause is longer: the engine may have got on by then. The rest is paused for later.
+/// The longest single pause, since the engine may catch up meanwhile. The remainder carries over.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// The limit on accumulated delay.
@@ -45,7 +45,7 @@ struct State {
     debt_s: f64,
 }
 
-/// The engine is at work.
+/// A flush in progress.
 #[derive(Debug)]
 struct Busy {
     from: Instant,
@@ -60,7 +60,7 @@ impl Throttle {
         self.0.lock().expect("no panic while held")
     }
 
-    /// The engine is at work from `now` on.
+    /// Records the start of a flush.
     pub(super) fn flush_started(&self, now: Instant) {
         self.lock().busy = Some(Busy {
             from: now,
@@ -69,14 +69,14 @@ impl Throttle {
         });
     }
 
-    /// The engine has got `bytes`.
+    /// Records that the engine was given `bytes`.
     pub(super) fn stored(&self, bytes: usize) {
         if let Some(busy) = &mut self.lock().busy {
             busy.stored += bytes;
         }
     }
 
-    /// The engine is done.
+    /// Records the end of a flush.
     pub(super) fn flush_ended(&self, now: Instant) {
         let mut state = self.lock();
         if let Some(busy) = state.busy.take()
@@ -123,13 +123,12 @@ mod tests {
 
     const CHANGE_BYTES: usize = 240;
 
-    /// Changes of an entry.
+    /// Changes per entry.
     const ENTRY: usize = 50;
 
-    /// What came of clients that write as fast as they are let.
+    /// The result of a simulation in which clients write as fast as the throttle allows.
     struct Outcome {
-        /// In seconds: how long an entry waited at most, and how long the engine was at work and had
-        /// nothing to do.
+        /// In seconds: the longest wait of an entry, and the engine's busy and idle time.
         longest: f64,
         busy: f64,
         idle: f64,
@@ -137,18 +136,18 @@ mod tests {
         late: f64,
     }
 
-    /// The engine takes `batches` seconds for one batch after the other. Without pauses an entry comes
+    /// Simulates flushes that take `batches` seconds each. Without throttling, an entry arrives
     /// every `entry_s` seconds.
     fn outcome(batches: &[f64], entry_s: f64) -> Outcome {
         let (throttle, mut now) = (Throttle::default(), Instant::now());
-        // A little was written before, and synced.
+        // Start with one small completed flush.
         throttle.flush_started(now);
         throttle.stored(CHANGE_BYTES);
         now += Duration::from_millis(50);
         throttle.flush_ended(now);
         let (mut longest, mut busy, mut idle): (f64, f64, f64) = (0.0, 0.0, 0.0);
         let (mut entries, mut late) = (0_u32, 0_u32);
-        // Those that are not durable, and when the engine is done with its batch.
+        // The unflushed changes, and when the running flush ends.
         let (mut new, mut done) = (0, None);
         let mut batches = batches.iter();
         loop {
@@ -181,7 +180,7 @@ mod tests {
                 _ => {
                     let storing = done.map_or(0, |_| BATCH * CHANGE_BYTES);
                     let pause = throttle.pause(full, storing, now);
-                    // Timers are late.
+                    // Timers fire late.
                     pause.map_or(Duration::ZERO, |pause| pause + Duration::from_micros(700))
                 }
             };
@@ -195,13 +194,13 @@ mod tests {
 
     #[test]
     fn a_slow_engine_stays_busy_without_long_write_stalls() {
-        // It takes 1.9 ms for an entry.
+        // The engine needs 1.9 ms per entry.
         let level = outcome(&[5.0; 20], 0.000_5);
         assert!(level.longest < 0.025, "{}", level.longest);
         assert!(level.idle < level.busy * 0.05, "{}", level.idle);
     }
 
-    /// As where three nodes write to one disk.
+    /// As when three nodes share a disk.
     #[test]
     fn uneven_flush_times_rarely_stall_writes() {
         let batches = [12.0, 9.0, 14.0, 10.0, 16.0, 9.0, 11.0, 13.0, 8.0, 12.0].repeat(5);
@@ -214,7 +213,7 @@ mod tests {
         assert_eq!(outcome(&[2.0; 20], 0.002).longest, 0.0);
     }
 
-    /// As where its pages have to be read from the disk again, and then need not.
+    /// As when the engine's pages temporarily have to be read from disk.
     #[test]
     fn a_sudden_engine_slowdown_causes_no_long_stall() {
         let slow = outcome(&[0.5, 0.5, 20.0, 25.0, 20.0, 0.5, 0.5], 0.000_5);

@@ -37,22 +37,22 @@ pub enum Change {
 /// How a log ends.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum End {
-    /// With a whole record.
+    /// With a complete record.
     Whole,
     /// With an unreadable record and nothing readable after it, as a crash during a flush leaves it.
     Torn {
         /// The last file.
         file: PathBuf,
-        /// Where the last whole record ends.
+        /// The end of the last complete record.
         offset: u64,
-        /// How many bytes follow, without the zeros at the end.
+        /// The length of the torn tail, without trailing zeros.
         bytes: u64,
     },
-    /// Something that was durable cannot be read any more.
+    /// Data that was durable is no longer readable.
     Damaged {
         /// The file.
         file: PathBuf,
-        /// Where.
+        /// The offset in the file.
         offset: u64,
         /// What is wrong there.
         reason: String,
@@ -347,7 +347,7 @@ pub(super) fn decode<T: RecordTypes>(input: impl Read) -> io::Result<Change> {
 
 /// The offset of the first whole record in `bytes`.
 pub(super) fn next_record(bytes: &[u8]) -> Option<usize> {
-    // Each kind of record begins with a small number of four bytes.
+    // Every record starts with a small four-byte type number.
     (0..bytes.len()).find(|at| {
         let rest = &bytes[*at..];
         rest.starts_with(&[0, 0, 0]) && decode::<OutlineTypes>(rest).is_ok()

@@ -19,30 +19,30 @@ use crate::raft::types::{LogId, Vote};
 /// Recent entries stay in memory for replication and apply.
 pub(super) const CACHE_BYTES: usize = 8 << 20;
 
-/// Many small entries must not make the cache much larger than its bytes.
+/// Bounds the overhead of many small entries.
 const CACHE_ENTRIES: usize = 256 * 1024;
 
 pub(super) type Record = RaftLogRecord<LogTypes>;
 pub(super) type Action = RaftLogAction<LogTypes>;
 
-/// An entry, and where it is.
+/// An entry and its location.
 pub(super) struct Slot {
     pub(super) id: LogId,
-    /// Where its record begins, counted from the beginning of the whole log.
+    /// The offset of its record in the whole log.
     pub(super) at: u64,
     pub(super) len: u32,
-    /// Absent once it is only in its file.
+    /// `None` once it is evicted from the cache.
     pub(super) body: Option<Body>,
 }
 
-/// How much of the end of the log is in memory.
+/// The size of the cached tail of the log.
 #[derive(Default)]
 pub(super) struct Cache {
     pub(super) entries: usize,
     pub(super) bytes: usize,
 }
 
-/// One file.
+/// One log file.
 pub(super) struct Chunk {
     pub(super) start: u64,
     pub(super) end: u64,
@@ -53,8 +53,8 @@ pub(super) struct Chunk {
 }
 
 impl Cache {
-    /// Adds an entry; what is older than the cache has room for stays in the files, which have the
-    /// log up to `written`.
+    /// Adds an entry and evicts the oldest ones that exceed the cache, as far as the files have
+    /// them: up to `written`.
     pub(super) fn push(&mut self, entries: &mut VecDeque<Slot>, slot: Slot, written: u64) {
         self.entries += 1;
         self.bytes += slot.len as usize;
@@ -99,7 +99,7 @@ impl Chunk {
             .write(true)
             .create_new(true)
             .open(&path)?;
-        // Its name must be there before anything in it counts.
+        // The file's name must be durable before any record in it can be.
         sync_dir(dir)?;
         Ok(Chunk {
             start,
@@ -111,7 +111,7 @@ impl Chunk {
     }
 }
 
-/// The files of a log in order, each with the offset in the whole log at which it begins.
+/// The log's files in order, each with its starting offset in the whole log.
 pub(super) fn chunks(dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut files = Vec::new();
     for file in fs::read_dir(dir)? {
@@ -209,7 +209,7 @@ fn index(entries: &mut VecDeque<Slot>, span: &Span, bytes: u64, change: &Change)
     }
 }
 
-/// The record with which a chunk begins. The crate makes its type from bytes only.
+/// The header record of a chunk. The `raft-log` crate can only construct this type from bytes.
 pub(super) fn checkpoint_of(
     state: &JournalState,
 ) -> io::Result<<RaftWalTypes<LogTypes> as WalTypes>::Checkpoint> {
@@ -225,7 +225,7 @@ pub(super) fn checkpoint_of(
 
 pub(super) fn check_append(state: &JournalState, id: LogId) -> Result<(), String> {
     match state.last {
-        // An empty log may begin anywhere.
+        // An empty log may begin at any index.
         None => Ok(()),
         Some(last) if id.index == last.index + 1 && id > last => Ok(()),
         Some(last) => Err(format!("entry {id} does not follow entry {last}")),

@@ -8,13 +8,13 @@ use super::format::FORMAT;
 use super::store::CHUNKS;
 use crate::fs::sync_dir;
 
-/// Whether there is a log in `dir`: one that was opened at least once.
+/// Whether `dir` holds a log that was opened at least once.
 pub fn exists(dir: &Path) -> bool {
     dir.join(CHUNKS).is_dir()
 }
 
-/// Copies the log in `from` into the empty directory `to`, byte for byte and durably: entries,
-/// votes, what is known to be committed, also an unfinished record at its end.
+/// Copies the log in `from` into the empty directory `to`, byte for byte and durably, including any
+/// torn tail.
 ///
 /// # Errors
 ///

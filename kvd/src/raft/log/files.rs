@@ -27,20 +27,20 @@ use super::record::{Body, Id, LogTypes, StoredVote};
 use super::removal::{PurgedFile, Remover};
 use crate::raft::types::{LogId, Vote};
 
-/// A chunk of the log becomes removable as a whole, so chunks are small against the bound on the
-/// log; each one costs a file descriptor.
+/// Only whole chunks can be removed, so they are small relative to the log's size limit. Each costs
+/// a file descriptor.
 pub(super) const CHUNK_BYTES: u64 = 16 << 20;
 
 /// Longer records are never synced on Raft's thread, where that would delay heartbeats.
 const SYNCED_HERE_MAX: usize = 8 << 20;
 
-/// A chunk that could not be closed for that reason is not grown beyond this.
+/// The size limit of a chunk whose rotation was deferred to avoid such a sync.
 const CHUNK_BYTES_MAX: u64 = 8 * CHUNK_BYTES;
 
 /// A chunk with this many purged bytes is closed early, so that its space can be returned.
 const PURGED_BYTES_MAX: u64 = 2 << 20;
 
-/// Room for records that is kept from one flush to the next.
+/// The buffer capacity that is kept between flushes.
 const PENDING_BYTES_KEPT: usize = 1 << 20;
 
 /// A journal in files.
@@ -50,16 +50,16 @@ pub struct FileJournal {
     /// The live entries, contiguous and in index order.
     entries: VecDeque<Slot>,
     cache: Cache,
-    /// Chunks that take no more records, oldest first.
+    /// Closed chunks, oldest first.
     closed: VecDeque<Chunk>,
     open: Chunk,
     /// The zeros after the open chunk's records.
     preallocation: Preallocation,
-    /// Records at the end of the open chunk that its file does not have yet.
+    /// Buffered records that are not yet written to the open chunk's file.
     pending: Vec<u8>,
-    /// One of them is long.
+    /// `pending` holds a long record.
     has_long: bool,
-    /// The bytes that the file got last, if one of those was.
+    /// The size of the last write to the file, if it held a long record.
     flushed_long: u64,
     /// Chunks to delete once their purge record is durable.
     removable: Vec<PurgedFile>,
@@ -73,7 +73,7 @@ pub struct FileJournal {
 #[derive(Default)]
 struct Disk {
     failed: Mutex<bool>,
-    /// A flush has begun, and not ended.
+    /// A flush is in progress.
     busy: AtomicBool,
 }
 
@@ -91,7 +91,7 @@ impl Disk {
     }
 }
 
-/// A thread that syncs.
+/// The thread that syncs.
 struct Flusher {
     jobs: Option<mpsc::Sender<(SyncJob, Flushed)>>,
     thread: Option<JoinHandle<()>>,
@@ -128,8 +128,8 @@ impl Flusher {
 impl Drop for Flusher {
     fn drop(&mut self) {
         drop(self.jobs.take());
-        // What it still does must be over before the files are opened again; it cannot wait for
-        // itself, and has nothing left to do when it is the one that drops this.
+        // Join the thread, so that its work ends before the files are reopened. If the thread
+        // itself drops this, it cannot be joined and has nothing left to do.
         if let Some(thread) = self.thread.take()
             && thread.thread().id() != std::thread::current().id()
         {
@@ -139,11 +139,11 @@ impl Drop for Flusher {
 }
 
 impl FileJournal {
-    /// Opens the files of a directory; an unfinished record at the very end is cut off.
+    /// Opens the log files in a directory and truncates a torn tail.
     ///
     /// # Errors
     ///
-    /// Another process has them, they are damaged, or reading failed.
+    /// Another process has locked them, they are damaged, or reading failed.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let config = Config::new(dir.display());
         let lock = ChunkedWal::<RaftWalTypes<LogTypes>>::acquire_lock(&config)?;
@@ -189,7 +189,7 @@ impl FileJournal {
         Ok(journal)
     }
 
-    /// Adds a record to the open chunk; returns where it begins and how long it is.
+    /// Appends a record to the open chunk and returns its offset and length.
     fn put(&mut self, record: &Record) -> io::Result<(u64, u32)> {
         let at = self.open.end;
         let before = self.pending.len();
@@ -227,11 +227,11 @@ impl FileJournal {
             return Ok(());
         }
         if !self.pending.is_empty() {
-            // A flush may be under way: were a part of it missing, what is written after it now would
-            // make that look like damage.
+            // Sync first: if a flush in progress were torn, later records would make that look like
+            // corruption.
             self.disk.sync(&self.open.file)?;
         }
-        // A chunk whose predecessor is not whole would be taken for damage.
+        // A chunk after an incomplete one would look like corruption.
         self.write()?;
         self.preallocation
             .cut(&self.open.file, self.open.end - self.open.start)?;
@@ -247,7 +247,7 @@ impl FileJournal {
         Ok(())
     }
 
-    /// Gives the operating system what it does not have yet.
+    /// Writes the buffered records to the file, without a sync.
     fn write(&mut self) -> io::Result<()> {
         if self.pending.is_empty() {
             return Ok(());
@@ -264,7 +264,7 @@ impl FileJournal {
         Ok(())
     }
 
-    /// Up to where the files have the log.
+    /// The log offset up to which records have been written to the files.
     fn written(&self) -> u64 {
         self.open.end - self.pending.len() as u64
     }

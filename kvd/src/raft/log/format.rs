@@ -1,4 +1,4 @@
-//! The `FORMAT` file of a log directory: whose log it is, and in which format.
+//! The `FORMAT` file of a log directory: the log's owner and format version.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,15 +11,15 @@ use crate::raft::types::NodeId;
 const MAGIC: &str = "kvd-raft-log";
 const VERSION: u32 = 1;
 
-/// Its name.
+/// The file's name.
 pub(super) const FORMAT: &str = "FORMAT";
 
-/// Whose log it is.
+/// The owner of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster.
     pub cluster: u128,
-    /// The group of the cluster.
+    /// The Raft group.
     pub group: u32,
     /// The node.
     pub node: NodeId,
@@ -58,7 +58,7 @@ pub enum OpenError {
         /// What was found.
         reason: String,
     },
-    /// It is another's log, or has a format that this version does not read.
+    /// It belongs to another node or cluster, or has an unsupported format.
     #[error("log {}: {reason}", dir.display())]
     Foreign {
         /// The log's directory.
@@ -69,7 +69,7 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// For what became of reading the log in `dir`.
+    /// Classifies an error from reading the log in `dir`.
     pub(crate) fn of(dir: &Path, error: io::Error) -> Self {
         let dir = dir.to_owned();
         match error.kind() {
@@ -105,7 +105,7 @@ pub(super) enum Found {
     Unreadable(String),
 }
 
-/// Checks the `FORMAT` file, or writes it where the directory is new.
+/// Checks the `FORMAT` file, or writes it if the directory is new.
 pub(super) fn check(dir: &Path, identity: Identity) -> Result<(), OpenError> {
     match read(dir, identity)? {
         Found::Own => Ok(()),
@@ -141,7 +141,7 @@ pub(super) fn read(dir: &Path, identity: Identity) -> Result<Found, OpenError> {
         Ok(bytes) => bytes,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             for file in std::fs::read_dir(dir).map_err(io_error)? {
-                // An earlier start may have been cut off while it wrote the file.
+                // An earlier start may have crashed while writing the file.
                 if file.map_err(io_error)?.path() != unfinished(&path) {
                     return Ok(Found::Unreadable("it has files but no FORMAT".to_owned()));
                 }

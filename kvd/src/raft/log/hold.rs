@@ -13,12 +13,12 @@ use tokio::time::Instant;
 
 use crate::raft::types::NodeId;
 
-/// The log is held for one member no longer than this: one that goes away right after it got its
-/// snapshot must not keep the log of the others long.
+/// The longest hold for one member, so that a member that dies right after its snapshot does not
+/// block purging for long.
 pub const HELD_TIME_MAX: Duration = Duration::from_secs(600);
 
-/// While it is held, the log may grow to this many times its usual limit. It is read as a whole at a
-/// start, so this is a bound on that too.
+/// While held, the log may grow to this multiple of its usual limit. Startup reads the whole log,
+/// so this also bounds startup time.
 pub const HELD_LOGS_MAX: u64 = 16;
 
 struct Held {
@@ -31,7 +31,7 @@ struct Held {
 }
 
 enum Sending {
-    /// The snapshot is on its way.
+    /// The snapshot is being sent.
     Lasts,
     /// It has arrived, and the member catches up after it.
     Arrived,
@@ -46,7 +46,7 @@ struct Table {
     begun: u64,
 }
 
-/// Everything that is held, by the member it is held for.
+/// All holds, by member.
 #[derive(Clone, Default)]
 pub(super) struct Holds(Arc<Mutex<Table>>);
 

@@ -22,10 +22,10 @@ pub struct JournalState {
     pub purged: Option<LogId>,
 }
 
-/// Ends one flush.
+/// The callback for the end of a flush.
 pub type Flushed = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Makes durable what was written before; takes as long as the disk does.
+/// Syncs earlier writes, blocking until the disk is done.
 pub type SyncJob = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
 /// Visits entries in order until the visitor stops.
@@ -47,33 +47,33 @@ pub trait Journal: Send + Sync {
     /// Writing failed, or `last` is not in the log.
     fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()>;
 
-    /// Drops the entries up to `upto`; it may be beyond the last one.
+    /// Drops the entries up to `upto`, which may be beyond the last one.
     ///
     /// # Errors
     ///
     /// Writing failed.
     fn purge(&mut self, upto: LogId) -> io::Result<()>;
 
-    /// Remembers a vote.
+    /// Records a vote.
     ///
     /// # Errors
     ///
     /// Writing failed.
     fn save_vote(&mut self, vote: Vote) -> io::Result<()>;
 
-    /// Remembers how far entries are committed.
+    /// Records the commit index.
     ///
     /// # Errors
     ///
     /// Writing failed.
     fn save_committed(&mut self, committed: LogId) -> io::Result<()>;
 
-    /// Begins to make everything so far durable; `done` is called once, from any thread, and not
-    /// before this has returned.
+    /// Starts a flush of all changes so far. `done` is called once, from any thread, and never
+    /// before this returns.
     ///
     /// # Errors
     ///
-    /// Nothing was begun.
+    /// The flush could not be started.
     fn flush(&mut self, done: Flushed) -> io::Result<()>;
 
     /// An alternative flush for at most `bytes_max` pending bytes: writes them and leaves the sync
@@ -102,8 +102,8 @@ pub trait Journal: Send + Sync {
     fn bytes(&self) -> u64;
 }
 
-/// A journal in memory. Its disk outlives it: a new journal over the same disk finds what had been
-/// flushed, and nothing else.
+/// An in-memory journal. Its disk outlives it: a new journal on the same disk sees only what was
+/// flushed.
 #[derive(Default)]
 pub struct MemoryJournal {
     now: Contents,
@@ -162,7 +162,7 @@ impl Journal for MemoryJournal {
 
     fn flush(&mut self, done: Flushed) -> io::Result<()> {
         *self.disk.0.lock().expect("no panic while held") = self.now.clone();
-        // Never from within this call, whose caller holds the journal.
+        // Never call back synchronously, because the caller holds the journal's lock.
         crate::env::spawn(async move { done(Ok(())) });
         Ok(())
     }

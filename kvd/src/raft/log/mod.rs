@@ -1,9 +1,9 @@
 //! The Raft log: openraft's storage traits over a [`Journal`], with group commit and fail-stop.
 //!
-//! Exactly one flush is outstanding at any time. Whatever arrives while it runs shares the next
-//! one, which begins the moment the first has ended; so an idle log answers one writer as fast as
-//! one sync allows, and a busy one syncs once for all waiters. Entries, votes and truncations are
-//! records of one sequence, reported only when the flush that covers them has ended.
+//! At most one flush is in progress. Records that arrive meanwhile share the next flush, which
+//! starts as soon as the current one ends. So a single writer waits for one sync, and concurrent
+//! writers share one. Entries, votes and truncations form one sequence of records, and each
+//! completes only when its flush has ended.
 //!
 //! After a failed write or sync nothing more is written: all waiters get the error, and the process
 //! is asked to exit. The operating system may already have dropped the pages that it failed to

@@ -15,7 +15,7 @@ use std::os::unix::fs::FileExt as _;
 
 use super::check::next_record;
 
-/// How far the zeros reach when they are written.
+/// How far ahead the file is filled with zeros.
 const STEP: u64 = 256 << 10;
 
 /// Writes longer than this do not use preallocated zeros.
@@ -29,24 +29,24 @@ const SECTOR: usize = 512;
 
 /// The state of the end of the file being written.
 pub(super) struct Preallocation {
-    /// The length of the file, with its zeros.
+    /// The file's length, including preallocated zeros.
     len: u64,
     /// Short flushes since the last long one.
     short: u32,
 }
 
 impl Preallocation {
-    /// Of a file of that length.
+    /// The state for a file of this length.
     pub(super) fn new(len: u64) -> Self {
         Preallocation { len, short: CALM }
     }
 
-    /// The same for the next file, which is empty.
+    /// Resets the state for a new, empty file.
     pub(super) fn restart(&mut self) {
         self.len = 0;
     }
 
-    /// Writes `bytes` at `at`, where the records end.
+    /// Writes `bytes` at `at`, the end of the existing records.
     pub(super) fn write(&mut self, file: &File, bytes: &[u8], at: u64) -> io::Result<()> {
         let end = at + bytes.len() as u64;
         if bytes.len() > SHORT_MAX {
@@ -65,7 +65,7 @@ impl Preallocation {
         Ok(())
     }
 
-    /// Cuts the zeros off, which begin at `end`.
+    /// Truncates the preallocated zeros, which begin at `end`.
     pub(super) fn cut(&mut self, file: &File, end: u64) -> io::Result<()> {
         if self.len > end {
             file.set_len(end)?;
@@ -88,14 +88,14 @@ impl Preallocation {
     }
 }
 
-/// How the records of a log's last file end where one cannot be read.
+/// The classification of an unreadable record in the log's last file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FileEnd {
     /// Nothing but zeros follows.
     Zeros,
     /// A torn, unacknowledged flush.
     Unfinished,
-    /// Something was there and is not any more.
+    /// Data that was once written is missing.
     Damaged,
 }
 
@@ -115,7 +115,8 @@ pub(super) fn end_of(bytes: &[u8], at: usize, read: usize, error: &io::Error) ->
     if follow > SHORT_MAX && holds_a_record(&bytes[at + 1..]) {
         return FileEnd::Damaged;
     }
-    // What is missing of a sector reaches to its end: nothing was ever after it.
+    // The zeros must extend to the end of the sector, which shows that nothing was written after
+    // them.
     let mut from = at;
     while from < read.max(at + 1) {
         let to = ((from / SECTOR + 1) * SECTOR).min(bytes.len());

@@ -31,7 +31,7 @@ pub struct Contents<'a> {
 ///
 /// # Errors
 ///
-/// A file could not be written or moved.
+/// A file could not be written or renamed.
 pub fn rebuild(
     dir: &Path,
     identity: Identity,

@@ -15,11 +15,11 @@ use bytes::Bytes;
 use crate::raft::codec::{self, Payload};
 use crate::raft::types::{LogId, Vote, log_id};
 
-/// The version of an entry's payload that is written, and the only one that is read.
+/// The only supported version of an entry's payload.
 const VERSION: u8 = 1;
 
-/// Longest payload that a record may claim: far above what may enter the log, far below what a
-/// damaged length could ask for.
+/// The longest payload length that is accepted: far above any real entry, and far below what a
+/// corrupt length field could request.
 pub(super) const PAYLOAD_BYTES_MAX: u32 = 1 << 30;
 
 /// The types that `raft-log` stores.
@@ -42,7 +42,7 @@ impl raft_log::Types for LogTypes {
     }
 }
 
-/// The same records, where the payloads of entries are checked and not kept.
+/// The same record types, but entry payloads are verified and discarded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct OutlineTypes;
 
@@ -134,7 +134,7 @@ impl codeq::Decode for StoredVote {
     }
 }
 
-/// No data of our own beside the log.
+/// kvd stores no user data beside the log.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Nothing;
 
@@ -219,7 +219,7 @@ impl codeq::Decode for Passed {
     }
 }
 
-/// Reads what stands before the payload of an entry; returns how long that is.
+/// Reads an entry's payload header and returns the payload's length.
 fn read_len<R: Read>(r: &mut R) -> io::Result<u32> {
     let (mut len, mut crc, mut version) = ([0; 4], [0; 4], [0]);
     r.read_exact(&mut len)?;

@@ -11,16 +11,16 @@ use std::time::Duration;
 use crate::fs::sync_dir;
 use crate::raft::slow_delete::shrink;
 
-/// How long others have the disk after each step.
+/// The pause after each step, which leaves the disk to other I/O.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A file that is to go. It is open, so that its contents outlive its name.
+/// A file to remove. It is kept open, so that it can be truncated gradually after the unlink.
 pub(super) struct PurgedFile {
     pub(super) path: PathBuf,
     pub(super) file: Arc<File>,
 }
 
-/// Files that wait for their removal; cheap to clone.
+/// The queue of files to remove; cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Removals(Arc<Shared>);
 
@@ -33,11 +33,11 @@ struct Shared {
 #[derive(Default)]
 struct Table {
     files: VecDeque<PurgedFile>,
-    /// Nothing more is removed.
+    /// The remover has stopped.
     ended: bool,
 }
 
-/// The thread that removes them. Dropping it waits until all of them are gone.
+/// The thread that removes purged files. Dropping it waits until the queue is empty.
 pub(super) struct Remover {
     removals: Removals,
     thread: Option<JoinHandle<()>>,
@@ -48,8 +48,8 @@ impl Removals {
         self.0.table.lock().expect("no panic while held")
     }
 
-    /// Removes `files` soon, in this order. Those that come too late stay until the log is opened
-    /// again.
+    /// Queues `files` for removal in this order. Files added after the remover has stopped stay
+    /// until the log is reopened.
     pub(super) fn add(&self, files: Vec<PurgedFile>) {
         let mut table = self.lock();
         if !table.ended {
@@ -88,7 +88,7 @@ impl Removals {
                 return;
             }
             if let Err(error) = self.remove(files) {
-                // With a gap the rest would be taken for a damaged log.
+                // Stop here, because a gap in the files would look like corruption.
                 tracing::warn!(%error, "cannot delete purged log chunks until the next start");
                 self.end();
                 return;
@@ -134,7 +134,7 @@ impl Drop for Remover {
     fn drop(&mut self) {
         self.removals.end();
         if let Some(thread) = self.thread.take() {
-            // It has warned of what failed.
+            // The thread has already logged any failure.
             drop(thread.join());
         }
     }

@@ -7,7 +7,7 @@ use crate::raft::types::{LogId, Vote};
 /// The persistent state that a node finds at startup.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RestartState {
-    /// The last entry that the state holds.
+    /// The last applied entry.
     pub applied: Option<LogId>,
     /// The last entry that was purged from the log.
     pub purged: Option<LogId>,
@@ -17,16 +17,16 @@ pub struct RestartState {
     pub committed: Option<LogId>,
     /// The vote.
     pub vote: Option<Vote>,
-    /// Where the newest complete snapshot file ends.
+    /// The last index of the newest complete snapshot file.
     pub newest_spool: Option<u64>,
-    /// The node has been a member of its cluster, so log and state have held something.
+    /// The node has been a member of its cluster, so its log and state cannot both be empty.
     pub member: bool,
 }
 
-/// Log and state do not fit together.
+/// An inconsistency between the log and the state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RestartError {
-    /// Nothing is left of a member's log and state.
+    /// A member's log and state are both empty.
     #[error(
         "this node was a member of its cluster, but its log and its state are empty: they were \
          lost, and it could vote twice; wipe its data directory and join it again as a new member"
@@ -38,9 +38,9 @@ pub enum RestartError {
          missing; wipe this node's data directory and join it again as a new member"
     )]
     Gap {
-        /// Where the state ends; 0 for an empty one.
+        /// The last applied index; 0 for an empty state.
         applied: u64,
-        /// Where the log begins.
+        /// The last purged index.
         purged: u64,
     },
     /// The log is older than the state.
@@ -49,9 +49,9 @@ pub enum RestartError {
          wipe this node's data directory and join it again as a new member"
     )]
     StateAhead {
-        /// Where the state ends.
+        /// The last applied index.
         applied: u64,
-        /// Where the log ends.
+        /// The last index in the log.
         last: u64,
     },
     /// State and log disagree about one entry.
@@ -60,7 +60,7 @@ pub enum RestartError {
          them is not this node's; wipe its data directory and join it again as a new member"
     )]
     TermMismatch {
-        /// The entry.
+        /// The entry's index.
         index: u64,
         /// Its term as applied.
         applied: u64,
@@ -82,9 +82,9 @@ pub enum RestartError {
          were lost; wipe this node's data directory and join it again as a new member"
     )]
     CommittedLost {
-        /// Where the committed entries end.
+        /// The commit index.
         committed: u64,
-        /// Where the log ends.
+        /// The last index in the log.
         last: u64,
     },
 }
@@ -123,7 +123,8 @@ pub fn check_restart(state: &RestartState) -> Result<(), RestartError> {
                 last: index(last),
             });
         }
-        // The vote is durable before a snapshot is taken: without it, the log is not this node's.
+        // The vote is durable before a snapshot is installed, so a log without it is not this
+        // node's.
         return voted(vote, applied);
     }
     if let (Some(applied), Some(purged)) = (applied, purged)
@@ -166,7 +167,7 @@ pub(crate) fn kept_after_snapshot(
         .then(|| state.committed.max(state.purged))
 }
 
-/// Whether the vote is not older than an entry.
+/// Checks that the vote's term is at least the entry's.
 fn voted(vote: Option<Vote>, entry: Option<LogId>) -> Result<(), RestartError> {
     let term = entry.map_or(0, |id| id.leader_id.term);
     // The first entry of a bootstrapped cluster has term 0, before any vote.

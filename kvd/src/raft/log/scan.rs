@@ -21,9 +21,9 @@ use crate::raft::types::{LogId, Vote};
 pub struct Record {
     /// The file that holds it.
     pub file: PathBuf,
-    /// Where it begins in that file.
+    /// Its offset in that file.
     pub offset: u64,
-    /// How long it is.
+    /// Its length.
     pub bytes: u64,
     /// The record's contents.
     pub change: Change,
@@ -55,7 +55,7 @@ pub(crate) struct Scanned {
     pub(crate) refusal: Option<String>,
 }
 
-/// Reads the log in `dir`, and shows `visit` each record up to the first damage.
+/// Reads the log in `dir` and calls `visit` for each record up to the first damage.
 ///
 /// # Errors
 ///
@@ -155,7 +155,7 @@ fn take(
     })
 }
 
-/// What a repair needs from the records after a damage. A node must not forget a vote.
+/// What a repair must recover from records after the damage. A node must not forget a vote.
 #[derive(Default)]
 struct Salvage {
     vote: Option<Vote>,

@@ -39,7 +39,7 @@ const SYNCED_IN_PLACE_WITHIN: Duration = Duration::from_millis(4);
 /// The folder with the chunks, beside the `FORMAT` file.
 pub(super) const CHUNKS: &str = "chunks";
 
-/// Called once when the log has failed: one line that says what and where.
+/// Called once when the log fails, with a one-line description.
 pub type OnFatal = Arc<dyn Fn(&str) + Send + Sync>;
 
 /// The log's handle; cheap to clone.
@@ -50,7 +50,7 @@ pub struct LogStore {
 
 struct Inner {
     journal: RwLock<Box<dyn Journal>>,
-    /// Ordered by the records that they wait for; locked only together with the journal, after it.
+    /// Waiters in record order. Locked only while the journal's lock is held.
     waiting: Mutex<Waiting>,
     /// Everything below this index is flushed.
     flushed: watch::Sender<u64>,
@@ -58,7 +58,7 @@ struct Inner {
     holds: Holds,
     /// The appending thread may wait for the sync of this many bytes itself.
     in_place_max: AtomicUsize,
-    /// The last sync took long.
+    /// The last sync was slow.
     slow: AtomicBool,
     failed: OnceLock<String>,
     on_fatal: OnFatal,
@@ -70,7 +70,7 @@ struct Inner {
 #[derive(Default)]
 struct Waiting {
     waiters: VecDeque<Waiter>,
-    /// To be written with the next flush.
+    /// A commit index to write with the next flush.
     committed: Option<LogId>,
     flushing: bool,
 }
@@ -119,7 +119,7 @@ pub struct LogStats {
     pub committed_index: u64,
     /// Bytes on disk.
     pub bytes: u64,
-    /// Bytes of entries that were appended since the start.
+    /// Bytes of entries appended since startup.
     pub appended_bytes: u64,
 }
 
@@ -166,11 +166,11 @@ impl LogStore {
         }
     }
 
-    /// Checks that log and state fit together; see [`check_restart`].
+    /// Checks that the log and the state are consistent; see [`check_restart`].
     ///
     /// # Errors
     ///
-    /// They do not.
+    /// They are inconsistent.
     pub fn check_restart(
         &self,
         applied: Option<LogId>,
@@ -194,9 +194,9 @@ impl LogStore {
         })
     }
 
-    /// Drops a tail of entries that an installed snapshot, which ends at `applied`, contradicts:
-    /// they were never committed. A crash after the snapshot's file was complete, and before Raft
-    /// truncated its log, leaves both, and Raft would not start from that.
+    /// Truncates a tail that conflicts with an installed snapshot ending at `applied`; such entries
+    /// were never committed. A crash after the snapshot file is complete but before Raft truncates
+    /// its log leaves both, and Raft cannot start from that.
     ///
     /// # Errors
     ///
@@ -227,8 +227,8 @@ impl LogStore {
         self.inner.floor.fetch_max(index, Ordering::AcqRel);
     }
 
-    /// A snapshot that ends at the entry `from` begins to be sent to `member`: what is after it
-    /// stays, see [`Hold`].
+    /// Keeps the entries after `from` while a snapshot that ends there is sent to `member`; see
+    /// [`Hold`].
     pub fn hold(&self, member: NodeId, from: u64) -> Hold {
         self.inner.holds.begin(member, from)
     }
@@ -241,7 +241,7 @@ impl LogStore {
         self.inner.holds.limit(matched, last, far)
     }
 
-    /// Holds nothing for snapshots on their way any more.
+    /// Releases all holds for snapshot transfers.
     pub fn give_up_holds(&self) {
         self.inner.holds.give_up();
     }
@@ -269,7 +269,7 @@ impl LogStore {
         let mut flushed = self.inner.flushed.subscribe();
         let inner = &self.inner;
         let reached = flushed.wait_for(|next| *next > index || inner.failed.get().is_some());
-        // The sender lives in the log itself.
+        // The log owns the sender, so this cannot fail.
         drop(reached.await);
         inner.check()
     }
@@ -298,12 +298,12 @@ impl LogStore {
         self.state().committed
     }
 
-    /// The phases of a write on this node.
+    /// The timings of the write phases on this node.
     pub fn phases(&self) -> &Phases {
         &self.inner.phases
     }
 
-    /// The lines of INFO about the log and about writes.
+    /// The INFO fields about the log and writes.
     pub fn info(&self) -> Vec<(String, String)> {
         let metrics = &self.inner.metrics;
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
@@ -488,7 +488,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if let Some(id) = committed {
             self.inner.standing.note_committed(id);
         }
-        // It may be lost: Raft finds it out again. So it rides with the next flush.
+        // Raft can relearn a lost commit index, so it waits for the next flush.
         self.inner
             .waiting
             .lock()
@@ -534,7 +534,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             for (id, body) in bodies {
                 let state = journal.state();
                 let expected = next_index(state.last.max(state.purged));
-                // An empty log may begin anywhere: a new member's first entry follows a snapshot.
+                // An empty log may begin at any index, since a new member's first entry follows a
+                // snapshot.
                 if expected != id.index && expected != 0 {
                     return Err(io::Error::other(format!(
                         "entry {} was given to a log that ends at {}",

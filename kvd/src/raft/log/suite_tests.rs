@@ -1,4 +1,4 @@
-//! openraft's own suite of storage tests, over both journals.
+//! openraft's storage test suite on both journals.
 
 use std::io;
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use openraft::{EntryPayload, OptionalSend, StorageError};
 use super::*;
 use crate::raft::types::{Applied, LogId, StoredMembership, TypeConfig};
 
-/// A state machine that keeps only what a snapshot's meta says.
+/// A state machine that stores only snapshot metadata.
 #[derive(Clone, Default)]
 struct Marks {
     applied: Option<LogId>,

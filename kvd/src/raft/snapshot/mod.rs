@@ -1,4 +1,4 @@
-//! Snapshots as files: spooled before they are sent, and before anything is replaced.
+//! Snapshot files. A snapshot is spooled to a file before it is sent or installed.
 //!
 //! ```text
 //! snapshots/out-N.tmp               being sent; dropped when it was
@@ -6,9 +6,9 @@
 //! snapshots/INDEX-TERM.snap         complete, verified and synced
 //! ```
 //!
-//! A complete file that came from a leader stays until the log has moved past it: until then it is
-//! the only proof that a state beyond the log is legitimate. With a volatile engine the
-//! newest complete file is what a restart begins from.
+//! A complete file from a leader stays until the log has moved past it, because it is the only
+//! proof that a state ahead of the log is legitimate. With a volatile engine, a restart begins from
+//! the newest complete file.
 
 pub mod spool;
 mod writeback;
@@ -30,7 +30,7 @@ use crate::keyspace::stream;
 use crate::raft::apply::position::Position;
 use crate::storage::{Mark, ReadView, Store};
 
-/// The meta of a position.
+/// The snapshot metadata for a position.
 pub fn meta_of(position: &Position) -> SnapshotMeta {
     SnapshotMeta {
         last_log_id: position.log_id,
@@ -46,7 +46,7 @@ pub struct SnapshotDir {
 }
 
 impl SnapshotDir {
-    /// Opens the directory and drops what a crash left half-done.
+    /// Opens the directory and removes partial files left by a crash.
     ///
     /// # Errors
     ///
@@ -87,7 +87,7 @@ impl SnapshotDir {
         Ok(found)
     }
 
-    /// Writes what `view` sees to a temporary file.
+    /// Writes the contents of `view` to a temporary file.
     ///
     /// # Errors
     ///
@@ -108,7 +108,7 @@ impl SnapshotDir {
         Ok((result, spool))
     }
 
-    /// Makes a temporary file of a state durable under its final name, and drops older ones.
+    /// Makes a temporary snapshot file durable under its final name, and removes older ones.
     ///
     /// # Errors
     ///
@@ -126,7 +126,8 @@ impl SnapshotDir {
         Ok(())
     }
 
-    /// Verifies a file on the same file system and makes it one of this directory's complete ones.
+    /// Verifies a file on the same file system and moves it into this directory as a complete
+    /// snapshot.
     ///
     /// # Errors
     ///
@@ -172,15 +173,15 @@ fn create(path: &Path) -> io::Result<File> {
     options.open(path).map_err(|error| named(path, &error))
 }
 
-/// The same error, with the file.
+/// Adds the file's path to an error.
 fn named(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// Writes what `view` sees to a new file, which goes when it is dropped.
+/// Writes the contents of `view` to a new file, which is deleted when the spool is dropped.
 fn write(view: ReadView, path: &Path) -> io::Result<(Position, Spool)> {
     let mut out = BufWriter::with_capacity(BUFFER, WritebackFile::new(create(path)?));
-    // From here on the file goes when anything fails.
+    // From here on, any failure deletes the file.
     let mut spool = Spool::temporary(path.to_owned(), 0);
     crash_point!("spool_created");
     let position = Position::from_mark(view.mark()).map_err(io::Error::other)?;
@@ -192,7 +193,7 @@ fn write(view: ReadView, path: &Path) -> io::Result<(Position, Spool)> {
     Ok((position, spool))
 }
 
-/// Writes the present state of `store` durably to a new file for someone to keep.
+/// Writes the current state of `store` durably to a new, permanent file.
 ///
 /// # Errors
 ///
@@ -234,8 +235,8 @@ pub fn install(path: &Path, store: &Store) -> io::Result<Position> {
     replace(File::open(path)?, &mark, store)
 }
 
-/// As [`install`], where the snapshot goes further than the state, which ends at `own`; none where
-/// it does not.
+/// Like [`install`], but returns `None` unless the snapshot is newer than the state, which ends at
+/// `own`.
 ///
 /// # Errors
 ///

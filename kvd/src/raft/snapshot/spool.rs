@@ -11,10 +11,10 @@ use crate::raft::log::Hold;
 use crate::raft::slow_delete;
 use crate::raft::types::{NodeId, TypeConfig};
 
-/// What Raft calls the meta of a snapshot: the last entry it covers, and the membership.
+/// A snapshot's metadata: the last entry that it covers, and the membership.
 pub type SnapshotMeta = SnapshotMetaOf<TypeConfig>;
 
-/// The contents of a snapshot, as openraft passes them round.
+/// The contents of a snapshot, as passed to and from openraft.
 pub enum SnapshotData {
     /// The state of this node: a view is opened only when a peer needs it.
     Live(Arc<dyn SnapshotSource>),
@@ -22,16 +22,16 @@ pub enum SnapshotData {
     Spool(Spool),
 }
 
-/// Where a snapshot to be sent comes from.
+/// The source of an outgoing snapshot.
 pub trait SnapshotSource: Send + Sync {
-    /// Opens a view now and writes it to a file; its meta may be newer than what Raft knew.
+    /// Opens a view and writes it to a file. Its metadata may be newer than Raft expects.
     fn spool(&self) -> BoxFuture<'_, io::Result<(SnapshotMeta, Spool)>>;
 
     /// Retains the log after entry `from` while a snapshot is sent to `member`.
     fn hold_log(&self, member: NodeId, from: u64) -> Hold;
 }
 
-/// Where a snapshot that a leader sends goes.
+/// The destination of an incoming snapshot.
 pub trait SnapshotSink: Send + Sync {
     /// Begins a file for the snapshot with this meta, of this many bytes.
     ///
@@ -54,22 +54,22 @@ pub trait SpoolWriter: Send {
     ///
     /// # Errors
     ///
-    /// It is not a whole snapshot with the meta that was announced, or syncing failed.
+    /// The file is incomplete or does not match the announced metadata, or syncing failed.
     fn finish(self: Box<Self>) -> io::Result<Spool>;
 }
 
-/// A snapshot file; it is removed when dropped, unless it is to stay.
+/// A snapshot file. A temporary one is deleted on drop.
 #[derive(Debug)]
 pub struct Spool {
-    /// Where it is.
+    /// The file's path.
     pub path: PathBuf,
-    /// How long it is.
+    /// The file's length.
     pub bytes: u64,
     pub(super) keep: bool,
 }
 
 impl Spool {
-    /// A file that goes with this value.
+    /// A file that is deleted on drop.
     pub fn temporary(path: PathBuf, bytes: u64) -> Self {
         Spool {
             path,
@@ -78,7 +78,7 @@ impl Spool {
         }
     }
 
-    /// A file that stays.
+    /// A file that is kept on drop.
     pub fn kept(path: PathBuf, bytes: u64) -> Self {
         Spool {
             path,

@@ -12,7 +12,7 @@ const PIECE: u64 = 1 << 20;
 /// The limit on bytes under writeback.
 const IN_FLIGHT_MAX: u64 = 16 * PIECE;
 
-/// A new file that is written from its beginning to its end. Nothing is durable before a sync.
+/// A new file that is written sequentially. Nothing is durable before a sync.
 pub(super) struct WritebackFile {
     file: File,
     len: u64,

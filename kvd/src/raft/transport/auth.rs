@@ -7,13 +7,13 @@ use crate::env::Random;
 
 /// Proves knowledge of the cluster secret without revealing it.
 pub trait Auth: Send + Sync {
-    /// A value that was never used before.
+    /// A fresh nonce.
     fn nonce(&self) -> Vec<u8>;
 
     /// The proof over a handshake transcript.
     fn prove(&self, said: &[u8]) -> Vec<u8>;
 
-    /// Whether a peer's proof over the same is right.
+    /// Whether `proof` is a valid proof over `said`.
     fn verify(&self, said: &[u8], proof: &[u8]) -> bool;
 }
 
@@ -31,7 +31,8 @@ impl Auth for NoAuth {
     }
 
     fn verify(&self, _said: &[u8], proof: &[u8]) -> bool {
-        // A peer with a secret would believe that it was checked.
+        // Refuse a peer that has a secret, since it would wrongly assume that the secret was
+        // checked.
         proof.is_empty()
     }
 }

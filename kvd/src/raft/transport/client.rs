@@ -31,15 +31,14 @@ use crate::raft::codec::Malformed;
 use crate::raft::snapshot::spool::SnapshotData;
 use crate::raft::{LogId, Member, NodeId, Standing, TypeConfig, Vote};
 
-/// Links that are kept without a user before unused ones are dropped: more than a cluster has
-/// members.
+/// Unused links are dropped beyond this number, which exceeds any cluster's size.
 const SPARE_LINKS_MAX: usize = 64;
 
 /// How long a commit index update waits to piggyback on the next entries. Sent alone, it costs each
 /// member as much as an entry.
 const COMMIT_UPDATE_DELAY: Duration = Duration::from_millis(2);
 
-/// Links that several users share, by peer, address and purpose.
+/// Shared links, by peer, address and purpose.
 #[derive(Clone)]
 struct Links {
     ctx: Arc<Context>,
@@ -126,10 +125,10 @@ enum Purpose {
     Snapshot,
 }
 
-/// openraft's way to one other member.
+/// openraft's connection to one other member.
 ///
-/// Control messages share one connection of the node to that member; appends have one for each
-/// value of this type, made when first needed.
+/// Control messages share the node's one connection to that member. Each `PeerConn` lazily opens
+/// its own connection for appends.
 pub struct PeerConn {
     ctx: Arc<Context>,
     own: NodeId,
@@ -144,7 +143,7 @@ type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
 fn rpc_error(error: CallError) -> RPCError<TypeConfig> {
     match error {
-        // openraft waits before it tries these again.
+        // openraft backs off before it retries these.
         CallError::NotSent(_) | CallError::Refused(_) => Unreachable::from_string(error).into(),
         CallError::Lost(_) => NetworkError::from_string(error).into(),
     }
@@ -154,13 +153,13 @@ fn malformed(error: Malformed) -> RPCError<TypeConfig> {
     NetworkError::new(&error).into()
 }
 
-/// A peer that answers that it cannot: it starts, stops or has failed.
+/// The error for a peer that is starting, stopping or has failed.
 fn unable(text: String) -> RPCError<TypeConfig> {
     Unreachable::from_string(format!("peer: {text}")).into()
 }
 
 impl PeerConn {
-    /// One small request and its answer, within the time that openraft allows.
+    /// Sends one small request and waits for its response, within openraft's timeout.
     async fn control(
         &self,
         message: Message,
@@ -306,7 +305,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let (ctx, target) = (self.ctx.clone(), self.target);
         let addr = self.append.addr();
-        // Files are read on the runtime for connections, not on the one that calls.
+        // Read files on the I/O runtime, not on the caller's.
         let (outcome, answer) = oneshot::channel();
         let task = {
             let _io = self.ctx.io.enter();
@@ -315,7 +314,7 @@ impl RaftNetworkV2<TypeConfig> for PeerConn {
                 let _ = outcome.send(sent);
             })
         };
-        // However this future ends, the transfer does not outlive it.
+        // Abort the transfer when this future ends or is dropped.
         let _abort = AbortOnDrop(task.abort_handle());
         tokio::select! {
             biased;
@@ -425,8 +424,8 @@ where
                         read_appended(body, sent.prev.as_ref(), sent.last.as_ref())
                             .map_err(malformed)
                     });
-                    // After a failure, or entries that were not all taken, openraft begins anew
-                    // from where the peer is.
+                    // After a failure or a partial append, openraft restarts from the peer's
+                    // position.
                     self.ended = !matches!(&result, Ok(Ok(matched)) if *matched == sent.last);
                     return Some(result);
                 }
@@ -473,7 +472,7 @@ enum Event {
 
 impl<S> Drop for Pipeline<S> {
     fn drop(&mut self) {
-        // The next pipeline must not meet the rest of this one at the peer.
+        // The next stream must not overlap with this one's in-flight requests at the peer.
         if !self.in_flight.is_empty()
             && let Some(live) = &self.live
         {
@@ -482,7 +481,7 @@ impl<S> Drop for Pipeline<S> {
     }
 }
 
-/// Sends requests that only nodes understand, and waits for the answers.
+/// A client for kvd's own requests between nodes, as opposed to Raft's.
 #[derive(Clone)]
 pub struct RequestClient {
     links: Links,
@@ -496,13 +495,13 @@ impl RequestClient {
         }
     }
 
-    /// Asks the node `target` (0: any node) at `addr`. Requests to one peer share a
-    /// connection and are not kept in order.
+    /// Sends a request to the node `target` (0: any node) at `addr`. Requests to one peer share a
+    /// connection and are unordered.
     ///
     /// # Errors
     ///
-    /// [`CallError::NotSent`]: the peer has not seen the request. [`CallError::Lost`]: it may have
-    /// executed it. [`CallError::Refused`]: it was not sent either.
+    /// With [`CallError::NotSent`] or [`CallError::Refused`], the peer has not seen the request.
+    /// With [`CallError::Lost`], it may have executed it.
     pub async fn call(
         &self,
         target: NodeId,
@@ -541,7 +540,7 @@ impl RequestClient {
         shared.get(&key)?.age()
     }
 
-    /// Drops all connections; the next call makes new ones. For a node that changed its identity.
+    /// Drops all connections after this node has changed its identity. The next call reconnects.
     pub fn disconnect(&self) {
         self.links.clear();
     }

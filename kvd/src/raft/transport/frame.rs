@@ -27,13 +27,13 @@ const READ_BYTES_MIN: usize = 16 * 1024;
 /// The most memory reserved ahead of the data, whatever a length field claims.
 const READ_BYTES_MAX: usize = 256 * 1024;
 
-/// Payloads from this size on are written from where they are instead of being copied.
+/// Payloads of at least this size are written without a copy.
 const SHARED_BYTES_MIN: usize = 4 * 1024;
 
 /// Slices handed to one vectored write.
 const SLICES_MAX: usize = 64;
 
-/// The sender answers the request with this number.
+/// The frame is the response to the request with its id.
 pub(super) const FLAG_RESPONSE: u8 = 1;
 
 /// The response is a failure: a code and a text.
@@ -68,10 +68,10 @@ pub enum WireError {
     /// The frame is complete but malformed.
     #[error("{0}")]
     Malformed(#[from] Malformed),
-    /// A frame of a kind that has no place here.
+    /// A frame kind that is not allowed on this connection.
     #[error("unexpected frame of kind {0}")]
     Unexpected(u8),
-    /// Nothing came for too long, although something was due.
+    /// The peer was silent for too long while a response was due.
     #[error("no data from the peer for {0:?}")]
     Silent(Duration),
     /// The peer does not read.
@@ -83,7 +83,7 @@ pub enum WireError {
 }
 
 impl WireError {
-    /// Whether the peer sent something it must not send.
+    /// Whether the peer violated the protocol.
     pub fn is_violation(&self) -> bool {
         if let WireError::Io(error) = self {
             // Only TLS reports this, for a bad certificate or record.
@@ -100,7 +100,7 @@ impl WireError {
     }
 }
 
-/// One frame that came in whole.
+/// A complete received frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Frame {
     pub(super) kind: u8,
@@ -115,7 +115,7 @@ pub(super) struct Frame {
 pub(super) struct FrameReader<R> {
     io: R,
     buffer: BytesMut,
-    /// How much of a frame had come when [`FrameReader::advances`] was last asked.
+    /// The bytes of a partial frame at the last call of [`FrameReader::advances`].
     known: usize,
     /// Longest frame, header included.
     limit: usize,
@@ -131,12 +131,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Allows longer or shorter frames from now on.
+    /// Changes the frame size limit.
     pub(super) fn set_limit(&mut self, limit: usize) {
         self.limit = limit;
     }
 
-    /// The next frame. May be dropped and called again without losing bytes.
+    /// The next frame. Cancel-safe.
     pub(super) async fn next(&mut self) -> Result<Frame, WireError> {
         loop {
             if let Some(frame) = parse(&mut self.buffer, self.limit)? {
@@ -316,8 +316,8 @@ impl Burst {
         Ok(())
     }
 
-    /// Writes everything and becomes empty. `stall` bounds the wait for each bit of progress, not
-    /// for the whole.
+    /// Writes and clears all buffered frames. `stall` bounds each wait for progress, not the total
+    /// time.
     pub(super) async fn write(
         &mut self,
         io: &mut (impl AsyncWrite + Unpin),

@@ -76,11 +76,11 @@ pub struct Hello {
 /// The acceptor's identity, sent when it admits a connection.
 pub type Welcome = Identity;
 
-/// Why a connection was refused.
+/// The reason for refusing a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u16)]
 pub enum RefusalCode {
-    /// Not the protocol of kvd.
+    /// Not kvd's protocol.
     Magic = 1,
     /// Another version of the protocol.
     Version = 2,
@@ -92,9 +92,9 @@ pub enum RefusalCode {
     Incarnation = 5,
     /// The sender was removed from the cluster.
     Removed = 6,
-    /// The secret was not proven.
+    /// The peer did not prove that it knows the secret.
     Auth = 7,
-    /// Not now: the node starts, stops or changes.
+    /// The node is starting, stopping or changing its identity.
     NotReady = 8,
     /// Too many connections of this kind.
     Busy = 9,
@@ -189,8 +189,8 @@ pub trait Gate: Send + Sync {
         None
     }
 
-    /// Whether there is room for `bytes` of entries more. Where there is none, the connection that
-    /// brings them is closed, and its peer tries again later.
+    /// Whether there is space for `bytes` more of entries. If not, the connection is closed and the
+    /// peer retries later.
     fn has_room(&self, _bytes: usize) -> bool {
         true
     }
@@ -215,7 +215,7 @@ fn same_cluster(own: u128, other: u128) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A connection whose handshake is over.
+/// A connection after a successful handshake.
 pub(super) struct Conn {
     pub(super) hello: Hello,
     pub(super) reader: FrameReader<ReadHalf<Stream>>,
@@ -265,7 +265,7 @@ pub(super) async fn dial(
     let _nonce = blob(&mut r)?;
     let proof = blob(&mut r)?;
     r.finish("challenge")?;
-    // The acceptor's proof is over its challenge without that proof itself.
+    // The acceptor's proof covers its challenge, excluding the proof itself.
     let unproven = &challenge[..challenge.len() - proof.len() - 4];
     if !ctx
         .auth
@@ -393,7 +393,7 @@ async fn greet(
     Ok(hello)
 }
 
-/// Sends a refusal; the connection ends then.
+/// Sends a refusal, after which the connection ends.
 pub(super) async fn refuse(
     writer: &mut WriteHalf<Stream>,
     limits: &Limits,
@@ -544,7 +544,7 @@ fn blob(r: &mut Reader) -> Result<Bytes> {
     Ok(bytes)
 }
 
-/// The text, or as much of it as a handshake may carry.
+/// Truncates text to the handshake's limit.
 fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(TEXT_BYTES_MAX)]
 }

@@ -20,7 +20,7 @@ use crate::env;
 use crate::raft::NodeId;
 use crate::raft::codec::{Malformed, Reader};
 
-/// Frames are gathered into one write until they are this many bytes.
+/// Frames are coalesced into one write up to this many bytes.
 pub(super) const BURST_BYTES: usize = 256 * 1024;
 
 /// The rate limit of log lines about an unreachable peer.
@@ -105,11 +105,11 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
-    /// The answer. May be dropped and called again.
+    /// Waits for the response. Cancel-safe.
     pub(super) async fn answer(&mut self) -> Result<Frame, CallError> {
         match (&mut self.answer).await {
             Ok(answer) => answer,
-            // The task was ended with its node, or its runtime.
+            // The task was aborted with its node or runtime.
             Err(_) => Err(CallError::Lost("connection task ended".to_owned())),
         }
     }
@@ -149,7 +149,7 @@ impl Live {
             ));
         }
         let mut id = state.next;
-        // After four billion requests an old one may still wait.
+        // Ids wrap around, and an old request may still be waiting.
         while state.waiting.contains_key(&id) {
             id = id.wrapping_add(1);
         }
@@ -163,8 +163,8 @@ impl Live {
                 bytes,
             },
         );
-        // Under the lock, so that requests are written in the order of their numbers. The task
-        // may be gone; then it has marked the state as dead or does so now.
+        // Send under the lock, so that requests are written in id order. If the task is gone, it
+        // has marked the state as dead or is about to.
         if self.queue.send((id, message)).is_err() {
             state.take(id);
             return Err(CallError::NotSent("connection closed".to_owned()));
@@ -181,7 +181,7 @@ impl Live {
         lock(&self.state).dead.is_some()
     }
 
-    /// Ends the connection; whatever is on its way fails.
+    /// Closes the connection and fails all in-flight requests.
     pub(super) fn kill(&self, why: &str) {
         lock(&self.state).dead.get_or_insert_with(|| why.to_owned());
         // The task notices when it is woken: number 0 with no waiter is skipped.
@@ -228,7 +228,7 @@ impl Link {
             match &mut *slot {
                 Slot::Live(live) if !live.is_dead() => return Ok(live.clone()),
                 Slot::Connecting(callers) => {
-                    // Callers that gave up need no room.
+                    // Drop the callers that have given up.
                     callers.retain(|caller| !caller.is_closed());
                     let (caller, receiver) = oneshot::channel();
                     callers.push(caller);
@@ -303,7 +303,7 @@ impl Link {
         drop(outcome);
         if let Some((conn, state, requests)) = run {
             let (ctx, addr, kind) = (self.ctx.clone(), self.addr(), self.kind);
-            // From here on the connection lives as long as someone holds the link.
+            // From here on the connection lives only as long as the link has an owner.
             drop(self);
             let home = home(&ctx, kind).clone();
             let _home = home.enter();
@@ -333,7 +333,7 @@ fn home(ctx: &Context, kind: ConnKind) -> &Handle {
     }
 }
 
-/// Connects and shakes hands.
+/// Connects and performs the handshake.
 pub(super) async fn connect(
     ctx: &Context,
     kind: ConnKind,
@@ -351,7 +351,7 @@ pub(super) async fn handshake(
     addr: &str,
 ) -> Result<(Conn, Welcome), CallError> {
     let mut connecting = ctx.net.connect(addr);
-    // A socket wakes the thread of the runtime in which it was made.
+    // A socket wakes the runtime that created it.
     let connecting = poll_fn(|cx| {
         let _home = home(ctx, kind).enter();
         connecting.as_mut().poll(cx)
@@ -500,11 +500,11 @@ fn receive(state: &Mutex<State>, frame: Frame) -> Result<(), WireError> {
     }
 }
 
-/// The body of an answer.
+/// The body of a response.
 ///
 /// # Errors
 ///
-/// The peer says that it could not; the text says why.
+/// The peer responded with a failure, whose text is returned.
 pub(super) fn body_of(frame: Frame) -> Result<bytes::Bytes, String> {
     if frame.flags & FLAG_FAILED == 0 {
         return Ok(frame.body);
@@ -512,7 +512,7 @@ pub(super) fn body_of(frame: Frame) -> Result<bytes::Bytes, String> {
     Err(read_failure(frame.body).unwrap_or_else(|malformed| malformed.to_string()))
 }
 
-/// Encodes a failure that is not the peer's fault.
+/// Encodes the text of a failure response, truncated to 512 bytes.
 pub(super) fn put_failure(out: &mut Vec<u8>, text: &str) {
     crate::raft::codec::put_text(out, &text[..text.floor_char_boundary(512)]);
 }
@@ -545,7 +545,7 @@ fn check_silence(ctx: &Context, state: &Mutex<State>) -> Result<(), WireError> {
         };
     }
     if state.waiting.is_empty() && now.duration_since(state.used) >= ctx.limits.idle {
-        // Under the lock, so that no request slips in and is lost.
+        // Under the lock, so that a concurrent request is not lost.
         state.dead = Some("closed as idle".to_owned());
         return Err(WireError::Ended("idle"));
     }

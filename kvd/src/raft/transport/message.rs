@@ -24,13 +24,13 @@ pub(super) const APPEND: u8 = 16;
 pub(super) const VOTE: u8 = 32;
 /// A pre-vote request.
 pub(super) const PRE_VOTE: u8 = 33;
-/// Leadership is handed over.
+/// A leadership transfer.
 pub(super) const TRANSFER: u8 = 34;
-/// A request that only the node understands.
+/// A request of kvd's own, not of Raft.
 pub(super) const CALL: u8 = 48;
 /// A snapshot begins.
 pub(super) const SNAPSHOT_BEGIN: u8 = 64;
-/// A piece of a snapshot.
+/// A chunk of a snapshot.
 pub(super) const SNAPSHOT_CHUNK: u8 = 65;
 /// A snapshot ends.
 pub(super) const SNAPSHOT_END: u8 = 66;
@@ -41,7 +41,7 @@ pub(super) type Transfer = TransferLeaderRequest<TypeConfig>;
 pub(super) type Transferred = TransferLeaderResponse<TypeConfig>;
 type Result<T> = std::result::Result<T, Malformed>;
 
-/// A request on its way out. It is encoded by the connection's own task.
+/// An outgoing request. The connection's task encodes it.
 pub(super) enum Message {
     Append(Append),
     Vote(VoteRequest<TypeConfig>),
@@ -61,7 +61,7 @@ impl Message {
         }
     }
 
-    /// About how much memory it holds.
+    /// Its approximate size in memory.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Message::Append(append) => append.entries.iter().map(entry_bytes).sum::<usize>() + 64,
@@ -85,12 +85,12 @@ impl Message {
     }
 }
 
-/// About how many bytes an entry takes.
+/// The approximate size of an entry.
 pub(super) fn entry_bytes(entry: &Entry) -> usize {
     match &entry.payload {
         openraft::EntryPayload::Blank => 32,
         openraft::EntryPayload::Normal(proposal) => proposal.bytes.len() + 32,
-        // Members are few and memberships rare: an estimate does.
+        // An estimate is enough, since membership entries are small and rare.
         openraft::EntryPayload::Membership(membership) => 256 * membership.nodes().count() + 32,
     }
 }
@@ -307,7 +307,7 @@ pub(super) fn read_transferred(body: Bytes) -> Result<Transferred> {
     Ok(transferred)
 }
 
-/// The beginning of a snapshot: the leader's vote, the snapshot's meta, its length in bytes.
+/// Writes a snapshot's header: the leader's vote, the metadata and the length in bytes.
 pub(super) fn put_snapshot_begin(out: &mut Vec<u8>, vote: &Vote, meta: &SnapshotMeta, bytes: u64) {
     put_vote(out, vote);
     out.extend_from_slice(&bytes.to_le_bytes());
@@ -352,13 +352,13 @@ fn flag(r: &mut Reader, what: &'static str) -> Result<bool> {
     }
 }
 
-/// Decodes `data` as frames, and each body as every message. For fuzzing: it must never panic.
+/// Decodes `data` as frames, and each body as every message type. For fuzzing: it must never panic.
 pub fn fuzz_frames(data: &[u8]) {
     let mut buffer = BytesMut::from(data);
     while let Ok(Some(frame)) = parse(&mut buffer, 1 << 20) {
         fuzz_body(&frame.body);
     }
-    // Checksums keep random bytes out: bodies are tried without them too.
+    // Random bytes rarely pass the checksum, so also try them directly as a body.
     fuzz_body(&Bytes::copy_from_slice(data));
     if data.len() >= HEAD_BYTES {
         fuzz_body(&Bytes::copy_from_slice(&data[HEAD_BYTES..]));

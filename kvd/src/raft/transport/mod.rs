@@ -8,14 +8,14 @@
 //! ```
 //!
 //! A connection begins with a handshake (`handshake`): both sides identify and authenticate, and
-//! the [`Gate`] of each decides. Then frames (`frame`) carry messages (`message`). As long as a
-//! side owes an answer, or is getting a long frame, it sends a frame at least every
-//! [`Limits::keepalive`]; a waiting side that hears nothing for [`Limits::silence`] drops the
-//! connection. This tolerates a slow disk or network, and still detects a dead peer.
+//! each side's [`Gate`] accepts or refuses. Then frames (`frame`) carry messages (`message`). While
+//! a side owes a response or is receiving a long frame, it sends a frame at least every
+//! [`Limits::keepalive`]. A waiting side that receives nothing for [`Limits::silence`] drops the
+//! connection. This tolerates a slow disk or network and still detects a dead peer.
 //!
 //! The dialing side is [`Peers`], which openraft drives, and [`RequestClient`]; the accepting side
-//! is [`serve`]. Connections are made, and snapshots sent and received, on the runtime given as
-//! `io`; everything else runs where it is awaited: on Raft's, but for requests of this node.
+//! is [`serve`]. Connecting and snapshot transfers run on the `io` runtime. Everything else runs
+//! where it is awaited, which is Raft's runtime except for this node's own requests.
 
 mod auth;
 mod client;
@@ -58,7 +58,7 @@ pub const PROTOCOL_VERSION: u16 = 2;
 pub enum ConnKind {
     /// Log entries, pipelined.
     Append = 1,
-    /// Heartbeats, votes, transfers of leadership: small and urgent.
+    /// Small, urgent messages: heartbeats, votes and leadership transfers.
     Control = 2,
     /// Requests defined by the node.
     Request = 3,
@@ -81,8 +81,8 @@ impl ConnKind {
 /// The limits of the transport. Every queue, wait and buffer has one.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// Longest frame of append and request connections, in bytes: the largest entry and its
-    /// neighbours have to fit. Both sides of a cluster need the same.
+    /// Longest frame on append and request connections, in bytes. It must fit the largest entry and
+    /// the others in its message, and be the same on all members.
     pub frame_bytes_max: usize,
     /// How long connecting may take.
     pub connect: Duration,
@@ -90,8 +90,8 @@ pub struct Limits {
     pub handshake: Duration,
     /// The keepalive interval while a response is pending.
     pub keepalive: Duration,
-    /// After this long without a byte from a peer that owes an answer, the connection is dropped;
-    /// the same for a peer that takes no bytes. Several times `keepalive`.
+    /// The connection is dropped if a peer that owes a response sends nothing for this long, or if
+    /// a peer reads nothing for this long. Several times `keepalive`.
     pub silence: Duration,
     /// The dialing side closes a connection that was not used for this long.
     pub idle: Duration,
@@ -102,18 +102,18 @@ pub struct Limits {
     pub appends_in_flight_max: usize,
     /// Bytes of the appends in flight to one peer; a single larger append is allowed.
     pub append_bytes_in_flight_max: usize,
-    /// Requests in flight over one connection; further ones are refused unsent (by the dialing
-    /// side) or not read yet (by the accepting side).
+    /// The maximum requests in flight per connection. Beyond it, the dialing side refuses requests
+    /// unsent and the accepting side stops reading.
     pub requests_in_flight_max: usize,
     /// Bytes of the requests in flight over one connection; a single larger one is allowed.
     pub request_bytes_in_flight_max: usize,
-    /// Connections that are accepted at a time; further ones wait in the backlog.
+    /// The maximum accepted connections. Further ones wait in the backlog.
     pub connections_max: usize,
-    /// Snapshots that are received at a time; further ones are refused.
+    /// The maximum concurrent incoming snapshots. Further ones are refused.
     pub snapshots_in_max: usize,
     /// Longest snapshot that is accepted, in bytes.
     pub snapshot_bytes_max: u64,
-    /// Bytes of a snapshot sent in a second, to each peer; 0 means no limit.
+    /// The snapshot send rate per peer; 0 means no limit.
     pub snapshot_bytes_per_second: u64,
 }
 
@@ -141,17 +141,17 @@ impl Default for Limits {
     }
 }
 
-/// Longest frame before the handshake is over, in bytes: a stranger gets no more memory than this.
+/// Longest frame during the handshake, in bytes. It bounds the memory of an unauthenticated peer.
 pub const HANDSHAKE_FRAME_BYTES_MAX: usize = 4 * 1024;
 
-/// Longest frame of a control connection, in bytes: nothing there is large.
+/// Longest frame on a control connection, in bytes. Control messages are small.
 pub const CONTROL_FRAME_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes of one piece of a snapshot.
+/// The size of one snapshot chunk.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 256 * 1024;
 
-/// Longest frame of a snapshot connection, in bytes: a piece, or a membership of 65,535 members
-/// of moderate names at the beginning.
+/// Longest frame on a snapshot connection, in bytes. It fits a chunk, or a header with 65,535
+/// members that have names of moderate length.
 pub const SNAPSHOT_FRAME_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// The dependencies of both sides of the transport.
@@ -165,12 +165,12 @@ pub struct Context {
     pub auth: Arc<dyn Auth>,
     /// The limits.
     pub limits: Limits,
-    /// The runtime on which connections are made, and snapshots sent and received. Never Raft's
-    /// own, except in a simulation.
+    /// The runtime for connecting and for snapshot transfers. Never Raft's own, except in a
+    /// simulation.
     pub io: Handle,
-    /// The runtime of Raft, on which its messages and requests are read and written: each of them
-    /// would otherwise wake a thread of the other runtime on its way in, and again on its way out.
+    /// Raft's runtime. Its messages and requests are read and written there, which saves two
+    /// cross-runtime wakeups per message.
     pub raft: Handle,
-    /// Where a received snapshot is verified and made durable, which may take long.
+    /// Workers for the slow job of verifying and syncing a received snapshot.
     pub workers: Arc<dyn Workers>,
 }

@@ -37,7 +37,7 @@ use crate::raft::{NodeId, TypeConfig, Vote};
 /// The rate limit of log lines about refused or invalid connections.
 const COMPLAINTS_PER_SECOND: u32 = 10;
 
-/// Raft cannot take a message.
+/// Raft cannot accept a message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct PortError(pub String);
@@ -50,20 +50,20 @@ impl PortError {
 
 /// The transport's interface to this node's Raft.
 pub trait RaftPort: Send + Sync {
-    /// Takes appends one after another and answers each, in order, when it is durable; the answers
-    /// end after the first that is not a success.
+    /// Handles a stream of appends and responds to each, in order, once it is durable. The
+    /// responses end after the first failure.
     fn stream_append(
         &self,
         requests: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
     ) -> BoxStream<'static, Result<StreamAppendResult<TypeConfig>, PortError>>;
 
-    /// Takes a single append: a heartbeat.
+    /// Handles a single append, which is a heartbeat.
     fn append(
         &self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> BoxFuture<'static, Result<AppendEntriesResponse<TypeConfig>, PortError>>;
 
-    /// Votes.
+    /// Handles a vote request.
     fn vote(
         &self,
         request: VoteRequest<TypeConfig>,
@@ -75,13 +75,13 @@ pub trait RaftPort: Send + Sync {
         request: VoteRequest<TypeConfig>,
     ) -> BoxFuture<'static, Result<VoteResponse<TypeConfig>, PortError>>;
 
-    /// Leadership is handed over, to this node or another.
+    /// Handles a leadership transfer, to this node or another.
     fn transfer_leader(
         &self,
         request: TransferLeaderRequest<TypeConfig>,
     ) -> BoxFuture<'static, Result<TransferLeaderResponse<TypeConfig>, PortError>>;
 
-    /// Installs a snapshot that has come in whole; returns this node's vote.
+    /// Installs a fully received snapshot and returns this node's vote.
     fn install(
         &self,
         vote: Vote,
@@ -153,14 +153,14 @@ where
     }
 }
 
-/// Where the transport finds this node's Raft, which may be absent or replaced while it runs.
+/// The transport's reference to this node's Raft, which may be absent or replaced at run time.
 #[derive(Clone, Default)]
 pub struct RaftSlot(Arc<Slot>);
 
 #[derive(Default)]
 struct Slot {
     port: RwLock<Option<Arc<dyn RaftPort>>>,
-    /// The term whose leader was heard last, and when.
+    /// The term of the leader that was last heard, and when.
     heard: Mutex<Option<(u64, Instant)>>,
 }
 
@@ -181,7 +181,7 @@ impl RaftSlot {
         *self.0.heard.lock().expect("no panic while held") = Some(heard);
     }
 
-    /// When the leader of `term` was heard last, by a heartbeat or an entry.
+    /// When the last heartbeat or entry arrived from the leader of `term`.
     pub fn heard(&self, term: u64) -> Option<Instant> {
         let heard = *self.0.heard.lock().expect("no panic while held");
         heard.filter(|(of, _)| *of == term).map(|(_, at)| at)
@@ -205,8 +205,8 @@ pub struct PeerIdentity {
 
 /// Handles requests other than Raft's messages.
 pub trait RequestHandler: Send + Sync {
-    /// Answers one request; requests of a connection run at the same time. Dropped unfinished when
-    /// the connection ends. Must not block the thread.
+    /// Handles one request. A connection's requests run concurrently, and are cancelled when it
+    /// closes. Must not block the thread.
     fn handle(&self, from: PeerIdentity, request: Bytes) -> BoxFuture<'static, Bytes>;
 }
 
@@ -217,7 +217,7 @@ pub struct Service {
     requests: Arc<dyn RequestHandler>,
     sink: Arc<dyn SnapshotSink>,
     snapshots: Semaphore,
-    /// Connections end when it changes.
+    /// Changing this closes all connections.
     generation: watch::Sender<u64>,
     complaints: Throttle,
 }
@@ -241,12 +241,12 @@ impl Service {
         })
     }
 
-    /// Ends all connections that peers have made. They may come back and meet the gate anew.
+    /// Closes all incoming connections. Peers that reconnect must pass the gate again.
     pub fn disconnect(&self) {
         self.generation.send_modify(|generation| *generation += 1);
     }
 
-    /// How many connections of peers there are.
+    /// The number of incoming connections.
     pub fn connections(&self) -> usize {
         self.generation.receiver_count()
     }
@@ -359,7 +359,7 @@ async fn connection(
             tracing::debug!(peer, %error, "peer's connection ended");
         }
         _ => {
-            // Each connection has a port of its own.
+            // Ignore the port, which differs for each connection.
             let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
             if let Some(held_back) = service.complaints.pass(format!("{host} {error}")) {
                 tracing::warn!(peer, held_back, %error, "peer's connection closed");
@@ -368,7 +368,7 @@ async fn connection(
     }
 }
 
-/// Serves a connection on Raft's runtime; ends with this future.
+/// Serves a connection on Raft's runtime until this future is dropped.
 async fn on_raft(
     raft: &Handle,
     serve: impl Future<Output = Result<(), WireError>> + Send + 'static,
@@ -422,7 +422,7 @@ impl Answers {
     }
 }
 
-/// A connection is about the group that its handshake named.
+/// Checks that a frame is for the Raft group named in the handshake.
 fn of_group(frame: Frame, group: u32) -> Result<Frame, WireError> {
     if frame.group != group {
         return Err(Malformed("frame: of another group").into());
@@ -444,10 +444,9 @@ async fn serve_appends(service: &Service, conn: Conn) -> Result<(), WireError> {
         group: hello.group,
         frame_max: limits.frame_bytes_max,
     };
-    // One stream of Raft's at a time; after an answer that is no success it is over, and the
-    // peer begins another one.
+    // One append stream at a time. It ends at the first failure, and the peer then starts another.
     let mut stream: Option<AppendStream> = None;
-    // Requests that are owed an answer, and how many bytes each came with.
+    // The id and size of each request that awaits a response.
     let mut owed: VecDeque<(u32, usize)> = VecDeque::new();
     let mut owed_bytes = 0;
     let mut keepalive = interval(limits.keepalive);
@@ -462,7 +461,7 @@ async fn serve_appends(service: &Service, conn: Conn) -> Result<(), WireError> {
                 if stream.is_some() && !owed.is_empty() =>
             {
                 let mut answer = answer;
-                // All answers that are ready go out with one write.
+                // Send all ready responses in one write.
                 while let Some((id, bytes)) = owed.pop_front() {
                     owed_bytes -= bytes;
                     let goes_on = match &answer {
@@ -661,7 +660,7 @@ fn put_answer(out: &mut Answers, kind: u8, id: u32, answer: Answer) -> Result<()
         Answer::Failed(text) => return out.fail(kind, id, text),
     };
     match put {
-        // The asker must not wait for ever for an answer that is too large to send.
+        // Fail the request if its response is too large, so that the caller does not wait forever.
         Err(error @ WireError::TooLong { .. }) => out.fail(kind, id, &error.to_string()),
         put => put,
     }

@@ -1,4 +1,4 @@
-//! Two endpoints in one process, over loopback TCP and over a network in memory.
+//! Transport tests with two endpoints in one process, over loopback TCP and an in-memory network.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -34,7 +34,7 @@ const CLIENT: NodeId = 7;
 const SERVER: NodeId = 9;
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Connections within the process, with the same faults as a socket: an end that goes is seen.
+/// In-process connections that fail like sockets: each end notices when the other closes.
 #[derive(Default)]
 struct MemoryNet {
     listeners: Mutex<HashMap<String, mpsc::UnboundedSender<Stream>>>,
@@ -125,9 +125,9 @@ fn context(net: &Arc<dyn Net>, who: Identity) -> Context {
 #[derive(Default)]
 struct FakeRaft {
     appended: Mutex<Vec<u64>>,
-    /// What each append says is committed.
+    /// The commit index of each append.
     committed: Mutex<Vec<Option<u64>>>,
-    /// Appends of entries from this index on conflict; 0: none does.
+    /// Appends conflict from this index on; 0 disables conflicts.
     conflict_from: AtomicUsize,
     /// Appends are not answered.
     mute: AtomicBool,
@@ -222,7 +222,7 @@ impl RaftPort for FakePort {
     }
 }
 
-/// Echoes; `hang` is not answered before it is told to.
+/// Echoes requests. The response to `hang` waits until it is released.
 #[derive(Default)]
 struct Echo {
     calls: AtomicUsize,
@@ -288,7 +288,7 @@ impl SpoolWriter for Writer {
     }
 
     fn finish(self: Box<Self>) -> io::Result<Spool> {
-        // Nobody sends: this is the time that a large file takes.
+        // Nothing is ever sent: the timeout simulates verifying a large file.
         let (_held, never) = std::sync::mpsc::channel::<()>();
         let _ = never.recv_timeout(self.slow);
         std::fs::write(&self.path, &self.bytes)?;
@@ -317,7 +317,7 @@ impl World {
         Self::build(net, change, Duration::ZERO).await
     }
 
-    /// One whose snapshots take this long to verify.
+    /// A world whose snapshots take this long to verify.
     async fn slow(net: Arc<dyn Net>, slow: Duration) -> Self {
         Self::build(net, |_| {}, slow).await
     }
@@ -450,7 +450,7 @@ async fn pipelined_appends_keep_their_order_and_match_their_answers() {
         let world = World::new(net).await;
         let mut peer = world.peer().await;
         let (count, each) = (500, 3);
-        // Small ones, and some that are written from where they are.
+        // Mostly small entries, and some large enough to be written without a copy.
         let bytes = |i: u64| if i.is_multiple_of(50) { 300_000 } else { 20 };
         let requests: Vec<_> = (0..count)
             .map(|i| append(i * each, each, bytes(i)))
@@ -523,7 +523,7 @@ async fn a_commit_update_is_sent_alone_when_no_entries_follow() {
             "{answers:?}"
         );
         assert_eq!(world.fake.committed.lock().unwrap()[1..], [Some(0)]);
-        // At the end of a stream nothing is kept back.
+        // The end of a stream flushes a pending commit update.
         let requests = stream::iter([append(1, 1, 8), news(1)]);
         let answers = peer.stream_append(requests, option()).await.unwrap();
         let answers: Vec<_> = timeout(PATIENCE, answers.collect()).await.unwrap();
@@ -600,7 +600,7 @@ async fn connection_lost_in_mid_pipeline_ends_the_stream_with_an_error() {
         world.fake.mute.store(true, Ordering::Relaxed);
         let requests = stream::iter((0..10).map(|i| append(i, 1, 8))).chain(stream::pending());
         let mut answers = peer.stream_append(requests, option()).await.unwrap();
-        // A mute Raft is waited for, longer than a silent peer would be.
+        // Keepalives let an unresponsive Raft outlast the silence timeout.
         assert!(timeout(limits().silence * 2, answers.next()).await.is_err());
         world.service.disconnect();
         let answer = timeout(PATIENCE, answers.next()).await.unwrap();
@@ -626,7 +626,7 @@ async fn appends_fail_without_raft_and_reach_its_replacement() {
     assert!(ask(0).await.unwrap().is_ok());
     world.raft.set(None);
     world.service.disconnect();
-    // The first may still meet the connection that is being closed.
+    // The first attempt may still use the closing connection.
     while !matches!(ask(1).await, Err(RPCError::Unreachable(_))) {}
     let other = FakePort::default();
     world.raft.set(Some(Arc::new(other.clone())));
@@ -659,7 +659,7 @@ async fn idle_connection_is_closed_and_reopened() {
 
 #[tokio::test]
 async fn silent_connection_is_replaced_despite_short_call_timeouts() {
-    // A listener that shakes hands and then says nothing, as behind a partition.
+    // A listener that completes the handshake and then stays silent, as in a partition.
     let net: Arc<dyn Net> = Arc::new(MemoryNet::default());
     let mut listener = net.bind("").await.unwrap();
     let addr = listener.local_addr();
@@ -720,7 +720,7 @@ async fn requests_share_a_connection_and_do_not_wait_for_each_other() {
     }
 }
 
-/// Passes connections on to `to`, 64 KiB each 40 ms in either direction.
+/// Proxies connections to `to` at 64 KiB per 40 ms in each direction.
 async fn slow_wire(net: Arc<dyn Net>, to: String) -> String {
     async fn pass(
         mut from: impl tokio::io::AsyncRead + Unpin,
@@ -758,7 +758,7 @@ async fn slow_wire(net: Arc<dyn Net>, to: String) -> String {
     addr
 }
 
-/// Each of these frames is longer on its way than a peer may be silent.
+/// Each of these frames takes longer to arrive than the silence timeout.
 #[tokio::test]
 async fn long_frames_arrive_over_a_slow_network() {
     for net in nets() {
@@ -858,10 +858,10 @@ async fn wrong_cluster_target_and_secret_are_refused() {
     }
 }
 
-/// What the acceptor answers to raw bytes, until it closes.
+/// Sends raw bytes and returns the acceptor's output until it closes.
 async fn answer_to(world: &World, bytes: &[u8]) -> Vec<u8> {
     let mut stream = world.net.connect(&world.addr).await.unwrap();
-    // It may hang up while more is being sent.
+    // The acceptor may close before everything is sent.
     let _ = stream.write_all(bytes).await;
     let _ = stream.shutdown().await;
     let mut answer = Vec::new();
@@ -874,7 +874,8 @@ async fn answer_to(world: &World, bytes: &[u8]) -> Vec<u8> {
 fn hello_frame(change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut body = b"KVDRAFT\0\x02\0\x03".to_vec();
     body.extend_from_slice(&[0; 12]);
-    // Cluster and node; no starts; feature level; no name, address and nonce.
+    // Cluster and node ids, no incarnations, the feature level, and an empty name, address and
+    // nonce.
     body.extend_from_slice(&[1; 24]);
     body.extend_from_slice(&[0; 10]);
     body.extend_from_slice(&[1; 4]);
@@ -899,7 +900,7 @@ async fn handshake_refuses_bad_magic_version_and_long_frames() {
         assert_eq!(code(&answer), Some((refused, RefusalCode::Magic as u8)));
         let answer = answer_to(&world, &hello_frame(|body| body[8] = 1)).await;
         assert_eq!(code(&answer), Some((refused, RefusalCode::Version as u8)));
-        // A challenge: this one was right.
+        // A valid hello gets a challenge.
         let answer = answer_to(&world, &hello_frame(|_| {})).await;
         assert_eq!(answer.get(8), Some(&2));
         let long = hello_frame(|body| body.resize(HANDSHAKE_FRAME_BYTES_MAX, 0));
@@ -909,10 +910,10 @@ async fn handshake_refuses_bad_magic_version_and_long_frames() {
     }
 }
 
-/// What both sides of one connection said: the dialer first.
+/// The bytes sent by the dialer and by the acceptor of one connection.
 type Said = (Vec<u8>, Vec<u8>);
 
-/// Passes one connection on to `to`, and notes what is said on it.
+/// Proxies one connection to `to` and records its traffic.
 async fn overhear(net: Arc<dyn Net>, to: String, said: oneshot::Sender<Said>) -> String {
     let mut listener = net.bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr();
@@ -963,7 +964,7 @@ async fn a_replayed_handshake_is_refused_on_both_sides() {
         drop(client);
         let (dialer_said, acceptor_said) = timeout(PATIENCE, heard).await.unwrap().unwrap();
 
-        // The dialer's part, request and all.
+        // Replay the dialer's side, including its request.
         let answer = answer_to(&world, &dialer_said).await;
         let mut frames = bytes::BytesMut::from(&answer[..]);
         let next = |frames: &mut bytes::BytesMut| parse(frames, 1 << 20).unwrap();
@@ -976,13 +977,13 @@ async fn a_replayed_handshake_is_refused_on_both_sides() {
         assert!(next(&mut frames).is_none());
         assert_eq!(world.echo.calls.load(Ordering::SeqCst), calls);
 
-        // The acceptor's part.
+        // Replay the acceptor's side.
         let mut listener = net.bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr();
         let replaying = async {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.write_all(&acceptor_said).await.unwrap();
-            // Whatever the dialer still says goes nowhere.
+            // Discard the dialer's remaining output.
             let _ = stream.read_to_end(&mut Vec::new()).await;
         };
         let client = dialer();
@@ -1185,7 +1186,7 @@ async fn corrupt_snapshot_chunk_is_refused_and_nothing_is_installed() {
             out.put(&chunk)
         })
         .unwrap();
-    // A digest of other bytes: what came is not what the sender read.
+    // A digest that does not match the received bytes.
     burst
         .frame(message::SNAPSHOT_END, 0, 0, 0, 1 << 20, |out| {
             out.own().extend_from_slice(&[0; 32])

@@ -1,11 +1,11 @@
-//! Snapshots on the wire: one connection for each, from file to file.
+//! Snapshot transfer: one connection per snapshot, from file to file.
 //!
 //! ```text
 //! BEGIN vote bytes meta -> CHUNK .. CHUNK -> END sha256 ->
 //!                                                       <- END vote     (or a failure)
 //! ```
 //!
-//! The meta is the file's own; it may be newer than what Raft knew when it decided to send.
+//! The metadata comes from the file, and may be newer than what Raft knew when it decided to send.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -127,7 +127,7 @@ async fn send_spool(
             }
         }
     };
-    // An answer may come before all is sent: the peer refuses early then.
+    // The peer may refuse before everything is sent.
     let (mut write, mut read) = (pin!(write), pin!(read));
     let mut written = false;
     let frame = loop {
@@ -173,7 +173,7 @@ impl<E: Into<WireError>> From<E> for Failure {
     }
 }
 
-/// Receives a snapshot, has it installed, and answers.
+/// Receives and installs a snapshot, and responds.
 pub(super) async fn receive(
     ctx: &Context,
     conn: Conn,

@@ -3,7 +3,7 @@ use proptest::prelude::*;
 use super::super::number::format_double;
 use super::*;
 
-/// The only reply of a stream, whatever the pieces.
+/// The only reply in a stream, which must be the same for any fragmentation.
 fn one(stream: &[u8]) -> Reply {
     let (mut found, error) = replies(stream, stream.len());
     assert_eq!(error, None);
@@ -21,7 +21,7 @@ fn error_of(stream: &[u8]) -> DecodeError {
     error.unwrap_or_else(|| panic!("{} is a reply", stream.escape_ascii()))
 }
 
-/// What becomes of a reply when it is written and read again.
+/// The expected result of encoding and decoding a reply.
 fn as_read(reply: &Reply, protocol: Protocol) -> Reply {
     let all = |items: &[Reply]| items.iter().map(|item| as_read(item, protocol)).collect();
     let resp2 = protocol == Protocol::Resp2;
@@ -84,7 +84,7 @@ fn any_reply() -> impl Strategy<Value = Reply> {
     })
 }
 
-/// Bytes that look like replies more often than chance would have it.
+/// Random bytes that are biased towards valid replies.
 fn near_replies() -> impl Strategy<Value = Vec<u8>> {
     let part = prop_oneof![
         "[-+:$*_,#(=%~>!|][-+]?[0-9a-z.]{0,3}\r\n".prop_map(String::into_bytes),
@@ -242,7 +242,7 @@ fn nesting_has_a_limit() {
     let nested = |depth: usize| [&b"*1\r\n".repeat(depth)[..], b":1\r\n"].concat();
     one(&nested(DEPTH_MAX));
     assert_eq!(error_of(&nested(DEPTH_MAX + 1)), DecodeError::TooDeep);
-    // The limit is one of depth, not of how many have been opened.
+    // The limit is on depth, not on the number of aggregates.
     let siblings = [&b"*1000\r\n"[..], &b"*1\r\n*0\r\n".repeat(1000)].concat();
     one(&siblings);
 }
@@ -298,7 +298,7 @@ fn the_buffer_is_released_after_a_long_bulk() {
     assert_eq!(decoder.buffer.capacity(), 0);
 }
 
-/// Feeds `piece` and says how many bytes that had come before were moved to make room for it.
+/// Feeds `piece` and returns how many buffered bytes were copied to make room.
 fn moved_by(decoder: &mut ReplyDecoder, piece: &[u8]) -> usize {
     let (before, len) = (decoder.buffer.as_ptr(), decoder.buffer.len());
     decoder.feed(piece);
@@ -329,7 +329,7 @@ fn a_backlog_of_replies_needs_linear_copying() {
     let backlog = b"$10\r\n0123456789\r\n".repeat(100_000);
     let mut decoder = ReplyDecoder::new();
     decoder.feed(&backlog);
-    // The replies are kept, so that the allocation is shared whenever room is made.
+    // Keep the replies, so that the allocation is shared whenever the buffer grows.
     let mut kept = Vec::new();
     let mut moved = 0;
     for piece in backlog.chunks(17) {

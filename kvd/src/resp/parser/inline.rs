@@ -6,7 +6,7 @@ use super::{ProtocolError, Span};
 /// `\r`, `\t`, `\a`, `\b` and `\xHH`, single quotes only `\'`; a closing quote ends its word and
 /// must be followed by a blank; a zero byte ends the line.
 ///
-/// Appends the words to `text` and their places in it to `spans`.
+/// Appends the words to `text` and their offsets to `spans`.
 pub(super) fn split_inline(
     line: &[u8],
     text: &mut Vec<u8>,
@@ -30,7 +30,7 @@ pub(super) fn split_inline(
     }
 }
 
-/// Resolves the word at `at` and says where it ends, unless its quotes do not close.
+/// Unescapes the word at `at` and returns its end, or `None` if a quote is unclosed.
 fn word(line: &[u8], mut at: usize, text: &mut Vec<u8>) -> Option<usize> {
     while let Some(&byte) = line.get(at) {
         match byte {
@@ -47,7 +47,7 @@ fn word(line: &[u8], mut at: usize, text: &mut Vec<u8>) -> Option<usize> {
     Some(at)
 }
 
-/// Resolves what stands between quotes, and says where the closing one has been passed.
+/// Unescapes a quoted string and returns the offset after the closing quote.
 fn quoted(line: &[u8], mut at: usize, quote: u8, text: &mut Vec<u8>) -> Option<usize> {
     loop {
         match &line[at..] {

@@ -233,8 +233,8 @@ fn declared_lengths_allocate_nothing() {
 
 #[test]
 fn a_fragmented_request_is_scanned_once() {
-    // Each piece would cost as much as all before it if the parser began again; with a hundred
-    // thousand arguments that would be billions of steps.
+    // A parser that restarted for each fragment would be quadratic: billions of steps for a hundred
+    // thousand arguments.
     let mut stream = b"*100000\r\n".to_vec();
     for _ in 0..100_000 {
         stream.extend_from_slice(b"$1\r\nx\r\n");
@@ -309,7 +309,7 @@ fn mutated_requests_never_break_the_parser() {
         b"\x03*1\r\n$16385\r\n",
         b"\x02*11\r\n$1\r\na\r\n$1\r\nb\r\n",
     ];
-    // A multiplicative generator: the run is the same each time.
+    // A deterministic multiplicative generator.
     let mut state = 0x9e37_79b9_7f4a_7c15u64;
     let mut random = |below: usize| {
         state = state

@@ -75,7 +75,7 @@ pub fn fuzz_structs(data: &[u8]) {
     check(body, data);
 }
 
-/// The first line is a pattern. Replacing each match in the rest by itself changes nothing.
+/// The first line is a pattern. Replacing each match in the rest with itself must change nothing.
 pub fn fuzz_patterns(data: &[u8]) {
     let body = "pcall(string.find, ARGV[3], ARGV[2])
         pcall(string.gsub, ARGV[3], ARGV[2], ARGV[2])

@@ -145,7 +145,7 @@ impl<S: Service> Connection<S> {
         }
     }
 
-    /// Whether the client has given the password, or need not.
+    /// Whether the client has authenticated, or needs no authentication.
     pub(crate) fn is_authenticated(&self) -> bool {
         self.login.authenticated
             || match &self.login.user {

@@ -502,7 +502,7 @@ fn run_reads(
     Ok(seen)
 }
 
-/// The indices of the last changes of keys, as WATCH remembers them, and whether any of them is due.
+/// The versions of keys as WATCH records them, and whether any of the keys has expired.
 pub(super) fn modified(
     reading: &Reading,
     db: Db,

@@ -10,7 +10,7 @@ pub(super) struct Usage {
     pub(super) system_seconds: f64,
 }
 
-/// Units of `/proc/self/stat` in a second, on every Linux.
+/// The unit of CPU times in `/proc/self/stat`, the same on every Linux.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 impl Usage {
@@ -51,7 +51,7 @@ impl Usage {
     }
 }
 
-/// A size as Redis shows it to people: `1.50M`.
+/// A size in Redis's human-readable format: `1.50M`.
 pub(super) fn human(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
     let (mut value, mut unit) = (bytes as f64, 0);

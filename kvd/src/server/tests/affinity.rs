@@ -6,7 +6,7 @@ use tokio::runtime::Runtime;
 use super::*;
 use crate::env::Tcp;
 
-/// A server, and the runtime that stands for Raft's.
+/// A server, and a runtime that stands in for Raft's.
 struct Sides {
     world: World,
     raft: Option<Runtime>,
@@ -37,7 +37,7 @@ impl Sides {
         Client(client.unwrap())
     }
 
-    /// Whether each group since this was asked last was proposed where Raft runs.
+    /// Whether each batch since the last call was proposed on Raft's runtime.
     fn beside_raft(&self) -> Vec<bool> {
         let raft = self.raft.as_ref().map(|raft| raft.handle().id());
         let proposed = std::mem::take(&mut self.world.fake.state().proposed_on);
@@ -78,7 +78,7 @@ async fn a_sole_client_with_short_writes_moves_to_the_raft_thread() {
     let at_home = beside.iter().take_while(|beside| !**beside).count();
     assert!((30..40).contains(&at_home), "{at_home}");
     assert!(beside[at_home..].iter().all(|beside| *beside));
-    // Whatever is sent, it is answered in order.
+    // Replies stay in order for any kind of request.
     let set = request(&["SET", "a", "7"]);
     let get = request(&["GET", "a"]);
     let keys = request(&["KEYS", "*"]);
@@ -95,7 +95,7 @@ async fn a_sole_client_with_short_writes_moves_to_the_raft_thread() {
         client.sets(50).await;
         assert_eq!(sides.beside_raft().last(), Some(&true));
     }
-    // What comes in pieces, too.
+    // This includes fragmented requests.
     let (first, second) = set.split_at(9);
     client.says(first, "").await;
     tokio::task::yield_now().await;
@@ -131,7 +131,7 @@ async fn concurrent_clients_stay_on_their_io_threads() {
         other.sets(1).await;
     }
     assert!(!sides.beside_raft().contains(&true));
-    // One that was alone takes one more with it.
+    // A moved client returns to its own thread one write after another client appears.
     one.sets(50).await;
     other.sets(1).await;
     sides.beside_raft();

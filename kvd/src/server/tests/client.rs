@@ -98,7 +98,7 @@ async fn client_kill_matches_its_filters() {
         .await;
     first.says("CLIENT KILL TYPE normal\r\n", ":1\r\n").await;
     assert_eq!(third.rest().await, "");
-    // Itself only when it says so, and with the answer.
+    // A client kills itself only with SKIPME no, and still gets the reply.
     first.says("CLIENT KILL ID 1\r\n", ":0\r\n").await;
     first.send("CLIENT KILL ID 1 SKIPME no\r\nPING\r\n").await;
     assert_eq!(first.rest().await, ":1\r\n");

@@ -21,7 +21,8 @@ async fn only_cluster_aware_clients_get_moved_redirects() {
             &format!("+OK\r\n{moved}{moved}"),
         )
         .await;
-    // By the slot that the client itself takes it for, or it would not learn from the answer.
+    // The redirect names the slot that the client computes, or the client could not update its slot
+    // map.
     let once = format!("ONCE {:032} 1 INCR a\r\n", 0);
     let moved_once = "-MOVED 15376 other:7000\r\n";
     aware.says(&once, moved_once).await;
@@ -83,7 +84,7 @@ async fn cluster_info_and_myid_work_without_a_leader() {
     let info = client.text("CLUSTER INFO\r\n").await;
     assert!(info.contains("cluster_state:fail\r\n"), "{info}");
     assert_eq!(client.text("CLUSTER MYID\r\n").await.len(), 40);
-    // Where the slots are is not known before there is a leader.
+    // CLUSTER SLOTS waits for a leader.
     client.send("CLUSTER SLOTS\r\n").await;
     tokio::task::yield_now().await;
     world.fake.state().leaderless = false;
@@ -190,7 +191,7 @@ async fn membership_and_shutdown_reach_the_node() {
     while !world.fake.state().stopped {
         tokio::task::yield_now().await;
     }
-    // The connection goes with the server.
+    // The connection closes with the server.
     drop(world);
     assert_eq!(client.rest().await, "");
 }

@@ -56,7 +56,7 @@ async fn config_set_checks_all_names_before_any_value() {
     }
 }
 
-/// A setting that the engine refuses keeps the others of its command from changing.
+/// If the engine refuses an option, the other settings in that command do not change.
 #[tokio::test]
 async fn config_set_passes_backend_options_to_the_engine() {
     let world = World::new();

@@ -73,12 +73,12 @@ async fn each_key_that_a_read_looks_up_is_a_hit_or_a_miss() {
         let reads = "GET a\r\nGET b\r\nEXISTS a b\r\nTTL b\r\nSTRLEN a\r\n";
         let answers = "$1\r\n1\r\n$-1\r\n:1\r\n:-2\r\n:1\r\n";
         assert_eq!(counts(reads, answers).await, (3, 3));
-        // The look at what WATCH remembers is none of the client's.
+        // WATCH's own lookups do not count.
         let watched = "WATCH a\r\nMULTI\r\nGET a\r\nEXEC\r\n";
         let answers = "+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n$1\r\n1\r\n";
         assert_eq!(counts(watched, answers).await, (1, 0));
         assert_eq!(counts("KEYS a*\r\n", "*1\r\n$1\r\na\r\n").await, (0, 0));
-        // Found due, and looked up again after a tick.
+        // An expired key is looked up again after a tick.
         world.fake.state().clock_ms = 100;
         assert_eq!(counts("GET brief\r\n", "$-1\r\n").await, (0, 1));
     }

@@ -15,7 +15,7 @@ use crate::storage::{Mark, MemoryEngine, Store};
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
-/// A node that is alone, unless a test says otherwise.
+/// A fake node, which is a single-node cluster unless a test changes that.
 #[derive(Clone)]
 pub(super) struct Fake(pub(super) Arc<Inner>);
 
@@ -24,7 +24,7 @@ pub(super) struct Inner {
     pub(super) snapshots: SnapshotDir,
     pub(super) folder: tempfile::TempDir,
     pub(super) state: Mutex<State>,
-    /// A leader is known from here on.
+    /// Notified when a leader becomes known.
     pub(super) led: Notify,
     pub(super) audience: Audience,
 }
@@ -36,14 +36,14 @@ pub(super) struct State {
     pub(super) refusal: Option<Reply>,
     pub(super) elsewhere: Option<Member>,
     pub(super) leaderless: bool,
-    /// What grows the data is refused.
+    /// Commands that grow the data are refused.
     pub(super) full: bool,
     /// Reads may run on the socket's thread.
     pub(super) fast: bool,
     /// How far the clock is ahead of [`NOW_MS`], and how far it was at the last tick.
     pub(super) clock_ms: u64,
     pub(super) ticked_ms: u64,
-    /// Keys that were removed because they were due.
+    /// The number of expired keys that were removed.
     pub(super) expired: u64,
     pub(super) waits: Vec<(u64, u64, Option<Duration>)>,
     pub(super) stopped: bool,
@@ -51,7 +51,7 @@ pub(super) struct State {
     /// Keys that another client changes just after the next read has taken its view.
     pub(super) racing_writes: Vec<&'static str>,
     pub(super) raft: Option<tokio::runtime::Handle>,
-    /// The runtimes on which groups were proposed.
+    /// The runtimes on which batches were proposed.
     pub(super) proposed_on: Vec<tokio::runtime::Id>,
 }
 

@@ -89,7 +89,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         self.0.write_all(requests.as_bytes()).await.unwrap();
     }
 
-    /// Sends requests and checks the answers to the byte.
+    /// Sends requests and checks the replies byte for byte.
     async fn says(&mut self, requests: &str, answers: &str) {
         self.send(requests).await;
         self.hears(answers).await;
@@ -104,7 +104,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         assert_eq!(shown, answers);
     }
 
-    /// One line without its end.
+    /// Reads one line, without its CRLF.
     async fn line(&mut self) -> String {
         let mut line = String::new();
         while !line.ends_with("\r\n") {
@@ -129,7 +129,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         String::from_utf8(text).unwrap()
     }
 
-    /// What comes until the server closes the connection.
+    /// Reads until the server closes the connection.
     async fn rest(mut self) -> String {
         let mut rest = String::new();
         self.0.read_to_string(&mut rest).await.unwrap();
@@ -137,7 +137,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
     }
 }
 
-/// Sends everything from its own side, ends it, and returns all that was answered.
+/// Sends all requests, closes the write side, and returns all replies.
 async fn talk(requests: &[u8]) -> String {
     let Client(stream) = World::new().client();
     let (mut read, mut write) = tokio::io::split(stream);

@@ -14,7 +14,7 @@ async fn a_pipeline_is_answered_in_its_order() {
             answers,
         )
         .await;
-    // The reads between the writes ride with them.
+    // Reads between writes go into the same batch.
     assert_eq!(world.fake.state().groups, [5]);
     client
         .says(

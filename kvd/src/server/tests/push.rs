@@ -144,7 +144,7 @@ async fn tracking_honours_optin_and_optout() {
     noted(3);
     client.says("CLIENT TRACKING OFF\r\n", "+OK\r\n").await;
     noted(0);
-    // What follows a wrong command is read again.
+    // An unknown command also consumes CLIENT CACHING, so the next read is tracked.
     client
         .says(
             "CLIENT TRACKING ON OPTOUT\r\nCLIENT CACHING NO\r\nNOSUCH\r\nGET a\r\n",

@@ -64,7 +64,7 @@ async fn a_transaction_fails_when_a_watched_key_has_changed() {
     first
         .says("MULTI\r\nINCR a\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n*-1\r\n")
         .await;
-    // EXEC forgets what was watched, as UNWATCH does.
+    // EXEC clears the watched keys, as UNWATCH does.
     first
         .says(
             "MULTI\r\nINCR a\r\nEXEC\r\n",
@@ -79,13 +79,13 @@ async fn a_transaction_fails_when_a_watched_key_has_changed() {
             "+OK\r\n+QUEUED\r\n*1\r\n$1\r\n7\r\n",
         )
         .await;
-    // What came and went in between is a change.
+    // Creating and deleting a key counts as a change.
     first.says("WATCH n\r\n", "+OK\r\n").await;
     second.says("SET n 1\r\nDEL n\r\n", "+OK\r\n:1\r\n").await;
     first
         .says("MULTI\r\nSET n 2\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n*-1\r\n")
         .await;
-    // Reads alone are held to it too.
+    // A read-only transaction fails too.
     first.says("WATCH a\r\n", "+OK\r\n").await;
     second.says("SET a 8\r\n", "+OK\r\n").await;
     first
@@ -107,7 +107,7 @@ async fn exec_fails_if_watched_keys_cannot_be_read() {
         .await;
 }
 
-/// They go into the entry of the transaction.
+/// Watched keys are stored in the transaction's log entry.
 #[tokio::test]
 async fn watched_keys_count_against_the_transaction_limit() {
     let world = World::new();
@@ -115,7 +115,7 @@ async fn watched_keys_count_against_the_transaction_limit() {
     let keys = |n: std::ops::Range<u32>| n.map(|n| format!(" {n:060000}")).collect::<String>();
     let first = format!("WATCH{}\r\n", keys(0..1));
     for n in 0..17 {
-        // Once is enough for each.
+        // A key that is watched again counts only once.
         client.says(&first, "+OK\r\n").await;
         let one = format!("WATCH{}\r\n", keys(n..n + 1));
         client.says(&one, "+OK\r\n").await;
@@ -131,7 +131,7 @@ async fn watched_keys_count_against_the_transaction_limit() {
         .says(&long, "-ERR transaction is too large\r\n")
         .await;
     client.says("DISCARD\r\n", "+OK\r\n").await;
-    // No key is so long, so it stays absent.
+    // A key above the size limit can never exist, so it does not count.
     let request = format!("*2\r\n$5\r\nWATCH\r\n$70000\r\n{}\r\n", "x".repeat(70_000));
     for _ in 0..20 {
         client.says(&request, "+OK\r\n").await;
@@ -157,13 +157,13 @@ async fn an_unknown_outcome_of_one_command_does_not_fail_exec() {
     assert_eq!(client.line().await, ":1");
 }
 
-/// A client whose MULTI or DISCARD is refused does not know whether it still queues.
+/// If MULTI or DISCARD could be refused, a client would not know whether it is still queueing.
 #[tokio::test]
 async fn only_exec_can_fail_on_the_state_of_the_cluster() {
     let world = World::new();
     let (mut plain, mut aware) = (world.client(), world.client());
     aware.says("ASKING\r\n", "+OK\r\n").await;
-    // There is no leader; then it is elsewhere, which a client that knows of clusters is told.
+    // First there is no leader. Then another node leads, and a cluster-aware client is redirected.
     let (down, moved) = (
         "-CLUSTERDOWN The cluster is down\r\n",
         "-MOVED 15495 other:7000\r\n",
@@ -195,7 +195,7 @@ async fn only_exec_can_fail_on_the_state_of_the_cluster() {
                 &format!("+OK\r\n+QUEUED\r\n+QUEUED\r\n{refused}"),
             )
             .await;
-        // It has ended, whatever became of it.
+        // A failed EXEC still ends the transaction.
         client
             .says("DISCARD\r\n", "-ERR DISCARD without MULTI\r\n")
             .await;

@@ -1,4 +1,4 @@
-//! `kvd log`: the records of a stopped node's log as text and as JSON, and its repair.
+//! `kvd log`: prints a stopped node's log records as text or JSON, and repairs the log.
 
 use std::path::PathBuf;
 
@@ -150,7 +150,7 @@ fn is_in(record: &Record, from: u64, to: u64) -> bool {
     }
 }
 
-/// The names of the commands of an entry, each with how often it comes.
+/// The command names in an entry, each with its count.
 fn commands(change: &Change) -> Vec<(String, usize)> {
     let mut found: Vec<(String, usize)> = Vec::new();
     let mut add = |name: String| match found.iter_mut().find(|(known, _)| *known == name) {

@@ -38,7 +38,7 @@ fn failed(error: Error) -> Failed {
     }
 }
 
-/// The engine for a directory, and what it must be able to store.
+/// The engine for a data directory, and the limits that it must support.
 struct Engine {
     name: String,
     /// The name or path given on the command line.

@@ -32,7 +32,7 @@ fn entries(journal: &FileJournal) -> Vec<(LogId, Body)> {
     entries
 }
 
-/// The crate's own log over the same files.
+/// Opens the same files with the `raft-log` crate.
 fn crates(dir: &Path) -> RaftLog<LogTypes> {
     let mut config = raft_log::Config::new(dir.display());
     config.wal.chunk_max_size = Some(CHUNK_BYTES as usize);
@@ -55,7 +55,7 @@ fn crates_entries(log: &RaftLog<LogTypes>) -> Vec<(LogId, Body)> {
         .collect()
 }
 
-/// What a node may do to its log, several chunks of it.
+/// Writes every kind of record, across several chunks.
 fn history(journal: &mut FileJournal) {
     journal.save_vote(Vote::new(1, 7)).unwrap();
     for index in 1..=40 {

@@ -30,7 +30,7 @@ fn add(journal: &mut FileJournal, indexes: std::ops::RangeInclusive<u64>, len: u
     sync(journal);
 }
 
-/// The last entry, when all before it are what they were.
+/// The last index, after checking that all entries are intact.
 fn last(journal: &FileJournal) -> u64 {
     let mut next = 1;
     journal
@@ -47,7 +47,7 @@ fn file(dir: &Path) -> PathBuf {
     chunks(dir).unwrap().pop().unwrap().1
 }
 
-/// The files as a process that is killed leaves them.
+/// A copy of the files as a killed process would leave them.
 fn killed(journal: &FileJournal, dir: &Path) -> (tempfile::TempDir, Vec<u8>) {
     let bytes = fs::read(file(dir)).unwrap();
     assert!(bytes.len() as u64 >= journal.bytes());
@@ -129,7 +129,7 @@ fn a_partial_flush_is_truncated_in_any_sector_order() {
         lasts[last(&found) as usize] = true;
         cut |= chunks(copy.path()).unwrap().len() > 1;
         drop(found);
-        // What was cut off stays so.
+        // The truncated log opens again.
         FileJournal::open(copy.path()).unwrap();
     }
     assert!(cut && !lasts[..5].contains(&true));
@@ -162,19 +162,19 @@ fn corruption_of_synced_records_is_not_mistaken_for_a_torn_tail() {
     add(&mut journal, 1..=40, 333);
     let used = journal.bytes() as usize;
     let (_, bytes) = killed(&journal, temp.path());
-    // The very last byte may be flipped to zero.
+    // Skip the last byte: flipped to zero, it looks like a torn write.
     for at in (used - 3000..used - 1).step_by(7) {
         let mut bytes = bytes.clone();
         bytes[at] ^= 0x10;
         let copy = left(temp.path(), &bytes);
         assert!(FileJournal::open(copy.path()).is_err(), "{at}");
     }
-    // What is no record says nothing of records that were before it.
+    // Trailing garbage does not invalidate the records before it.
     let mut foreign = bytes.clone();
     foreign.extend([7; 100]);
     let copy = left(temp.path(), &foreign);
     assert_eq!(last(&FileJournal::open(copy.path()).unwrap()), 40);
-    // A sector that is lost is damage where more follows than a flush may have.
+    // A lost sector is corruption if more follows it than one flush can hold.
     add(&mut journal, 41..=100, 333);
     let (_, mut bytes) = killed(&journal, temp.path());
     bytes[SECTOR..2 * SECTOR].fill(0);

@@ -18,7 +18,7 @@ impl Inner {
         }
     }
 
-    /// Makes a change, and lets `waiter` wait for the flush that covers it.
+    /// Makes a change and registers `waiter` for the flush that covers it.
     pub(super) fn submit(
         self: &Arc<Self>,
         waiter: Waiter,
@@ -128,7 +128,7 @@ impl Inner {
         }
     }
 
-    /// Ends a flush, and begins the next where someone waits.
+    /// Completes a flush, and starts the next one if there are waiters.
     pub(super) fn end(self: &Arc<Self>, covered: u64, began: Instant) {
         let took = began.elapsed();
         self.phases.fsync.note(took);
@@ -137,7 +137,7 @@ impl Inner {
         // Start the next flush before notifying this one's waiters, to keep the disk busy.
         let mut journal = self.journal.write().expect("no panic while held");
         let mut waiting = self.waiting.lock().expect("no panic while held");
-        // A truncation since then has already lowered what counts.
+        // A truncation during the flush may have lowered the last index.
         let state = journal.state();
         let covered = covered.min(next_index(state.last.max(state.purged)));
         self.flushed.send_replace(covered);
@@ -147,7 +147,7 @@ impl Inner {
         }
     }
 
-    /// Stops the log for good; returns why.
+    /// Stops the log permanently and returns the error.
     pub(super) fn fail(
         &self,
         error: &io::Error,

@@ -155,7 +155,7 @@ async fn a_damaged_payload_is_refused() {
 async fn a_damaged_length_is_not_mistaken_for_a_torn_tail() {
     let dir = files(20).await;
     damage(dir.path(), |bytes| {
-        // Before the payload stand its kind, the version, the checksum and the length.
+        // The payload is preceded by its kind, version, checksum and length.
         let length = payload_of(bytes, 5) - 1 - 1 - 4 - 4;
         assert_eq!(bytes[length..length + 4], 1001u32.to_be_bytes());
         bytes[length] ^= 0x01;
@@ -226,7 +226,7 @@ async fn reads_stop_at_their_budget_but_give_at_least_one_entry() {
     assert!(streamed.iter().all(Result::is_ok));
 }
 
-/// A journal whose flushes end when the test says so.
+/// A journal whose flushes end only when the test completes them.
 struct Held {
     inner: MemoryJournal,
     flushes: mpsc::Sender<Flushed>,
@@ -334,7 +334,7 @@ async fn a_short_append_can_be_durable_when_it_returns() {
     log.wait_flushed(0).await.unwrap();
     log.sync_in_place(64 << 10);
     for index in 1..10 {
-        // Whatever else the disk is busy with.
+        // Ignore slow syncs caused by other load on the disk.
         log.inner.slow.store(false, Ordering::Relaxed);
         log.append([entry(1, index)], IOFlushed::noop())
             .await
@@ -352,7 +352,7 @@ async fn a_short_append_can_be_durable_when_it_returns() {
     assert_eq!(log.try_get_log_entries(..).await.unwrap().len(), 11);
 }
 
-/// A journal whose syncs in place end like this, and that counts its flushes.
+/// A journal whose inline syncs return this result, and that counts its flushes.
 struct InPlace(MemoryJournal, fn() -> io::Result<()>, Arc<AtomicUsize>);
 
 impl Journal for InPlace {
@@ -428,7 +428,7 @@ async fn inline_sync_is_skipped_after_a_slow_sync() {
         .end(1, Instant::now() - 2 * SYNCED_IN_PLACE_WITHIN);
     log.blocking_append([entry(1, 1)]).await.unwrap();
     assert_eq!(flushes.load(Ordering::Relaxed), 1);
-    // That one was quick.
+    // That flush was fast, so the next sync is inline again.
     log.blocking_append([entry(1, 2)]).await.unwrap();
     assert_eq!(flushes.load(Ordering::Relaxed), 1);
 }
