@@ -55,7 +55,7 @@ impl Application {
         Application { process, log }
     }
 
-    /// What a script that must still be running has printed.
+    /// The output of a script that must still be running.
     pub(crate) fn output(&mut self) -> String {
         let status = self.process.try_wait().unwrap();
         let output = fs::read_to_string(&self.log).unwrap();

@@ -70,7 +70,7 @@ const INTEGERS: &[&str] = &[
     "3",
     "-3",
 ];
-/// Times far enough away that the two servers' clocks do not matter.
+/// Times so far away that the two servers' clock difference does not matter.
 const SECONDS: &[&str] = &[
     "-1",
     "0",
@@ -110,12 +110,13 @@ impl Generator {
         self.pick(INTEGERS).to_owned()
     }
 
-    /// A time for one of the options or commands of expiry.
+    /// A time argument for an expiry option or command.
     fn time(&mut self, unit: &str) -> String {
         let odd = self.pick(SECONDS).to_owned();
         let far = 4_000_000_000u64 + self.0.random_range(0..1000);
         match unit {
-            // What expires while the test runs still counts in Redis's DBSIZE for a while.
+            // Avoid keys that expire during the test, since Redis's DBSIZE still counts them for a
+            // while.
             "EXAT" if matches!(&odd[..], "1000" | "5000" | "100000") => far.to_string(),
             "PXAT" if matches!(&odd[..], "1000" | "5000" | "100000" | "9223372036854776") => {
                 (far * 1000).to_string()
@@ -321,7 +322,7 @@ impl Generator {
                 out.push(sub.to_owned());
                 if sub == "GETKEYS" {
                     let inner = self.command();
-                    // Its container has no keys of its own in either server.
+                    // COMMAND itself has no keys in either server, so ask about GET.
                     if inner[0].eq_ignore_ascii_case("COMMAND") {
                         out.push("GET".to_owned());
                     }
@@ -330,14 +331,14 @@ impl Generator {
             }
             _ => {}
         }
-        // The wrong number of arguments now and then, and any case.
+        // Occasionally use a wrong argument count, and random case.
         if self.chance(25) && out.len() > 1 {
             out.pop();
         }
         if self.chance(25) {
             out.push(self.value());
         }
-        // All commands there are: not the same ones.
+        // A bare COMMAND lists all commands, which differ between the servers.
         if out == ["COMMAND"] {
             out.push("NOSUCH".to_owned());
         }
@@ -348,7 +349,7 @@ impl Generator {
     }
 }
 
-/// Makes comparable what may differ: orders, and the moment of an expiry.
+/// Normalizes what may legitimately differ: element order and expiry times.
 fn settled(name: &str, reply: Reply) -> Reply {
     let slack = match name {
         "ttl" | "expiretime" => 2,
@@ -371,10 +372,10 @@ fn settled(name: &str, reply: Reply) -> Reply {
             fields.retain(|(name, _)| *name == Reply::bulk("proto"));
             Reply::Map(fields)
         }
-        // In RESP2 the fields lie flat.
+        // RESP2 has the fields as a flat array.
         ("hello", Reply::Array(fields)) => Reply::Int(fields.len() as i64),
         ("ttl" | "pttl" | "expiretime" | "pexpiretime", Reply::Int(time)) if time > 0 => {
-            // Rounded, with an overlap that `alike` bridges.
+            // Rounded. `alike` tolerates adjacent values.
             Reply::Int(time / slack)
         }
         (_, reply) => reply,
@@ -392,7 +393,7 @@ fn alike(name: &str, ours: &Reply, theirs: &Reply) -> bool {
     }
 }
 
-/// Whether two replies of EXEC say the same of every queued command.
+/// Whether two EXEC replies agree on every queued command.
 fn exec_alike(queued: &[String], ours: &Reply, theirs: &Reply) -> bool {
     match (ours, theirs) {
         (Reply::Array(ours), Reply::Array(theirs)) if ours.len() == queued.len() => {
@@ -449,8 +450,8 @@ fn random_requests_are_answered_as_redis_answers_them() {
             None if name == "multi" && mine == Reply::Ok => queued = Some(Vec::new()),
             _ => {}
         }
-        // A key that was watched while it was absent may seem changed when another of its slot was
-        // removed, or all were flushed: clients try again. The other way round is an error.
+        // A watched absent key may appear changed after another key of its slot was removed, or
+        // after a flush. That only causes a retry; a missed change is an error.
         let retry = name == "exec" && matches!(mine, Reply::Null | Reply::NullArray) && watched;
         if same || retry {
             watched = match name.as_str() {
@@ -489,7 +490,7 @@ fn is_arity(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(text) if text.contains("wrong number of arguments"))
 }
 
-/// Sends bytes as they are, and returns all that comes until the server closes.
+/// Sends raw bytes, and returns all output until the server closes.
 fn exchange(addr: &str, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(addr).unwrap();
     stream
@@ -499,7 +500,7 @@ fn exchange(addr: &str, bytes: &[u8]) -> String {
     let _ = stream.write_all(bytes);
     let _ = stream.shutdown(Shutdown::Write);
     let mut answer = Vec::new();
-    // A reset after the answer is an end too.
+    // A reset after the reply also counts as a close.
     let _ = stream.read_to_end(&mut answer);
     String::from_utf8_lossy(&answer).into_owned()
 }

@@ -24,13 +24,13 @@ const KEYS: [&str; 8] = [
     "ride:node-redis-cluster",
 ];
 
-/// One client's loop, and how to end it.
+/// One client's running loop, and the means to stop it.
 struct Ride {
     name: &'static str,
     end: Box<dyn FnOnce() -> Told>,
 }
 
-/// What a client tells at its end.
+/// A client's final report.
 #[derive(Default)]
 struct Told {
     calls: u64,
@@ -38,8 +38,8 @@ struct Told {
     longest_ms: u64,
 }
 
-/// A loop in a process of its own: it says when it is ready, goes on until its input ends, and
-/// tells in a line of JSON.
+/// Runs a client loop in its own process. It reports when it is ready, runs until its input closes,
+/// and prints one line of JSON.
 fn process(name: &'static str, command: &mut Command, nodes: &[Node]) -> Ride {
     let mut process = command
         .args(nodes.iter().map(Node::addr))
@@ -134,7 +134,7 @@ fn redis_cli(nodes: &[Node]) -> Ride {
     let (line, lines) = mpsc::channel();
     std::thread::spawn(move || {
         for read in output.lines().map_while(Result::ok) {
-            // It says so when it follows a redirection, and goes on.
+            // Skip the line that redis-cli prints when it follows a redirect.
             if !read.starts_with("->") && line.send(read).is_err() {
                 break;
             }
@@ -154,7 +154,7 @@ fn redis_cli(nodes: &[Node]) -> Ride {
                 let got = lines.recv_timeout(PATIENCE).expect("redis-cli answers");
                 told.longest_ms = told.longest_ms.max(began.elapsed().as_millis() as u64);
                 told.calls += 1;
-                // After an error nobody knows whether the SET before happened.
+                // After an error, the outcome of the preceding SET is unknown.
                 let number = got.parse().ok();
                 let lost = told.errors.len() > errors
                     && number.is_some_and(|number| (seen..n).contains(&number));
@@ -163,7 +163,7 @@ fn redis_cli(nodes: &[Node]) -> Ride {
                     continue;
                 }
                 told.errors.push(format!("{command}: {got}"));
-                // How many lines an error takes is its own affair.
+                // An error may span any number of lines.
                 for again in 0.. {
                     let mark = format!("mark-{n}-{again}");
                     writeln!(input, "ECHO {mark}").expect("redis-cli reads");
@@ -209,7 +209,7 @@ fn clients(nodes: &[Node]) -> Vec<Ride> {
     rides
 }
 
-/// Waits until every client has gone some way on: each sets a key of its own to a higher number.
+/// Waits until every client has made progress: each sets its own key to increasing numbers.
 fn ride(nodes: &[Node]) {
     const STEPS: u64 = 25;
     let alive = nodes.iter().find(|node| node.pid().is_some());
@@ -234,12 +234,13 @@ fn ride(nodes: &[Node]) {
     });
 }
 
-/// What a client does by itself, whatever the server: see docs/develop/clients.md.
+/// Whether an error is a known limitation of the client, not of the server: see
+/// docs/develop/clients.md.
 fn is_own_limit(name: &str, error: &str) -> bool {
     match name {
         "node-redis" | "node-redis-cluster" => error.contains("Socket closed unexpectedly"),
         "ioredis-cluster" => error.contains("wrong value"),
-        // It does not try again, and knows no other node.
+        // It does not retry, and knows no other node.
         "redis-cli -c" => {
             error.contains("Server closed the connection") || error.contains("Could not connect")
         }

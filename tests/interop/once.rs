@@ -12,14 +12,14 @@ use kvd_tests::{Node, alone};
 
 use crate::programs::client_script;
 
-/// Passes everything on to `to`, but swallows the reply of the first INCR and closes.
+/// Proxies to `to`, but drops the reply to the first INCR and closes.
 fn swallow_a_reply(listener: TcpListener, to: String) {
     let done = Arc::new(AtomicBool::new(false));
     std::thread::spawn(move || {
         for client in listener.incoming() {
             let client = client.expect("a client");
             let server = TcpStream::connect(&to).expect("the node listens");
-            // Set once the request that matters has gone on.
+            // Set once the INCR has been forwarded.
             let swallow = Arc::new(AtomicBool::new(false));
             let copy = |stream: &TcpStream| stream.try_clone().expect("a socket");
             let (from, back) = ((copy(&client), copy(&server)), (server, client));
@@ -45,7 +45,7 @@ fn swallow_a_reply(listener: TcpListener, to: String) {
     });
 }
 
-/// Passes bytes on for as long as `goes_on` says so, and closes both ends.
+/// Forwards bytes while `goes_on` returns true, then closes both ends.
 fn pass(from: &mut TcpStream, to: &mut TcpStream, goes_on: impl Fn(&[u8]) -> bool) {
     let mut buffer = [0; 4096];
     while let Ok(count @ 1..) = from.read(&mut buffer) {

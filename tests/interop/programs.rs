@@ -23,7 +23,7 @@ pub(crate) fn client_script(name: &str) -> Command {
     command
 }
 
-/// A redis-server to compare with, ended when it is dropped.
+/// A redis-server to compare with, killed on drop.
 pub(crate) struct Redis {
     process: Child,
     /// Where it listens.
@@ -71,7 +71,7 @@ impl Redis {
 
 impl Drop for Redis {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

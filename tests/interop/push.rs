@@ -5,8 +5,8 @@ use kvd_tests::{Client, Node, alone};
 
 use crate::programs::Redis;
 
-/// Who says what, and how many answers and messages that client hears then. Nothing said is listening
-/// alone; `{1}` is the number of client 1.
+/// Steps of a client number, a command, and how many replies and messages that client then
+/// receives. An empty command only receives; `{1}` stands for the id of client 1.
 type Talk = &'static [(usize, &'static str, usize)];
 
 const TALKS: &[Talk] = &[
@@ -44,7 +44,7 @@ const TALKS: &[Talk] = &[
         (0, "GET a", 1),
         (0, "PING", 1),
     ],
-    // Channels of shards, RESET, and a transaction.
+    // Shard channels, RESET, and a transaction.
     &[
         (0, "SSUBSCRIBE {x}a {x}b", 2),
         (1, "SPUBLISH {x}a one", 1),
@@ -62,7 +62,7 @@ const TALKS: &[Talk] = &[
         (0, "", 1),
         (0, "QUIT", 1),
     ],
-    // RESP3 is not in the way of other commands.
+    // A RESP3 subscriber can run other commands.
     &[
         (0, "HELLO 3", 1),
         (0, "SUBSCRIBE a", 1),
@@ -77,7 +77,7 @@ const TALKS: &[Talk] = &[
         (0, "UNSUBSCRIBE", 1),
         (0, "UNSUBSCRIBE", 1),
     ],
-    // Keys that are cached.
+    // Client tracking.
     &[
         (0, "HELLO 3", 1),
         (0, "CLIENT TRACKING ON", 1),
@@ -101,7 +101,7 @@ const TALKS: &[Talk] = &[
         (1, "SET x 1", 1),
         (0, "PING", 1),
     ],
-    // All keys that begin so.
+    // Tracking by prefix.
     &[
         (0, "HELLO 3", 1),
         (0, "CLIENT TRACKING ON PREFIX a", 1),
@@ -116,7 +116,7 @@ const TALKS: &[Talk] = &[
         (0, "CLIENT TRACKING ON BCAST OPTIN OPTOUT", 1),
         (0, "CLIENT CACHING YES", 1),
     ],
-    // What is cached is said before.
+    // Tracking with CLIENT CACHING.
     &[
         (0, "CLIENT CACHING YES", 1),
         (0, "CLIENT TRACKING ON OPTIN OPTOUT", 1),
@@ -136,7 +136,7 @@ const TALKS: &[Talk] = &[
         (0, "CLIENT TRACKING ON maybe", 1),
         (0, "CLIENT TRACKING ON PREFIX", 1),
     ],
-    // A second connection is told, as RESP2 needs it.
+    // Invalidations redirected to a second connection, as RESP2 requires.
     &[
         (1, "SUBSCRIBE __redis__:invalidate", 1),
         (0, "CLIENT TRACKING ON REDIRECT {1}", 1),
@@ -151,7 +151,7 @@ const TALKS: &[Talk] = &[
         (0, "SET x 1", 1),
         (1, "PING", 1),
     ],
-    // What happens to keys.
+    // Keyspace notifications.
     &[
         (1, "CONFIG SET notify-keyspace-events Q", 1),
         (1, "CONFIG SET notify-keyspace-events KEA", 1),
@@ -201,7 +201,7 @@ const TALKS: &[Talk] = &[
         (1, "DEL b d", 1),
         (0, "", 2),
         (1, "SET a 1 PX 50", 1),
-        // It expires.
+        // The key expires.
         (0, "", 6),
         (1, "CONFIG SET notify-keyspace-events Ex", 1),
         (1, "SET a 1 PX 50", 1),
@@ -211,7 +211,7 @@ const TALKS: &[Talk] = &[
     ],
 ];
 
-/// What the clients of a talk hear.
+/// Runs the steps and returns what the clients receive.
 fn hear(addr: &str, talk: Talk) -> Vec<Vec<Reply>> {
     let mut clients = [(); 2].map(|()| Client::connect(addr).unwrap());
     let ids = [0, 1].map(|n: usize| match clients[n].call(&["CLIENT", "ID"]) {
@@ -235,7 +235,7 @@ fn hear(addr: &str, talk: Talk) -> Vec<Vec<Reply>> {
             reply.unwrap_or_else(|error| panic!("after {says:?}: {error}"))
         });
         let replies: Vec<Reply> = replies.collect();
-        // Who the server is differs.
+        // The HELLO replies differ between the servers.
         heard.push(if says.starts_with("HELLO") {
             Vec::new()
         } else {

@@ -1,10 +1,9 @@
-//! Runs the blocks of the README, in order, as a reader would: only ports are other ones, the
-//! directory is a temporary one, and the debug build stands in for the release build.
+//! Runs the README's code blocks in order, as a reader would, but with other ports, a temporary
+//! directory, and the debug build instead of the release build.
 //!
-//! What a reader has installed or builds is put into the path as small scripts: `redis-cli` and
-//! `redis-benchmark` that begin with the first node's port, `cargo` that goes to the binary that
-//! is already built and builds the plugin alone, and `ultraman` that runs the lines of the
-//! `Procfile`.
+//! Small wrapper scripts on the path replace what a reader installs or builds: `redis-cli` and
+//! `redis-benchmark` default to the first node's port, `cargo` uses the existing binary and builds
+//! only the plugin, and `ultraman` runs the lines of the `Procfile`.
 
 use std::fs::{self, File};
 use std::net::{TcpListener, TcpStream};
@@ -16,7 +15,7 @@ use std::process::{Child, Command, Stdio};
 use kvd_tests::{Client, alone, built, free_port, kit, repository, until};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-/// A fenced block: the word behind the fence, and the lines.
+/// A fenced code block: its info string and its lines.
 struct Block {
     language: String,
     line: usize,
@@ -47,7 +46,7 @@ fn blocks(page: &str) -> Vec<Block> {
     blocks
 }
 
-/// The first of three ports in a row that were free a moment ago.
+/// The first of three consecutive ports that were free a moment ago.
 fn three_free_ports() -> u16 {
     loop {
         let first = free_port();
@@ -99,7 +98,7 @@ impl Reader {
         }
         fs::create_dir(folder.join("mine")).unwrap();
         symlink(kit(), folder.join("mine/target")).unwrap();
-        // The versions that are known here, so that nothing is fetched.
+        // Use the workspace's lock file, so that nothing is downloaded.
         let versions = folder.join("mine/Cargo.lock");
         fs::copy(repository().join("Cargo.lock"), versions).unwrap();
         let cargo = format!(
@@ -128,7 +127,7 @@ impl Reader {
     fn with_ports(&self, text: &str) -> String {
         let mut text = text.to_owned();
         for n in 0..3 {
-            // By way of words that are no numbers: a new port may hold the digits of an old one.
+            // Replace through placeholders, since a new port may contain the digits of an old one.
             text = text.replace(&format!("{}", 6379 + n), &format!("<client {n}>"));
             text = text.replace(&format!("{}", 19000 + n), &format!("<raft {n}>"));
         }
@@ -151,7 +150,7 @@ impl Reader {
         command
     }
 
-    /// Starts what runs until Ctrl-C, and waits until it serves.
+    /// Starts a block that runs until Ctrl-C, and waits until it serves.
     fn serve(&mut self, block: &Block) {
         self.stop();
         let log = self.folder.join("log");
@@ -202,16 +201,16 @@ impl Reader {
             return;
         };
         let group = Pid::from_child(&server);
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = kill_process_group(group, Signal::INT);
         server.wait().unwrap();
-        // A runner may be gone before the nodes that it started.
+        // The runner may exit before the nodes that it started.
         until("the nodes of the README have stopped", || {
             (0..3).all(|n| TcpStream::connect(("127.0.0.1", self.port + n)).is_err())
         });
     }
 
-    /// Runs commands that end.
+    /// Runs a block of commands that exit.
     fn run(&self, block: &Block) {
         let out = self.bash(&block.text).output().unwrap();
         assert!(
@@ -224,14 +223,14 @@ impl Reader {
         );
     }
 
-    /// Types each command of a dialogue and compares what comes with what the page says.
+    /// Runs each command of a dialogue and compares its output with the README.
     fn talk(&self, block: &Block) {
         assert!(
             block.text.starts_with("$ "),
             "line {}: no command",
             block.line
         );
-        // `$ ` within a line is no prompt.
+        // `$ ` within a line is not a prompt.
         for part in block.text.trim_end().split("\n$ ") {
             let part = part.trim_start_matches("$ ");
             let (command, expected) = part.split_once('\n').unwrap_or((part, ""));
@@ -270,7 +269,7 @@ impl Drop for Reader {
     }
 }
 
-/// Where a tool is that everybody has.
+/// The path of a standard system tool.
 fn installed(tool: &str) -> String {
     let found = Command::new("sh")
         .args(["-c", &format!("command -v {tool}")])
@@ -289,7 +288,7 @@ fn script(path: &Path, text: &str) {
 #[test]
 fn the_readme_works_as_written() {
     let _alone = alone();
-    // The same one each time: in another, what the plugin depends on would be compiled again.
+    // Use the same directory each time, so that the plugin's dependencies are not recompiled.
     drop(fs::remove_dir_all(kit().join("readme")));
     fs::create_dir_all(kit()).unwrap();
     let folder = tempfile::Builder::new()

@@ -6,23 +6,24 @@ use std::sync::OnceLock;
 /// An injected bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Plant {
-    /// The log says that it is synced, and is not: acknowledged before a majority has it.
+    /// The log reports a sync that it has not done, so a write is acknowledged before a majority
+    /// has it.
     EarlySync,
     /// Votes are reported before they reach the disk; entries are not.
     EarlyVote,
     /// Votes are not written at all.
     ForgottenVote,
-    /// A truncation is reported before it reaches the disk, and so is what was written behind it.
+    /// A truncation and the records after it are reported before they reach the disk.
     EarlyTruncation,
     /// The log is purged up to what is committed, not only up to what the engine has kept.
     EagerPurge,
     /// Expiry is judged by each node's own clock.
     LocalExpiry,
-    /// The engine keeps changes over a crash, but not the mark that belongs to them.
+    /// The engine keeps changes across a crash, but loses their mark.
     LostMark,
     /// Reads see what their node has applied, without asking the leader.
     LocalReads,
-    /// One of kvd's own.
+    /// A bug that is injected inside kvd itself.
     Within(&'static str),
 }
 
@@ -71,16 +72,16 @@ pub(crate) const ALL: [(&str, Plant, Rarity); 13] = [
     ),
 ];
 
-/// Where the run is told its bug.
+/// The environment variable that names the bug to inject.
 pub(crate) const VARIABLE: &str = "KVD_PLANT";
 
 static TOLD: OnceLock<Option<Plant>> = OnceLock::new();
 
-/// Plants what this run was told, before anything else happens in it.
+/// Injects the bug named in the environment. Call it first in a run.
 ///
 /// # Panics
 ///
-/// No bug is called so.
+/// The name is unknown.
 pub(crate) fn sow() {
     let told = std::env::var(VARIABLE).ok().map(|name| {
         let found = ALL.iter().find(|(known, ..)| *known == name);

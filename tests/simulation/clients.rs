@@ -13,7 +13,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// A call that takes longer is given up, with an unknown outcome.
+/// A call times out after this long, with an unknown outcome.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// A connection to a node.
@@ -31,7 +31,7 @@ impl Client {
         })
     }
 
-    /// None where the connection is lost, or nothing is heard for too long.
+    /// `None` if the connection is lost or the call times out.
     pub(crate) async fn call(&mut self, args: &[&str]) -> Option<Reply> {
         let mut request = format!("*{}\r\n", args.len());
         for arg in args {
@@ -56,7 +56,7 @@ impl Client {
     }
 }
 
-/// Makes one call and notes it; `false` where the connection is of no more use.
+/// Makes one call and records it. Returns `false` if the connection is unusable.
 pub(crate) async fn call(
     client: &mut Client,
     record: &Mutex<Record>,
@@ -71,14 +71,14 @@ pub(crate) async fn call(
     reply.is_some()
 }
 
-/// A transaction that counts the pair up, or a read of both; `false` where the connection is of no
-/// more use.
+/// Increments both keys of the pair in a transaction, or reads both. Returns `false` if the
+/// connection is unusable.
 async fn call_pair(client: &mut Client, record: &Mutex<Record>, counts: bool) -> bool {
     let began = record.lock().unwrap().begin();
     let [p, q] = PAIR;
     let (op, reply) = if counts {
         for part in [&["MULTI"][..], &["INCR", p], &["INCR", q]] {
-            // Until EXEC is sent nothing happens.
+            // The transaction has no effect before EXEC is sent.
             if client.call(part).await.is_none() {
                 return false;
             }
@@ -93,7 +93,7 @@ async fn call_pair(client: &mut Client, record: &Mutex<Record>, counts: bool) ->
     reply.is_some()
 }
 
-/// Sets this client's lease for a while; `false` where the connection is of no more use.
+/// Sets this client's lease with an expiry. Returns `false` if the connection is unusable.
 async fn set_lease(client: &mut Client, lease: &mut Lease, value: String, ms: u64) -> bool {
     let ms = ms.to_string();
     let reply = client.call(&["SET", lease.key(), &value, "PX", &ms]).await;
@@ -109,8 +109,8 @@ async fn see_lease(client: &mut Client, lease: &mut Lease, record: &Mutex<Record
     reply.is_some()
 }
 
-/// Reads from each member that is back as soon as it is: a leader that does not know yet that there is
-/// another one must not answer what it has.
+/// Reads from each member as soon as it is reachable again: a deposed leader that has not noticed
+/// yet must not serve stale data.
 pub(crate) async fn ask_who_is_back(
     mut back: watch::Receiver<usize>,
     net: Arc<dyn Net>,
@@ -132,7 +132,7 @@ pub(crate) async fn ask_who_is_back(
     }
 }
 
-/// Calls through one node after another until told to stop.
+/// Makes calls through one node after another until stopped.
 pub(crate) async fn run(
     id: usize,
     net: Arc<dyn Net>,

@@ -27,13 +27,13 @@ enum Record {
 
 /// The disk of one node's log.
 pub(crate) struct LogDisk {
-    /// What is synced.
+    /// The synced records.
     durable: MemoryJournal,
-    /// How many records that are.
+    /// The number of synced records.
     synced: usize,
-    /// What was written since.
+    /// The records written since the last sync.
     written: Vec<Record>,
-    /// How many truncations there were.
+    /// The number of truncations.
     pub(crate) truncations: u64,
 }
 
@@ -49,12 +49,12 @@ impl Default for LogDisk {
 }
 
 impl LogDisk {
-    /// How many records were written at all.
+    /// The total number of records written.
     fn end(&self) -> usize {
         self.synced + self.written.len()
     }
 
-    /// Everything up to record number `end` is on the disk.
+    /// Marks all records up to number `end` as synced.
     fn sync(&mut self, end: usize) {
         let count = end.saturating_sub(self.synced);
         self.synced += count;
@@ -76,7 +76,7 @@ impl LogDisk {
         written.any(|record| matches!(record, Record::Truncate(_)))
     }
 
-    /// Shows the entries from `from` on that are synced.
+    /// Visits the synced entries, starting at `from`.
     pub(crate) fn entries(&self, from: u64, show: &mut dyn FnMut(LogId, &[u8])) {
         let read = self.durable.read(from, u64::MAX, &mut |id, body| {
             show(id, &body.0);
@@ -85,7 +85,7 @@ impl LogDisk {
         read.expect("a read from memory cannot fail");
     }
 
-    /// The power goes: of what was not synced the first records may have reached the disk.
+    /// Simulates a power loss: a random prefix of the unsynced records survives.
     pub(crate) fn crash(&mut self, random: &Random) {
         let kept = random.next() as usize % (self.written.len() + 1);
         self.sync(self.synced + kept);
@@ -93,7 +93,7 @@ impl LogDisk {
     }
 }
 
-/// A log on such a disk.
+/// A log on a simulated disk.
 pub(crate) struct SimJournal {
     now: MemoryJournal,
     disk: Arc<Mutex<LogDisk>>,
@@ -218,7 +218,7 @@ impl Journal for SimJournal {
 /// How long before its time An injected bug reports something: crashes must meet that moment.
 const EARLY_TIME: Duration = Duration::from_millis(700);
 
-/// How long a sync or another job of a worker takes.
+/// The duration of a sync or another worker job.
 fn latency(random: &Random) -> Duration {
     let us = match random.next() % 200 {
         0 => 50_000 + random.next() % 300_000,
@@ -231,9 +231,9 @@ fn latency(random: &Random) -> Duration {
 /// Workers as tasks.
 pub(crate) struct Tasks {
     pub(crate) random: Random,
-    /// For so many milliseconds the engine does not get on with each job that it is given.
+    /// The delay of each engine job, in milliseconds.
     pub(crate) slow_store_ms: Arc<AtomicU64>,
-    /// What each single job takes in addition, such as the scripts of an entry.
+    /// An additional delay for every job, such as an entry's scripts.
     pub(crate) job_time: Duration,
 }
 
@@ -274,7 +274,7 @@ impl Workers for Tasks {
     }
 }
 
-/// The folder of a node that starts with nothing.
+/// Empties a node's directory.
 pub(crate) fn wipe(dir: &Path) {
     if dir.exists() {
         std::fs::remove_dir_all(dir).expect("the folder can be removed");

@@ -11,8 +11,8 @@ use kvd::storage::{
 use crate::bugs::{Plant, planted};
 use crate::world::MEMBERS;
 
-/// One member's engine keeps nothing itself, so its snapshots and its log must. All have views: a
-/// reader of one without holds writers back, and here both are the same thread.
+/// One member's engine is volatile, so it relies on its snapshots and log. All engines support
+/// views: without them a reader blocks writers, and here both share one thread.
 pub(crate) fn of_member(n: usize) -> MemoryEngine {
     match n % MEMBERS {
         2 => MemoryEngine::with_caps(Caps::VIEW.with(Caps::FAST_READ)),
@@ -20,7 +20,7 @@ pub(crate) fn of_member(n: usize) -> MemoryEngine {
     }
 }
 
-/// What a node is given for its engine.
+/// The engine as it is given to a node.
 pub(crate) fn opened(engine: &Arc<MemoryEngine>, clock: Arc<dyn Clock>) -> Arc<dyn Engine> {
     let engine = engine.clone();
     if planted(Plant::LocalExpiry) {
@@ -30,7 +30,7 @@ pub(crate) fn opened(engine: &Arc<MemoryEngine>, clock: Arc<dyn Clock>) -> Arc<d
     }
 }
 
-/// The power goes.
+/// Simulates a power loss.
 pub(crate) fn crash(engine: &MemoryEngine) {
     let mut kept = Vec::new();
     if planted(Plant::LostMark) {
@@ -57,7 +57,7 @@ pub(crate) fn crash(engine: &MemoryEngine) {
         .expect("a write to memory cannot fail");
 }
 
-/// The planted bug that a record is gone as soon as the node's own clock says so.
+/// An injected bug: a record disappears as soon as it has expired by the node's own clock.
 struct OwnClock {
     engine: Arc<MemoryEngine>,
     clock: Arc<dyn Clock>,

@@ -47,13 +47,13 @@ const SCRIPTS_EVERY: u64 = 6;
 /// Seeds of which one must show an injected bug.
 const PLANTED_SEEDS: u64 = 200;
 
-/// A run takes seconds; one that takes this long hangs.
+/// A run takes seconds, so one that takes this long has hung.
 const RUN_TIME: Duration = Duration::from_secs(300);
 
 static SEEDED: AtomicBool = AtomicBool::new(false);
 static RANDOM: AtomicU64 = AtomicU64::new(0);
 
-/// The operating system's randomness: in a run it comes from the seed (SplitMix64).
+/// Replaces the operating system's randomness with numbers from the seed (SplitMix64).
 ///
 /// # Safety
 ///
@@ -92,7 +92,7 @@ fn main() -> ExitCode {
         println!("simulation: test");
         return ExitCode::SUCCESS;
     }
-    // The filter of a run that is about other tests.
+    // Detect a filter that selects other tests.
     let options_with_values = ["--test-threads", "--skip", "--format", "--color"];
     let mut filters = Vec::new();
     let mut args = args.iter();
@@ -117,7 +117,7 @@ fn main() -> ExitCode {
 fn one(seed: u64, scenario: Scenario) -> ExitCode {
     RANDOM.store(seed, Ordering::Relaxed);
     SEEDED.store(true, Ordering::Relaxed);
-    // A panic in a task would end that task only.
+    // By default, a panic in a task would end only that task.
     std::panic::set_hook(Box::new(|info| {
         if !kvd::command::panic_is_contained() {
             eprintln!("panic: {info}");
@@ -224,14 +224,14 @@ fn add_counts(totals: &mut BTreeMap<String, u64>, report: &str) {
     }
 }
 
-/// Says at once what failed: a long run may be looked at before its end.
+/// Reports a failure at once, so that it is visible before a long run ends.
 fn fail(failed: &Mutex<Vec<u64>>, seed: u64, said: String) {
     println!("seed {seed}: {said}");
     println!("to repeat: cargo test --workspace --test simulation -- --seed {seed}");
     failed.lock().unwrap().push(seed);
 }
 
-/// Runs each planted bug until a seed shows it; returns those that none shows.
+/// Runs each injected bug until a seed detects it, and returns the undetected ones.
 fn find_planted(threads: usize) -> Vec<&'static str> {
     let next = AtomicUsize::new(0);
     let missed = Mutex::new(Vec::new());

@@ -11,10 +11,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// What a socket holds.
+/// The size of a socket's buffer.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// A place: a node or a client.
+/// A network endpoint: a node or a client.
 pub(crate) type Place = usize;
 
 type Door = mpsc::UnboundedSender<(Stream, String)>;
@@ -22,12 +22,12 @@ type Door = mpsc::UnboundedSender<(Stream, String)>;
 /// The whole network.
 pub(crate) struct Wires {
     doors: Mutex<BTreeMap<String, (Place, Door)>>,
-    /// From one place to another nothing gets through.
+    /// The blocked directions, as (from, to).
     cut: watch::Sender<BTreeSet<(Place, Place)>>,
-    /// What carries a connection between two places.
+    /// The tasks that carry each connection's bytes.
     carriers: Mutex<Vec<(Place, Place, AbortHandle)>>,
     random: Random,
-    /// Changes with everything that is carried, and when.
+    /// A hash of all traffic and its timing.
     pub(crate) hash: Mutex<u64>,
     began: Instant,
 }
@@ -52,21 +52,21 @@ impl Wires {
         })
     }
 
-    /// Nothing gets from one place to the other until it is healed; what is sent is held.
+    /// Blocks one direction until it is healed. Bytes sent meanwhile are held.
     pub(crate) fn cut(&self, from: Place, to: Place) {
         self.cut.send_modify(|cut| {
             cut.insert((from, to));
         });
     }
 
-    /// What comes from or goes to `place` gets through again.
+    /// Heals all links from and to `place`.
     pub(crate) fn heal_at(&self, place: Place) {
         self.cut.send_modify(|cut| {
             cut.retain(|(from, to)| *from != place && *to != place);
         });
     }
 
-    /// Everything gets through again.
+    /// Heals all links.
     pub(crate) fn heal(&self) {
         self.cut.send_modify(BTreeSet::clear);
     }
@@ -84,7 +84,7 @@ impl Wires {
     }
 
     fn delay(&self) -> Duration {
-        // Mostly a fast network; sometimes something is slow.
+        // Mostly low latency, with occasional spikes.
         let us = match self.random.next() % 100 {
             0 => 20_000 + self.random.next() % 60_000,
             1..=9 => 1000 + self.random.next() % 5000,
@@ -95,7 +95,7 @@ impl Wires {
 
     async fn open(&self, from: Place, to: Place) {
         let mut cut = self.cut.subscribe();
-        // The sender lives as long as this does.
+        // `self` keeps the sender alive, so this cannot fail.
         drop(cut.wait_for(|cut| !cut.contains(&(from, to))).await);
     }
 
@@ -134,7 +134,7 @@ impl Wires {
         let (far_wire, far) = tokio::io::duplex(BUFFER_BYTES);
         let (near_read, near_write) = tokio::io::split(near_wire);
         let (far_read, far_write) = tokio::io::split(far_wire);
-        // The network is no part of a node that crashes.
+        // These tasks belong to no node, so that they survive a crash.
         let there = tokio::spawn(self.clone().carry(from, to, near_read, far_write));
         let back = tokio::spawn(self.clone().carry(to, from, far_read, near_write));
         let mut carriers = self.carriers.lock().unwrap();

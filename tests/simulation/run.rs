@@ -20,16 +20,16 @@ use crate::world::{MEMBERS, World, client_addr, name, raft_addr, say};
 
 const CLIENTS: usize = 4;
 
-/// The place of the one who commands the cluster, and of the clients behind it.
+/// The administrator's place in the network. The clients have the following ones.
 pub(crate) const ADMIN: usize = 10;
 
-/// For how long things go wrong.
+/// How long faults are injected.
 const FAULT_TIME: Duration = Duration::from_secs(20);
 
-/// How long a healed cluster may take to be level.
+/// How long a healed cluster may take to converge.
 const HEAL_TIME: Duration = Duration::from_secs(90);
 
-/// How often what must hold at all times is looked at.
+/// How often the invariants are checked.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// In a run's report, the prefix of each workload's count.
@@ -37,7 +37,7 @@ pub(crate) const EXERCISED: &str = "exercised:";
 
 pub(crate) type Shared = Arc<tokio::sync::Mutex<World>>;
 
-/// Asks any member; who is outside may be a cluster of its own.
+/// Sends a command to any member. A non-member is avoided, since it may be its own cluster.
 pub(crate) async fn command(
     wires: &Arc<Wires>,
     random: &Random,
@@ -50,7 +50,7 @@ pub(crate) async fn command(
     client.call(args).await
 }
 
-/// Takes members out and in, and moves leadership, until told to stop.
+/// Removes and adds members and transfers leadership, until stopped.
 async fn administer(
     world: Shared,
     wires: Arc<Wires>,
@@ -77,7 +77,7 @@ async fn administer(
             None => vec!["LEAVE", &name],
         };
         say!("{}", args.join(" "));
-        // Once begun it is carried through: what is half done is another's to end.
+        // Retry until the change completes. Another leader may have to finish it.
         loop {
             let reply = command(&wires, &random, outside, &args).await;
             say!("{}: {reply:?}", args.join(" "));
@@ -86,7 +86,7 @@ async fn administer(
                 Some(Reply::Error(text)) => text.to_string(),
                 _ => String::new(),
             };
-            // An answer that was lost: it is done.
+            // An earlier attempt succeeded, but its reply was lost.
             if said.contains("no member") {
                 break;
             }

@@ -23,10 +23,10 @@ use crate::disk::{LogDisk, SimJournal, Tasks, wipe};
 use crate::engine;
 use crate::net::Wires;
 
-/// Members that there may be; the last one is outside at first.
+/// The number of nodes. The last one is not a member at first.
 pub(crate) const MEMBERS: usize = 4;
 
-/// A log that a snapshot has replaced may take this long to be cut.
+/// How long a log may take to be purged after a snapshot is installed.
 const CUT_TIME: Duration = Duration::from_secs(5);
 
 /// A wall clock that can be set.
@@ -58,9 +58,9 @@ struct Member {
     running: Option<Running>,
     /// Truncations of its log until now.
     truncations: u64,
-    /// Entries up to here were compared in this run of it.
+    /// Entries up to this index were compared since the node last started.
     compared: u64,
-    /// Since when its log has had another entry than the one that was applied.
+    /// Since when its log has disagreed with an applied entry.
     differs: Option<Instant>,
 }
 
@@ -68,21 +68,21 @@ pub(crate) struct World {
     random: Random,
     pub(crate) wires: Arc<Wires>,
     members: Vec<Member>,
-    /// Why a node stopped by itself.
+    /// The reasons for which nodes stopped on a fatal error.
     fatal: Arc<Mutex<Vec<String>>>,
-    /// The cluster that all of this is about.
+    /// The id of the cluster under test.
     cluster: Option<u128>,
     pub(crate) leaders: BTreeMap<u64, u64>,
     /// The contents of each entry that was in any log, by its index and term.
     logged: BTreeMap<(u64, u64), u64>,
     /// Term and contents of each entry that was applied anywhere.
     pub(crate) applied: BTreeMap<u64, (u64, u64)>,
-    /// The member that is outside.
+    /// The node that is currently not a member.
     pub(crate) outside: Option<usize>,
     pub(crate) faults: u64,
     /// See [`Tasks::job_time`].
     pub(crate) job_time: Duration,
-    /// The last member that is heard or goes on again: it may take itself for the leader still.
+    /// The member that was last reconnected or resumed. It may still believe that it leads.
     pub(crate) back: watch::Sender<usize>,
     _temp: tempfile::TempDir,
 }
@@ -99,7 +99,7 @@ pub(crate) fn name(n: usize) -> String {
     format!("node{n}")
 }
 
-/// When the run began: there is one in a process.
+/// When the run began. A process has only one run.
 static BEGAN: OnceLock<Instant> = OnceLock::new();
 
 /// For how long the run has lasted.
@@ -107,7 +107,7 @@ pub(crate) fn since_start() -> Duration {
     BEGAN.get_or_init(Instant::now).elapsed()
 }
 
-/// Says what happens, in a run that someone looks at.
+/// Logs an event when a single seed is traced.
 macro_rules! say {
     ($($text:tt)*) => {
         if std::env::var_os("KVD_SIMULATION_QUIET").is_none() {
@@ -188,7 +188,7 @@ impl World {
                     group_bytes_max: 2 << 20,
                 },
                 log_bytes_max: 6000,
-                // Little enough that what was read is pushed out by what is read.
+                // Small enough that reads cause evictions.
                 read_cache_bytes: 4 << 10,
                 staleness_max: None,
                 free_bytes_min: Some(0),
@@ -251,7 +251,7 @@ impl World {
         Ok(())
     }
 
-    /// The power of one member goes.
+    /// Simulates a power loss on one member.
     async fn crash(&mut self, n: usize) {
         let member = &mut self.members[n];
         if let Some(running) = member.running.take() {
@@ -264,7 +264,7 @@ impl World {
         }
     }
 
-    /// One member is stopped in order.
+    /// Shuts one member down gracefully.
     async fn stop(&mut self, n: usize) {
         let member = &mut self.members[n];
         if let Some(running) = member.running.take() {
@@ -275,7 +275,7 @@ impl World {
             running.scope.crash().await;
             running.node.abandon();
             drop(running);
-            // A process that ends takes along what it kept in memory only.
+            // Whatever was only in memory is lost with the process.
             if stopped.is_err() || !member.engine.caps().contains(Caps::DURABLE) {
                 engine::crash(&member.engine);
             }
@@ -311,7 +311,7 @@ impl World {
         self.random.next() as usize % end
     }
 
-    /// All that runs runs well.
+    /// Clears the faults of all running members.
     pub(crate) fn heal(&self) {
         self.wires.heal();
         for member in &self.members {
@@ -339,7 +339,7 @@ impl World {
         }
     }
 
-    /// Now and then the power of a member goes at the moment at which it has truncated its log.
+    /// Sometimes crashes a member just after it has truncated its log.
     pub(crate) async fn strike(&mut self) {
         for n in 0..MEMBERS {
             let member = &mut self.members[n];
@@ -352,7 +352,7 @@ impl World {
         }
     }
 
-    /// Something goes wrong.
+    /// Injects a random fault.
     pub(crate) async fn fault(&mut self) -> Result<(), String> {
         self.faults += 1;
         let n = self.below(MEMBERS);
@@ -401,8 +401,8 @@ impl World {
                 self.members[n].slow_store_ms.store(ms, Ordering::Relaxed);
             }
             12 | 13 => {
-                // Long enough for another to lead, short enough for its own entries to be in the
-                // way afterwards, instead of a snapshot.
+                // Long enough for a new leader to be elected, but short enough that the old
+                // leader's entries are truncated instead of being replaced by a snapshot.
                 let Some(n) = self.leader() else {
                     return Ok(());
                 };
@@ -418,7 +418,7 @@ impl World {
                 });
             }
             14 | 15 => {
-                // Shorter and longer than it takes the others to elect a leader.
+                // Both shorter and longer than an election takes.
                 let Some(running) = &self.members[n].running else {
                     return Ok(());
                 };
@@ -441,7 +441,7 @@ impl World {
         Ok(())
     }
 
-    /// What must hold at all times.
+    /// Checks the invariants.
     pub(crate) fn look(&mut self) -> Result<(), String> {
         if let Some(reason) = self.fatal.lock().unwrap().first() {
             return Err(format!("a node stopped by itself: {reason}"));
@@ -494,7 +494,7 @@ impl World {
                     name(n)
                 ));
             }
-            // A snapshot that was installed is ahead of the log until that is cut.
+            // An installed snapshot is ahead of the log until the log is purged.
             match differs {
                 None => {
                     self.applied.extend(seen);

@@ -22,7 +22,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Nobody listens there.
+    /// The connection failed.
     pub fn connect(addr: &str) -> io::Result<Self> {
         if let Some(addr) = addr.strip_prefix("rediss://") {
             return Self::connect_tls(addr, tls::default_client());
@@ -42,7 +42,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Nobody listens there.
+    /// The connection failed.
     pub fn connect_tls(addr: &str, config: Arc<ClientConfig>) -> io::Result<Self> {
         let mut client = Self::connect(addr)?;
         let session = ClientConnection::new(config, client.stream.peer_addr()?.ip().into());
@@ -50,7 +50,7 @@ impl Client {
         Ok(client)
     }
 
-    /// How long a reply may take; [`PATIENCE`] unless told.
+    /// Sets the reply timeout. The default is [`PATIENCE`].
     ///
     /// # Panics
     ///
@@ -88,7 +88,7 @@ impl Client {
         self.send_raw(&request(args))
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     ///
     /// # Errors
     ///
@@ -106,7 +106,7 @@ impl Client {
     ///
     /// # Panics
     ///
-    /// The operating system gives none.
+    /// The socket could not be cloned.
     pub fn split_writer(&self) -> TcpStream {
         self.stream.try_clone().expect("a socket can be shared")
     }
@@ -115,7 +115,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// The connection was closed or timed out, or what came is not RESP.
+    /// The connection was closed or timed out, or the reply is not valid RESP.
     pub fn receive(&mut self) -> io::Result<Reply> {
         let mut chunk = [0; 64 * 1024];
         loop {

@@ -14,36 +14,36 @@ use std::collections::HashSet;
 use kvd::outcome::{self, Fate};
 use kvd::resp::Reply;
 
-/// What a call does with the value of its key.
+/// An operation on one key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Op {
-    /// Answers the value.
+    /// Returns the value.
     Get,
-    /// Sets it, and answers OK.
+    /// Sets the value and returns OK.
     Set(String),
-    /// Sets it, and answers the value before.
+    /// Sets the value and returns the previous one.
     Swap(String),
-    /// Adds one, and answers the sum.
+    /// Increments the value and returns the result.
     Incr,
-    /// Adds text to its end, and answers the length.
+    /// Appends text and returns the new length.
     Append(String),
-    /// Sets it if it is what was read before, by WATCH and a transaction; answers OK if it did.
+    /// Compare-and-set with WATCH and a transaction. Returns OK if the value was replaced.
     Replace(Option<String>, String),
 }
 
 /// One call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Call {
-    /// What it does.
+    /// The operation.
     pub op: Op,
-    /// When it began, on one clock for all calls; no two events are at the same time.
+    /// Its start time on a logical clock shared by all calls. No two events have the same time.
     pub began: u64,
-    /// When it ended and what it was answered; none where nobody knows whether it took effect.
+    /// Its end time and reply; `None` if the outcome is unknown.
     pub ended: Option<(u64, Option<String>)>,
 }
 
 impl Op {
-    /// The command that does it; for [`Op::Replace`] the one inside its transaction.
+    /// The Redis command for the operation. For [`Op::Replace`], the one inside the transaction.
     pub fn command<'a>(&'a self, key: &'a str) -> Vec<&'a str> {
         match self {
             Op::Get => vec!["GET", key],
@@ -55,8 +55,7 @@ impl Op {
         }
     }
 
-    /// One of many, by chance: on a key that holds anything, or on one that counts. What it writes
-    /// must be unlike all else that is written.
+    /// Picks an operation on a plain key or a counter. `value` must be unique among all writes.
     pub fn pick(chance: u64, value: String) -> (&'static str, Op) {
         let plain = PLAIN[(chance >> 8) as usize % PLAIN.len()];
         let counter = COUNTERS[(chance >> 8) as usize % COUNTERS.len()];
@@ -70,14 +69,14 @@ impl Op {
     }
 }
 
-/// The keys that hold anything, and those that count.
+/// The plain keys and the counters.
 pub const PLAIN: [&str; 3] = ["a", "b", "c"];
 const COUNTERS: [&str; 2] = ["m", "n"];
 
-/// A key that text is only ever added to.
+/// An append-only key.
 pub const TEXT: &str = "t";
 
-/// Two keys that count, and are only ever counted up together, by one transaction.
+/// Two counters that are only incremented together, in one transaction.
 pub const PAIR: [&str; 2] = ["p", "q"];
 
 /// All keys of [`Op::pick`], the text and the pair.
@@ -86,25 +85,25 @@ pub fn keys() -> impl Iterator<Item = &'static str> {
     PLAIN.into_iter().chain(others)
 }
 
-/// What all clients of a run did.
+/// The history of all clients in a run.
 #[derive(Default)]
 pub struct Record {
     clock: u64,
     calls: Vec<(&'static str, Call)>,
-    /// How many were told that they did not happen. No history may need them.
+    /// The number of definitely refused calls. The history must be linearizable without them.
     pub refused: u64,
-    /// The first thing that was seen and no order of calls explains.
+    /// The first observed violation.
     broken: Option<String>,
 }
 
 impl Record {
-    /// A call begins; returns when.
+    /// Records the start of a call and returns its time.
     pub fn begin(&mut self) -> u64 {
         self.clock += 1;
         self.clock
     }
 
-    /// A call that began at `began` has ended, with this reply and what that says of it; no reply
+    /// Records the end of the call that started at `began`, with its reply and outcome. No reply
     /// means that the connection was lost.
     pub fn end(
         &mut self,
@@ -120,7 +119,7 @@ impl Record {
                 self.refused += 1;
                 return;
             }
-            // What was not read was not read.
+            // A read with an unknown outcome constrains nothing.
             Some(Fate::Unknown) if op == Op::Get => return,
             Some(Fate::Unknown) => None,
             None => Some((self.clock, reply.and_then(text))),
@@ -128,7 +127,7 @@ impl Record {
         self.calls.push((key, Call { op, began, ended }));
     }
 
-    /// The same for one transaction that counts the pair up, or for one read of both.
+    /// Records the end of a transaction that increments the pair, or of a read of both.
     pub fn end_pair(&mut self, op: Op, began: u64, reply: Option<&Reply>, fate: Option<Fate>) {
         let both = match reply {
             Some(Reply::Array(both)) if both.len() == 2 => [Some(&both[0]), Some(&both[1])],
@@ -142,19 +141,19 @@ impl Record {
         }
     }
 
-    /// Something was seen that must not be.
+    /// Records a violation.
     pub fn broken(&mut self, what: String) {
         self.broken.get_or_insert(what);
     }
 
-    /// How many calls ended with a reply, and of how many nobody knows.
+    /// The numbers of calls with a reply and with an unknown outcome.
     pub fn counts(&self) -> (usize, usize) {
         let ended = self.calls.iter().filter(|(_, call)| call.ended.is_some());
         let ended = ended.count();
         (ended, self.calls.len() - ended)
     }
 
-    /// All calls of which something is known, a line for each.
+    /// All recorded calls, one per line.
     pub fn lines(&self) -> String {
         let lines = self
             .calls
@@ -167,7 +166,7 @@ impl Record {
     ///
     /// # Errors
     ///
-    /// Those of one key are not, or half of a transaction was seen.
+    /// A key's history is not linearizable, or a partial transaction was observed.
     pub fn check(&self) -> Result<(), String> {
         if let Some(broken) = &self.broken {
             return Err(broken.clone());
@@ -181,7 +180,7 @@ impl Record {
     }
 }
 
-/// What a reply says of a call; a connection that was lost says that nobody knows.
+/// The outcome that a reply implies. A lost connection means that it is unknown.
 pub fn fate(reply: Option<&Reply>) -> Option<Fate> {
     reply.map_or(Some(Fate::Unknown), outcome::fate)
 }
@@ -218,8 +217,8 @@ fn step(value: &Value, op: &Op) -> (Value, Value) {
     }
 }
 
-/// Leaves out calls of unknown outcome whose value nobody saw: if any order explains the others,
-/// one does in which these never took effect.
+/// Drops calls of unknown outcome whose value was never read. If any order explains the other
+/// calls, so does one in which these never took effect.
 fn without_the_unseen(calls: &[Call]) -> Vec<Call> {
     let derived = |call: &Call| matches!(call.op, Op::Incr | Op::Append(_));
     if calls.iter().any(derived) {
@@ -236,7 +235,7 @@ fn without_the_unseen(calls: &[Call]) -> Vec<Call> {
     calls.iter().filter(counts).cloned().collect()
 }
 
-/// For each call that counts up with an unknown outcome, the one that goes before it.
+/// For each increment with an unknown outcome, the previous such increment.
 fn counted_before(calls: &[Call]) -> Vec<Option<usize>> {
     let mut of_unknown: Vec<usize> = (0..calls.len())
         .filter(|n| calls[*n].op == Op::Incr && calls[*n].ended.is_none())
@@ -249,11 +248,11 @@ fn counted_before(calls: &[Call]) -> Vec<Option<usize>> {
     before
 }
 
-/// What is known of text that is only ever added to.
+/// The observations of an append-only key.
 struct Text<'c> {
-    /// The longest that was read.
+    /// The longest value that was read.
     read: &'c str,
-    /// There was a longer one.
+    /// The value is known to have grown beyond it.
     went_on: bool,
 }
 
@@ -281,7 +280,7 @@ impl<'c> Text<'c> {
     }
 }
 
-/// One event of the search's list: a call's beginning or its end.
+/// An event in the search's list: the start or the end of a call.
 struct Event {
     call: usize,
     begins: bool,
@@ -289,7 +288,7 @@ struct Event {
     previous: usize,
 }
 
-/// The search gives up when it has tried so many configurations: a few seconds, and at most some
+/// The search gives up after this many configurations, which takes a few seconds and at most a few
 /// hundred MB.
 const TRIED_MAX: usize = 1 << 20;
 
@@ -297,8 +296,8 @@ const TRIED_MAX: usize = 1 << 20;
 ///
 /// # Errors
 ///
-/// They are not: the calls around the first end that cannot be explained. Or it is not decided,
-/// which is no less of an error: nothing was shown.
+/// The history is not linearizable; the error shows the calls around the first unexplained reply.
+/// An undecided search is also an error.
 pub fn linearizable(calls: &[Call]) -> Result<(), String> {
     let calls = &without_the_unseen(calls)[..];
     let mut order: Vec<(u64, usize, bool)> = Vec::new();
@@ -309,7 +308,7 @@ pub fn linearizable(calls: &[Call]) -> Result<(), String> {
         }
     }
     order.sort_unstable();
-    // The list's first element is none of the events.
+    // The first element is a sentinel.
     let mut events = vec![Event {
         call: usize::MAX,
         begins: false,
@@ -380,7 +379,7 @@ pub fn linearizable(calls: &[Call]) -> Result<(), String> {
             at = events[at].next;
             continue;
         }
-        // A call ends here that has not taken effect, so it must do so before: try other orders.
+        // This call ends before it was linearized, so backtrack.
         furthest = furthest.max(at);
         let Some((call, before)) = taken.pop() else {
             return Err(explain(calls, events[furthest].call));
@@ -460,10 +459,10 @@ mod tests {
         for good in [
             vec![],
             vec![get(None, 1, 2), set("a", 3, 4), get(Some("a"), 5, 6)],
-            // Two writes at once, seen in either order.
+            // Two concurrent writes, seen in either order.
             vec![set("a", 1, 10), set("b", 2, 9), get(Some("a"), 11, 12)],
             vec![set("a", 1, 10), set("b", 2, 9), get(Some("b"), 11, 12)],
-            // A read beside a write sees it, and a later one beside it too.
+            // Reads concurrent with a write may first miss it and then see it.
             vec![set("a", 1, 20), get(None, 2, 3), get(Some("a"), 4, 5)],
             // An unknown write may happen late, or never.
             vec![
@@ -473,7 +472,8 @@ mod tests {
             ],
             vec![unknown(Op::Set("a".to_owned()), 1), get(None, 2, 3)],
             vec![incr("1", 1, 5), incr("2", 2, 6), get(Some("2"), 7, 8)],
-            // One of two replacements of the same value, and one of unknown outcome that was late.
+            // One of two compare-and-sets of the same value succeeds; one with an unknown outcome
+            // may take effect late.
             vec![
                 set("a", 1, 2),
                 replace("a", "b", 3, 6),
@@ -501,11 +501,11 @@ mod tests {
         for bad in [
             // A stale read.
             vec![set("a", 1, 2), set("b", 3, 4), get(Some("a"), 5, 6)],
-            // A write that is gone.
+            // A lost write.
             vec![set("a", 1, 2), get(None, 3, 4)],
-            // A value that nobody wrote, as of a write that was refused.
+            // A value that was never written, as if a refused write had been applied.
             vec![get(Some("a"), 1, 2)],
-            // Seen, and then not any more.
+            // A value that is seen and then disappears.
             vec![set("a", 1, 20), get(Some("a"), 2, 3), get(None, 4, 5)],
             // An unknown write that is seen, undone and seen again.
             vec![
@@ -514,11 +514,11 @@ mod tests {
                 get(Some("a"), 4, 5),
                 get(Some("b"), 6, 7),
             ],
-            // A lost update, and one that counts twice.
+            // A lost update, and a duplicated one.
             vec![incr("1", 1, 5), incr("1", 2, 6)],
             vec![incr("1", 1, 2), get(Some("2"), 3, 4)],
-            // Two replacements of the same value, one of a value that was gone, and text that went
-            // in twice, or into another's place.
+            // Two compare-and-sets of the same value, one of a stale value, and appends that are
+            // duplicated or reordered.
             vec![
                 set("a", 1, 2),
                 replace("a", "b", 3, 6),
@@ -545,7 +545,7 @@ mod tests {
 
     #[test]
     fn an_exhausted_search_fails_as_undecided() {
-        // Each of these may be the last, after any set of the others.
+        // Any of these writes may be last, after any subset of the others.
         let mut calls: Vec<Call> = (0..40).map(|n| set(&n.to_string(), n, 100 + n)).collect();
         calls.push(get(Some("nothing of it"), 200, 201));
         let error = linearizable(&calls).unwrap_err();
@@ -582,7 +582,7 @@ mod tests {
         assert_eq!(linearizable(&calls), Ok(()));
         let too_many = [calls.clone(), vec![get(Some("62"), 106, 107)]].concat();
         assert!(linearizable(&too_many).is_err());
-        // One that began late cannot have been counted early.
+        // An increment cannot be observed before it began.
         let early = [
             calls,
             vec![unknown(Op::Incr, 108), get(Some("62"), 109, 110)],

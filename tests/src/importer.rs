@@ -82,7 +82,7 @@ impl Drop for Importer {
         if std::thread::panicking() {
             eprintln!("kvd import printed:\n{}", self.output());
         }
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

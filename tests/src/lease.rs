@@ -5,19 +5,19 @@ use std::collections::BTreeSet;
 use kvd::outcome::Fate;
 use kvd::resp::Reply;
 
-/// What a client knows of its key: what has expired does not come back, on whichever node and under
-/// whichever leader and clock it is looked for.
+/// A client's model of its expiring key. An expired value must never reappear, on any node and
+/// under any leader or clock.
 pub struct Lease {
     key: String,
     /// The value that was set last, if that is known.
     value: Option<String>,
-    /// Values of which nobody knows whether they were set, or will be.
+    /// Values whose SET has an unknown outcome.
     unknown: BTreeSet<String>,
     gone: bool,
 }
 
 impl Lease {
-    /// Nothing was set yet.
+    /// A lease that has not been set yet.
     pub fn new(id: usize) -> Self {
         Lease {
             key: format!("lease:{id}"),
@@ -32,7 +32,7 @@ impl Lease {
         &self.key
     }
 
-    /// A SET of a new value has ended.
+    /// Records the end of a SET of a new value.
     pub fn set(&mut self, value: String, fate: Option<Fate>) {
         match fate {
             None => (self.value, self.gone) = (Some(value), false),
@@ -43,11 +43,11 @@ impl Lease {
         }
     }
 
-    /// A GET has ended.
+    /// Checks the reply of a GET.
     ///
     /// # Errors
     ///
-    /// What it saw must not be there.
+    /// The GET returned a value that must not exist.
     pub fn seen(&mut self, reply: Option<&Reply>) -> Result<(), String> {
         match reply {
             Some(Reply::Null) => self.gone = true,

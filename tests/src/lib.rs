@@ -36,8 +36,8 @@ pub use self::schedule::{Permit, alone, shared};
 /// The timeout of every wait. Only a hang should reach it.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The folder with the `kvd` binary and the plugins: the one that `KVD_BUILT` names, or built when
-/// first asked for.
+/// The directory with the `kvd` binary and the plugins: `KVD_BUILT` if it is set, otherwise built
+/// on first use.
 pub fn built() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(|| {
@@ -65,8 +65,8 @@ pub fn built() -> &'static Path {
         }
         let status = command
             .current_dir(repository())
-            // With a test among the targets the crates take the features that tests need, so all
-            // but the program itself is there already when all tests are run.
+            // Including a test target selects the same features as the test build, so only the
+            // binary itself still has to be built.
             .args(["build", "--locked", "--workspace"])
             .args(["--lib", "--bins", "--test", "main"])
             .status()
@@ -121,8 +121,8 @@ pub fn repository() -> PathBuf {
         .to_owned()
 }
 
-/// A port that nobody uses and that no outgoing connection will be given: those come from a range
-/// of their own, and one of them may still hold a port when a node is started again.
+/// A free port outside the ephemeral range, so that no outgoing connection can take it while a node
+/// restarts.
 ///
 /// # Panics
 ///
@@ -137,7 +137,7 @@ pub fn free_port() -> u16 {
         .filter(|end| *end > FIRST)
         .unwrap_or(32_768);
     let room = end - FIRST;
-    // Two runs of tests at the same time begin at different places.
+    // Concurrent test runs start at different offsets.
     let offset = (std::process::id().wrapping_mul(7919) % u32::from(room)) as u16;
     for _ in 0..room {
         let n = NEXT.fetch_add(1, Ordering::Relaxed) % room;
@@ -178,12 +178,12 @@ pub fn free_bytes(path: &Path) -> u64 {
     stat.f_bavail * stat.f_frsize
 }
 
-/// Calls `done` until it holds, or fails after [`PATIENCE`], in which time without a CPU does not
-/// count.
+/// Polls `done` until it returns true, for at most [`PATIENCE`]. Time spent waiting for a CPU does
+/// not count.
 ///
 /// # Panics
 ///
-/// It did not hold in time.
+/// On timeout.
 pub fn until(what: &str, mut done: impl FnMut() -> bool) {
     if done() {
         return;
@@ -196,7 +196,7 @@ pub fn until(what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-/// One field of INFO of the node at `addr`; none where it does not answer, or has no such field.
+/// One INFO field of the node at `addr`; `None` if the node does not reply or lacks the field.
 ///
 /// # Panics
 ///
@@ -213,7 +213,7 @@ pub fn info_of(addr: &str, field: &str) -> Option<String> {
         .map(|value| value.trim().to_owned())
 }
 
-/// How to start a node; its process comes and goes, its directory and ports stay.
+/// A node's configuration and process. Its directory and ports stay the same across restarts.
 pub struct Node {
     /// Its data directory.
     pub dir: PathBuf,
@@ -292,7 +292,7 @@ impl Node {
         self.build = Some(build.to_owned());
     }
 
-    /// Its later starts are in this directory, on this engine.
+    /// Sets the directory and engine for later starts.
     pub fn change_to(&mut self, dir: PathBuf, backend: &str) {
         self.dir = dir;
         backend.clone_into(&mut self.backend);
@@ -308,7 +308,7 @@ impl Node {
         format!("127.0.0.1:{}", self.raft_port)
     }
 
-    /// What it has written to its standard error so far, all runs together.
+    /// Its standard error so far, across all runs.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
@@ -351,7 +351,7 @@ impl Node {
     ///
     /// # Panics
     ///
-    /// It does not.
+    /// The node does not reply in time.
     pub fn start(&mut self) {
         self.spawn();
         until("the node answers PING", || {
@@ -375,18 +375,18 @@ impl Node {
     /// `kill -9`.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.process.take() {
-            // It may have ended by itself.
+            // The process may have exited already.
             drop(child.kill());
             child.wait().expect("the process can be waited for");
             patience::ended(child.id());
         }
     }
 
-    /// SIGTERM, and the exit code.
+    /// Sends SIGTERM and returns the exit code.
     ///
     /// # Panics
     ///
-    /// It does not end.
+    /// The process does not exit.
     pub fn terminate(&mut self) -> Option<i32> {
         self.process.as_ref()?;
         self.signal(rustix::process::Signal::TERM);
@@ -401,7 +401,7 @@ impl Node {
     ///
     /// # Panics
     ///
-    /// It does not run.
+    /// The node is not running.
     pub fn pause(&self) {
         self.signal(rustix::process::Signal::STOP);
     }
@@ -410,7 +410,7 @@ impl Node {
     ///
     /// # Panics
     ///
-    /// It does not run.
+    /// The node is not running.
     pub fn resume(&self) {
         self.signal(rustix::process::Signal::CONT);
     }
@@ -422,16 +422,16 @@ impl Node {
         rustix::process::kill_process(pid, signal).expect("a live process");
     }
 
-    /// The process's number, while it runs.
+    /// The process id, while it runs.
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)
     }
 
-    /// A connection.
+    /// Opens a client connection.
     ///
     /// # Panics
     ///
-    /// There is none to be had.
+    /// The connection fails.
     pub fn client(&self) -> Client {
         Client::connect(&self.addr()).expect("the node accepts a connection")
     }
@@ -440,13 +440,13 @@ impl Node {
     ///
     /// # Panics
     ///
-    /// It does not run.
+    /// The node is not running.
     pub fn keep_clients_when_cut_off(&self) {
         let set = ["CONFIG", "SET", "disconnect-when-cut-off", "no"];
         assert_eq!(self.client().call(&set), Reply::Ok);
     }
 
-    /// One field of INFO; none while the node does not answer.
+    /// One INFO field; `None` if the node does not reply.
     pub fn info(&self, field: &str) -> Option<String> {
         info_of(&self.addr(), field)
     }
@@ -455,7 +455,7 @@ impl Node {
     ///
     /// # Panics
     ///
-    /// The field is absent or no number.
+    /// The field is absent or not a number.
     pub fn info_number(&self, field: &str) -> u64 {
         self.info(field)
             .unwrap_or_else(|| panic!("INFO has no {field}"))
@@ -511,7 +511,7 @@ pub fn text(path: &Path) -> &str {
 ///
 /// # Panics
 ///
-/// It ends otherwise.
+/// The command fails.
 #[track_caller]
 pub fn done(args: &[&str]) -> String {
     let output = kvd(args);
@@ -520,11 +520,12 @@ pub fn done(args: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("kvd prints UTF-8")
 }
 
-/// Runs kvd, which must fail: with this exit code, and one line with `part`, perhaps with a hint.
+/// Runs kvd, which must fail with this exit code and one line that contains `part`, optionally
+/// followed by a hint.
 ///
 /// # Panics
 ///
-/// It ends otherwise.
+/// The exit code or the output differs.
 #[track_caller]
 pub fn refused(args: &[&str], code: i32, part: &str) {
     let output = kvd(args);
@@ -598,11 +599,11 @@ pub fn level_digests(nodes: &[Node]) -> Vec<String> {
     digests
 }
 
-/// The node that leads, once there is one.
+/// Waits for a leader and returns its index.
 ///
 /// # Panics
 ///
-/// There is none for long.
+/// No leader is elected in time.
 pub fn leader(nodes: &[Node]) -> usize {
     let mut found = None;
     until("a leader is elected", || {

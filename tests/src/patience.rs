@@ -8,28 +8,28 @@ use std::fs;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// However little CPU there is, waiting ends after so many times the patience.
+/// Even with little CPU time, a wait ends after this multiple of its limit.
 const STRETCHED_MAX: u32 = 10;
 
-/// How often the kernel is asked.
+/// How often CPU times are sampled.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Processes beside this one that are waited for.
+/// The child processes whose CPU time counts.
 static STARTED: Mutex<BTreeSet<u32>> = Mutex::new(BTreeSet::new());
 
-/// A process was started; its CPU time counts until [`ended`].
+/// Registers a child process. Its CPU time counts until [`ended`].
 pub(crate) fn started(pid: u32) {
     let mut all = STARTED.lock().unwrap_or_else(PoisonError::into_inner);
     all.insert(pid);
 }
 
-/// A process has ended.
+/// Unregisters a child process.
 pub(crate) fn ended(pid: u32) {
     let mut all = STARTED.lock().unwrap_or_else(PoisonError::into_inner);
     all.remove(&pid);
 }
 
-/// The nanoseconds that a thread ran, and those in which it could have run and had to wait.
+/// A thread's nanoseconds on a CPU, and runnable but waiting for one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Ran {
     ran: u64,
@@ -47,7 +47,7 @@ fn threads() -> BTreeMap<(u32, String), Ran> {
     drop(started);
     let mut threads = BTreeMap::new();
     for pid in all {
-        // Processes and threads end at any time.
+        // Processes and threads may exit at any time.
         let tasks = fs::read_dir(format!("/proc/{pid}/task"));
         for task in tasks.into_iter().flatten().flatten() {
             let text = fs::read_to_string(task.path().join("schedstat"));
@@ -67,7 +67,7 @@ fn parse(schedstat: &str) -> Option<Ran> {
     })
 }
 
-/// The share of the CPU time that they asked for which threads were given between two looks.
+/// The fraction of the requested CPU time that the threads received between two samples.
 fn share(
     before: &BTreeMap<(u32, String), Ran>,
     now: &BTreeMap<(u32, String), Ran>,
@@ -82,25 +82,25 @@ fn share(
         ran += now.ran.saturating_sub(before.ran);
         waited += now.waited.saturating_sub(before.waited);
     }
-    // Who asks for nothing lacks nothing.
+    // Nearly idle threads are not starved.
     if u128::from(ran + waited) < elapsed.as_nanos() / 50 {
         return 1.0;
     }
     ran as f64 / (ran + waited) as f64
 }
 
-/// How long something may take yet.
+/// A timeout that does not count time spent waiting for a CPU.
 pub struct Patience {
     limit: Duration,
     began: Instant,
-    /// Of what has passed, the part in which it could be worked on.
+    /// The elapsed time, scaled by the CPU share.
     counted: Duration,
     looked: Instant,
     threads: BTreeMap<(u32, String), Ran>,
 }
 
 impl Patience {
-    /// Begins to wait.
+    /// Starts the timeout.
     pub fn new(limit: Duration) -> Self {
         let now = Instant::now();
         Patience {
@@ -113,7 +113,7 @@ impl Patience {
         }
     }
 
-    /// Whether it has taken too long.
+    /// Whether the timeout has expired.
     pub fn is_over(&mut self) -> bool {
         let elapsed = self.looked.elapsed();
         if elapsed >= LOOK_EVERY {
@@ -124,7 +124,7 @@ impl Patience {
         self.counted >= self.limit || self.began.elapsed() >= self.limit * STRETCHED_MAX
     }
 
-    /// How long it has been, and how much of it counted.
+    /// Describes the elapsed time and how much of it counted.
     pub fn spent(&self) -> String {
         let (whole, counted) = (self.began.elapsed().as_secs(), self.counted.as_secs());
         format!("{whole} s ({counted} s adjusted for CPU contention)")
@@ -147,12 +147,12 @@ mod tests {
     fn elapsed_time_is_scaled_by_the_cpu_share() {
         let second = Duration::from_secs(1);
         let before = looked(&[(1, 500, 100)]);
-        // Idle, busy and alone, and a fifth of what was asked for.
+        // Idle, busy without contention, and given a fifth of the requested CPU time.
         for (now, expected) in [
             (looked(&[(1, 501, 101)]), 1.0),
             (looked(&[(1, 1500, 100)]), 1.0),
             (looked(&[(1, 600, 500), (2, 100, 400)]), 0.2),
-            // A process that has ended had what it had.
+            // A process that has exited is ignored.
             (looked(&[(2, 100, 100)]), 0.5),
         ] {
             let share = share(&before, &now, second);
@@ -171,7 +171,7 @@ mod tests {
         }
         assert!(!patience.is_over());
         assert!(patience.counted > Duration::ZERO);
-        // Other tests' threads end meanwhile, and take with them what they had run.
+        // Other tests' threads may exit meanwhile, so compare only the threads in both samples.
         let mut now = threads();
         before.retain(|thread, _| now.contains_key(thread));
         now.retain(|thread, _| before.contains_key(thread));

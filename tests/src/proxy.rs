@@ -1,9 +1,9 @@
-//! Wires between the Raft ports of real nodes that can be cut, slowed and made to break, from each
-//! node to each other.
+//! Proxies between the Raft ports of real nodes. Each direction of each link can be cut, slowed or
+//! made lossy.
 //!
-//! A node is reached through its proxy, which it announces as its own address. Who dials is read
-//! from the first frame of a connection (see docs/internals/peer-protocol.md), so what is held
-//! can be told by both ends. TLS hides that frame, so such a node dials from its own
+//! A node is reached through its proxy, which it announces as its own address. The proxy reads the
+//! dialer's id from the first frame of a connection (see docs/internals/peer-protocol.md), so that
+//! faults can be keyed by both ends. TLS hides that frame, so a TLS node dials from its own
 //! [`source_address`].
 
 use std::collections::BTreeMap;
@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 /// A node's identity, as INFO shows it.
 pub type Id = u64;
 
-/// Bytes of a frame's head.
+/// The length of a frame header.
 const HEAD_BYTES: usize = 20;
 
-/// Where in the first frame's body the dialer's identity is: behind magic, version, kind, group,
+/// The offset of the dialer's id in the first frame's body: after magic, version, kind, group,
 /// target and cluster.
 const ID_AT: usize = 8 + 2 + 1 + 4 + 8 + 16;
 
@@ -26,22 +26,22 @@ const ID_AT: usize = 8 + 2 + 1 + 4 + 8 + 16;
 const KIND_AT: usize = HEAD_BYTES + 8 + 2;
 const REQUESTS: u8 = 3;
 
-/// What is wrong with the wire from one node to another.
+/// A fault on the link from one node to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trouble {
-    /// Nothing gets through; what is sent is held.
+    /// The link is blocked, and sent bytes are held.
     Cut,
     /// The same for Raft's own connections. Other requests, such as forwarded writes, get through.
     CutRaft,
-    /// What is sent takes so long, and up to [`CHUNK_BYTES`] go at a time.
+    /// Each chunk of up to [`CHUNK_BYTES`] is delayed by this long.
     Slow(Duration),
     /// Everything arrives so much later, at full bandwidth.
     Latency(Duration),
-    /// One of so many chunks is lost, and the connection breaks with it.
+    /// One in this many chunks is lost, which breaks the connection.
     Lossy(u32),
 }
 
-/// What is passed on at a time.
+/// The most bytes that are forwarded at a time.
 pub const CHUNK_BYTES: usize = 64 << 10;
 
 /// Chunks that a wire holds in each direction.
@@ -53,7 +53,7 @@ pub fn source_address(port: u16) -> IpAddr {
     [127, 1, high, low].into()
 }
 
-/// All wires of a cluster.
+/// All links of a cluster.
 #[derive(Default)]
 pub struct Wires {
     troubles: Mutex<BTreeMap<(Id, Id), Trouble>>,
@@ -62,24 +62,24 @@ pub struct Wires {
 }
 
 impl Wires {
-    /// Something is wrong with the wire from one node to another until it is healed.
+    /// Injects a fault on the link from one node to another until it is healed.
     pub fn trouble(&self, from: Id, to: Id, trouble: Trouble) {
         self.troubles.lock().unwrap().insert((from, to), trouble);
         self.changed.notify_all();
     }
 
-    /// Nothing gets from one node to another.
+    /// Blocks the link from one node to another.
     pub fn cut(&self, from: Id, to: Id) {
         self.trouble(from, to, Trouble::Cut);
     }
 
-    /// Everything gets through.
+    /// Heals all links.
     pub fn heal(&self) {
         self.troubles.lock().unwrap().clear();
         self.changed.notify_all();
     }
 
-    /// Waits until something may get through; what is wrong with the wire then.
+    /// Waits while the link is cut, and returns its remaining fault.
     fn wait(&self, from: Id, to: Id, is_raft: bool) -> Option<Trouble> {
         let mut troubles = self.troubles.lock().unwrap();
         loop {
@@ -93,8 +93,8 @@ impl Wires {
         }
     }
 
-    /// A proxy for a node that listens on `port`; returns its own port. The node's identity is
-    /// known once it runs: until then nothing to it is cut.
+    /// Starts a proxy for the node that listens on `port`, and returns the proxy's port. Links to
+    /// the node cannot be cut until it runs and its id is known.
     pub fn proxy(self: &Arc<Self>, port: u16, node: Arc<Mutex<Id>>) -> io::Result<u16> {
         self.sources
             .lock()
@@ -126,7 +126,7 @@ impl Wires {
             None => Id::from_le_bytes(id),
         };
         let to = *node.lock().unwrap();
-        // A new connection has nothing yet that could be late or lost.
+        // The first frame of a connection is never delayed or lost.
         let is_raft = first[KIND_AT] != REQUESTS;
         self.wait(from, to, is_raft);
         let mut acceptor = TcpStream::connect(("127.0.0.1", port))?;

@@ -22,7 +22,7 @@ pub fn replay(addr: &str, skip: impl Fn(&Script) -> bool) -> (usize, Vec<String>
         let replayed = script.replay(&mut |step| match step {
             Step::Command(args) => client.call(args),
             Step::Advance(time) => {
-                // The script is about time that passes on the server.
+                // The script needs real time to pass on the server.
                 let end = Instant::now() + time;
                 until("time passes", || Instant::now() >= end);
                 Reply::Ok

@@ -34,7 +34,7 @@ fn info_reports_engine_identity_options_and_call_times() {
     assert_eq!(line("backend_option_cache_size"), "8MiB");
     assert!(line("backend_file").ends_with("libkvd_redb.so"));
     assert!(line("backend_capabilities").contains("view"));
-    // The engine gets writes a moment after their answers.
+    // The engine receives writes shortly after they are acknowledged.
     until("the engine has got a write", || {
         part(&line("backend_call_write"), "calls") >= 1.0
     });
@@ -45,7 +45,7 @@ fn info_reports_engine_identity_options_and_call_times() {
         assert!(part(&cost, "max_usec") > 0.0, "{call}: {cost}");
     }
     assert_eq!(part(&line("backend_call_replace"), "calls"), 0.0);
-    // What was written gets durable by itself, and what is durable is behind no more then.
+    // Writes become durable without a request, and the durable lag returns to zero.
     let applied: u64 = line("backend_applied_index").parse().unwrap();
     until("the engine has synced", || {
         line("backend_durable_index").parse::<u64>().unwrap() >= applied

@@ -14,7 +14,7 @@ use kvd_plugin_api::{ErrorKind, Op};
 use kvd_tests::{Node, alone, built, kvd, refused, repository, shared};
 use serde_json::Value;
 
-/// Compiles a library into the folder of what was built, with every warning an error.
+/// Compiles a library into the build directory, with warnings as errors.
 pub(crate) fn compiled(source: &str, name: &str, more: &[&str]) -> PathBuf {
     let library = built().join(format!("lib{name}.so"));
     let mut cc = Command::new("cc");
@@ -74,7 +74,7 @@ fn the_c_example_passes_plugin_check() {
     );
 }
 
-/// The journal is written anew in nearly every sync, also in the moment of a kill.
+/// With zero slack nearly every sync rewrites the journal, so kills interrupt rewrites.
 #[test]
 fn the_c_example_passes_plugin_check_with_zero_slack() {
     let _shared = shared();
@@ -84,7 +84,7 @@ fn the_c_example_passes_plugin_check_with_zero_slack() {
     assert_eq!(code, Some(exit::OK), "{said}");
 }
 
-/// Both are a record that is not whole: what tells them apart is how far the journal was synced.
+/// Both look like an incomplete record. Only the journal's synced length distinguishes them.
 #[test]
 fn the_c_example_refuses_corruption_and_truncates_a_torn_tail() {
     let _alone = alone();
@@ -145,7 +145,7 @@ fn plugin_info_describes_a_c_library() {
         (&told["language"], &told["loads"]),
         (&"C".into(), &true.into())
     );
-    // What an operator mistypes does not reach the engine.
+    // A mistyped option does not reach the engine.
     let node = ["--backend", library, "--backend-opt"];
     let addresses = ["--addr=127.0.0.1:0", "--raft-addr=127.0.0.1:0"];
     let temp = tempfile::tempdir().unwrap();
@@ -177,7 +177,7 @@ fn a_node_runs_on_a_c_engine() {
         node.client().call(&["GET", "key:499"]),
         Reply::bulk("value 499")
     );
-    // An engine that can takes other options while it serves.
+    // An engine that supports it can change options at run time.
     let set = |option: &str| {
         node.client()
             .call(&["CONFIG", "SET", "backend-opt", option])
@@ -246,21 +246,22 @@ fn a_bad_function_table_is_refused_in_one_line() {
         let addresses = ["--addr=127.0.0.1:0", "--raft-addr=127.0.0.1:0"];
         let node = [&addresses[..], &["--backend", file, dir.to_str().unwrap()]].concat();
         refused(&node, exit::CONFIG, why);
-        // Its manifest is told all the same.
+        // Its manifest is still shown.
         let (_, told) = said(&["plugin", "info", file]);
         assert!(told.contains("kvd_plugin.h 1."), "{bad}: {told}");
         fs::remove_file(library).unwrap();
     }
 }
 
-/// Before anything is made: an engine that stops at some entry stops there again at each start.
+/// It is refused before anything is created, because an engine that fails on an entry would fail on
+/// it at every start.
 #[test]
 fn an_engine_with_too_low_limits_is_refused_at_load() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("node");
     let flag = "hint: --max-entry-bytes";
-    // What the engine says of itself, what is said of that, the hint, and whether `check` minds.
+    // The engine's limits, the expected error and hint, and whether `check` accepts the engine.
     for (number, (limits, why, hint, checks)) in [
         (
             ".batch_bytes_max = 1048576",
@@ -311,7 +312,7 @@ fn an_engine_with_too_low_limits_is_refused_at_load() {
             );
         } else {
             assert!(!told.contains("n/a"), "nothing is tried: {told}");
-            // What is too low for the least of nodes.
+            // The limit that is too low even for the smallest configuration.
             let why = why.split(", and").next().unwrap();
             refused(&check, exit::CONFIG, why);
         }
@@ -378,7 +379,7 @@ fn contract_violations_of_a_c_engine_are_contained_and_reported() {
     }
 }
 
-/// What the engine says reaches the node's log, and what it breaks ends the node in order.
+/// The engine's messages reach the node's log, and a contract violation stops the node cleanly.
 #[test]
 fn a_node_logs_for_a_c_engine_and_exits_on_a_contract_violation() {
     let _shared = shared();

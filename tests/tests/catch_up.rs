@@ -11,7 +11,7 @@ use kvd_tests::{Node, leader, level_digests, rounds, shared, until, variants};
 
 use crate::preload::preload;
 
-/// A small log, so that it is cut while a member is away.
+/// A small log, so that it is purged while a member is down.
 fn small_logs(root: &Path, backends: &[&str]) -> Vec<Node> {
     let mut nodes: Vec<Node> = backends
         .iter()
@@ -78,7 +78,7 @@ fn a_member_catches_up_by_snapshot_after_a_purge() {
             digests.iter().all(|digest| *digest == digests[0]),
             "{backends:?}: {digests:?}"
         );
-        // And once more from its own disk.
+        // Restart it, to check that the state is on its own disk.
         nodes[2].kill();
         nodes[2].start();
         let digests = level_digests(&nodes);
@@ -93,7 +93,7 @@ fn a_member_catches_up_by_snapshot_after_a_purge() {
     }
 }
 
-/// One step of an installation that ran to its end, as `preload/kill_at.c` saw it.
+/// One step of a complete snapshot install, as recorded by `preload/kill_at.c`.
 #[derive(Debug)]
 struct Step {
     name: String,
@@ -113,8 +113,8 @@ fn steps(trace: &Path) -> Vec<Step> {
     text.lines().filter_map(step).collect()
 }
 
-/// The steps that matter: all that change names or sync, and of writes in a row the first, the one
-/// in the middle and the last.
+/// The steps worth a kill: all that change file names or sync, and the first, middle and last of
+/// each run of writes.
 fn matter(steps: &[Step]) -> Vec<usize> {
     let mut matter = Vec::new();
     let mut writes = Vec::new();
@@ -209,7 +209,7 @@ fn comes_back_after_kills_at_steps(backend: &str, kills: usize) {
         be_away(&mut nodes);
         nodes[2].set_env("KVD_KILL_AT", Some(&at.to_string()));
         nodes[2].spawn();
-        // Steps differ a little between runs, so the last ones may not come.
+        // Steps differ slightly between runs, so the last ones may never be reached.
         until("the node is killed, or has caught up", || {
             nodes[2].exited().is_some()
                 || caught_up(&nodes) && (!durable || !holds_snapshot(&snapshots))
@@ -248,8 +248,8 @@ fn a_volatile_engine_recovers_from_kills_during_snapshot_install() {
     comes_back_after_kills_at_steps("memory", rounds(2, 100));
 }
 
-/// Each entry is longer than the log may be, so each is due to be cut once it is durable. A cut that
-/// falls between an entry's arrival and its application stops before it: one of a few must not.
+/// Each entry exceeds the log's size limit, so each is purged once it is durable. A purge that
+/// starts between an entry's append and its apply stops short of it, so allow a few tries.
 #[test]
 fn a_purge_reaches_the_latest_durable_state() {
     let _shared = shared();

@@ -1,4 +1,4 @@
-//! Clocks that are wrong, and that are changed under a node.
+//! Tests with wrong clocks, and clocks that change while a node runs.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ fn node(root: &Path, n: usize) -> Node {
 }
 
 fn set_clock(node: &Node, off_ms: i64) {
-    // As a whole: the node may read it at any time.
+    // Replace the file atomically, since the node may read it at any time.
     let file = node.dir.with_extension("clock");
     let new = file.with_extension("clock-new");
     std::fs::write(&new, off_ms.to_string()).unwrap();
@@ -50,7 +50,7 @@ fn a_skewed_member_clock_is_logged_and_expires_nothing() {
     assert!((1..=600_000).contains(&ttl_ms(&mut reader, "a")));
     assert_eq!(reader.call(&["READONLY"]), Reply::Ok);
     assert_eq!(reader.call(&["GET", "a"]), Reply::bulk("1"));
-    // It leads, and its clock counts from where the cluster's time was.
+    // As the leader, the skewed member continues from the cluster's time.
     let moved = nodes[first]
         .client()
         .call(&["RAFT.TRANSFER_LEADER", "node2"]);

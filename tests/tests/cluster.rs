@@ -81,7 +81,7 @@ fn wait_counts_the_other_members_that_have_the_write() {
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "sled", "memory"]);
     let first = leader(&nodes);
-    // On the leader, and on a follower that asks it.
+    // On the leader, and on a follower, which forwards it.
     for node in [first, (first + 1) % 3] {
         let mut client = nodes[node].client();
         assert_eq!(client.call(&["SET", "a", "1"]), Reply::Ok);
@@ -96,7 +96,7 @@ fn wait_counts_the_other_members_that_have_the_write() {
     }
 }
 
-/// What `client` is told of the members' health, a line each.
+/// The members' health as `client` sees it, one line each.
 fn member_lines(client: &mut Client) -> Vec<String> {
     match client.call(&["CLUSTER", "NODES"]) {
         Reply::Bulk(text) => String::from_utf8_lossy(&text)
@@ -130,7 +130,7 @@ fn every_member_reports_a_dead_member_as_failed() {
             let failed: Vec<&String> = lines.iter().filter(failed).collect();
             failed.len() == 1 && failed[0].contains(&format!(":{port}@"))
         });
-        // Who reads from replicas is not sent there.
+        // Clients that read from replicas are not sent to the dead member.
         let slots = slots(&mut client);
         assert!(!slots.contains(&port), "{slots}");
     }
@@ -146,7 +146,7 @@ fn a_node_without_a_quorum_reports_no_leader() {
     let (gone, left) = ((first + 1) % 3, (first + 2) % 3);
     nodes[left].keep_clients_when_cut_off();
     let mut client = nodes[left].client();
-    // It knows of clusters from then on, and is sent to the leader.
+    // The client now counts as cluster-aware and is redirected to the leader.
     assert_eq!(member_lines(&mut client).len(), 3);
     let moved = client.call(&["SET", "a", "1"]);
     assert_eq!(moved.error_prefix(), Some("MOVED"));
@@ -177,7 +177,7 @@ fn reads_and_writes_continue_after_a_leadership_transfer() {
     let mut client = nodes[0].client();
     let leads = |n: usize| nodes[n].info("raft_role").as_deref() == Some("leader");
     for (n, node) in nodes.iter().enumerate() {
-        // Any node passes it on.
+        // Any node forwards the command.
         let asked = &nodes[(n + 1) % 3];
         let name = format!("node{n}");
         assert_eq!(
@@ -262,7 +262,7 @@ fn redisraft_commands_bootstrap_and_join_a_cluster() {
     assert_eq!(nodes[1].client().call(&enter), Reply::Ok);
     assert_eq!(nodes[1].client().call(&["GET", "a"]), Reply::bulk("1"));
     assert_eq!(nodes[0].info_number("raft_num_voting_nodes"), 2);
-    // They are members from then on, also after another start.
+    // They remain members, even after a restart.
     nodes[0].kill();
     nodes[0].start();
     for node in &nodes {
@@ -291,7 +291,7 @@ fn local_reads_need_no_leader_unless_staleness_is_limited() {
             client.call(&["GET", "a"]) == Reply::bulk("1")
         });
     }
-    // Node 1 without a limit, node 2 with one; neither has a majority.
+    // Node 1 has no staleness limit and node 2 has one. Neither has a quorum.
     nodes[0].kill();
     nodes[1].pause();
     until("node 2 is too stale to serve reads", || {
@@ -323,7 +323,7 @@ fn a_retry_with_a_token_applies_once_across_a_failover() {
         node.client()
             .call(&["ONCE", &token, sequence, "INCRBY", "counter", by])
     };
-    // A client whose connection ends before the reply comes sends its command again.
+    // A client that loses its connection before the reply retries its command.
     client
         .send(&["ONCE", &token, "1", "INCRBY", "counter", "5"])
         .unwrap();
@@ -370,7 +370,7 @@ fn a_learner_serves_reads_and_does_not_count_for_quorum() {
     nodes[2].kill();
     nodes[2].start();
     assert_eq!(nodes[2].client().call(&["GET", "a"]), Reply::bulk("2"));
-    // With a vote it makes a majority of three together with one other.
+    // As a voter, it forms a majority of three with one other member.
     assert_eq!(client.call(&["JOIN", "replica", &addr]), Reply::Ok);
     match client.call(&join) {
         Reply::Error(text) => assert!(text.contains("is a voter already"), "{text}"),
@@ -387,7 +387,7 @@ fn the_join_flag_adds_a_node_without_a_command() {
     let first = Node::new(temp.path(), "node0", "redb");
     let addr = first.raft_addr();
     let mut second = Node::new(temp.path(), "node1", "redb").with(&["--join", &addr]);
-    // Before there is anyone to ask.
+    // Start it before the node that it will join.
     second.start();
     match second.client().call(&["GET", "a"]) {
         Reply::Error(text) => assert!(text.starts_with("NOCLUSTER"), "{text}"),
@@ -470,7 +470,7 @@ fn a_member_can_restart_at_new_addresses() {
     }
     let digests = level_digests(&nodes);
     assert!(digests.iter().all(|digest| *digest == digests[0]));
-    // They make a majority where they are now.
+    // They form a majority at their new addresses.
     nodes[1].kill();
     assert_eq!(nodes[0].client().call(&["SET", "a", "2"]), Reply::Ok);
     assert_eq!(nodes[2].client().call(&["GET", "a"]), Reply::bulk("2"));
@@ -490,7 +490,7 @@ fn members_reconnect_after_most_or_all_change_address() {
             let moved = Node::new(temp.path(), &format!("node{n}"), "redb");
             (nodes[*n].port, nodes[*n].raft_port) = (moved.port, moved.raft_port);
         }
-        // Where nobody is where the others know, they are told of one that all can reach.
+        // If all addresses changed, the members need a hint that they can all reach.
         let hint = nodes[0].raft_addr();
         for node in &mut nodes {
             let all = moving.len() == 3;
@@ -521,8 +521,8 @@ fn members_reconnect_after_most_or_all_change_address() {
     assert_eq!(nodes[1].client().call(&["GET", "a"]), Reply::bulk("4"));
 }
 
-/// A leader that trusted a lease would answer from memory: the voter that it counted on has
-/// restarted, forgotten the lease, and elected another one.
+/// A leader that trusted a lease would serve a stale read: a voter that it counted on has
+/// restarted, forgotten the lease, and elected another leader.
 #[test]
 fn a_paused_leader_serves_no_stale_read_after_a_voter_restart() {
     let _shared = shared();
@@ -541,7 +541,8 @@ fn a_paused_leader_serves_no_stale_read_after_a_voter_restart() {
         until("another leader takes the write", || {
             writer.call(&["SET", "a", &after]) == Reply::Ok
         });
-        // It waits in the socket: the old leader meets it first of all when it wakes up.
+        // The read waits in the socket, so it is the first thing that the old leader sees on
+        // resuming.
         reader.send(&["GET", "a"]).unwrap();
         nodes[paused].resume();
         assert_eq!(reader.receive().unwrap(), Reply::bulk(after));
@@ -569,7 +570,7 @@ fn the_address_in_join_overrides_the_members_own() {
         .find(|line| line.contains("name=node1"))
         .unwrap();
     assert!(line.contains(&format!("raft={addr}")), "{line}");
-    // Alone, it is where its flags say at each start.
+    // A single-node cluster takes its addresses from its flags at each start.
     let other = Node::new(temp.path(), "other", "redb");
     let mut alone = Node::new(temp.path(), "alone", "redb");
     alone.start();
@@ -607,7 +608,7 @@ fn info_reports_each_phase_of_a_write() {
         assert_eq!(client.call(&["SET", "a", &n.to_string()]), Reply::Ok);
     }
     for (name, before) in phases.into_iter().zip(before) {
-        // The engine gets what is applied later, and many at once.
+        // The engine receives applied changes later, in batches.
         if name == "engine" {
             until("the engine has it", || phase(&nodes[first], name) > before);
             continue;
@@ -615,15 +616,15 @@ fn info_reports_each_phase_of_a_write() {
         let since = phase(&nodes[first], name) - before;
         assert!(since >= 50.0, "{name}: {since}");
     }
-    // A follower has the phases of a replica.
+    // A follower reports the replication phases too.
     let follower = &nodes[(first + 1) % 3];
     for name in ["fsync", "quorum", "apply", "engine"] {
         until(name, || phase(follower, name) > 0.0);
     }
 }
 
-/// A cluster of one reads without asking anyone. That ends before another voter could have
-/// committed something, and begins again when the last other voter is out.
+/// A sole voter reads without contacting peers. That must end before a second voter could commit
+/// anything, and resumes when the last other voter is removed.
 #[test]
 fn only_a_sole_voter_reads_without_a_quorum_check() {
     let _shared = shared();

@@ -39,7 +39,7 @@ fn active_expiry_removes_a_key_on_every_member() {
     );
     for node in &nodes {
         assert_eq!(node.client().call(&["GET", "brief"]), Reply::Null);
-        // Until then the key was due, and still there.
+        // Until now the key was expired but not yet removed.
         until("the removal is counted", || {
             node.info_number("expired_keys") == 1
         });

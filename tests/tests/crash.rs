@@ -16,14 +16,14 @@ fn rounds() -> usize {
     kvd_tests::rounds(1, 20)
 }
 
-/// Writers in this many threads.
+/// The number of writer threads.
 const WRITERS: u64 = 4;
 
 /// The writes of one test: each key is written once, so its value is known.
 #[derive(Default)]
 pub(crate) struct Writes {
     acknowledged: Mutex<BTreeMap<String, String>>,
-    /// Those whose error said that they did not happen.
+    /// The writes that were definitely refused.
     refused: Mutex<Vec<String>>,
     next: AtomicU64,
 }
@@ -53,7 +53,7 @@ impl Writes {
                     Ok(Reply::Ok) => {
                         self.acknowledged.lock().unwrap().insert(key, value);
                     }
-                    // Unless an error says that it did not happen, nobody was promised anything.
+                    // Only a definite refusal guarantees anything.
                     Ok(reply) => match outcome::fate(&reply) {
                         Some(Fate::NotDone | Fate::Refused) => {
                             self.refused.lock().unwrap().push(key);
@@ -71,7 +71,7 @@ impl Writes {
         self.acknowledged.lock().unwrap().len()
     }
 
-    /// Every acknowledged write is there, on this node.
+    /// Checks that this node has every acknowledged write.
     fn check(&self, node: &Node) {
         let mut client = node.client();
         let acknowledged: Vec<(String, String)> = {
@@ -98,7 +98,7 @@ impl Writes {
     }
 }
 
-/// Ends the writers also when a check fails.
+/// Stops the writers even if a check fails.
 struct StopAtEnd<'a>(&'a AtomicBool);
 
 impl Drop for StopAtEnd<'_> {
@@ -107,7 +107,7 @@ impl Drop for StopAtEnd<'_> {
     }
 }
 
-/// Runs writers, lets `crash` happen in the middle of them, and checks everything afterwards.
+/// Runs writers, calls `crash` while they write, and checks everything afterwards.
 pub(crate) fn survive(nodes: &mut [Node], writes: &Writes, crash: impl FnOnce(&mut [Node])) {
     let addrs: Vec<String> = nodes.iter().map(Node::addr).collect();
     let stop = AtomicBool::new(false);
@@ -251,7 +251,7 @@ fn a_definitely_refused_write_is_never_applied() {
             let first = leader(nodes);
             let second = (first + 1) % 3;
             let before = refusals();
-            // Of three only one is left, which has writers of its own and nobody to elect.
+            // Only one of three members is left. It has writers but cannot elect a leader.
             nodes[first].pause();
             nodes[second].pause();
             until("writes are refused while nobody leads", || {

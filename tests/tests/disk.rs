@@ -1,4 +1,4 @@
-//! Disks that run full.
+//! Tests with full disks.
 
 use std::fs::File;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use kvd::resp::Reply;
 use kvd_tests::{Node, alone, free_bytes, join, level_digests, until};
 
-/// Takes space away at once, without writing.
+/// Allocates disk space at once, without writing.
 fn fill(path: &Path, bytes: u64) {
     let file = File::create(path).unwrap();
     rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
@@ -49,7 +49,7 @@ fn a_follower_with_a_full_disk_lags_and_catches_up_later() {
     let temp = tempfile::tempdir().unwrap();
     let filler = temp.path().join("filler");
     const MARGIN: u64 = 300 << 20;
-    // A follower takes entries down to half its floor.
+    // A follower accepts entries until free space falls to half its floor.
     let floor = (2 * (free_bytes(temp.path()) - MARGIN)).to_string();
     let mut nodes: Vec<Node> = (0..3)
         .map(|n| Node::new(temp.path(), &format!("node{n}"), "redb"))

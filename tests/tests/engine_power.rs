@@ -9,8 +9,8 @@ use kvd_plugin_api::testkit::power::{Disk, Shim};
 use kvd_tests::{built, kvd, shared, until};
 use serde_json::Value;
 
-/// Runs the process of `kvd plugin check --crash` until it has promised something more, and kills
-/// it. Returns its last promise.
+/// Runs the writer process of `kvd plugin check --crash` until it reports a new durable index, then
+/// kills it. Returns the last index reported.
 fn write_and_kill(
     root: &Path,
     library: &str,
@@ -39,7 +39,7 @@ fn write_and_kill(
     told().rsplit('\n').nth(1).unwrap().parse().unwrap()
 }
 
-/// Whether the engine has kept its promise.
+/// Whether the engine still has everything that it reported as durable.
 fn keeps(root: &Path, library: &str, promised: u64) -> bool {
     let promised = promised.to_string();
     let args = ["plugin", "trial", library, "crash-verify"];

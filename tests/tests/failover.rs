@@ -10,8 +10,8 @@ fn other_than(nodes: &[Node], gone: usize) -> &Node {
     &nodes[(gone + 1) % nodes.len()]
 }
 
-/// Writes through one connection until `rounds` successes after `since`; the longest time without
-/// a success.
+/// Makes 20 writes through one connection, and returns the longest time without a success, counted
+/// from `since`.
 fn longest_gap(client: &mut Client, since: Instant) -> Duration {
     let (mut last, mut longest) = (since, Duration::ZERO);
     for n in 0..20 {
@@ -61,8 +61,7 @@ fn a_write_waits_for_the_next_leader_after_a_kill_or_a_handover() {
     report("handover of leadership", handed);
 }
 
-/// Checkpoints and log purges, a few each second: the time to the next leader must not hang on
-/// them.
+/// With several checkpoints and log purges per second, failover must not wait for them.
 #[test]
 fn a_write_waits_for_the_next_leader_during_log_purges() {
     let _shared = shared();

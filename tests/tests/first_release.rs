@@ -15,7 +15,7 @@ use crate::c_plugin::journal;
 use crate::data_types::{assert_has_every_type, write_every_type};
 use crate::plugin_kit::{cargo, kit, succeeds};
 
-/// The frozen sources, where they can be built.
+/// The frozen sources, in a directory where they can be built.
 fn sources() -> &'static Path {
     static COPIED: OnceLock<PathBuf> = OnceLock::new();
     COPIED.get_or_init(|| {
@@ -35,7 +35,7 @@ fn first() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(|| {
         let folder = sources().join("rust");
-        // The versions that are known here, so that nothing is fetched.
+        // Use the workspace's lock file, so that nothing is downloaded.
         fs::copy(repository().join("Cargo.lock"), folder.join("Cargo.lock")).unwrap();
         succeeds(&cargo(&folder, &["build"]));
         kit().join("debug/libkvd_first.so")
@@ -64,12 +64,12 @@ fn said(args: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// What is asked of a plugin of any age.
+/// The checks that a plugin of any release must pass.
 fn is_accepted(library: &Path, name: &str) {
     let file = library.to_str().unwrap();
     let told = said(&["plugin", "check", file, "--quick"]);
     assert!(told.contains(&format!("{name} 1.0.0 keeps the contract")));
-    // It cannot know what came later, and is not asked.
+    // Features that were added later are not tested on it.
     assert!(
         told.contains("n/a      reconfigure_keeps_contents"),
         "{told}"
@@ -116,7 +116,8 @@ fn a_first_release_c_plugin_passes_the_check_and_serves() {
     assert!(log.contains("first-c: opened"), "{log}");
 }
 
-/// Both by the same call of the host: the old one says that it knows nothing of it, and goes on.
+/// The host makes the same call on both. The old plugin reports it as unsupported and keeps
+/// working.
 #[test]
 fn later_api_additions_are_unsupported_only_by_old_plugins() {
     let _shared = shared();
@@ -156,7 +157,7 @@ fn later_api_additions_are_unsupported_only_by_old_plugins() {
     assert_eq!(error.kind(), ErrorKind::InvalidOption);
 }
 
-/// What the interface never does: the same version, and one field of another size.
+/// A change that the interface never makes: one field of another size under the same version.
 #[test]
 fn an_abi_layout_mismatch_is_refused_in_one_line() {
     let _shared = shared();
@@ -195,7 +196,7 @@ fn an_abi_layout_mismatch_is_refused_in_one_line() {
     refused(&node, exit::CONFIG, why);
 }
 
-/// The frozen sources are what they were: whoever changes them changes what is promised.
+/// Changing the frozen sources would change the compatibility promise.
 #[test]
 fn the_first_release_sources_are_unchanged() {
     let folder = repository().join("tests/first-release");

@@ -1,5 +1,5 @@
-//! The fuzz targets over mutations of their seeds: without coverage, but with any toolchain.
-//! `KVD_FUZZ_ROUNDS` and `KVD_SEED` make longer and other runs; see `fuzz/README.md`.
+//! Runs the fuzz targets on mutations of their seeds, without coverage guidance but on any
+//! toolchain. `KVD_FUZZ_ROUNDS` and `KVD_SEED` change the run; see `fuzz/README.md`.
 
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -29,7 +29,7 @@ const TARGETS: &[(&str, fn(&[u8]))] = &[
 /// An input is not grown beyond this.
 const BYTES_MAX: usize = 1 << 16;
 
-/// Numbers at which something changes.
+/// Boundary values.
 const EDGES: [u64; 8] = [0, 1, 0x7f, 0xff, 0xffff, 0x7fff_ffff, 0xffff_ffff, u64::MAX];
 
 fn mutate(input: &mut Vec<u8>, other: &[u8], random: &mut StdRng) {
@@ -44,7 +44,7 @@ fn mutate(input: &mut Vec<u8>, other: &[u8], random: &mut StdRng) {
             let end = (at + 1 + below(random, 16)).min(input.len());
             input.drain(at..end);
         }
-        // A number of some width and either order.
+        // A boundary value of random width and byte order.
         5 => {
             let edge = EDGES[below(random, EDGES.len())];
             let width = 1 << (random.next_u32() % 4);

@@ -26,12 +26,12 @@ fn a_member_restored_from_an_old_copy_is_refused_however_often_it_starts() {
     assert_eq!(nodes[2].terminate(), Some(0));
     let copy = temp.path().join("copy");
     copy_folder(&nodes[2].dir, &copy);
-    // It goes on, and may promise what the copy does not know of.
+    // The original keeps running, and may cast votes that the copy does not know of.
     nodes[2].start();
     assert_eq!(nodes[2].client().call(&["SET", "a", "1"]), Reply::Ok);
     level_digests(&nodes);
     nodes[2].kill();
-    // What its peers saw of it must outlive them.
+    // The peers' record of its starts must survive their restart.
     for node in &mut nodes[..2] {
         node.kill();
         node.start();
@@ -97,7 +97,7 @@ fn a_wiped_member_serves_nothing_until_it_rejoins() {
             other => panic!("{other:?}"),
         }
     }
-    // Also after another start.
+    // This still holds after a restart.
     nodes[2].kill();
     nodes[2].start();
     assert!(nodes[2].client().call(&["GET", "a"]).is_error());
@@ -113,7 +113,7 @@ fn a_wiped_member_serves_nothing_until_it_rejoins() {
         digests.iter().all(|digest| *digest == digests[0]),
         "{digests:?}"
     );
-    // It counts as a voter again: the cluster does without another one.
+    // It counts as a voter again, so the cluster survives the loss of another member.
     nodes[1].kill();
     assert_eq!(nodes[2].client().call(&["SET", "a", "3"]), Reply::Ok);
 }

@@ -27,7 +27,7 @@ fn armed(node: &Node) -> PathBuf {
     node.dir.with_extension("fails")
 }
 
-/// The disk fails until the node has stopped, and works again when it is started.
+/// Makes the disk fail until the node has stopped, and heals it for the restart.
 fn fail(node: &mut Node, what: &str) {
     let lines = node.log().lines().count();
     let mut client = node.client();
@@ -43,7 +43,7 @@ fn fail(node: &mut Node, what: &str) {
         .lines()
         .skip(lines)
         .filter(|line| line.contains("ERROR") || line.starts_with("kvd: "))
-        // What an engine's own library says of its trouble comes beside kvd's line.
+        // Ignore the error lines that an engine's own library logs next to kvd's.
         .filter(|line| !line.contains(" ERROR sled::") && !line.contains(" ERROR lsm_tree::"))
         .collect();
     assert_eq!(code, Some(exit::IO), "{what}: {log}");
@@ -101,7 +101,7 @@ fn the_cluster_survives_a_members_log_or_engine_error() {
     }
 }
 
-/// A disk that cannot be read says nothing of what is on it: nobody must be told to wipe it.
+/// A read error says nothing about the data, so the message must not advise a wipe.
 #[test]
 fn a_disk_error_at_startup_exits_with_the_io_code() {
     let _shared = shared();
@@ -120,8 +120,8 @@ fn a_disk_error_at_startup_exits_with_the_io_code() {
             let lines = node.log().lines().count();
             fs::write(armed(&node), what).unwrap();
             node.spawn();
-            // Not each engine writes or reads when it is opened. A log is written by each start,
-            // though the node may have answered before.
+            // Not every engine reads or writes when it is opened. Every start writes the log,
+            // though the node may reply before that.
             let may_answer = what.ends_with("/engine/");
             until("the node stops, or answers", || {
                 let answers = || {
@@ -150,7 +150,7 @@ fn a_disk_error_at_startup_exits_with_the_io_code() {
 fn a_node_stops_on_an_engine_read_error() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    // Little of it fits into the engine's memory.
+    // A small cache, so that reads go to the disk.
     let node = fallible(temp.path(), "node0", "redb");
     let mut node = node.with(&["--backend-opt", "cache_size=1MiB"]);
     node.start();
@@ -159,7 +159,7 @@ fn a_node_stops_on_an_engine_read_error() {
     for n in 0..keys {
         assert_eq!(client.call(&["SET", &format!("key{n}"), &value]), Reply::Ok);
     }
-    // Nor has kvd any of it in memory after a start.
+    // Restart, so that kvd's own caches are empty too.
     node.kill();
     node.start();
     let mut client = node.client();
@@ -168,7 +168,7 @@ fn a_node_stops_on_an_engine_read_error() {
     until("the node stops", || {
         let key = format!("key{}", reads % keys);
         reads += 1;
-        // Who asks may be cut off.
+        // The client may be disconnected.
         drop(client.try_call(&["GET", &key]));
         node.exited().is_some()
     });

@@ -46,7 +46,7 @@ fn leave_completes_after_a_brief_loss_of_quorum() {
     for other in others {
         nodes[other].pause();
     }
-    // Without answers to its heartbeats the leader may change nothing, nor know that it leads.
+    // Without heartbeat responses, the leader can neither commit nor confirm its leadership.
     let (started, name) = (nodes[first].client(), format!("node{}", others[0]));
     let answer = std::thread::scope(|scope| {
         let answer = scope.spawn(|| {
@@ -130,7 +130,7 @@ fn an_interrupted_leave_does_not_remove_a_new_member_of_the_same_name() {
     let addr = nodes[out].raft_addr();
     assert_eq!(admin.call(&["JOIN", &name(out), &addr]), Reply::Ok);
     nodes[first].resume();
-    // Whatever it answers, it has come to its end.
+    // Any reply will do: it shows that the command has finished.
     drop(client.receive());
     assert_eq!(nodes[out].client().call(&["SET", "a", "1"]), Reply::Ok);
     assert_eq!(admin.call(&["LEAVE", &name(out)]), Reply::Ok);

@@ -8,7 +8,7 @@ use std::process::Command;
 use kvd_tests::repository;
 use serde_json::Value;
 
-/// Whether `licence` can be taken as MIT or Apache-2.0 alone.
+/// Whether `licence` allows choosing MIT or Apache-2.0 alone.
 fn is_plain(licence: &str) -> bool {
     licence
         .replace('/', " OR ")
@@ -18,8 +18,8 @@ fn is_plain(licence: &str) -> bool {
         && !licence.contains(" AND ")
 }
 
-/// Every crate of the lock file beside `manifest` under another licence, as a row of the page:
-/// `name | licence`.
+/// The crates in the lock file of `manifest` that have another licence, as the page's rows: `name |
+/// licence`.
 fn others(manifest: &str) -> BTreeSet<(String, String)> {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let out = Command::new(cargo)

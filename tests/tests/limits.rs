@@ -148,7 +148,7 @@ fn the_replies_of_one_transaction_are_bounded() {
     let mut client = node.client();
     let value = vec![b'v'; 64 << 20];
     assert_eq!(client.call(&[&b"SET"[..], b"large", &value]), Reply::Ok);
-    // With a write, so that a group carries it out, and without, so that a view does.
+    // With a write, the transaction runs as a command batch; without one, on a view.
     for first in [["SET", "other", "1"].as_slice(), ["GET", "none"].as_slice()] {
         client.send(&["MULTI"]).unwrap();
         client.send(first).unwrap();
@@ -171,7 +171,7 @@ fn the_replies_of_one_transaction_are_bounded() {
             matches!(&replies[9], Reply::Error(text) if text.contains("more than 537919488 bytes")),
         );
     }
-    // The client goes on.
+    // The connection is still usable.
     assert_eq!(client.call(&["PING"]), Reply::pong());
     assert_eq!(client.call(&["GET", "other"]), Reply::bulk("1"));
     assert_peak_memory(&node, "replies up to the limit", 1536);
@@ -199,7 +199,7 @@ fn forwarded_replies_may_exceed_the_peer_frame_limit() {
     assert_eq!(client.call(&["GET", "counter"]), Reply::bulk("1"));
 }
 
-/// The first value that it could not store would end it, and again at each start.
+/// The first value that it could not store would stop it, and again at every start.
 #[test]
 fn join_refuses_an_engine_with_limits_below_the_clusters() {
     let _shared = shared();
@@ -224,7 +224,7 @@ fn join_refuses_an_engine_with_limits_below_the_clusters() {
     assert_eq!(first.info_number("raft_num_nodes"), 1);
 }
 
-/// Members are given another limit one by one.
+/// This happens while a limit is changed one member at a time.
 #[test]
 fn followers_apply_entries_above_their_own_size_limit() {
     let _shared = shared();
@@ -251,7 +251,7 @@ fn followers_apply_entries_above_their_own_size_limit() {
     );
     let length = nodes[1].client().call(&["STRLEN", "a"]);
     assert_eq!(length, Reply::Int((3 << 20) + 1));
-    // Carried out again by another start with less.
+    // The entries also replay after a restart with the lower limit.
     nodes[1].kill();
     nodes[1].start();
     assert_eq!(level_digests(&nodes)[1], digests[0]);

@@ -11,7 +11,7 @@ use kvd_tests::{
 
 use crate::crash::{Writes, survive};
 
-/// Copies a stopped node to an engine, beside its directory; later starts are there.
+/// Migrates a stopped node to a sibling directory on another engine, which later starts use.
 fn migrate(node: &mut Node, backend: &str) -> String {
     let from = node.dir.clone();
     let to = from.with_file_name(format!(
@@ -72,12 +72,13 @@ fn migration_keeps_the_node_and_its_data_on_every_engine() {
         ],
     );
     for (round, backend) in backends.iter().enumerate() {
-        // In order, and as by a crash: then part of the state is in the log alone.
+        // Alternate between a clean stop and a kill, which leaves part of the state only in the
+        // log.
         match round % 2 {
             0 => assert_eq!(node.terminate(), Some(exit::OK)),
             _ => node.kill(),
         }
-        // What a start would finish there is finished.
+        // Let recovery run first.
         let verified = done(&["data", "verify", text(&node.dir)]);
         let old = node.dir.clone();
         let before = (
@@ -134,7 +135,8 @@ fn unsafe_migrations_are_refused() {
     refused(&nowhere, exit::CONFIG, "backend 'nowhere': not found");
     let option = [&args(text(&to))[..], &["--backend-opt", "nope=1"]].concat();
     refused(&option, exit::CONFIG, "nope");
-    // The wrong option is found when the engine is opened: what was made until then is taken up.
+    // A wrong option is only detected when the engine is opened. The next attempt reuses the
+    // partial directory.
     refused(
         &["data", "verify", text(&to)],
         exit::CONFIG,
@@ -156,7 +158,7 @@ fn unsafe_migrations_are_refused() {
         exit::CONFIG,
         "is not a kvd data directory",
     );
-    // Too small for what the node may be given: sled's keys and values are.
+    // sled's key and value limits are too small for this entry size.
     let large = [&args(text(&to))[..], &["--max-entry-bytes", "536870912"]].concat();
     refused(
         &large,
@@ -170,7 +172,7 @@ fn unsafe_migrations_are_refused() {
     assert!(!other.join("LOCK").exists() && !other.join("NODE").exists());
     done(&args(text(&to)));
     refused(&args(text(&to)), exit::IO, "not empty");
-    // Whoever starts the old directory with the new engine is told how it is done.
+    // Starting the old directory with the new engine explains how to migrate.
     let start = [
         format!("--addr={}", node.addr()),
         format!("--raft-addr={}", node.raft_addr()),
@@ -183,7 +185,7 @@ fn unsafe_migrations_are_refused() {
     assert!(said.contains("`kvd backend migrate`"), "{said}");
 }
 
-/// Both directories are the same node: its cluster lets in only the one that it saw last.
+/// Both directories are the same node, and the cluster admits only the one that it saw last.
 #[test]
 fn the_old_directory_is_refused_after_the_migrated_one_ran() {
     let _shared = shared();
@@ -205,7 +207,7 @@ fn the_old_directory_is_refused_after_the_migrated_one_ran() {
     });
 }
 
-/// Waits until a member has what was committed when it was asked.
+/// Waits until a member has caught up with the current commit index.
 fn come_level(nodes: &[Node], n: usize) {
     let committed = nodes[leader(nodes)].info_number("raft_commit_index");
     until("the member is caught up", || {
@@ -214,7 +216,7 @@ fn come_level(nodes: &[Node], n: usize) {
     });
 }
 
-/// All members' contents at one entry are the same, while they serve.
+/// Checks that all serving members have equal contents at one entry.
 fn compare(nodes: &[Node]) {
     until("the members' contents are compared", || {
         let asked = Client::connect(&nodes[leader(nodes)].addr());
@@ -267,7 +269,7 @@ fn a_serving_cluster_changes_engine_by_leave_and_join() {
             nodes[n].kill();
             let dir = temp.path().join(format!("{name}-{backend}"));
             nodes[n].change_to(dir, backend);
-            // On its own it would take writes that its next cluster has never seen.
+            // Otherwise it would bootstrap and accept writes that its next cluster never sees.
             nodes[n].set_env("KVD_NO_BOOTSTRAP", Some("true"));
             nodes[n].start();
             let address = nodes[n].raft_addr();

@@ -41,7 +41,7 @@ fn newest_chunk(node: &Node) -> PathBuf {
     chunks.pop().expect("a log has a file")
 }
 
-/// The engine would give out whatever is there.
+/// The engine itself would return the corrupt data.
 #[test]
 fn startup_refuses_a_corrupt_page_of_a_small_engine_with_a_remedy() {
     let _shared = shared();
@@ -53,7 +53,7 @@ fn startup_refuses_a_corrupt_page_of_a_small_engine_with_a_remedy() {
     assert_eq!(node.terminate(), Some(exit::OK));
     let file = node.dir.join("groups/0/engine/gen-1");
     let mut bytes = fs::read(&file).unwrap();
-    // In all copies of the value that the file may have.
+    // Corrupt every copy of the value in the file.
     for page in bytes.chunks_mut(4096) {
         if page.iter().all(|byte| *byte == b'v') {
             page[0] ^= 1;
@@ -68,7 +68,7 @@ fn startup_refuses_a_corrupt_page_of_a_small_engine_with_a_remedy() {
     refused(&verify, exit::CONFIG, "backend: redb: ");
 }
 
-/// What a command does whose reader has gone, as `head` does.
+/// Checks that a command exits quietly when its output is closed early, as by `head`.
 fn ends_quietly_unread(args: &[&str]) {
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
@@ -91,7 +91,7 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_on_any_engine() {
     let said = done(&["snapshot", "save", text(&file), "--addr", &follower]);
     assert!(said.starts_with("saved "), "{said}");
     done(&["snapshot", "verify", text(&file)]);
-    // A file that is there is not replaced.
+    // An existing file is not overwritten.
     let args = ["snapshot", "save", text(&file), "--addr", &follower];
     refused(&args, exit::IO, "exists");
     fill(&nodes[0], 50, 60);
@@ -114,7 +114,7 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_on_any_engine() {
             panic!("TTL answers a number");
         };
         assert!((1..=10_000).contains(&left), "{left}");
-        // It is a cluster like any other: it takes empty nodes in, and others of its kind not.
+        // It is an ordinary cluster, which an empty node can join.
         let mut second = Node::new(temp.path(), &format!("second-{backend}"), "redb");
         second.start();
         let joined = client.call(&["JOIN", "second", &second.raft_addr()]);
@@ -178,7 +178,7 @@ fn a_survivor_can_force_a_new_cluster_after_quorum_loss() {
             nodes[1].info("raft_role").as_deref() == Some("leader")
         });
         assert_eq!(nodes[1].digest(), digest, "{backend}");
-        // Whoever was not lost after all is no member of it.
+        // An old member that turns up again cannot join.
         nodes[0].start();
         let mut client = nodes[1].client();
         let joined = client.call(&["JOIN", "node0", &nodes[0].raft_addr()]);
@@ -202,7 +202,7 @@ fn an_interrupted_recovery_can_be_repeated() {
     node.kill();
     let recover = ["recover", "--force-new-cluster", text(&node.dir)];
     done(&recover);
-    // As if it had been cut off before its last step, with the old log gone or there.
+    // Simulate an interruption before the last step, with and without the old log.
     for log_is_gone in [false, true] {
         let file = node.dir.join("NODE");
         let identity = fs::read_to_string(&file).unwrap();
@@ -262,7 +262,7 @@ fn log_tools_distinguish_corruption_from_a_torn_tail_and_repair_on_request() {
     let some = done(&["log", "inspect", "--json", "--from", &from, text(&dir)]);
     assert_eq!(some.lines().count(), 2, "{some}");
 
-    // The beginning of a record that was never finished.
+    // A torn record.
     let chunk = newest_chunk(&node);
     let before = fs::read(&chunk).unwrap();
     let file = fs::OpenOptions::new().write(true).open(&chunk).unwrap();
@@ -275,7 +275,7 @@ fn log_tools_distinguish_corruption_from_a_torn_tail_and_repair_on_request() {
     assert_eq!(fs::read(&chunk).unwrap(), records);
     assert_eq!(done(&verify), whole);
 
-    // Something that was durable.
+    // Corruption of durable data.
     let mut damaged = records.to_vec();
     let middle = damaged.len() * 3 / 4;
     damaged[middle] ^= 0x40;
@@ -317,7 +317,7 @@ fn log_tools_distinguish_corruption_from_a_torn_tail_and_repair_on_request() {
     done(&["recover", "--force-new-cluster", text(&dir)]);
     node.start();
     assert_eq!(node.client().call(&["GET", "key:0"]), Reply::bulk(""));
-    // The first entries of all are kvd's own, so key:n was written after entry n.
+    // The first entries are kvd's own, so key:n was written after entry n.
     let there = format!("key:{}", first_lost / 2);
     let kept = node.client().call(&["EXISTS", &there]);
     assert_eq!(kept, Reply::Int(1), "{there}");

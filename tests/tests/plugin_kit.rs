@@ -40,7 +40,7 @@ fn text(output: &Output) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// The interface as its package holds it, unpacked when first asked for.
+/// The packaged plugin API crate, unpacked on first use.
 fn interface() -> &'static Path {
     static UNPACKED: OnceLock<PathBuf> = OnceLock::new();
     UNPACKED.get_or_init(|| {
@@ -55,7 +55,7 @@ fn interface() -> &'static Path {
         let name = format!("kvd-plugin-api-{}", PLUGIN_API.trim_end_matches('\0'));
         let packed = kit().join("package").join(format!("{name}.crate"));
         let unpacked = kit().join("unpacked");
-        // Files of an earlier version would be taken along; times that are kept would hide changes.
+        // Remove old files, which would be included, and whose timestamps would hide changes.
         drop(fs::remove_dir_all(&unpacked));
         fs::create_dir(&unpacked).unwrap();
         let mut tar = Command::new("tar");
@@ -72,7 +72,7 @@ fn new_crate(name: &str) -> PathBuf {
     let (api, path) = (interface().to_str().unwrap(), folder.to_str().unwrap());
     let output = kvd(&["plugin", "new", name, "--path", path, "--plugin-api", api]);
     succeeds(&output);
-    // The versions that are known here, so that nothing is fetched.
+    // Use the workspace's lock file, so that nothing is downloaded.
     fs::copy(repository().join("Cargo.lock"), folder.join("Cargo.lock")).unwrap();
     folder
 }
@@ -89,7 +89,7 @@ fn rogue() -> &'static Path {
     })
 }
 
-/// `kvd plugin check` on a library: its exit code, and what it said.
+/// Runs `kvd plugin check` on a library and returns its exit code and output.
 fn check(library: &Path, more: &[&str]) -> (Option<i32>, String) {
     let mut args = vec!["plugin", "check", library.to_str().unwrap(), "--quick"];
     args.extend(more);
@@ -125,7 +125,7 @@ fn a_generated_plugin_builds_out_of_tree_passes_and_serves() {
     assert!(node.log().contains(old), "{}", node.log());
 }
 
-/// Where the guide is followed first: in a checkout, whose workspace does not know the new crate.
+/// A reader first follows the guide in a checkout, whose workspace does not list the new crate.
 #[test]
 fn a_generated_plugin_builds_in_the_checkout_without_a_flag() {
     let _shared = shared();
@@ -136,7 +136,7 @@ fn a_generated_plugin_builds_in_the_checkout_without_a_flag() {
     new.args(["plugin", "new", "inside"]);
     succeeds(&new.current_dir(temp.path()).output().unwrap());
     let folder = temp.path().join("kvd-inside");
-    // The versions that are known here, so that nothing is fetched.
+    // Use the workspace's lock file, so that nothing is downloaded.
     fs::copy(repository().join("Cargo.lock"), folder.join("Cargo.lock")).unwrap();
     succeeds(&cargo(&folder, &["build"]));
 }
@@ -174,7 +174,7 @@ fn plugin_new_refuses_bad_names_and_paths() {
     );
 }
 
-/// Two engines of one name could not be told apart: not their libraries, nor their directories.
+/// Two engines of one name would have indistinguishable libraries and data directories.
 #[test]
 fn plugin_new_refuses_the_names_of_shipped_engines() {
     let temp = tempfile::tempdir().unwrap();
@@ -183,7 +183,7 @@ fn plugin_new_refuses_the_names_of_shipped_engines() {
     for plugin in fs::read_dir(repository().join("plugins")).unwrap() {
         let plugin = plugin.unwrap();
         let name = plugin.file_name().into_string().unwrap();
-        // What the tests of several engines share is no engine.
+        // `testing` holds shared test code, not an engine.
         if name == "testing" || !plugin.path().is_dir() {
             continue;
         }
@@ -197,7 +197,7 @@ fn plugin_new_refuses_the_names_of_shipped_engines() {
     assert!(names >= 7 && !folder.exists(), "{names}");
 }
 
-/// It says nothing of the engine, so no clause is tried.
+/// A bad option is not the engine's fault, so no clause runs.
 #[test]
 fn check_and_bench_refuse_a_bad_option_in_one_line() {
     let _shared = shared();
@@ -207,7 +207,7 @@ fn check_and_bench_refuse_a_bad_option_in_one_line() {
             "cache_size=lots",
             "option 'cache_size' is 'lots', expected a size",
         ),
-        // Which only the engine itself knows.
+        // Only the engine itself can detect this one.
         ("cache_size=1", "cache_size is 1, at least "),
     ] {
         for command in ["check", "bench"] {
@@ -228,11 +228,11 @@ fn the_shipped_plugin_libraries_pass_plugin_check() {
         let library = built().join(format!("libkvd_{name}.so"));
         let (code, said) = check(&library, &["--crash", "3"]);
         assert_eq!(code, Some(exit::OK), "{said}");
-        // fjall writes nothing but what it syncs at once: a loss may never meet it in between.
+        // fjall syncs every write at once, so a power loss may never find unsynced data.
         let missed =
             name == "fjall" && said.contains("no simulated power loss found unsynced data");
         let (kills, power, verdict) = match name {
-            // A volatile engine has nothing to lose, and nothing to look at afterwards.
+            // A volatile engine has nothing to lose or to verify after a crash.
             "memory" => ("n/a", "n/a", "crash tests do not apply"),
             _ if missed => ("ok ", "n/a", "tested with 3 kills;"),
             _ => ("ok ", "ok ", "tested with 3 kills and "),
@@ -252,7 +252,7 @@ fn a_misbehaving_engine_fails_its_clause_without_aborting_the_check() {
     let _alone = alone();
     let (code, said) = check(rogue(), &[]);
     assert_eq!(code, Some(exit::OK), "{said}");
-    // The fault, the clauses that meet it, and what is said of it.
+    // The fault, the clauses that trigger it, and the expected message.
     for (fault, clause, how) in [
         (
             "panic in open",
@@ -323,7 +323,7 @@ fn a_misbehaving_engine_fails_its_clause_without_aborting_the_check() {
     }
 }
 
-/// A node on the engine that misbehaves, in a directory of its own.
+/// A node on the misbehaving engine, in its own directory.
 fn node_with(fault: &str, root: &Path) -> Node {
     Node::new(root, "node", rogue().to_str().unwrap())
         .with(&["--max-log-bytes", "65536"])
@@ -353,7 +353,7 @@ fn an_engine_panic_is_logged_and_stops_the_node_cleanly() {
     }
 }
 
-/// It says what was refused, and that the next start meets it again.
+/// The node logs what was refused, and that a restart will hit it again.
 #[test]
 fn an_engine_refusing_a_batch_within_its_limits_stops_the_node() {
     let _shared = shared();
@@ -379,7 +379,7 @@ fn an_engine_refusing_a_batch_within_its_limits_stops_the_node() {
     }
 }
 
-/// Its name finds no library, and is all that the directory knows.
+/// The directory records only the engine's name, which does not resolve to a library.
 #[test]
 fn offline_tools_need_and_print_the_path_of_a_custom_engine() {
     let _shared = shared();
@@ -412,7 +412,7 @@ fn offline_tools_need_and_print_the_path_of_a_custom_engine() {
     }
 }
 
-/// Its node ends as if nothing had happened, and says what did.
+/// The node still exits normally.
 #[test]
 fn a_panic_in_the_engines_destructor_is_contained() {
     let _shared = shared();
@@ -423,8 +423,8 @@ fn a_panic_in_the_engines_destructor_is_contained() {
     assert_eq!(node.terminate(), Some(exit::OK), "{}", node.log());
 }
 
-/// Nothing can take the engine's thread away from it, but the others go on: what is written waits in
-/// memory, and the log says why.
+/// The engine's thread cannot be interrupted, but the others continue: writes stay in memory, and
+/// the log says why.
 #[test]
 fn an_engine_that_blocks_in_a_write_does_not_block_its_node() {
     let _shared = shared();
@@ -440,8 +440,8 @@ fn an_engine_that_blocks_in_a_write_does_not_block_its_node() {
     assert_eq!(node.client().call(&["GET", "a"]), Reply::bulk("2"));
 }
 
-/// Its engine has no room for more, so nothing more is applied there; its log goes on, which the leader
-/// of two needs for each write.
+/// The follower's memtables fill up, so it stops applying. It keeps appending to its log, which the
+/// leader of a two-member cluster needs for every write.
 #[test]
 fn a_followers_stalled_engine_does_not_block_writes() {
     let _alone = alone();
@@ -467,7 +467,7 @@ fn a_followers_stalled_engine_does_not_block_writes() {
     }
 }
 
-/// A start waits for its engine, whatever comes, but says so.
+/// Startup waits for the engine indefinitely, but logs that it does.
 #[test]
 fn a_stalled_engine_call_at_startup_is_logged() {
     let _shared = shared();
@@ -670,7 +670,7 @@ fn plugin_list_shows_why_a_plugin_cannot_load() {
         said.contains(&format!("hidden by {}", first.display())),
         "{said}"
     );
-    // What a directory says of its engine would find another library, or none.
+    // The name that a data directory records would resolve to another library, or to none.
     let warning = "--backend mine finds it, but its engine is 'memory'";
     let warnings: Vec<&str> = { said.lines() }
         .filter(|line| line.starts_with("    warning: "))
@@ -694,7 +694,7 @@ fn plugin_list_shows_why_a_plugin_cannot_load() {
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
-    // What a library says of itself stands below it.
+    // A library's description is indented below it.
     let lines = said.lines().filter(|line| !line.starts_with(' '));
     assert_eq!(found.len(), lines.count());
     assert!(
@@ -755,7 +755,7 @@ fn plugin_bench_measures_the_engine_and_the_ffi_calls() {
     );
 }
 
-/// The guide's commands are ones that kvd takes, and a new crate is announced as the guide has it.
+/// kvd accepts the guide's commands, and `plugin new` prints what the guide shows.
 #[test]
 fn the_plugin_guides_commands_work_as_written() {
     let _shared = shared();
@@ -767,7 +767,7 @@ fn the_plugin_guides_commands_work_as_written() {
         let Some(args) = line.strip_prefix("kvd plugin ") else {
             continue;
         };
-        // Flags are looked at from left to right, and help ends that.
+        // Flags are parsed from left to right, and `--help` stops the command after them.
         let args: Vec<&str> = args.split(' ').chain(["--help"]).collect();
         succeeds(&kvd(&[&["plugin"], &args[..]].concat()));
         commands += 1;

@@ -26,12 +26,12 @@ use crate::preload::preload;
 
 const WRITERS: u64 = 4;
 
-/// What the notes say is on the disk.
+/// The durable state of the disk, according to the sync notes.
 #[derive(Default)]
 pub(crate) struct Disk {
-    /// What was there at the last completed sync.
+    /// Each file's state at its last completed sync.
     synced: HashMap<PathBuf, Synced>,
-    /// Files whose names were there when their directory was synced.
+    /// Files whose directory entries were synced.
     named: HashSet<PathBuf>,
 }
 
@@ -53,7 +53,7 @@ impl Synced {
 }
 
 impl Disk {
-    /// Reads the notes of all runs; later ones count.
+    /// Reads the notes of all runs. Later notes override earlier ones.
     pub(crate) fn read(notes: &Path) -> Self {
         let mut disk = Disk::default();
         for line in fs::read_to_string(notes).unwrap_or_default().lines() {
@@ -97,7 +97,7 @@ impl Disk {
         fs::write(notes, lines).unwrap();
     }
 
-    /// Cuts the files under `dir` back; returns how many bytes were lost.
+    /// Discards the unsynced data of the files under `dir`, and returns how many bytes were lost.
     pub(crate) fn lose(&self, dir: &Path, engine: &Path) -> u64 {
         let mut lost = 0;
         for entry in fs::read_dir(dir).unwrap() {
@@ -116,7 +116,7 @@ impl Disk {
             let now = Synced::of(&fs::read(&path).unwrap());
             let keep = match self.synced.get(&path) {
                 _ if !self.named.contains(&path) => None,
-                // Under this name nothing was synced: it was complete before it was renamed.
+                // The file was synced under its temporary name before the rename.
                 None if replaced_as_a_whole(&path) => continue,
                 synced => synced.copied(),
             };
@@ -126,7 +126,7 @@ impl Disk {
                 continue;
             };
             lost += now.used.saturating_sub(keep.used) as u64;
-            // In place: the disk may be full.
+            // Modify the file in place, since the disk may be full.
             let file = File::options().write(true).open(&path).unwrap();
             if keep.length < now.length {
                 file.set_len(keep.length as u64).unwrap();
@@ -140,8 +140,8 @@ impl Disk {
     }
 }
 
-/// What is lost of bytes that were written over zeros and not synced: of a short flush any sector,
-/// of a longer one all, for the log does not write such a one over zeros.
+/// The lost ranges of an unsynced write over preallocated zeros: any sectors of a short flush, or
+/// all of a longer one, which the log does not write over zeros.
 fn lost_parts(unsynced: Range<usize>) -> Vec<Range<usize>> {
     if unsynced.len() > 16 << 10 {
         return vec![unsynced];
@@ -158,13 +158,13 @@ fn lost_parts(unsynced: Range<usize>) -> Vec<Range<usize>> {
     parts
 }
 
-/// Written under another name, synced, and renamed.
+/// Whether the file is replaced atomically: written under another name, synced, and renamed.
 fn replaced_as_a_whole(path: &Path) -> bool {
     let name = path.file_name().unwrap().to_string_lossy();
     name == "NODE" || name == "FORMAT" || name.ends_with(".snap")
 }
 
-/// What was acknowledged.
+/// The acknowledged writes.
 #[derive(Default)]
 struct Acknowledged {
     keys: Mutex<Vec<String>>,
@@ -180,7 +180,7 @@ impl Acknowledged {
             let key = format!("key:{}", self.next.fetch_add(1, Ordering::Relaxed));
             match client.try_call(&["SET", &key, &key]) {
                 Ok(Reply::Ok) => self.keys.lock().unwrap().push(key),
-                // Nobody was promised anything.
+                // The write was not acknowledged.
                 Ok(_) => {}
                 Err(_) => return,
             }
@@ -191,7 +191,7 @@ impl Acknowledged {
         self.keys.lock().unwrap().len()
     }
 
-    /// How many are not there any more.
+    /// The number of acknowledged writes that the node lacks.
     fn missing(&self, node: &Node) -> usize {
         let mut client = node.client();
         let keys = self.keys.lock().unwrap();
@@ -269,13 +269,13 @@ fn acknowledged_writes_survive_a_loss_of_power_on_fjall() {
     acknowledged_writes_survive("fjall");
 }
 
-/// Nothing but the log holds the data here, so the log alone must bring it back.
+/// Only the log holds the data here, so it alone must restore it.
 #[test]
 fn acknowledged_writes_survive_a_loss_of_power_on_a_volatile_engine() {
     acknowledged_writes_survive("memory");
 }
 
-/// The test above can fail: with a disk that only says it has synced, writes are lost.
+/// Shows that the tests above can fail: a disk that skips its syncs loses writes.
 #[test]
 fn ignored_syncs_are_detected_as_lost_writes() {
     let _shared = shared();

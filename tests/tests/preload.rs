@@ -25,7 +25,7 @@ pub(crate) fn preload(name: &str) -> PathBuf {
         ])
         .arg(&library)
         .arg(&source)
-        // What they share with the one that the plugin kit preloads.
+        // Headers shared with the plugin kit's preloaded library.
         .arg("-I")
         .arg(repository().join("plugin-api/src/testkit/preload"))
         .arg("-ldl")

@@ -12,7 +12,7 @@ fn text(reply: &Reply) -> String {
     }
 }
 
-/// Messages each publisher of the test sends.
+/// The number of messages per publisher.
 const MESSAGES: usize = 2000;
 
 #[test]
@@ -66,7 +66,7 @@ fn a_write_on_any_node_invalidates_a_tracked_key() {
         if n > 0 {
             assert_eq!(reader.receive().unwrap(), told(key()));
         }
-        // Whoever is told may read at once.
+        // A read right after the invalidation sees the new value.
         assert_eq!(reader.call(&["GET", "k"]), Reply::bulk(value));
     }
     let mut writer = nodes[0].client();

@@ -1,4 +1,4 @@
-//! openraft's own suite of storage tests, on kvd's state machine over each plugin's engine.
+//! openraft's storage test suite on kvd's state machine, with each plugin's engine.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ impl Observer for Unseen {
     }
 }
 
-/// The suite applies entries that it never appended, and the state machine waits until its log has
-/// what it applies: this one has everything.
+/// A log that reports every index as flushed. The suite applies entries that it never appended, and
+/// the state machine waits for its log before it applies.
 fn log_of_everything() -> LogStore {
     let mut journal = MemoryJournal::open(MemoryDisk::default());
     journal

@@ -14,7 +14,7 @@ use kvd::storage::{Engine as _, PluginEngine};
 use kvd_plugin_api::host::Plugin;
 use kvd_tests::{Client, Node, built, cluster, shared};
 
-/// What RAFT.COMPARE answers: the index, the verdict, and a digest or an error for each member.
+/// The reply of RAFT.COMPARE: the index, the verdict, and a digest or an error for each member.
 #[track_caller]
 fn compare(node: &Node) -> (i64, String, Vec<(String, Reply)>) {
     let text = |reply: &Reply| match reply {
@@ -68,7 +68,7 @@ fn members_are_compared_at_one_entry_while_they_serve_writes() {
     });
 }
 
-/// Changes one value in a stopped node's engine, as a bug or a bad disk would: behind the log.
+/// Changes one value in a stopped node's engine without a log entry, as a bug or a bad disk would.
 fn spoil(dir: &Path) {
     let plugin = Plugin::load(&built().join("libkvd_redb.so")).unwrap();
     let folder = dir.join("groups/0/engine");

@@ -1,4 +1,4 @@
-//! Scripts that run for long: who waits, who gets BUSY, and how they end.
+//! Long-running scripts: which commands wait, which get BUSY, and how the scripts end.
 
 use kvd::resp::Reply;
 use kvd_tests::{Client, Node, leader, shared, until};

@@ -9,7 +9,7 @@ use kvd_tests::{
     text, until,
 };
 
-/// Flags with addresses that nobody uses.
+/// Flags with unused addresses.
 fn elsewhere() -> [String; 2] {
     [
         format!("--addr=127.0.0.1:{}", free_port()),
@@ -102,7 +102,7 @@ fn a_failed_first_start_does_not_fix_the_backend() {
     assert_eq!(node.client().call(&["SET", "a", "1"]), Reply::Ok);
 }
 
-/// What comes next in a script may be another command on the same directory.
+/// A script's next command may use the same directory.
 #[test]
 fn shutdown_closes_its_connection_after_unlocking_the_directory() {
     let _shared = shared();
@@ -117,7 +117,7 @@ fn shutdown_closes_its_connection_after_unlocking_the_directory() {
         assert_eq!(client.receive().unwrap(), Reply::bulk("1"));
         assert!(client.receive().is_err());
         done(&["data", "verify", text(&node.dir)]);
-        // It has ended by itself.
+        // The process has already exited.
         node.kill();
     }
 }
@@ -242,7 +242,8 @@ fn plugin_info_shows_name_and_capabilities() {
     }
 }
 
-/// A shell ignores SIGINT for what it runs in the background, so who is not ready for one loses it.
+/// A shell starts background jobs with SIGINT ignored, so the signal is lost until the node
+/// installs its handler.
 #[test]
 fn sigint_stops_a_node_right_after_its_first_reply() {
     let _shared = shared();

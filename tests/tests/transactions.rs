@@ -71,7 +71,7 @@ fn the_next_leader_finishes_an_interrupted_join() {
     nodes[3].start();
     let first = leader(&nodes[..3]);
     let (one, other) = ((first + 1) % 3, (first + 2) % 3);
-    // It cannot answer yet, so the JOIN waits.
+    // The node cannot respond yet, so the JOIN waits.
     nodes[3].pause();
     let addr = nodes[3].raft_addr();
     let mut client = nodes[one].client();
@@ -85,7 +85,7 @@ fn the_next_leader_finishes_an_interrupted_join() {
     });
     nodes[first].kill();
     nodes[3].resume();
-    // What the asker is told depends on when the leader died; that the outcome is unknown at worst.
+    // The reply depends on when the leader died. At worst the outcome is unknown.
     match client.receive().unwrap() {
         Reply::Ok => {}
         Reply::Error(text) => assert!(text.starts_with("UNKNOWN"), "{text}"),
@@ -108,7 +108,7 @@ fn a_key_that_has_expired_can_be_watched() {
     let mut client = node.client();
     for _ in 0..10 {
         assert_eq!(client.call(&["SET", "a", "1", "PX", "1"]), Reply::Ok);
-        // Nobody looks at it in between, which would remove it.
+        // Do not read the key meanwhile, which would remove it.
         std::thread::sleep(Duration::from_millis(3));
         assert_eq!(client.call(&["WATCH", "a"]), Reply::Ok);
         assert_eq!(client.call(&["MULTI"]), Reply::Ok);

@@ -10,7 +10,7 @@ use super::cluster::Cluster;
 use super::report::Report;
 use super::{read_all, work};
 
-/// Three members on engines that forget, so that the logs alone bring the data back.
+/// Three members on volatile engines, so that only the logs can restore the data.
 const ENGINES: [&str; 3] = ["memory", "memory", "memory"];
 
 fn addrs(cluster: &Cluster<'_>) -> Vec<String> {
@@ -26,7 +26,7 @@ fn the_checker_detects_stale_local_reads() {
     let shared = Shared::new(addrs(&cluster), &report).with(Plant::LocalReads);
     work(&shared, 1, || {
         until("a read is stale", || {
-            // A follower that hears nobody.
+            // Isolate a follower.
             for other in [0, 1] {
                 cluster.wires.cut(cluster.id(other), cluster.id(2));
             }
@@ -68,8 +68,8 @@ fn the_checker_detects_ignored_syncs_after_a_power_loss() {
     let report = Mutex::new(Report::new());
     let mut cluster = Cluster::start(temp.path(), &ENGINES, &report);
     let shared = Shared::new(addrs(&cluster), &report);
-    // From now on nothing is synced that is said to be, on all at once: all will remember the same
-    // votes. Else a term may get two leaders, and a node that notices ends.
+    // From now on all members skip their syncs. They start together, so that they remember the same
+    // votes. Otherwise a term could get two leaders, and a node that noticed would exit.
     for n in 0..3 {
         cluster.kill(n);
     }

@@ -15,23 +15,23 @@ use rand::{Rng as _, SeedableRng as _};
 use super::collections::Collections;
 use super::report::Report;
 
-/// A client that hears nothing for so long goes to another node.
+/// A client switches to another node after this long without a reply.
 pub(super) const PATIENCE: Duration = Duration::from_secs(12);
 
-/// Large values are of so many keys, and up to eight times as long as the shortest.
+/// The number of keys with large values, which vary in size by up to eight times.
 const BULK_KEYS: u64 = 12;
 const BULK_BYTES_MIN: u64 = 32 << 10;
 
-/// A client that breaks a rule, so that its history must be refused.
+/// A client bug that must make the history check fail.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Plant {
-    /// It takes local reads for linearizable ones.
+    /// It treats local reads as linearizable.
     LocalReads,
-    /// It sends a write of unknown outcome again, without a token.
+    /// It retries a write of unknown outcome without a token.
     SentAgain,
 }
 
-/// What all clients of a stretch share.
+/// State shared by all clients of a stretch.
 pub(super) struct Shared<'a> {
     pub(super) addrs: Vec<String>,
     pub(super) record: Mutex<Record>,
@@ -65,7 +65,7 @@ impl<'a> Shared<'a> {
         self.stop.load(Ordering::Relaxed)
     }
 
-    /// A value unlike all others.
+    /// A unique value.
     fn value(&self) -> String {
         self.values.fetch_add(1, Ordering::Relaxed).to_string()
     }
@@ -81,9 +81,9 @@ struct Counter {
     token: Option<String>,
     sequence: u64,
     counted: u64,
-    /// Of these nobody can tell any more: their token was not known when they were asked for again.
+    /// Increments with a permanently unknown outcome: their token had been forgotten at the retry.
     lost: u64,
-    /// The last one was not answered yet.
+    /// The last increment has no reply yet.
     open: bool,
 }
 
@@ -94,7 +94,7 @@ pub(super) struct Worker<'a> {
     counter: Counter,
 }
 
-/// What is of no more use: the connection.
+/// The connection is unusable.
 struct Away;
 
 impl<'a> Worker<'a> {
@@ -118,7 +118,7 @@ impl<'a> Worker<'a> {
         self.random.next_u64() % end
     }
 
-    /// Calls through one node after another until told to stop.
+    /// Makes calls through one node after another until stopped.
     pub(super) fn run(&mut self) {
         while !self.shared.stopped() {
             let n = self.below(self.shared.addrs.len() as u64) as usize;
@@ -201,12 +201,12 @@ impl<'a> Worker<'a> {
         reply.ok_or(Away)
     }
 
-    /// A transaction that counts the pair up, or a read of both.
+    /// Increments both keys of the pair in a transaction, or reads both.
     fn pair(&self, client: &mut Client, counts: bool) -> Result<(), Away> {
         let began = self.shared.record.lock().unwrap().begin();
         let [p, q] = PAIR;
         let (op, reply) = if counts {
-            // Until EXEC is sent nothing happens.
+            // The transaction has no effect before EXEC is sent.
             for part in [&["MULTI"][..], &["INCR", p], &["INCR", q]] {
                 client.try_call(part).map_err(|_| Away)?;
             }
@@ -225,7 +225,7 @@ impl<'a> Worker<'a> {
         reply.map(drop).ok_or(Away)
     }
 
-    /// A large value, so that logs grow and snapshots take their time.
+    /// Writes a large value, so that logs grow and snapshots take longer.
     fn bulk(&mut self, client: &mut Client) -> Result<(), Away> {
         let key = format!("bulk:{}", self.below(BULK_KEYS));
         let bytes = BULK_BYTES_MIN << self.below(4);
@@ -236,7 +236,7 @@ impl<'a> Worker<'a> {
         reply.map(drop).ok_or(Away)
     }
 
-    /// Replaces a value that was read, unless it has changed.
+    /// Compare-and-set of a value that was just read.
     fn replace(&mut self, client: &mut Client) -> Result<(), Away> {
         let key = PLAIN[self.below(PLAIN.len() as u64) as usize];
         let new = self.shared.value();
@@ -255,7 +255,7 @@ impl<'a> Worker<'a> {
         let began = self.shared.record.lock().unwrap().begin();
         let reply = client.try_call(&["EXEC"]).ok();
         let (reply, fate) = match reply {
-            // The value was touched.
+            // The watched key changed.
             Some(Reply::NullArray | Reply::Null) => {
                 self.shared.note("replace", false, Some(Fate::Refused));
                 return Ok(());
@@ -273,7 +273,7 @@ impl<'a> Worker<'a> {
         reply.map(drop).ok_or(Away)
     }
 
-    /// Counts up, or asks again for what was not answered.
+    /// Increments the counter, or retries the pending increment.
     fn count(&mut self, client: &mut Client) -> Result<(), Away> {
         let counter = &mut self.counter;
         if counter.token.is_none() {
@@ -306,7 +306,7 @@ impl<'a> Worker<'a> {
                 (counter.token, counter.open) = (None, false);
             }
             (Some(Reply::Error(_)), Some(Fate::Unknown)) | (None, _) => {}
-            // That it did not happen this time says nothing of the times before.
+            // A definite refusal says nothing about earlier attempts.
             (Some(Reply::Error(_)), _) => {}
             (other, _) => {
                 let broken = format!("{} was answered {other:?}", counter.key);
@@ -316,12 +316,12 @@ impl<'a> Worker<'a> {
         reply.map(drop).ok_or(Away)
     }
 
-    /// When all is well again: the pending ONCE call is answered, the counter shows what was counted, and
-    /// what expires is gone.
+    /// After healing: completes the pending ONCE call, and checks that the counter is exact and
+    /// that expiring keys are gone.
     ///
     /// # Errors
     ///
-    /// The counter shows something else.
+    /// The counter has a wrong value.
     pub(super) fn settle(&mut self, client: &mut Client) -> Result<(), String> {
         kvd_tests::until("the pending ONCE call is answered", || {
             assert!(
@@ -333,7 +333,7 @@ impl<'a> Worker<'a> {
         let mut number = || match client.call(&["GET", &self.counter.key]) {
             Reply::Null => Some(0),
             Reply::Bulk(number) => String::from_utf8_lossy(&number).parse().ok(),
-            // There is no leader, or not yet again.
+            // There is no leader yet.
             _ => None,
         };
         let mut found = None;

@@ -17,24 +17,24 @@ use super::membership::Change;
 use super::report::Report;
 use crate::preload::preload;
 
-/// What may be wrong with a member.
+/// The fault state of a member.
 #[derive(Default)]
 pub(super) struct State {
     id: Arc<Mutex<Id>>,
-    /// Where others reach it: its proxy.
+    /// The address of its proxy.
     pub(super) addr: String,
     paused: bool,
-    /// Its disk failed or was full in this run of it, so it may end by itself.
+    /// Its disk failed or was full since it last started, so it may exit.
     pub(super) fallible: bool,
-    /// What its disk was told to do.
+    /// The fault injected into its disk.
     pub(super) armed: Option<Armed>,
     /// Its log was damaged: it cannot start until it is replaced.
     pub(super) damaged: bool,
-    /// Takes the room on its disk away while it is there.
+    /// A file that fills its disk.
     pub(super) filler: Option<PathBuf>,
 }
 
-/// How long an administrator waits for an answer before the next thing goes wrong.
+/// How long the administrator waits for a reply before the next fault is injected.
 pub(super) const SHORTLY: Duration = Duration::from_secs(1);
 
 /// How long commands wait for a leader.
@@ -43,12 +43,12 @@ const HOLD_MS: &str = "2000";
 /// Entries between two log purges are few, so that members catch up by snapshots as well.
 const LOG_BYTES: &str = "100000";
 
-/// Nodes of one cluster, and all that can go wrong with them.
+/// A cluster with fault injection.
 pub(super) struct Cluster<'a> {
     pub(super) nodes: Vec<Node>,
     pub(super) wires: Arc<Wires>,
     pub(super) states: Vec<State>,
-    /// The change of the membership that is under way.
+    /// The membership change in progress.
     pub(super) change: Option<Change>,
     pub(super) report: &'a Mutex<Report>,
     root: PathBuf,
@@ -57,7 +57,7 @@ pub(super) struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     pub(super) fn start(root: &Path, backends: &[&str], report: &'a Mutex<Report>) -> Self {
-        // What is noted of syncs has the kernel's names of files.
+        // The sync notes contain canonical paths.
         let root = root.canonicalize().unwrap();
         let mut cluster = Cluster {
             nodes: Vec::new(),
@@ -134,7 +134,7 @@ impl<'a> Cluster<'a> {
         *self.states[n].id.lock().unwrap() = Id::from_str_radix(&text, 16).unwrap();
     }
 
-    /// A file that belongs to a member and is not on its disk.
+    /// The path of a member's auxiliary file, outside its disk.
     pub(super) fn beside(&self, n: usize, what: &str) -> PathBuf {
         self.root.join(format!("node{n}.{what}"))
     }
@@ -143,12 +143,12 @@ impl<'a> Cluster<'a> {
         self.report.lock().unwrap().happened(what, 1);
     }
 
-    /// Whether it runs, and listens to what it is told.
+    /// Whether it is running and not paused.
     pub(super) fn awake(&self, n: usize) -> bool {
         self.nodes[n].pid().is_some() && !self.states[n].paused
     }
 
-    /// A member exits by itself only where its disk gave it reason to, and says so.
+    /// Checks that a member exits only after a disk fault, and logs why.
     pub(super) fn look_after(&mut self, n: usize) {
         let Some(status) = self.nodes[n].exited() else {
             return;
@@ -168,8 +168,8 @@ impl<'a> Cluster<'a> {
         self.happened("exits after a disk error");
     }
 
-    /// Looks after all. A supervisor starts some of those that have ended again, whatever their
-    /// disk does.
+    /// Checks all members. Like a supervisor, restarts some of those that exited, even if their
+    /// disk still fails.
     pub(super) fn supervise(&mut self, random: &mut StdRng) {
         for n in 0..self.nodes.len() {
             self.look_after(n);
@@ -195,14 +195,14 @@ impl<'a> Cluster<'a> {
     }
 
     pub(super) fn set_clock(&self, n: usize, off_ms: i64) {
-        // As a whole: the node may read it at any time.
+        // Replace the file atomically, since the node may read it at any time.
         let file = self.beside(n, "clock");
         let new = file.with_extension("clock-new");
         fs::write(&new, off_ms.to_string()).unwrap();
         fs::rename(&new, &file).unwrap();
     }
 
-    /// Asks for leadership to move; nobody may be in a state to hear it.
+    /// Requests a leadership transfer, which may well fail.
     pub(super) fn hand_over(&self, from: usize, to: usize) {
         let call = ["RAFT.TRANSFER_LEADER", &format!("node{to}")];
         if self.ask(from, &call, SHORTLY) == Some(Reply::Ok) {
@@ -216,7 +216,7 @@ impl<'a> Cluster<'a> {
         client.try_call(call).ok()
     }
 
-    /// Wires, disks and processes are in order again. A change of the membership goes on.
+    /// Heals links, disks and processes. A membership change continues.
     pub(super) fn mend(&mut self) {
         self.wires.heal();
         for n in 0..self.nodes.len() {
@@ -237,9 +237,9 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Waits until a process answers, or has ended for what its disk did before.
+    /// Waits until a process replies, or has exited because of an earlier disk fault.
     fn answers_or_ends(&mut self, n: usize) {
-        // A sync that failed must not be passed over.
+        // A failed sync must stop the node.
         let must_end = self.states[n]
             .armed
             .take()
@@ -260,7 +260,7 @@ impl<'a> Cluster<'a> {
         self.look_after(n);
     }
 
-    /// All is in order, and every node is a member that hears its leader.
+    /// Heals everything and waits until every node is a member with a leader.
     pub(super) fn settle(&mut self) {
         for n in 0..self.nodes.len() {
             self.set_clock(n, 0);
@@ -275,7 +275,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// The members say themselves that their contents are equal.
+    /// Checks that the members' own comparison finds equal contents.
     pub(super) fn compare(&self) {
         let mut verdict = None;
         until("all members compare their contents", || {
@@ -288,7 +288,7 @@ impl<'a> Cluster<'a> {
         assert_eq!(verdict, Some(Reply::bulk("equal")), "the members differ");
     }
 
-    /// Stops all, and has their files verified.
+    /// Stops all nodes and verifies their files.
     pub(super) fn verify(&mut self) {
         for node in &mut self.nodes {
             assert_eq!(node.terminate(), Some(exit::OK), "{}", node.dir.display());
@@ -302,7 +302,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Counts what the members' own words tell.
+    /// Counts events in the members' logs.
     pub(super) fn read_logs(&self) {
         let mut report = self.report.lock().unwrap();
         for node in &self.nodes {
@@ -325,7 +325,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Keeps everything that is there for whoever wants to know what happened.
+    /// Saves all files for debugging.
     pub(super) fn keep_evidence(&mut self, to: &Path) {
         for (n, node) in self.nodes.iter_mut().enumerate() {
             if let Some(pid) = node.pid() {
@@ -347,14 +347,14 @@ impl<'a> Cluster<'a> {
     }
 }
 
-/// What the threads of a process wait for, as far as the kernel says.
+/// The kernel's wait state of each thread of a process.
 fn threads(pid: u32) -> String {
     let of = |dir: &Path, what: &str| fs::read_to_string(dir.join(what)).unwrap_or_default();
     let process = PathBuf::from(format!("/proc/{pid}"));
     let status = of(&process, "status");
     let state = status.lines().find(|line| line.starts_with("State:"));
     let mut told = format!("{}\n", state.unwrap_or("gone"));
-    // They end at any time.
+    // Threads may exit at any time.
     let tasks = fs::read_dir(process.join("task")).into_iter().flatten();
     for task in tasks.flatten() {
         let files = ["comm", "wchan", "syscall"];
@@ -366,7 +366,7 @@ fn threads(pid: u32) -> String {
 
 impl Drop for Cluster<'_> {
     fn drop(&mut self) {
-        // Before their disks go.
+        // Stop the nodes before their disks are removed.
         for node in &mut self.nodes {
             node.kill();
         }

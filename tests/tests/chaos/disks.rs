@@ -14,20 +14,20 @@ use rand::rngs::StdRng;
 use super::cluster::Cluster;
 use crate::power::Disk;
 
-/// The room on a member's disk, where it has one of its own.
+/// The size of a member's disk, if it has its own.
 const DISK_BYTES: u64 = 128 << 20;
 
-/// Below so much, commands that grow the data are refused.
+/// Below this much free space, commands that grow the data are refused.
 pub(super) const FLOOR_BYTES: u64 = 16 << 20;
 
-/// What a member's disk was told to do, in the words of `preload/fail_io.c`.
+/// A disk fault, in the syntax of `preload/fail_io.c`.
 pub(super) struct Armed {
     once: bool,
-    /// The one sync that was to fail did so in the process that runs now.
+    /// The one-shot sync failure has fired in the current process.
     pub(super) has_failed: bool,
 }
 
-/// Where a record is in its file.
+/// A record's position in its file.
 struct Record {
     offset: u64,
     bytes: u64,
@@ -35,21 +35,21 @@ struct Record {
     purges: bool,
 }
 
-/// Where a log is hurt.
+/// A kind of log corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Damage {
-    /// One bit of something that is followed by more.
+    /// One flipped bit before the tail.
     Flip,
-    /// A file is missing, or is cut short and others follow.
+    /// A file is missing, or is truncated and not the last.
     Hole,
     /// The end of the last file is missing.
     Tail,
 }
 
 impl Cluster<'_> {
-    /// Its disk does this from now on.
+    /// Injects a fault into a member's disk.
     pub(super) fn arm(&mut self, n: usize, what: &str) {
-        // As a whole: the node may read it at any time.
+        // Replace the file atomically, since the node may read it at any time.
         let (file, new) = (self.beside(n, "fails"), self.beside(n, "fails-new"));
         fs::write(&new, what).unwrap();
         fs::rename(&new, &file).unwrap();
@@ -61,13 +61,13 @@ impl Cluster<'_> {
         });
     }
 
-    /// Whether the one sync that was to fail has been asked for.
+    /// Whether the one-shot sync failure has fired.
     fn has_fired(&self, n: usize) -> bool {
         let armed = self.states[n].armed.as_ref();
         armed.is_some_and(|armed| armed.once) && !self.beside(n, "fails").exists()
     }
 
-    /// A process has ended, and what its disk did once ended with it.
+    /// Clears a fired one-shot fault after its process has exited.
     pub(super) fn forget_what_fired(&mut self, n: usize) {
         if self.has_fired(n) {
             self.states[n].armed = None;
@@ -75,9 +75,9 @@ impl Cluster<'_> {
         }
     }
 
-    /// Its disk works, and has room.
+    /// Clears a member's disk fault and frees its space.
     pub(super) fn mend_disk(&mut self, n: usize) {
-        // What is not there does not fail. One that was to fail once, and had not yet, never will.
+        // Removing the file disarms the fault, including a one-shot that has not fired.
         let is_unfired = fs::remove_file(self.beside(n, "fails")).is_ok();
         let runs = self.nodes[n].pid().is_some();
         let armed = &mut self.states[n].armed;
@@ -90,7 +90,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// Its disk has room for so many bytes, and no more; whether it has a disk of its own.
+    /// Fills a member's disk until `left` bytes are free. Returns whether it has its own disk.
     pub(super) fn fill_disk(&mut self, n: usize, left: u64) -> bool {
         if self.mounts.is_empty() || self.states[n].filler.is_some() {
             return false;
@@ -100,7 +100,7 @@ impl Cluster<'_> {
         let file = File::create(&filler).unwrap();
         let taken = free_bytes(disk).saturating_sub(left);
         if taken > 0 {
-            // The node takes room meanwhile, so this much may not be there any more.
+            // The node may use space meanwhile, so the allocation can fail.
             let flags = rustix::fs::FallocateFlags::empty();
             let _ = rustix::fs::fallocate(&file, flags, 0, taken);
         }
@@ -109,11 +109,11 @@ impl Cluster<'_> {
         true
     }
 
-    /// Its power goes, and what it had not synced with it.
+    /// Simulates a power loss, which discards the member's unsynced data.
     pub(super) fn lose_power(&mut self, n: usize) {
         self.kill(n);
         let dir = &self.nodes[n].dir;
-        // It may be one that is to begin anew and has not.
+        // A wiped member may not have restarted yet.
         if !dir.exists() {
             return;
         }
@@ -181,8 +181,8 @@ impl Cluster<'_> {
         file.as_str().map(PathBuf::from)
     }
 
-    /// A member is killed in the middle of a write: its log has an unfinished record at its end,
-    /// which the next start cuts off.
+    /// Simulates a kill during a write: leaves a torn record at the end of the log, which the next
+    /// start truncates.
     pub(super) fn tear_log(&mut self, n: usize, random: &mut StdRng) -> bool {
         if self.states[n].damaged {
             return false;
@@ -193,18 +193,18 @@ impl Cluster<'_> {
             return false;
         };
         let bytes = fs::read(&last).unwrap();
-        // A record like any other, of which not everything came.
+        // Append a prefix of a real record.
         let record = &records[random.next_u64() as usize % records.len()];
         let part = 1 + random.next_u64() % (record.bytes - 1);
         let begin = record.offset as usize;
         let (part, rest) = bytes[begin..begin + record.bytes as usize].split_at(part as usize);
-        // Otherwise it is whole, or none.
+        // Otherwise the result would look like a complete record, or like none.
         let is_zero = |bytes: &[u8]| bytes.iter().all(|byte| *byte == 0);
         if is_zero(part) || is_zero(rest) {
             return false;
         }
         let end = records.last().map_or(0, |last| last.offset + last.bytes);
-        // What is done to the log here needs room, as what a member does would.
+        // Writing to the log needs free space.
         self.mend_disk(n);
         let file = File::options().write(true).open(last).unwrap();
         file.write_all_at(part, end).unwrap();
@@ -214,7 +214,7 @@ impl Cluster<'_> {
         true
     }
 
-    /// Starts a member whose disk is in order.
+    /// Starts a member with a healthy disk.
     fn answer_after_start(&mut self, n: usize) {
         self.mend_disk(n);
         self.states[n].armed = None;
@@ -222,8 +222,9 @@ impl Cluster<'_> {
         self.states[n].fallible = false;
     }
 
-    /// Hurts a stopped member's log. It must refuse to start, and is replaced: what it had may be
-    /// gone. One at a time is hurt: the others have what was acknowledged.
+    /// Corrupts a stopped member's log. The member must refuse to start, and is then replaced,
+    /// since it may have lost entries. Only one is corrupted at a time, so the others keep the
+    /// acknowledged writes.
     pub(super) fn damage(&mut self, n: usize, how: Damage, random: &mut StdRng) -> bool {
         if self.change.is_some() || self.nodes[n].pid().is_none() {
             return false;
@@ -237,15 +238,14 @@ impl Cluster<'_> {
             Damage::Tail => cut_tail(chunks.last(), self.records(n).last(), random),
         };
         let Some(hurt) = hurt else {
-            // It has too little of a log for this, and goes on.
+            // Its log is too short for this fault.
             return false;
         };
         self.states[n].armed = None;
         let dir = self.nodes[n].dir.to_str().unwrap().to_owned();
         let verified = kvd_tests::kvd(&["log", "verify", &dir]).status.code();
         if how == Damage::Tail {
-            // It looks like a write that was never finished: a start would trust it, so there is
-            // none.
+            // This looks like a torn write, which a start would accept, so do not start the node.
             assert_eq!(verified, Some(exit::TORN), "log verify after {hurt}");
         } else {
             assert_eq!(verified, Some(exit::CONFIG), "log verify after {hurt}");
@@ -262,8 +262,8 @@ impl Cluster<'_> {
     }
 }
 
-/// Flips a bit in the first half of the longest file. Near the end, damage cannot be told from a
-/// write that was cut off.
+/// Flips a bit in the first half of the longest file. Near the end, corruption is indistinguishable
+/// from a torn write.
 fn flip(chunks: &[PathBuf], random: &mut StdRng) -> Option<String> {
     let length = |path: &&PathBuf| fs::metadata(path).unwrap().len();
     let file = chunks.iter().max_by_key(length)?;
@@ -279,12 +279,12 @@ fn flip(chunks: &[PathBuf], random: &mut StdRng) -> Option<String> {
     Some(format!("a flip in byte {at} of {}", file.display()))
 }
 
-/// Removes a file, or cuts one short that is not the last.
+/// Removes a file, or truncates one that is not the last.
 fn hole(chunks: &[PathBuf], first_needed: Option<PathBuf>, random: &mut StdRng) -> Option<String> {
     let at = random.next_u64() as usize % chunks.len().max(1);
     let file = chunks.get(at)?;
     let is_last = at + 1 == chunks.len();
-    // Without its last file, but with others, a log looks like one that is older.
+    // A log that lacks only its last file looks like a valid older log.
     if is_last && at > 0 {
         return None;
     }
@@ -303,14 +303,14 @@ fn hole(chunks: &[PathBuf], first_needed: Option<PathBuf>, random: &mut StdRng) 
     ))
 }
 
-/// Cuts the last file off in the middle of its last record.
+/// Truncates the last file in the middle of its last record.
 fn cut_tail(file: Option<&PathBuf>, last: Option<&Record>, random: &mut StdRng) -> Option<String> {
     // Without its purge record, a log has lost more than its tail.
     let (file, last) = (file?, last.filter(|last| !last.purges)?);
     let keep = last.offset + 1 + random.next_u64() % (last.bytes - 1);
     let kept = &fs::read(file).unwrap()[last.offset as usize..keep as usize];
     if kept.iter().all(|byte| *byte == 0) {
-        // That looks like a log whose last record is the one before.
+        // That would look like a valid log that ends one record earlier.
         return None;
     }
     cut(file, keep);
@@ -322,7 +322,7 @@ fn cut(file: &Path, keep: u64) {
     file.set_len(keep).unwrap();
 }
 
-/// A small file system in memory, so that a disk can be full; where the machine allows it.
+/// A small in-memory file system that can fill up, if the machine allows mounts.
 pub(super) struct Mount(PathBuf);
 
 impl Mount {
@@ -347,7 +347,7 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // The directory above it goes next, and says so if this did not work.
+        // If this fails, removing the parent directory reports it.
         drop(Command::new("umount").arg(&self.0).status());
     }
 }

@@ -10,7 +10,7 @@ use rand::seq::SliceRandom as _;
 use super::cluster::Cluster;
 use super::disks::Damage;
 
-/// The names of all kinds of fault, as `KVD_CHAOS_FAULTS` has them.
+/// The names of all fault kinds, as used in `KVD_CHAOS_FAULTS`.
 pub(super) const FAULTS: &[&str] = &[
     // Processes.
     "kill",
@@ -20,7 +20,7 @@ pub(super) const FAULTS: &[&str] = &[
     "power-all",
     "pause",
     "pause-leader",
-    // Wires between named nodes.
+    // Network links.
     "isolate",
     "isolate-leader",
     "one-way",
@@ -44,7 +44,7 @@ pub(super) const FAULTS: &[&str] = &[
     "replace",
 ];
 
-/// What fails of a disk until it is mended, in the words of `preload/fail_io.c`.
+/// Disk faults that last until they are healed, in the syntax of `preload/fail_io.c`.
 const DISK_ERRORS: [&str; 6] = [
     "sync /log/",
     "write /log/",
@@ -56,11 +56,11 @@ const DISK_ERRORS: [&str; 6] = [
 
 const CLOCKS_OFF_MS: [i64; 5] = [0, 1_500, -1_500, 3_600_000, -3_600_000];
 
-/// Kinds of fault in an order of chance, each as often as all others.
+/// Fault kinds in random order, each equally often.
 pub(super) struct Deck {
     kinds: Vec<&'static str>,
     left: Vec<&'static str>,
-    /// Those that had their turn in this round when the cluster was in no state for them.
+    /// Kinds that were dealt in this round but could not be injected.
     later: Vec<&'static str>,
 }
 
@@ -81,7 +81,7 @@ impl Deck {
         self.later.clear();
     }
 
-    /// The next one; none when all had their turn.
+    /// The next kind; `None` at the end of a round.
     pub(super) fn deal(&mut self) -> Option<&'static str> {
         if self.left.is_empty() {
             self.left = std::mem::take(&mut self.later);
@@ -89,7 +89,7 @@ impl Deck {
         self.left.pop()
     }
 
-    /// It could not be injected, and shall have another turn in this round.
+    /// Returns a kind that could not be injected, to retry it in this round.
     pub(super) fn put_back(&mut self, kind: &'static str) {
         self.later.push(kind);
     }
@@ -102,12 +102,12 @@ impl Deck {
 }
 
 impl Cluster<'_> {
-    /// Something goes wrong; whether it could.
+    /// Injects a fault. Returns whether that was possible.
     pub(super) fn fault(&mut self, name: &str, random: &mut StdRng) -> bool {
         let count = self.nodes.len();
         let mut below = |end: usize| random.next_u64() as usize % end;
         let mut n = below(count);
-        // Another one.
+        // A different member.
         let m = (n + 1 + below(count - 1)) % count;
         let what = below(1000);
         if name.ends_with("-leader") {
@@ -141,7 +141,7 @@ impl Cluster<'_> {
                 }
             }
             "one-way" => self.wires.cut(self.id(n), self.id(m)),
-            // Two halves, and one member that hears both.
+            // Two halves, and one member that is connected to both.
             "bridge" => {
                 for (a, b) in pairs(count) {
                     let half = |of: usize| (of + count - n) % count <= count / 2;
@@ -150,7 +150,7 @@ impl Cluster<'_> {
                     }
                 }
             }
-            // Each hears its two neighbours: there are majorities, and no two are the same.
+            // Each member reaches only its two neighbours, so each sees a different majority.
             "ring" if count >= 5 => {
                 for (a, b) in pairs(count) {
                     if (b - a) != 1 && (b - a) != count - 1 {
@@ -166,14 +166,14 @@ impl Cluster<'_> {
             "disk-error" => self.arm(n, DISK_ERRORS[what % DISK_ERRORS.len()]),
             "fsync-once" => self.arm(n, ["sync-once /log/", "sync-once /engine/"][what % 2]),
             "disk-slow" => self.arm(n, &format!("slow-{} /", 50 + what / 2)),
-            // Nothing is left, or so little that growth is refused.
+            // Leave no space, or so little that growing writes are refused.
             "disk-full" => return self.fill_disk(n, [0, 2 << 20, 12 << 20][what % 3]),
             "clock" => self.set_clock(n, CLOCKS_OFF_MS[what % CLOCKS_OFF_MS.len()]),
             "torn-tail" => return self.tear_log(n, random),
             "damage" => return self.damage(n, Damage::Flip, random),
             "hole" => return self.damage(n, Damage::Hole, random),
             "truncate" => return self.damage(n, Damage::Tail, random),
-            // It may be in no state to hand anything over.
+            // The transfer may fail.
             "handover" if self.awake(n) => self.hand_over(n, m),
             "replace" => return self.begin_change(n),
             _ => return false,
@@ -181,20 +181,20 @@ impl Cluster<'_> {
         true
     }
 
-    /// Who says that it leads.
+    /// A member that claims to be the leader.
     fn leads(&self) -> Option<usize> {
         (0..self.nodes.len()).find(|n| {
             self.awake(*n) && self.nodes[*n].info("raft_role").as_deref() == Some("leader")
         })
     }
 
-    /// Two do not hear each other.
+    /// Cuts the link between two members.
     fn part(&self, a: usize, b: usize) {
         self.wires.cut(self.id(a), self.id(b));
         self.wires.cut(self.id(b), self.id(a));
     }
 
-    /// All wires from and to a member have this.
+    /// Injects a fault on all links from and to a member.
     fn trouble(&self, n: usize, trouble: Trouble) {
         for other in 0..self.nodes.len() {
             self.wires.trouble(self.id(n), self.id(other), trouble);

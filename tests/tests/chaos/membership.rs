@@ -14,23 +14,23 @@ use rand::rngs::StdRng;
 
 use super::cluster::Cluster;
 
-/// How far the replacement of a member is.
+/// The stage of a member's replacement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Leave,
     Join,
 }
 
-/// A replacement that is under way.
+/// A replacement in progress.
 pub(super) struct Change {
     n: usize,
     step: Step,
-    /// Where the step was asked for, until that is answered.
+    /// The connection on which the current step awaits its reply.
     call: Option<Client>,
 }
 
 impl Cluster<'_> {
-    /// A member is to be replaced; one at a time is.
+    /// Starts replacing a member, unless a replacement is in progress.
     pub(super) fn begin_change(&mut self, n: usize) -> bool {
         if self.change.is_some() {
             return false;
@@ -43,7 +43,7 @@ impl Cluster<'_> {
         true
     }
 
-    /// Takes the replacement that is under way further, as far as that goes without waiting.
+    /// Advances the current replacement as far as possible without waiting.
     pub(super) fn administer(&mut self, random: &mut StdRng) {
         let count = self.nodes.len();
         let Some(Change { n, step, call }) = &mut self.change else {
@@ -61,7 +61,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// Asks a node for a step.
+    /// Sends the command for a step to a node.
     fn request(&self, n: usize, step: Step, by: usize) -> Option<Client> {
         let mut client = Client::connect(&self.nodes[by].addr()).ok()?;
         let name = format!("node{n}");
@@ -72,7 +72,7 @@ impl Cluster<'_> {
         sent.ok().map(|()| client)
     }
 
-    /// The answer to what was asked for, if it comes; without a connection it never will.
+    /// The reply to the pending command, if it arrives in time.
     fn answer(&mut self, patience: Duration) -> Option<Reply> {
         let change = self.change.as_mut()?;
         let client = change.call.as_mut()?;
@@ -85,7 +85,7 @@ impl Cluster<'_> {
         answer.ok()
     }
 
-    /// A step of the replacement was answered.
+    /// Handles the reply to a replacement step.
     fn answered(&mut self, reply: &Reply) {
         let change = self.change.as_mut().expect("a change is under way");
         let n = change.n;
@@ -99,7 +99,7 @@ impl Cluster<'_> {
                 self.change = None;
                 self.happened("members replaced");
             }
-            // Not now.
+            // Retry later.
             _ => {}
         }
     }
@@ -109,7 +109,7 @@ impl Cluster<'_> {
         self.kill(n);
         self.mend_disk(n);
         fs::remove_dir_all(&self.nodes[n].dir).unwrap();
-        // What is noted of syncs is of files that are gone.
+        // The sync notes refer to files that no longer exist.
         drop(fs::remove_file(self.beside(n, "notes")));
         let state = &mut self.states[n];
         (state.armed, state.damaged, state.fallible) = (None, false, false);
@@ -117,7 +117,7 @@ impl Cluster<'_> {
         self.learn_id(n);
     }
 
-    /// Ends the replacement that is under way.
+    /// Completes the current replacement.
     pub(super) fn finish_change(&mut self) {
         let mut by = 0;
         until("a member is replaced", || {
@@ -141,7 +141,7 @@ impl Cluster<'_> {
         });
     }
 
-    /// Takes a node in by way of another.
+    /// Adds a node through another member.
     pub(super) fn join(&self, n: usize) {
         let by = if n == 0 { 1 } else { 0 };
         let call = ["JOIN", &format!("node{n}"), &self.states[n].addr];
@@ -151,7 +151,7 @@ impl Cluster<'_> {
     }
 }
 
-/// No answer came yet.
+/// Whether the error is a read timeout.
 fn is_late(error: &io::Error) -> bool {
     let kinds = [io::ErrorKind::WouldBlock, io::ErrorKind::TimedOut];
     kinds.contains(&error.kind())

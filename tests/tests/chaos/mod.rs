@@ -44,20 +44,21 @@ const ENGINES: [&str; 5] = [
     EACH_ENGINE,
 ];
 
-/// Five members, for some shapes of partition need them, with engines of all kinds.
+/// Five members, which some partition shapes need, covering all engines.
 const EACH_ENGINE: &str = "redb,sled,fjall,memory,fjall";
 
-/// Long histories take long to judge, and say no more.
+/// Longer histories are slow to check and find no more.
 const STRETCH_SECONDS_MAX: u64 = 45;
 
-/// Where each kind of fault has one turn, what could not be done by then is an error.
+/// In a run that injects each fault kind once, a kind that was not injected within this time is an
+/// error.
 const TURNS_SECONDS_MAX: u64 = 60;
 
 /// Which faults are in this run.
 fn faults() -> Vec<&'static str> {
     let Ok(told) = std::env::var("KVD_CHAOS_FAULTS") else {
         let mut all = FAULTS.to_vec();
-        // A node needs a disk of its own for it.
+        // This fault needs a separate disk per node.
         if !Mount::is_possible() {
             println!("disk-full is left out: this user cannot mount a tmpfs");
             all.retain(|name| *name != "disk-full");
@@ -70,18 +71,18 @@ fn faults() -> Vec<&'static str> {
         .collect()
 }
 
-/// One stretch: faults for some seconds, then everything mends, and all is judged.
+/// One stretch of a run: some seconds of faults, then healing, then the checks.
 struct Stretch<'a> {
     engines: &'a str,
     faults: &'a [&'static str],
-    /// For so long; without it until each kind of fault has had its turn.
+    /// Its duration; `None` runs until every fault kind has been injected.
     seconds: Option<u64>,
     seed: u64,
     report: &'a Mutex<Report>,
 }
 
 impl Stretch<'_> {
-    /// The one that fails runs again by itself with this.
+    /// The command that reruns only this stretch.
     fn command(&self) -> String {
         let (seed, engines) = (self.seed, self.engines);
         let seconds = self
@@ -95,7 +96,7 @@ impl Stretch<'_> {
         told
     }
 
-    /// Runs it; what is found is in the report. Whether nothing was.
+    /// Runs the stretch and adds its findings to the report. Returns whether there were none.
     fn run(&self) -> bool {
         println!("{}", self.command());
         let temp = tempfile::tempdir().unwrap();
@@ -123,7 +124,7 @@ impl Stretch<'_> {
         false
     }
 
-    /// Clients work, and things go wrong.
+    /// Runs the clients while injecting faults.
     fn disturb<'a>(&self, cluster: &mut Cluster<'_>, shared: &'a Shared<'a>) -> Vec<Worker<'a>> {
         let mut random = StdRng::seed_from_u64(self.seed);
         let mut deck = Deck::new(self.faults, &mut random);
@@ -161,7 +162,7 @@ impl Stretch<'_> {
         workers
     }
 
-    /// Nothing that was promised is broken.
+    /// Checks all guarantees.
     fn judge(&self, cluster: &mut Cluster<'_>, shared: &Shared<'_>, workers: Vec<Worker<'_>>) {
         let count = cluster.nodes.len();
         for (n, mut worker) in workers.into_iter().enumerate() {
@@ -177,7 +178,7 @@ impl Stretch<'_> {
         let mut record = shared.record.lock().unwrap();
         read_all(cluster, &mut record);
         let checked = record.check();
-        // Whoever fails keeps the history.
+        // Release the lock before a panic, since the history is saved afterwards.
         drop(record);
         checked.unwrap_or_else(|error| panic!("{error}"));
         if let Some(collections) = shared.collections {
@@ -189,20 +190,20 @@ impl Stretch<'_> {
     }
 }
 
-/// What a panic says.
+/// The message of a panic.
 fn text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().cloned();
     let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
     text.unwrap_or_else(|| "a panic without a message".to_owned())
 }
 
-/// Clients work while `meanwhile` runs.
+/// Runs the clients while `meanwhile` runs.
 fn work<'a>(shared: &'a Shared<'a>, seed: u64, meanwhile: impl FnOnce()) -> Vec<Worker<'a>> {
     let workers = (0..CLIENTS).map(|id| Worker::new(shared, id as usize, seed * CLIENTS + id));
     let mut workers: Vec<Worker<'_>> = workers.collect();
     shared.report.lock().unwrap().begins();
     std::thread::scope(|scope| {
-        // Also where something is found: nobody goes on then.
+        // Stops the clients on drop, even after a failed check.
         struct Stop<'a>(&'a Shared<'a>);
         impl Drop for Stop<'_> {
             fn drop(&mut self) {
@@ -224,7 +225,7 @@ fn work<'a>(shared: &'a Shared<'a>, seed: u64, meanwhile: impl FnOnce()) -> Vec<
     workers
 }
 
-/// Every member is asked for every key.
+/// Reads every key from every member.
 fn read_all(cluster: &Cluster<'_>, record: &mut Record) {
     for node in &cluster.nodes {
         let mut client = node.client();
@@ -302,8 +303,8 @@ fn histories_of_real_processes_under_faults_are_linearizable() {
     );
 }
 
-/// The origin of a forwarded write finds out from its own log what became of it; but what came to it
-/// in a snapshot it has not seen.
+/// The origin of a forwarded write learns its outcome from its own log, but cannot see entries that
+/// it received in a snapshot.
 #[test]
 fn a_forwarded_write_hidden_by_a_snapshot_is_unknown_and_not_repeated() {
     let _alone = alone();
@@ -314,7 +315,7 @@ fn a_forwarded_write_hidden_by_a_snapshot_is_unknown_and_not_repeated() {
     cluster.nodes[2].keep_clients_when_cut_off();
     let mut origin = cluster.nodes[2].client();
     assert_eq!(origin.call(&["SET", "counter", "0"]), Reply::Ok);
-    // The leader hears the third member, which does not hear it.
+    // The third member can reach the leader, but not the reverse.
     cluster.wires.cut(cluster.id(0), cluster.id(2));
     let value = "x".repeat(20_000);
     let counter = Reply::bulk("1");
@@ -336,7 +337,7 @@ fn a_forwarded_write_hidden_by_a_snapshot_is_unknown_and_not_repeated() {
             let log = cluster.nodes[2].log();
             log.contains("kind=Request error=no data from the peer")
         });
-        // Another one leads, and has only a snapshot for the third.
+        // Elect another leader, which has only a snapshot to send to the third member.
         cluster.nodes[0].pause();
         let answer = answer.join().unwrap();
         assert_eq!(

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use kvd::outcome::Fate;
 use serde_json::{Value, json};
 
-/// Calls of one kind by what became of them.
+/// Counts of one kind of call, by outcome.
 #[derive(Default)]
 struct Calls {
     answered: u64,
@@ -19,11 +19,11 @@ struct Calls {
 #[derive(Default)]
 struct Faults {
     injected: u64,
-    /// It was their turn, and the cluster was in no state for them.
+    /// How often the fault was dealt but could not be injected.
     passed_over: u64,
 }
 
-/// The report that a run ends with.
+/// The final report of a run.
 pub(super) struct Report {
     /// What was tested, and with which settings.
     pub(super) run: BTreeMap<&'static str, String>,
@@ -32,7 +32,7 @@ pub(super) struct Report {
     events: BTreeMap<&'static str, u64>,
     /// How often the behaviour that each workload tests occurred.
     exercised: BTreeMap<&'static str, usize>,
-    /// Stretches by the engines of their members, and the seconds in which things went wrong.
+    /// The number of stretches and seconds of faults, by engine combination.
     stretches: BTreeMap<String, (u64, u64)>,
     found: Vec<String>,
     last_write: Instant,
@@ -54,7 +54,7 @@ impl Report {
         }
     }
 
-    /// Clients begin to write.
+    /// Records that the clients start writing.
     pub(super) fn begins(&mut self) {
         self.last_write = Instant::now();
     }
@@ -64,24 +64,24 @@ impl Report {
         (*count, *sum) = (*count + 1, *sum + seconds);
     }
 
-    /// A fault's turn came, and it was injected or could not be.
+    /// Records a fault, and whether it could be injected.
     pub(super) fn fault(&mut self, name: &'static str, injected: bool) {
         let faults = self.faults.entry(name).or_default();
         faults.injected += u64::from(injected);
         faults.passed_over += u64::from(!injected);
     }
 
-    /// How often something of this name was done.
+    /// How often this fault was injected.
     pub(super) fn injected(&self, fault: &str) -> u64 {
         self.faults.get(fault).map_or(0, |faults| faults.injected)
     }
 
-    /// Whether nothing was found.
+    /// Whether no violation was found.
     pub(super) fn is_clean(&self) -> bool {
         self.found.is_empty()
     }
 
-    /// Something happened so many times.
+    /// Adds to the count of an event.
     pub(super) fn happened(&mut self, what: &'static str, count: u64) {
         *self.events.entry(what).or_default() += count;
     }
@@ -98,12 +98,12 @@ impl Report {
         idle.map(|(workload, _)| *workload).collect()
     }
 
-    /// A promise was broken.
+    /// Records a violation.
     pub(super) fn found(&mut self, what: String) {
         self.found.push(what);
     }
 
-    /// A call ended; nothing as fate means that it was answered.
+    /// Records the end of a call. A `fate` of `None` means an ordinary reply.
     pub(super) fn call(&mut self, kind: &'static str, writes: bool, fate: Option<Fate>) {
         let calls = self.calls.entry(kind).or_default();
         match fate {

@@ -5,8 +5,8 @@ use kvd_tests::{Node, shared, until};
 
 use super::{Point, arm, ends_at};
 
-/// Files are replaced as a whole for the node's identity, its addresses, the log's format, the end
-/// of the founding, and to say that it is a member.
+/// The atomic file replacements of a first start: the node's identity, its addresses, the log's
+/// format, the end of the bootstrap, and the membership flag.
 const FILES: usize = 5;
 
 pub(super) const BEING_BORN: &[Point] = &[
@@ -69,7 +69,7 @@ fn a_node_recovers_from_a_crash_at_each_step_of_its_first_start() {
         node.start();
         assert_eq!(node.client().call(&["GET", "a"]), Reply::bulk(name));
     };
-    // Nodes of their own, each a process that waits for its disk most of the time.
+    // The nodes are independent and mostly wait for the disk, so run them in parallel.
     let (one, other) = points.split_at(points.len() / 2);
     std::thread::scope(|scope| {
         for half in [one, other] {

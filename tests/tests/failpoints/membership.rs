@@ -16,13 +16,13 @@ pub(super) const JOINING: &[Point] = &[
     ("join_level", 0),
     ("join_voter", 0),
     ("join_forgotten", 0),
-    // As a learner, by a joint configuration, and as a voter.
+    // Applied three times: as a learner, in the joint configuration, and as a voter.
     ("apply_membership", 0),
     ("apply_membership", 1),
     ("apply_membership", 2),
 ];
 
-/// The step between a member that lost its disk and the one in its place.
+/// The step between removing a member that lost its disk and adding its replacement.
 pub(super) const REPLACING: &[Point] = &[("join_replaced", 0)];
 
 /// Steps of the node that is added.
@@ -49,7 +49,7 @@ pub(super) const LEAVING: &[Point] = &[
     ("leave_no_voter", 0),
     ("leave_taken_out", 0),
     ("leave_told", 0),
-    // By a joint configuration, and no more.
+    // Applied in the joint configuration, and in the one without the member.
     ("apply_membership", 0),
     ("apply_membership", 1),
 ];
@@ -61,10 +61,10 @@ pub(super) const LEFT: &[Point] = &[
     ("removed_after", 0),
 ];
 
-/// Steps of a leader that hears of a member's new address.
+/// Steps of a leader that learns a member's new address.
 pub(super) const MOVING: &[Point] = &[("move_before", 0), ("move_after", 0)];
 
-/// Steps of a leader that hands over.
+/// Steps of a leadership transfer.
 pub(super) const HANDING_OVER: &[Point] = &[("transfer_before", 0), ("transfer_after", 0)];
 
 const NAME: &str = "newcomer";
@@ -74,7 +74,7 @@ impl Cluster {
         Node::new(root, &format!("{NAME}{n}"), "redb")
     }
 
-    /// Sends a command to a member beside `n`; the answer may be of no use.
+    /// Sends a command to a member other than `n`. The reply may be an error.
     fn ask_beside(&self, n: usize, command: &[&str]) -> Client {
         let mut client = Client::connect(&self.beside(n)).unwrap();
         client.send(command).unwrap();
@@ -88,7 +88,7 @@ impl Cluster {
         counts == [Some(voters), Some(voters)]
     }
 
-    /// What the leader answers, while it leads.
+    /// The current leader's reply to a command.
     fn call_leader(&self, command: &[&str]) -> Reply {
         let mut reply = Reply::Null;
         until("a leader answers", || {
@@ -137,7 +137,7 @@ fn the_next_leader_finishes_a_membership_change() {
             assert!(cluster.has_members(3), "nothing had been begun");
             assert_eq!(cluster.call_leader(&join), Reply::Ok);
         }
-        // Nobody asks again.
+        // The JOIN is not retried.
         until("the next leader finishes the JOIN", || {
             cluster.has_members(4)
         });
@@ -224,7 +224,7 @@ fn a_leader_crash_during_replacement_move_or_transfer_is_survived() {
         let mut asked = cluster.nodes[(first + 2) % 3].client();
         asked.send(&["JOIN", &name, &addr]).unwrap();
         ends_at(&mut cluster.nodes[first], *point, || {});
-        // Of the two members that are left one has ended.
+        // One of the two remaining members has crashed.
         cluster.nodes[first].start();
         until("the next leader finishes the JOIN", || {
             cluster.has_members(3)

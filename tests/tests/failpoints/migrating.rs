@@ -26,7 +26,7 @@ pub(super) const MIGRATING: &[Point] = &[
 /// After these the copy is whole.
 const DONE: [(&str, usize); 2] = [("file_renamed", 1), ("migrate_after", 0)];
 
-/// Before these the new directory says nothing yet.
+/// At these points the new directory has no identity yet.
 const NOTHING: [(&str, usize); 1] = [("file_created", 0)];
 
 #[test]
@@ -38,7 +38,7 @@ fn migration_can_be_repeated_after_a_crash_at_each_step() {
     let mut writes = Writes::default();
     writes.some(&node.addr());
     node.kill();
-    // What a start would finish is finished once; from then on nothing may change any more.
+    // Let recovery run once. After that, the directory must not change.
     let verify = ["data", "verify", node.dir.to_str().unwrap()];
     let before = kvd(&verify);
     assert!(before.status.success(), "{before:?}");

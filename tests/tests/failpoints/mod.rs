@@ -17,7 +17,7 @@ use kvd::failpoints::POINTS;
 use kvd::resp::Reply;
 use kvd_tests::{Client, Node, join, repository, until};
 
-/// A point, and how often it is passed before the process ends there.
+/// A failpoint, and how often it is passed before the process exits there.
 type Point = (&'static str, usize);
 
 /// The next start of the node exits there.
@@ -25,7 +25,7 @@ fn arm(node: &mut Node, (name, passed): Point) {
     node.set_env("FAILPOINTS", Some(&format!("{name}={passed}*off->return")));
 }
 
-/// Where the node has ended, if it has; it must have been at a point.
+/// The failpoint at which the node exited, if it has. Any other exit fails the test.
 fn end_of(node: &mut Node) -> Option<String> {
     let status = node.exited()?;
     let log = node.log();
@@ -35,8 +35,8 @@ fn end_of(node: &mut Node) -> Option<String> {
     Some(at.unwrap_or_else(|| panic!("{log}")).to_owned())
 }
 
-/// Lets `go_on` happen until the node has ended there, and nowhere else; its next start knows
-/// nothing of it.
+/// Runs `go_on` until the node exits at this failpoint and no other, then disarms it for the next
+/// start.
 fn ends_at(node: &mut Node, (name, _): Point, mut go_on: impl FnMut()) {
     until(&format!("a node crashes at {name}"), || {
         let ended = node.exited().is_some();
@@ -59,7 +59,7 @@ struct Writes {
 }
 
 impl Writes {
-    /// Writes some by way of one node, which may end meanwhile.
+    /// Makes a few writes through one node, which may crash meanwhile.
     fn some(&mut self, addr: &str) {
         let Ok(mut client) = Client::connect(addr) else {
             return;
@@ -71,7 +71,7 @@ impl Writes {
         }
     }
 
-    /// Writes one, and tells whether the connection is of any more use.
+    /// Makes one write, and returns whether the connection is still usable.
     fn one(&mut self, client: &mut Client, bulk: &str) -> bool {
         self.next += 1;
         let (key, value) = (
@@ -89,7 +89,7 @@ impl Writes {
         }
     }
 
-    /// All that was acknowledged is there.
+    /// Checks that the node has every acknowledged write.
     fn look_for(&self, node: &Node, what: &str) {
         let mut client = node.client();
         let all: Vec<(&String, &String)> = self.acknowledged.iter().collect();
@@ -109,7 +109,7 @@ impl Writes {
 
 /// A cluster, and what it has acknowledged.
 struct Cluster {
-    /// Three members, and perhaps one that comes or goes.
+    /// Three members, and possibly one that is joining or leaving.
     nodes: Vec<Node>,
     id: String,
     writes: Writes,
@@ -130,7 +130,7 @@ impl Cluster {
         Self::over((0..3).map(node).collect())
     }
 
-    /// The node that leads, once there is one; a newcomer may lead a cluster of its own.
+    /// Waits for a leader and returns its index. A newcomer may lead its own cluster.
     fn leader(&self) -> usize {
         let mut found = None;
         until("a leader is elected", || {
@@ -144,19 +144,20 @@ impl Cluster {
         found.expect("until has found one")
     }
 
-    /// A member that follows.
+    /// A follower.
     fn follower(&self) -> usize {
         (self.leader() + 1) % 3
     }
 
-    /// Where clients find a member that runs and is not this one.
+    /// The client address of a running member other than `n`.
     fn beside(&self, n: usize) -> String {
         let mut others = [(n + 1) % 3, (n + 2) % 3].into_iter();
         let other = others.find(|other| self.nodes[*other].pid().is_some());
         self.nodes[other.expect("a member beside it runs")].addr()
     }
 
-    /// Stops a node in order, so that it has nothing to carry out again, and starts it anew.
+    /// Stops a node gracefully, so that it has nothing to replay, and restarts it with the
+    /// failpoint armed.
     fn restart_armed(&mut self, n: usize, point: Point) {
         let code = self.nodes[n].terminate();
         assert_eq!(code, Some(0), "{}", self.nodes[n].log());
@@ -164,7 +165,7 @@ impl Cluster {
         self.nodes[n].start();
     }
 
-    /// Moves leadership.
+    /// Transfers leadership to `n`.
     fn let_lead(&self, n: usize) {
         let command = ["RAFT.TRANSFER_LEADER", &format!("node{n}")];
         until("leadership moves", || {
@@ -174,7 +175,7 @@ impl Cluster {
         });
     }
 
-    /// All members run; they hold the same, and every acknowledged write among it.
+    /// Checks that all members run, have equal contents, and have every acknowledged write.
     fn check(&self, what: &str) {
         until("the members' contents are compared", || {
             let asked = Client::connect(&self.nodes[self.leader()].addr());
@@ -231,7 +232,7 @@ fn every_failpoint_has_a_crash_test() {
     assert_eq!(tested, listed);
 }
 
-/// The crates that a build takes, as cargo resolves them.
+/// The dependencies of a build, as cargo resolves them.
 fn crates_of_a_build(flags: &[&str]) -> String {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let tree = Command::new(cargo)
@@ -246,7 +247,7 @@ fn crates_of_a_build(flags: &[&str]) -> String {
     String::from_utf8(tree.stdout).expect("crates have names")
 }
 
-/// The README's build and every other that is not for tests.
+/// This covers the README's build and every other non-test build.
 #[test]
 fn a_build_of_the_server_has_no_failpoints() {
     let takes_fail = |crates: &str| crates.lines().any(|line| line.starts_with("fail v"));

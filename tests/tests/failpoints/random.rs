@@ -8,7 +8,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use super::{Cluster, Point, arm, end_of, first_start, snapshots, writing};
 
-/// What members come to that nobody takes in or out.
+/// The failpoints that members reach without a membership change.
 const TABLES: &[&[Point]] = &[
     first_start::BEING_BORN,
     writing::FOLLOWING,
@@ -23,11 +23,11 @@ const TABLES: &[&[Point]] = &[
     snapshots::INSTALLING,
 ];
 
-/// How long members have to come to their points; many are for nodes in other states of life.
+/// How long to wait for members to reach their failpoints. Many are only reached in other states.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 impl Cluster {
-    /// Writes a little by way of each member that is there.
+    /// Makes a few writes through each running member.
     fn write_all_round(&mut self, bulk: &str) {
         for node in &self.nodes {
             let Ok(mut client) = Client::connect(&node.addr()) else {
@@ -68,7 +68,7 @@ fn writes_survive_crashes_at_random_failpoints() {
         if round >= rounds && !ended.is_empty() {
             break;
         }
-        // One, or two that are a majority.
+        // Arm one member, or two, which is a majority.
         let first = below(3);
         let members = [first, (first + 1) % 3];
         let members = &members[..1 + below(3) / 2];
@@ -77,7 +77,7 @@ fn writes_survive_crashes_at_random_failpoints() {
             cluster.nodes[*n].kill();
         }
         if members.len() == 1 {
-            // So much that it may find the log cut.
+            // Write enough that the log may be purged meanwhile.
             for _ in 0..below(4) {
                 cluster.write_all_round(&bulk);
             }

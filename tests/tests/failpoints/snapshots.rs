@@ -27,7 +27,7 @@ pub(super) const KEEPING: &[Point] = &[
     ("log_purge_begun", 1),
 ];
 
-/// Steps of a leader that sends one.
+/// Steps of a leader that sends a snapshot.
 pub(super) const SENDING: &[Point] = &[
     ("spool_created", 0),
     ("spool_written", 0),
@@ -36,7 +36,7 @@ pub(super) const SENDING: &[Point] = &[
     ("send_after", 0),
 ];
 
-/// Steps of a member that receives one; each start comes a step further.
+/// Steps of a member that receives a snapshot. Each restart gets one step further.
 pub(super) const RECEIVING: &[Point] = &[
     ("receive_begun", 0),
     ("receive_chunk", 0),
@@ -45,14 +45,14 @@ pub(super) const RECEIVING: &[Point] = &[
     ("spool_renamed", 0),
 ];
 
-/// Steps of a start that finds a received snapshot, each start a step further.
+/// Steps of a start that finds a received snapshot. Each restart gets one step further.
 pub(super) const STARTING: &[Point] = &[
     ("recover_install_before", 0),
     ("engine_replace_before", 0),
     ("recover_install_after", 0),
 ];
 
-/// Steps of a member that has received one.
+/// Steps of installing a received snapshot.
 pub(super) const INSTALLING: &[Point] = &[
     ("spool_finished", 0),
     ("install_before", 0),
@@ -70,7 +70,7 @@ fn small_logs(root: &Path, backends: [&str; 3]) -> Cluster {
     Cluster::over(backends.into_iter().enumerate().map(node).collect())
 }
 
-/// Writes what fills a log soon, and takes little room in the end.
+/// Fills the log quickly while keeping the state small.
 fn fill(addr: &str) {
     let Ok(mut client) = Client::connect(addr) else {
         return;

@@ -5,7 +5,7 @@ use kvd_tests::{Client, info_of, shared, until, variants};
 
 use super::{Cluster, Point, Writes, arm, ends_at};
 
-/// Steps of a member that follows.
+/// Steps of a follower.
 pub(super) const FOLLOWING: &[Point] = &[
     ("log_append_before", 7),
     ("log_append_begun", 7),
@@ -15,7 +15,7 @@ pub(super) const FOLLOWING: &[Point] = &[
     ("apply_after", 7),
 ];
 
-/// Steps of giving the engine what is applied.
+/// Steps of flushing applied changes to the engine.
 pub(super) const STORING: &[Point] = &[
     ("store_taken", 2),
     ("engine_write_before", 2),
@@ -23,10 +23,10 @@ pub(super) const STORING: &[Point] = &[
     ("store_dropped", 2),
 ];
 
-/// Steps of making it durable.
+/// Steps of an engine sync.
 pub(super) const SYNCING: &[Point] = &[("engine_sync_before", 1), ("engine_sync_after", 1)];
 
-/// Steps of the member that leads.
+/// Steps of the leader.
 pub(super) const LEADING: &[Point] = &[
     ("log_append_before", 20),
     ("log_append_begun", 20),
@@ -36,13 +36,13 @@ pub(super) const LEADING: &[Point] = &[
 
 pub(super) const VOTING: &[Point] = &[("log_vote_before", 0), ("log_vote_after", 0)];
 
-/// Steps of dropping what FLUSHALL left.
+/// Steps of sweeping old records after FLUSHALL.
 pub(super) const SWEEPING: &[Point] = &[("sweep_before", 0), ("sweep_after", 0)];
 
-/// The log goes on in a new file.
+/// The log rotates to a new file.
 pub(super) const CHUNK_CLOSED: &[Point] = &[("log_chunk_closed", 0)];
 
-/// A former leader drops what it alone had appended.
+/// A former leader truncates its unreplicated entries.
 pub(super) const TRUNCATING: &[Point] = &[
     ("log_truncate_before", 0),
     ("log_truncate_begun", 0),
@@ -61,7 +61,7 @@ pub(super) const STOPPING: &[Point] = &[
     ("stop_after", 0),
 ];
 
-/// The member that ends, and one that does not.
+/// The member that crashes, and one that does not.
 struct Scene {
     n: usize,
     own: String,
@@ -77,8 +77,8 @@ impl Scene {
         }
     }
 
-    /// Waits until the one that ends says 0 of this, or has ended. While more comes, its engine gets
-    /// nothing for a long time.
+    /// Waits until the crashing member reports 0 for this INFO field, or has exited. Continuous
+    /// writes would delay its flushes for a long time.
     fn rests(&self, field: &str) {
         until(field, || {
             info_of(&self.own, field).is_none_or(|left| left == "0")
@@ -86,7 +86,7 @@ impl Scene {
     }
 }
 
-/// A member that follows ends while `go_on` happens, and comes back.
+/// Crashes a follower at a failpoint while `go_on` runs, and restarts it.
 fn follower_ends(cluster: &mut Cluster, point: Point, mut go_on: impl FnMut(&Scene, &mut Writes)) {
     let n = cluster.follower();
     let scene = Scene::of(cluster, n);
@@ -163,7 +163,7 @@ fn a_member_recovers_from_a_crash_at_each_step_of_election_and_shutdown() {
             writes.some(&scene.other);
             let command = ["RAFT.TRANSFER_LEADER", &format!("node{}", scene.n)];
             let asked = Client::connect(&scene.other);
-            // It may have no answer, when the one who would lead has ended.
+            // There may be no reply if the target of the transfer crashes.
             drop(asked.and_then(|mut asked| asked.try_call(&command)));
         });
     }
@@ -180,7 +180,7 @@ fn a_member_recovers_from_a_crash_at_each_step_of_election_and_shutdown() {
         cluster.restart_armed(n, *point);
         cluster.let_lead(n);
         let other = cluster.beside(n);
-        // It answers by closing the connection.
+        // SHUTDOWN closes the connection instead of replying.
         drop(cluster.nodes[n].client().try_call(&["SHUTDOWN"]));
         let Cluster { nodes, writes, .. } = &mut cluster;
         ends_at(&mut nodes[n], *point, || writes.some(&other));
@@ -189,7 +189,8 @@ fn a_member_recovers_from_a_crash_at_each_step_of_election_and_shutdown() {
     }
 }
 
-/// The leader appends what nobody else gets, and ends; the others go on without it. Returns it.
+/// Makes the leader append unreplicated entries and crash, while the others continue. Returns its
+/// index.
 fn leave_a_tail(cluster: &mut Cluster) -> usize {
     let n = cluster.leader();
     let mut held = cluster.nodes[n].client();

@@ -11,10 +11,10 @@ use kvd_tests::{Client, Node, alone, level_digests, rounds, shared, until};
 
 use super::proxied::{SMALL_LOG, Wired, members_are, name, write_beyond};
 
-/// A wire over which the snapshots of these tests take some seconds.
+/// A link so slow that these tests' snapshots take a few seconds.
 const SLOW: Trouble = Trouble::Slow(Duration::from_millis(100));
 
-/// Lets time pass for which nothing but time can be waited for.
+/// Sleeps, for cases that have no condition to wait for.
 fn pass(time: Duration) {
     let end = Instant::now() + time;
     until("time has passed", || Instant::now() >= end);
@@ -27,8 +27,8 @@ fn same(digests: &[String]) {
     );
 }
 
-/// Were the log cut behind a snapshot that is still being sent, it would be stale on arrival, and so
-/// would be the next.
+/// If the log were purged past a snapshot that is still being sent, the snapshot would be stale on
+/// arrival, and so would the next.
 #[test]
 fn a_member_catches_up_by_one_snapshot_despite_concurrent_purges() {
     let _shared = shared();
@@ -64,7 +64,7 @@ fn a_member_catches_up_by_one_snapshot_despite_concurrent_purges() {
         stop.store(true, Ordering::Relaxed);
     });
     assert_eq!(away.info_number("raft_snapshots_installed"), 1);
-    // And what was held back is cut by itself, once the member is caught up.
+    // The retained entries are purged once the member has caught up.
     until("the log is purged past the snapshot", || {
         cut() > before + 20
     });
@@ -73,7 +73,7 @@ fn a_member_catches_up_by_one_snapshot_despite_concurrent_purges() {
     same(&level_digests(&wired.nodes));
 }
 
-/// Nothing is written besides: the snapshot alone must make it level.
+/// There are no further writes, so the snapshot alone must catch the member up.
 #[test]
 fn a_new_member_joins_after_a_log_purge() {
     let _shared = shared();
@@ -107,7 +107,7 @@ fn a_member_that_missed_one_purge_needs_no_snapshot() {
     assert_eq!(wired.nodes[2].info_number("raft_snapshots_installed"), 0);
 }
 
-/// A leader that is cut off takes a write that the others never see.
+/// A partitioned leader accepts a write that the others never see.
 #[test]
 fn a_pending_write_gets_a_reply_when_a_snapshot_replaces_its_entry() {
     let _alone = alone();
@@ -146,7 +146,7 @@ fn a_pending_write_gets_a_reply_when_a_snapshot_replaces_its_entry() {
     assert_eq!(writer.call(&["GET", "a"]), Reply::bulk("before"));
 }
 
-/// The fourth member hears both the old leader and the majority that the old leader lost.
+/// The fourth member is connected to both the old leader and the majority that it lost.
 #[test]
 fn a_leader_without_a_quorum_does_not_block_an_election() {
     let _shared = shared();
@@ -172,7 +172,7 @@ fn a_member_returning_from_a_partition_does_not_depose_the_leader() {
     level_digests(&wired.nodes);
     let term = wired.term(0);
     wired.cut_off(2);
-    // It asks the others some times in vain whether they would vote for it.
+    // Give it time for several failed pre-votes.
     pass(Duration::from_secs(3));
     assert_eq!(wired.term(2), term);
     wired.wires.heal();
@@ -180,7 +180,7 @@ fn a_member_returning_from_a_partition_does_not_depose_the_leader() {
     assert_eq!(wired.term(0), term);
 }
 
-/// Raft would stop taking writes at once, and only an election could end that.
+/// Otherwise Raft would stop accepting writes until the next election.
 #[test]
 fn leadership_transfers_only_to_a_caught_up_voter() {
     let _shared = shared();
@@ -217,7 +217,8 @@ fn leadership_transfers_only_to_a_caught_up_voter() {
     wired.nodes[2].resume();
 }
 
-/// Raft counts as level who lacks less than it was told, be that everything.
+/// Raft considers a learner caught up if its lag is below a threshold, even if it has no entries at
+/// all.
 #[test]
 fn a_learner_is_promoted_only_when_caught_up() {
     let _shared = shared();
@@ -242,7 +243,7 @@ fn a_learner_is_promoted_only_when_caught_up() {
     });
 }
 
-/// The follower that passed the JOIN on is gone, and the leader stays the same.
+/// The follower that forwarded the JOIN is killed, and the leader stays the same.
 #[test]
 fn a_join_completes_after_its_caller_is_gone() {
     let _shared = shared();
@@ -281,7 +282,7 @@ fn leave_works_while_a_learner_is_catching_up() {
     members_are(&[&wired.nodes[0], &wired.nodes[1]], 2, 2);
 }
 
-/// Asks for a JOIN of `n`, which the first node can reach no more once it is a member without a vote.
+/// Starts a JOIN of `n`, and cuts the first node's link to it once it is a learner.
 fn catches_up(wired: &Wired, n: usize, asked: &mut Client) {
     write_beyond(&wired.nodes[0], 50);
     wired.trouble(0, n, SLOW);
@@ -310,14 +311,14 @@ fn a_new_node_is_leader_before_it_serves() {
     }
 }
 
-/// A leader that replicates to itself would end with a panic.
+/// A leader that replicated to itself would panic.
 #[test]
 fn a_node_cannot_join_itself() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 2, 2, &[]);
     wired.lead(0);
-    // Its own address, and one that leads to it and that it does not know.
+    // Its announced address, and an alias that it does not know.
     let direct = wired.nodes[0].raft_addr();
     for addr in [wired.addr(0), &direct] {
         let reply = wired.nodes[0].client().call(&["JOIN", "node9", addr]);
@@ -341,11 +342,11 @@ fn membership_changes_survive_leadership_transfers() {
             while !stop.load(Ordering::Relaxed) {
                 let mut client = Client::connect(&addrs[moves % 3]).unwrap();
                 let to = name((moves + 1) % 3);
-                // One that is not caught up, or not the leader any more, is refused.
+                // The transfer is refused if the target lags or the node is no longer the leader.
                 drop(client.call(&["RAFT.TRANSFER_LEADER", &to]));
                 moves += 1;
-                // A change takes several round trips under one leader. How long that is depends on
-                // the machine, so some lead for long enough.
+                // A change needs several round trips under one leader. Their duration depends on
+                // the machine, so vary the pause to make some terms long enough.
                 std::thread::park_timeout(Duration::from_millis(50 << (moves % 6)));
             }
         });
@@ -368,7 +369,7 @@ fn membership_changes_survive_leadership_transfers() {
                     .call(&["LEAVE", "node3"]);
                 match reply {
                     Reply::Ok => true,
-                    // An answer that was lost: it is done.
+                    // An earlier attempt succeeded, but its reply was lost.
                     Reply::Error(text) => text.contains("no member"),
                     other => panic!("{other:?}"),
                 }

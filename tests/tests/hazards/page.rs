@@ -57,7 +57,7 @@ fn plants() -> BTreeSet<String> {
     names.map(|name| format!("simulation:{name}")).collect()
 }
 
-/// What stands between backquotes.
+/// The spans in backquotes.
 fn quoted(cell: &str) -> Vec<&str> {
     cell.split('`').skip(1).step_by(2).collect()
 }

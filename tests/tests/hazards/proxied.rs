@@ -11,11 +11,11 @@ pub(crate) struct Wired {
     pub(crate) nodes: Vec<Node>,
     pub(crate) wires: Arc<Wires>,
     ids: Vec<Arc<Mutex<Id>>>,
-    /// Where others reach them.
+    /// The nodes' proxy addresses.
     addrs: Vec<String>,
 }
 
-/// A small log, so that it is cut all the time.
+/// A small log, so that it is purged constantly.
 pub(crate) const SMALL_LOG: [&str; 2] = ["--max-log-bytes", "100000"];
 
 pub(crate) fn name(n: usize) -> String {
@@ -23,7 +23,7 @@ pub(crate) fn name(n: usize) -> String {
 }
 
 impl Wired {
-    /// `count` nodes that run, of which the first `members` are a cluster.
+    /// Starts `count` nodes, of which the first `members` form a cluster.
     pub(crate) fn start(root: &Path, count: usize, members: usize, flags: &[&str]) -> Self {
         let mut wired = Wired {
             nodes: Vec::new(),
@@ -62,7 +62,7 @@ impl Wired {
         self.learn_id(n);
     }
 
-    /// Has `via` take `n` in.
+    /// Sends a JOIN of `n` to `via`.
     pub(crate) fn join(&self, via: usize, n: usize) -> Reply {
         let call = ["JOIN", &name(n), self.addr(n)];
         self.nodes[via].client().call(&call)
@@ -76,25 +76,25 @@ impl Wired {
         *self.ids[n].lock().unwrap()
     }
 
-    /// Something is wrong with the wire from one to another.
+    /// Injects a fault on the link from one node to another.
     pub(crate) fn trouble(&self, from: usize, to: usize, trouble: Trouble) {
         self.wires.trouble(self.id(from), self.id(to), trouble);
     }
 
-    /// Nothing gets from one to the other, nor back.
+    /// Cuts the link between two nodes in both directions.
     pub(crate) fn cut(&self, a: usize, b: usize) {
         self.trouble(a, b, Trouble::Cut);
         self.trouble(b, a, Trouble::Cut);
     }
 
-    /// Nothing gets from or to `n`.
+    /// Isolates `n`.
     pub(crate) fn cut_off(&self, n: usize) {
         for other in (0..self.nodes.len()).filter(|other| *other != n) {
             self.cut(n, other);
         }
     }
 
-    /// Has `n` lead.
+    /// Makes `n` the leader.
     pub(crate) fn lead(&self, n: usize) {
         until("leadership has moved", || {
             // One that is not caught up yet is refused.
@@ -124,7 +124,7 @@ pub(crate) fn write_beyond(node: &Node, index: u64) {
     });
 }
 
-/// Waits until each of `nodes` knows so many members, and so many that vote.
+/// Waits until each of `nodes` reports these numbers of members and voters.
 pub(crate) fn members_are(nodes: &[&Node], members: u64, voters: u64) {
     until("the members are known", || {
         nodes.iter().all(|node| {

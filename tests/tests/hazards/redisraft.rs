@@ -18,7 +18,7 @@ fn same(digests: &[String]) {
     );
 }
 
-/// There a command that was applied was intercepted and entered the log again, for ever.
+/// In RedisRaft, an applied command was intercepted and appended to the log again, endlessly.
 #[test]
 fn a_write_is_one_entry_applied_once_on_every_member() {
     let _shared = shared();
@@ -61,12 +61,12 @@ fn concurrent_membership_changes_are_serialized() {
     let stay: Vec<&Node> = [0, 1, 4].map(|n| &wired.nodes[n]).into();
     members_are(&stay, 3, 3);
     assert_eq!(wired.nodes[4].client().call(&["SET", "a", "1"]), Reply::Ok);
-    // Majorities are of those three: with two of them down nothing is acknowledged.
+    // The quorum is now two of these three, so writes continue with one of them down.
     wired.nodes[1].kill();
     assert_eq!(wired.nodes[4].client().call(&["SET", "a", "2"]), Reply::Ok);
 }
 
-/// There reads were answered before the log was executed again.
+/// In RedisRaft, reads were served before the log was replayed.
 #[test]
 fn no_stale_read_follows_a_full_cluster_restart() {
     let _shared = shared();
@@ -110,7 +110,7 @@ fn no_stale_read_follows_a_full_cluster_restart() {
     }
 }
 
-/// There clients were given the replies of others when connections between nodes broke.
+/// In RedisRaft, clients got other clients' replies when connections between nodes broke.
 #[test]
 fn forwarded_replies_reach_the_right_client_over_lossy_links() {
     let _shared = shared();
@@ -171,7 +171,7 @@ fn forwarded_replies_reach_the_right_client_over_lossy_links() {
     same(&level_digests(&wired.nodes));
 }
 
-/// There a snapshot of a state that had come as a snapshot had lost the members.
+/// In RedisRaft, a snapshot of a state that came from a snapshot lost the membership.
 #[test]
 fn membership_survives_successive_snapshots() {
     let _shared = shared();
@@ -181,7 +181,7 @@ fn membership_survives_successive_snapshots() {
     write_beyond(&wired.nodes[0], 30);
     assert_eq!(wired.join(0, 2), Reply::Ok);
     assert_eq!(wired.nodes[2].info_number("raft_snapshots_installed"), 1);
-    // What was a snapshot becomes the contents of the next one.
+    // The state that came from a snapshot becomes the source of the next one.
     wired.lead(2);
     let last = wired.nodes[2].info_number("raft_last_log_index");
     write_beyond(&wired.nodes[2], last);
@@ -203,7 +203,7 @@ fn membership_survives_successive_snapshots() {
     members_are(&wired.nodes.iter().collect::<Vec<_>>(), 4, 4);
 }
 
-/// There a member that was removed while it was being promoted ended the leader.
+/// In RedisRaft, removing a member during its promotion crashed the leader.
 #[test]
 fn removing_a_joining_member_does_not_stall_the_cluster() {
     let _shared = shared();
@@ -233,7 +233,7 @@ fn removing_a_joining_member_does_not_stall_the_cluster() {
     });
 }
 
-/// There a flush in the middle of loading ended the follower.
+/// In RedisRaft, a flush during snapshot loading crashed the follower.
 #[test]
 fn a_snapshot_installs_during_reads_and_flushall() {
     let _shared = shared();
@@ -280,7 +280,7 @@ fn a_snapshot_installs_during_reads_and_flushall() {
     }
 }
 
-/// There clients' commands went over Raft's own connection, and elections were the price.
+/// In RedisRaft, forwarded commands shared Raft's connection and caused elections.
 #[test]
 fn forwarding_large_values_causes_no_election() {
     let _alone = alone();
@@ -288,7 +288,8 @@ fn forwarding_large_values_causes_no_election() {
     let wired = Wired::start(temp.path(), 3, 3, &[]);
     wired.lead(0);
     let term = wired.term(0);
-    // A value takes more than a second on its way; the leader needs answers all the time.
+    // A value takes over a second to forward, while the leader needs heartbeat responses
+    // throughout.
     for from in [1, 2] {
         wired.trouble(from, 0, Trouble::Slow(Duration::from_millis(20)));
     }
@@ -307,7 +308,7 @@ fn forwarding_large_values_causes_no_election() {
     assert_eq!(wired.term(0), term);
 }
 
-/// What a process holds in memory, in bytes.
+/// A process's memory use in bytes.
 fn memory(node: &Node) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap())).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -320,7 +321,7 @@ fn memory(node: &Node) -> u64 {
     kb << 10
 }
 
-/// There each forwarded command left something behind.
+/// In RedisRaft, each forwarded command leaked memory.
 #[test]
 fn forwarded_writes_do_not_leak_memory() {
     let _alone = alone();
@@ -335,7 +336,7 @@ fn forwarded_writes_do_not_leak_memory() {
         }
         memory(other)
     };
-    // The log's cache of 64 MiB is full by then.
+    // The log's cache is full by then.
     let before = write(130);
     let after = write(160);
     assert!(
@@ -356,8 +357,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// There all members were dead after an upgrade. `tests/formats` has a data directory of each format
-/// that there was: an identity, a log and a snapshot.
+/// In RedisRaft, an upgrade left all members unable to start. `tests/formats` has a data directory
+/// of every format so far: an identity, a log and a snapshot.
 #[test]
 fn a_directory_of_each_earlier_format_is_served() {
     let _shared = shared();
@@ -368,7 +369,7 @@ fn a_directory_of_each_earlier_format_is_served() {
         let temp = tempfile::tempdir().unwrap();
         let mut node = Node::new(temp.path(), "node0", "memory");
         copy(&format.join("data"), &node.dir);
-        // The engine kept nothing, and git keeps no empty folder.
+        // The engine was volatile, and git does not store empty directories.
         fs::create_dir_all(node.dir.join("groups/0/engine")).unwrap();
         node.start();
         let mut client = node.client();
