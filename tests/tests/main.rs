@@ -25,6 +25,7 @@ mod data_types;
 mod databases;
 mod dialogue;
 mod disk;
+mod doc_links;
 mod engine_hosting;
 mod engine_power;
 mod expiry;
