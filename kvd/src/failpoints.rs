@@ -244,7 +244,7 @@ mod points {
             if let Ok(told) = std::env::var("FAILPOINTS") {
                 for point in told.split(';').filter(|point| !point.trim().is_empty()) {
                     let name = point.split('=').next().unwrap_or_default().trim();
-                    assert!(is_listed(name), "FAILPOINTS: there is no point '{name}'");
+                    assert!(is_listed(name), "FAILPOINTS: unknown failpoint '{name}'");
                 }
             }
             // Dropping the scenario would clear the configured failpoints.

@@ -286,5 +286,5 @@ impl Metrics {
 
 /// Appends one line of INFO.
 pub fn line(out: &mut String, name: &str, value: &str) {
-    write!(out, "{name}:{value}\r\n").expect("a string takes everything");
+    write!(out, "{name}:{value}\r\n").expect("writing to a string succeeds");
 }

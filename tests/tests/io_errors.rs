@@ -48,7 +48,10 @@ fn fail(node: &mut Node, what: &str) {
         .collect();
     assert_eq!(code, Some(exit::IO), "{what}: {log}");
     assert_eq!(errors.len(), 1, "{what}: {errors:#?}");
-    assert!(errors[0].contains("kvd cannot go on"), "{what}: {errors:?}");
+    assert!(
+        errors[0].contains("kvd cannot continue"),
+        "{what}: {errors:?}"
+    );
     assert!(
         errors[0].contains("Input/output error"),
         "{what}: {errors:?}"
@@ -174,7 +177,7 @@ fn a_node_stops_on_an_engine_read_error() {
     });
     let log = node.log();
     assert_eq!(node.exited().unwrap().code(), Some(exit::IO), "{log}");
-    assert!(log.contains("kvd cannot go on"), "{log}");
+    assert!(log.contains("kvd cannot continue"), "{log}");
     assert!(log.contains("reason=engine"), "{log}");
     fs::remove_file(armed(&node)).unwrap();
     node.kill();

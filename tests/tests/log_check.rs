@@ -147,7 +147,7 @@ impl Stopped {
     /// Forces a new cluster that must end with `last`, and returns its keys.
     fn recover(&mut self, last: LogId) -> Vec<String> {
         let said = done(&["recover", "--force-new-cluster", self.dir()]);
-        let expected = format!("with all up to entry {}\n", last.index);
+        let expected = format!("with data up to entry {}\n", last.index);
         assert!(said.contains(&expected), "{said}");
         self.keys()
     }
@@ -231,7 +231,7 @@ fn a_lost_first_chunk_of_a_log_that_was_never_purged_is_refused() {
     assert_eq!(stopped.chunks().len(), 2);
     fs::remove_file(&stopped.chunks()[0]).unwrap();
     let last = stopped.after(4).index;
-    stopped.everything_is_refused(&format!("entry 0 is missing, and all up to {last}"));
+    stopped.everything_is_refused(&format!("entry 0 is missing, as are those up to {last}"));
 }
 
 #[test]

@@ -148,9 +148,9 @@ fn unsafe_migrations_are_refused() {
         exit::CONFIG,
         "was written by backend 'redb', not 'memory'",
     );
-    refused(&args(text(&from)), exit::CONFIG, "within the old one");
+    refused(&args(text(&from)), exit::CONFIG, "inside the old one");
     let within = from.join("new");
-    refused(&args(text(&within)), exit::CONFIG, "within");
+    refused(&args(text(&within)), exit::CONFIG, "inside");
     let absent = temp.path().join("absent");
     let of_nothing = ["backend", "migrate", "--from", text(&absent), "--to"];
     refused(

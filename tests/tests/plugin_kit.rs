@@ -368,7 +368,7 @@ fn an_engine_refusing_a_batch_within_its_limits_stops_the_node() {
         assert_eq!(status.code(), Some(exit::CONFIG), "{}", node.log());
         let last = node.log().lines().last().unwrap_or_default().to_owned();
         for part in [
-            "kvd cannot go on, nor could it after a restart",
+            "kvd cannot continue, and a restart will not help",
             "it refused a batch of ",
             " bytes as too large, which is within its limits: 64 KiB are enough",
         ] {

@@ -348,7 +348,7 @@ impl Node {
         if matches!(core.leadership(), Leadership::Mine { .. }) && core.status().members.len() > 1 {
             match core.hand_over(None).await {
                 Ok(()) => tracing::info!("leadership handed over"),
-                Err(reason) => tracing::warn!(%reason, "leadership not handed over"),
+                Err(reason) => tracing::warn!(%reason, "leadership transfer failed"),
             }
         }
     }

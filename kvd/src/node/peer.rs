@@ -487,7 +487,7 @@ pub fn fuzz_requests(data: &[u8]) {
     if let Ok(response) = Response::decode(data) {
         // NaN is not equal to itself, so compare the bytes.
         let written = response.encode();
-        let again = Response::decode(written.clone()).expect("what was written is read");
+        let again = Response::decode(written.clone()).expect("an encoded message decodes");
         assert_eq!(again.encode(), written);
     }
 }

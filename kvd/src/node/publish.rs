@@ -66,7 +66,7 @@ impl Outbox {
         let bytes = message.bytes();
         if self.bytes > 0 && self.bytes + bytes > WAITING_BYTES_MAX {
             if !std::mem::replace(&mut self.losing, true) {
-                tracing::warn!(%member, "published messages are lost: the member does not keep up");
+                tracing::warn!(%member, "dropping published messages: the member is too slow");
             }
             return;
         }

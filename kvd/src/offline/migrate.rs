@@ -113,7 +113,7 @@ fn apart(from: &Path, to: &Path) -> Result<(), Error> {
     });
     if to.is_some_and(|to| from.canonicalize().is_ok_and(|from| to.starts_with(from))) {
         return Err(Error::Refused(
-            "the new directory would be within the old one".to_owned(),
+            "the new directory must not be inside the old one".to_owned(),
         ));
     }
     Ok(())

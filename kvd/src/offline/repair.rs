@@ -91,7 +91,7 @@ pub fn drop_from(path: &Path, index: u64) -> Result<Repaired, Error> {
     // Entry 0 holds only the first membership.
     if index > unreadable.max(1) {
         return Err(Error::Refused(format!(
-            "entry {unreadable} cannot be read: the entries before {index} are not all there"
+            "entry {unreadable} cannot be read: some entries before {index} are missing"
         )));
     }
     let mut entries: Vec<_> = scan.entries.into_values().collect();

@@ -87,7 +87,9 @@ impl<S: Service> Server<S> {
                 handshakes.warn(client, &error.to_string());
             }
             // Health checks connect and hang up.
-            Ok(Err(error)) => tracing::debug!(%client, %error, "a client left its TLS handshake"),
+            Ok(Err(error)) => {
+                tracing::debug!(%client, %error, "a client disconnected during its TLS handshake")
+            }
             Err(_) => handshakes.warn(client, &format!("timed out after {limit:?}")),
         }
         None

@@ -124,7 +124,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
             joined = &mut joined => match joined {
                 Ok(Ok(())) => break None,
                 Ok(Err(failed)) => break Some(failed),
-                Err(_) => break Some(Failed::new(exit::PANIC, "the nodes were not joined")),
+                Err(_) => break Some(Failed::new(exit::PANIC, "failed to join the nodes")),
             },
             _ = look.tick() => {
                 let mut ended = { children.iter_mut() }.filter_map(|(name, child)| {
@@ -243,7 +243,7 @@ fn start(node: &Node, flags: &DevFlags, out: Arc<LineQueue>) -> Result<Child, Fa
         .stderr(Stdio::piped())
         .spawn()
         .map_err(|error| Failed::new(exit::PANIC, format!("{}: {error}", node.name)))?;
-    let lines = BufReader::new(child.stderr.take().expect("it was asked for"));
+    let lines = BufReader::new(child.stderr.take().expect("stderr is piped"));
     let name = node.name.clone();
     #[expect(
         clippy::disallowed_methods,

@@ -144,10 +144,10 @@ async fn serve(
         fatal: Arc::new(|code, reason| {
             logging::exit_with(code, || match code {
                 exit::CONFIG => {
-                    tracing::error!(%reason, "kvd cannot go on, nor could it after a restart")
+                    tracing::error!(%reason, "kvd cannot continue, and a restart will not help")
                 }
                 _ => {
-                    tracing::error!(%reason, "kvd cannot go on; a restart recovers from disk")
+                    tracing::error!(%reason, "kvd cannot continue; a restart recovers from disk")
                 }
             })
         }),

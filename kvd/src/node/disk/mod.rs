@@ -244,7 +244,7 @@ impl Core {
             if below && !was_below && leads && self.members().len() > 1 {
                 match self.hand_over(None).await {
                     Ok(()) => tracing::info!("leadership handed over"),
-                    Err(reason) => tracing::warn!(%reason, "leadership not handed over"),
+                    Err(reason) => tracing::warn!(%reason, "leadership transfer failed"),
                 }
             }
             was_below = below;

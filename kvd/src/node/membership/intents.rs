@@ -82,7 +82,7 @@ impl Core {
                         Reply::Error(text) => text,
                         _ => "refused",
                     };
-                    tracing::warn!(member = %name, %reason, "an interrupted JOIN was given up");
+                    tracing::warn!(member = %name, %reason, "abandoned an interrupted JOIN");
                 }
             }
         }
@@ -104,16 +104,16 @@ impl Core {
             // Moves to the target voters, and removes the former ones from the membership.
             let nobody_else = ChangeMembers::AddVoterIds(BTreeSet::new());
             self.change_until_uniform(nobody_else, false).await?;
-            tracing::info!("an interrupted change of the voters is finished");
+            tracing::info!("finished an interrupted membership change");
             Ok::<(), ChangeError>(())
         };
         match timeout_at(deadline, finish).await {
             // The next leader resumes it.
             Ok(Ok(()) | Err(ChangeError::NotLeader | ChangeError::StillPending)) => {}
             Ok(Err(ChangeError::Refused(reason) | ChangeError::Away(reason))) => {
-                tracing::warn!(?reason, "an interrupted change of the voters is still open");
+                tracing::warn!(?reason, "cannot finish an interrupted membership change");
             }
-            Err(_) => tracing::warn!("an interrupted change of the voters is still open"),
+            Err(_) => tracing::warn!("cannot finish an interrupted membership change"),
         }
     }
 
@@ -144,7 +144,7 @@ impl Core {
             .await
             .ok_or(ChangeError::NotLeader)?
             .map_err(|error| {
-                tracing::error!(%error, "the cluster's bookkeeping could not be read");
+                tracing::error!(%error, "cannot read the pending JOINs");
                 ChangeError::NotLeader
             })?;
         let requests = found.into_iter().map(|(name, intended)| {

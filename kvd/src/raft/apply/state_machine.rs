@@ -468,7 +468,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // The state never moves backwards: its entries after the snapshot were acknowledged.
         let own = self.position().log_id;
         if !self.inner.flusher.install(spool, own).await? {
-            tracing::warn!(?own, "a snapshot of an earlier state was not installed");
+            tracing::warn!(?own, "ignored a snapshot that is not newer than the state");
             return Ok(());
         }
         let (done, wait) = oneshot::channel();

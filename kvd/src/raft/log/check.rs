@@ -193,7 +193,7 @@ impl Checked {
 
     /// Describes the gap before `file`, whose first record says which entries were in it.
     fn gap(&self, file: impl Read) -> String {
-        let reason = "the file before it is missing or has another length";
+        let reason = "the file before it is missing or has the wrong length";
         match decode::<OutlineTypes>(BufReader::new(file)) {
             Ok(Change::State(JournalState {
                 last: Some(last), ..
@@ -286,7 +286,7 @@ impl Checked {
         let mut rest = &bytes[at..];
         let Err(error) = decode::<OutlineTypes>(&mut rest) else {
             return Err(io::Error::other(format!(
-                "{} could be read at offset {at} only the second time",
+                "{}: the record at offset {at} failed to decode, then decoded on a second read",
                 span.path.display()
             )));
         };
@@ -323,7 +323,10 @@ impl Span {
 fn missing(present: Option<LogId>, last: LogId) -> String {
     let first = present.map_or(0, |id| id.index + 1);
     match last.index > first {
-        true => format!("entry {first} is missing, and all up to {}", last.index),
+        true => format!(
+            "entry {first} is missing, as are those up to {}",
+            last.index
+        ),
         false => format!("entry {} is missing", last.index),
     }
 }

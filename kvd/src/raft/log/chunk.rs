@@ -161,7 +161,7 @@ impl Opened {
                 file = %file.display(),
                 bytes,
                 last = checked.state.last.map_or(0, |id| id.index),
-                "an unfinished write at the end of the log was cut off"
+                "an unfinished write at the end of the log was truncated"
             );
             let file = OpenOptions::new().write(true).open(file)?;
             file.set_len(*offset)?;

@@ -107,7 +107,7 @@ impl Flusher {
         };
         #[expect(
             clippy::disallowed_methods,
-            reason = "files are real only where threads are"
+            reason = "the simulation does not use log files"
         )]
         let thread = std::thread::Builder::new()
             .name("kvd-log-flush".to_owned())

@@ -114,7 +114,7 @@ impl Remover {
         let worker = removals.clone();
         #[expect(
             clippy::disallowed_methods,
-            reason = "files are real only where threads are"
+            reason = "the simulation does not use log files"
         )]
         let thread = std::thread::Builder::new()
             .name("kvd-log-remove".to_owned())

@@ -45,8 +45,8 @@ pub enum RestartError {
     },
     /// The log is older than the state.
     #[error(
-        "the state ends at entry {applied} but the log at {last}: the log was lost or replaced; \
-         wipe this node's data directory and join it again as a new member"
+        "the state ends at entry {applied} but the log ends at {last}: the log was lost or \
+         replaced; wipe this node's data directory and join it again as a new member"
     )]
     StateAhead {
         /// The last applied index.
@@ -56,8 +56,8 @@ pub enum RestartError {
     },
     /// State and log disagree about one entry.
     #[error(
-        "entry {index} is of term {applied} in the state and of term {log} in the log: one of \
-         them is not this node's; wipe its data directory and join it again as a new member"
+        "entry {index} has term {applied} in the state but term {log} in the log: one of them \
+         belongs to another node; wipe its data directory and join it again as a new member"
     )]
     TermMismatch {
         /// The entry's index.
@@ -69,8 +69,8 @@ pub enum RestartError {
     },
     /// The vote is missing or older than log or state.
     #[error(
-        "log or state hold entries of term {term} but there is no vote of that term: this node \
-         could vote twice; wipe its data directory and join it again as a new member"
+        "the log or state has entries of term {term}, but no vote of that term is stored: this \
+         node could vote twice; wipe its data directory and join it again as a new member"
     )]
     Vote {
         /// The term of the last entry.

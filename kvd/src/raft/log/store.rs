@@ -356,7 +356,7 @@ impl LogStore {
         let (done, wait) = oneshot::channel();
         self.inner.submit(Waiter::Done(done), change)?;
         wait.await
-            .map_err(|_| io::Error::other("the log has ended"))?
+            .map_err(|_| io::Error::other("the log has stopped"))?
     }
 
     /// The entries with `from <= index < to`, as many as fit in `bytes_max`, but at least one.
@@ -538,7 +538,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
                 // snapshot.
                 if expected != id.index && expected != 0 {
                     return Err(io::Error::other(format!(
-                        "entry {} was given to a log that ends at {}",
+                        "entry {} cannot be appended to a log that ends at {}",
                         id.index,
                         expected - 1
                     )));
@@ -574,7 +574,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let floor = self.inner.floor.load(Ordering::Acquire);
         if upto.index > floor {
             return Err(io::Error::other(format!(
-                "purging the log up to {} would drop what a restart needs from {floor} on",
+                "cannot purge the log up to {}: a restart needs the entries after {floor}",
                 upto.index
             )));
         }

@@ -522,7 +522,7 @@ impl RequestClient {
         };
         let frame = answer?;
         if frame.kind != message::CALL {
-            return Err(CallError::Lost("answer of another kind".to_owned()));
+            return Err(CallError::Lost("unexpected kind of response".to_owned()));
         }
         body_of(frame).map_err(CallError::Lost)
     }

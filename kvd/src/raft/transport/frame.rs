@@ -269,7 +269,7 @@ impl Burst {
         }
         match self.segments.last_mut() {
             Some(Segment::Own(bytes)) => bytes,
-            _ => unreachable!("an own segment was just made sure of"),
+            _ => unreachable!("an owned segment was just pushed"),
         }
     }
 
@@ -308,7 +308,7 @@ impl Burst {
         }
         let crc = crc.finalize().to_le_bytes();
         let Segment::Own(head) = &mut self.segments[first] else {
-            unreachable!("a frame begins in an own segment");
+            unreachable!("a frame begins in an owned segment");
         };
         head[offset..offset + 4].copy_from_slice(&len);
         head[offset + 4..offset + 8].copy_from_slice(&crc);

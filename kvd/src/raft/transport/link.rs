@@ -491,7 +491,9 @@ fn receive(state: &Mutex<State>, frame: Frame) -> Result<(), WireError> {
     state.due_since = owes.then_some(now);
     drop(state);
     match answered {
-        Some(Waiting { sent: None, .. }) => Err(Malformed("answer before its request").into()),
+        Some(Waiting { sent: None, .. }) => {
+            Err(Malformed("response to a request that was not sent yet").into())
+        }
         Some(waiting) => {
             let _ = waiting.answer.send(Ok(frame));
             Ok(())

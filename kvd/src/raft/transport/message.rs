@@ -215,7 +215,9 @@ pub(super) fn read_appended(
         APPENDED_CONFLICT => {
             let id = read_log_id(&mut r)?;
             if Some(&id) != prev {
-                return Err(Malformed("append response: conflict elsewhere"));
+                return Err(Malformed(
+                    "append response: conflict at an unexpected entry",
+                ));
             }
             Err(StreamAppendError::Conflict(id))
         }

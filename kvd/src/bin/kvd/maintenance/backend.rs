@@ -31,7 +31,7 @@ fn migrate(flags: &MigrateFlags) -> Result<(), Failed> {
     let migrated = offline::migrate_with_progress(&from, &to, new.limits, kvd::progress::bytes)
         .map_err(failed)?;
     say!(
-        "{} is in {} on {}, was {}: log up to entry {}, contents up to entry {}",
+        "migrated {} to {} on {} (was {}): log up to entry {}, applied up to entry {}",
         migrated.name,
         flags.to.display(),
         new.name,
@@ -42,7 +42,7 @@ fn migrate(flags: &MigrateFlags) -> Result<(), Failed> {
     say!("keys        {}", migrated.keys);
     say!("digest      {}", migrated.digest);
     say!(
-        "start it: kvd --backend {} {}; never {} as well, which is the same node",
+        "start it: kvd --backend {} {}; do not also start {}, which is the same node",
         flags.backend,
         flags.to.display(),
         flags.from.display()

@@ -120,7 +120,7 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
         SnapshotCommand::Verify { file } => {
             let mark = snapshot::verify(&file).map_err(|error| failed(error.into()))?;
             say!(
-                "{} is whole and ends at entry {}",
+                "{} is valid and ends at entry {}",
                 file.display(),
                 mark.index
             );
@@ -141,13 +141,13 @@ pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Failed> {
 
 fn report_new_cluster(reborn: &Reborn, directory: &Path, backend: &str) {
     say!(
-        "{} is the only member of the new cluster {:032x}, with all up to entry {}",
+        "{} is the only member of the new cluster {:032x}, with data up to entry {}",
         reborn.name,
         reborn.cluster,
         reborn.last
     );
     if reborn.applied > 0 {
-        say!("{} entries came from its log", reborn.applied);
+        say!("{} entries were replayed from its log", reborn.applied);
     }
     say!(
         "start it: kvd --backend {backend} {}; then JOIN empty nodes to it",

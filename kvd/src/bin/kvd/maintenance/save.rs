@@ -86,8 +86,8 @@ fn write(flags: &SaveFlags, out: &File, name: &Path) -> Result<String, Failed> {
     let mut summary = format!("up to entry {}", saved.index);
     if saved.behind > 0 {
         summary += &format!(
-            "\n{} later entries are in the node's log, but it does not know that they are \
-             committed; a running cluster does",
+            "\n{} later entries were left out, because this node does not know whether they are \
+             committed; save from a running cluster to include the committed ones",
             saved.behind
         );
     }

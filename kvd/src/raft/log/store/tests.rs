@@ -191,7 +191,7 @@ async fn an_append_that_leaves_a_gap_is_refused() {
         .unwrap_err()
         .to_string();
     assert!(
-        error.contains("entry 4 was given to a log that ends at 2"),
+        error.contains("entry 4 cannot be appended to a log that ends at 2"),
         "{error}"
     );
 }
