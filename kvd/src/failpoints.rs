@@ -233,7 +233,7 @@ mod points {
         n == a.len() && n == b.len()
     }
 
-    /// Comes to a point: see `crash_point!`.
+    /// Evaluates a failpoint: see `crash_point!`.
     ///
     /// # Panics
     ///

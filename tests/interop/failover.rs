@@ -49,14 +49,18 @@ fn process(name: &'static str, command: &mut Command, nodes: &[Node]) -> Ride {
         .expect("the client starts");
     let mut output = BufReader::new(process.stdout.take().expect("it is piped"));
     let mut line = String::new();
-    output.read_line(&mut line).expect("the client speaks");
+    output
+        .read_line(&mut line)
+        .expect("the client reports that it is ready");
     assert_eq!(line, "ready\n", "{name}");
     let end = move || {
         drop(process.stdin.take());
         let mut line = String::new();
-        output.read_line(&mut line).expect("the client speaks");
+        output
+            .read_line(&mut line)
+            .expect("the client prints its report");
         process.wait().expect("the client ends");
-        let told: serde_json::Value = serde_json::from_str(&line).expect("the client tells");
+        let told: serde_json::Value = serde_json::from_str(&line).expect("the report is JSON");
         let number = |field: &str| told[field].as_u64().expect("a number");
         let errors = told["errors"].as_array().expect("a list");
         Told {
@@ -226,7 +230,7 @@ fn ride(nodes: &[Node]) {
         values.into_iter().map(number).collect::<Vec<_>>()
     };
     let before = reached();
-    until("every client goes on", || {
+    until("every client makes progress", || {
         let now = reached();
         now.iter()
             .zip(&before)

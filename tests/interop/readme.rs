@@ -42,7 +42,7 @@ fn blocks(page: &str) -> Vec<Block> {
             (None, None) => {}
         }
     }
-    assert!(open.is_none(), "the last block has no end");
+    assert!(open.is_none(), "the last block is not closed");
     blocks
 }
 

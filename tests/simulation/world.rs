@@ -151,7 +151,8 @@ impl World {
     }
 
     async fn start(&mut self, n: usize) -> Result<(), String> {
-        // Whoever restarts with an empty disk waits to be added: clients would take it for the cluster.
+        // A node that restarts with an empty disk must not bootstrap, or clients would mistake it
+        // for the cluster.
         let founds = n == 0 && self.cluster.is_none();
         let random = Random::from_seed(self.random.next());
         let scope = NodeScope::new(random.clone(), true);

@@ -403,7 +403,7 @@ fn explain(calls: &[Call], failed: usize) -> String {
     let (ended, _) = call
         .ended
         .as_ref()
-        .expect("only an end cannot be explained");
+        .expect("the search fails only at the end of a call");
     let mut near: Vec<&Call> = calls
         .iter()
         .filter(|other| {

@@ -436,7 +436,7 @@ impl Node {
         Client::connect(&self.addr()).expect("the node accepts a connection")
     }
 
-    /// Makes it answer its clients with errors, and not close them, while it has no majority.
+    /// Makes the node reply with errors, instead of closing its clients, while it has no quorum.
     ///
     /// # Panics
     ///
@@ -612,5 +612,5 @@ pub fn leader(nodes: &[Node]) -> usize {
         });
         found.is_some()
     });
-    found.expect("until has found one")
+    found.expect("a leader was found")
 }

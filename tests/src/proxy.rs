@@ -35,7 +35,7 @@ pub enum Trouble {
     CutRaft,
     /// Each chunk of up to [`CHUNK_BYTES`] is delayed by this long.
     Slow(Duration),
-    /// Everything arrives so much later, at full bandwidth.
+    /// A fixed delay, at full bandwidth.
     Latency(Duration),
     /// One in this many chunks is lost, which breaks the connection.
     Lossy(u32),
@@ -44,7 +44,7 @@ pub enum Trouble {
 /// The most bytes that are forwarded at a time.
 pub const CHUNK_BYTES: usize = 64 << 10;
 
-/// Chunks that a wire holds in each direction.
+/// The chunks that a link buffers in each direction.
 const CHUNKS_IN_FLIGHT: usize = 32;
 
 /// The loopback address that identifies the node with this Raft port, for `preload/source.c`.
@@ -147,7 +147,7 @@ impl Wires {
             scope.spawn(move || {
                 let mut buffer = vec![0; CHUNK_BYTES];
                 while let Ok(count @ 1..) = reader.read(&mut buffer) {
-                    // Waiting here, not after the queue, lets a slow wire fill whole chunks.
+                    // Waiting here, not after the queue, lets a slow link fill whole chunks.
                     let trouble = self.wait(from, to, is_raft);
                     if let Some(Trouble::Slow(delay)) = trouble {
                         std::thread::sleep(delay);

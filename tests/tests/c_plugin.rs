@@ -70,7 +70,7 @@ fn the_c_example_passes_plugin_check() {
             "refused_batch_changes_nothing: the engine has no limit, or none low enough to test",
             "view_without_capability_is_unsupported: the engine claims the capability",
         ],
-        "it claims all, so that all is tried that it leaves: {said}"
+        "it claims every capability, so only these clauses are skipped: {said}"
     );
 }
 
@@ -299,7 +299,7 @@ fn an_engine_with_too_low_limits_is_refused_at_load() {
         let addresses = ["--addr=127.0.0.1:0", "--raft-addr=127.0.0.1:0"];
         let node = [&addresses[..], &["--backend", file, dir.to_str().unwrap()]].concat();
         refused(&node, exit::CONFIG, why);
-        assert!(!dir.exists(), "nothing was made");
+        assert!(!dir.exists(), "nothing was created");
         let (_, told) = said(&node);
         let hinted = hint.as_ref().is_none_or(|hint| told.contains(hint));
         assert!(hinted && told.contains("hint") == hint.is_some(), "{told}");

@@ -57,7 +57,7 @@ fn a_skewed_member_clock_is_logged_and_expires_nothing() {
     assert_eq!(moved, Reply::Ok);
     let mut client = nodes[2].client();
     assert_eq!(client.call(&["SET", "b", "1", "PX", "300"]), Reply::Ok);
-    until("what is due expires", || {
+    until("the key expires", || {
         client.call(&["EXISTS", "b"]) == Reply::Int(0)
     });
     assert!((500_000..=600_000).contains(&ttl_ms(&mut client, "a")));
@@ -77,7 +77,7 @@ fn a_leader_clock_jump_neither_expires_keys_early_nor_stops_expiry() {
         let mut client = nodes[(first + 1) % 3].client();
         let key = format!("short:{round}");
         assert_eq!(client.call(&["SET", &key, "1", "PX", "300"]), Reply::Ok);
-        until("what is due expires", || {
+        until("the key expires", || {
             client.call(&["EXISTS", &key]) == Reply::Int(0)
         });
         let left = ttl_ms(&mut client, "a");

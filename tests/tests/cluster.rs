@@ -577,7 +577,7 @@ fn the_address_in_join_overrides_the_members_own() {
     alone.kill();
     alone.port = other.port;
     alone.start();
-    until("it is announced where it is", || {
+    until("the new address is announced", || {
         alone
             .info("raft_member0")
             .is_some_and(|line| line.contains(&format!("client={}", alone.addr())))
@@ -646,7 +646,7 @@ fn only_a_sole_voter_reads_without_a_quorum_check() {
         other => panic!("a leader without a majority answered {other:?}"),
     }
     nodes[1].resume();
-    until("both are there again", || {
+    until("reads work again", || {
         nodes[0].client().call(&["GET", "key"]) == Reply::bulk("value")
     });
     let mut client = nodes[0].client();

@@ -35,7 +35,7 @@ fn active_expiry_removes_a_key_on_every_member() {
     });
     assert!(
         began.elapsed() >= Duration::from_millis(150),
-        "it was gone too early"
+        "the key expired too early"
     );
     for node in &nodes {
         assert_eq!(node.client().call(&["GET", "brief"]), Reply::Null);

@@ -93,7 +93,11 @@ impl Writes {
         }
         for key in &*self.refused.lock().unwrap() {
             let found = client.call(&["GET", key]);
-            assert_eq!(found, Reply::Null, "{key}, which did not happen");
+            assert_eq!(
+                found,
+                Reply::Null,
+                "{key} exists although its write was refused"
+            );
         }
     }
 }
@@ -120,7 +124,7 @@ pub(crate) fn survive(nodes: &mut [Node], writes: &Writes, crash: impl FnOnce(&m
         });
         crash(nodes);
         let after = writes.count();
-        until("writes go on", || writes.count() >= after + 50);
+        until("writes resume", || writes.count() >= after + 50);
     });
     for node in &*nodes {
         writes.check(node);

@@ -128,7 +128,7 @@ fn later_api_additions_are_unsupported_only_by_old_plugins() {
         let engine = Plugin::load(old).unwrap().open(temp.path(), &[]).unwrap();
         let error = engine.reconfigure(&given("1MiB")).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unsupported, "{error}");
-        engine.mark().expect("it goes on");
+        engine.mark().expect("the engine keeps working");
     }
     assert!(read_manifest(journal()).unwrap().about.contains("in C"));
     let temp = tempfile::tempdir().unwrap();

@@ -295,6 +295,6 @@ fn ignored_syncs_are_detected_as_lost_writes() {
     powered.node.start();
     assert!(
         acknowledged.missing(&powered.node) > 0,
-        "the writes that were never synced are there"
+        "writes that were never synced survived"
     );
 }

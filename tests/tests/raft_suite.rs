@@ -33,7 +33,7 @@ fn log_of_everything() -> LogStore {
     let mut journal = MemoryJournal::open(MemoryDisk::default());
     journal
         .purge(kvd::raft::log_id(0, u64::MAX - 1))
-        .expect("memory takes it");
+        .expect("a write to memory succeeds");
     LogStore::over(Box::new(journal), Arc::new(|_| {}))
 }
 

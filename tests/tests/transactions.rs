@@ -23,7 +23,7 @@ fn a_forwarded_transaction_returns_per_command_errors() {
         assert_eq!(client.call(request), Reply::queued());
     }
     let Reply::Array(replies) = client.call(&["EXEC"]) else {
-        panic!("the transaction is carried out");
+        panic!("expected an array from EXEC");
     };
     assert_eq!(replies[0], Reply::Int(1));
     assert!(replies[1].is_error());

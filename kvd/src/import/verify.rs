@@ -157,7 +157,8 @@ impl Verifier<'_> {
         Ok(digested.collect())
     }
 
-    /// Finds what only the cluster has. A file cannot be asked for a key, so there they are only counted.
+    /// Finds the keys that only the cluster has. A file cannot be queried by key, so for a file
+    /// they are only counted.
     fn find_surplus(&mut self, source: &mut Dataset) -> Result<()> {
         let mut cluster = Redis::connect(&self.target.member())?;
         // An older server has no functions to hide.

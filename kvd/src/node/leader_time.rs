@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Slewing changes the rate of time by at most one part in so many, and any TTL by as much.
+/// Slewing changes the rate of time, and so any TTL, by at most one part in this many.
 const SLEW_ONE_IN: u64 = 10;
 
-/// Clocks within so many milliseconds count as equal, and a smaller gap is slewed, not stepped.
+/// Clocks within this many milliseconds count as equal, and a smaller gap is slewed, not stepped.
 pub(super) const TOLERANCE_MS: u64 = 250;
 
 /// The bounds that a majority of the voters' wall clocks put on the time at one moment.
@@ -60,7 +60,7 @@ pub(super) enum Correction {
     Stepped(u64),
     /// The leader's time lags by this amount, and slews.
     Behind(u64),
-    /// It is ahead by so much, and slews.
+    /// The leader's time is ahead by this amount, and slews.
     Ahead(u64),
 }
 

@@ -152,7 +152,7 @@ mod tests {
         assert_eq!(
             began.elapsed(),
             Duration::ZERO,
-            "no longer than it takes them"
+            "linger ends as soon as the batches arrive"
         );
     }
 

@@ -566,7 +566,7 @@ impl Node {
         }
     }
 
-    /// Transfers leadership to a member, or to whichever is best placed.
+    /// Transfers leadership to a member, or to the most suitable one.
     pub async fn transfer(&self, to: Option<NodeId>) -> Reply {
         match self.core() {
             Ok(core) => core.transfer(to).await,

@@ -229,7 +229,7 @@ impl Proposer {
         self.wake.notify_one();
     }
 
-    /// Waits for batches that are about to come.
+    /// Waits briefly for expected batches.
     async fn linger(&self) {
         let waiting = || self.queue.lock().expect("no panic while held").len();
         let unanswered = self.unanswered.load(Ordering::Relaxed);

@@ -137,7 +137,7 @@ impl Core {
         }
     }
 
-    /// Records in `status` which members the leader does not reach, where that is another node.
+    /// Records in `status` which members the leader cannot reach, if another node leads.
     async fn ask_for_absent(&self, status: &mut Status) {
         let leader = status.members.iter().find(|member| member.leader);
         let Some(leader) = leader.filter(|leader| leader.id != self.id) else {

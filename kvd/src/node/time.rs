@@ -40,7 +40,7 @@ const LOGGED_GAP_MS: u64 = 120_000;
 /// A time so close to the wall clock differs only by rounding, which clients should not see.
 const ROUNDING_MS: u64 = 2;
 
-/// A reset is refused unless a majority of the clocks fix the time within so many milliseconds.
+/// A reset is refused unless a majority of the clocks fix the time within this many milliseconds.
 const RESET_SKEW_MS_MAX: u64 = 5000;
 
 /// The leader's clock.

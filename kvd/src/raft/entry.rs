@@ -255,7 +255,7 @@ impl Group {
         header + 4 + self.preconditions.len() + 4 + self.commands.len()
     }
 
-    /// Writes the batch as it stands in an entry.
+    /// Writes the batch as it is encoded in an entry.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.reserve(self.bytes());
         out.extend_from_slice(&((self.bytes() - 4) as u32).to_le_bytes());

@@ -92,7 +92,7 @@ mod tests {
         assert_eq!(
             standing.committed_in(3),
             None,
-            "its own first entry may be before 7"
+            "term 3 has not committed an entry yet"
         );
         standing.note_committed(log_id(3, 9));
         assert_eq!(standing.committed_in(3), Some(log_id(3, 9)));

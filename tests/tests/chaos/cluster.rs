@@ -74,7 +74,8 @@ impl<'a> Cluster<'a> {
         for n in 1..cluster.nodes.len() {
             cluster.join(n);
         }
-        // Whoever restarts with an empty disk waits to be added; none bootstraps a cluster of its own.
+        // A node that restarts with an empty disk waits to be added, instead of bootstrapping its
+        // own cluster.
         cluster.nodes[0].set_env("KVD_NO_BOOTSTRAP", Some("true"));
         cluster
     }

@@ -104,7 +104,8 @@ impl Cluster {
         reply
     }
 
-    /// A member that follows leads now, and crashes at `point` while another node asks for `command`.
+    /// Makes a follower the leader, and crashes it at `point` while `command` is sent through
+    /// another node.
     fn leader_ends(&mut self, point: Point, command: &[&str]) -> usize {
         let n = self.follower();
         self.restart_armed(n, point);

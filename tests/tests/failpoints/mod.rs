@@ -141,7 +141,7 @@ impl Cluster {
             });
             found.is_some()
         });
-        found.expect("until has found one")
+        found.expect("a leader was found")
     }
 
     /// A follower.
@@ -228,7 +228,7 @@ fn every_failpoint_has_a_crash_test() {
     let tested = tables.into_iter().flatten();
     let tested: BTreeSet<&str> = tested.map(|(name, _)| *name).collect();
     let listed: BTreeSet<&str> = POINTS.iter().copied().collect();
-    assert_eq!(listed.len(), POINTS.len(), "a name stands twice");
+    assert_eq!(listed.len(), POINTS.len(), "a failpoint is listed twice");
     assert_eq!(tested, listed);
 }
 

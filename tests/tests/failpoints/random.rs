@@ -103,7 +103,7 @@ fn writes_survive_crashes_at_random_failpoints() {
         }
         let before = cluster.writes.acknowledged.len();
         let addr = cluster.nodes[first].addr();
-        until("writes go on", || {
+        until("writes resume", || {
             cluster.writes.some(&addr);
             cluster.writes.acknowledged.len() > before
         });

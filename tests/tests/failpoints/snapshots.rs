@@ -92,7 +92,7 @@ impl Cluster {
         let others = [(n + 1) % 3, (n + 2) % 3];
         let number = |n: usize, field: &str| self.nodes[n].info_number(field);
         let last = others.map(|n| number(n, "raft_last_log_index"));
-        until("the others cut their logs", || {
+        until("the others purge their logs", || {
             fill(&addr);
             let purged = others.map(|n| number(n, "raft_purged_index"));
             purged.iter().min() > last.iter().max()

@@ -209,7 +209,7 @@ fn leave_a_tail(cluster: &mut Cluster) -> usize {
     cluster.leader();
     let addr = cluster.nodes[one].addr();
     let before = cluster.writes.acknowledged.len();
-    until("the others go on", || {
+    until("the others keep serving", || {
         cluster.writes.some(&addr);
         cluster.writes.acknowledged.len() > before
     });

@@ -58,7 +58,7 @@ fn a_member_catches_up_by_one_snapshot_despite_concurrent_purges() {
             }
         });
         let applied = |node: &Node| node.info_number("raft_applied_index");
-        until("it is caught up while writes go on", || {
+        until("it catches up during writes", || {
             applied(&away) > before + 40 && applied(&away) + 20 >= applied(first)
         });
         stop.store(true, Ordering::Relaxed);
@@ -129,7 +129,7 @@ fn a_pending_write_gets_a_reply_when_a_snapshot_replaces_its_entry() {
     assert_eq!(
         wired.nodes[0].info_number("raft_last_log_index"),
         last + 1,
-        "the write is in the log of the one that led"
+        "the write is in the old leader's log"
     );
     for node in &wired.nodes[1..] {
         write_beyond(node, last + 5);
@@ -238,7 +238,7 @@ fn a_learner_is_promoted_only_when_caught_up() {
             voters == 3
         });
         assert!(wired.nodes[2].info_number("raft_applied_index") >= last);
-        assert!(catching_up > 0, "it was seen without a vote");
+        assert!(catching_up > 0, "it was seen as a learner");
         assert_eq!(joined.join().unwrap(), Reply::Ok);
     });
 }
@@ -253,7 +253,7 @@ fn a_join_completes_after_its_caller_is_gone() {
     let mut asked = wired.nodes[1].client();
     catches_up(&wired, 3, &mut asked);
     wired.nodes[1].kill();
-    until("the leader goes on by itself", || {
+    until("the leader continues the JOIN alone", || {
         let log = wired.nodes[0].log();
         log.contains("JOIN continues until the node has caught up")
     });

@@ -214,7 +214,7 @@ fn removing_a_joining_member_does_not_stall_the_cluster() {
     wired.trouble(0, 3, Trouble::Slow(Duration::from_millis(50)));
     let (joined, left) = std::thread::scope(|scope| {
         let joined = scope.spawn(|| wired.join(1, 3));
-        until("it catches up without a vote", || {
+        until("it catches up as a learner", || {
             wired.nodes[0].info_number("raft_num_nodes") == 4
         });
         let left = wired.nodes[2].client().call(&["LEAVE", "node3"]);
@@ -227,7 +227,7 @@ fn removing_a_joining_member_does_not_stall_the_cluster() {
     for node in stay {
         assert_eq!(node.client().call(&["SET", "a", "1"]), Reply::Ok);
     }
-    until("it serves no more", || {
+    until("it stops serving", || {
         let reply = wired.nodes[3].client().call(&["GET", "a"]);
         reply.error_prefix() == Some("NOCLUSTER")
     });
@@ -382,7 +382,7 @@ fn a_directory_of_each_earlier_format_is_served() {
             assert_eq!(client.call(call), reply, "{}", format.display());
         }
         let Reply::Int(seconds) = client.call(&["TTL", "brief"]) else {
-            panic!("a key with an expiry has none");
+            panic!("the key has lost its expiry");
         };
         assert!(seconds > 1_000_000, "{seconds}");
         assert_eq!(client.call(&["SET", "new", "1"]), Reply::Ok);

@@ -133,7 +133,7 @@ fn certificates_and_their_ca_rotate_under_load_without_a_failed_command() {
     };
     let keep_writing = || {
         let wanted = writes.load(SeqCst) + 12;
-        until("writes go on", || {
+        until("writes resume", || {
             load.is_finished() || writes.load(SeqCst) >= wanted
         });
     };

@@ -27,7 +27,7 @@ enum Goal {
     Silence(Duration),
 }
 
-/// Where a requested cutover stands.
+/// The progress of a requested cutover.
 pub(super) enum Progress {
     CatchingUp,
     /// The source is a replica that has heard nothing from its primary since the request.

@@ -19,10 +19,10 @@ const LINE_BYTES_MAX: u64 = 1024;
 const ACK_INTERVAL: Duration = Duration::from_millis(100);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(500);
 
-/// The refusals of PSYNC that pass by themselves.
+/// PSYNC refusals that are transient.
 const TRANSIENT: [&str; 2] = ["-BUSY", "-LOADING"];
 
-/// The refusals of a replica without a link to its primary, which may pass too.
+/// The refusals of a replica without a link to its primary, which may be transient too.
 const NO_PRIMARY: [&str; 2] = ["-MASTERDOWN", "-NOMASTERLINK"];
 
 const SCAN_HINT: &str = "if the source forbids replication, --scan copies it once with SCAN and DUMP, which is not a point-in-time copy";

@@ -197,7 +197,7 @@ impl Core {
         }
     }
 
-    /// Passes a request on to the leader and gives its reply; `None` where that is this node.
+    /// Forwards a request to the leader and returns its reply; `None` if this node is the leader.
     async fn at_leader(&self, request: &Request, deadline: Instant) -> Option<Reply> {
         let hold_until = Instant::now() + self.settings.hold;
         loop {

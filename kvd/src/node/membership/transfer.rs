@@ -9,7 +9,7 @@ use crate::raft::NodeId;
 use crate::resp::Reply;
 
 impl Core {
-    /// Transfers leadership to `to`, or to the member that is best placed; on any node.
+    /// Transfers leadership to `to`, or to the most suitable member. Works on any node.
     pub(in crate::node) async fn transfer(&self, to: Option<NodeId>) -> Reply {
         let request = Request::Transfer {
             to: to.unwrap_or(0),

@@ -24,7 +24,7 @@ pub(super) struct Tip {
     appended_at: Instant,
     /// Set once it is committed at that index.
     commit_time: OnceLock<Duration>,
-    /// The same of the entry before it.
+    /// The commit time of the previous entry.
     earlier_commit_time: Duration,
 }
 

@@ -15,7 +15,7 @@ const RECOVERY_TARGET: Duration = Duration::from_secs(10);
 /// The share of the target that the replay may take. The rest is for the start, and for error.
 const REPLAY_SHARE: f64 = 0.85;
 
-/// A checkpoint begins at this share of the replay's limit. Writes go on in the rest.
+/// A checkpoint begins at this share of the replay's limit. The rest lets writes continue.
 const DUE_SHARE: f64 = 0.6;
 
 /// The share of the limit that new writes get at least while a replay's checkpoint runs. It keeps
@@ -28,7 +28,8 @@ const COLD_KEY_TIME: Duration = Duration::from_nanos(2500);
 /// A start reads each byte of the log to check it, and again to replay it.
 const LOG_KIB_TIME: Duration = Duration::from_nanos(2000);
 
-/// Scans must skip unflushed deletions. So many cause a checkpoint, if they are most of it.
+/// Scans must skip unflushed deletions. This many cause a checkpoint, if they are most of the
+/// backlog.
 const DELETIONS_MAX: usize = 3 << 16;
 
 /// A disk that allows fewer unsynced changes is short of space.

@@ -37,7 +37,7 @@ pub struct Progress {
 
 /// The state machine's notifications to the node.
 pub trait Observer: Send + Sync {
-    /// A group that came from `origin` was applied.
+    /// A command batch from `origin` was applied.
     fn applied(&self, origin: u64, sequence: u64, index: u64, replies: &[Reply]);
 
     /// The state machine has stopped permanently, with this exit code.

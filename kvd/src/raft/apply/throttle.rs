@@ -118,7 +118,7 @@ impl Throttle {
 mod tests {
     use super::*;
 
-    /// This many changes the engine gets at once, and as many may come meanwhile.
+    /// The changes in one flush. As many more may arrive while it runs.
     const BATCH: usize = 1 << 17;
 
     const CHANGE_BYTES: usize = 240;

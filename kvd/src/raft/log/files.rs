@@ -334,7 +334,7 @@ impl Drop for FileJournal {
 impl Journal for FileJournal {
     fn append(&mut self, id: LogId, body: Body) -> io::Result<()> {
         check_append(&self.state, id).map_err(refused)?;
-        // Where all records are long, none of them closes the chunk after itself.
+        // If every record is long, none rotates the chunk after itself, so do it here.
         self.rotate()?;
         let record = Record::Action(Action::Append(Id(id), body));
         let (at, len) = self.put(&record)?;

@@ -51,7 +51,8 @@ struct Table {
 pub(super) struct Holds(Arc<Mutex<Table>>);
 
 impl Holds {
-    /// Entries after `from` stay for `member`, to which a snapshot that ends there begins to be sent.
+    /// Keeps the entries after `from` for `member`, which is about to be sent a snapshot that ends
+    /// there.
     pub(super) fn begin(&self, member: NodeId, from: u64) -> Hold {
         let mut table = self.0.lock().expect("no panic while held");
         table.begun += 1;
@@ -171,7 +172,11 @@ mod tests {
         assert_eq!(limit(0, 2000), Some(500));
         // Entries that the member has received are no longer needed.
         assert_eq!(limit(700, 2000), Some(700));
-        assert_eq!(limit(2000, 3001), Some(2000), "too much came meanwhile");
+        assert_eq!(
+            limit(2000, 3001),
+            Some(2000),
+            "the member still lags too far"
+        );
         assert_eq!(limit(2001, 3001), None);
         assert_eq!(limit(600, 2000), None);
     }
@@ -181,7 +186,11 @@ mod tests {
         let holds = Holds::default();
         let limit = |matched, last| holds.limit(&at(&[(2, matched)]), last, FAR);
         holds.begin(2, 50).arrived();
-        assert_eq!(limit(0, 60), Some(50), "that it arrived is not known yet");
+        assert_eq!(
+            limit(0, 60),
+            Some(50),
+            "the leader has not seen the member's progress yet"
+        );
         assert_eq!(limit(50, 62), Some(50));
         assert_eq!(limit(59, 62), Some(59));
         assert_eq!(limit(60, 62), None);
@@ -205,7 +214,7 @@ mod tests {
         let members = at(&[(2, 0), (3, 0)]);
         let (slow, gone) = (holds.begin(2, 500), holds.begin(4, 10));
         let limit = || holds.limit(&members, 2000, FAR);
-        assert_eq!(limit(), Some(500), "4 is no member");
+        assert_eq!(limit(), Some(500), "4 is not a member");
         tokio::time::advance(HELD_TIME_MAX).await;
         assert_eq!(limit(), None);
         let third = holds.begin(3, 500);

@@ -21,7 +21,7 @@ const STEP: u64 = 256 << 10;
 /// Writes longer than this do not use preallocated zeros.
 const SHORT_MAX: usize = 16 << 10;
 
-/// This many short flushes come before zeros are written again, where one was long.
+/// After a long flush, preallocation resumes once this many short ones have followed.
 const CALM: u32 = 64;
 
 /// The unit that a disk writes atomically.
@@ -108,7 +108,7 @@ pub(super) fn end_of(bytes: &[u8], at: usize, read: usize, error: &io::Error) ->
     if error.kind() == io::ErrorKind::UnexpectedEof {
         return FileEnd::Unfinished;
     }
-    // Nothing stands after it, and its own end is missing.
+    // Nothing follows the record, and its end is missing.
     if at + follow < read {
         return FileEnd::Unfinished;
     }

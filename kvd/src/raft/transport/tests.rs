@@ -549,7 +549,10 @@ async fn a_commit_update_is_sent_at_once_for_a_waiting_reader() {
     let began = Instant::now();
     {
         let mut news = std::pin::pin!(answers.next());
-        assert!(news.as_mut().now_or_never().is_none(), "it is held");
+        assert!(
+            news.as_mut().now_or_never().is_none(),
+            "the commit update is held back"
+        );
         assert!(standing.committed_in(2).is_none());
         standing.want_news();
         news.await.unwrap().unwrap().unwrap();

@@ -281,7 +281,7 @@ fn a_bulk_shares_the_input_buffer() {
     decoder.feed(b"$3\r\nabc\r\n+OK\r\n");
     let start = decoder.buffer.as_ptr() as usize;
     let Ok(Some(Reply::Bulk(bytes))) = decoder.next() else {
-        panic!("a bulk has come");
+        panic!("expected a bulk");
     };
     assert_eq!(bytes, "abc");
     assert_eq!(bytes.as_ptr() as usize - start, 4);

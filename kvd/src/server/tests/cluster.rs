@@ -165,7 +165,7 @@ async fn client_unblock_ends_a_wait() {
         client.hears(answer).await;
         operator.says(&unblock, ":0\r\n").await;
     }
-    // A paused client waits for nothing of its own.
+    // A paused client is not blocked, so CLIENT UNBLOCK does not affect it.
     operator
         .says("CLIENT PAUSE 100000 WRITE\r\n", "+OK\r\n")
         .await;

@@ -100,7 +100,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         let read = self.0.read_exact(&mut got);
         let read = tokio::time::timeout(Duration::from_secs(20), read).await;
         let shown = String::from_utf8_lossy(&got).into_owned();
-        assert!(read.is_ok(), "the answers end after {shown:?}");
+        assert!(read.is_ok(), "the replies end after {shown:?}");
         assert_eq!(shown, answers);
     }
 

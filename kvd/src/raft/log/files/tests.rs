@@ -166,8 +166,14 @@ fn write_out_writes_pending_records_within_its_limit() {
     let temp = tempfile::tempdir().unwrap();
     let mut journal = FileJournal::open(temp.path()).unwrap();
     journal.append(log_id(1, 1), body(1, 1000)).unwrap();
-    assert!(journal.write_out(100).unwrap().is_none(), "that is longer");
-    let job = journal.write_out(10_000).unwrap().expect("that is not");
+    assert!(
+        journal.write_out(100).unwrap().is_none(),
+        "the record exceeds the limit"
+    );
+    let job = journal
+        .write_out(10_000)
+        .unwrap()
+        .expect("the record fits the limit");
     job().unwrap();
     let (_, file) = chunks(temp.path()).unwrap().pop().unwrap();
     let written = fs::read(file).unwrap();

@@ -76,9 +76,17 @@ fn short_flushes_do_not_change_the_file_length() {
     }
     assert_eq!(length(temp.path()), long);
     add(&mut journal, 51..=51, SHORT_MAX);
-    assert_eq!(length(temp.path()), journal.bytes(), "that one was long");
+    assert_eq!(
+        length(temp.path()),
+        journal.bytes(),
+        "a long flush drops the preallocation"
+    );
     add(&mut journal, 52..=52, 100);
-    assert_eq!(length(temp.path()), journal.bytes(), "another may follow");
+    assert_eq!(
+        length(temp.path()),
+        journal.bytes(),
+        "preallocation does not resume at once"
+    );
     for index in 53..53 + u64::from(CALM) {
         add(&mut journal, index..=index, 10);
     }
