@@ -7,10 +7,8 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use crate::config::Tuning;
 use crate::storage::{Caps, Counters, Store};
-
-/// The limit on the time from a start after a crash to the first reply, until one is set.
-const RECOVERY_TARGET: Duration = Duration::from_secs(10);
 
 /// The share of the target that the replay may take. The rest is for the start, and for error.
 const REPLAY_SHARE: f64 = 0.85;
@@ -98,7 +96,7 @@ impl Checkpoints {
     pub(super) fn new(store: Arc<Store>, replayed: Duration) -> Self {
         let counters = store.counters();
         let mut state = State {
-            target: RECOVERY_TARGET,
+            target: Tuning::default().recovery_target,
             applied: replayed,
             synced_changes: counters.flushed_changes,
             changes_max: u64::MAX,
