@@ -92,14 +92,19 @@ fn counters_are_exact_after_crashes_between_checkpoints() {
 }
 
 #[test]
-fn a_log_of_the_default_size_is_purged_after_a_checkpoint() {
+fn a_log_of_the_default_size_waits_for_a_checkpoint_and_is_then_purged() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let mut node = Node::new(temp.path(), "node0", "redb");
+    let mut node = Node::new(temp.path(), "node0", "redb").with(&["--recovery-target", "600"]);
     node.start();
-    for _ in 0..10 {
-        fill(&node, 10, 1 << 20);
-    }
+    until("the log is twice the size that starts a purge", || {
+        // With this many changes, a short pause causes no checkpoint.
+        if node.info_number("backend_waiting_changes") < 20_000 {
+            fill(&node, 20_000, 1);
+        }
+        fill(&node, 5, 1 << 20);
+        node.info_number("raft_log_bytes") > 128 << 20
+    });
     until("the log is purged", || {
         node.info_number("raft_log_bytes") < 64 << 20
     });

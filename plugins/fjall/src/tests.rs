@@ -250,6 +250,21 @@ fn large_batches_wait_for_merges_without_any_sync() {
 }
 
 #[test]
+fn a_batch_of_few_large_values_bypasses_the_memtable() {
+    let dir = tempfile::tempdir().unwrap();
+    let backend = open(dir.path()).unwrap();
+    let (keys, value) = ([b"a", b"b", b"c", b"d", b"e"], vec![7; 1 << 20]);
+    let batch = keys.map(|key| Op::Put(key, &value));
+    backend.write(&batch, &mark(1)).unwrap();
+    // Only ingestion makes the batch durable without a sync.
+    let copy = tempfile::tempdir().unwrap();
+    copy_dir(dir.path(), copy.path()).unwrap();
+    let copied = open(copy.path()).unwrap();
+    assert_eq!(copied.mark().unwrap(), mark(1));
+    assert_eq!(get(&copied.view().unwrap(), b"e"), Some(value));
+}
+
+#[test]
 fn replace_puts_the_contents_in_the_last_level() {
     let dir = tempfile::tempdir().unwrap();
     let backend = open(dir.path()).unwrap();
