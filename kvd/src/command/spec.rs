@@ -164,6 +164,9 @@ impl Flags {
     pub const LOCAL: Flags = Flags::of(1 << 26);
     /// Subject to `enable-debug-command`. Not shown by COMMAND.
     pub const DEBUG: Flags = Flags::of(1 << 27);
+    /// Opens and saves the collection at its first argument once, and uses no other key, so the
+    /// next such command may continue on the open collection. Not shown by COMMAND.
+    pub(crate) const ONE_EDIT: Flags = Flags::of(1 << 28);
     /// Is executed by the `scripting` module instead of its function. Not shown by COMMAND.
     pub(crate) const INTERPRETED: Flags = Flags::of(1 << 30);
 

@@ -36,7 +36,7 @@ pub use record::{Kind, RecordMeta, State, Version};
 pub(crate) use sweep::Sweeper;
 pub use sweep::{Leftovers, sweep};
 pub use txn::{Changes, Expire, Savepoint, Txn};
-pub(crate) use txn::{Event, Finished, LongSavepoint};
+pub(crate) use txn::{Event, Finished, LongSavepoint, Step};
 pub use view::{Lookups, View};
 
 use crate::storage;

@@ -1,5 +1,6 @@
 //! What a view or a collection reads from.
 
+use super::collection::Edit;
 use super::txn::ChangedPages;
 use crate::storage::{Flow, KeyCount, Memtable, Range, Read, Result, ShortKey, Stack};
 
@@ -35,6 +36,11 @@ impl<'a> Source<'a> {
     /// A page that the transaction has written, or `Some(None)` for one that it has freed.
     pub(super) fn changed_page(&self, collection: u64, number: u64) -> Option<Option<&'a [u8]>> {
         self.pages?.get(collection, number)
+    }
+
+    /// Takes the collection that the previous command of a run has left open at `key`.
+    pub(super) fn resume(&self, key: &[u8]) -> Option<Edit> {
+        self.pages?.run.as_ref()?.resume(key)
     }
 }
 

@@ -6,11 +6,13 @@ mod keys;
 mod long_savepoint;
 mod pages;
 mod records;
+mod run;
 
 use bytes::Bytes;
 
 pub(crate) use self::long_savepoint::LongSavepoint;
 pub(super) use self::pages::ChangedPages;
+pub(crate) use self::run::Step;
 use super::databases::Space;
 use super::encoding::{self, Place};
 use super::record::{self, State, Version};

@@ -367,12 +367,21 @@ impl Group {
 }
 
 /// Reads the commands of a batch one after another.
+#[derive(Clone)]
 pub struct Commands<'a> {
     left: u32,
     rest: &'a [u8],
 }
 
 impl<'a> Commands<'a> {
+    /// The first argument of the next command, which is usually its key.
+    pub(crate) fn next_key(&self) -> Option<&'a [u8]> {
+        let mut rest = self.rest;
+        let count = u32::from_le_bytes(split::<4>(&mut rest).ok()?);
+        split_bytes(&mut rest).ok().filter(|_| count > 1)?;
+        split_bytes(&mut rest).ok()
+    }
+
     /// Puts the arguments of the next command into `args`, or returns `false` at the end.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use super::{Answer, edit};
 use crate::command::args::{error, integer};
-use crate::command::flag_sets::{FAST, GROWS};
+use crate::command::flag_sets::{FAST, GROWS, ONE_EDIT};
 use crate::command::string::long_double::LongDouble;
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
@@ -13,7 +13,7 @@ use crate::resp::{Reply, number};
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("hincrby", 4, hincrby)
         .keys(1, 1, 1)
-        .flags(GROWS.with(FAST))
+        .flags(GROWS.with(FAST).with(ONE_EDIT))
         .check(|args| integer(args[3]).map(drop))
         .about(
             Family::Hash,
@@ -24,7 +24,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .complexity("O(log N)"),
     Spec::write("hincrbyfloat", 4, hincrbyfloat)
         .keys(1, 1, 1)
-        .flags(GROWS.with(FAST))
+        .flags(GROWS.with(FAST).with(ONE_EDIT))
         .check(|args| finite(args[3]).map(drop))
         .about(
             Family::Hash,

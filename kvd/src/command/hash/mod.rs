@@ -10,7 +10,7 @@ mod tests;
 
 use crate::command::args::pairs;
 use crate::command::bounded_array::BoundedArray;
-use crate::command::flag_sets::{COSTLY, FAST, GROWS};
+use crate::command::flag_sets::{COSTLY, FAST, GROWS, ONE_EDIT};
 use crate::command::range_reply::{RangeReply, range_read};
 use crate::command::scan::{self, ScanOptions};
 use crate::command::traits::Family;
@@ -22,7 +22,7 @@ use crate::resp::Reply;
 pub(super) const ROWS: &[Spec] = &[
     Spec::write("hset", -4, hset)
         .keys(1, 1, 1)
-        .flags(GROWS.with(FAST))
+        .flags(GROWS.with(FAST).with(ONE_EDIT))
         .check(|args| pairs(args, 2).map(drop))
         .about(
             Family::Hash,
@@ -33,7 +33,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(log N) per field"),
     Spec::write("hmset", -4, hmset)
         .keys(1, 1, 1)
-        .flags(GROWS.with(FAST))
+        .flags(GROWS.with(FAST).with(ONE_EDIT))
         .check(|args| pairs(args, 2).map(drop))
         .about(
             Family::Hash,
@@ -44,7 +44,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(log N) per field"),
     Spec::write("hsetnx", 4, hsetnx)
         .keys(1, 1, 1)
-        .flags(GROWS.with(FAST))
+        .flags(GROWS.with(FAST).with(ONE_EDIT))
         .about(
             Family::Hash,
             "2.0.0",
@@ -54,7 +54,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(log N)"),
     Spec::write("hdel", -3, hdel)
         .keys(1, 1, 1)
-        .flags(FAST)
+        .flags(FAST.with(ONE_EDIT))
         .about(
             Family::Hash,
             "2.0.0",

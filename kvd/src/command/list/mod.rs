@@ -11,7 +11,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use crate::command::args::{error, integer, is_word, rank_range, syntax_error};
-use crate::command::flag_sets::{FAST, GROWS};
+use crate::command::flag_sets::{FAST, GROWS, ONE_EDIT};
 use crate::command::range_reply::{RangeReply, range_read};
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
@@ -22,7 +22,7 @@ use crate::resp::Reply;
 pub(super) const ROWS: &[Spec] = &[
     Spec::write("lpush", -3, |call, txn| push(call, txn, End::Left))
         .keys(1, 1, 1)
-        .flags(GROWS.with(FAST))
+        .flags(GROWS.with(FAST).with(ONE_EDIT))
         .about(
             Family::List,
             "1.0.0",
@@ -32,7 +32,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(log N) per element"),
     Spec::write("rpush", -3, |call, txn| push(call, txn, End::Right))
         .keys(1, 1, 1)
-        .flags(GROWS.with(FAST))
+        .flags(GROWS.with(FAST).with(ONE_EDIT))
         .about(
             Family::List,
             "1.0.0",

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{Answer, End, elements};
 use crate::command::args::{count, optional, timeout_seconds, wrong_arity_of};
-use crate::command::flag_sets::{FAST, GROWS, NOSCRIPT};
+use crate::command::flag_sets::{FAST, GROWS, NOSCRIPT, ONE_EDIT};
 use crate::command::multi_pop::{MultiPop, last_timeout};
 use crate::command::range_reply::RangeReply;
 use crate::command::traits::{Family, MovableKeys};
@@ -16,7 +16,7 @@ use crate::resp::Reply;
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("lpop", -2, |call, txn| lpop(call, txn, End::Left))
         .keys(1, 1, 1)
-        .flags(FAST)
+        .flags(FAST.with(ONE_EDIT))
         .check(|args| pop_count(args).map(drop))
         .about(
             Family::List,
@@ -27,7 +27,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .complexity("O(log N) per element"),
     Spec::write("rpop", -2, |call, txn| lpop(call, txn, End::Right))
         .keys(1, 1, 1)
-        .flags(FAST)
+        .flags(FAST.with(ONE_EDIT))
         .check(|args| pop_count(args).map(drop))
         .about(
             Family::List,

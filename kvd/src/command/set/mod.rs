@@ -12,7 +12,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::command::bounded_array::BoundedArray;
-use crate::command::flag_sets::{COSTLY, FAST, GROWS};
+use crate::command::flag_sets::{COSTLY, FAST, GROWS, ONE_EDIT};
 use crate::command::range_reply::{RangeReply, range_read};
 use crate::command::scan::{self, ScanOptions};
 use crate::command::traits::Family;
@@ -24,7 +24,7 @@ use crate::resp::{Reply, number};
 pub(super) const ROWS: &[Spec] = &[
     Spec::write("sadd", -3, sadd)
         .keys(1, 1, 1)
-        .flags(GROWS.with(FAST))
+        .flags(GROWS.with(FAST).with(ONE_EDIT))
         .about(
             Family::Set,
             "1.0.0",
@@ -34,7 +34,7 @@ pub(super) const ROWS: &[Spec] = &[
         .complexity("O(log N) per member"),
     Spec::write("srem", -3, srem)
         .keys(1, 1, 1)
-        .flags(FAST)
+        .flags(FAST.with(ONE_EDIT))
         .about(
             Family::Set,
             "1.0.0",

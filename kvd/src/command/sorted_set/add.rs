@@ -1,7 +1,7 @@
 //! ZADD and ZINCRBY. GEOADD shares their options and their write.
 
 use crate::command::args::{double, error, is_word, syntax_error};
-use crate::command::flag_sets::{FAST, GROWS};
+use crate::command::flag_sets::{FAST, GROWS, ONE_EDIT};
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::Txn;
@@ -12,7 +12,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zadd", -4, |call, txn| add(call, txn, false))
         .keys(1, 1, 1)
         .check(|args| parse(args, false).map(drop))
-        .flags(GROWS.with(FAST))
+        .flags(GROWS.with(FAST).with(ONE_EDIT))
         .complexity("O(log N) for each member")
         .about(
             Family::SortedSet,
@@ -23,7 +23,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zincrby", 4, |call, txn| add(call, txn, true))
         .keys(1, 1, 1)
         .check(|args| parse(args, true).map(drop))
-        .flags(GROWS.with(FAST))
+        .flags(GROWS.with(FAST).with(ONE_EDIT))
         .complexity("O(log N)")
         .about(
             Family::SortedSet,

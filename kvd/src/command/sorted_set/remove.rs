@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::interval::{By, Interval};
 use super::output;
-use crate::command::flag_sets::FAST;
+use crate::command::flag_sets::{FAST, ONE_EDIT};
 use crate::command::result_limit::ResultSize;
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
@@ -16,7 +16,7 @@ use crate::resp::Reply;
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zrem", -3, zrem)
         .keys(1, 1, 1)
-        .flags(FAST)
+        .flags(FAST.with(ONE_EDIT))
         .complexity("O(log N) for each member")
         .about(
             Family::SortedSet,

@@ -6,7 +6,7 @@ use super::ids::{self, NewId};
 use super::trim::Trim;
 use super::{Answer, clamped, number, open_existing, option_pairs};
 use crate::command::args::{error, integer, is_word, syntax_error};
-use crate::command::flag_sets::{FAST, GROWS};
+use crate::command::flag_sets::{FAST, GROWS, ONE_EDIT};
 use crate::command::range_reply::{RangeReply, range_read};
 use crate::command::traits::Family;
 use crate::command::{Call, Failure, Spec};
@@ -17,7 +17,7 @@ use crate::resp::Reply;
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("xadd", -5, xadd)
         .keys(1, 1, 1)
-        .flags(GROWS.with(FAST))
+        .flags(GROWS.with(FAST).with(ONE_EDIT))
         .check(|args| Add::parse(args).map(drop))
         .complexity("O(log N + M) with N entries and M trimmed")
         .about(

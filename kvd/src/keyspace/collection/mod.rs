@@ -79,8 +79,41 @@ pub(crate) struct Edit {
     pub(super) is_empty: bool,
     pub(super) has_pages: bool,
     pub(super) layout: Layout,
-    pub(super) payload: Vec<u8>,
     pub(super) pages: DirtyPages,
+    attributes: SmallVec<[u8; 48]>,
+    roots: Vec<Root>,
+    next_page: u64,
+    page_bytes: u64,
+}
+
+impl Edit {
+    /// The payload of the collection's record.
+    pub(super) fn payload(&self) -> Vec<u8> {
+        let roots: usize = self.roots.iter().map(|root| root.page.len() + 12).sum();
+        let mut payload = Vec::with_capacity(self.attributes.len() + 16 + roots);
+        put_sized(&mut payload, &self.attributes);
+        put_varint(&mut payload, self.next_page);
+        put_varint(&mut payload, self.page_bytes);
+        for root in &self.roots {
+            put_varint(&mut payload, root.entries);
+            put_sized(&mut payload, &root.page);
+        }
+        payload
+    }
+
+    /// Opens the collection as if this edit had been saved.
+    fn resume(self, source: Source<'_>) -> Collection<'_> {
+        let mut pager = Pager::new(source, self.layout.pages, self.next_page, self.page_bytes);
+        pager.dirty = self.pages;
+        Collection {
+            kind: self.kind,
+            origin: self.origin,
+            attributes: self.attributes,
+            roots: self.roots,
+            pager,
+            changed: false,
+        }
+    }
 }
 
 impl<'a> View<'a> {
@@ -95,6 +128,12 @@ impl<'a> View<'a> {
         key: &[u8],
         kinds: &[Kind],
     ) -> Result<Collection<'a>, Failure> {
+        if let Some(edit) = self.source().resume(key) {
+            return match kinds.contains(&edit.kind) {
+                true => Ok(edit.resume(self.source())),
+                false => Err(Failure::WrongType),
+            };
+        }
         let opened = self.record(key, &mut |header, payload| {
             if !kinds.contains(&header.meta.kind) {
                 return Err(Failure::WrongType);
@@ -219,15 +258,6 @@ impl<'a> Collection<'a> {
     }
 
     pub(crate) fn finish(self) -> Edit {
-        let roots: usize = self.roots.iter().map(|root| root.page.len() + 12).sum();
-        let mut payload = Vec::with_capacity(self.attributes.len() + 16 + roots);
-        put_sized(&mut payload, &self.attributes);
-        put_varint(&mut payload, self.pager.next);
-        put_varint(&mut payload, self.pager.bytes);
-        for root in &self.roots {
-            put_varint(&mut payload, root.entries);
-            put_sized(&mut payload, &root.page);
-        }
         Edit {
             kind: self.kind,
             origin: self.origin,
@@ -240,8 +270,11 @@ impl<'a> Collection<'a> {
                 pages: self.pager.id,
                 fields: None,
             },
-            payload,
             pages: self.pager.dirty,
+            attributes: self.attributes,
+            roots: self.roots,
+            next_page: self.pager.next,
+            page_bytes: self.pager.bytes,
         }
     }
 

@@ -161,10 +161,13 @@ impl Collection<'_> {
                 page: page::copy(EMPTY_LEAF, SPARE_BYTES_MAX),
             });
         }
-        let root = &mut self.roots[tree.0];
+        let (root, changed) = (&mut self.roots[tree.0], &mut self.changed);
+        let mut write = |pager: &mut Pager<'_>, leaf: &mut Vec<u8>, slot| {
+            write(pager, leaf, slot).inspect(|change| *changed |= change.rewritten)
+        };
         let change = self
             .pager
-            .update(&mut root.page, root.entries, target, growth, write)?;
+            .update(&mut root.page, root.entries, target, growth, &mut write)?;
         if change.rewritten {
             root.entries = root
                 .entries
@@ -172,7 +175,6 @@ impl Collection<'_> {
                 .ok_or_else(damaged)?;
             self.pager.balance_root(root, change.side)?;
         }
-        self.changed |= change.rewritten || !self.pager.dirty.is_empty();
         Ok(())
     }
 }

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 
+use super::run::Run;
 use crate::keyspace::collection::SPARE_BYTES_MAX;
 use crate::keyspace::encoding;
 use crate::storage::Memtable;
@@ -26,6 +27,8 @@ pub(in crate::keyspace) struct ChangedPages {
     /// Their keys and contents, as a memtable counts them.
     bytes: usize,
     undo: Vec<Undo>,
+    /// The run of commands in progress, whose collection holds still newer changes.
+    pub(in crate::keyspace) run: Option<Run>,
 }
 
 struct Undo {

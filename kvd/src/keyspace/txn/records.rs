@@ -43,9 +43,9 @@ impl Txn<'_> {
         edit: Edit,
         events: &[&'static str],
     ) -> Result<(), Failure> {
-        if !edit.changed {
+        let Some(edit) = self.park(key, edit, events).filter(|edit| edit.changed) else {
             return Ok(());
-        }
+        };
         // An existing key may exceed a limit that was lowered since, and its fields must still expire.
         if edit.origin.is_none() {
             self.check(What::Key, key.len())?;
@@ -59,7 +59,7 @@ impl Txn<'_> {
             None if edit.is_empty => self.old(place, key)?,
             None => self.replaced(place, key)?,
         };
-        let mut layout = edit.layout;
+        let (mut layout, payload) = (edit.layout, edit.payload());
         if edit.is_empty && edit.has_pages {
             // The stored pages become garbage as they are.
             layout.pages = None;
@@ -92,7 +92,7 @@ impl Txn<'_> {
                     kind: edit.kind,
                     expires_at_ms,
                     layout,
-                    payload: &edit.payload,
+                    payload: &payload,
                 },
             );
             events.iter().for_each(|event| self.tell(event, key));
@@ -126,7 +126,7 @@ impl Txn<'_> {
     }
 
     /// The record that a write of `key` replaces. The lookup is skipped where that record can need no
-    /// clean-up, since the flusher counts the keys. The `new` event always needs it.
+    /// clean-up, since the store counts the keys. The `new` event always needs it.
     pub(super) fn replaced(&self, place: Place, key: &[u8]) -> Result<Option<Header>, Failure> {
         match self.space().allows_blind_write(place) && self.events.is_none() {
             true => Ok(None),

@@ -1,11 +1,14 @@
 //! Executes one command batch of an entry: its WATCH preconditions, then each command.
 
+#[cfg(test)]
+mod tests;
+
 use super::executor::Stop;
 use super::prepared::{SCRIPT_EFFECTS, apply_effects};
-use crate::command::{self, Call, Kind, REPLY_BYTES_MAX, Spec};
-use crate::keyspace::{Failure, Txn};
+use crate::command::{self, Call, Flags, Kind, REPLY_BYTES_MAX, Spec};
+use crate::keyspace::{Failure, Step, Txn};
 use crate::raft::codec::Malformed;
-use crate::raft::entry::{self, Group, Rule};
+use crate::raft::entry::{self, Commands, Group, Rule};
 use crate::resp::Reply;
 use crate::storage;
 
@@ -53,13 +56,72 @@ impl From<Failure> for GroupError {
     }
 }
 
-/// `execute` runs a client's command.
+/// The commands of a batch that are left, and the replies so far.
+struct Progress<'g> {
+    commands: Commands<'g>,
+    seed: u64,
+    replies: Vec<Reply>,
+    /// The bytes that further replies may take.
+    room: usize,
+}
+
+impl Progress<'_> {
+    fn call<'a>(&self, args: &'a [&'a [u8]]) -> Call<'a> {
+        Call {
+            args,
+            seed: self.seed ^ self.replies.len() as u64,
+            room: self.room,
+        }
+    }
+
+    /// Returns whether the command failed.
+    fn add(&mut self, reply: Reply) -> bool {
+        self.room = self.room.saturating_sub(reply.bytes());
+        self.replies.push_mut(reply).is_error()
+    }
+
+    /// Executes the next commands on one open collection, as long as each is one edit of `key`.
+    /// Returns `false`, with nothing executed, if they have to be executed separately.
+    fn run_on(&mut self, key: &[u8], txn: &mut Txn<'_>) -> Result<bool, GroupError> {
+        let start = (self.commands.clone(), self.replies.len(), self.room);
+        let mut args = Vec::new();
+        let is_whole = txn.run_on(key, |txn| -> Result<Step, GroupError> {
+            let mut rest = self.commands.clone();
+            if rest.next_key() != Some(key) || !rest.next_into(&mut args)? {
+                return Ok(Step::End);
+            }
+            let Some(spec) = one_edit_row(&args) else {
+                return Ok(Step::End);
+            };
+            self.commands = rest;
+            Ok(match self.add(run_row(spec, &self.call(&args), txn)?) {
+                true => Step::Failed,
+                false => Step::Succeeded,
+            })
+        })?;
+        if !is_whole {
+            (self.commands, self.room) = (start.0, start.2);
+            self.replies.truncate(start.1);
+        }
+        Ok(is_whole)
+    }
+}
+
+fn one_edit_row(args: &[&[u8]]) -> Option<&'static Spec> {
+    let spec = command::lookup(args).ok();
+    spec.filter(|spec| spec.has(Flags::ONE_EDIT))
+}
+
+/// Runs a client's command in place of [`run_command`].
+pub(super) type Interceptor<'i> =
+    &'i mut dyn FnMut(&Call<'_>, &mut Txn<'_>) -> Result<Reply, GroupError>;
+
 pub(super) fn run_group(
     group: &Group,
     txn: &mut Txn<'_>,
     seed: u64,
     asked: &mut bool,
-    mut execute: impl FnMut(&Call<'_>, &mut Txn<'_>) -> Result<Reply, GroupError>,
+    mut interceptor: Option<Interceptor<'_>>,
 ) -> Result<Vec<Reply>, GroupError> {
     txn.select(group.db);
     let mut watched = Vec::new();
@@ -71,37 +133,38 @@ pub(super) fn run_group(
         txn.set_used();
     }
     let start = txn.savepoint();
-    let mut replies = Vec::with_capacity(group.len());
-    let mut commands = group.commands();
+    let mut progress = Progress {
+        commands: group.commands(),
+        seed,
+        replies: Vec::with_capacity(group.len()),
+        room: REPLY_BYTES_MAX,
+    };
+    // After one run has failed there is no other, so no command is executed more than twice.
+    let mut allows_runs = interceptor.is_none() && !group.is_internal();
     let mut args = Vec::new();
-    let (mut ordinal, mut room) = (0u64, REPLY_BYTES_MAX);
-    while commands.next_into(&mut args)? {
-        let seed = seed ^ ordinal;
-        ordinal += 1;
-        let reply = if group.is_internal() {
-            run_internal(&args, txn, asked)?
-        } else {
-            let call = Call {
-                args: &args,
-                seed,
-                room,
-            };
-            execute(&call, txn)?
+    while progress.commands.next_into(&mut args)? {
+        let reply = match &mut interceptor {
+            _ if group.is_internal() => run_internal(&args, txn, asked)?,
+            Some(execute) => execute(&progress.call(&args), txn)?,
+            None => run_command(&progress.call(&args), txn)?,
         };
-        room = room.saturating_sub(reply.bytes());
-        let failed = reply.is_error();
-        replies.push(reply);
-        match group.rule() {
-            Rule::Each => txn.release_savepoints(),
-            Rule::All if failed => {
-                txn.rollback(start);
-                break;
-            }
-            Rule::All => {}
+        if progress.add(reply) && group.rule() == Rule::All {
+            txn.rollback(start);
+            break;
+        }
+        if allows_runs
+            && let Some(key) = progress.commands.next_key()
+            && args.get(1) == Some(&key)
+            && one_edit_row(&args).is_some()
+        {
+            allows_runs = progress.run_on(key, txn)?;
+        }
+        if group.rule() == Rule::Each {
+            txn.release_savepoints();
         }
     }
     txn.record_removals()?;
-    Ok(replies)
+    Ok(progress.replies)
 }
 
 /// Hints at the keys of an entry's commands. The first argument is nearly always one.
@@ -159,7 +222,10 @@ pub(super) fn run_command(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, G
     if let [SCRIPT_EFFECTS, ..] = call.args {
         return apply_effects(call.args, txn);
     }
-    let spec = known_row(call.args)?;
+    run_row(known_row(call.args)?, call, txn)
+}
+
+fn run_row(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
     // Older members fail such a command, so it fails here too, also when the log is replayed.
     let required = command::required_level(spec, call.args);
     if required > txn.level().max(entry::FIRST_LEVEL) {

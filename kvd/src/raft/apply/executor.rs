@@ -11,7 +11,7 @@ use openraft::EntryPayload;
 use tokio::time::Instant;
 
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
-use super::batch::{prefetch, resets_time, run_command, run_group};
+use super::batch::{prefetch, resets_time, run_group};
 use super::checkpoints::replay_work;
 use super::notify::{Authored, Notifications};
 use super::position::Position;
@@ -497,7 +497,7 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
             txn,
             group_seed(stamp.seed, ordinal),
             &mut outcome.asked,
-            run_command,
+            None,
         );
         let replies = replies.map_err(|error| error.at(index))?;
         outcome.add(group, replies, first_event..txn.event_count());

@@ -250,13 +250,14 @@ impl Rehearsal<'_> {
             has_rolled_back: false,
         };
         let mut asks_for_digest = false;
-        let mut replies = run_group(group, txn, seed, &mut asks_for_digest, |call, txn| {
+        let mut execute = |call: &Call<'_>, txn: &mut Txn<'_>| {
             if is_interpreted(call.args) {
                 return self.run_script(call, group.caller.as_deref(), txn, &mut rewrite);
             }
             rewrite.commands.command(call.args);
             run_command(call, txn)
-        })?;
+        };
+        let mut replies = run_group(group, txn, seed, &mut asks_for_digest, Some(&mut execute))?;
         let has_failed = group.rule() == Rule::All && replies.last().is_some_and(Reply::is_error);
         if has_failed {
             rewrite.messages.clear();

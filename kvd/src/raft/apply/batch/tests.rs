@@ -1,0 +1,140 @@
+//! A run of commands on an open collection must equal the same commands executed separately.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::*;
+use crate::keyspace::{Event, Limits};
+use crate::raft::entry::GroupBuilder;
+use crate::storage::{Flow, Mark, MemoryEngine, Range, Read, Store};
+
+/// Everything that an entry leaves behind.
+type Effects = (Vec<Reply>, Vec<Event>, Vec<(Vec<u8>, Option<Bytes>)>);
+
+fn group(rule: Rule, commands: &[String]) -> Group {
+    let mut group = GroupBuilder::new(rule);
+    for command in commands {
+        group.command(&command.split(' ').collect::<Vec<_>>());
+    }
+    group.finish()
+}
+
+fn apply(store: &Store, index: u64, group: &Group, separately: bool) -> Effects {
+    let base = store.latest();
+    let mut txn = Txn::new(&base, index, index * 1000, 0, Limits::default()).unwrap();
+    txn.note_events();
+    let interceptor: Option<Interceptor<'_>> = Some(&mut run_command);
+    let interceptor = interceptor.filter(|_| separately);
+    let Ok(replies) = run_group(group, &mut txn, index, &mut false, interceptor) else {
+        panic!("entry {index} cannot be applied");
+    };
+    let finished = txn.end();
+    let changes = finished.memtable.points();
+    let changes = changes.map(|(key, value)| (key.to_vec(), value.cloned()));
+    let changes = changes.collect();
+    let mark = Mark {
+        index,
+        ..Mark::default()
+    };
+    store.apply(finished.memtable, mark).unwrap();
+    (replies, finished.events, changes)
+}
+
+/// A command on the key of one type. Sizes cross the limits of records, pages and overflow pages.
+fn command(random: &mut StdRng, kind: usize, grows: bool) -> String {
+    let member = format!("m{}", random.random_range(0..300));
+    let value = "v".repeat([1, 8, 100, 100, 700, 1500][random.random_range(0..6)]);
+    let (n, key) = (random.random_range(1..40), ["l", "h", "s", "z", "x"][kind]);
+    let adds = random.random_bool(if grows { 0.85 } else { 0.15 });
+    let forms = match (key, adds) {
+        ("l", true) => vec![format!("LPUSH l {value}"), format!("RPUSH l {value} a")],
+        ("l", false) => vec!["LPOP l".into(), format!("RPOP l {}", n / 8)],
+        ("h", true) => vec![
+            format!("HSET h {member} {value}"),
+            format!("HSETNX h {member} {value}"),
+            format!("HMSET h {member} {value}"),
+            format!("HINCRBY h n{n} 1"),
+            format!("HINCRBYFLOAT h f{n} 0.5"),
+        ],
+        ("h", false) => vec![format!("HDEL h {member} n{n} f{n}")],
+        ("s", true) => vec![format!("SADD s {member}"), format!("SADD s {n}{value}")],
+        ("s", false) => vec![format!("SREM s {member} {n}{value}")],
+        ("z", true) => vec![
+            format!("ZADD z {n} {member}"),
+            format!("ZADD z XX GT {n} {member}"),
+            format!("ZINCRBY z {n} {member}"),
+        ],
+        ("z", false) => vec![format!("ZREM z {member}")],
+        (_, true) => vec![format!("XADD x * f {value}")],
+        (_, false) => vec![format!("XADD x NOMKSTREAM MAXLEN {n} * f {value}")],
+    };
+    let unusual = [
+        format!("EXPIRE {key} {}", n * 3),
+        format!("PERSIST {key}"),
+        format!("DEL {key}"),
+        format!("HEXPIRE {key} {n} FIELDS 1 {member}"),
+        format!("HINCRBY {key} {member} 1"),
+        format!("XADD {key} 1-1 f v"),
+        format!("SADD {key} {member}"),
+    ];
+    let forms = match random.random_bool(0.01) {
+        true => &unusual[..],
+        false => &forms,
+    };
+    forms[random.random_range(0..forms.len())].clone()
+}
+
+#[test]
+fn runs_store_and_reply_exactly_as_separate_commands() {
+    for seed in 0..4 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let stores = [(); 2].map(|()| Store::new(Arc::new(MemoryEngine::new())));
+        for index in 1..=200 {
+            let (kind, grows) = (random.random_range(0..5), index % 100 < 50);
+            let commands: Vec<_> = (0..random.random_range(2..60))
+                .map(|_| command(&mut random, kind, grows))
+                .collect();
+            let rule = [Rule::Each, Rule::All][usize::from(random.random_bool(0.2))];
+            let group = group(rule, &commands);
+            let in_runs = apply(&stores[0], index, &group, false);
+            let separately = apply(&stores[1], index, &group, true);
+            assert!(in_runs == separately, "seed {seed}, entry {index}");
+        }
+    }
+}
+
+/// Counts the lookups that reach the store.
+struct Counted<R>(R, Cell<usize>);
+
+impl<R: Read> Read for Counted<R> {
+    fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> storage::Result<bool> {
+        self.1.set(self.1.get() + 1);
+        self.0.get(key, out)
+    }
+
+    fn scan(
+        &self,
+        range: Range<'_>,
+        out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
+    ) -> storage::Result<()> {
+        self.0.scan(range, out)
+    }
+}
+
+#[test]
+fn a_run_opens_its_collection_once() {
+    let store = Store::new(Arc::new(MemoryEngine::new()));
+    apply(&store, 1, &group(Rule::Each, &["SADD s a".into()]), false);
+    let lookups = |commands: usize| {
+        let base = Counted(store.latest(), Cell::new(0));
+        let mut txn = Txn::new(&base, 2, 2000, 0, Limits::default()).unwrap();
+        let group = group(Rule::Each, &vec!["SADD s a".to_owned(); commands]);
+        assert!(run_group(&group, &mut txn, 0, &mut false, None).is_ok());
+        base.1.get()
+    };
+    assert_eq!(lookups(100), lookups(2));
+}
