@@ -20,10 +20,8 @@ mod fs;
 mod hex;
 #[doc(hidden)]
 pub mod http;
-mod ids;
 #[doc(hidden)]
 pub mod import;
-pub mod incarnation;
 pub mod keyspace;
 mod log_throttle;
 pub mod metrics;
@@ -38,12 +36,10 @@ pub mod resp;
 #[doc(hidden)]
 pub mod scripting;
 pub mod server;
-#[doc(hidden)]
-pub mod status;
 pub mod storage;
-pub mod timing;
 #[doc(hidden)]
 pub mod tls;
 
 #[doc(hidden)]
 pub use self::compat::{clock, doors, net};
+pub use self::compat::{incarnation, timing};

@@ -19,7 +19,7 @@ mod monitoring;
 mod once;
 mod outages;
 mod programs;
-#[path = "../tests/hazards/proxied.rs"]
+#[path = "../tests/cluster/hazards/proxied.rs"]
 #[expect(dead_code, reason = "the process tests use the rest")]
 mod proxied;
 mod push;

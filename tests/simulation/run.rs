@@ -289,7 +289,7 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
             .with_filter(targets)
     });
     let discards = scripts::Discards::default();
-    let proposer = Targets::new().with_target("kvd::node::propose", tracing::Level::DEBUG);
+    let proposer = Targets::new().with_target("kvd::node::write", tracing::Level::DEBUG);
     tracing_subscriber::registry()
         .with(discards.clone().with_filter(proposer))
         .with(lines)

@@ -14,6 +14,16 @@ pub mod doors {
     pub use crate::env::{Env as Doors, *};
 }
 
+/// The identity of each start of a node.
+pub mod incarnation {
+    pub use crate::data_dir::incarnation::{Incarnation, Incarnations};
+}
+
+/// Statistics of durations.
+pub mod timing {
+    pub use crate::metrics::timing::{Timing, percentile};
+}
+
 /// Now in [`crate::env`](mod@crate::env).
 pub mod net {
     pub use crate::env::Tcp;

@@ -6,9 +6,9 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use super::DataDirError;
+use crate::data_dir::ids::NodeId;
+use crate::data_dir::incarnation::{Incarnation, Incarnations};
 use crate::env::Random;
-use crate::ids::NodeId;
-use crate::incarnation::{Incarnation, Incarnations};
 
 const MAGIC: &str = "kvd-node";
 const FORMAT: u32 = 1;

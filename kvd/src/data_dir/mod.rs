@@ -9,21 +9,23 @@
 //! ```
 
 mod identity;
+pub(crate) mod ids;
+pub(crate) mod incarnation;
 #[cfg(test)]
 mod tests;
 
-use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io;
+use std::fs::{File, OpenOptions, TryLockError};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 pub use self::identity::{Addresses, Birth, Identity, Stage, new_ids};
 use self::identity::{new_identity, read_identity};
+use self::ids::NodeId;
+use self::incarnation::{Incarnation, Incarnations};
 use crate::env::Random;
 #[doc(hidden)]
 pub use crate::fs::{replace_file, sync_dir, unfinished};
-use crate::ids::NodeId;
-use crate::incarnation::{Incarnation, Incarnations};
 
 const LOG: &str = "groups/0/log";
 const ENGINE: &str = "groups/0/engine";

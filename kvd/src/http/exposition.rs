@@ -8,7 +8,7 @@ use prometheus_client::encoding::{DescriptorEncoder, MetricEncoder, NoLabelSet, 
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use crate::timing::Histogram;
+use crate::metrics::timing::Histogram;
 
 /// The buckets that are exported: 8 µs to 16.8 s.
 const BUCKETS: RangeInclusive<usize> = 3..=24;

@@ -13,26 +13,25 @@ use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::announce::Moved;
-use super::compaction::Compaction;
-use super::disk::DiskGuard;
-use super::feature_level::Offers;
+use super::lifecycle::announce::Moved;
+use super::membership::feature_level::Offers;
+use super::peer::publish::Published;
 use super::peer::{Request, Response};
-use super::propose::Proposer;
-use super::publish::Published;
 use super::read::Barrier;
 use super::time::Timekeeper;
+use super::upkeep::compaction::Compaction;
+use super::upkeep::disk::DiskGuard;
+use super::write::Proposer;
 use super::{NodeMetrics, OnFatal, Settings};
 use crate::config::Tuning;
-use crate::env::Env;
-use crate::env::Watched as _;
+use crate::env::{Env, Watched as _};
+use crate::metrics::status::Election;
 use crate::raft::apply::state_machine::{Observer, StateMachine};
 use crate::raft::log::LogStore;
 use crate::raft::transport::{CallError, RaftSlot, RequestClient};
 use crate::raft::{Member, NodeId, Raft, TypeConfig};
 use crate::resp::Reply;
 use crate::scripting::Scripts;
-use crate::status::Election;
 
 /// The most bytes that a sole member syncs inline on the Raft thread. A longer sync is better
 /// overlapped with the next batch.

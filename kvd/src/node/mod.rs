@@ -2,39 +2,20 @@
 //!
 //! This is the server's only interface to consensus.
 
-mod announce;
-mod backend;
-mod bootstrap;
-mod budgets;
-mod client_addrs;
-mod compaction;
-mod compare;
 mod core;
-mod disk;
 pub(crate) mod error;
-mod export;
-mod feature_level;
-mod fence;
-mod greeting;
-mod health;
-mod info;
-mod leader_time;
-mod linger;
-mod maintain;
+mod lifecycle;
 mod membership;
 mod peer;
-mod port;
-mod propose;
-mod publish;
 mod read;
-mod replicas;
+mod report;
 mod scripts;
-mod startup;
-mod status;
 mod time;
 mod timeouts;
 mod types;
+mod upkeep;
 mod users;
+mod write;
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -44,35 +25,34 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use self::announce::Moved;
-use self::budgets::Budgets;
 use self::core::{Core, Leadership};
-use self::disk::DiskGuard;
 pub use self::error::StartError;
-use self::fence::Fence;
+use self::lifecycle::announce::Moved;
+use self::lifecycle::fence::Fence;
+use self::lifecycle::startup::Running;
 pub use self::membership::JOIN_INTENTS;
 #[doc(hidden)]
 pub use self::peer::fuzz_requests;
-use self::port::PeerPort;
-use self::startup::Running;
+use self::peer::port::PeerPort;
 pub use self::types::{
     ConfigLimits, Early, JoinRequest, MemberStatus, ReadLevel, Reading, RedirectMode, Role, Status,
     Written,
 };
+use self::upkeep::budgets::Budgets;
+use self::upkeep::disk::DiskGuard;
 use crate::config::Tuning;
 use crate::data_dir::{Addresses, DataDir, Stage};
 use crate::env::{Env, NodeScope};
 use crate::metrics::Metrics;
-use crate::outcome;
 use crate::push::{Audience, Message};
 use crate::raft::entry::Group;
-use crate::raft::log::{self, LogStore};
+use crate::raft::log::LogStore;
 use crate::raft::snapshot::spool::{SnapshotSource as _, Spool};
-use crate::raft::transport;
-use crate::raft::{Member, NodeId};
+use crate::raft::{Member, NodeId, log, transport};
 use crate::resp::Reply;
 use crate::scripting::Scripts;
-use crate::storage::{self, Caps, Engine};
+use crate::storage::{Caps, Engine};
+use crate::{outcome, storage};
 
 /// The default interval between a leader's heartbeats.
 pub const HEARTBEAT: Duration = Tuning::HEARTBEAT;
@@ -182,7 +162,7 @@ struct Shared {
     lacking: Mutex<Option<(u64, Instant)>>,
     /// Announced addresses that the membership does not have yet.
     moved: Arc<Moved>,
-    tls_addrs: client_addrs::TlsAddrs,
+    tls_addrs: peer::client_addrs::TlsAddrs,
     /// This node's subscribers and tracking clients.
     audience: Arc<Audience>,
     scripts: Arc<Scripts>,

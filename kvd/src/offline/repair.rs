@@ -1,12 +1,13 @@
 //! Repairing a damaged log.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
+use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 
 use super::{Error, log_identity, scan_log};
-use crate::incarnation::Incarnations;
-use crate::raft::LogId;
-use crate::raft::log::{self, Change, Contents, End, JournalState};
+use crate::data_dir::incarnation::Incarnations;
+use crate::raft::log::{Change, Contents, End, JournalState};
+use crate::raft::{LogId, log};
 
 /// The result of a repair.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -18,7 +18,7 @@ use std::sync::Mutex;
 
 use tokio::time::Instant;
 
-use crate::timing::{Timing, percentile};
+use crate::metrics::timing::{Timing, percentile};
 
 /// This many batches are remembered while they wait for a quorum; of more the oldest go unmeasured.
 const WAITING_MAX: usize = 4096;

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::resp::Reply;
 
-pub use crate::ids::NodeId;
+pub use crate::data_dir::ids::NodeId;
 
 /// A log id: the leader's term and the index.
 pub type LogId = LogIdOf<TypeConfig>;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use indicatif::{HumanBytes, HumanDuration};
 use kvd::client::{ConnectFlags, Endpoint};
 use kvd::exit;
+use kvd::metrics::status::{ClusterStatus, Member, Role};
 use kvd::resp::Reply;
-use kvd::status::{ClusterStatus, Member, Role};
 
 use crate::Failed;
 use crate::output::{self, say};

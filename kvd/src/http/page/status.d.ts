@@ -1,4 +1,4 @@
-// The parts of /v1/status that the page uses. kvd/src/status.rs defines them.
+// The parts of /v1/status that the page uses. kvd/src/metrics/status.rs defines them.
 
 interface ClusterStatus {
   cluster_id: string;

@@ -289,7 +289,7 @@ impl Core {
             Err(_) => return Err(ChangeError::StillPending),
         };
         let level = self.feature_level();
-        if crate::node::feature_level::storable(&engine) < level {
+        if crate::node::membership::feature_level::storable(&engine) < level {
             return Err(ChangeError::because(format_args!(
                 "the engine of '{name}' has too low a value_bytes_max for feature level {level}"
             )));

@@ -3,6 +3,7 @@
 //! A JOIN first replicates its intent. Every leader resumes it until the node is added or refused,
 //! however long the catch-up takes and even if no client waits. Each step is idempotent.
 
+pub(super) mod feature_level;
 mod intents;
 mod join;
 mod leave;

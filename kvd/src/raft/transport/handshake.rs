@@ -21,8 +21,8 @@ use tokio::io::{ReadHalf, WriteHalf, split};
 use super::auth::Secret;
 use super::frame::{Burst, FrameReader, WireError};
 use super::{ConnKind, Context, HANDSHAKE_FRAME_BYTES_MAX, Limits, PROTOCOL_VERSION};
+use crate::data_dir::incarnation::Incarnations;
 use crate::env::{Incoming, Random, Stream};
-use crate::incarnation::Incarnations;
 use crate::raft::NodeId;
 use crate::raft::codec::{Malformed, Reader, put_blob, put_text};
 

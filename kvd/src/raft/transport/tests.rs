@@ -14,16 +14,17 @@ use openraft::network::RPCOption;
 use openraft::raft::*;
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{EntryPayload, RaftNetworkFactory as _, RaftNetworkV2 as _};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use super::frame::{Burst, FrameReader, HEAD_BYTES, parse};
 use super::*;
-use crate::env::Tcp;
-use crate::env::{self, BoxFuture, Listener, Random, Stream};
-use crate::incarnation::Incarnations;
+use crate::data_dir::incarnation::Incarnations;
+use crate::env;
+use crate::env::{BoxFuture, Listener, Random, Stream, Tcp};
 use crate::raft::log::Hold;
 use crate::raft::snapshot::spool::{
     SnapshotData, SnapshotMeta, SnapshotSink, SnapshotSource, Spool, SpoolWriter,

@@ -4,8 +4,8 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use kvd::client::{ConnectFlags, Endpoint};
+use kvd::metrics::status::{ClusterStatus, Member, Role};
 use kvd::resp::Reply;
-use kvd::status::{ClusterStatus, Member, Role};
 use kvd::{exit, progress};
 
 use super::remote::Remote;

@@ -1,0 +1,173 @@
+//! Announces a member's new addresses after a restart.
+//!
+//! The others cannot reach the member, so it does not know the leader and notifies every member.
+//! The handshake proves its identity. Each member dials the new address from then on, so they can
+//! elect a leader to update the membership even if a majority has moved.
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use openraft::ChangeMembers;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::data_dir::Addresses;
+use crate::node::core::{Core, Leadership};
+use crate::node::membership::CHANGE_TIMEOUT;
+use crate::node::peer::{Request, Response};
+use crate::raft::NodeId;
+
+/// Announced addresses, each with the membership's address at that time. An override ends when the
+/// membership's address changes.
+#[derive(Default)]
+pub(in crate::node) struct Moved(Mutex<BTreeMap<NodeId, (String, String)>>);
+
+impl Moved {
+    /// Overrides the membership's address `known` with `now`.
+    pub(in crate::node) fn note(&self, id: NodeId, known: &str, now: &str) {
+        let mut moved = self.0.lock().expect("no panic while held");
+        moved.insert(id, (known.to_owned(), now.to_owned()));
+    }
+
+    /// Drops the override of a restarted member, which announces itself again if needed.
+    pub(in crate::node) fn forget(&self, id: NodeId) {
+        self.0.lock().expect("no panic while held").remove(&id);
+    }
+
+    /// The current address of a member whose address in the membership is `known`.
+    pub(in crate::node) fn of(&self, id: NodeId, known: String) -> String {
+        match self.0.lock().expect("no panic while held").get(&id) {
+            Some((then, now)) if *then == known => now.clone(),
+            _ => known,
+        }
+    }
+}
+
+const AGAIN_AFTER: Duration = Duration::from_secs(1);
+
+impl Core {
+    /// Announces this node's addresses if they differ from those `before`, and returns once the
+    /// cluster has recorded them.
+    ///
+    /// The address given to JOIN may differ from the configured one, so only changed addresses are
+    /// sent.
+    pub(in crate::node) async fn announce(&self, before: &[Addresses]) {
+        let here = self.settings.member();
+        loop {
+            let members = self.members();
+            if let Some((_, known)) = members.iter().find(|(id, _)| *id == self.id) {
+                let raft = before.iter().any(|before| before.raft != here.raft_addr);
+                let client = before
+                    .iter()
+                    .any(|before| before.client != here.client_addr);
+                let changed = |has: bool, now: &str, known: &str| match has {
+                    true => now.to_owned(),
+                    false => known.to_owned(),
+                };
+                let raft_addr = changed(raft, &here.raft_addr, &known.raft_addr);
+                let client_addr = changed(client, &here.client_addr, &known.client_addr);
+                if (&raft_addr, &client_addr) == (&known.raft_addr, &known.client_addr) {
+                    return;
+                }
+                if matches!(self.leadership(), Leadership::Mine { .. }) {
+                    self.note_addresses(self.id, &raft_addr, &client_addr).await;
+                }
+                let request = Request::Announce {
+                    raft_addr,
+                    client_addr,
+                };
+                // Only the leader can record the move. Notify every member until it has.
+                for (id, member) in members.iter().filter(|(id, _)| *id != self.id) {
+                    let deadline = Instant::now() + self.peer_timeout();
+                    let answer = self.ask(*id, member, &request, deadline).await;
+                    self.learn(answer.ok());
+                }
+                // If all members have moved, only `--join` has their addresses.
+                for addr in &self.settings.join {
+                    let answer = self
+                        .peers
+                        .call(0, addr, request.encode(), self.peer_timeout());
+                    let answer = self.understand(answer.await);
+                    self.learn(answer.ok());
+                }
+            }
+            sleep(AGAIN_AFTER).await;
+        }
+    }
+
+    /// Handles a member's announcement.
+    pub(in crate::node) async fn told(
+        &self,
+        id: NodeId,
+        raft_addr: &str,
+        client_addr: &str,
+    ) -> Response {
+        let members = self.members();
+        let Some((_, member)) = members.iter().find(|(known, _)| *known == id) else {
+            return Response::Refused;
+        };
+        self.moved.note(id, &member.raft_addr, raft_addr);
+        if matches!(self.leadership(), Leadership::Mine { .. }) {
+            return self.note_addresses(id, raft_addr, client_addr).await;
+        }
+        let found = members
+            .into_iter()
+            .map(|(id, member)| (id, self.moved.of(id, member.raft_addr)));
+        Response::Whereabouts(found.collect())
+    }
+
+    /// Learns other members' addresses from a follower: they may have moved too.
+    fn learn(&self, answer: Option<Response>) {
+        let Some(Response::Whereabouts(found)) = answer else {
+            return;
+        };
+        let members = self.members();
+        for (id, addr) in found {
+            let known = members.iter().find(|(known, _)| *known == id);
+            if let Some((_, member)) = known
+                && id != self.id
+                && member.raft_addr != addr
+            {
+                self.moved.note(id, &member.raft_addr, &addr);
+            }
+        }
+    }
+
+    /// Updates a member's addresses in the membership, on the leader.
+    pub(in crate::node) async fn note_addresses(
+        &self,
+        id: NodeId,
+        raft_addr: &str,
+        client_addr: &str,
+    ) -> Response {
+        let _one = self.change.lock().await;
+        let members = self.members();
+        let Some((_, member)) = members.into_iter().find(|(known, _)| *known == id) else {
+            return Response::Refused;
+        };
+        let mut moved = member.clone();
+        (moved.raft_addr, moved.client_addr) = (raft_addr.to_owned(), client_addr.to_owned());
+        if moved == member {
+            return Response::Reply(crate::resp::Reply::Ok);
+        }
+        self.wait_for_scripts().await;
+        crash_point!("move_before");
+        let nodes = BTreeMap::from([(id, moved)]);
+        let change = self
+            .raft
+            .change_membership(ChangeMembers::SetNodes(nodes), true);
+        match timeout(CHANGE_TIMEOUT, change).await {
+            Ok(Ok(_)) => {
+                crash_point!("move_after");
+                tracing::info!(member = %member.name, raft_addr, client_addr, "member moved");
+                Response::Reply(crate::resp::Reply::Ok)
+            }
+            Ok(Err(error)) => {
+                tracing::warn!(member = %member.name, %error, "cannot record a member's new address");
+                Response::Refused
+            }
+            // The change may still commit. The member retries until it does.
+            Err(_) => Response::Unknown,
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! Takes a node out of service that bootstrapped a second cluster in the place of a lost member.
+//!
+//! The sign is a member of another cluster that dials this address and expects another node id. A
+//! blank node then waits to be added again. A node that has taken writes keeps them and is fenced: a
+//! file in its data directory keeps it from serving until an operator decides.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::data_dir::Stage;
+use crate::node::peer::port::PeerPort;
+use crate::raft::NodeId;
+use crate::raft::transport::Hello;
+use crate::{env, exit_code, fs};
+
+const REASON: &str = "this node has stopped serving: another cluster knows its address under another node id, so it \
+    is a second cluster on a lost member's empty disk. To rejoin, start it on an empty data directory \
+    (`kvd snapshot save --from` keeps its writes); to keep it separate, LEAVE it from the other \
+    cluster, delete the file FENCED in its data directory and restart it";
+
+/// Whether this node is fenced.
+pub(in crate::node) struct Fence {
+    file: PathBuf,
+    raised: AtomicBool,
+}
+
+impl Fence {
+    pub(in crate::node) fn load(data_dir: &Path) -> Self {
+        let file = data_dir.join("FENCED");
+        let raised = AtomicBool::new(file.exists());
+        Fence { file, raised }
+    }
+
+    /// Why the node does not serve, and the remedy; `None` unless it is fenced.
+    pub(in crate::node) fn reason(&self) -> Option<&'static str> {
+        self.raised.load(Ordering::Acquire).then_some(REASON)
+    }
+
+    fn raise(&self) -> io::Result<()> {
+        self.raised.store(true, Ordering::Release);
+        fs::replace_file(&self.file, format!("{REASON}\n").as_bytes())
+    }
+}
+
+impl PeerPort {
+    /// A member of another cluster expects one of its own members at this node's address.
+    pub(in crate::node) fn suspect_loss(&self, hello: &Hello) {
+        let port = PeerPort {
+            node: self.node.clone(),
+        };
+        let (peer, expected) = (hello.sender.name.clone(), hello.target);
+        env::spawn(async move {
+            if let Err(error) = port.stop_second_cluster(&peer, expected).await {
+                (port.node.shared.fatal)(exit_code::IO, &error.to_string());
+            }
+        });
+    }
+
+    async fn stop_second_cluster(&self, peer: &str, expected: NodeId) -> io::Result<()> {
+        let shared = &self.node.shared;
+        // The peer dials again.
+        let Ok(_one) = shared.life.try_lock() else {
+            return Ok(());
+        };
+        let identity = self.node.identity();
+        if !matches!(identity.stage, Stage::Founding | Stage::Founded) {
+            return Ok(());
+        }
+        if self.give_up_own_cluster(&identity.name).await.is_ok() {
+            let mut dir = shared.dir.lock().expect("no panic while held");
+            dir.adopt(0, &identity.name, shared.settings.addresses())
+                .map_err(io::Error::other)?;
+            tracing::error!(
+                %peer,
+                "a cluster expects its member {expected:016x} here, but this node started with an \
+                 empty data directory: it serves nothing until that cluster adds it with JOIN"
+            );
+            return Ok(());
+        }
+        // Only a cluster that still has its first membership can be an accident. One that an operator
+        // has grown, recovered or restored must survive the members that it replaced.
+        if shared
+            .core()
+            .is_some_and(|core| core.changed_at() == 0 && identity.member)
+        {
+            shared.fence.raise()?;
+            tracing::error!(%peer, expected = %format!("{expected:016x}"), "{REASON}");
+            self.withdraw().await;
+        }
+        Ok(())
+    }
+}

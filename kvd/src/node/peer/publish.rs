@@ -1,0 +1,192 @@
+//! Forwards Pub/Sub messages to the other members.
+//!
+//! As in Redis Cluster, messages are not logged: delivery is at most once, and an unreachable
+//! member misses them. The messages of one connection arrive in order.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep};
+
+use super::Request;
+use crate::node::core::{AskError, Core};
+use crate::push::Message;
+use crate::raft::NodeId;
+
+/// The size limit of one request, unless a single message is larger.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+
+/// The size limit of a member's outbox; further messages are dropped.
+const WAITING_BYTES_MAX: usize = 32 << 20;
+
+/// The request timeout. The transport detects a dead member sooner.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The delay before an unsent request is retried.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+
+/// Messages published here that are not in the outboxes yet.
+#[derive(Default)]
+pub(in crate::node) struct Published {
+    messages: Mutex<Vec<Message>>,
+    wake: Notify,
+}
+
+impl Published {
+    pub(in crate::node) fn add(&self, message: Message) {
+        let mut messages = self.messages.lock().expect("no panic while held");
+        messages.push(message);
+        if messages.len() == 1 {
+            self.wake.notify_one();
+        }
+    }
+
+    fn take(&self) -> Vec<Message> {
+        std::mem::take(&mut *self.messages.lock().expect("no panic while held"))
+    }
+}
+
+/// The messages queued for one member.
+#[derive(Default)]
+struct Outbox {
+    messages: Vec<Message>,
+    bytes: usize,
+    /// A request is in flight: the next waits, so that the order is kept.
+    sending: bool,
+    /// Messages were dropped since the outbox was last empty.
+    losing: bool,
+}
+
+impl Outbox {
+    fn add(&mut self, message: &Message, member: &str) {
+        let bytes = message.bytes();
+        if self.bytes > 0 && self.bytes + bytes > WAITING_BYTES_MAX {
+            if !std::mem::replace(&mut self.losing, true) {
+                tracing::warn!(%member, "dropping published messages: the member is too slow");
+            }
+            return;
+        }
+        self.bytes += bytes;
+        self.messages.push(message.clone());
+    }
+
+    /// Takes the messages of the next request.
+    fn take(&mut self) -> Vec<Message> {
+        let (mut bytes, mut count) = (0, 0);
+        for message in &self.messages {
+            if count > 0 && bytes + message.bytes() > REQUEST_BYTES_MAX {
+                break;
+            }
+            (bytes, count) = (bytes + message.bytes(), count + 1);
+        }
+        self.bytes -= bytes;
+        let rest = self.messages.split_off(count);
+        self.losing &= !rest.is_empty();
+        std::mem::replace(&mut self.messages, rest)
+    }
+}
+
+impl Core {
+    /// Publishes the messages of committed scripts on all members.
+    pub(in crate::node) fn publish_all(&self, messages: Vec<Message>) {
+        for message in messages {
+            self.scripts.audience.topics.publish(&message);
+            self.published.add(message);
+        }
+    }
+
+    /// Forwards published messages until the node stops.
+    pub(in crate::node) async fn run_publishing(self: Arc<Self>) {
+        let core = &*self;
+        let mut outboxes: BTreeMap<NodeId, Outbox> = BTreeMap::new();
+        let mut sending = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                biased;
+                // First, because requests progress only while this is polled.
+                Some(to) = sending.next(), if !sending.is_empty() => {
+                    if let Some(outbox) = outboxes.get_mut(&to) {
+                        outbox.sending = false;
+                    }
+                }
+                // Yield, to batch further messages and let other tasks run.
+                () = core.published.wake.notified() => tokio::task::yield_now().await,
+            }
+            let messages = core.published.take();
+            let mut members = core.members();
+            members.retain(|(id, _)| *id != core.id);
+            outboxes.retain(|id, _| members.iter().any(|(member, _)| member == id));
+            for (id, member) in members {
+                let outbox = outboxes.entry(id).or_default();
+                for message in &messages {
+                    outbox.add(message, &member.name);
+                }
+                if outbox.sending || outbox.messages.is_empty() {
+                    continue;
+                }
+                outbox.sending = true;
+                let messages = outbox.take();
+                sending.push(async move {
+                    let request = Request::Publish { messages };
+                    // Retry an unsent request once: the connection may just have closed.
+                    for _ in 0..2 {
+                        let deadline = Instant::now() + PATIENCE;
+                        let answer = core.ask(id, &member, &request, deadline).await;
+                        if !matches!(answer, Err(AskError::NotSent)) {
+                            break;
+                        }
+                        sleep(RETRY_AFTER).await;
+                    }
+                    id
+                });
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(bytes: usize) -> Message {
+        Message {
+            shard: false,
+            channel: "news".into(),
+            payload: vec![0; bytes].into(),
+        }
+    }
+
+    #[test]
+    fn messages_go_out_in_order_as_many_as_fit() {
+        let mut outbox = Outbox::default();
+        for bytes in [1, 2, REQUEST_BYTES_MAX, 3] {
+            outbox.add(&message(bytes), "node1");
+        }
+        let lengths = |messages: Vec<Message>| -> Vec<usize> {
+            messages
+                .iter()
+                .map(|message| message.payload.len())
+                .collect()
+        };
+        assert_eq!(lengths(outbox.take()), [1, 2]);
+        assert_eq!(lengths(outbox.take()), [REQUEST_BYTES_MAX]);
+        assert_eq!(lengths(outbox.take()), [3]);
+        assert_eq!((outbox.take().len(), outbox.bytes), (0, 0));
+    }
+
+    #[test]
+    fn the_outbox_of_a_member_is_bounded() {
+        let mut outbox = Outbox::default();
+        for _ in 0..100 {
+            outbox.add(&message(1 << 20), "node1");
+        }
+        assert!(outbox.losing && outbox.bytes <= WAITING_BYTES_MAX);
+        let kept = outbox.messages.len();
+        while !outbox.take().is_empty() {}
+        assert!(kept < 32 && !outbox.losing);
+    }
+}

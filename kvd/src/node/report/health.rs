@@ -1,0 +1,235 @@
+//! Readiness, and the status of the whole cluster.
+//!
+//! Both prove the quorum with a read barrier, because Raft's own state names a leader long after
+//! it has lost its majority. The status asks every member directly, so it works without a leader.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
+
+use crate::env::Watched as _;
+use crate::metrics::status::{
+    ClusterStatus, Commands, Details, Disk, Election, Health, Member, Role,
+};
+use crate::metrics::timing::Histogram;
+use crate::node::core::{Core, Leadership};
+use crate::node::peer::{Request, Response};
+use crate::node::{MemberStatus, Node};
+use crate::raft::NodeId;
+use crate::resp::Reply;
+
+/// The bounds of a check's timeout, which is three election timeouts. By default it fits into the
+/// one second of a Kubernetes probe.
+const TIMEOUT_MIN: Duration = Duration::from_millis(750);
+const TIMEOUT_MAX: Duration = Duration::from_secs(3);
+
+const ELECTIONS_KEPT: usize = 10;
+
+/// A member's answer to [`Request::Status`].
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Report {
+    details: Details,
+    committed: u64,
+    /// From the leader: the last entry that each member holds.
+    matched: BTreeMap<NodeId, u64>,
+    elections: VecDeque<Election>,
+}
+
+impl Node {
+    /// Checks that a linearizable read would succeed now. The error reveals no names or addresses.
+    pub(crate) async fn check_ready(&self) -> Result<(), &'static str> {
+        if self.shared.stopping.current() {
+            return Err("stopping");
+        }
+        let core = self.shared.core().ok_or("no cluster")?;
+        core.status().leader.ok_or("no quorum")?;
+        let deadline = core.health_deadline();
+        let point = timeout_at(deadline, core.round())
+            .await
+            .or(Err("no quorum"))?;
+        core.applied(point.index, deadline)
+            .await
+            .ok_or("catching up")?;
+        Ok(())
+    }
+
+    /// Asks all members for their state. Takes at most [`TIMEOUT_MAX`].
+    pub(crate) async fn cluster_status(&self) -> ClusterStatus {
+        if let Some(core) = self.shared.core() {
+            return core.cluster_status().await;
+        }
+        let identity = self.identity();
+        ClusterStatus {
+            cluster_id: format!("{:032x}", identity.cluster),
+            node: identity.name,
+            health: Health::NoCluster,
+            summary: "No cluster: this node has not joined one, or has left it.".to_owned(),
+            quorum: false,
+            leader: None,
+            term: 0,
+            commit_index: 0,
+            members: Vec::new(),
+            elections: Vec::new(),
+        }
+    }
+
+    /// The latencies of the write phases fsync, quorum, apply and engine.
+    pub(crate) fn phase_latencies(&self) -> [Histogram; 4] {
+        self.shared.core().map_or_else(Default::default, |core| {
+            let phases = core.log.phases();
+            [&phases.fsync, &phases.quorum, &phases.apply, &phases.engine].map(Histogram::of)
+        })
+    }
+}
+
+impl Core {
+    fn health_deadline(&self) -> Instant {
+        Instant::now() + (3 * self.tuning.election_timeout).clamp(TIMEOUT_MIN, TIMEOUT_MAX)
+    }
+
+    /// The term, id and name of the leader that Raft names.
+    fn named_leader(&self) -> Option<(u64, NodeId, String)> {
+        match self.leadership() {
+            Leadership::Mine { term } => Some((term, self.id, self.status().member.name)),
+            Leadership::Other { term, id, member } => Some((term, id, member.name)),
+            Leadership::Nobody => None,
+        }
+    }
+
+    /// Adds the current leader to the history, unless its term is there already.
+    pub(in crate::node) fn record_election(&self) {
+        let Some((term, _, leader)) = self.named_leader() else {
+            return;
+        };
+        let mut elections = self.elections.lock().expect("no panic while held");
+        if elections.front().is_none_or(|last| last.term < term) {
+            let time_ms = self.env.clock.wall_ms();
+            elections.push_front(Election {
+                term,
+                leader,
+                time_ms,
+            });
+            elections.truncate(ELECTIONS_KEPT);
+            self.metrics.leader_changes.fetch_add(1, Relaxed);
+        }
+    }
+
+    async fn cluster_status(&self) -> ClusterStatus {
+        let (status, deadline) = (self.status(), self.health_deadline());
+        let asked = status
+            .members
+            .iter()
+            .map(|member| self.report_of(member, deadline));
+        let (round, reports) = tokio::join!(timeout_at(deadline, self.round()), join_all(asked));
+        let leader = self.named_leader().filter(|_| round.is_ok());
+        let leader_id = leader.as_ref().map(|(_, id, _)| *id);
+        let known = || reports.iter().flatten();
+        let commit_index = known().map(|report| report.committed).max().unwrap_or(0);
+        let describe = |(member, report): (&MemberStatus, &Option<Report>)| {
+            let details = report
+                .as_ref()
+                .map(|report| report.details.clone())
+                .unwrap_or_default();
+            let matched = known().filter_map(|report| report.matched.get(&member.id));
+            let position = details.applied_index.or(matched.max().copied());
+            Member {
+                name: member.member.name.clone(),
+                id: format!("{:016x}", member.id),
+                role: match (leader_id == Some(member.id), member.voter) {
+                    (true, _) => Role::Leader,
+                    (false, true) => Role::Follower,
+                    (false, false) => Role::Learner,
+                },
+                reachable: report.is_some(),
+                client_addr: member.member.client_addr.clone(),
+                raft_addr: member.member.raft_addr.clone(),
+                lag: position.map(|index| commit_index.saturating_sub(index)),
+                details,
+            }
+        };
+        let mut members: Vec<Member> = status.members.iter().zip(&reports).map(describe).collect();
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        let (health, summary) = Health::assess(leader.is_some(), &members);
+        ClusterStatus {
+            cluster_id: format!("{:032x}", self.cluster),
+            node: status.member.name,
+            health,
+            summary,
+            quorum: leader.is_some(),
+            term: leader.as_ref().map_or(status.term, |(term, ..)| *term),
+            leader: leader.map(|(.., name)| name),
+            commit_index,
+            members,
+            elections: merge_elections(known()),
+        }
+    }
+
+    /// `None` if the member is unreachable or out of service.
+    async fn report_of(&self, member: &MemberStatus, deadline: Instant) -> Option<Report> {
+        if member.id == self.id {
+            return Some(self.report());
+        }
+        match self
+            .ask(member.id, &member.member, &Request::Status, deadline)
+            .await
+            .ok()?
+        {
+            Response::Reply(Reply::Bulk(json)) => {
+                Some(serde_json::from_slice(&json).unwrap_or_default())
+            }
+            // The answer of release 0.1.0.
+            Response::Stands => Some(Report::default()),
+            _ => None,
+        }
+    }
+
+    pub(in crate::node) fn answer_status(&self) -> Response {
+        let json = serde_json::to_string(&self.report()).expect("plain data serializes");
+        Response::Reply(Reply::bulk(json))
+    }
+
+    /// Reads only memory, since it may run on the Raft thread.
+    fn report(&self) -> Report {
+        let (status, clients) = (self.status(), &self.metrics.clients);
+        let engine = self.machine.store().engine();
+        let [read, write, other] = clients.latencies().map(|(_, kind)| kind.buckets.to_vec());
+        let members = status.members.iter();
+        Report {
+            details: Details {
+                version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+                engine: Some(engine.name().to_owned()),
+                engine_version: Some(engine.version().to_owned()),
+                uptime_ms: Some(clients.started.elapsed().as_millis() as u64),
+                applied_index: Some(status.applied),
+                disk: Some(Disk {
+                    used_bytes: self.disk.budget().engine + self.log.stats().bytes,
+                    free_bytes: self.disk.free(),
+                    low: status.disk_full,
+                }),
+                commands: Some(Commands { read, write, other }),
+            },
+            committed: status.committed.max(status.applied),
+            matched: members
+                .filter_map(|member| Some((member.id, member.matched?)))
+                .collect(),
+            elections: self.elections.lock().expect("no panic while held").clone(),
+        }
+    }
+}
+
+/// A member knows only the elections since its start, and dates the first of them too late.
+fn merge_elections<'a>(reports: impl Iterator<Item = &'a Report>) -> Vec<Election> {
+    let mut elections: Vec<_> = reports
+        .flat_map(|report| report.elections.clone())
+        .collect();
+    elections.sort_by_key(|election| (Reverse(election.term), election.time_ms));
+    elections.dedup_by_key(|election| election.term);
+    elections.truncate(ELECTIONS_KEPT);
+    elections
+}

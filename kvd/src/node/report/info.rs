@@ -1,0 +1,127 @@
+//! The `# Raft` section of INFO.
+
+use std::sync::atomic::Ordering;
+
+use crate::node::{Node, Role};
+use crate::raft::entry::FEATURE_LEVEL;
+
+impl Node {
+    /// The lines of INFO's `# Raft`.
+    pub fn raft_info(&self) -> Vec<(String, String)> {
+        let status = self.status();
+        let mut lines = Vec::new();
+        let mut line = |name: String, value: String| lines.push((name, value));
+        line("raft_node_id".to_owned(), format!("{:016x}", status.id));
+        line(
+            "raft_cluster_id".to_owned(),
+            format!("{:032x}", status.cluster),
+        );
+        line("raft_name".to_owned(), status.member.name.clone());
+        let role = match status.role {
+            Role::Leader => "leader",
+            Role::Follower => "follower",
+            Role::Learner => "learner",
+            Role::Outside => "outside",
+        };
+        line("raft_role".to_owned(), role.to_owned());
+        line("raft_term".to_owned(), status.term.to_string());
+        let leader = status.members.iter().find(|member| member.leader);
+        let name = leader.map_or("", |leader| leader.member.name.as_str());
+        line("raft_leader".to_owned(), name.to_owned());
+        // The same in RedisRaft's words, for tools that know those.
+        let state = match (&status.role, status.loading) {
+            (Role::Outside, _) => "uninitialized",
+            (_, true) => "loading",
+            _ => "up",
+        };
+        line("raft_state".to_owned(), state.to_owned());
+        let voters = status.members.iter().filter(|member| member.voter);
+        let votes = voters.clone().any(|member| member.id == status.id);
+        let yes = if votes { "yes" } else { "no" };
+        line("raft_is_voting".to_owned(), yes.to_owned());
+        let leader_id = status
+            .leader
+            .map_or("-1".to_owned(), |id| format!("{id:016x}"));
+        line("raft_leader_id".to_owned(), leader_id);
+        for (name, value) in [
+            ("raft_current_term", status.term),
+            ("raft_num_nodes", status.members.len() as u64),
+            ("raft_num_voting_nodes", voters.count() as u64),
+        ] {
+            line(name.to_owned(), value.to_string());
+        }
+        for (name, value) in [
+            ("raft_last_log_index", status.last_log),
+            ("raft_commit_index", status.committed),
+            ("raft_applied_index", status.applied),
+            ("raft_snapshot_index", status.snapshot),
+            ("raft_purged_index", status.purged),
+            ("raft_members", status.members.len() as u64),
+        ] {
+            line(name.to_owned(), value.to_string());
+        }
+        let disk = &self.shared.disk;
+        line("raft_disk_free_bytes".to_owned(), disk.free().to_string());
+        line("raft_disk_floor_bytes".to_owned(), disk.floor().to_string());
+        for (n, member) in status.members.iter().enumerate() {
+            let mut text = format!(
+                "name={},id={:016x},raft={},client={},voter={}",
+                member.member.name,
+                member.id,
+                member.member.raft_addr,
+                member.member.client_addr,
+                member.voter
+            );
+            if let Some(matched) = member.matched {
+                text += &format!(",lag={}", status.last_log.saturating_sub(matched));
+            }
+            if let Some(heard_ms) = member.heard_ms
+                && member.id != status.id
+            {
+                text += &format!(",heard_ms={heard_ms}");
+            }
+            if let Some(addr) = self.client_addr(member.id, &member.member, true) {
+                text += &format!(",tls={addr}");
+            }
+            line(format!("raft_member{n}"), text);
+        }
+        let changes = self.shared.metrics.leader_changes.load(Ordering::Relaxed);
+        line("raft_leader_changes".to_owned(), changes.to_string());
+        let entries = self.shared.metrics.entries.load(Ordering::Relaxed);
+        let commands = self.shared.metrics.commands.load(Ordering::Relaxed);
+        line("raft_proposed_entries".to_owned(), entries.to_string());
+        line("raft_proposed_commands".to_owned(), commands.to_string());
+        line(
+            "raft_commands_per_entry".to_owned(),
+            ratio(commands, entries),
+        );
+        if let Ok(core) = self.core() {
+            line(
+                "raft_feature_level".to_owned(),
+                core.feature_level().to_string(),
+            );
+            line(
+                "raft_feature_level_supported".to_owned(),
+                FEATURE_LEVEL.to_string(),
+            );
+            line(
+                "raft_feature_level_held_by".to_owned(),
+                core.members_below(FEATURE_LEVEL).join(","),
+            );
+            let installed = core.machine.installations();
+            line("raft_snapshots_installed".to_owned(), installed.to_string());
+            for (name, value) in core.log.info() {
+                line(name, value);
+            }
+        }
+        lines
+    }
+}
+
+fn ratio(of: u64, to: u64) -> String {
+    if to == 0 {
+        "0.00".to_owned()
+    } else {
+        format!("{:.2}", of as f64 / to as f64)
+    }
+}

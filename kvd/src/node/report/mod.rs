@@ -1,0 +1,7 @@
+//! What a node reports about itself and its cluster.
+
+pub(super) mod backend;
+pub(super) mod compare;
+pub(super) mod health;
+pub(super) mod info;
+pub(super) mod status;

@@ -1,0 +1,59 @@
+//! The memory budget and the recovery target, which CONFIG SET may change.
+
+use std::time::Duration;
+
+use crate::config::{MemoryPlan, Tuning};
+use crate::node::Node;
+use crate::raft::apply::state_machine::StateMachine;
+use crate::storage::Budget;
+
+#[derive(Clone, Copy)]
+pub(in crate::node) struct Budgets {
+    plan: MemoryPlan,
+    maxmemory: Option<usize>,
+    pub(in crate::node) recovery_target: Duration,
+}
+
+impl Budgets {
+    /// A node that was configured without the settings table has a cache of `read_cache_bytes`.
+    pub(in crate::node) fn new(tuning: &Tuning, read_cache_bytes: usize) -> Self {
+        let plan = tuning.memory;
+        Budgets {
+            plan: plan.unwrap_or_else(|| MemoryPlan::for_cache(read_cache_bytes)),
+            maxmemory: tuning.maxmemory,
+            recovery_target: tuning.recovery_target,
+        }
+    }
+
+    pub(in crate::node) fn memory(&self) -> usize {
+        self.plan.total(self.maxmemory)
+    }
+
+    pub(in crate::node) fn store(&self) -> Budget {
+        self.plan.store(self.maxmemory)
+    }
+
+    fn impose(&self, machine: &StateMachine) {
+        machine.store().set_budget(self.store());
+        machine.set_recovery_target(self.recovery_target);
+    }
+}
+
+impl Node {
+    pub(crate) fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration) {
+        {
+            let mut budgets = self.shared.budgets.lock().expect("no panic while held");
+            (budgets.maxmemory, budgets.recovery_target) = (maxmemory, recovery_target);
+        }
+        self.impose_budgets();
+    }
+
+    /// Passes the budgets to the state machine, if there is one.
+    pub(in crate::node) fn impose_budgets(&self) {
+        let core = self.core();
+        let budgets = self.shared.budgets.lock().expect("no panic while held");
+        if let Ok(core) = core {
+            budgets.impose(&core.machine);
+        }
+    }
+}

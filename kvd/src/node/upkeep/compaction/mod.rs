@@ -1,0 +1,244 @@
+//! Compaction: returns the engine's dead space to the file system, automatically or on demand.
+//!
+//! Compaction is local and writes nothing to the log. Members take turns: each raises a flag, asks
+//! the others for theirs, and backs off if one is raised. Of two members that reach each other, at
+//! least one sees the other's flag. Only latency depends on this, so an unreachable member, or one
+//! too old to know the request, counts as idle.
+
+mod policy;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::sync::{Mutex, Notify, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+
+use self::policy::{DEAD_BYTES_MIN, Policy, space_needed};
+use crate::env;
+use crate::keyspace::{Failure, estimate_live_bytes, measure_live_bytes};
+use crate::node::Node;
+use crate::node::core::{Core, Leadership};
+use crate::node::peer::{Request, Response};
+use crate::resp::Reply;
+use crate::storage::{Caps, Read};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A node is quiet after this long with fewer changes per check than [`BUSY_CHANGES`].
+const QUIET_AFTER: Duration = Duration::from_secs(20);
+const BUSY_CHANGES: u64 = 2000;
+
+/// The pause after a full scan that found too little dead space, and after a compaction, in
+/// multiples of their duration.
+const SCAN_REST_FACTOR: u32 = 50;
+const COMPACTION_REST_FACTOR: u32 = 10;
+
+const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A member waits one to two times this before it asks for its turn again.
+const TURN_RETRY_MS: u64 = 200;
+
+/// With more live data a leader transfers leadership first: its memtables could fill up during the
+/// copy, and stall every write.
+const LEADER_COPY_BYTES_MAX: u64 = 256 << 20;
+
+const STOPPING: &str = "the node is stopping";
+
+/// The state that the compaction task shares with clients, peers and the upkeep task.
+#[derive(Default)]
+pub(in crate::node) struct Compaction {
+    /// Clients waiting in COMPACT.
+    requests: Mutex<Vec<oneshot::Sender<Reply>>>,
+    requested: Notify,
+    /// This member is compacting or asking for its turn.
+    pub(in crate::node) claimed: AtomicBool,
+    pub(in crate::node) running: AtomicBool,
+    pub(in crate::node) completed: AtomicU64,
+    /// The latest estimate or measurement.
+    pub(in crate::node) live_bytes: AtomicU64,
+}
+
+impl Node {
+    /// Compacts this member's engine, and replies when that is done.
+    pub(crate) async fn compact_engine(&self) -> Reply {
+        let (done, wait) = oneshot::channel();
+        match self.core() {
+            Ok(core) => {
+                core.compaction.requests.lock().await.push(done);
+                core.compaction.requested.notify_one();
+            }
+            Err(reply) => return reply,
+        }
+        wait.await
+            .unwrap_or_else(|_| Reply::error(format!("ERR {STOPPING}")))
+    }
+}
+
+impl Core {
+    /// Sweeps after FLUSHALL, and compacts on request or, if `automatic`, when it is due.
+    pub(in crate::node) async fn run_compaction(self: Arc<Self>, automatic: bool) {
+        let mut policy = Policy::default();
+        let (mut changes, mut busy_at) = (0, Instant::now());
+        // A pause ends early when the live size falls to half of what it was.
+        let (mut rest_until, mut live_at_rest) = (Instant::now(), 0);
+        for round in 0.. {
+            drop(timeout(CHECK_INTERVAL, self.compaction.requested.notified()).await);
+            self.serve_compaction_requests(&mut policy).await;
+            self.machine.sweep().await;
+            let before = std::mem::replace(&mut changes, self.machine.store().changes());
+            if changes - before >= BUSY_CHANGES {
+                busy_at = Instant::now();
+            }
+            let Ok(estimate) = self
+                .live_bytes(move |read| estimate_live_bytes(read, round))
+                .await
+            else {
+                continue;
+            };
+            policy.observe(estimate);
+            let quiet = busy_at.elapsed() >= QUIET_AFTER;
+            let halved = live_at_rest >= DEAD_BYTES_MIN && estimate < live_at_rest / 2;
+            let rested = Instant::now() >= rest_until || halved;
+            if automatic
+                && rested
+                && self.can_compact()
+                && policy.is_due(&self.disk.budget(), estimate, quiet)
+            {
+                let rest = self.compact_if_confirmed(&mut policy, quiet).await;
+                (rest_until, live_at_rest) = (Instant::now() + rest, estimate);
+            }
+        }
+    }
+
+    fn can_compact(&self) -> bool {
+        let caps = self.machine.store().engine().caps();
+        caps.contains(Caps::COMPACT) || !caps.contains(Caps::DURABLE)
+    }
+
+    /// Checks an estimate by a full scan before acting on it; returns the pause that should follow.
+    async fn compact_if_confirmed(&self, policy: &mut Policy, quiet: bool) -> Duration {
+        // A FLUSHALL may have reached the engine since the last sweep.
+        self.machine.sweep().await;
+        let started = Instant::now();
+        if let Ok(live) = self.live_bytes(measure_live_bytes).await
+            && policy.is_due(&self.disk.budget(), live, quiet)
+        {
+            return self.compact_in_turn(policy, live).await.1;
+        }
+        started.elapsed() * SCAN_REST_FACTOR
+    }
+
+    async fn serve_compaction_requests(&self, policy: &mut Policy) {
+        let requests = std::mem::take(&mut *self.compaction.requests.lock().await);
+        if requests.is_empty() {
+            return;
+        }
+        let reply = match self.compact_on_demand(policy).await {
+            Ok(()) => Reply::Ok,
+            Err(reason) => Reply::error(format!("ERR cannot compact: {reason}")),
+        };
+        for request in requests {
+            drop(request.send(reply.clone()));
+        }
+    }
+
+    async fn compact_on_demand(&self, policy: &mut Policy) -> Result<(), String> {
+        if !self.can_compact() {
+            let name = self.machine.store().engine().name();
+            return Err(format!("the engine '{name}' does not support compaction"));
+        }
+        self.machine.store_all().await;
+        self.machine.sweep().await;
+        let live = self.live_bytes(measure_live_bytes).await?;
+        self.compact_in_turn(policy, live).await.0
+    }
+
+    /// Returns the outcome and the pause before the next automatic compaction.
+    async fn compact_in_turn(
+        &self,
+        policy: &mut Policy,
+        live: u64,
+    ) -> (Result<(), String>, Duration) {
+        let flushed = self.machine.store().stored_changes();
+        self.claim_turn().await;
+        let leads = matches!(self.leadership(), Leadership::Mine { .. });
+        if live > LEADER_COPY_BYTES_MAX
+            && leads
+            && self.alone().is_none()
+            && let Err(reason) = self.hand_over(None).await
+        {
+            tracing::warn!(%reason, "compacting as the leader; writes may wait");
+        }
+        self.measure_disk().await;
+        let (before, started) = (self.disk.budget().engine, Instant::now());
+        let result = self
+            .compact_now(policy.compacted_size(live).min(before))
+            .await;
+        let (after, took) = (self.disk.budget().engine, started.elapsed());
+        match &result {
+            Ok(()) => tracing::info!(before, after, ?took, "compaction finished"),
+            Err(reason) => tracing::warn!(%reason, "compaction failed"),
+        }
+        self.compaction.claimed.store(false, Ordering::SeqCst);
+        // The ratio of the two sizes means nothing if a flush came between, or a view pins old files.
+        if result.is_ok() && after <= before && flushed == self.machine.store().stored_changes() {
+            policy.calibrate(live, after);
+        }
+        let backoff = policy.record(live, before, after);
+        (result, backoff.max(took * COMPACTION_REST_FACTOR))
+    }
+
+    async fn compact_now(&self, copy_bytes: u64) -> Result<(), String> {
+        let (free, needed) = (self.disk.budget().free, space_needed(copy_bytes));
+        if free < needed {
+            return Err(format!(
+                "a copy of the live data needs {needed} bytes and {free} are free; delete keys or \
+                 enlarge the volume"
+            ));
+        }
+        tracing::info!(copy_bytes, "compaction started");
+        self.compaction.running.store(true, Ordering::Relaxed);
+        self.disk.set_compacting(Some(copy_bytes));
+        let result = self.machine.compact().await;
+        self.measure_disk().await;
+        self.disk.set_compacting(None);
+        self.compaction.running.store(false, Ordering::Relaxed);
+        result.map_err(|error| error.to_string())?;
+        self.compaction.completed.fetch_add(1, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn claim_turn(&self) {
+        loop {
+            self.compaction.claimed.store(true, Ordering::SeqCst);
+            let mut peers = self.members();
+            peers.retain(|(id, _)| *id != self.id);
+            let deadline = Instant::now() + PEER_TIMEOUT;
+            let asked = peers.into_iter().map(|(id, member)| async move {
+                let answer = self.ask(id, &member, &Request::Compacting, deadline).await;
+                matches!(answer, Ok(Response::Reply(Reply::Int(1))))
+            });
+            if !join_all(asked).await.contains(&true) {
+                return;
+            }
+            self.compaction.claimed.store(false, Ordering::SeqCst);
+            sleep(Duration::from_millis(
+                TURN_RETRY_MS + self.env.random.next() % TURN_RETRY_MS,
+            ))
+            .await;
+        }
+    }
+
+    async fn live_bytes(
+        &self,
+        method: impl FnOnce(&dyn Read) -> Result<u64, Failure> + Send + 'static,
+    ) -> Result<u64, String> {
+        let engine = self.machine.store().engine().clone();
+        let live = env::blocking(&*self.env.workers, move || method(&*engine)).await;
+        let live = live.ok_or(STOPPING)?.map_err(|error| error.to_string())?;
+        self.compaction.live_bytes.store(live, Ordering::Relaxed);
+        Ok(live)
+    }
+}

@@ -1,0 +1,352 @@
+//! The disk guard: refuses growth before the log or the engine runs out of space.
+//!
+//! ```text
+//! free space < floor + reserve   a leader answers MISCONF to commands that may grow the data
+//!            < floor/2           a follower accepts no entries
+//!            < floor/4           the ballast is released, so that deletes still find room
+//! ```
+//!
+//! The reserve is the working space that the engine asks for. See docs/operate/sizing.md.
+
+mod ballast;
+mod budget;
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
+
+use kvd_plugin_api::space;
+use tokio::time::{Instant, sleep};
+
+pub(in crate::node) use self::budget::Budget;
+use crate::command::Flags;
+use crate::node::core::{Core, Leadership};
+use crate::raft::entry::Group;
+use crate::storage::{Call, Caps, Store};
+use crate::{command, env};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// How long, and in which steps, a write waits for a sync before it is refused.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+const WAIT_STEP: Duration = Duration::from_millis(10);
+
+/// A slow measurement is followed by a pause of this many times its duration.
+const REST_FACTOR: u32 = 5;
+
+/// The default floor is the volume's size divided by this, within these bounds.
+const FLOOR_DIVISOR: u64 = 20;
+const FLOOR_MIN: u64 = 16 << 20;
+const FLOOR_MAX: u64 = 256 << 20;
+
+/// The free space assumed on a file system that reports none.
+const UNKNOWN_FREE: u64 = i64::MAX as u64;
+
+/// Admits log entries against a [`Budget`] that background tasks keep up to date.
+pub(in crate::node) struct DiskGuard {
+    dir: PathBuf,
+    engine_dir: PathBuf,
+    budget: Mutex<Budget>,
+    store: Mutex<Weak<Store>>,
+    below: AtomicBool,
+}
+
+impl DiskGuard {
+    /// Measures the volume of `dir`. On a full one this releases the ballast, because an engine
+    /// may need space to open.
+    pub(in crate::node) fn new(dir: &Path, engine_dir: PathBuf, floor: Option<u64>) -> Self {
+        let total = space::volume(dir).map_or_else(
+            |error| {
+                tracing::warn!(%error, "cannot measure free space: the disk guard is off");
+                0
+            },
+            |volume| volume.total_bytes,
+        );
+        let floor = floor.unwrap_or((total / FLOOR_DIVISOR).clamp(FLOOR_MIN, FLOOR_MAX));
+        let guard = DiskGuard {
+            dir: dir.to_owned(),
+            engine_dir,
+            budget: Mutex::new(Budget {
+                floor,
+                free: UNKNOWN_FREE,
+                ..Budget::default()
+            }),
+            store: Mutex::default(),
+            below: AtomicBool::new(false),
+        };
+        guard.measure_volume();
+        guard
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Budget> {
+        let store = self.store.lock().expect("no panic while held").upgrade();
+        let unflushed = store.map_or(0, |store| store.waiting().bytes);
+        let mut budget = self.budget.lock().expect("no panic while held");
+        budget.unflushed = unflushed as u64;
+        budget
+    }
+
+    pub(in crate::node) fn budget(&self) -> Budget {
+        *self.lock()
+    }
+
+    /// The free space less what admitted entries will take.
+    pub(in crate::node) fn free(&self) -> u64 {
+        Budget {
+            reserve: 0,
+            reusable: 0,
+            ..self.budget()
+        }
+        .available(0)
+    }
+
+    pub(in crate::node) fn floor(&self) -> u64 {
+        self.lock().floor
+    }
+
+    /// Whether the last measurement was below the floor.
+    pub(in crate::node) fn is_below(&self) -> bool {
+        self.below.load(Ordering::Relaxed)
+    }
+
+    /// Briefly delays a burst that only the estimates for unsynced writes would refuse.
+    pub(in crate::node) async fn wait_for_space(&self, bytes: usize) {
+        let mut waited = Duration::ZERO;
+        while waited < WAIT_MAX && self.budget().may_fit_soon(bytes as u64) {
+            sleep(WAIT_STEP).await;
+            waited += WAIT_STEP;
+        }
+    }
+
+    /// Admits `bytes` of entries on a leader, if the available space stays above the floor.
+    pub(in crate::node) fn spend(&self, bytes: usize) -> bool {
+        self.spend_if(bytes, |budget, bytes| {
+            budget.available(bytes) >= budget.floor
+        })
+    }
+
+    /// Admits `bytes` of entries on a follower.
+    pub(in crate::node) fn spend_as_follower(&self, bytes: usize) -> bool {
+        self.spend_if(bytes, |budget, bytes| {
+            budget.available_to_follower(bytes) >= budget.floor / 2
+        })
+    }
+
+    /// Admits `bytes` of a temporary file, if the free space stays above the floor.
+    pub(in crate::node) fn spend_on_file(&self, bytes: usize) -> bool {
+        let mut budget = self.lock();
+        let free = budget.free.saturating_sub(bytes as u64);
+        let fits = Budget {
+            free,
+            reusable: 0,
+            ..*budget
+        }
+        .available(0)
+            >= budget.floor;
+        if fits {
+            budget.free = free;
+        }
+        fits
+    }
+
+    fn spend_if(&self, bytes: usize, fits: fn(&Budget, u64) -> bool) -> bool {
+        let mut budget = self.lock();
+        let fits = fits(&budget, bytes as u64);
+        if fits {
+            budget.admitted += bytes as u64;
+        }
+        fits
+    }
+
+    /// An engine sync begins that covers everything admitted so far.
+    pub(in crate::node) fn sync_begins(&self) {
+        let mut budget = self.lock();
+        budget.syncing += std::mem::take(&mut budget.admitted);
+    }
+
+    /// Sets space aside for a compaction's copy, until called with `None`.
+    pub(in crate::node) fn set_compacting(&self, copy_bytes: Option<u64>) {
+        let mut budget = self.lock();
+        budget.compaction_peak = copy_bytes.map_or(0, |bytes| budget.engine + bytes);
+    }
+
+    fn measure_volume(&self) {
+        let Ok(volume) = space::volume(&self.dir) else {
+            return;
+        };
+        self.lock().free = volume.free_bytes;
+        let budget @ Budget {
+            free,
+            floor,
+            reserve,
+            ..
+        } = self.budget();
+        ballast::adjust(&self.dir, free, floor);
+        if budget.compaction_peak > 0 {
+            // The copy is temporary, and no reason to transfer leadership.
+            return;
+        }
+        let below = budget.is_below();
+        match (self.below.swap(below, Ordering::Relaxed), below) {
+            (false, true) => tracing::error!(
+                free,
+                floor,
+                reserve,
+                "the disk is nearly full: commands that may grow the data are refused"
+            ),
+            (true, false) => tracing::info!(free, floor, "the disk has room again"),
+            _ => {}
+        }
+    }
+}
+
+/// Whether any command of a batch may grow the data.
+pub(in crate::node) fn grows(group: &Group) -> bool {
+    let (mut args, mut commands) = (Vec::new(), group.commands());
+    while let Ok(true) = commands.next_into(&mut args) {
+        if command::lookup(&args).is_ok_and(|spec| spec.has(Flags::DENYOOM)) {
+            return true;
+        }
+    }
+    false
+}
+
+impl Core {
+    /// Keeps the disk guard's measurements current for as long as the node runs.
+    pub(in crate::node) async fn run_disk_guard(self: Arc<Self>) {
+        *self.disk.store.lock().expect("no panic while held") =
+            Arc::downgrade(self.machine.store());
+        self.disk.set_compacting(None);
+        // Calls into the engine may block for long, and must not delay the volume's measurement.
+        tokio::join!(
+            self.watch_volume(),
+            self.watch_engine(),
+            self.watch_reusable()
+        );
+    }
+
+    /// A leader that runs out of space transfers leadership, once: the next may have more.
+    async fn watch_volume(self: &Arc<Self>) {
+        let durable = self.machine.store().engine().caps().contains(Caps::DURABLE);
+        let mut was_below = false;
+        loop {
+            if !durable {
+                // A volatile engine writes nothing until the log is purged.
+                self.disk.lock().admitted = 0;
+            }
+            let guard = self.disk.clone();
+            env::blocking(&*self.env.workers, move || guard.measure_volume()).await;
+            self.machine
+                .limit_unsynced(self.disk.budget().unsynced_changes_max());
+            let below = self.disk.is_below();
+            let leads = matches!(self.leadership(), Leadership::Mine { .. });
+            if below && !was_below && leads && self.members().len() > 1 {
+                match self.hand_over(None).await {
+                    Ok(()) => tracing::info!("leadership handed over"),
+                    Err(reason) => tracing::warn!(%reason, "leadership transfer failed"),
+                }
+            }
+            was_below = below;
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn watch_engine(&self) {
+        loop {
+            let started = Instant::now();
+            self.measure_disk().await;
+            let budget = self.disk.budget();
+            let rest = started.elapsed() * REST_FACTOR;
+            let plenty = budget.available(0) / 16 > budget.floor;
+            sleep(match plenty {
+                true => 10 * rest.clamp(POLL_INTERVAL, 10 * POLL_INTERVAL),
+                false => rest.clamp(POLL_INTERVAL, 10 * POLL_INTERVAL),
+            })
+            .await;
+        }
+    }
+
+    /// While space is short, asks the engine after each sync how much of its files it can reuse.
+    async fn watch_reusable(&self) {
+        let engine = self.machine.store().engine();
+        let Some(costs) = engine.costs() else { return };
+        let mut measured_at = None;
+        loop {
+            let started = Instant::now();
+            let budget = Budget {
+                reusable: 0,
+                ..self.disk.budget()
+            };
+            let version =
+                Some([Call::Sync, Call::Compact, Call::Replace].map(|call| costs.of(call).calls));
+            if budget.reserve == 0 || !budget.is_low() {
+                self.disk.lock().reusable = 0;
+                measured_at = None;
+            } else if measured_at != version {
+                measured_at = version;
+                let engine = engine.clone();
+                let ask = move || engine.property(space::REUSABLE_BYTES)?.parse().ok();
+                let reusable = env::blocking(&*self.env.workers, ask).await;
+                self.disk.lock().reusable = reusable.flatten().unwrap_or(0);
+            }
+            sleep(POLL_INTERVAL.max(started.elapsed() * REST_FACTOR)).await;
+        }
+    }
+
+    /// Measures the engine's files, its reserve and the volume now.
+    pub(in crate::node) async fn measure_disk(&self) {
+        let (guard, engine) = (self.disk.clone(), self.machine.store().engine().clone());
+        let snapshots = self.machine.snapshot_dir().clone();
+        let measure = move || {
+            let listed = engine
+                .properties()
+                .into_iter()
+                .find(|name| name == space::RESERVE_BYTES);
+            let mut reserve = listed.and_then(|name| engine.property(&name)?.parse().ok());
+            let mut bytes = space::allocated_bytes(&guard.engine_dir);
+            if !engine.caps().contains(Caps::DURABLE) {
+                // The state is in a snapshot file, and the next one is written beside it.
+                let newest = snapshots.complete().unwrap_or_default().pop();
+                bytes = newest.map_or(0, |(_, path)| space::allocated_bytes(&path));
+                reserve = Some(bytes);
+            }
+            {
+                let mut budget = guard.lock();
+                (budget.engine, budget.reserve) = (bytes, reserve.unwrap_or(0));
+            }
+            guard.measure_volume();
+        };
+        env::blocking(&*self.env.workers, measure).await;
+    }
+
+    /// The sync announced by [`DiskGuard::sync_begins`] has ended: measures what it took.
+    pub(in crate::node) async fn sync_ended(&self) {
+        self.measure_disk().await;
+        let mut budget = self.disk.lock();
+        let written = std::mem::take(&mut budget.syncing);
+        budget.reusable = budget.reusable.saturating_sub(written);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::entry::{GroupBuilder, Rule};
+
+    #[test]
+    fn removals_do_not_grow_the_data() {
+        for (request, growing) in [
+            (&["SET", "a", "1"][..], true),
+            (&["APPEND", "a", "1"], true),
+            (&["DEL", "a"], false),
+            (&["GETDEL", "a"], false),
+            (&["EXPIRE", "a", "1"], false),
+            (&["FLUSHALL"], false),
+        ] {
+            let mut group = GroupBuilder::new(Rule::Each);
+            group.command(request);
+            assert_eq!(grows(&group.finish()), growing, "{request:?}");
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Writes this node's state to a file: an RDB file for a client to fetch, or a backup.
+//!
+//! The file is spooled to disk first. Streaming it would let a slow client hold a view of the
+//! engine, which pins dead space and delays compaction and snapshot installs.
+
+use std::io;
+use std::io::Write;
+use std::sync::{Arc, Weak};
+
+use super::disk::DiskGuard;
+use crate::command::export;
+use crate::env;
+use crate::keyspace::{View, stream};
+use crate::node::{Node, ReadLevel};
+use crate::raft::apply::position::Position;
+use crate::raft::snapshot::spool::Spool;
+use crate::resp::Reply;
+use crate::storage::Store;
+
+impl Node {
+    /// Spools a file that holds every acknowledged write, and describes it in one line. Dropping
+    /// the future stops the work and removes the file.
+    pub(crate) async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply> {
+        let _one_at_a_time = self.shared.exporting.lock().await;
+        self.spool_guarded("RDB file", move |store, file| write(store, options, file))
+            .await
+    }
+
+    /// As [`backup`](Self::backup), but fails rather than make the node refuse writes.
+    pub(crate) async fn guarded_backup(&self) -> Result<(u64, Spool), Reply> {
+        self.spool_guarded("snapshot", |store, file| {
+            let read = store.read_at_length().map_err(io::Error::other)?;
+            stream::write(&read, read.mark(), file).map_err(io::Error::other)?;
+            Ok(read.mark().index)
+        })
+        .await
+    }
+
+    async fn spool_guarded<T: Send + 'static>(
+        &self,
+        what: &str,
+        write: impl FnOnce(&Store, &mut dyn Write) -> io::Result<T> + Send + 'static,
+    ) -> Result<(T, Spool), Reply> {
+        let core = self.core()?;
+        drop(core.read(ReadLevel::Linearizable, 0).await?);
+        let waiting = Arc::new(());
+        let (caller, disk) = (Arc::downgrade(&waiting), self.shared.disk.clone());
+        let job = move || {
+            core.machine.snapshot_dir().spool_with(|file| {
+                write(
+                    core.machine.store(),
+                    &mut GuardedFile { file, disk, caller },
+                )
+            })
+        };
+        let written = env::blocking(&*self.shared.env.workers, job).await;
+        written
+            .unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()))
+            .map_err(|error| {
+                tracing::warn!(%error, "cannot write the {what}");
+                Reply::error(format!("ERR cannot write the {what}: {error}"))
+            })
+    }
+}
+
+fn write(store: &Store, options: export::Options, file: &mut dyn Write) -> io::Result<String> {
+    let read = store.read_at_length().map_err(io::Error::other)?;
+    let position = Position::from_mark(read.mark()).map_err(io::Error::other)?;
+    let view = View::new(&read, position.time_ms, position.time_ms).map_err(io::Error::other)?;
+    let summary = export::write(&view, options, file)?;
+    if let Some(warning) = summary.warning() {
+        tracing::warn!("export: {warning}");
+    }
+    Ok(format!("log index: {}; {summary}", position.index()))
+}
+
+/// Fails once the caller has gone, or before the file would make the node refuse writes.
+struct GuardedFile<'a> {
+    file: &'a mut dyn Write,
+    disk: Arc<DiskGuard>,
+    caller: Weak<()>,
+}
+
+impl Write for GuardedFile<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.caller.strong_count() == 0 {
+            return Err(io::Error::other("the client has disconnected"));
+        }
+        if !self.disk.spend_on_file(bytes.len()) {
+            return Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                "too little disk space on this node; free some, or use another member",
+            ));
+        }
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}

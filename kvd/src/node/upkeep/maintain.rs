@@ -1,0 +1,222 @@
+//! Background upkeep: flushes and syncs the engine, and purges the log.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use openraft::type_config::async_runtime::watch::WatchReceiver as _;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+
+use super::budgets::Budgets;
+use crate::config::LOG_BYTES;
+use crate::env::{DescriptorBudget, Watched as _};
+use crate::node::core::Core;
+use crate::node::membership::CAUGHT_UP_LAG_MAX;
+use crate::raft::log::HELD_LOGS_MAX;
+use crate::raft::{LogId, NodeId, log};
+use crate::storage::Caps;
+
+/// A trickle of writes is flushed after this long, so that the engine sees deletes and FLUSHALL.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(15);
+
+/// With more unflushed keys than this, a flush is worth putting off: a short pause causes none.
+const TRICKLE_KEYS_MAX: usize = 1 << 14;
+
+/// The engine's sync interval when idle and under load. It bounds how long freed pages stay
+/// unusable; longer intervals write each page less often.
+const SYNC_INTERVAL_IDLE: Duration = Duration::from_secs(2);
+const SYNC_INTERVAL_BUSY: Duration = Duration::from_secs(60);
+
+/// How long Raft may take to learn of an existing snapshot; on timeout the log is purged only up to
+/// the previous one.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The delay before a failed snapshot of a volatile engine is retried.
+const SNAPSHOT_RETRY: Duration = Duration::from_secs(5);
+
+/// A log of the default size forces a checkpoint at this much per second of the recovery target.
+const LOG_BYTES_PER_SECOND: u64 = 128 << 20;
+
+/// The most that a log of the default size grows between two purges. An absent member doubles it,
+/// and every chunk is an open file.
+fn default_log_bytes_max(recovery_target: Duration) -> u64 {
+    let files = log::open_files_max(LOG_BYTES) + DescriptorBudget::current().slack();
+    let wanted = LOG_BYTES_PER_SECOND.saturating_mul(recovery_target.as_secs());
+    wanted.clamp(LOG_BYTES, log::bytes_of_files(files / 3))
+}
+
+impl Core {
+    /// Keeps the engine durable and the log short. Under load the flusher begins most checkpoints
+    /// by itself.
+    pub(in crate::node) async fn run_upkeep(self: Arc<Self>, budgets: Arc<Mutex<Budgets>>) {
+        let mut every = interval(Duration::from_millis(250));
+        every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let durable_engine = self.machine.store().engine().caps().contains(Caps::DURABLE);
+        let log_bytes_max = self.settings.log_bytes_max;
+        let log_waits =
+            durable_engine && !self.tuning.log_size_is_set && log_bytes_max == LOG_BYTES;
+        // The log that an earlier run left counts too.
+        let stats = self.log.stats();
+        let (mut kept, mut purged_at) = (stats.bytes, stats.appended_bytes);
+        let mut synced = (self.durable_index(), Instant::now());
+        let mut applied_before = (0, Instant::now());
+        let mut flushed = (0, Instant::now());
+        let (mut compactions, mut purge_again) = (0, false);
+        // `held_back` is the log offset since which snapshot transfers have blocked purges.
+        let (mut last_purge, mut held_back) = (0, None::<u64>);
+        loop {
+            every.tick().await;
+            let applied = self.machine.progress().current().index;
+            let durable = self.durable_index();
+            let mut checkpointed = durable > synced.0;
+            if checkpointed {
+                // It covers what was admitted before the previous one ended.
+                self.sync_ended().await;
+                self.disk.sync_begins();
+                synced = (durable, Instant::now());
+            }
+            let appended = self.log.stats().appended_bytes;
+            let log_bytes = kept + (appended - purged_at);
+            // When disk space is low, purge as much of the log as possible.
+            let short = self.disk.is_below() && log_bytes > 0;
+            // A purge that a snapshot transfer blocked is repeated when the transfer ends.
+            let hold_released = held_back.is_some() && self.held_from().is_none();
+            let disk = self.disk.budget();
+            let bytes_max = match (disk.is_low(), log_waits) {
+                (true, _) => log_bytes_max.min(disk.floor / 8),
+                (false, true) => {
+                    let budgets = *budgets.lock().expect("no panic while held");
+                    default_log_bytes_max(budgets.recovery_target)
+                }
+                (false, false) => log_bytes_max,
+            };
+            // A compaction returns the log's space too. Under load that takes two purges, as the
+            // first only closes the open chunk.
+            let completed = self.compaction.completed.load(Ordering::Relaxed);
+            let compacted = std::mem::replace(&mut compactions, completed) != completed;
+            let reclaim = std::mem::replace(&mut purge_again, compacted) || compacted;
+            let purge_due = short || hold_released || reclaim || log_bytes > bytes_max;
+            let idle = applied == applied_before.0;
+            if !idle {
+                applied_before = (applied, Instant::now());
+            }
+            let is_trickle = self.machine.store().waiting().changes <= TRICKLE_KEYS_MAX;
+            let paused = idle && (is_trickle || applied_before.1.elapsed() >= SYNC_INTERVAL_IDLE);
+            let interval = match paused {
+                true => SYNC_INTERVAL_IDLE,
+                false => SYNC_INTERVAL_BUSY,
+            };
+            let sync_due = durable_engine && (synced.1.elapsed() >= interval || disk.needs_sync());
+            if applied > durable && (sync_due || purge_due) {
+                self.disk.sync_begins();
+                let kept = self.machine.make_durable().await;
+                self.sync_ended().await;
+                if let Err(error) = kept {
+                    if durable_engine {
+                        return;
+                    }
+                    // Nothing is lost: the log is not purged until a snapshot file has been
+                    // written.
+                    tracing::warn!(%error, "cannot write a snapshot file; retrying");
+                    sleep(SNAPSHOT_RETRY).await;
+                    continue;
+                }
+                (synced, checkpointed) = ((self.durable_index(), Instant::now()), true);
+            } else if applied <= durable && (sync_due || synced.1.elapsed() >= SYNC_INTERVAL_IDLE) {
+                // Otherwise entries that a leader keeps resending would count against the budget
+                // forever.
+                self.disk.sync_begins();
+                self.sync_ended().await;
+                synced.1 = Instant::now();
+            }
+            // A log that the start found may be durable already.
+            let is_covered = checkpointed || applied <= durable;
+            if purge_due || is_covered && log_bytes > log_bytes_max {
+                let held = held_back.map_or(0, |since| appended - since);
+                if short || held > HELD_LOGS_MAX.saturating_mul(log_bytes_max) {
+                    self.log.give_up_holds();
+                }
+                held_back = self.held_from().map(|_| held_back.unwrap_or(appended));
+                // A compaction alone is no reason to make a lagging follower take a snapshot.
+                let at_least = if reclaim && !disk.is_low() {
+                    0
+                } else {
+                    last_purge
+                };
+                match self.purge_log(at_least).await {
+                    Some(cut) => last_purge = cut,
+                    None => return,
+                }
+                (kept, purged_at) = (0, appended);
+            }
+            let flushed_changes = self.machine.store().stored_changes();
+            if flushed_changes != flushed.0 {
+                flushed = (flushed_changes, Instant::now());
+            }
+            // A volatile engine has no checkpoint that would flush a larger backlog.
+            let is_cheap = is_trickle || !durable_engine;
+            if is_cheap && (idle || flushed.1.elapsed() >= FLUSH_INTERVAL) {
+                self.machine.store_all().await;
+                flushed.1 = Instant::now();
+            }
+            if let Err(error) = self.machine.retire_spools().await {
+                tracing::warn!(%error, "received snapshot files could not be removed");
+            }
+        }
+    }
+
+    fn durable_index(&self) -> u64 {
+        let durable = self.machine.durable();
+        durable.map_or(0, |position| position.index())
+    }
+
+    /// Each follower's match index; `None` unless this node leads.
+    fn matched(&self) -> Option<BTreeMap<NodeId, u64>> {
+        let metrics = self.raft.data_metrics();
+        let metrics = metrics.borrow_watched();
+        let replication = metrics.replication.as_ref()?;
+        let index = |id: &Option<LogId>| id.map_or(0, |id| id.index);
+        Some(replication.iter().map(|(n, id)| (*n, index(id))).collect())
+    }
+
+    /// The last entry that running snapshot transfers allow to be purged, if there are any.
+    fn held_from(&self) -> Option<u64> {
+        let matched = self.matched().unwrap_or_default();
+        self.log.held_from(&matched, CAUGHT_UP_LAG_MAX)
+    }
+
+    /// Purges the log up to the durable state. Entries after `last_purge` that a follower still
+    /// needs are kept, so an absent member at most doubles the log before it needs a snapshot.
+    /// Returns the durable index; `None` once Raft has stopped.
+    async fn purge_log(&self, last_purge: u64) -> Option<u64> {
+        let durable = self.durable_index();
+        self.machine.offer_durable_as_snapshot();
+        self.raft.trigger().snapshot().await.ok()?;
+        // Raft purges no further than the last snapshot that it knows of.
+        let mut raft_state = self.raft.data_metrics();
+        let known = async {
+            while raft_state
+                .borrow_watched()
+                .snapshot
+                .map_or(0, |id| id.index)
+                < durable
+            {
+                raft_state.changed().await.ok()?;
+            }
+            Some(())
+        };
+        if let Ok(known) = timeout(SNAPSHOT_TIMEOUT, known).await {
+            known?;
+        }
+        let slowest = self
+            .matched()
+            .and_then(|matched| matched.into_values().min());
+        let upto = slowest.unwrap_or(durable).max(last_purge).min(durable);
+        let upto = self.held_from().map_or(upto, |held| upto.min(held));
+        if upto > 0 {
+            self.raft.trigger().purge_log(upto).await.ok()?;
+        }
+        Some(durable)
+    }
+}

@@ -1,0 +1,565 @@
+//! The proposer: gets a client's command batch into the log, from any node.
+//!
+//! One queue holds the batches of all connections. On the leader the queued batches become one
+//! entry, up to the limits below. The next entry accumulates until that one is committed, and a
+//! little longer if more batches are expected (see `linger`). A follower forwards the queue in one
+//! request, with the term that the leader must still lead. Without a leader that is in contact,
+//! batches are held for a bounded time (see `deadlines`).
+//!
+//! Scripts run before the append (see `scripts`), possibly while the previous entry commits (see
+//! `pipeline`).
+//!
+//! A batch is done if its entry was applied here or answered by the leader. It may be proposed
+//! again only if it was refused before the append, or applied as void (see `scripts`). Any other
+//! outcome is unknown and never retried.
+
+mod deadlines;
+mod forward;
+pub(super) mod linger;
+mod pipeline;
+mod scripts;
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use openraft::errors::ClientWriteError;
+use openraft::raft::ClientWriteResult;
+use openraft::vote::leader_id_std::CommittedLeaderId;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use self::deadlines::{InFlight, Parked};
+use self::forward::{Leader, Origins};
+use self::linger::Linger;
+use self::pipeline::{Pipeline, Predecessors};
+use self::scripts::ScriptClock;
+use super::core::{Core, Leadership};
+use super::types::Written;
+use super::upkeep::disk::grows;
+use crate::raft::apply::batch::resets_time;
+use crate::raft::entry::{Group, GroupBuilder, Stamp};
+use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
+use crate::resp::Reply;
+use crate::{env, outcome};
+
+/// The limit on uncommitted entries. Fewer, larger entries are cheaper: each costs several thread
+/// wake-ups on every member, whatever its size.
+const ENTRIES_UNCOMMITTED_MAX: usize = 1;
+
+/// The limit on entries in flight, including committed ones that are not applied yet.
+pub(super) const ENTRIES_IN_FLIGHT_MAX: usize = 4;
+
+/// The maximum number of commands in one entry.
+pub(super) const ENTRY_COMMANDS_MAX: usize = 8192;
+
+/// An entry is not grown beyond this many bytes; a single larger batch gets one of its own.
+pub(super) const ENTRY_BYTES_MAX: usize = 1 << 20;
+
+/// Requests with forwarded batches that may be in flight at once.
+const FORWARDS_IN_FLIGHT_MAX: usize = 4;
+
+/// The delay before a refused batch is retried, unless leadership changes first.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+
+/// The outcome of a command batch.
+pub(super) enum Outcome {
+    /// It was applied.
+    Done(Written),
+    /// It was not applied, and never will be.
+    Refused,
+    /// It may have been applied, or may be later.
+    Unknown,
+    /// The same, because its entry has missed its deadline.
+    TimedOut,
+    /// It was not applied. Its script is slow, so it must be forwarded in a request of its own.
+    SendAlone,
+}
+
+/// A batch that waits for its outcome.
+pub(super) struct Job {
+    group: Group,
+    since: Instant,
+    /// The deadline for finding a leader.
+    hold_until: Instant,
+    /// Set for a forwarded batch: it is appended only if this node leads this term, and is never
+    /// held.
+    term: Option<u64>,
+    /// The feature level that its entry raises the cluster to.
+    raises: Option<u16>,
+    /// See [`Group::grant`], which must not reach the log.
+    grant: Option<u64>,
+    /// It was forwarded together with other batches, which wait for the same response.
+    shares_response: bool,
+    /// The hold has been started again after a slow script.
+    is_renewed: bool,
+    done: oneshot::Sender<Outcome>,
+}
+
+impl Job {
+    fn new(mut group: Group, hold: Duration) -> (Job, oneshot::Receiver<Outcome>) {
+        let (since, (done, outcome)) = (Instant::now(), oneshot::channel());
+        let job = Job {
+            grant: group.grant.take(),
+            group,
+            since,
+            hold_until: since + hold,
+            term: None,
+            raises: None,
+            shares_response: false,
+            is_renewed: false,
+            done,
+        };
+        (job, outcome)
+    }
+
+    fn finish(self, outcome: Outcome) {
+        // The client may have disconnected.
+        drop(self.done.send(outcome));
+    }
+
+    /// The outcome of a batch that is kept out of the log: index 0, and `error` for each command.
+    fn unlogged(&self, error: &Reply) -> Outcome {
+        Outcome::Done(Written {
+            replies: vec![error.clone(); self.group.len().max(1)],
+            index: 0,
+        })
+    }
+
+    /// Whether this is a step of a membership change or other bookkeeping, which never gets BUSY.
+    fn waits_for_scripts(&self) -> bool {
+        self.raises.is_some() || self.group.is_internal() && !self.group.is_empty()
+    }
+}
+
+/// The queue of command batches, and the entries and requests in flight.
+pub(super) struct Proposer {
+    queue: Mutex<VecDeque<Job>>,
+    wake: Notify,
+    /// The earliest time to retry refused batches.
+    again_at: Mutex<Option<Instant>>,
+    lingering: Linger,
+    /// Batches in entries whose outcome is not known yet.
+    unanswered: Arc<AtomicUsize>,
+    entries: Arc<Semaphore>,
+    uncommitted: Arc<Semaphore>,
+    forwards: Arc<Semaphore>,
+    origins: Origins,
+    sequence: AtomicU64,
+    in_flight: InFlight,
+    parked: Parked,
+    scripts: ScriptClock,
+    pipeline: Pipeline,
+}
+
+/// Batches of one entry, as long as their outcome is not known.
+struct Unanswered {
+    all: Arc<AtomicUsize>,
+    groups: usize,
+}
+
+impl Unanswered {
+    fn new(all: &Arc<AtomicUsize>, groups: usize) -> Self {
+        all.fetch_add(groups, Ordering::Relaxed);
+        Unanswered {
+            all: all.clone(),
+            groups,
+        }
+    }
+}
+
+impl Drop for Unanswered {
+    fn drop(&mut self) {
+        self.all.fetch_sub(self.groups, Ordering::Relaxed);
+    }
+}
+
+/// A permit to append one entry.
+struct Turn {
+    entry: OwnedSemaphorePermit,
+    /// `None` while the previous entry is not committed. Scripts may run then, but nothing is appended.
+    uncommitted: Option<OwnedSemaphorePermit>,
+    /// The entries that its scripts run on, unless the whole log is applied.
+    predecessors: Option<Predecessors>,
+}
+
+impl Proposer {
+    /// `incarnation` keeps this run's sequence numbers distinct from those of earlier runs.
+    pub(super) fn new(incarnation: u64) -> Self {
+        Proposer {
+            queue: Mutex::default(),
+            wake: Notify::new(),
+            again_at: Mutex::default(),
+            lingering: Linger::new(),
+            unanswered: Arc::default(),
+            entries: Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX)),
+            uncommitted: Arc::new(Semaphore::new(ENTRIES_UNCOMMITTED_MAX)),
+            forwards: Arc::new(Semaphore::new(FORWARDS_IN_FLIGHT_MAX)),
+            origins: Origins::default(),
+            sequence: AtomicU64::new(incarnation << 40),
+            in_flight: InFlight::default(),
+            parked: Parked::default(),
+            scripts: ScriptClock::default(),
+            pipeline: Pipeline::default(),
+        }
+    }
+
+    pub(super) fn origins(&self) -> &Origins {
+        &self.origins
+    }
+
+    /// Waits until the next entry may be appended.
+    async fn turn(&self) -> Turn {
+        Turn {
+            entry: acquire(&self.entries).await,
+            uncommitted: Some(acquire(&self.uncommitted).await),
+            predecessors: None,
+        }
+    }
+
+    fn push(&self, job: Job) {
+        let waiting = {
+            let mut queue = self.queue.lock().expect("no panic while held");
+            drop_given_up(&mut queue);
+            queue.push_back(job);
+            queue.len()
+        };
+        self.lingering.pushed(waiting);
+        self.wake.notify_one();
+    }
+
+    /// Waits briefly for expected batches.
+    async fn linger(&self) {
+        let waiting = || self.queue.lock().expect("no panic while held").len();
+        let unanswered = self.unanswered.load(Ordering::Relaxed);
+        self.lingering.wait(waiting, unanswered).await;
+    }
+
+    fn push_back_to_front(&self, jobs: Vec<Job>) {
+        let mut queue = self.queue.lock().expect("no panic while held");
+        for job in jobs.into_iter().rev() {
+            queue.push_front(job);
+        }
+    }
+
+    /// Takes the batches that fit into one entry.
+    fn take(&self) -> Vec<Job> {
+        let mut queue = self.queue.lock().expect("no panic while held");
+        let (mut commands, mut bytes, mut taken) = (0, 0, Vec::new());
+        while let Some(job) = {
+            drop_given_up(&mut queue);
+            queue.front()
+        } {
+            commands += job.group.len();
+            bytes += job.group.bytes();
+            if !taken.is_empty() && (commands > ENTRY_COMMANDS_MAX || bytes > ENTRY_BYTES_MAX) {
+                break;
+            }
+            taken.extend(queue.pop_front());
+        }
+        taken
+    }
+
+    fn is_empty(&self) -> bool {
+        self.queue.lock().expect("no panic while held").is_empty()
+    }
+
+    /// Removes and finishes the queued batches for which `outcome` has one.
+    fn finish_queued(&self, mut outcome: impl FnMut(&mut Job) -> Option<Outcome>) {
+        let mut queue = self.queue.lock().expect("no panic while held");
+        for mut job in std::mem::take(&mut *queue) {
+            match outcome(&mut job) {
+                Some(outcome) => job.finish(outcome),
+                None => queue.push_back(job),
+            }
+        }
+    }
+}
+
+/// Drops batches at the front whose clients have gone, so that they do not take effect much later.
+fn drop_given_up(queue: &mut VecDeque<Job>) {
+    while queue.pop_front_if(|job| job.done.is_closed()).is_some() {}
+}
+
+impl Core {
+    /// Proposes a client's batch and waits for its outcome, for a bounded time.
+    pub(super) async fn propose(&self, group: Group) -> Result<Written, Reply> {
+        let is_internal = group.is_internal();
+        let (job, outcome) = Job::new(group, self.settings.hold);
+        self.proposer.push(job);
+        match outcome.await {
+            Ok(Outcome::Done(mut written)) if is_internal && written.index == 0 => {
+                Err(written.replies.pop().unwrap_or_else(outcome::cluster_down))
+            }
+            Ok(Outcome::Done(written)) => Ok(written),
+            Ok(Outcome::Refused | Outcome::SendAlone) => Err(outcome::cluster_down()),
+            _ if planted!("wrong_refusal") => Err(outcome::cluster_down()),
+            Ok(Outcome::Unknown) | Err(_) => Err(outcome::leadership_changed()),
+            Ok(Outcome::TimedOut) => Err(outcome::no_majority()),
+        }
+    }
+
+    /// Appends the entry that raises the feature level, and returns whether it was applied. It has no
+    /// command, so a blank node stays blank.
+    pub(super) async fn propose_level(&self, term: u64, level: u16) -> bool {
+        let (job, outcome) = Job::new(GroupBuilder::internal().finish(), Duration::ZERO);
+        self.proposer.push(Job {
+            term: Some(term),
+            raises: Some(level),
+            ..job
+        });
+        matches!(outcome.await, Ok(Outcome::Done(_)))
+    }
+
+    /// Serves the queue until the node stops.
+    pub(super) async fn run_proposer(self: Arc<Self>) {
+        let mut leadership = self.leadership_changes();
+        loop {
+            if self.proposer.is_empty() {
+                self.proposer.wake.notified().await;
+                continue;
+            }
+            let again_at = self
+                .proposer
+                .again_at
+                .lock()
+                .expect("no panic while held")
+                .take();
+            if let Some(at) = again_at {
+                // An immediate retry would be refused again.
+                tokio::select! {
+                    biased;
+                    () = sleep_until(at) => {}
+                    _ = leadership.changed() => {}
+                }
+                continue;
+            }
+            // A batch that is sent or appended without contact would have an unknown outcome.
+            let leader = match self.has_leader() {
+                true => self.leadership(),
+                false => Leadership::Nobody,
+            };
+            match leader {
+                Leadership::Mine { term } => {
+                    if let Some(turn) = self.early_turn(term) {
+                        if self.append(term, turn).await.is_none() {
+                            // Otherwise this would repeat until the previous entry is committed.
+                            self.proposer.pipeline.reset();
+                        }
+                        continue;
+                    }
+                    // An entry that cannot reach a quorum must not delay the refusal of queued
+                    // batches.
+                    let turn = tokio::select! {
+                        biased;
+                        turn = self.proposer.turn() => turn,
+                        _ = leadership.changed() => continue,
+                    };
+                    // A sole voter does not linger: its entries are cheap and overlap with client
+                    // round trips.
+                    if self.alone().is_none() {
+                        self.proposer.linger().await;
+                    }
+                    self.append(term, turn).await;
+                }
+                Leadership::Other { term, id, member } => {
+                    // Requests to a dead leader keep their permits.
+                    let permit = tokio::select! {
+                        biased;
+                        _ = leadership.changed() => continue,
+                        permit = acquire(&self.proposer.forwards) => permit,
+                    };
+                    let jobs = self.proposer.take();
+                    let (forwarded, own): (Vec<_>, Vec<_>) =
+                        jobs.into_iter().partition(|job| job.term.is_some());
+                    refuse(forwarded);
+                    if !own.is_empty() {
+                        let leader = Arc::new(Leader { term, id, member });
+                        env::spawn(self.clone().forward(leader, own, Some(permit)));
+                    }
+                }
+                Leadership::Nobody => {
+                    self.expire_queued();
+                    tokio::select! {
+                        biased;
+                        _ = leadership.changed() => {}
+                        () = sleep(RETRY_AFTER) => {}
+                    }
+                }
+            }
+        }
+    }
+
+    /// A turn for scripts that run while the previous entry commits.
+    fn early_turn(&self, term: u64) -> Option<Turn> {
+        Some(Turn {
+            predecessors: Some(self.uncommitted_predecessors(term)?),
+            entry: self.proposer.entries.clone().try_acquire_owned().ok()?,
+            uncommitted: None,
+        })
+    }
+
+    /// Turns queued batches into an entry. `None` if nothing was appended.
+    async fn append(self: &Arc<Self>, term: u64, mut turn: Turn) -> Option<()> {
+        let (jobs, scripted) = self.take_jobs(term, &mut turn).await;
+        let is_early = turn.uncommitted.is_none();
+        if is_early && !scripted {
+            self.proposer.push_back_to_front(jobs);
+            return None;
+        }
+        let (stale, jobs): (Vec<_>, Vec<_>) = jobs
+            .into_iter()
+            .partition(|job| job.term.is_some_and(|expected| expected != term));
+        refuse(stale);
+        let bytes = jobs.iter().map(|job| job.group.bytes()).sum();
+        self.disk.wait_for_space(bytes).await;
+        let resets = jobs.iter().any(|job| resets_time(&job.group));
+        let time_ms = match resets {
+            true => self.restart_time(term).await,
+            false => self.leader_time(term).await,
+        };
+        let Some(time_ms) = time_ms else {
+            self.try_again(jobs);
+            return None;
+        };
+        // The leader has its time only after it has applied all earlier terms, so its users are current.
+        let users = self.scripts.access.directory().users;
+        let (jobs, outdated): (Vec<_>, Vec<_>) = jobs
+            .into_iter()
+            .partition(|job| job.grant.is_none_or(|grant| users.has_grant(grant)));
+        answer_unlogged(outdated, &outcome::user_changed());
+        let (mut jobs, full): (Vec<_>, Vec<_>) = jobs
+            .into_iter()
+            .partition(|job| self.disk.spend(job.group.bytes()) || !grows(&job.group));
+        answer_unlogged(full, &outcome::disk_full());
+        if jobs.is_empty() {
+            return None;
+        }
+        let mut groups: Vec<Group> = jobs.iter().map(|job| job.group.clone()).collect();
+        let raises = jobs.iter().filter_map(|job| job.raises);
+        let stamp = Stamp {
+            level: raises.fold(self.feature_level(), u16::max),
+            time_ms,
+            seed: self.env.random.next(),
+            limits: self.settings.limits.keyspace(),
+        };
+        let (mut messages, mut result) = (Vec::new(), None);
+        if scripted {
+            let (prepared, took) = self
+                .prepare(term, stamp, &mut jobs, groups, &mut turn)
+                .await?;
+            (groups, messages) = (prepared.groups, prepared.messages);
+            if !(is_early && planted!("stale_scripts")) {
+                groups.push(prepared.guard);
+            }
+            result = prepared
+                .computed
+                .map(|computed| (computed, prepared.index, took));
+        }
+        let commands: usize = jobs.iter().map(|job| job.group.len()).sum();
+        self.metrics.entry(commands as u64);
+        let now = Instant::now();
+        let phases = self.log.phases();
+        if let Some(oldest) = jobs.iter().map(|job| job.since).min() {
+            phases.queue.note(now.saturating_duration_since(oldest));
+        }
+        let proposal = Proposal {
+            bytes: entry::encode(stamp, &groups),
+            since: Some(now),
+        };
+        drop(groups);
+        let tip = result.map(|(computed, index, took)| {
+            self.machine
+                .precomputed()
+                .add(proposal.bytes.clone(), computed);
+            let per_command = took / commands.max(1) as u32;
+            self.proposer.pipeline.advance(term, index, per_command)
+        });
+        let core = self.clone();
+        let (entry, uncommitted) = (turn.entry, turn.uncommitted.expect("scripts wait for it"));
+        let unanswered = Unanswered::new(&self.proposer.unanswered, jobs.len());
+        let (uncommitted, deadline) = (Arc::new(uncommitted), now + self.settings.write_timeout);
+        let appended = self.proposer.in_flight.add(jobs, &uncommitted, deadline);
+        let slot = ReplySlot::new(uncommitted, move |result: ClientWriteResult<TypeConfig>| {
+            drop((entry, unanswered));
+            let jobs = appended.take();
+            if resets && result.is_err() {
+                core.time.forget();
+            }
+            match result {
+                // Another entry took the index that the scripts ran for, so no batch was executed.
+                Ok(response) if response.data.groups.is_empty() => {
+                    core.proposer.push_back_to_front(jobs);
+                    core.proposer.wake.notify_one();
+                }
+                Ok(response) => {
+                    core.publish_all(messages);
+                    let index = response.log_id.index;
+                    for (job, replies) in jobs.into_iter().zip(response.data.groups) {
+                        job.finish(Outcome::Done(Written { replies, index }));
+                    }
+                }
+                Err(ClientWriteError::ForwardToLeader(_)) => core.try_again(jobs),
+                Err(_) if planted!("sent_again") => core.try_again(jobs),
+                // Dropping the jobs reports an unknown outcome.
+                Err(_) => drop(jobs),
+            }
+        });
+        let slot = match tip {
+            Some(tip) => slot.notifying_commit(move |log_id| tip.committed_as(log_id)),
+            None => {
+                self.proposer.pipeline.reset();
+                slot
+            }
+        };
+        // An error means that Raft has stopped. The reply slot is then either dropped or called.
+        drop(
+            self.raft
+                .write(proposal)
+                .with_leader(CommittedLeaderId::new(term))
+                .responder(slot)
+                .await,
+        );
+        Some(())
+    }
+
+    /// Puts back batches that were refused before they were appended.
+    fn try_again(self: &Arc<Self>, jobs: Vec<Job>) {
+        let (forwarded, own): (Vec<_>, Vec<_>) =
+            jobs.into_iter().partition(|job| job.term.is_some());
+        refuse(forwarded);
+        if own.is_empty() {
+            return;
+        }
+        let now = Instant::now();
+        let (held, expired): (Vec<_>, Vec<_>) =
+            own.into_iter().partition(|job| job.hold_until > now);
+        refuse(expired);
+        *self.proposer.again_at.lock().expect("no panic while held") = Some(now + RETRY_AFTER);
+        self.proposer.push_back_to_front(held);
+        self.proposer.wake.notify_one();
+    }
+}
+
+/// Answers batches that are kept out of the log: they did not happen.
+fn answer_unlogged(jobs: Vec<Job>, error: &Reply) {
+    for job in jobs {
+        let outcome = job.unlogged(error);
+        job.finish(outcome);
+    }
+}
+
+fn refuse(jobs: Vec<Job>) {
+    for job in jobs {
+        job.finish(Outcome::Refused);
+    }
+}
+
+async fn acquire(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    semaphore
+        .clone()
+        .acquire_owned()
+        .await
+        .expect("the semaphore is never closed")
+}

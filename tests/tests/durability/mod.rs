@@ -1,0 +1,10 @@
+//! Crashes, power loss, failing or full disks, and checkpoints.
+
+pub(crate) mod compaction;
+pub(crate) mod crash;
+pub(crate) mod disk;
+pub(crate) mod failpoints;
+pub(crate) mod io_errors;
+pub(crate) mod log_check;
+pub(crate) mod memory;
+pub(crate) mod power;

@@ -1,0 +1,19 @@
+//! Settings, monitoring, TLS and the tools that operators run.
+
+pub(crate) mod backend_info;
+pub(crate) mod backups;
+pub(crate) mod export;
+pub(crate) mod http;
+pub(crate) mod import;
+pub(crate) mod info;
+pub(crate) mod installed;
+pub(crate) mod logging;
+pub(crate) mod member;
+pub(crate) mod migrate;
+pub(crate) mod offline;
+pub(crate) mod remedies;
+pub(crate) mod settings;
+pub(crate) mod starting;
+pub(crate) mod status;
+pub(crate) mod supervision;
+pub(crate) mod tls;
