@@ -1,7 +1,8 @@
 //! The process's exit codes, which follow sysexits(3) where it has a match.
 
+use kvd_core::storage::{self, ErrorKind};
+
 use crate::data_dir::DataDirError;
-use crate::storage::{self, ErrorKind};
 
 /// Success.
 pub const OK: i32 = 0;
@@ -10,7 +11,8 @@ pub const OK: i32 = 0;
 pub const TORN: i32 = 1;
 
 /// `kvd import` found misfits in a dry run, or differences.
-pub(crate) const FINDINGS: i32 = 1;
+#[doc(hidden)]
+pub const FINDINGS: i32 = 1;
 /// `kvd status` found no quorum.
 pub const NO_QUORUM: i32 = 1;
 

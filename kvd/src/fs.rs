@@ -5,6 +5,8 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
+use kvd_core::crash_point;
+
 /// The temporary file of a replacement, which a crash may leave.
 pub fn unfinished(path: &Path) -> PathBuf {
     path.with_extension("tmp")

@@ -1,15 +1,4 @@
-//! Hex encoding of bytes, and of integers that JSON readers would round.
-
-use std::fmt::Write as _;
-
-/// Two digits for each byte.
-pub(crate) fn text(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        write!(text, "{byte:02x}").expect("writing to a string succeeds");
-    }
-    text
-}
+//! Hex encoding of integers that JSON readers would round.
 
 pub(crate) mod u64 {
     use serde::{Deserialize as _, Deserializer, Serializer};

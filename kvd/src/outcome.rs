@@ -3,7 +3,7 @@
 //! Clients decide by the prefix whether a retry is safe. A command that has entered the log must
 //! therefore never get a prefix that means "not executed". See `docs/develop/errors.md`.
 
-use crate::resp::Reply;
+use kvd_core::resp::Reply;
 
 /// The outcome of a command that returned an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,10 +5,10 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
 use super::Caller;
-use crate::resp::Reply;
 
 /// A repeated event is counted in its earlier entry, if that is this recent and among this many.
 const MERGE_TIME: Duration = Duration::from_secs(60);

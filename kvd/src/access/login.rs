@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvd_core::command::replicated::acl::{DEFAULT_USER, PasswordHash, User, Users};
 use subtle::ConstantTimeEq as _;
 
 use super::{Directory, Freshness};
-use crate::command::acl::{DEFAULT_USER, PasswordHash, User, Users};
 
 #[derive(Clone)]
 pub(crate) struct Login {

@@ -6,18 +6,19 @@
 mod log;
 mod login;
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_core::command::replicated::acl::{User, Users};
+use kvd_core::keyspace::corruption;
+use kvd_core::storage;
 use tokio::time::Instant;
 
 pub(crate) use self::log::{Context, DenialLog};
 pub(crate) use self::login::Login;
-use crate::command::acl::{User, Users};
-use crate::keyspace::corruption;
-use crate::storage;
 
 /// The access control state of one node.
 #[derive(Default)]

@@ -1,8 +1,6 @@
 //! Paths and types of release 0.1.0 that kvd itself does not use, kept so that programs compile.
 
 pub(crate) mod config;
-mod memtable;
-mod txn;
 
 /// Now in [`crate::env`](mod@crate::env).
 pub mod clock {

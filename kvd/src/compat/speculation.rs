@@ -1,6 +1,7 @@
 //! kvd does not execute entries ahead of their turn. This adapter applies them when they are adopted.
 
-use crate::keyspace::State;
+use kvd_core::keyspace::State;
+
 use crate::raft::Entry;
 use crate::raft::apply::executor::{Executor, Stop};
 

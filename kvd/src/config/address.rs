@@ -77,7 +77,8 @@ pub(crate) fn split(addr: &str) -> (&str, &str) {
     (host.trim_matches(['[', ']']), port)
 }
 
-pub(crate) fn join(host: &str, port: impl Display) -> String {
+#[doc(hidden)]
+pub fn join(host: &str, port: impl Display) -> String {
     match host.contains(':') {
         true => format!("[{host}]:{port}"),
         false => format!("{host}:{port}"),

@@ -1,11 +1,11 @@
 //! Divides `--maxmemory` between the engine, the table and the rest of the process.
 
+use kvd_core::storage::Budget;
 use kvd_plugin_api::host::OptionInfo;
 use kvd_plugin_api::{OptionKind, OptionSpec, Options};
 
 use super::NodeConfig;
 use crate::env::MemoryLimits;
-use crate::storage::Budget;
 
 /// The default budget is the lower of these parts of the machine and of the cgroup's limit. The
 /// system's page cache, which backs the engine, has the rest.

@@ -15,7 +15,8 @@
 //! # Ok::<(), kvd::config::ConfigError>(())
 //! ```
 
-pub(crate) mod address;
+#[doc(hidden)]
+pub mod address;
 mod file;
 mod flags;
 mod http;
@@ -57,7 +58,8 @@ pub(crate) use self::table::Values;
 pub use self::text_file::TextFile;
 #[doc(hidden)]
 pub use self::text_file::invisible_part;
-pub(crate) use self::text_file::read_password;
+#[doc(hidden)]
+pub use self::text_file::read_password;
 pub(crate) use self::tls::{ClientAuth, RaftTls, TlsFiles};
 pub use self::tuning::Tuning;
 pub use self::units::parse_bool;

@@ -3,10 +3,9 @@
 use std::ops::RangeInclusive;
 
 use clap::ValueEnum;
+use kvd_core::keyspace::{self, KEY_BYTES_MAX};
+use kvd_core::storage;
 use serde::Deserialize;
-
-use crate::keyspace::{self, KEY_BYTES_MAX};
-use crate::storage;
 
 /// The range of `--max-entry-bytes`.
 pub(super) const ENTRY_BYTES: RangeInclusive<usize> = 1 << 10..=512 << 20;

@@ -111,11 +111,13 @@ impl Sources {
         }
     }
 
-    /// The values alone, for a caller that needs the addresses but starts no node.
-    pub(crate) fn into_values(self) -> Result<Values, ConfigError> {
+    /// Where a node with these settings serves a client, and whether with TLS.
+    #[doc(hidden)]
+    pub fn client_addr(self, wants_tls: bool) -> Result<(String, bool), ConfigError> {
         let mut values = self.merge()?.values;
         values.resolve_tls_addr();
-        Ok(values)
+        let tls = wants_tls || values.is_tls_only();
+        Ok((values.tls_addr.filter(|_| tls).unwrap_or(values.addr), tls))
     }
 
     pub(super) fn merge(self) -> Result<Merged, ConfigError> {

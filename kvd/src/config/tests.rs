@@ -3,10 +3,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Parser as _;
+use kvd_core::storage;
 
 use super::policy::ENTRY_BYTES;
 use super::*;
-use crate::storage;
 
 fn parse(args: &[&str]) -> Result<Config, String> {
     let args = rewrite_arguments(args.iter().map(OsString::from));

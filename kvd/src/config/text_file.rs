@@ -59,7 +59,7 @@ impl TextFile {
 }
 
 /// Reads a password from a file, without its line end. Also returns a warning if it looks mistyped.
-pub(crate) fn read_password(path: &Path) -> Result<(String, Option<String>), ConfigError> {
+pub fn read_password(path: &Path) -> Result<(String, Option<String>), ConfigError> {
     let failed = |reason: &str| ConfigError(format!("password file {}: {reason}", path.display()));
     let file = TextFile::read(path).map_err(|error| failed(&error.to_string()))?;
     let text = file.text().ok_or_else(|| failed("not a text file"))?;

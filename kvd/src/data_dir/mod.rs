@@ -19,6 +19,8 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use kvd_core::crash_point;
+
 pub use self::identity::{Addresses, Birth, Identity, Stage, new_ids};
 use self::identity::{new_identity, read_identity};
 use self::ids::NodeId;

@@ -10,12 +10,12 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, Weak};
 
+use kvd_core::command;
+use kvd_core::command::Spec;
+use kvd_core::keyspace::Lookups;
 use tokio::time::{Duration, Instant};
 
 use self::timing::{Histogram, Timing, percentile};
-use crate::command;
-use crate::command::Spec;
-use crate::keyspace::Lookups;
 
 /// Log lines that this process could not write.
 pub(crate) static LOG_LINES_DROPPED: AtomicU64 = AtomicU64::new(0);

@@ -6,6 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use kvd_core::crash_point;
+use kvd_core::resp::Reply;
 use openraft::ServerState;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
@@ -30,7 +32,6 @@ use crate::raft::apply::state_machine::{Observer, StateMachine};
 use crate::raft::log::LogStore;
 use crate::raft::transport::{CallError, RaftSlot, RequestClient};
 use crate::raft::{Member, NodeId, Raft, TypeConfig};
-use crate::resp::Reply;
 use crate::scripting::Scripts;
 
 /// The most bytes that a sole member syncs inline on the Raft thread. A longer sync is better

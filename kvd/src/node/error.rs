@@ -2,11 +2,12 @@
 
 use std::io;
 
+use kvd_core::storage;
+
 use crate::data_dir::DataDirError;
 use crate::exit_code::{CONFIG, IO, PANIC, of_data_dir, of_engine};
 use crate::raft::apply::executor::Stop;
 use crate::raft::log::{self, OpenError};
-use crate::storage;
 
 /// Why a node could not start.
 #[derive(Debug, thiserror::Error)]

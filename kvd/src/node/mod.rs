@@ -22,6 +22,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
+use kvd_core::pubsub::Message;
+use kvd_core::resp::Reply;
+use kvd_core::storage::{Caps, Engine};
+use kvd_core::{crash_point, storage};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -44,15 +48,13 @@ use crate::config::Tuning;
 use crate::data_dir::{Addresses, DataDir, Stage};
 use crate::env::{Env, NodeScope};
 use crate::metrics::Metrics;
-use crate::push::{Audience, Message};
+use crate::outcome;
+use crate::push::Audience;
 use crate::raft::entry::Group;
 use crate::raft::log::LogStore;
 use crate::raft::snapshot::spool::{SnapshotSource as _, Spool};
 use crate::raft::{Member, NodeId, log, transport};
-use crate::resp::Reply;
 use crate::scripting::Scripts;
-use crate::storage::{Caps, Engine};
-use crate::{outcome, storage};
 
 /// The default interval between a leader's heartbeats.
 pub const HEARTBEAT: Duration = Tuning::HEARTBEAT;

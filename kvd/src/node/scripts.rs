@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
+use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
 use super::Node;
@@ -10,7 +11,6 @@ use super::core::{AskError, Core, Leadership};
 use super::peer::{Request, Response};
 use crate::outcome;
 use crate::raft::{Member, NodeId};
-use crate::resp::Reply;
 use crate::scripting::{Scripts, not_busy};
 
 impl Node {

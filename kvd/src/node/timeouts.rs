@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::planted;
 use openraft::{Config, SnapshotPolicy};
 use tokio::time::sleep;
 

@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, OnceLock};
 
+use kvd_core::keyspace::{self, Databases, Db, State, View};
+use kvd_core::resp::Reply;
+use kvd_core::storage::ReadView;
+
 pub use crate::config::{ConfigLimits, ReadLevel, RedirectMode};
-use crate::keyspace::{self, Databases, Db, State, View};
-use crate::raft::Member;
-use crate::raft::NodeId;
-use crate::resp::Reply;
-use crate::storage::ReadView;
+use crate::raft::{Member, NodeId};
 
 /// A node's current role in its cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use kvd_core::level::OPERATIONS_LEVEL;
+use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Node;
 use super::core::{Core, Leadership};
 use super::peer::{Request, Response};
 use crate::access::{Access, Freshness};
-use crate::keyspace::OPERATIONS_LEVEL;
 use crate::outcome;
 use crate::raft::{Member, NodeId};
-use crate::resp::Reply;
 
 /// How long a command that works without a quorum waits for the leader's users.
 const REFRESH_TIME: Duration = Duration::from_secs(1);

@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
+use kvd_core::keyspace::Sweeper;
+use kvd_core::storage::Caps;
 use kvd_plugin_api::space::allocated_bytes;
 
 use super::{Error, State, engine_failed, fits, read_log};
 use crate::data_dir::DataDir;
-use crate::keyspace::Sweeper;
 use crate::node::OpenEngine;
 use crate::raft::log;
-use crate::storage::Caps;
 
 /// The disk space of a data directory around a compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

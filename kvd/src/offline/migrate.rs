@@ -4,15 +4,18 @@ use std::io;
 use std::path::Path;
 
 use indicatif::ProgressBar;
+use kvd_core::crash_point;
+use kvd_core::keyspace::{Limits, View, snapshot};
+use kvd_core::storage::Store;
 use sha2::{Digest, Sha256};
 
 use super::{Error, State, engine_failed, fits, read_log, verify};
 use crate::data_dir::{DataDir, DataDirError};
-use crate::keyspace::{Limits, View, stream};
 use crate::node::OpenEngine;
-use crate::progress::{self, Bars};
-use crate::raft::log::{self, Scan};
-use crate::storage::Store;
+use crate::progress;
+use crate::progress::Bars;
+use crate::raft::log;
+use crate::raft::log::Scan;
 
 /// The result of migrating a node to another engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,9 +143,9 @@ fn fill(
     let sum = std::thread::scope(|scope| {
         let sent = scope.spawn(move || {
             let mut out = Summed::over(bar.wrap_write(sender));
-            stream::write(&read, &read.mark().clone(), &mut out).map(|_| out.sum())
+            snapshot::write(&read, &read.mark().clone(), &mut out).map(|_| out.sum())
         });
-        let replaced = stream::Entries::open(receiver)
+        let replaced = snapshot::Entries::open(receiver)
             .map_err(|error| Error::Refused(error.to_string()))
             .and_then(|mut feed| {
                 let replaced = state.store.replace(&mut feed, &mark);
@@ -152,7 +155,7 @@ fn fill(
         let sent = sent.join().expect("it does not panic");
         match (sent, replaced) {
             // A broken pipe is only a consequence of the target's error.
-            (Err(stream::StreamError::Io(_)), Err(replaced)) => Err(replaced),
+            (Err(snapshot::StreamError::Io(_)), Err(replaced)) => Err(replaced),
             (Err(sent), _) => Err(Error::Refused(format!("contents: {sent}"))),
             (Ok(_), Err(replaced)) => Err(replaced),
             (Ok(sum), Ok(())) => Ok(sum),
@@ -213,7 +216,7 @@ fn check(
             .max(log.state.purged)
             .map_or(0, |id| id.index),
         keys,
-        digest: crate::hex::text(&digest),
+        digest: kvd_core::hex::text(&digest),
     };
     state.close()?;
     Ok(migrated)
@@ -254,19 +257,18 @@ impl<W: io::Write> io::Write for Summed<W> {
 mod tests {
     use std::sync::Arc;
 
+    use kvd_core::storage::{
+        Caps, Engine, EngineView, Feed, Flow, Limits as EngineLimits, Mark, MemoryEngine, Op,
+        Range, Read, Result as EngineResult,
+    };
     use openraft::EntryPayload;
 
     use super::*;
     use crate::data_dir::Birth;
     use crate::env::Random;
     use crate::offline::restore_snapshot;
-    use crate::raft::entry::{self, GroupBuilder, Rule, Stamp};
-    use crate::raft::snapshot;
-    use crate::raft::{Entry, Proposal, log_id};
-    use crate::storage::{
-        Caps, Engine, EngineView, Feed, Flow, Limits as EngineLimits, Mark, MemoryEngine, Op,
-        Range, Read, Result as EngineResult,
-    };
+    use crate::raft::entry::{GroupBuilder, Rule, Stamp};
+    use crate::raft::{Entry, Proposal, entry, log_id, snapshot};
 
     /// An in-memory engine that corrupts the last value that it is given.
     struct Careless(MemoryEngine);

@@ -13,21 +13,21 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use kvd_core::keyspace::Failure;
+use kvd_core::storage::{self, Caps, Store};
+
 pub use self::compact::{Compacted, compact_data};
 pub use self::migrate::{Migrated, Place, migrate, migrate_with_progress};
 pub use self::new_cluster::{Reborn, force_new_cluster, restore_snapshot, restore_with_progress};
 pub use self::repair::{Repaired, drop_from, drop_tail};
 pub use self::verify::{DataReport, Saved, save_snapshot, verify_data, write_snapshot};
 use crate::data_dir::{DataDir, DataDirError, Stage};
-use crate::keyspace::Failure;
 use crate::node::OpenEngine;
 use crate::raft::apply::executor::{Executor, Stop};
 use crate::raft::apply::position::Position;
 use crate::raft::apply::state_machine;
-use crate::raft::log;
 use crate::raft::snapshot::SnapshotDir;
-use crate::raft::{Entry, LogId};
-use crate::storage::{self, Caps, Store};
+use crate::raft::{Entry, LogId, log};
 
 /// The number of entries applied in one batch.
 const ENTRIES_AT_ONCE: usize = 1024;

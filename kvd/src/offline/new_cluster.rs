@@ -3,20 +3,19 @@
 use std::fs::File;
 use std::path::Path;
 
+use kvd_core::keyspace::{Limits, View};
 use openraft::EntryPayload;
 
 use super::{Error, State, engine_failed, fits, read_log};
 use crate::config;
 use crate::data_dir::{Addresses, Birth, DataDir, Stage, new_ids};
 use crate::env::Random;
-use crate::keyspace::{Limits, View};
 use crate::node::{JOIN_INTENTS, OpenEngine};
 use crate::progress::{self, Bars};
 use crate::raft::apply::executor::META_DELETE;
 use crate::raft::entry::{self, GroupBuilder, Stamp};
 use crate::raft::log::{self, Contents, JournalState, RestartError};
-use crate::raft::snapshot;
-use crate::raft::{Entry, Member, NodeId, Proposal, Vote, log_id};
+use crate::raft::{Entry, Member, NodeId, Proposal, Vote, log_id, snapshot};
 
 /// The only member of a new cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]

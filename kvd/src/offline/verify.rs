@@ -4,15 +4,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
+use kvd_core::keyspace::{self, View};
+use kvd_core::storage::Store;
 
 use super::migrate::Summed;
 use super::{Error, State, engine_failed, fits, log_damaged, read_log, scan_of};
 use crate::data_dir::DataDir;
-use crate::keyspace::{View, stream};
 use crate::node::OpenEngine;
 use crate::raft::log::{End, Scan};
 use crate::raft::snapshot;
-use crate::storage::Store;
 
 /// The result of [`verify_data`].
 #[derive(Debug, Clone)]
@@ -48,7 +48,7 @@ pub fn verify_data(path: &Path, open_engine: &OpenEngine) -> Result<DataReport, 
     let state = State::open(&dir, open_engine)?;
     let engine = state.store.engine().clone();
     match engine.verify() {
-        Err(error) if error.kind() != crate::storage::ErrorKind::Unsupported => {
+        Err(error) if error.kind() != kvd_core::storage::ErrorKind::Unsupported => {
             return Err(error.into());
         }
         _ => {}
@@ -71,7 +71,7 @@ pub fn verify_data(path: &Path, open_engine: &OpenEngine) -> Result<DataReport, 
         backend: format!("{} {}", engine.name(), engine.version()),
         applied: position.index(),
         keys,
-        digest: crate::hex::text(&digest),
+        digest: kvd_core::hex::text(&digest),
         snapshots,
         log,
     };
@@ -88,9 +88,9 @@ pub(super) fn verify_contents(store: &Store, bar: &ProgressBar) -> Result<(u64, 
     std::thread::scope(|scope| {
         let sent = scope.spawn(move || {
             let mut out = Summed::over(bar.wrap_write(sender));
-            stream::write(&read, &read.mark().clone(), &mut out).map(|_| out.sum())
+            keyspace::snapshot::write(&read, &read.mark().clone(), &mut out).map(|_| out.sum())
         });
-        let verified = stream::verify(&mut receiver);
+        let verified = keyspace::snapshot::verify(&mut receiver);
         // Unblock the sender if verification stopped early.
         drop(receiver);
         let sent = sent.join().expect("it does not panic");
@@ -130,8 +130,8 @@ pub fn write_snapshot(
 ) -> Result<Saved, Error> {
     save(path, open_engine, |store| {
         let view = store.read().map_err(io::Error::other)?;
-        match stream::write(&view, view.mark(), out) {
-            Err(stream::StreamError::Io(error)) => Err(error),
+        match keyspace::snapshot::write(&view, view.mark(), out) {
+            Err(keyspace::snapshot::StreamError::Io(error)) => Err(error),
             written => written.map(drop).map_err(io::Error::other),
         }
     })

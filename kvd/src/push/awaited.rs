@@ -1,36 +1,14 @@
 //! The keys that blocked clients wait for, their queues, and which of them have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
+use kvd_core::command::data::wait_queue::{Interest, Queue};
+use kvd_core::keyspace::Db;
 use tokio::sync::Notify;
-
-use crate::keyspace::Db;
-use crate::keyspace::streams::Id;
-
-/// What a waiter wants from a key.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Interest {
-    List,
-    SortedSet,
-    /// The entries of a stream after this one.
-    Entries(Id),
-    /// Stream entries that were not yet delivered to this consumer group.
-    Group(Bytes),
-    /// A reply that ONCE stores. The key is the name of its system key, in the first database.
-    StoredReply,
-}
-
-/// Names the waiters with one interest in one key. If the key has nothing for the oldest, it has
-/// nothing for the others.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Queue {
-    pub(crate) db: Db,
-    pub(crate) key: Bytes,
-    pub(crate) interest: Interest,
-}
 
 /// A waiter's entry in a queue.
 #[derive(Clone, Copy)]

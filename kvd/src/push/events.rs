@@ -4,9 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 
 use bytes::Bytes;
-
-use super::topics::Message;
-use crate::keyspace::Db;
+use kvd_core::keyspace::Db;
+use kvd_core::pubsub::Message;
 
 /// The enabled event classes and channels, one letter each.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

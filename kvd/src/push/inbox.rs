@@ -1,13 +1,13 @@
 //! A bounded queue of push messages for one client.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
-
-use super::topics::Message;
+use kvd_core::pubsub::Message;
 
 /// The most bytes queued for one client. As in Redis, a slower client is disconnected.
 pub const INBOX_BYTES_MAX: usize = 32 << 20;

@@ -6,18 +6,19 @@ mod awaited;
 mod events;
 mod inbox;
 mod monitor;
-mod sentinel_events;
 mod topics;
 mod tracking;
 
-pub(crate) use self::awaited::{AwaitedKeys, Interest, Queue, Queued};
+pub use events::Events;
+pub use inbox::{INBOX_BYTES_MAX, Inbox, Overflow, Push};
+pub use kvd_core::pubsub::{Family, Message};
+pub use topics::Topics;
+pub use tracking::{Noted, Reader, Tracking};
+
+pub(crate) use self::awaited::{AwaitedKeys, Queued};
 pub(crate) use self::inbox::KeyFilter;
 pub(crate) use self::monitor::Monitors;
 pub(crate) use self::tracking::probe::Probe;
-pub use events::Events;
-pub use inbox::{INBOX_BYTES_MAX, Inbox, Overflow, Push};
-pub use topics::{Family, Message, Topics};
-pub use tracking::{Noted, Reader, Tracking};
 
 /// This node's receivers of push messages.
 #[derive(Default)]

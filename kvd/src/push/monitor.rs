@@ -1,10 +1,10 @@
 //! MONITOR: formats commands and broadcasts them to monitoring clients.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
+use kvd_core::keyspace::Db;
 use tokio::sync::broadcast;
-
-use crate::keyspace::Db;
 
 /// A monitor that lags by more lines is closed.
 const LINES_MAX: usize = 4096;

@@ -1,55 +1,17 @@
 //! The Pub/Sub subscriptions of this node's clients.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
+use std::sync::atomic::AtomicU16;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use kvd_core::keyspace::Db;
+use kvd_core::pubsub::{Family, Message};
+use kvd_core::resp::glob;
 
 use super::events::Events;
 use super::inbox::{Inbox, Push};
-use super::sentinel_events::is_sentinel_channel;
-use crate::keyspace::Db;
-use crate::resp::glob;
-
-/// The kind of a subscription.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Family {
-    /// A channel.
-    Channel,
-    /// All channels whose names match a pattern.
-    Pattern,
-    /// A shard channel. There is one shard, so this is only a separate namespace.
-    Shard,
-}
-
-impl Family {
-    /// All families.
-    pub const ALL: [Family; 3] = [Family::Channel, Family::Pattern, Family::Shard];
-}
-
-/// A published message.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Message {
-    /// Whether the channel is a shard channel.
-    pub shard: bool,
-    /// The channel's name.
-    pub channel: Bytes,
-    /// The payload.
-    pub payload: Bytes,
-}
-
-impl Message {
-    /// Its size in memory.
-    pub fn bytes(&self) -> usize {
-        size_of::<Message>() + self.channel.len() + self.payload.len()
-    }
-
-    /// Whether a subscriber would take it for an event of a Sentinel.
-    pub(crate) fn is_sentinel_event(&self) -> bool {
-        !self.shard && is_sentinel_channel(&self.channel)
-    }
-}
 
 /// Inboxes by client id.
 type Subscribers = BTreeMap<u64, Arc<Inbox>>;

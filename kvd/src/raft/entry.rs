@@ -20,33 +20,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvd_core::keyspace::{Db, Limits};
+pub use kvd_core::level::FEATURE_LEVEL;
 
 use super::codec::{Malformed, Reader};
 use super::types::NodeId;
 use crate::access::Caller;
-use crate::keyspace::{Db, Limits};
 
 /// The highest format that this version reads.
 pub const FORMAT: u8 = 2;
 
 /// The format written while the limits are the defaults.
 const FORMAT_PLAIN: u8 = 1;
-
-/// The newest feature level that this version supports.
-pub const FEATURE_LEVEL: u16 = 6;
-
-/// The feature level of version 0.1.0, which every member supports.
-pub(crate) const FIRST_LEVEL: u16 = 1;
-
-/// From this level on the keyspace keeps a history of removals, for WATCH.
-pub(crate) const REMOVAL_HISTORY_LEVEL: u16 = 2;
-
-/// From this level on an entry can set replicated time back.
-pub(crate) const RESET_TIME_LEVEL: u16 = 2;
-
-/// From this level on the leader checks the users of forwarded batches, and may ask for a slow script
-/// to be forwarded alone.
-pub(crate) const CHECKED_FORWARD_LEVEL: u16 = 5;
 
 /// Bytes of an entry before its first batch.
 const HEADER_BYTES: usize = 1 + 2 + 8 + 8 + 16 + 4;

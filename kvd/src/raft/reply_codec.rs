@@ -6,8 +6,9 @@
 
 use std::borrow::Cow;
 
+use kvd_core::resp::Reply;
+
 use super::codec::{Malformed, Reader, put_blob};
-use crate::resp::Reply;
 
 const OK: u8 = 0;
 const SIMPLE: u8 = 1;
@@ -26,7 +27,7 @@ const BIG_NUMBER: u8 = 13;
 const VERBATIM: u8 = 14;
 
 /// Deepest nesting that is read. Only the replies of scripts come near it.
-const DEPTH_MAX: usize = crate::resp::decode::DEPTH_MAX;
+const DEPTH_MAX: usize = kvd_core::resp::decode::DEPTH_MAX;
 
 /// Writes a reply.
 pub fn put_reply(out: &mut Vec<u8>, reply: &Reply) {

@@ -5,13 +5,12 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_core::resp::Reply;
 use openraft::impls::{InlineBatch, TokioRuntime};
 use openraft::raft::responder::Responder;
 use openraft::type_config::alias::LogIdOf;
 use openraft::{AsyncRuntime, OptionalSend, RaftTypeConfig};
 use tokio::time::Instant;
-
-use crate::resp::Reply;
 
 pub use crate::data_dir::ids::NodeId;
 

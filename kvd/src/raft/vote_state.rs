@@ -6,8 +6,10 @@
 //! and which index a read must wait for.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 
+use kvd_core::planted;
 use tokio::sync::watch;
 
 use super::types::LogId;

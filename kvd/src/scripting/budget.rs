@@ -1,12 +1,12 @@
 //! The limits of one script, and the reason for which it was aborted.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kvd_core::resp::Reply;
 use tokio::time::Instant;
-
-use crate::resp::Reply;
 
 /// The most bytes of Lua heap that a script may add. Its changes have the same limit.
 ///

@@ -8,11 +8,10 @@
 //! ```
 
 use bytes::Buf as _;
+use kvd_core::command::Call;
+use kvd_core::keyspace::Db;
+use kvd_core::pubsub::Message;
 use smallvec::SmallVec;
-
-use crate::command::Call;
-use crate::keyspace::Db;
-use crate::push::Message;
 
 const COMMAND: u8 = 0;
 const SET_SYSTEM: u8 = 1;

@@ -2,19 +2,20 @@
 
 use std::sync::Arc;
 
+use kvd_core::command::replicated::acl::User;
+use kvd_core::command::replicated::eval as catalog;
+use kvd_core::command::replicated::eval::{Catalog, Library, Request, RestorePolicy, Source};
+use kvd_core::command::replicated::ingest::check_writable;
+use kvd_core::command::{Failure, Spec};
+use kvd_core::keyspace::{Db, LongSavepoint, Txn, View};
+use kvd_core::resp::Reply;
+use kvd_core::storage;
+
 use super::budget::Budget;
 use super::lua::{Interpreter, Program};
 use super::{Allowance, Effects, Scripts, sha1_hex, shebang};
 use crate::access::Caller;
-use crate::command::acl::User;
-use crate::command::import::check_writable;
-use crate::command::scripting::{
-    self as catalog, Catalog, Library, Request, RestorePolicy, Source,
-};
-use crate::command::{Failure, Spec};
-use crate::keyspace::{Db, LongSavepoint, Txn, View};
-use crate::resp::Reply;
-use crate::{outcome, storage};
+use crate::outcome;
 
 pub(super) enum Data<'e, 'a> {
     Txn(&'e mut Txn<'a>, Box<LongSavepoint>),

@@ -1,11 +1,14 @@
 //! `redis.call`: which commands a script may run, and how they execute.
 
+use kvd_core::command;
+use kvd_core::command::{Action, Call, Effect, Failure, Flags, Kind, Spec};
+use kvd_core::level::REDIS_VERSION;
+use kvd_core::resp::{Protocol, Reply};
+
 use super::budget::{Aborted, MEMORY_BYTES_MAX};
 use super::execution::{Data, Execution};
 use super::lua::Host;
 use crate::access::Context;
-use crate::command::{self, Action, Call, Effect, Failure, Flags, Kind, REDIS_VERSION, Spec};
-use crate::resp::{Protocol, Reply};
 
 impl Host for Execution<'_, '_> {
     fn allows(&self, spec: &Spec, args: &[&[u8]]) -> bool {
@@ -43,9 +46,12 @@ impl Execution<'_, '_> {
         };
         if self.scripts.monitors.any() {
             let db = self.data.read(|view| Ok(view.db()))?;
-            self.scripts
-                .monitors
-                .show(self.now_us()?, db, "lua", &command::acl::redacted(args));
+            self.scripts.monitors.show(
+                self.now_us()?,
+                db,
+                "lua",
+                &command::replicated::acl::redacted(args),
+            );
         }
         self.effects.has_read |= spec.is_read();
         let reply = match spec.kind {

@@ -17,6 +17,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::command::replicated::eval::{
+    Library, Request, decode_libraries, function_flags, is_cached, script_body,
+};
+use kvd_core::command::{Call, Failure, Spec};
+use kvd_core::keyspace::{Txn, View};
+use kvd_core::resp::Reply;
+use kvd_core::{command, storage};
 use sha1::{Digest as _, Sha1};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -29,14 +36,7 @@ pub(crate) use self::pubsub::pubsub_reply;
 use self::running::Running;
 pub(crate) use self::running::not_busy;
 use crate::access::{Access, Caller};
-use crate::command::scripting::{
-    Library, Request, decode_libraries, function_flags, is_cached, script_body,
-};
-use crate::command::{self, Call, Failure, Spec};
-use crate::keyspace::{Txn, View};
 use crate::push::{Audience, Monitors};
-use crate::resp::Reply;
-use crate::storage;
 
 /// The most read-only scripts that run at once on a node. Each has its own memory limit.
 const READERS_MAX: usize = 4;
@@ -210,7 +210,7 @@ pub(crate) fn declares_no_writes(
 }
 
 /// Runs a library's code outside a node, to find its name and functions.
-pub(crate) fn inspect_library(body: &[u8]) -> Result<Library, Reply> {
+pub fn inspect_library(body: &[u8]) -> Result<Library, Reply> {
     let (name, code) = shebang::of_library(body)?;
     let mut lua = Interpreter::new();
     lua.begin(Arc::new(Budget::new("FUNCTION LOAD", LOAD_TIME_MAX)), 0);
@@ -219,7 +219,7 @@ pub(crate) fn inspect_library(body: &[u8]) -> Result<Library, Reply> {
 }
 
 fn sha1_hex(bytes: &[u8]) -> String {
-    crate::hex::text(&Sha1::digest(bytes))
+    kvd_core::hex::text(&Sha1::digest(bytes))
 }
 
 /// Decodes `data` as logged effects, as a shebang and as the payload of FUNCTION RESTORE.
@@ -228,7 +228,7 @@ pub fn fuzz_formats(data: &[u8]) {
     while ScriptEffect::decode(&mut rest).is_some() {}
     drop((shebang::of_script(data), shebang::of_library(data)));
     drop(decode_libraries(
-        &command::with_footer(data.to_vec()),
+        &kvd_core::rdb::libraries::with_footer(data.to_vec()),
         1 << 20,
     ));
 }

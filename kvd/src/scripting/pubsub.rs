@@ -1,8 +1,10 @@
 //! PUBSUB, which both scripts and connections answer from the node's subscriptions.
 
-use crate::command::effect::Topics;
-use crate::push::{Audience, Family};
-use crate::resp::Reply;
+use kvd_core::command::session::effect::Topics;
+use kvd_core::pubsub::Family;
+use kvd_core::resp::Reply;
+
+use crate::push::Audience;
 
 pub(crate) fn pubsub_reply(what: Topics, audience: &Audience) -> Reply {
     let topics = &audience.topics;

@@ -1,11 +1,13 @@
 //! The scripts that a node is running, for SCRIPT KILL, FUNCTION STATS and the BUSY error.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use kvd_core::resp::Reply;
+
 use super::budget::Budget;
-use crate::resp::Reply;
 
 /// FUNCTION STATS shows this many arguments, and this many bytes of each.
 const ARGUMENTS_SHOWN: usize = 32;

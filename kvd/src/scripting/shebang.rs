@@ -1,8 +1,8 @@
 //! The `#!lua` line that starts a library, and may start a script.
 
-use crate::command::scripting::{ScriptFlags, parse_name};
-use crate::resp::Reply;
-use crate::resp::parser::split_words;
+use kvd_core::command::replicated::eval::{ScriptFlags, parse_name};
+use kvd_core::resp::Reply;
+use kvd_core::resp::parser::split_words;
 
 /// The words of the first line, and the code after it. The line end stays, to keep line numbers.
 fn split(body: &[u8]) -> Option<(Vec<String>, &[u8])> {

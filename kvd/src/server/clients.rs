@@ -6,15 +6,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::task::AtomicWaker;
+use kvd_core::command::session::effect::{ClientKind, Unblocked};
+use kvd_core::keyspace::Db;
+use kvd_core::resp::Reply;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::cut_off::Reliance;
 use super::logins::SharedLogin;
-use crate::command::effect::{ClientKind, Unblocked};
-use crate::keyspace::Db;
 use crate::push::Inbox;
-use crate::resp::Reply;
 
 /// A client's entry in the server's registry.
 pub(super) struct ClientEntry {

@@ -1,21 +1,20 @@
 //! Presents the Raft group as a Redis Cluster: one shard with all slots, and the leader as its
 //! primary.
 
+use kvd_core::command::session::effect::Cluster;
+use kvd_core::resp::Reply;
 use sha2::{Digest as _, Sha256};
 
 use super::Service;
-use crate::command::effect::Cluster;
 use crate::config::address;
-use crate::hex;
 use crate::node::{MemberStatus, Role, Status};
-use crate::resp::Reply;
 
 /// The Redis Cluster node id: 40 hex digits.
 pub(super) fn node_name(cluster: u128, node: u64) -> String {
     let mut digest = Sha256::new();
     digest.update(cluster.to_le_bytes());
     digest.update(node.to_le_bytes());
-    hex::text(&digest.finalize()[..20])
+    kvd_core::hex::text(&digest.finalize()[..20])
 }
 
 /// Splits `host:port`, and removes the brackets of an IPv6 host.

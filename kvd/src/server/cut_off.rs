@@ -5,13 +5,14 @@
 //! commands would fail. Those opened after the loss stay, and get definite refusals.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use kvd_core::command::session::effect::ClientKind;
 use tokio::time::{sleep, timeout};
 
 use super::{Service, Shared};
-use crate::command::effect::ClientKind;
 
 /// How often the node's status is checked for a leader.
 const POLL: Duration = Duration::from_millis(50);

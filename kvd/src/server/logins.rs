@@ -4,10 +4,11 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use kvd_core::command::replicated::acl::{DEFAULT_USER, User};
+
 use super::clients::ClientEntry;
 use super::{Server, Service, Shared};
 use crate::access::{Access, Directory, Login, Observer};
-use crate::command::acl::{DEFAULT_USER, User};
 use crate::push::KeyFilter;
 
 /// A client's login. Its connection works on a copy, so that a request takes no lock.

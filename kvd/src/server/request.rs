@@ -3,12 +3,12 @@
 use std::ops::{Index, Range};
 
 use bytes::Bytes;
+use kvd_core::command;
+use kvd_core::command::data::blocking::Blocking;
+use kvd_core::command::{Flags, Spec};
+use kvd_core::keyspace::Db;
+use kvd_core::resp::{Protocol, Reply};
 use smallvec::SmallVec;
-
-use crate::command::blocking::Blocking;
-use crate::command::{self, Flags, Spec};
-use crate::keyspace::Db;
-use crate::resp::{Protocol, Reply};
 
 /// Argument lists up to this length need no allocation.
 const FEW: usize = 6;

@@ -3,17 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::command::export;
+use kvd_core::pubsub::Message;
+use kvd_core::rdb::export;
+use kvd_core::resp::Reply;
+use kvd_core::storage;
+
 use crate::config::Tuning;
 use crate::metrics::Metrics;
 use crate::node::{ConfigLimits, Early, JoinRequest, Node, ReadLevel, Reading, Status, Written};
-use crate::push::{Audience, Message};
+use crate::push::Audience;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::{Member, NodeId};
-use crate::resp::Reply;
 use crate::scripting::{Scripts, not_busy};
-use crate::storage;
 
 /// The operations that connections need from a node. An error applies to every command of a batch.
 pub trait Service: Clone + Send + Sync + 'static {

@@ -5,9 +5,8 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-
-use crate::command::acl::redacted;
-use crate::resp::Reply;
+use kvd_core::command::replicated::acl::redacted;
+use kvd_core::resp::Reply;
 
 /// Arguments of a request that are kept; the last one says how many more there were.
 const ARGS_MAX: usize = 32;

@@ -5,10 +5,10 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use kvd_core::resp::Reply;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::node::{ReadLevel, Reading};
-use crate::resp::Reply;
 use crate::server::{Service, Shared};
 
 /// Half of the runtime's blocking threads, so that no job waits for a thread.

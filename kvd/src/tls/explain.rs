@@ -7,10 +7,10 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 use super::certificate::date;
 
 /// Starts the text of a connection's TLS error, which the peer transport passes on only as text.
-pub(crate) const ERROR_PREFIX: &str = "TLS: ";
+pub const ERROR_PREFIX: &str = "TLS: ";
 
 /// Rewords a TLS error. Other errors are unchanged.
-pub(crate) fn explain(error: io::Error) -> io::Error {
+pub fn explain(error: io::Error) -> io::Error {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(inner) => io::Error::new(error.kind(), format!("{ERROR_PREFIX}{}", problem(inner))),
         None => error,

@@ -23,7 +23,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 
 pub(crate) use self::credentials::Credentials;
-pub(crate) use self::explain::{ERROR_PREFIX, explain};
+pub use self::explain::{ERROR_PREFIX, explain};
 use self::files::Identity;
 pub use self::members::member_net;
 pub use self::reload::Tls;
@@ -38,7 +38,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> =
     LazyLock::new(|| Arc::new(rustls::crypto::ring::default_provider()));
 
 /// The settings of a subcommand's connections. Without `ca`, the system's CAs verify the server.
-pub(crate) fn client_config(
+pub fn client_config(
     ca: Option<&Path>,
     cert: Option<&Path>,
     key: Option<&Path>,
@@ -68,7 +68,7 @@ fn dialing(trust: Arc<Trust>, identity: Option<&Identity>) -> Arc<ClientConfig> 
 }
 
 /// The name that the certificate at `HOST:PORT` must have.
-pub(crate) fn server_name(addr: &str) -> io::Result<ServerName<'static>> {
+pub fn server_name(addr: &str) -> io::Result<ServerName<'static>> {
     let host = address::split(addr).0;
     let without_zone = host.split('%').next().unwrap_or(host);
     ServerName::try_from(without_zone.to_owned()).map_err(|_| {

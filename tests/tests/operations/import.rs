@@ -4,7 +4,7 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::mpsc::{self, Receiver};
 
-use kvd::command::ChecksumWriter;
+use kvd_core::rdb::export::ChecksumWriter;
 use kvd_tests::importer::Importer;
 use kvd_tests::{
     Node, PATIENCE, cluster, done, free_port, join, kvd, leader, level_digests, request, shared,

@@ -9,13 +9,13 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd::client::Endpoint;
 use kvd::data_dir::DataDir;
 use kvd::exit;
-use kvd::resp::Reply;
+use kvd_core::resp::Reply;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::client::Endpoint;
 use crate::line_queue::LineQueue;
 use crate::signals::StopSignals;
 use crate::{Failed, bare_words, logging};

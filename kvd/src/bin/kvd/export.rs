@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use indicatif::HumanBytes;
-use kvd::client::{ConnectFlags, Endpoint, Stream};
-use kvd::command::ChecksumWriter;
-use kvd::resp::Reply;
 use kvd::{exit, progress};
+use kvd_core::rdb::export::ChecksumWriter;
+use kvd_core::resp::Reply;
 
 use crate::Failed;
+use crate::client::{ConnectFlags, Endpoint, Stream};
 use crate::output::say;
 use crate::partial_file::PartialFile;
 

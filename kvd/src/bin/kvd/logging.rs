@@ -186,7 +186,7 @@ fn exit_on_panic() {
         {
             // As in a library, the plugin interface turns this panic into an engine error.
             tracing::error!("panic in the plugin: {info}");
-        } else if !kvd::command::panic_is_contained() {
+        } else if !kvd_core::command::panic_is_contained() {
             exit_with(exit::PANIC, || {
                 print_failure(&format!("a bug: {info}"), None)
             });

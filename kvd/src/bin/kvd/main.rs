@@ -3,6 +3,7 @@
 mod allocator;
 mod bare_words;
 mod cli;
+mod client;
 mod dev;
 mod export;
 mod import;

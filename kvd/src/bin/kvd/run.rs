@@ -13,8 +13,8 @@ use kvd::node::{Node, Parts, Settings, StartError};
 use kvd::raft::log::LogStore;
 use kvd::raft::transport::Auth;
 use kvd::server::{self, Server};
-use kvd::storage::Calls;
 use kvd::tls::{self, Tls};
+use kvd_core::storage::Calls;
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::time::Instant;
 

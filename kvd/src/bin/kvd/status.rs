@@ -4,12 +4,12 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use indicatif::{HumanBytes, HumanDuration};
-use kvd::client::{ConnectFlags, Endpoint};
 use kvd::exit;
 use kvd::metrics::status::{ClusterStatus, Member, Role};
-use kvd::resp::Reply;
+use kvd_core::resp::Reply;
 
 use crate::Failed;
+use crate::client::{ConnectFlags, Endpoint};
 use crate::output::{self, say};
 
 /// Longer than a node waits for the other members.

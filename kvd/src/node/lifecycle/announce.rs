@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use kvd_core::crash_point;
 use openraft::ChangeMembers;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -148,7 +149,7 @@ impl Core {
         let mut moved = member.clone();
         (moved.raft_addr, moved.client_addr) = (raft_addr.to_owned(), client_addr.to_owned());
         if moved == member {
-            return Response::Reply(crate::resp::Reply::Ok);
+            return Response::Reply(kvd_core::resp::Reply::Ok);
         }
         self.wait_for_scripts().await;
         crash_point!("move_before");
@@ -160,7 +161,7 @@ impl Core {
             Ok(Ok(_)) => {
                 crash_point!("move_after");
                 tracing::info!(member = %member.name, raft_addr, client_addr, "member moved");
-                Response::Reply(crate::resp::Reply::Ok)
+                Response::Reply(kvd_core::resp::Reply::Ok)
             }
             Ok(Err(error)) => {
                 tracing::warn!(member = %member.name, %error, "cannot record a member's new address");

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep};
 
 use crate::data_dir::{Stage, new_ids};
@@ -13,7 +14,6 @@ use crate::node::peer::{Request, Response};
 use crate::node::{JoinRequest, Node};
 use crate::outcome::Fate;
 use crate::raft::transport::{CallError, RequestClient};
-use crate::resp::Reply;
 use crate::{exit_code, outcome};
 
 /// The interval between a joining node's requests.

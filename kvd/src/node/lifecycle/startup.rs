@@ -6,6 +6,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::keyspace::collection::ENGINE_VALUE_BYTES;
+use kvd_core::level::DATA_TYPES_LEVEL;
+use kvd_core::storage::Store;
+use kvd_core::{crash_point, storage};
 use openraft::ServerState;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
@@ -13,8 +17,6 @@ use tokio::time::timeout;
 
 use crate::data_dir::{Addresses, Identity, Stage};
 use crate::env::Watched as _;
-use crate::keyspace::DATA_TYPES_LEVEL;
-use crate::keyspace::collection::ENGINE_VALUE_BYTES;
 use crate::node::core::{Core, Leadership, Watcher};
 use crate::node::peer::port::PeerPort;
 use crate::node::peer::publish::Published;
@@ -29,8 +31,6 @@ use crate::raft::apply::state_machine;
 use crate::raft::apply::state_machine::StateMachine;
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::{Raft, log, transport};
-use crate::storage;
-use crate::storage::Store;
 
 /// How long a new single-node cluster may take to elect itself, which needs a few disk syncs.
 const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,18 +9,19 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::keyspace::Db;
+use kvd_core::keyspace::collection::ENGINE_VALUE_BYTES;
+use kvd_core::level::{DATA_TYPES_LEVEL, FEATURE_LEVEL, FIRST_LEVEL};
+use kvd_core::resp::Reply;
+use kvd_core::{command, storage};
 use tokio::time::{sleep, timeout};
 
 use crate::config::{ReadLevel, Tuning};
 use crate::env::Watched as _;
-use crate::keyspace::collection::ENGINE_VALUE_BYTES;
-use crate::keyspace::{DATA_TYPES_LEVEL, Db};
 use crate::node::core::{Core, Leadership};
 use crate::raft::NodeId;
 use crate::raft::apply::batch::logged_row;
-use crate::raft::entry::{FEATURE_LEVEL, FIRST_LEVEL, Group};
-use crate::resp::Reply;
-use crate::{command, storage};
+use crate::raft::entry::Group;
 
 /// How often members are asked for their offers, while the level can still rise.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);

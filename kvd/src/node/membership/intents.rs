@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::resp::Reply;
 use openraft::ChangeMembers;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -14,7 +15,6 @@ use crate::node::core::{Core, Leadership};
 use crate::node::{JoinRequest, Reading};
 use crate::raft::apply::executor::META_DELETE;
 use crate::raft::entry::GroupBuilder;
-use crate::resp::Reply;
 
 /// How often the leader resumes pending JOINs.
 const RESUME_INTERVAL: Duration = Duration::from_secs(2);

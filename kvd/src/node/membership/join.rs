@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, ToSocketAddrs as _, UdpSocket};
 
+use kvd_core::crash_point;
+use kvd_core::resp::Reply;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use openraft::{ChangeMembers, RaftMetrics};
 
@@ -17,7 +19,6 @@ use crate::raft::apply::executor::META_SET;
 use crate::raft::entry::GroupBuilder;
 use crate::raft::transport::{CallError, RefusalCode};
 use crate::raft::{Member, NodeId, TypeConfig};
-use crate::resp::Reply;
 
 impl Core {
     /// Adds a node, on the leader. Other membership changes may run while it catches up.

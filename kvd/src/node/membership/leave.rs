@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use kvd_core::crash_point;
 use openraft::ChangeMembers;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;

@@ -12,6 +12,7 @@ mod transfer;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::resp::Reply;
 use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
@@ -22,7 +23,6 @@ use super::peer::{Request, Response};
 use super::types::{JoinRequest, ReadLevel};
 use crate::outcome::{self, Fate};
 use crate::raft::{Member, NodeId, TypeConfig};
-use crate::resp::Reply;
 
 /// How long a client waits for a membership change. Catching up may take longer.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);

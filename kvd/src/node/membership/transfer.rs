@@ -1,12 +1,13 @@
 //! Leadership transfer to a voter that has caught up.
 
+use kvd_core::crash_point;
+use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{CAUGHT_UP_LAG_MAX, RETRY_AFTER};
 use crate::node::core::{Core, Leadership};
 use crate::node::peer::Request;
 use crate::raft::NodeId;
-use crate::resp::Reply;
 
 impl Core {
     /// Transfers leadership to `to`, or to the most suitable member. Works on any node.

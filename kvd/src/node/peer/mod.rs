@@ -12,15 +12,15 @@ pub(super) mod port;
 pub(super) mod publish;
 
 use bytes::Bytes;
+use kvd_core::pubsub::Message;
+use kvd_core::resp::Reply;
+use kvd_core::storage::Limits;
 
 use super::types::JoinRequest;
-use crate::push::Message;
-use crate::raft::codec::{self, Malformed, Reader};
+use crate::raft::codec::{Malformed, Reader};
 use crate::raft::entry::Group;
 use crate::raft::reply_codec::{put_reply, read_reply};
-use crate::raft::{Member, NodeId};
-use crate::resp::Reply;
-use crate::storage::Limits;
+use crate::raft::{Member, NodeId, codec};
 
 /// A request to another node.
 #[derive(Debug, Clone, PartialEq)]

@@ -6,6 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_core::crash_point;
+use kvd_core::keyspace::State;
+use kvd_core::level::FEATURE_LEVEL;
+use kvd_core::pubsub::Message;
+use kvd_core::resp::Reply;
+use kvd_core::storage::Caps;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -13,17 +19,12 @@ use super::{Request, Response};
 use crate::data_dir::Stage;
 use crate::env::BoxFuture;
 use crate::exit_code;
-use crate::keyspace::State;
 use crate::node::Node;
 use crate::node::core::{Core, Leadership};
 use crate::node::membership::removed_error;
-use crate::push::Message;
-use crate::raft::entry::FEATURE_LEVEL;
 use crate::raft::snapshot::spool::{SnapshotMeta, SnapshotSink, SpoolWriter};
 use crate::raft::transport::{ConnKind, Hello, PeerIdentity, Refusal, RefusalCode, Welcome};
 use crate::raft::{Member, NodeId, transport};
-use crate::resp::Reply;
-use crate::storage::Caps;
 
 /// The node's handler for peer connections.
 pub(in crate::node) struct PeerPort {

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kvd_core::pubsub::Message;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::Request;
 use crate::node::core::{AskError, Core};
-use crate::push::Message;
 use crate::raft::NodeId;
 
 /// The size limit of one request, unless a single message is larger.

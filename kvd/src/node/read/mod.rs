@@ -22,6 +22,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kvd_core::resp::Reply;
+use kvd_core::storage::{self, ErrorKind};
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -34,8 +36,6 @@ use crate::raft::apply::position::Position;
 use crate::raft::apply::state_machine::Progress;
 use crate::raft::entry::GroupBuilder;
 use crate::raft::{Member, NodeId};
-use crate::resp::Reply;
-use crate::storage::{self, ErrorKind};
 use crate::{env, exit_code, outcome};
 
 /// The limit on overlapping rounds.

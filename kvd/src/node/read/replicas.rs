@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::resp::Reply;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::node::core::{Core, Leadership};
 use crate::node::peer::{Request, Response};
-use crate::resp::Reply;
 
 /// The length of one poll of the leader, which bounds the work for a disconnected client.
 const TURN: Duration = Duration::from_secs(1);

@@ -2,9 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use kvd_core::storage::{Call, Caps, Cost, Costs, Engine, Origin};
+
 use crate::env::Watched as _;
 use crate::node::Node;
-use crate::storage::{Call, Caps, Cost, Costs, Engine, Origin};
 
 impl Node {
     /// The lines of INFO's `# Backend`.

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::core::Core;
@@ -13,7 +14,6 @@ use crate::node::peer::{Request, Response};
 use crate::raft::apply::executor::META_DIGEST;
 use crate::raft::entry::GroupBuilder;
 use crate::raft::{Member, NodeId};
-use crate::resp::Reply;
 
 /// How long to wait for a member that is down or lagging.
 const PATIENCE: Duration = Duration::from_secs(60);

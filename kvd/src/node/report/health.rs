@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvd_core::resp::Reply;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
@@ -21,7 +22,6 @@ use crate::node::core::{Core, Leadership};
 use crate::node::peer::{Request, Response};
 use crate::node::{MemberStatus, Node};
 use crate::raft::NodeId;
-use crate::resp::Reply;
 
 /// The bounds of a check's timeout, which is three election timeouts. By default it fits into the
 /// one second of a Kubernetes probe.

@@ -2,8 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use kvd_core::level::FEATURE_LEVEL;
+
 use crate::node::{Node, Role};
-use crate::raft::entry::FEATURE_LEVEL;
 
 impl Node {
     /// The lines of INFO's `# Raft`.

@@ -8,6 +8,9 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kvd_core::keyspace::{Failure, View};
+use kvd_core::level::RESET_TIME_LEVEL;
+use kvd_core::resp::Reply;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -15,12 +18,10 @@ use self::leader::{Correction, LeaderTime, Majority, TOLERANCE_MS};
 use super::core::{Core, Leadership};
 use super::peer::greeting::Answer;
 use crate::env::Watched as _;
-use crate::keyspace::{Failure, View};
 use crate::raft::NodeId;
 use crate::raft::apply::batch::META_RESET_TIME;
 use crate::raft::apply::state_machine::Progress;
-use crate::raft::entry::{GroupBuilder, RESET_TIME_LEVEL};
-use crate::resp::Reply;
+use crate::raft::entry::GroupBuilder;
 use crate::{env, outcome};
 
 /// The pause between ticks while expiry has a backlog; each tick does a bounded part of it.

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use kvd_core::storage::Budget;
+
 use crate::config::{MemoryPlan, Tuning};
 use crate::node::Node;
 use crate::raft::apply::state_machine::StateMachine;
-use crate::storage::Budget;
 
 #[derive(Clone, Copy)]
 pub(in crate::node) struct Budgets {

@@ -7,15 +7,16 @@ use std::io;
 use std::io::Write;
 use std::sync::{Arc, Weak};
 
+use kvd_core::keyspace::{View, snapshot};
+use kvd_core::rdb::export;
+use kvd_core::resp::Reply;
+use kvd_core::storage::Store;
+
 use super::disk::DiskGuard;
-use crate::command::export;
 use crate::env;
-use crate::keyspace::{View, stream};
 use crate::node::{Node, ReadLevel};
 use crate::raft::apply::position::Position;
 use crate::raft::snapshot::spool::Spool;
-use crate::resp::Reply;
-use crate::storage::Store;
 
 impl Node {
     /// Spools a file that holds every acknowledged write, and describes it in one line. Dropping
@@ -30,7 +31,7 @@ impl Node {
     pub(crate) async fn guarded_backup(&self) -> Result<(u64, Spool), Reply> {
         self.spool_guarded("snapshot", |store, file| {
             let read = store.read_at_length().map_err(io::Error::other)?;
-            stream::write(&read, read.mark(), file).map_err(io::Error::other)?;
+            snapshot::write(&read, read.mark(), file).map_err(io::Error::other)?;
             Ok(read.mark().index)
         })
         .await

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::storage::Caps;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
@@ -15,7 +16,6 @@ use crate::node::core::Core;
 use crate::node::membership::CAUGHT_UP_LAG_MAX;
 use crate::raft::log::HELD_LOGS_MAX;
 use crate::raft::{LogId, NodeId, log};
-use crate::storage::Caps;
 
 /// A trickle of writes is flushed after this long, so that the engine sees deletes and FLUSHALL.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(15);

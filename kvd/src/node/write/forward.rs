@@ -6,19 +6,21 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::level::CHECKED_FORWARD_LEVEL;
+use kvd_core::planted;
+use kvd_core::resp::Reply;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, sleep_until};
 
 use super::{Job, Outcome};
-use crate::env::Watched as _;
-use crate::env::{self, BoxFuture};
+use crate::env;
+use crate::env::{BoxFuture, Watched as _};
 use crate::node::core::{AskError, Core, Leadership};
 use crate::node::peer::{Request, Response};
 use crate::node::types::Written;
 use crate::raft::apply::rehearsal::has_scripts;
-use crate::raft::entry::{CHECKED_FORWARD_LEVEL, Group};
+use crate::raft::entry::Group;
 use crate::raft::{Member, NodeId};
-use crate::resp::Reply;
 
 /// The member that batches are forwarded to.
 pub(super) struct Leader {

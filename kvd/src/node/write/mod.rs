@@ -24,6 +24,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::planted;
+use kvd_core::resp::Reply;
 use openraft::errors::ClientWriteError;
 use openraft::raft::ClientWriteResult;
 use openraft::vote::leader_id_std::CommittedLeaderId;
@@ -41,7 +43,6 @@ use super::upkeep::disk::grows;
 use crate::raft::apply::batch::resets_time;
 use crate::raft::entry::{Group, GroupBuilder, Stamp};
 use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
-use crate::resp::Reply;
 use crate::{env, outcome};
 
 /// The limit on uncommitted entries. Fewer, larger entries are cheaper: each costs several thread

@@ -9,6 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::planted;
+use kvd_core::resp::Reply;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -21,7 +23,6 @@ use crate::raft::apply::executor::Stop;
 use crate::raft::apply::precomputed::Overlay;
 use crate::raft::apply::rehearsal::{Base, Control, Prepared, Rehearsal, batch_time, has_scripts};
 use crate::raft::entry::{Group, Stamp};
-use crate::resp::Reply;
 use crate::scripting::Allowance;
 
 /// A batch that still runs this long after its entry began is slow.

@@ -3,14 +3,15 @@
 #[cfg(test)]
 mod tests;
 
+use kvd_core::command::{self, Call, Flags, Kind, REPLY_BYTES_MAX, Spec};
+use kvd_core::keyspace::{Failure, Step, Txn};
+use kvd_core::resp::Reply;
+use kvd_core::storage;
+
 use super::executor::Stop;
 use super::prepared::{SCRIPT_EFFECTS, apply_effects};
-use crate::command::{self, Call, Flags, Kind, REPLY_BYTES_MAX, Spec};
-use crate::keyspace::{Failure, Step, Txn};
 use crate::raft::codec::Malformed;
-use crate::raft::entry::{self, Commands, Group, Rule};
-use crate::resp::Reply;
-use crate::storage;
+use crate::raft::entry::{Commands, Group, Rule};
 
 /// The most bytes of an unknown command's name in an error.
 const NAME_BYTES_SHOWN: usize = 64;
@@ -202,7 +203,7 @@ pub(crate) fn logged_row(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     match spec.kind {
         Kind::Read(_) | Kind::Write(_) => Ok(spec),
         Kind::Session(_) if spec.name == "select" => Ok(&command::LOGGED_SELECT),
-        Kind::Session(_) => command::acl::logged_row(spec)
+        Kind::Session(_) => command::replicated::acl::logged_row(spec)
             .ok_or_else(|| Reply::error(format!("ERR '{}' cannot be replicated", spec.name))),
     }
 }
@@ -228,7 +229,7 @@ pub(super) fn run_command(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, G
 fn run_row(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
     // Older members fail such a command, so it fails here too, also when the log is replayed.
     let required = command::required_level(spec, call.args);
-    if required > txn.level().max(entry::FIRST_LEVEL) {
+    if required > txn.level().max(kvd_core::level::FIRST_LEVEL) {
         return Ok(command::needs_level(required));
     }
     command::run_write(spec, call, txn).map_err(GroupError::Engine)

@@ -7,8 +7,9 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use kvd_core::storage::{Caps, Counters, Store};
+
 use crate::config::Tuning;
-use crate::storage::{Caps, Counters, Store};
 
 /// The share of the target that the replay may take. The rest is for the start, and for error.
 const REPLAY_SHARE: f64 = 0.85;

@@ -3,11 +3,11 @@
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
+use kvd_core::keyspace::View;
+use kvd_core::storage::ReadView;
 use tokio::sync::watch;
 
 use super::position::Position;
-use crate::keyspace::View;
-use crate::storage::ReadView;
 
 /// This many are remembered.
 const KEPT_MAX: usize = 16;
@@ -49,7 +49,7 @@ impl Digests {
     pub(super) fn compute(&self, position: &Position, view: &ReadView) {
         let digest = View::new(view, position.time_ms, position.time_ms)
             .and_then(|view| view.digest())
-            .map(|digest| crate::hex::text(&digest))
+            .map(|digest| kvd_core::hex::text(&digest))
             .map_err(|error| error.to_string());
         let mut kept = self.kept.lock().expect("no panic while held");
         let index = position.index();
@@ -84,8 +84,9 @@ impl Digests {
 mod tests {
     use std::sync::Arc;
 
+    use kvd_core::storage::{MemoryEngine, Store};
+
     use super::*;
-    use crate::storage::{MemoryEngine, Store};
 
     #[tokio::test]
     async fn pending_digests_are_bounded() {

@@ -7,6 +7,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::command::replicated::acl::USERS_KEY;
+use kvd_core::keyspace::encoding::system_key;
+use kvd_core::keyspace::{Databases, Db, Failure, Finished, State, Txn, View};
+use kvd_core::level::OPERATIONS_LEVEL;
+use kvd_core::resp::Reply;
+use kvd_core::storage::Store;
+use kvd_core::{crash_point, storage};
 use openraft::EntryPayload;
 use tokio::time::Instant;
 
@@ -18,14 +25,10 @@ use super::position::Position;
 use super::precomputed::{Computed, Precomputed};
 use super::prepared::Guard;
 use crate::access::Access;
-use crate::command::acl::USERS_KEY;
-use crate::keyspace::encoding::system_key;
-use crate::keyspace::{Databases, Db, Failure, Finished, OPERATIONS_LEVEL, State, Txn, View};
 use crate::push::Audience;
-use crate::raft::entry::{self, Group, Stamp};
+use crate::raft::entry;
+use crate::raft::entry::{Group, Stamp};
 use crate::raft::types::{Applied, Entry, StoredMembership};
-use crate::resp::Reply;
-use crate::storage::{self, Store};
 
 /// The most expired keys that one entry removes, so that a wave of expiries cannot make an entry
 /// slow.
@@ -398,14 +401,14 @@ impl Progress {
         let position = &mut self.position;
         // A deposed leader's clock may have been ahead; only a reset makes time fall.
         position.time_ms = position.time_ms.max(stamp.time_ms);
-        if position.level < entry::REMOVAL_HISTORY_LEVEL
-            && stamp.level >= entry::REMOVAL_HISTORY_LEVEL
+        if position.level < kvd_core::level::REMOVAL_HISTORY_LEVEL
+            && stamp.level >= kvd_core::level::REMOVAL_HISTORY_LEVEL
         {
             txn.create_removal_history();
         }
         // A leader may stamp an entry before it has applied the raise.
         position.level = position.level.max(stamp.level);
-        if position.level >= entry::REMOVAL_HISTORY_LEVEL {
+        if position.level >= kvd_core::level::REMOVAL_HISTORY_LEVEL {
             txn.collect_removals();
         }
         txn.begin_entry(index, position.time_ms, stamp.seed);

@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kvd_core::crash_point;
+use kvd_core::keyspace::{Failure, Sweeper};
+use kvd_core::storage::{self, Caps, ErrorKind, Store};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep};
 
@@ -17,12 +20,10 @@ use super::progress::{Observer, Shared};
 use super::throttle::Throttle;
 use crate::env::{Env, Worker};
 use crate::exit_code;
-use crate::keyspace::{Failure, Sweeper};
 use crate::raft::log::LogStore;
 use crate::raft::snapshot;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::types::LogId;
-use crate::storage::{self, Caps, ErrorKind, Store};
 
 /// Sweep steps per job; flushes get their turn between jobs.
 const SWEEP_STEPS: usize = 16;

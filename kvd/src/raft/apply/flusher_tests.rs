@@ -4,25 +4,23 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::{FutureExt as _, stream};
-use openraft::EntryPayload;
-use openraft::RaftSnapshotBuilder as _;
+use kvd_core::keyspace::{Limits, View};
+use kvd_core::resp::Reply;
+use kvd_core::storage::test_engine::TestEngine;
+use kvd_core::storage::{Budget, Caps, Engine as _, Error, ErrorKind, MemoryEngine, Store};
 use openraft::storage::{EntryResponder, RaftStateMachine as _};
+use openraft::{EntryPayload, RaftSnapshotBuilder as _};
 
 use super::checkpoints::Checkpoints;
 use super::executor::Executor;
 use super::replay::replay;
 use super::state_machine::{Observer, StateMachine};
 use super::suite_tests::{Unseen, log_of_everything, machine_of, machine_over};
-use crate::env::Threads;
-use crate::env::Watched as _;
+use crate::env::{Threads, Watched as _};
 use crate::exit_code;
-use crate::keyspace::{Limits, View};
 use crate::raft::entry::{self, GroupBuilder, Rule, Stamp};
 use crate::raft::log::{Body, Journal as _, LogStore, MemoryDisk, MemoryJournal};
 use crate::raft::types::{Entry, Proposal, TypeConfig, log_id};
-use crate::resp::Reply;
-use crate::storage::test_engine::TestEngine;
-use crate::storage::{Budget, Caps, Engine as _, Error, ErrorKind, MemoryEngine, Store};
 
 /// The limit on unflushed bytes in the tests that set one. A checkpoint is due at half of it.
 const UNFLUSHED_MAX: usize = 32 << 20;

@@ -3,6 +3,8 @@
 use std::io;
 use std::sync::atomic::Ordering;
 
+use kvd_core::crash_point;
+use kvd_core::storage::{ReadView, Store};
 use openraft::EntryPayload;
 use openraft::storage::EntryResponder;
 use tokio::sync::oneshot;
@@ -19,7 +21,6 @@ use crate::raft::log::LogStore;
 use crate::raft::snapshot::spool::{SnapshotMeta, Spool};
 use crate::raft::snapshot::{SnapshotDir, meta_of};
 use crate::raft::types::TypeConfig;
-use crate::storage::{ReadView, Store};
 
 pub(super) enum Job {
     Apply {

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use crate::keyspace::{Databases, Db, Event, Finished};
+use kvd_core::keyspace::{Databases, Db, Event, Finished};
+
 use crate::push::Audience;
 
 /// The events of a command batch whose client tracks with NOLOOP.

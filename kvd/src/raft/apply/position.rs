@@ -8,11 +8,12 @@
 //! so contents and position cannot diverge.
 
 use bytes::Bytes;
+use kvd_core::level::{FEATURE_LEVEL, FIRST_LEVEL};
+use kvd_core::storage::Mark;
 
-use crate::raft::codec::{self, Malformed, Reader};
-use crate::raft::entry::{FEATURE_LEVEL, FIRST_LEVEL};
+use crate::raft::codec;
+use crate::raft::codec::{Malformed, Reader};
 use crate::raft::types::{LogId, NodeId, StoredMembership, log_id};
-use crate::storage::Mark;
 
 /// The two formats have the same fields. Version 0.1.0 ignores a mark's level but checks its format,
 /// so the second keeps it from opening data of a later level.

@@ -9,14 +9,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_core::command::replicated::acl::USERS_KEY;
+use kvd_core::keyspace::Finished;
+use kvd_core::keyspace::encoding::system_key;
+use kvd_core::storage::Memtable;
 use openraft::EntryPayload;
 
 use super::executor::{Outcome, Progress};
-use crate::command::acl::USERS_KEY;
-use crate::keyspace::Finished;
-use crate::keyspace::encoding::system_key;
 use crate::raft::types::Entry;
-use crate::storage::Memtable;
 
 /// The result of applying one entry.
 pub(crate) struct Computed {

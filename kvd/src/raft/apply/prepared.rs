@@ -14,15 +14,15 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use kvd_core::command::{self, Attempt, Call, Failure};
+use kvd_core::keyspace::Txn;
+use kvd_core::resp::Reply;
 use smallvec::SmallVec;
 
 use super::batch::{GroupError, known_row};
-use crate::command::{self, Attempt, Call, Failure};
-use crate::keyspace::Txn;
 use crate::raft::codec::{Malformed, Reader};
 use crate::raft::entry::{Group, GroupBuilder};
 use crate::raft::reply_codec::{put_reply, read_reply};
-use crate::resp::Reply;
 use crate::scripting::ScriptEffect;
 
 /// Not in the command table, so no client can send it.

@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
+use kvd_core::resp::Reply;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -11,7 +12,6 @@ use super::digests::Digests;
 use super::executor::Executor;
 use super::position::Position;
 use crate::env::Watched as _;
-use crate::resp::Reply;
 
 /// The state machine's progress.
 #[derive(Debug, Clone, Copy)]

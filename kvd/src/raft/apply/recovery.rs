@@ -2,9 +2,11 @@
 
 use std::io;
 
+use kvd_core::crash_point;
+use kvd_core::storage::{self, Caps, Store};
+
 use super::position::Position;
 use crate::raft::snapshot::{self, SnapshotDir};
-use crate::storage::{self, Caps, Store};
 
 /// Recovers the state: removes partial files, and installs a complete snapshot file that is newer
 /// than the engine, as after a crash during an install.

@@ -4,10 +4,19 @@
 //! that its effects will meet. The transaction usually ends as exactly what applying the entry gives,
 //! and is then kept for that (see `precomputed`).
 
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvd_core::command;
+use kvd_core::command::Call;
+use kvd_core::command::replicated::eval::is_interpreted;
+use kvd_core::keyspace::{Databases, Txn};
+use kvd_core::level::OPERATIONS_LEVEL;
+use kvd_core::pubsub::Message;
+use kvd_core::resp::Reply;
+use kvd_core::storage::{Stack, Store};
 use tokio::time::Instant;
 
 use super::batch::{GroupError, known_row, run_command, run_group};
@@ -16,14 +25,8 @@ use super::position::Position;
 use super::precomputed::{Computed, Overlay};
 use super::prepared::{Guard, put_effects, within_once};
 use crate::access::Caller;
-use crate::command::scripting::is_interpreted;
-use crate::command::{self, Call};
-use crate::keyspace::{Databases, OPERATIONS_LEVEL, Txn};
-use crate::push::Message;
 use crate::raft::entry::{Group, GroupBuilder, Rule, Stamp};
-use crate::resp::Reply;
 use crate::scripting::{Allowance, Effects, Scripts};
-use crate::storage::{Stack, Store};
 
 /// After this time, the batches not yet started wait for the next entry.
 const ENTRY_TIME: Duration = Duration::from_millis(50);

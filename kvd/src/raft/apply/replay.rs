@@ -8,17 +8,17 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
+use kvd_core::command;
+use kvd_core::keyspace::{Databases, encoding};
+use kvd_core::storage::{Read as _, Store};
 use openraft::EntryPayload;
 use tokio::sync::oneshot;
 
 use super::executor::{Executor, Stop};
-use crate::command;
 use crate::env::Workers;
-use crate::keyspace::{Databases, encoding};
 use crate::raft::entry;
 use crate::raft::log::LogStore;
 use crate::raft::types::{Entry, LogId};
-use crate::storage::{Read as _, Store};
 
 /// The bytes of entries per batch.
 const LAYER_BYTES: usize = 1 << 20;

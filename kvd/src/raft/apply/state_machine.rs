@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
+use kvd_core::crash_point;
+use kvd_core::storage::{Caps, Store};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{OptionalSend, RaftSnapshotBuilder};
@@ -28,7 +30,6 @@ use crate::raft::log::{Hold, LogStore};
 use crate::raft::snapshot::spool::{SnapshotData, SnapshotMeta, SnapshotSource, Spool};
 use crate::raft::snapshot::{SnapshotDir, meta_of};
 use crate::raft::types::{LogId, NodeId, StoredMembership, TypeConfig};
-use crate::storage::{Caps, Store};
 
 /// Most entries that are applied as one batch.
 pub const ENTRIES_PER_BATCH_MAX: usize = 1024;

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use kvd_core::resp::Reply;
+use kvd_core::storage::{Engine, Layer, MemoryEngine, Store};
 use openraft::StorageError;
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -10,16 +12,11 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use super::executor::Executor;
 use super::position::Position;
 use super::state_machine::{Observer, StateMachine, recover};
-use crate::env::SystemClock;
-use crate::env::Tcp;
-use crate::env::Watched as _;
-use crate::env::{Env, Random, Threads};
+use crate::env::{Env, Random, SystemClock, Tcp, Threads, Watched as _};
 use crate::raft::log::{Journal as _, LogStore, MemoryDisk, MemoryJournal, held};
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::snapshot::spool::{SnapshotData, Spool};
 use crate::raft::types::{TypeConfig, log_id};
-use crate::resp::Reply;
-use crate::storage::{Engine, Layer, MemoryEngine, Store};
 
 pub(super) struct Unseen;
 

@@ -226,7 +226,7 @@ mod tests {
             level: 1,
             time_ms: 1,
             seed: 1,
-            limits: crate::keyspace::Limits::default(),
+            limits: kvd_core::keyspace::Limits::default(),
         };
         let bytes = entry::encode(stamp, &[group.finish()]);
         Body::of(&Payload::Normal(Proposal::new(bytes)))

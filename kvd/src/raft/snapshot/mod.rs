@@ -13,22 +13,24 @@
 pub mod spool;
 mod writeback;
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, BufWriter, Write};
+use std::fs::{File, OpenOptions};
+use std::io::{BufReader, BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::{fs, io};
 
+use kvd_core::crash_point;
+use kvd_core::keyspace::snapshot;
+use kvd_core::storage::{Mark, ReadView, Store};
 use kvd_plugin_api::write_out;
 
 use self::spool::{SnapshotMeta, SnapshotSink, Spool, SpoolWriter};
 use self::writeback::WritebackFile;
 use super::types::LogId;
 use crate::fs::sync_dir;
-use crate::keyspace::stream;
 use crate::raft::apply::position::Position;
-use crate::storage::{Mark, ReadView, Store};
 
 /// The snapshot metadata for a position.
 pub fn meta_of(position: &Position) -> SnapshotMeta {
@@ -185,7 +187,7 @@ fn write(view: ReadView, path: &Path) -> io::Result<(Position, Spool)> {
     let mut spool = Spool::temporary(path.to_owned(), 0);
     crash_point!("spool_created");
     let position = Position::from_mark(view.mark()).map_err(io::Error::other)?;
-    stream::write(&view, view.mark(), &mut out).map_err(io::Error::other)?;
+    snapshot::write(&view, view.mark(), &mut out).map_err(io::Error::other)?;
     drop(view);
     out.flush()?;
     spool.bytes = out.get_ref().len();
@@ -264,7 +266,7 @@ pub fn install_beyond(
 pub(crate) fn replace(file: impl io::Read, mark: &Mark, store: &Store) -> io::Result<Position> {
     let position = Position::from_mark(mark).map_err(io::Error::other)?;
     let file = BufReader::with_capacity(BUFFER, file);
-    let mut feed = stream::Entries::open(file).map_err(io::Error::other)?;
+    let mut feed = snapshot::Entries::open(file).map_err(io::Error::other)?;
     store.replace(&mut feed, mark).map_err(io::Error::other)?;
     Ok(position)
 }
@@ -284,7 +286,7 @@ pub(crate) fn verify_through<R: io::Read>(
     adapter: impl FnOnce(File) -> R,
 ) -> io::Result<Mark> {
     let file = adapter(File::open(path).map_err(|error| named(path, &error))?);
-    let verified = stream::verify(&mut BufReader::with_capacity(BUFFER, file));
+    let verified = snapshot::verify(&mut BufReader::with_capacity(BUFFER, file));
     verified.map(|header| header.mark).map_err(|error| {
         let error = io::Error::new(io::ErrorKind::InvalidData, error.to_string());
         named(path, &error)

@@ -80,7 +80,7 @@ mod tests {
         let message = b"what do ya want for nothing?";
         let proof = secret.prove(message);
         let expected = "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843";
-        assert_eq!(crate::hex::text(&proof), expected);
+        assert_eq!(kvd_core::hex::text(&proof), expected);
         assert!(secret.verify(message, &proof) && !secret.verify(message, &proof[..31]));
     }
 }

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_core::crash_point;
 use openraft::type_config::alias::SnapshotOf;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::{Semaphore, TryAcquireError};

@@ -12,6 +12,8 @@ use std::ffi::{c_int, c_void};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::ptr;
 
+use kvd_core::command;
+use kvd_core::resp::{Protocol, Reply};
 use mlua::{Function, Lua, RegistryKey, Table, Value, ffi};
 use smallvec::SmallVec;
 
@@ -19,8 +21,6 @@ use super::Host;
 use super::convert::format_general;
 use super::native::{ABORTED, Meter, VALUE_STEPS, run};
 use super::stack::{self, push_bytes, string_at};
-use crate::command;
-use crate::resp::{Protocol, Reply};
 use crate::scripting::budget::Aborted;
 
 /// The digits that represent any double exactly enough to read it back.

@@ -1,8 +1,7 @@
 //! Small conversions to text and to Lua values.
 
+use kvd_core::resp::number;
 use mlua::{IntoLua, Lua, Result, Value};
-
-use crate::resp::number;
 
 /// Text for a status or error reply, which has to be one line of UTF-8.
 pub(super) fn line(bytes: &[u8]) -> String {

@@ -3,11 +3,11 @@
 //! A script can raise any value, so no decision rests on the value alone. A failed allocation is
 //! known by its status code, and a depth limit by its type or by the function that raised it.
 
+use kvd_core::resp::Reply;
 use mlua::{Error, Function, Lua, Result, Table, Value, ffi};
 
 use super::convert::{self, line};
 use super::native::{Args, define, run, type_name};
-use crate::resp::Reply;
 
 /// The chunk name of `sandbox.lua`, whose frames and positions scripts are not shown. The control
 /// character keeps it apart from their own texts.

@@ -4,9 +4,10 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::command::Spec;
+use kvd_core::resp::{Protocol, Reply};
+
 use super::{Host, Interpreter};
-use crate::command::Spec;
-use crate::resp::{Protocol, Reply};
 use crate::scripting::budget::{Aborted, Budget};
 use crate::scripting::sha1_hex;
 

@@ -24,6 +24,9 @@ mod tests;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use kvd_core::command::Spec;
+use kvd_core::command::replicated::eval::{FunctionInfo, ScriptFlags};
+use kvd_core::resp::{Protocol, Reply};
 use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Value, VmState};
 
 use self::bridge::Ending;
@@ -32,9 +35,6 @@ use self::native::{Run, run};
 use self::recent::Recent;
 use super::budget::{Aborted, Budget, MEMORY_BYTES_MAX};
 use super::shebang;
-use crate::command::Spec;
-use crate::command::scripting::{FunctionInfo, ScriptFlags};
-use crate::resp::{Protocol, Reply};
 
 /// Instructions between two checks of the budget. Few, because one may copy a long string.
 const HOOK_INSTRUCTIONS: u32 = 100;

@@ -5,14 +5,14 @@ use std::ffi::c_int;
 use std::fmt::Display;
 use std::sync::Arc;
 
+use kvd_core::command::replicated::eval::FunctionInfo;
+use kvd_core::resp::Protocol;
 use mlua::{
     AppDataRefMut, BorrowedBytes, Error, Function, IntoLuaMulti, Lua, MultiValue, RegistryKey,
     Result, Table, Value, ffi,
 };
 
 use super::{errors, json};
-use crate::command::scripting::FunctionInfo;
-use crate::resp::Protocol;
 use crate::scripting::budget::{Aborted, Budget};
 
 /// Steps, each about one byte of work, between two readings of the clock.
@@ -51,7 +51,7 @@ impl Run {
         Run {
             budget,
             protocol: Protocol::Resp2,
-            random: crate::keyspace::hash48(&seed.to_le_bytes()),
+            random: kvd_core::keyspace::hash48(&seed.to_le_bytes()),
             json: json::Settings::default(),
             registered: None,
             failed_at: None,

@@ -1,13 +1,13 @@
 //! The `redis` table, and the random numbers that replace those of `math`.
 
+use kvd_core::level::REDIS_VERSION;
+use kvd_core::resp::Protocol;
 use mlua::{Error, Lua, Result, Table, Value};
 
 use super::bridge;
 use super::convert::{line, single};
 use super::errors::api_error;
 use super::native::{Args, define, run};
-use crate::command::REDIS_VERSION;
-use crate::resp::Protocol;
 use crate::scripting::sha1_hex;
 
 const CONSTANTS: [(&str, u8); 9] = [

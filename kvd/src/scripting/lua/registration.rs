@@ -1,11 +1,11 @@
 //! `redis.register_function`.
 
 use bytes::Bytes;
+use kvd_core::command::replicated::eval::{FunctionInfo, ScriptFlags, parse_name};
 use mlua::{BorrowedBytes, Function, Lua, Result, Table, Value};
 
 use super::errors::api_error;
 use super::native::{Args, define, run};
-use crate::command::scripting::{FunctionInfo, ScriptFlags, parse_name};
 
 /// These two bound the memory that registrations take outside the Lua heap.
 const FUNCTIONS_MAX: usize = 10_000;

@@ -7,11 +7,11 @@
 
 use std::ffi::c_int;
 
+use kvd_core::resp::{Protocol, Reply, decode, number};
 use mlua::ffi;
 
 use super::convert::line;
 use super::native::{Meter, VALUE_STEPS};
-use crate::resp::{Protocol, Reply, decode, number};
 use crate::scripting::budget::Aborted;
 
 type State = *mut ffi::lua_State;

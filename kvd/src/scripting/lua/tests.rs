@@ -1,11 +1,12 @@
-//! The sandbox and its limits. `command/scripts/scripting` compares the libraries with Redis.
+//! The sandbox and its limits. `core/testdata/commands/scripting` compares the libraries with Redis.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::resp::Reply;
+
 use super::Interpreter;
 use super::fuzz::evaluate;
-use crate::resp::Reply;
 use crate::scripting::budget::Budget;
 
 const AMPLE: Duration = Duration::from_secs(120);

@@ -6,13 +6,13 @@ use std::io;
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep};
 
 use self::directory::{BackupDir, BackupFile};
 use super::{Service, Shared};
 use crate::env;
 use crate::raft::NodeId;
-use crate::resp::Reply;
 
 /// How often the schedule is checked. Both the interval and the clock may change at any time.
 const POLL: Duration = Duration::from_millis(250);

@@ -8,16 +8,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvd_core::command::data::blocking::Step;
+use kvd_core::command::data::wait_queue::Queue;
+use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep_until};
 
 use super::Waiter;
 use super::plan::Heads;
-use crate::command::blocking::Step;
 use crate::env;
 use crate::node::{ReadLevel, Reading};
-use crate::push::{Queue, Queued};
+use crate::push::Queued;
 use crate::raft::entry::Group;
-use crate::resp::Reply;
 use crate::server::{Service, Shared};
 
 /// How often the node checks that it still has a leader, without which no signal would come.

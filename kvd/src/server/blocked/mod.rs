@@ -13,13 +13,13 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_core::command::Failure;
+use kvd_core::command::data::blocking::Step;
+use kvd_core::keyspace::Db;
 use tokio::sync::oneshot;
 
 pub(super) use self::waiter::{Recheck, Served, Waiter, propose};
-use crate::command::Failure;
-use crate::command::blocking::Step;
 use crate::env;
-use crate::keyspace::Db;
 use crate::push::AwaitedKeys;
 use crate::server::connection::internal;
 use crate::server::{Service, Shared};

@@ -6,11 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kvd_core::command::Failure;
+use kvd_core::command::data::blocking::{Step, Supplies};
+use kvd_core::command::data::wait_queue::Queue;
+
 use super::Waiter;
-use crate::command::Failure;
-use crate::command::blocking::{Step, Supplies};
 use crate::node::Reading;
-use crate::push::{Queue, Queued};
+use crate::push::Queued;
 
 /// The oldest waiter of each queue that has not had its turn, with the queue's position among its own.
 #[derive(Default)]
@@ -56,12 +58,14 @@ impl Heads {
 
 #[cfg(test)]
 mod tests {
+    use kvd_core::command;
+    use kvd_core::command::Call;
+    use kvd_core::command::data::blocking::Blocking;
+    use kvd_core::keyspace::{Db, Limits, Txn};
+    use kvd_core::storage::{Mark, MemoryEngine, Store};
+
     use super::*;
-    use crate::command::blocking::Blocking;
-    use crate::command::{self, Call};
-    use crate::keyspace::{Db, Limits, Txn};
     use crate::push::AwaitedKeys;
-    use crate::storage::{Mark, MemoryEngine, Store};
 
     fn words(request: &str) -> Vec<&[u8]> {
         request.split(' ').map(str::as_bytes).collect()

@@ -1,12 +1,12 @@
 //! One blocked client, shared by its connection and the dispatcher.
 
+use kvd_core::command::data::blocking::{Blocking, came_too_late};
+use kvd_core::command::data::wait_queue::Queue;
+use kvd_core::keyspace::Db;
+use kvd_core::resp::Reply;
 use tokio::sync::watch;
 
-use crate::command::blocking::{Blocking, came_too_late};
-use crate::keyspace::Db;
-use crate::push::Queue;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
-use crate::resp::Reply;
 use crate::server::Service;
 use crate::server::connection::internal;
 

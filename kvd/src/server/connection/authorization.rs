@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use crate::command::{self, Flags, Spec};
+use kvd_core::command::{self, Flags, Spec};
+use kvd_core::resp::Reply;
+
 use crate::config::DebugCommand;
-use crate::resp::Reply;
 use crate::server::Service;
 use crate::server::connection::Connection;
 use crate::server::listener::is_loopback;
@@ -98,7 +99,7 @@ impl<S: Service> Connection<S> {
         let limits = self.shared.service.limits().keyspace();
         let validate = match &self.transaction {
             // Queued unchecked, the password in `ONCE ... AUTH` would reach the log.
-            Some(_) if spec.name == "once" && command::acl::redacted(args) != args => {
+            Some(_) if spec.name == "once" && command::replicated::acl::redacted(args) != args => {
                 command::validate
             }
             Some(_) => command::validate_queued,

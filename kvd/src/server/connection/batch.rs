@@ -3,8 +3,9 @@
 //! A batch with a write becomes one proposal, and its reads execute in order inside the entry. A
 //! batch of only reads shares one read barrier.
 
-use crate::command::Flags;
-use crate::resp::Reply;
+use kvd_core::command::Flags;
+use kvd_core::resp::Reply;
+
 use crate::server::request::Request;
 
 /// The most requests in a batch, which bounds the memory that a pipeline holds.

@@ -7,21 +7,21 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use kvd_core::command::data::blocking::{Blocking, Step};
+use kvd_core::command::session::effect::Unblocked;
+use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep};
 
 use super::reads::TICKS_MAX;
 use super::socket::Disconnected;
 use super::{Connection, HALF_CLOSE_GRACE, internal};
-use crate::command::blocking::{Blocking, Step};
-use crate::command::effect::Unblocked;
 use crate::env;
 use crate::node::{ReadLevel, Reading};
 use crate::raft::entry::Group;
-use crate::resp::Reply;
-use crate::server::blocked::{self, Served, Ticket, Waiter};
+use crate::server::blocked::{Served, Ticket, Waiter};
 use crate::server::clients::unblocked_error;
 use crate::server::request::Request;
-use crate::server::{Service, Shared};
+use crate::server::{Service, Shared, blocked};
 
 /// The time that a half-closed client gets to reach its first attempt. It is
 /// short, because a client that gave up during a failover looks the same and must take nothing.

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::FutureExt as _;
+use kvd_core::command::Spec;
 
 use super::Connection;
 use super::socket::Disconnected;
-use crate::command::Spec;
 use crate::server::Service;
 use crate::server::clients::ClientEntry;
 

@@ -27,6 +27,12 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use kvd_core::command::replicated::acl::DEFAULT_USER;
+use kvd_core::command::session::effect::ReplyMode;
+use kvd_core::keyspace::Db;
+use kvd_core::level::FIRST_LEVEL;
+use kvd_core::resp;
+use kvd_core::resp::{Protocol, Reply, RequestParser};
 use tokio::runtime::Handle;
 use tokio::sync::broadcast;
 
@@ -37,12 +43,8 @@ use self::socket::{Disconnected, Socket};
 use self::sync::SyncSettings;
 use self::transaction::{Transaction, Watched};
 use crate::access::Login;
-use crate::command::acl::DEFAULT_USER;
-use crate::command::effect::ReplyMode;
-use crate::env::{self, BoxFuture, Stream};
-use crate::keyspace::Db;
-use crate::raft::entry::FIRST_LEVEL;
-use crate::resp::{self, Protocol, Reply, RequestParser};
+use crate::env;
+use crate::env::{BoxFuture, Stream};
 use crate::server::clients::ClientEntry;
 use crate::server::handlers::{OpenBackup, Subscriptions, TrackingState};
 use crate::server::settings::LiveSettings;

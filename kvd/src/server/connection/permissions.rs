@@ -3,16 +3,18 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
+use kvd_core::command;
+use kvd_core::command::replicated::acl::Denial;
+use kvd_core::command::{Flags, Spec};
+use kvd_core::resp::Reply;
+
 use super::Connection;
 use super::blocking::ARRIVAL_GRACE;
 use super::socket::Disconnected;
 use super::transaction::Transaction;
 use crate::access::{Caller, Context};
-use crate::command::acl::Denial;
-use crate::command::{self, Flags, Spec};
 use crate::node::ReadLevel;
 use crate::outcome;
-use crate::resp::Reply;
 use crate::server::Service;
 use crate::server::blocked::Recheck;
 use crate::server::request::Request;

@@ -4,14 +4,14 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use kvd_core::command::{self, Action, Effect};
+use kvd_core::resp::{Parsed, Reply};
 use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::socket::Disconnected;
 use super::transaction::Transaction;
-use crate::command::{self, Action, Effect};
 use crate::node::ReadLevel;
-use crate::resp::{Parsed, Reply};
 use crate::server::Service;
 use crate::server::connection::Connection;
 use crate::server::request::{Args, Ranges, Request};

@@ -6,6 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use kvd_core::command::replicated::eval::caching_command;
+use kvd_core::command::session::effect::ReplyMode;
+use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX};
+use kvd_core::keyspace::{Db, Lookups};
+use kvd_core::level::CACHING_LEVEL;
+use kvd_core::resp::Reply;
+use kvd_core::{command, keyspace, resp, storage};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -13,19 +20,13 @@ use super::batch::Batch;
 use super::socket::Disconnected;
 use super::transaction::Watched;
 use crate::access::Caller;
-use crate::command::effect::ReplyMode;
-use crate::command::scripting::{CACHING_LEVEL, caching_command};
-use crate::command::{self, Call, Flags, REPLY_BYTES_MAX};
-use crate::env;
-use crate::keyspace::{self, Db, Lookups};
 use crate::node::{ReadLevel, Reading};
 use crate::raft::entry::{GroupBuilder, Rule};
-use crate::resp::{self, Reply};
-use crate::scripting::{self, Scripts};
+use crate::scripting::Scripts;
 use crate::server::connection::{Connection, internal};
 use crate::server::request::Request;
 use crate::server::{Service, Shared};
-use crate::storage;
+use crate::{env, scripting};
 
 /// Once the replies reach this size, they are written before the rest of the batch executes.
 const READ_BYTES_MAX: usize = 16 << 20;

@@ -1,8 +1,9 @@
 //! MOVED and REDIRECT: sends clients that understand them to the leader.
 
-use crate::keyspace;
+use kvd_core::keyspace;
+use kvd_core::resp::Reply;
+
 use crate::node::{ReadLevel, RedirectMode};
-use crate::resp::Reply;
 use crate::server::connection::Connection;
 use crate::server::request::Request;
 use crate::server::{Service, cluster};

@@ -19,12 +19,12 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
 use futures_util::FutureExt as _;
+use kvd_core::resp::OutputBuffer;
 use tokio::io::{AsyncReadExt as _, AsyncWrite as _, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::env::Stream;
 use crate::metrics::Metrics;
-use crate::resp::OutputBuffer;
 use crate::server::clients::ClientEntry;
 
 /// Input buffers grow in steps of this size, whatever length a request announces.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use kvd_core::command::{self, Flags};
+use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
 use super::transaction::Transaction;
-use crate::command::{self, Flags};
-use crate::resp::Reply;
 use crate::server::Service;
 use crate::server::connection::Connection;
 use crate::server::request::Request;
@@ -94,7 +94,12 @@ impl<S: Service> Connection<S> {
             let at_us = self.shared.env.clock.wall_us();
             let args = request.args.slices();
             let db = command::selected(spec, &args).unwrap_or(request.db);
-            monitors.show(at_us, db, &self.entry.addr, &command::acl::redacted(&args));
+            monitors.show(
+                at_us,
+                db,
+                &self.entry.addr,
+                &command::replicated::acl::redacted(&args),
+            );
         }
     }
 }

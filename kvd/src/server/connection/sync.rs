@@ -4,14 +4,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::command::session::sync;
+use kvd_core::command::session::sync::SyncOption;
+use kvd_core::rdb::export;
+use kvd_core::resp::Reply;
 use tokio::time::timeout;
 
 use super::Connection;
 use super::socket::Disconnected;
-use crate::command::export;
-use crate::command::sync::{self, SyncOption};
 use crate::raft::snapshot::spool::Spool;
-use crate::resp::Reply;
 use crate::server::Service;
 
 /// While the file is written, the client gets a newline this often, so that it does not time out.

@@ -8,15 +8,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_core::command;
+use kvd_core::command::{Action, Effect, Spec};
+use kvd_core::keyspace::{Db, KEY_BYTES_MAX};
+use kvd_core::pubsub::Family;
+use kvd_core::resp::{Protocol, Reply};
 use tokio::time::Instant;
 
 use super::reads::{TICKS_MAX, failed, modified};
-use crate::command::{self, Action, Effect, Spec};
 use crate::env;
-use crate::keyspace::{Db, KEY_BYTES_MAX};
 use crate::node::ReadLevel;
-use crate::push::Family;
-use crate::resp::{Protocol, Reply};
 use crate::server::Service;
 use crate::server::connection::{Connection, internal};
 use crate::server::request::Request;

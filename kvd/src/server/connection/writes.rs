@@ -1,15 +1,17 @@
 //! Executes requests that include a write by proposing them as one command batch.
 
+use kvd_core::command;
+use kvd_core::command::Flags;
+use kvd_core::keyspace::Db;
+use kvd_core::level::DATA_TYPES_LEVEL;
+use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
 use super::batch::Batch;
 use super::socket::Disconnected;
 use super::transaction::Watched;
-use crate::command::{self, Flags};
-use crate::keyspace::{DATA_TYPES_LEVEL, Db};
 use crate::outcome;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
-use crate::resp::Reply;
 use crate::server::Service;
 use crate::server::connection::{Connection, internal};
 use crate::server::request::Request;

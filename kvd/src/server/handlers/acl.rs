@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use bytes::Bytes;
+use kvd_core::command::replicated::acl;
+use kvd_core::command::replicated::acl::{AclRequest, Change, DEFAULT_USER, User};
+use kvd_core::resp::Reply;
 
-use crate::command::acl::{self, AclRequest, Change, DEFAULT_USER, User};
+use crate::env;
 use crate::raft::entry::{GroupBuilder, Rule};
-use crate::resp::Reply;
-use crate::server::Service;
-use crate::server::blocked::{self, Served};
+use crate::server::blocked::Served;
 use crate::server::connection::{Connection, internal};
-use crate::{env, hex};
+use crate::server::{Service, blocked};
 
 impl<S: Service> Connection<S> {
     pub(super) async fn acl(&mut self, request: AclRequest) -> Reply {
@@ -38,9 +39,9 @@ impl<S: Service> Connection<S> {
                 Some(user) => acl::dry_run(user, &Vec::from_iter(args.iter().map(|arg| &arg[..]))),
                 None => Reply::error(format!("ERR User '{}' not found", acl::quoted(&user))),
             },
-            AclRequest::GeneratePassword { digits } => {
-                Reply::bulk_from(&hex::text(&env::secret_bytes(digits.div_ceil(2)))[..digits])
-            }
+            AclRequest::GeneratePassword { digits } => Reply::bulk_from(
+                &kvd_core::hex::text(&env::secret_bytes(digits.div_ceil(2)))[..digits],
+            ),
             AclRequest::Log { count } => self.shared.access().log.latest(count),
             AclRequest::ResetLog => {
                 self.shared.access().log.clear();

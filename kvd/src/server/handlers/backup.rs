@@ -6,10 +6,11 @@ use std::os::unix::fs::FileExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::command::effect::Backup;
+use kvd_core::command::session::effect::Backup;
+use kvd_core::resp::Reply;
+
 use crate::env;
 use crate::raft::snapshot::spool::Spool;
-use crate::resp::Reply;
 use crate::server::Service;
 use crate::server::connection::{Connection, internal};
 

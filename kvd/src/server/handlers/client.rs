@@ -1,8 +1,10 @@
 //! The CLIENT subcommands that name, list, pause and close connections.
 
-use crate::command::effect::{Client, KillFilter, LibraryInfo};
-use crate::command::{ExtraFilters, acl};
-use crate::resp::Reply;
+use kvd_core::command::ExtraFilters;
+use kvd_core::command::replicated::acl;
+use kvd_core::command::session::effect::{Client, KillFilter, LibraryInfo};
+use kvd_core::resp::Reply;
+
 use crate::server::Service;
 use crate::server::clients::ClientEntry;
 use crate::server::connection::Connection;

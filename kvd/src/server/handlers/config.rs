@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use kvd_core::command::REPLY_BYTES_MAX;
+use kvd_core::command::session::effect::Config;
+use kvd_core::keyspace::DATABASES;
+use kvd_core::resp::{Reply, glob};
 
-use crate::command::REPLY_BYTES_MAX;
-use crate::command::effect::Config;
 use crate::config::Setting;
-use crate::keyspace::DATABASES;
 use crate::push::INBOX_BYTES_MAX;
-use crate::resp::{Reply, glob};
 use crate::server::Service;
 use crate::server::connection::Connection;
 use crate::server::settings::LiveSettings;

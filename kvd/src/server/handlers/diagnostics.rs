@@ -1,8 +1,9 @@
 //! SLOWLOG, LATENCY and MONITOR.
 
-use crate::command::Spec;
-use crate::command::effect::{Latency, SlowLog};
-use crate::resp::Reply;
+use kvd_core::command::Spec;
+use kvd_core::command::session::effect::{Latency, SlowLog};
+use kvd_core::resp::Reply;
+
 use crate::server::Service;
 use crate::server::connection::Connection;
 

@@ -1,12 +1,13 @@
 //! AUTH, HELLO and RESET.
 
+use kvd_core::command::replicated::acl::DEFAULT_USER;
+use kvd_core::command::session::effect::{Credentials, Hello, ReplyMode};
+use kvd_core::keyspace::Db;
+use kvd_core::level::REDIS_VERSION;
+use kvd_core::resp::{Protocol, Reply};
+
 use crate::access::{Caller, Context, Login};
-use crate::command::REDIS_VERSION;
-use crate::command::acl::DEFAULT_USER;
-use crate::command::effect::{Credentials, Hello, ReplyMode};
-use crate::keyspace::Db;
 use crate::node::Role;
-use crate::resp::{Protocol, Reply};
 use crate::server::Service;
 use crate::server::connection::Connection;
 use crate::server::listener::is_loopback;

@@ -1,6 +1,7 @@
 //! INFO: selects the sections.
 
-use crate::resp::Reply;
+use kvd_core::resp::Reply;
+
 use crate::server::connection::Connection;
 use crate::server::info::Info;
 use crate::server::{Service, cluster};

@@ -12,13 +12,14 @@ mod sentinel;
 mod subscriptions;
 mod tracking;
 
+use kvd_core::command::session::effect::ReplyMode;
+use kvd_core::command::{Action, Effect, NodeRequest, time_reply};
+use kvd_core::resp::Reply;
+
 pub(super) use self::backup::OpenBackup;
 pub(super) use self::subscriptions::Subscriptions;
 pub(super) use self::tracking::TrackingState;
-use crate::command::effect::ReplyMode;
-use crate::command::{Action, Effect, NodeRequest, time_reply};
 use crate::node::JoinRequest;
-use crate::resp::Reply;
 use crate::scripting::pubsub_reply;
 use crate::server::connection::{Connection, internal};
 use crate::server::{Service, Shared, cluster};

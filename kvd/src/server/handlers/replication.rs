@@ -3,9 +3,10 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use crate::command::effect::{Cluster, Successor, Unblocked};
+use kvd_core::command::session::effect::{Cluster, Successor, Unblocked};
+use kvd_core::resp::Reply;
+
 use crate::node::{JoinRequest, Role, Status};
-use crate::resp::Reply;
 use crate::server::clients::unblocked_error;
 use crate::server::connection::{Connection, internal};
 use crate::server::{Service, cluster};

@@ -7,13 +7,13 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_core::command::session::sentinel::{Request, Subcommand};
+use kvd_core::pubsub::Message;
+use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep};
 
-use crate::command::sentinel::{Request, Subcommand};
 use crate::node::{MemberStatus, Status};
-use crate::push::Message;
 use crate::raft::{Member, NodeId};
-use crate::resp::Reply;
 use crate::server::cluster::{for_transport, host_port, node_name};
 use crate::server::connection::Connection;
 use crate::server::{Service, Shared};

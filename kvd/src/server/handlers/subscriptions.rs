@@ -3,11 +3,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use kvd_core::command::replicated::acl::User;
+use kvd_core::command::session::effect::ReplyMode;
+use kvd_core::pubsub::{Family, Message};
+use kvd_core::resp;
+use kvd_core::resp::{Protocol, Reply};
 
-use crate::command::acl::User;
-use crate::command::effect::ReplyMode;
-use crate::push::{Family, Message, Overflow, Push};
-use crate::resp::{self, Protocol, Reply};
+use crate::push::{Overflow, Push};
 use crate::server::Service;
 use crate::server::connection::Connection;
 use crate::server::request::Request;

@@ -3,11 +3,12 @@
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
+use kvd_core::command::session::effect;
+use kvd_core::command::session::effect::TrackingOptions;
+use kvd_core::level::DATA_TYPES_LEVEL;
+use kvd_core::resp::Reply;
 
-use crate::command::effect::{self, TrackingOptions};
-use crate::keyspace::DATA_TYPES_LEVEL;
 use crate::push::{Inbox, Probe, Reader, Tracking};
-use crate::resp::Reply;
 use crate::server::Service;
 use crate::server::clients::TrackingInfo;
 use crate::server::connection::Connection;

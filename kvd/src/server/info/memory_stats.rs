@@ -1,8 +1,9 @@
 //! MEMORY STATS: those of Redis's fields that have a meaning in kvd.
 
+use kvd_core::keyspace::View;
+use kvd_core::resp::Reply;
+
 use super::usage::Usage;
-use crate::keyspace::View;
-use crate::resp::Reply;
 use crate::server::{Service, Shared};
 
 impl<S: Service> Shared<S> {

@@ -8,15 +8,16 @@ use std::fmt::Display;
 use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
+use kvd_core::command::replicated::eval::cached_scripts;
+use kvd_core::keyspace::{Failure, View};
+use kvd_core::level::REDIS_VERSION;
+use kvd_core::pubsub::Family;
+
 use self::usage::{Usage, human};
 use super::{Server, Service, Shared, cluster};
-use crate::command::REDIS_VERSION;
-use crate::command::scripting::cached_scripts;
 use crate::env;
-use crate::keyspace::{Failure, View};
 use crate::metrics::{LOG_LINES_DROPPED, line};
 use crate::node::{ReadLevel, Status};
-use crate::push::Family;
 
 /// The text of one INFO reply, while it is built.
 pub(super) struct Info<'a, S> {

@@ -296,7 +296,8 @@ async fn redirects_have_no_brackets_around_an_ipv6_host() {
 
 #[test]
 fn topology_replies_have_no_brackets_around_an_ipv6_host() {
-    use crate::command::effect::Cluster;
+    use kvd_core::command::session::effect::Cluster;
+
     use crate::node::{MemberStatus, Role};
     use crate::server::cluster::{replication, reply, role};
 

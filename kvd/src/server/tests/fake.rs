@@ -1,17 +1,17 @@
 //! A service that applies command batches directly to a store in memory.
 
+use kvd_core::command::{self, Call};
+use kvd_core::keyspace::{Limits, Txn};
+use kvd_core::storage::{Mark, MemoryEngine, Store};
 use tokio::sync::Notify;
 
 use super::*;
-use crate::command::{self, Call};
-use crate::keyspace::{Limits, Txn};
 use crate::node::{ConfigLimits, Early, JoinRequest, Reading, Role, Status, Written};
 use crate::push::Audience;
 use crate::raft::NodeId;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::snapshot::spool::Spool;
-use crate::storage::{Mark, MemoryEngine, Store};
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
@@ -137,7 +137,7 @@ impl Service for Fake {
         Ok(Reading::new(view, replicated_ms, now_ms))
     }
 
-    fn engine_failed(&self, error: &crate::storage::Error) {
+    fn engine_failed(&self, error: &kvd_core::storage::Error) {
         panic!("{error}");
     }
 

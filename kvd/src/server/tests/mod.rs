@@ -15,6 +15,8 @@ mod transaction;
 use std::io;
 use std::time::Duration;
 
+use kvd_core::pubsub::Message;
+use kvd_core::resp::Reply;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, DuplexStream};
 use tokio::time::Instant;
 
@@ -23,9 +25,7 @@ use super::*;
 use crate::config::{DebugCommand, Tuning};
 use crate::env::{BoxFuture, Listener, Net, Random, SystemClock, Threads};
 use crate::node::{ReadLevel, RedirectMode};
-use crate::push::Message;
 use crate::raft::Member;
-use crate::resp::Reply;
 
 struct NoNet;
 

@@ -10,6 +10,7 @@ use kvd_tests::repository;
 fn tests() -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for folder in [
+        "core/src",
         "kvd/src",
         "plugin-api",
         "plugins",

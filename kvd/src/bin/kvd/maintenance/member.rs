@@ -3,12 +3,12 @@
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use kvd::client::{ConnectFlags, Endpoint};
 use kvd::metrics::status::{ClusterStatus, Member, Role};
-use kvd::resp::Reply;
 use kvd::{exit, progress};
+use kvd_core::resp::Reply;
 
 use super::remote::Remote;
+use crate::client::{ConnectFlags, Endpoint};
 use crate::output::{self, printable, say};
 use crate::{Failed, logging, status};
 

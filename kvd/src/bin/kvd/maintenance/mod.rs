@@ -12,10 +12,10 @@ use kvd::config::{Config, EngineFlags, RecoverFlags, default_name};
 use kvd::data_dir::{Birth, DataDir, DataDirError};
 use kvd::env::Random;
 use kvd::exit;
-use kvd::keyspace::Limits;
 use kvd::node::OpenEngine;
 use kvd::offline::{self, Error, Reborn};
 use kvd::raft::snapshot;
+use kvd_core::keyspace::Limits;
 
 pub(crate) use self::backend::backend;
 pub(crate) use self::log::log;

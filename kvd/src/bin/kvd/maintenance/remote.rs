@@ -3,11 +3,11 @@
 use std::io;
 use std::time::Duration;
 
-use kvd::client::{Client, ConnectFlags, Endpoint};
 use kvd::exit;
-use kvd::resp::Reply;
+use kvd_core::resp::Reply;
 
 use crate::Failed;
+use crate::client::{Client, ConnectFlags, Endpoint};
 
 /// A node that does not answer HELLO, which every user may send, in this time is hung.
 const GREETING_TIME: Duration = Duration::from_secs(10);

@@ -7,14 +7,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use kvd::client::ConnectFlags;
 use kvd::config::EngineFlags;
-use kvd::keyspace::stream;
-use kvd::resp::Reply;
 use kvd::{exit, offline, progress};
+use kvd_core::keyspace::snapshot;
+use kvd_core::resp::Reply;
 
 use super::remote::Remote;
 use super::{engine_of, failed};
+use crate::client::ConnectFlags;
 use crate::output::say;
 use crate::partial_file::PartialFile;
 use crate::{Failed, logging};
@@ -116,7 +116,7 @@ fn download(flags: &ConnectFlags, out: &File, name: &Path) -> Result<String, Fai
         failure: None,
     };
     let bar = progress::bytes("downloading", Some(bytes));
-    match stream::verify(&mut bar.wrap_read(&mut download)) {
+    match snapshot::verify(&mut bar.wrap_read(&mut download)) {
         Ok(header) => Ok(format!("up to entry {}, {bytes} bytes", header.mark.index)),
         Err(error) => Err(download.failure.unwrap_or_else(|| {
             Failed::new(exit::CONFIG, format!("{}: {error}", download.node.endpoint))

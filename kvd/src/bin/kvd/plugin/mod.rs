@@ -18,9 +18,9 @@ use kvd::config::{
     PluginBenchFlags, PluginCheckFlags, PluginNewFlags, PluginTrialFlags, entry_bytes_within,
 };
 use kvd::exit;
-use kvd::keyspace::{Limits, Misfit};
 use kvd::node::OpenEngine;
-use kvd::storage::{Calls, PluginEngine};
+use kvd_core::keyspace::{Limits, Misfit};
+use kvd_core::storage::{Calls, PluginEngine};
 use kvd_plugin_api::host::{self, LoadError, Places, Plugin};
 use tokio::time::Instant;
 

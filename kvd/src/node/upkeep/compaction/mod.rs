@@ -12,17 +12,17 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use kvd_core::keyspace::{Failure, estimate_live_bytes, measure_live_bytes};
+use kvd_core::resp::Reply;
+use kvd_core::storage::{Caps, Read};
 use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::policy::{DEAD_BYTES_MIN, Policy, space_needed};
 use crate::env;
-use crate::keyspace::{Failure, estimate_live_bytes, measure_live_bytes};
 use crate::node::Node;
 use crate::node::core::{Core, Leadership};
 use crate::node::peer::{Request, Response};
-use crate::resp::Reply;
-use crate::storage::{Caps, Read};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

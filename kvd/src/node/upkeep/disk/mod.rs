@@ -16,15 +16,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
+use kvd_core::command;
+use kvd_core::command::Flags;
+use kvd_core::storage::{Call, Caps, Store};
 use kvd_plugin_api::space;
 use tokio::time::{Instant, sleep};
 
 pub(in crate::node) use self::budget::Budget;
-use crate::command::Flags;
+use crate::env;
 use crate::node::core::{Core, Leadership};
 use crate::raft::entry::Group;
-use crate::storage::{Call, Caps, Store};
-use crate::{command, env};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

@@ -4,13 +4,13 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kvd_core::keyspace::{Event, Limits};
+use kvd_core::storage::{Flow, Mark, MemoryEngine, Range, Read, Store};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
-use crate::keyspace::{Event, Limits};
 use crate::raft::entry::GroupBuilder;
-use crate::storage::{Flow, Mark, MemoryEngine, Range, Read, Store};
 
 /// Everything that an entry leaves behind.
 type Effects = (Vec<Reply>, Vec<Event>, Vec<(Vec<u8>, Option<Bytes>)>);

@@ -1,12 +1,13 @@
 use bytes::Bytes;
+use kvd_core::level::FEATURE_LEVEL;
+use kvd_core::storage::{Flow, MemoryEngine, Range, Read as _};
 use openraft::EntryPayload;
 use openraft::vote::leader_id_std::CommittedLeaderId;
 
 use super::*;
 use crate::raft::apply::executor::Executor;
-use crate::raft::entry::{self, FEATURE_LEVEL};
+use crate::raft::entry;
 use crate::raft::types::{Entry, LogId, Proposal};
-use crate::storage::{Flow, MemoryEngine, Range, Read as _};
 
 const COUNT: &str = "return redis.call('incr', 'n')";
 

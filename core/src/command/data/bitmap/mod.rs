@@ -1,0 +1,13 @@
+//! Commands that treat a string as an array of bits. Bit 0 is the highest bit of the first byte.
+
+pub(crate) mod bitop;
+pub(crate) mod field;
+pub(crate) mod range;
+#[cfg(test)]
+mod tests;
+mod words;
+
+use crate::command::Failure;
+use crate::resp::Reply;
+
+type Answer = Result<Reply, Failure>;

@@ -1,0 +1,16 @@
+//! Commands on the keyspace: one module for each data type, and those for any key.
+
+pub(super) mod bitmap;
+pub mod blocking;
+pub(super) mod geo;
+pub(super) mod hash;
+pub(super) mod hyperloglog;
+pub(super) mod key;
+pub(super) mod list;
+pub mod random;
+pub(super) mod set;
+pub(super) mod sort;
+pub(super) mod sorted_set;
+pub(crate) mod stream;
+pub(super) mod string;
+pub mod wait_queue;

@@ -1,0 +1,323 @@
+//! Intersection, union and difference of sets. At most two sets are open at a time.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::{Answer, members, ordered};
+use crate::command::args::{at_least, error, is_word, syntax_error};
+use crate::command::table::columns::{Family, MovableKeys};
+use crate::command::table::flag_sets::{COSTLY, GROWS};
+use crate::command::{Call, Failure, Spec};
+use crate::keyspace::collection::{Collection, Tree, damaged};
+use crate::keyspace::{Kind, Txn, View};
+use crate::resp::Reply;
+use crate::result_limit::ResultSize;
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::read("sinter", -2, |call, view| list(call, view, intersection))
+        .keys(1, -1, 1)
+        .flags(COSTLY)
+        .about(
+            Family::Set,
+            "1.0.0",
+            "key [key ...]",
+            "Lists the members that all sets have",
+        )
+        .complexity("O(K M log N) for K sets, the smallest with M members"),
+    Spec::write("sinterstore", -3, |call, txn| {
+        store(call, txn, intersection, "sinterstore")
+    })
+    .keys(1, -1, 1)
+    .flags(GROWS)
+    .about(
+        Family::Set,
+        "1.0.0",
+        "destination key [key ...]",
+        "Stores the members that all sets have",
+    )
+    .complexity("O(K M log N) for K sets, the smallest with M members"),
+    Spec::read("sintercard", -3, sintercard)
+        .movable_keys(MovableKeys::Counted(1))
+        .flags(COSTLY)
+        .about(
+            Family::Set,
+            "7.0.0",
+            "numkeys key [key ...] [LIMIT limit]",
+            "Counts the members that all sets have",
+        )
+        .complexity("O(K M log N) for K sets, the smallest with M members"),
+    Spec::read("sunion", -2, |call, view| list(call, view, union))
+        .keys(1, -1, 1)
+        .flags(COSTLY)
+        .about(
+            Family::Set,
+            "1.0.0",
+            "key [key ...]",
+            "Lists the members that any of the sets has",
+        )
+        .complexity("O(N log N) for N members in all sets"),
+    Spec::write("sunionstore", -3, |call, txn| {
+        store(call, txn, union, "sunionstore")
+    })
+    .keys(1, -1, 1)
+    .flags(GROWS)
+    .about(
+        Family::Set,
+        "1.0.0",
+        "destination key [key ...]",
+        "Stores the members that any of the sets has",
+    )
+    .complexity("O(N log N) for N members in all sets"),
+    Spec::read("sdiff", -2, |call, view| list(call, view, difference))
+        .keys(1, -1, 1)
+        .flags(COSTLY)
+        .about(
+            Family::Set,
+            "1.0.0",
+            "key [key ...]",
+            "Lists the members that only the first set has",
+        )
+        .complexity("O(N log N) for N members in all sets"),
+    Spec::write("sdiffstore", -3, |call, txn| {
+        store(call, txn, difference, "sdiffstore")
+    })
+    .keys(1, -1, 1)
+    .flags(GROWS)
+    .about(
+        Family::Set,
+        "1.0.0",
+        "destination key [key ...]",
+        "Stores the members that only the first set has",
+    )
+    .complexity("O(N log N) for N members in all sets"),
+];
+
+/// An intersection reopens the other sets for each batch of candidates of about this many bytes.
+const BATCH_BYTES: usize = 4096;
+
+type Operation = fn(Sources<'_>, &[&[u8]]) -> Result<Combined, Failure>;
+
+/// Opens the inputs. The sorted set commands share these operations, and accept both types.
+#[derive(Clone, Copy)]
+pub(in crate::command) struct Sources<'a> {
+    pub(in crate::command) view: &'a View<'a>,
+    pub(in crate::command) kinds: &'static [Kind],
+}
+
+impl<'a> Sources<'a> {
+    fn sets(view: &'a View<'a>) -> Self {
+        Sources {
+            view,
+            kinds: &[Kind::Set],
+        }
+    }
+
+    pub(in crate::command) fn open(self, key: &[u8]) -> Result<Collection<'a>, Failure> {
+        Ok(self.view.collection_of(key, self.kinds)?)
+    }
+}
+
+/// The distinct members of a result, within the result limit.
+#[derive(Default)]
+pub(in crate::command) struct Combined {
+    pub(in crate::command) members: Vec<Bytes>,
+    size: ResultSize,
+}
+
+impl Combined {
+    fn add(&mut self, member: Bytes) -> Result<(), Reply> {
+        self.size.add(member.len())?;
+        self.members.push(member);
+        Ok(())
+    }
+}
+
+/// An input set. An absent key is an empty one.
+struct Operand<'k> {
+    key: &'k [u8],
+    len: u64,
+}
+
+/// Checks the types of `keys`, and returns each set once, smallest first.
+fn operands<'k>(sources: Sources<'_>, keys: &[&'k [u8]]) -> Result<Vec<Operand<'k>>, Failure> {
+    let mut operands = Vec::new();
+    for &key in BTreeSet::from_iter(keys) {
+        let len = sources.open(key)?.len(Tree::MAIN);
+        operands.push(Operand { key, len });
+    }
+    operands.sort_by_key(|operand| operand.len);
+    Ok(operands)
+}
+
+fn list(call: &Call<'_>, view: &View<'_>, operation: Operation) -> Answer {
+    let members = operation(Sources::sets(view), &call.args[1..])?
+        .members
+        .into_iter();
+    Ok(Reply::Set(ordered(members.map(Reply::Bulk).collect())))
+}
+
+fn store(call: &Call<'_>, txn: &mut Txn<'_>, operation: Operation, event: &'static str) -> Answer {
+    let Combined { members, size } = operation(Sources::sets(&txn.view()), &call.args[2..])?;
+    size.charge(txn)?;
+    let (mut set, len) = (txn.view().new_collection(Kind::Set), members.len());
+    for member in members {
+        set.put_member(&member, b"")?;
+    }
+    // An empty result is reported only as a deletion.
+    let event = (len > 0).then_some(event);
+    txn.save(call.args[1], set.finish(), event.as_slice())?;
+    Ok(Reply::Int(len as i64))
+}
+
+pub(in crate::command) fn intersection(
+    sources: Sources<'_>,
+    keys: &[&[u8]],
+) -> Result<Combined, Failure> {
+    let operands = operands(sources, keys)?;
+    if let [only] = &operands[..] {
+        ResultSize::new(only.len, 0)?;
+    }
+    let smallest = sources.open(operands[0].key)?;
+    let (mut candidates, mut result) = (members(&smallest), Combined::default());
+    while let Some(common) = intersect_batch(sources, &mut candidates, &operands[1..])? {
+        common
+            .into_iter()
+            .try_for_each(|member| result.add(member))?;
+    }
+    Ok(result)
+}
+
+/// Takes a batch of candidates and returns those that all `others` have. `None` at the end.
+fn intersect_batch(
+    sources: Sources<'_>,
+    candidates: &mut impl Iterator<Item = Result<Bytes, Failure>>,
+    others: &[Operand<'_>],
+) -> Result<Option<Vec<Bytes>>, Failure> {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    while bytes < BATCH_BYTES
+        && let Some(member) = candidates.next().transpose()?
+    {
+        bytes += member.len();
+        batch.push(member);
+    }
+    if batch.is_empty() {
+        return Ok(None);
+    }
+    for other in others {
+        let set = sources.open(other.key)?;
+        for member in std::mem::take(&mut batch) {
+            if set.member(&member)?.is_some() {
+                batch.push(member);
+            }
+        }
+        if batch.is_empty() {
+            break;
+        }
+    }
+    Ok(Some(batch))
+}
+
+fn sintercard(call: &Call<'_>, view: &View<'_>) -> Answer {
+    let keys = at_least(1, call.args[1], "ERR numkeys should be greater than 0")?;
+    let Some((keys, options)) = call.args[2..].split_at_checked(keys as usize) else {
+        return Ok(error(
+            "ERR Number of keys can't be greater than number of args",
+        )?);
+    };
+    cardinality(Sources::sets(view), keys, options)
+}
+
+/// The size of an intersection, up to the LIMIT among `options`.
+pub(in crate::command) fn cardinality(
+    sources: Sources<'_>,
+    keys: &[&[u8]],
+    options: &[&[u8]],
+) -> Answer {
+    let limit = cardinality_limit(options)?;
+    let operands = operands(sources, keys)?;
+    let smallest = sources.open(operands[0].key)?;
+    let (mut candidates, mut count) = (members(&smallest), 0);
+    while count < limit
+        && let Some(common) = intersect_batch(sources, &mut candidates, &operands[1..])?
+    {
+        count += common.len() as u64;
+    }
+    Ok(Reply::Int(count.min(limit) as i64))
+}
+
+fn cardinality_limit(options: &[&[u8]]) -> Result<u64, Reply> {
+    let mut limit = 0;
+    for option in options.chunks(2) {
+        match option {
+            [name, value] if is_word(name, "LIMIT") => {
+                limit = at_least(0, value, "ERR LIMIT can't be negative")?;
+            }
+            _ => return Err(syntax_error()),
+        }
+    }
+    Ok(if limit == 0 { u64::MAX } else { limit })
+}
+
+fn union(sources: Sources<'_>, keys: &[&[u8]]) -> Result<Combined, Failure> {
+    let (mut seen, mut size) = (BTreeSet::new(), ResultSize::default());
+    // The largest set comes first, because its size alone may exceed the limit.
+    for operand in operands(sources, keys)?.iter().rev() {
+        ResultSize::new(operand.len, 0)?;
+        for member in members(&sources.open(operand.key)?) {
+            let member = member?;
+            let bytes = member.len();
+            if seen.insert(member) {
+                size.add(bytes)?;
+            }
+        }
+    }
+    let members = seen.into_iter().collect();
+    Ok(Combined { members, size })
+}
+
+pub(in crate::command) fn difference(
+    sources: Sources<'_>,
+    keys: &[&[u8]],
+) -> Result<Combined, Failure> {
+    let first = sources.open(keys[0])?;
+    let others = operands(sources, &keys[1..])?;
+    let (len, mut result) = (first.len(Tree::MAIN), Combined::default());
+    if keys[1..].contains(&keys[0]) {
+        return Ok(result);
+    }
+    let removable = others.iter().map(|other| other.len).sum();
+    ResultSize::new(len.saturating_sub(removable), 0)?;
+    let mut shared = vec![false; len as usize];
+    for other in others {
+        mark_shared(&first, &sources.open(other.key)?, &mut shared)?;
+    }
+    for (member, is_shared) in members(&first).zip(shared) {
+        let member = member?;
+        if !is_shared {
+            result.add(member)?;
+        }
+    }
+    Ok(result)
+}
+
+/// Marks the ranks of `first` whose members `other` has too. Iterates the smaller of the two.
+fn mark_shared(
+    first: &Collection<'_>,
+    other: &Collection<'_>,
+    shared: &mut [bool],
+) -> Result<(), Failure> {
+    if other.len(Tree::MAIN) < first.len(Tree::MAIN) {
+        for member in members(other) {
+            if let Some(rank) = first.member_rank(&member?)? {
+                *shared.get_mut(rank as usize).ok_or_else(damaged)? = true;
+            }
+        }
+    } else {
+        for (member, is_shared) in members(first).zip(shared) {
+            let member = member?;
+            *is_shared = *is_shared || other.member(&member)?.is_some();
+        }
+    }
+    Ok(())
+}

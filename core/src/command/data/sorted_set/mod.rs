@@ -1,0 +1,193 @@
+//! Sorted sets: reads of single members, samples and scans.
+
+pub(crate) mod add;
+pub(crate) mod algebra;
+mod interval;
+pub(crate) mod output;
+pub(crate) mod pop;
+pub(crate) mod range;
+pub(crate) mod remove;
+#[cfg(test)]
+mod tests;
+
+use crate::command::args::scan::ScanOptions;
+use crate::command::args::{is_word, scan, syntax_error, wrong_arity_of};
+use crate::command::data::random::{Random, Sample};
+use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::table::columns::{Family, Shape};
+use crate::command::table::flag_sets::{COSTLY, FAST};
+use crate::command::{Call, Failure, Spec};
+use crate::keyspace::View;
+use crate::keyspace::types::sorted_set::{Scored, SortedSet, decode_score};
+use crate::resp::{Reply, number};
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::read("zcard", 2, zcard)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .about(
+            Family::SortedSet,
+            "1.2.0",
+            "key",
+            "Returns the number of members",
+        ),
+    Spec::read("zscore", 3, zscore)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .complexity("O(log N)")
+        .about(
+            Family::SortedSet,
+            "1.2.0",
+            "key member",
+            "Returns the score of a member",
+        ),
+    Spec::read("zmscore", -3, zmscore)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .complexity("O(log N) for each member")
+        .about(
+            Family::SortedSet,
+            "6.2.0",
+            "key member [member ...]",
+            "Returns the score of each member",
+        ),
+    Spec::read("zrank", -3, |call, view| rank(call, view, false))
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .complexity("O(log N)")
+        .about(
+            Family::SortedSet,
+            "2.0.0",
+            "key member [WITHSCORE]",
+            "Returns the rank of a member, counted from the lowest score",
+        ),
+    Spec::read("zrevrank", -3, |call, view| rank(call, view, true))
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .complexity("O(log N)")
+        .about(
+            Family::SortedSet,
+            "2.0.0",
+            "key member [WITHSCORE]",
+            "Returns the rank of a member, counted from the highest score",
+        ),
+    Spec::read("zrandmember", -2, zrandmember)
+        .keys(1, 1, 1)
+        .shape(Shape::FlatPairs)
+        .flags(COSTLY)
+        .complexity("O(log N) for each member returned")
+        .about(
+            Family::SortedSet,
+            "6.2.0",
+            "key [count [WITHSCORES]]",
+            "Returns random members, with repetitions if the count is negative",
+        ),
+    Spec::read("zscan", -3, zscan)
+        .keys(1, 1, 1)
+        .flags(COSTLY)
+        .complexity("O(log N + count) for each call")
+        .about(
+            Family::SortedSet,
+            "2.8.0",
+            "key cursor [MATCH pattern] [COUNT count] [NOSCORES]",
+            "Returns some members with their scores, and a cursor for the rest",
+        ),
+];
+
+fn zcard(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+    Ok(Reply::Int(SortedSet::open(view, call.args[1])?.len() as i64))
+}
+
+fn score(set: &SortedSet<'_>, member: &[u8]) -> Result<Reply, Failure> {
+    Ok(set.score(member)?.map_or(Reply::Null, Reply::Double))
+}
+
+fn zscore(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+    score(&SortedSet::open(view, call.args[1])?, call.args[2])
+}
+
+fn zmscore(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+    let set = SortedSet::open(view, call.args[1])?;
+    BoundedArray::collect(
+        call,
+        call.args[2..].iter().map(|member| score(&set, member)),
+    )
+}
+
+fn rank(call: &Call<'_>, view: &View<'_>, reverse: bool) -> Result<Reply, Failure> {
+    let (with_score, absent) = match call.args[3..] {
+        [] => (false, Reply::Null),
+        [option] if is_word(option, "WITHSCORE") => (true, Reply::NullArray),
+        [_] => return Err(syntax_error().into()),
+        _ => return Err(wrong_arity_of(call.args).into()),
+    };
+    let set = SortedSet::open(view, call.args[1])?;
+    let Some(score) = set.score(call.args[2])? else {
+        return Ok(absent);
+    };
+    let below = set.rank(call.args[2], score)? as i64;
+    let above = set.len() as i64 - 1 - below;
+    let rank = Reply::Int(if reverse { above } else { below });
+    Ok(if with_score {
+        Reply::Array(vec![rank, Reply::Double(score)])
+    } else {
+        rank
+    })
+}
+
+fn zrandmember(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+    let (sample, with_scores) = Sample::parse_with(&call.args[2..], "WITHSCORES")?;
+    let set = SortedSet::open(view, call.args[1])?;
+    let (len, mut random) = (set.len(), Random::new(call.seed));
+    match sample {
+        None if len == 0 => Ok(Reply::Null),
+        None => Ok(set.at(random.below(len))?.member.into()),
+        // Redis returns a whole set from its highest score down.
+        Some(sample) if sample.is_all(len) => {
+            output::array(call, len, set.range(0..len, true), with_scores)
+        }
+        Some(sample) => {
+            let picks = sample
+                .ranks(random, len)?
+                .into_iter()
+                .map(|rank| set.at(rank));
+            output::array(call, picks.len() as u64, picks, with_scores)
+        }
+    }
+}
+
+fn zscan(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+    let cursor = scan::cursor(call.args[2])?;
+    let set = SortedSet::open(view, call.args[1])?;
+    if set.len() == 0 {
+        return Ok(scan::reply(0, Reply::Array(Vec::new())));
+    }
+    let options = ScanOptions::parse(&call.args[3..], &["NOSCORES"])?;
+    let mut found = BoundedArray::new(call);
+    let mut visit = |Scored { member, score }| -> Result<(), Reply> {
+        if options.matches(&member) {
+            found.add(member)?;
+            if !options.names_only {
+                // A string in RESP3 too.
+                found.add(Reply::bulk(number::format_double(score)))?;
+            }
+        }
+        Ok(())
+    };
+    let (ranks, next) = set.index().scan_step(cursor, options.count)?;
+    if ranks == (0..set.len()) {
+        // A set that comes whole is in the order of its scores, as a small one is in Redis.
+        for scored in set.range(ranks, false) {
+            visit(scored?)?;
+        }
+    } else {
+        for entry in set.index().members(ranks) {
+            let entry = entry?;
+            visit(Scored {
+                score: decode_score(&entry.value)?,
+                member: entry.key,
+            })?;
+        }
+    }
+    Ok(scan::reply(next, found.finish()?))
+}

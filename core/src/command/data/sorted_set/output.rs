@@ -1,0 +1,82 @@
+//! The two destinations of a sequence of members: a reply or a key.
+
+use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::{Call, Failure};
+use crate::keyspace;
+use crate::keyspace::collection::{Collection, Edit};
+use crate::keyspace::types::sorted_set::{Scored, SortedSet};
+use crate::keyspace::{Kind, Txn, View};
+use crate::resp::Reply;
+use crate::result_limit::ResultSize;
+
+type Member = Result<Scored, keyspace::Failure>;
+
+/// A member, or the pair of it and its score.
+pub(super) fn element(Scored { member, score }: Scored, with_score: bool) -> Reply {
+    if with_score {
+        Reply::Array(vec![member.into(), Reply::Double(score)])
+    } else {
+        member.into()
+    }
+}
+
+/// An array of `len` members.
+pub(super) fn array(
+    call: &Call<'_>,
+    len: u64,
+    members: impl Iterator<Item = Member>,
+    with_scores: bool,
+) -> Result<Reply, Failure> {
+    let mut array = BoundedArray::expecting(call, if with_scores { 3 * len } else { len })?;
+    for scored in members {
+        array.add(element(scored?, with_scores))?;
+    }
+    array.finish()
+}
+
+/// Fills an empty collection within the result limit.
+pub(super) fn fill(
+    empty: Collection<'_>,
+    members: impl Iterator<Item = Member>,
+) -> Result<(SortedSet<'_>, ResultSize), Failure> {
+    let (mut set, mut size) = (SortedSet::new(empty), ResultSize::default());
+    for scored in members {
+        let Scored { member, score } = scored?;
+        size.add(member.len())?;
+        set.set(&member, score)?;
+    }
+    Ok((set, size))
+}
+
+/// The result of a STORE command, which no longer borrows the transaction.
+pub(in crate::command) struct NewSet {
+    edit: Edit,
+    len: u64,
+    size: ResultSize,
+}
+
+impl NewSet {
+    pub(in crate::command) fn build(
+        view: &View<'_>,
+        members: impl Iterator<Item = Member>,
+    ) -> Result<Self, Failure> {
+        let (set, size) = fill(view.new_collection(Kind::SortedSet), members)?;
+        Ok(NewSet {
+            len: set.len(),
+            edit: set.finish(),
+            size,
+        })
+    }
+
+    /// Replaces `key` and replies with the length. An empty set only deletes it, without `event`.
+    pub(in crate::command) fn store(
+        self,
+        txn: &mut Txn<'_>,
+        key: &[u8],
+        event: &'static str,
+    ) -> Result<Reply, Failure> {
+        self.size.charge(txn)?;
+        txn.save(key, self.edit, (self.len > 0).then_some(event).as_slice())?;
+        Ok(Reply::Int(self.len as i64))
+    }
+}

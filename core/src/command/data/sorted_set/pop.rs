@@ -1,0 +1,163 @@
+//! Pops of the lowest or highest members. A blocking command's function is one attempt.
+
+use super::output;
+use super::remove::Removal;
+use crate::command::args::multi_pop::{MultiPop, last_timeout};
+use crate::command::args::window::Window;
+use crate::command::args::{count, is_word, optional, syntax_error};
+use crate::command::table::columns::{Family, MovableKeys, Shape};
+use crate::command::table::flag_sets::{FAST, NOSCRIPT};
+use crate::command::{Call, Failure, Flags, Spec};
+use crate::keyspace::Txn;
+use crate::keyspace::types::sorted_set::SortedSet;
+use crate::resp::Reply;
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::write("zpopmin", -2, |call, txn| zpop(call, txn, End::Min))
+        .keys(1, 1, 1)
+        .shape(Shape::FlatPairs)
+        .check(|args| optional(args, count).map(drop))
+        .flags(FAST)
+        .complexity("O(log N) for each member popped")
+        .about(
+            Family::SortedSet,
+            "5.0.0",
+            "key [count]",
+            "Removes and returns the members with the lowest scores",
+        ),
+    Spec::write("zpopmax", -2, |call, txn| zpop(call, txn, End::Max))
+        .keys(1, 1, 1)
+        .shape(Shape::FlatPairs)
+        .check(|args| optional(args, count).map(drop))
+        .flags(FAST)
+        .complexity("O(log N) for each member popped")
+        .about(
+            Family::SortedSet,
+            "5.0.0",
+            "key [count]",
+            "Removes and returns the members with the highest scores",
+        ),
+    Spec::write("bzpopmin", -3, |call, txn| bzpop(call, txn, End::Min))
+        .keys(1, -2, 1)
+        .check(last_timeout)
+        .flags(FAST.with(NOSCRIPT).with(Flags::BLOCKING))
+        .complexity("O(log N)")
+        .about(
+            Family::SortedSet,
+            "5.0.0",
+            "key [key ...] timeout",
+            "Pops the lowest member of the first sorted set that exists, or waits for one",
+        ),
+    Spec::write("bzpopmax", -3, |call, txn| bzpop(call, txn, End::Max))
+        .keys(1, -2, 1)
+        .check(last_timeout)
+        .flags(FAST.with(NOSCRIPT).with(Flags::BLOCKING))
+        .complexity("O(log N)")
+        .about(
+            Family::SortedSet,
+            "5.0.0",
+            "key [key ...] timeout",
+            "Pops the highest member of the first sorted set that exists, or waits for one",
+        ),
+    Spec::write("zmpop", -4, zmpop)
+        .movable_keys(MovableKeys::Counted(1))
+        .check(|args| MultiPop::parse(args, End::parse).map(drop))
+        .complexity("O(log N) for each member popped")
+        .about(
+            Family::SortedSet,
+            "7.0.0",
+            "numkeys key [key ...] (MIN | MAX) [COUNT count]",
+            "Pops members from the first sorted set that exists",
+        ),
+    Spec::write("bzmpop", -5, bzmpop)
+        .movable_keys(MovableKeys::Counted(2))
+        .check(|args| MultiPop::parse_blocking(args, End::parse).map(drop))
+        .flags(Flags::BLOCKING)
+        .complexity("O(log N) for each member popped")
+        .about(
+            Family::SortedSet,
+            "7.0.0",
+            "timeout numkeys key [key ...] (MIN | MAX) [COUNT count]",
+            "Pops members from the first sorted set that exists, or waits for one",
+        ),
+];
+
+#[derive(Clone, Copy)]
+enum End {
+    Min,
+    Max,
+}
+
+impl End {
+    fn parse(arg: &[u8]) -> Result<End, Reply> {
+        [("MIN", End::Min), ("MAX", End::Max)]
+            .into_iter()
+            .find_map(|(word, end)| is_word(arg, word).then_some(end))
+            .ok_or_else(syntax_error)
+    }
+}
+
+fn zpop(call: &Call<'_>, txn: &mut Txn<'_>, end: End) -> Result<Reply, Failure> {
+    let popped = pop(call, txn, call.args[1], end, optional(call.args, count)?)?;
+    Ok(popped.unwrap_or(Reply::Array(Vec::new())))
+}
+
+fn bzpop(call: &Call<'_>, txn: &mut Txn<'_>, end: End) -> Result<Reply, Failure> {
+    last_timeout(call.args)?;
+    let (keys, count) = (&call.args[1..call.args.len() - 1], None);
+    pop_first(call, txn, MultiPop { keys, end, count })
+}
+
+fn zmpop(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
+    pop_first(call, txn, MultiPop::parse(call.args, End::parse)?)
+}
+
+fn bzmpop(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
+    pop_first(call, txn, MultiPop::parse_blocking(call.args, End::parse)?)
+}
+
+fn pop_first(
+    call: &Call<'_>,
+    txn: &mut Txn<'_>,
+    request: MultiPop<'_, End>,
+) -> Result<Reply, Failure> {
+    for key in request.keys {
+        let mut parts = match pop(call, txn, key, request.end, request.count)? {
+            None => continue,
+            Some(Reply::Array(pair)) if request.count.is_none() => pair,
+            Some(pairs) => vec![pairs],
+        };
+        parts.insert(0, Reply::bulk_from(key));
+        return Ok(Reply::Array(parts));
+    }
+    Ok(Reply::NullArray)
+}
+
+/// Pops one pair of member and score, or an array of up to `count`. `None` if the key is absent.
+fn pop(
+    call: &Call<'_>,
+    txn: &mut Txn<'_>,
+    key: &[u8],
+    end: End,
+    count: Option<u64>,
+) -> Result<Option<Reply>, Failure> {
+    let set = SortedSet::open(&txn.view(), key)?;
+    if set.len() == 0 {
+        return Ok(None);
+    }
+    let (reverse, event) = match end {
+        End::Min => (false, "zpopmin"),
+        End::Max => (true, "zpopmax"),
+    };
+    let window = Window {
+        offset: 0,
+        count: count.unwrap_or(1).min(set.len()),
+    };
+    let ranks = window.of(0..set.len(), reverse);
+    let popped = match count {
+        Some(_) => output::array(call, window.count, set.range(ranks.clone(), reverse), true)?,
+        None => output::element(set.at(ranks.start)?, true),
+    };
+    Removal::new(set, ranks)?.save(txn, key, event)?;
+    Ok(Some(popped))
+}

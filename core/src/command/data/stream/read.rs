@@ -1,0 +1,319 @@
+//! XREAD and XREADGROUP as single attempts, and what the server needs to wait between attempts.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::delivery::Delivery;
+use super::{Answer, clamped, ids, list};
+use crate::command::args::{error, is_word, owned, syntax_error};
+use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::table::columns::{Family, MovableKeys, Shape};
+use crate::command::table::flag_sets::COSTLY;
+use crate::command::{Call, Failure, Flags, Spec};
+use crate::keyspace::types::stream::{Id, Stream, increment};
+use crate::keyspace::{Txn, View};
+use crate::resp::{Reply, number};
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::read("xread", -4, xread)
+        .movable_keys(MovableKeys::Streams)
+        .flags(Flags::BLOCKING.with(COSTLY))
+        .shape(Shape::MapAsPairs)
+        .check(|args| Request::parse(args).map(drop))
+        .complexity("O(log N + M) per stream, with N entries and M returned")
+        .about(
+            Family::Stream,
+            "5.0.0",
+            "[COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]",
+            "Returns the entries after an id from each stream, or waits for some",
+        ),
+    Spec::write("xreadgroup", -7, xreadgroup)
+        .movable_keys(MovableKeys::Streams)
+        .flags(Flags::BLOCKING)
+        .shape(Shape::MapAsPairs)
+        .check(|args| Request::parse(args)?.names().map(drop))
+        .complexity("O(M log N) per stream, with N entries and M returned")
+        .about(
+            Family::Stream,
+            "5.0.0",
+            "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] \
+             STREAMS key [key ...] id [id ...]",
+            "Delivers new or pending entries to a consumer, or waits for new ones",
+        ),
+];
+
+/// The timeout of an XREAD or XREADGROUP: `None` without BLOCK or if the options are invalid, and
+/// `Some(None)` to wait for ever.
+pub(crate) fn block_request(args: &[&[u8]]) -> Option<Option<Duration>> {
+    let ms = Request::parse(args).ok()?.block_ms?;
+    Some((ms > 0).then(|| Duration::from_millis(ms)))
+}
+
+/// The arguments of an XREAD with concrete ids for `$`, and for `+` of an empty stream, so that
+/// later attempts see everything added since `view`.
+pub(crate) fn resolve_ids(args: &[&[u8]], view: &View<'_>) -> Result<Vec<Bytes>, Failure> {
+    let request = Request::parse(args)?;
+    let mut resolved: Vec<_> = args[..args.len() - request.ids.len()]
+        .iter()
+        .copied()
+        .map(owned)
+        .collect();
+    for (key, id) in request.streams() {
+        let stream = Stream::open(view, key)?;
+        resolved.push(match id {
+            b"+" if stream.len() > 0 => owned(id),
+            _ => read_after(&stream, id)?.to_string().into(),
+        });
+    }
+    Ok(resolved)
+}
+
+/// The id after which a waiting XREAD reads, from its argument after [`resolve_ids`].
+pub(crate) fn awaited_id(arg: &[u8]) -> Id {
+    ids::exact(arg).unwrap_or(Id::ZERO)
+}
+
+/// How many consecutive attempts of an XREADGROUP would deliver, fail or create the consumer:
+/// `u64::MAX` if all would. At 0 the client can keep waiting without a log entry.
+pub(crate) fn deliverable(args: &[&[u8]], view: &View<'_>) -> Result<u64, Failure> {
+    match useful_attempts(args, view) {
+        Err(Failure::Answer(_)) => Ok(u64::MAX),
+        other => other,
+    }
+}
+
+fn useful_attempts(args: &[&[u8]], view: &View<'_>) -> Result<u64, Failure> {
+    let (request, mut attempts) = (Request::parse(args)?, 0);
+    for (key, id) in request.streams() {
+        let delivery = request.delivery(view, key)?;
+        if reread_after(id)?.is_some() {
+            return Ok(u64::MAX);
+        }
+        let unread = delivery
+            .stream
+            .count(ids::after(delivery.group.last_delivered_id))?;
+        attempts = unread
+            .div_ceil(request.count())
+            .max(delivery.consumer()?.is_none().into())
+            .max(attempts);
+    }
+    Ok(attempts)
+}
+
+/// The arguments of either command. Ids stay unparsed, because Redis looks up each key first.
+#[derive(Default)]
+struct Request<'a> {
+    /// Of the group and the consumer.
+    names: Option<[&'a [u8]; 2]>,
+    count: u64,
+    block_ms: Option<u64>,
+    no_ack: bool,
+    keys: &'a [&'a [u8]],
+    ids: &'a [&'a [u8]],
+}
+
+impl<'a> Request<'a> {
+    fn parse(args: &'a [&'a [u8]]) -> Result<Self, Reply> {
+        let (mut request, mut rest) = (Request::default(), &args[1..]);
+        let streams = loop {
+            match rest {
+                [option, _, ..] if is_word(option, "STREAMS") => break &rest[1..],
+                [option, value, tail @ ..] if is_word(option, "COUNT") => {
+                    (request.count, rest) = (clamped(value)?, tail)
+                }
+                [option, value, tail @ ..] if is_word(option, "BLOCK") => {
+                    (request.block_ms, rest) = (Some(timeout_ms(value)?), tail)
+                }
+                [option, group, consumer, tail @ ..] if is_word(option, "GROUP") => {
+                    require_xreadgroup(args[0], "GROUP")?;
+                    (request.names, rest) = (Some([*group, *consumer]), tail);
+                }
+                [option, tail @ ..] if is_word(option, "NOACK") => {
+                    require_xreadgroup(args[0], "NOACK")?;
+                    (request.no_ack, rest) = (true, tail);
+                }
+                _ => return Err(syntax_error()),
+            }
+        };
+        if !streams.len().is_multiple_of(2) {
+            return error(
+                "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be \
+                 specified.",
+            );
+        }
+        (request.keys, request.ids) = streams.split_at(streams.len() / 2);
+        Ok(request)
+    }
+
+    /// The most entries per stream.
+    fn count(&self) -> u64 {
+        if self.count == 0 {
+            u64::MAX
+        } else {
+            self.count
+        }
+    }
+
+    fn streams(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
+        self.keys.iter().copied().zip(self.ids.iter().copied())
+    }
+
+    fn names(&self) -> Result<[&'a [u8]; 2], Reply> {
+        self.names
+            .ok_or_else(|| Reply::error("ERR Missing GROUP option for XREADGROUP"))
+    }
+
+    fn delivery(&self, view: &View<'a>, key: &[u8]) -> Result<Delivery<'a>, Failure> {
+        Delivery::open(view, key, self.names()?, " in XREADGROUP with GROUP option")
+    }
+}
+
+fn require_xreadgroup(command: &[u8], option: &str) -> Result<(), Reply> {
+    if is_word(command, "XREADGROUP") {
+        return Ok(());
+    }
+    error(format!(
+        "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
+    ))
+}
+
+fn timeout_ms(arg: &[u8]) -> Result<u64, Reply> {
+    match number::parse_int(arg) {
+        None => error("ERR timeout is not an integer or out of range"),
+        Some(..0) => error("ERR timeout is negative"),
+        Some(ms) => Ok(ms as u64),
+    }
+}
+
+/// The id after which XREAD reads.
+fn read_after(stream: &Stream<'_>, arg: &[u8]) -> Result<Id, Failure> {
+    Ok(match arg {
+        b"$" => stream.history.last_id,
+        b"+" => stream.last_entry_id()?.predecessor().unwrap_or(Id::ZERO),
+        b">" => error(
+            "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> \
+             <consumer> option.",
+        )?,
+        _ => ids::exact(arg)?,
+    })
+}
+
+/// The id after which XREADGROUP rereads pending entries; `None` if it reads new ones.
+fn reread_after(arg: &[u8]) -> Result<Option<Id>, Reply> {
+    match arg {
+        b">" => Ok(None),
+        b"$" => error(
+            "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the \
+             history of this consumer by specifying a proper ID, or use the > ID to get new \
+             messages. The $ ID would just return an empty result set.",
+        ),
+        _ => ids::exact(arg).map(Some),
+    }
+}
+
+/// The reply of either command. `read` fills an array from a key and an id, or skips the stream.
+fn read_each(
+    call: &Call<'_>,
+    request: &Request<'_>,
+    mut read: impl FnMut(&[u8], &[u8], BoundedArray) -> Result<Option<Reply>, Failure>,
+) -> Answer {
+    let (mut streams, mut room) = (Vec::new(), call.room);
+    for (key, id) in request.streams() {
+        if let Some(entries) = read(key, id, BoundedArray::new(&Call { room, ..*call }))? {
+            room = room.saturating_sub(entries.bytes());
+            streams.push((Reply::bulk_from(key), entries));
+        }
+    }
+    Ok(if streams.is_empty() {
+        Reply::NullArray
+    } else {
+        Reply::Map(streams)
+    })
+}
+
+fn xread(call: &Call<'_>, view: &View<'_>) -> Answer {
+    let request = Request::parse(call.args)?;
+    read_each(call, &request, |key, id, array| {
+        let stream = Stream::open(view, key)?;
+        let unread = stream.range(ids::after(read_after(&stream, id)?), false)?;
+        let mut entries = unread.take(request.count() as usize).peekable();
+        entries
+            .peek()
+            .is_some()
+            .then(|| list(array, entries, Reply::from))
+            .transpose()
+    })
+}
+
+fn xreadgroup(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    let request = Request::parse(call.args)?;
+    read_each(call, &request, |key, id, array| {
+        let mut delivery = request.delivery(&txn.view(), key)?;
+        let after = reread_after(id)?;
+        let entries = match after {
+            None => deliver_new(&mut delivery, &request, array)?,
+            Some(after) => Some(reread(&mut delivery, after, request.count(), array)?),
+        };
+        delivery.finish(after.is_some())?.save(txn, key)?;
+        Ok(entries)
+    })
+}
+
+fn deliver_new(
+    delivery: &mut Delivery<'_>,
+    request: &Request<'_>,
+    mut array: BoundedArray,
+) -> Result<Option<Reply>, Failure> {
+    let unread = ids::after(delivery.group.last_delivered_id);
+    let count = delivery.stream.count(unread)?.min(request.count());
+    if count == 0 {
+        return Ok(None);
+    }
+    delivery.check_size(count)?;
+    let mut delivered = Vec::new();
+    for entry in delivery.stream.range(unread, false)?.take(count as usize) {
+        let entry = entry?;
+        delivered.push(entry.id);
+        array.add(entry)?;
+    }
+    let extent = delivery.stream.extent()?;
+    for id in delivered {
+        extent.advance(&mut delivery.group, id);
+        if !request.no_ack {
+            delivery.assign(id, delivery.now_ms, 1)?;
+        }
+    }
+    array.finish().map(Some)
+}
+
+/// Delivers the consumer's pending entries again. A deleted entry has null for its fields.
+fn reread(delivery: &mut Delivery<'_>, after: Id, count: u64, mut array: BoundedArray) -> Answer {
+    let (stream, group, consumer) = (
+        &delivery.stream,
+        delivery.group_name,
+        Some(&*delivery.consumer_name),
+    );
+    let count = stream
+        .pending_count(group, consumer, ids::after(after))?
+        .min(count);
+    delivery.check_size(count)?;
+    let mut delivered = Vec::new();
+    for pending in stream
+        .pending_range(group, consumer, ids::after(after), false)?
+        .take(count as usize)
+    {
+        let pending = pending?;
+        match stream.get(pending.id)? {
+            Some(entry) => {
+                array.add(entry)?;
+                delivered.push((pending.id, increment(pending.deliveries)));
+            }
+            None => array.add(vec![pending.id.into(), Reply::NullArray])?,
+        }
+    }
+    for (id, deliveries) in delivered {
+        delivery.assign(id, delivery.now_ms, deliveries)?;
+    }
+    array.finish()
+}

@@ -1,0 +1,341 @@
+//! The command table and one pure function per command.
+//!
+//! [`lookup`] finds a request's row. [`validate`] runs the stateless checks, so that an invalid
+//! request never enters the log. The row's [`Kind`] then selects how it executes: [`run_read`] on a
+//! view, [`run_write`] in a transaction, or [`session_effect`], which returns an [`Effect`] for the
+//! connection or the node to perform.
+//!
+//! A function sees only its arguments, a view or transaction (which carries the time) and a seed,
+//! so an entry produces the same changes and replies on every node.
+//!
+//! To add a command, put a row and a function in its family's file, and a script in
+//! `testdata/commands/<group>/<name>.txt`.
+
+use std::cell::Cell;
+use std::panic;
+use std::panic::AssertUnwindSafe;
+use std::time::Duration;
+
+use crate::keyspace::{Db, Limits, Txn, View, What};
+use crate::resp::Reply;
+use crate::{keyspace, storage};
+
+mod args;
+pub mod data;
+#[doc(hidden)]
+pub mod golden;
+pub mod replicated;
+mod reply;
+pub mod session;
+pub mod table;
+#[cfg(test)]
+pub(crate) mod test_client;
+
+pub use self::data::key::database::{LOGGED_SELECT, selected};
+#[doc(hidden)]
+pub use self::replicated::ingest::fuzz_rdb;
+pub use self::replicated::once::{Attempt, REPLY_BYTES_MAX as ONCE_REPLY_BYTES_MAX, unwrapped};
+pub use self::reply::bounded_array::too_long;
+pub use self::reply::range_reply::run_range;
+pub use self::session::client::ExtraFilters;
+pub use self::session::effect::Effect;
+pub use self::session::node::NodeRequest;
+pub use self::session::server::time_reply;
+pub use self::table::columns::has_block_option;
+pub use self::table::reference::reference;
+pub use self::table::spec::{Call, Flags, Group, Keys, Kind, REPLY_BYTES_MAX, Spec};
+pub use table::{TABLE, all, find};
+
+/// Why a command gave no ordinary reply.
+#[derive(Debug)]
+pub enum Failure {
+    /// An error reply, the same on every node. The command changes nothing.
+    Answer(Reply),
+    /// The engine failed: a local fault, never a reply.
+    Engine(storage::Error),
+}
+
+impl From<Reply> for Failure {
+    fn from(reply: Reply) -> Self {
+        Failure::Answer(reply)
+    }
+}
+
+impl From<keyspace::Failure> for Failure {
+    fn from(failure: keyspace::Failure) -> Self {
+        Failure::Answer(match failure {
+            keyspace::Failure::Engine(error) => return Failure::Engine(error),
+            keyspace::Failure::WrongType => {
+                Reply::error("WRONGTYPE Operation against a key holding the wrong kind of value")
+            }
+            keyspace::Failure::TooLarge { what, limit } => too_large(what, limit),
+        })
+    }
+}
+
+impl From<crate::rdb::Error> for Failure {
+    fn from(error: crate::rdb::Error) -> Self {
+        Failure::Answer(match error {
+            crate::rdb::Error::Keyspace(failure) => return failure.into(),
+            // Commands read from memory, where the only I/O error is a premature end.
+            crate::rdb::Error::Malformed | crate::rdb::Error::Io(_) => {
+                Reply::error("ERR Bad data format")
+            }
+            crate::rdb::Error::Unsupported(reason) => {
+                Reply::error(format!("ERR Bad data format: {reason}"))
+            }
+            crate::rdb::Error::TooLarge => crate::result_limit::too_large(),
+            crate::rdb::Error::NoRoom => too_long(),
+        })
+    }
+}
+
+fn too_large(what: What, limit: u64) -> Reply {
+    match what {
+        What::Key => Reply::error(format!("ERR key is longer than {limit} bytes")),
+        What::Value => Reply::error(format!("ERR value is longer than {limit} bytes")),
+    }
+}
+
+/// Finds the row of a request's command or subcommand, or returns Redis's error. `args` holds at
+/// least the name.
+pub fn lookup(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
+    let Some(spec) = find(args[0]) else {
+        return Err(args::unknown_command(args));
+    };
+    if spec.subcommands.is_empty() || args.len() == 1 {
+        return Ok(spec);
+    }
+    table::find_subcommand(spec, args[1]).ok_or_else(|| args::unknown_subcommand(spec, args[1]))
+}
+
+/// Runs the stateless checks of a request: arity, the argument types that Redis checks before it
+/// reads keys, and, for writes, key and value sizes. A request that fails here has no effect.
+pub fn validate(spec: &Spec, args: &[&[u8]], limits: &Limits) -> Result<(), Reply> {
+    validate_queued(spec, args, limits)?;
+    match spec.check {
+        Some(check) => check(args),
+        None => Ok(()),
+    }
+}
+
+/// As [`validate`], for a request that is queued: its arguments are checked only when it
+/// executes, so an error appears among the replies of EXEC.
+pub fn validate_queued(spec: &Spec, args: &[&[u8]], limits: &Limits) -> Result<(), Reply> {
+    if !spec.accepts(args.len()) {
+        return Err(args::wrong_arity(spec));
+    }
+    if spec.is_write() {
+        check_sizes(spec, args, limits)?;
+    }
+    Ok(())
+}
+
+fn check_sizes(spec: &Spec, args: &[&[u8]], limits: &Limits) -> Result<(), Reply> {
+    let longer_than = |limit: u64| move |arg: &&[u8]| arg.len() as u64 > limit;
+    if spec
+        .keys_of(args)
+        .any(|key| longer_than(limits.key_bytes_max)(&key))
+    {
+        return Err(too_large(What::Key, limits.key_bytes_max));
+    }
+    if args.iter().any(longer_than(limits.value_bytes_max)) {
+        return Err(too_large(What::Value, limits.value_bytes_max));
+    }
+    Ok(())
+}
+
+/// Runs a read-only command. An error reply is an `Ok`; `Err` means that the local engine failed.
+///
+/// # Panics
+///
+/// When the row is not a read.
+pub fn run_read(spec: &Spec, call: &Call<'_>, view: &View<'_>) -> Result<Reply, storage::Error> {
+    let Kind::Read(function) = spec.kind else {
+        panic!("{} is not a read", spec.name);
+    };
+    if !spec.accepts(call.args.len()) {
+        return Ok(args::wrong_arity(spec));
+    }
+    match contained(spec, || function(call, view)) {
+        Ok(reply) if reply.bytes() > call.room => Ok(too_long()),
+        Ok(reply) | Err(Failure::Answer(reply)) => Ok(reply),
+        Err(Failure::Engine(error)) => Err(error),
+    }
+}
+
+/// The absent keys of a read that has just run on `view`, for `keymiss` events.
+pub fn missed_keys<'a>(spec: &Spec, args: &'a [&'a [u8]], view: &View<'_>) -> Vec<&'a [u8]> {
+    if view.lookups().misses == 0 {
+        return Vec::new();
+    }
+    spec.keys_of(args)
+        .filter(|key| matches!(view.exists(key), Ok(false)))
+        .collect()
+}
+
+/// Runs GET: passes the value to `out` and returns whether the key exists. The inner error is the
+/// command's error reply, as in [`run_read`].
+pub fn run_get(
+    spec: &Spec,
+    key: &[u8],
+    view: &View<'_>,
+    out: &mut dyn FnMut(&[u8]),
+) -> Result<Result<bool, Reply>, storage::Error> {
+    match contained(spec, || Ok(view.string(key, out)?)) {
+        Ok(found) => Ok(Ok(found)),
+        Err(Failure::Answer(reply)) => Ok(Err(reply)),
+        Err(Failure::Engine(error)) => Err(error),
+    }
+}
+
+/// Runs a command in a transaction, and rolls its changes back if it replies with an error. A read
+/// sees the transaction's view. `Err` means that the local engine failed; the whole transaction
+/// must then be discarded.
+///
+/// # Panics
+///
+/// When the row is a session command.
+pub fn run_write(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, storage::Error> {
+    let function = match spec.kind {
+        Kind::Write(function) => function,
+        Kind::Read(_) => {
+            let view = txn.view();
+            let reply = run_read(spec, call, &view)?;
+            if txn.collects_events() {
+                for key in missed_keys(spec, call.args, &view) {
+                    txn.tell("keymiss", key);
+                }
+            }
+            return Ok(reply);
+        }
+        Kind::Session(_) => panic!("{} cannot be in an entry", spec.name),
+    };
+    if !spec.accepts(call.args.len()) {
+        return Ok(args::wrong_arity(spec));
+    }
+    if let Err(refusal) = replicated::ingest::check_writable(spec, txn) {
+        return Ok(refusal);
+    }
+    let savepoint = txn.savepoint();
+    match contained(spec, || function(call, txn)) {
+        Ok(reply) if reply.bytes() > call.room => {
+            txn.rollback(savepoint);
+            Ok(too_long())
+        }
+        Ok(reply) => Ok(reply),
+        Err(Failure::Answer(reply)) => {
+            txn.rollback(savepoint);
+            Ok(reply)
+        }
+        Err(Failure::Engine(error)) => Err(error),
+    }
+}
+
+/// The effect of a command about the connection or the cluster; `None` for other rows.
+pub fn session_effect(spec: &Spec, args: &[&[u8]]) -> Option<Result<Effect, Reply>> {
+    match spec.kind {
+        Kind::Session(function) => Some(function(args)),
+        Kind::Read(_) | Kind::Write(_) => None,
+    }
+}
+
+/// The work that a session command asks the server for.
+#[derive(Debug)]
+pub enum Action {
+    Effect(Effect),
+    BackgroundSave,
+    Sentinel(session::sentinel::Request),
+    Node(NodeRequest),
+    Acl(replicated::acl::AclRequest),
+    Select(Db),
+    ConfigureSync(Vec<session::sync::SyncOption>),
+    Sync,
+    Kill(session::effect::KillFilter, ExtraFilters),
+    WaitAof {
+        replicas: u64,
+        timeout: Option<Duration>,
+    },
+}
+
+/// Like [`session_effect`], but also covers the commands that have no [`Effect`]. An error in the
+/// arguments becomes an [`Effect::Reply`].
+pub fn action(spec: &Spec, args: &[&[u8]]) -> Option<Action> {
+    if let Some(db) = selected(spec, args) {
+        return Some(Action::Select(db));
+    }
+    if let Some(request) = session::sentinel::request(spec, args) {
+        return Some(Action::Sentinel(request));
+    }
+    if spec.name == "bgsave" {
+        return Some(session::server::bgsave(args));
+    }
+    if let Some(action) = session::sync::action(spec, args) {
+        return Some(action);
+    }
+    if spec.name == "client|kill"
+        && let Some(action) = session::client::kill_action(args)
+    {
+        return Some(action);
+    }
+    if let Some(request) = replicated::acl::request(spec, args) {
+        return Some(
+            request.map_or_else(|error| Action::Effect(Effect::Reply(error)), Action::Acl),
+        );
+    }
+    Some(match session::node::request(spec) {
+        Some(request) => Action::Node(request),
+        None => match session_effect(spec, args)?.unwrap_or_else(Effect::Reply) {
+            Effect::Wait { replicas, timeout } if spec.name == "waitaof" => {
+                Action::WaitAof { replicas, timeout }
+            }
+            effect => Action::Effect(effect),
+        },
+    })
+}
+
+/// The feature level that the cluster needs before this request may enter the log. For ONCE it
+/// includes the level of the wrapped command.
+pub fn required_level(spec: &Spec, args: &[&[u8]]) -> u16 {
+    let (spec, args) = unwrapped(spec, args);
+    match data::key::database::needs_databases(spec, args) || data::string::is_set_ifeq(spec, args)
+    {
+        true => crate::level::DATA_TYPES_LEVEL,
+        false => spec.feature_level(),
+    }
+}
+
+/// The reply of a command that executes below its [`required_level`].
+pub fn needs_level(required: u16) -> Reply {
+    Reply::error(format!("ERR this command needs feature level {required}"))
+}
+
+thread_local! {
+    static CONTAINED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether a panic on this thread comes from a command function and will be caught. The process's
+/// panic hook exits on any other panic.
+pub fn panic_is_contained() -> bool {
+    CONTAINED.get()
+}
+
+/// Turns a panic of a command's function into an error reply: the bug must not stop every node.
+pub fn contained<T>(spec: &Spec, run: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
+    let before = CONTAINED.replace(true);
+    let outcome = panic::catch_unwind(AssertUnwindSafe(run));
+    CONTAINED.set(before);
+    outcome.unwrap_or_else(|payload| {
+        let message = payload
+            .downcast_ref::<&str>()
+            .copied()
+            .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
+            .unwrap_or("no message");
+        tracing::error!(
+            command = spec.name,
+            message,
+            "a command's function panicked"
+        );
+        Err(Failure::Answer(Reply::error("ERR internal error")))
+    })
+}

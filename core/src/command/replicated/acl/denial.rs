@@ -1,0 +1,104 @@
+//! Why a request or a rule is refused, with Redis's text for each context.
+
+use super::quoted;
+use super::secrets::without_password;
+use crate::resp::Reply;
+
+/// What a user lacks permission for. If all selectors deny a request, the greatest denial is
+/// reported: that of the selector that came closest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Denial<'a> {
+    Command(&'static str),
+    /// With its position among the arguments.
+    Key(usize, &'a [u8]),
+    Channel(usize, &'a [u8]),
+}
+
+impl<'a> Denial<'a> {
+    /// The reason and the object, as ACL LOG names them.
+    pub fn parts(self) -> (&'static str, &'a [u8]) {
+        match self {
+            Denial::Command(name) => ("command", name.as_bytes()),
+            Denial::Key(_, key) => ("key", key),
+            Denial::Channel(_, channel) => ("channel", channel),
+        }
+    }
+
+    pub fn error(self) -> Reply {
+        let action = match self {
+            Denial::Command(name) => format!("run the '{name}' command"),
+            _ => format!("access one of the {}s used as arguments", self.parts().0),
+        };
+        Reply::error(format!("NOPERM this user has no permissions to {action}"))
+    }
+
+    pub fn error_at_exec(self) -> Reply {
+        let action = match self {
+            Denial::Command(_) => "execute the command or subcommand",
+            Denial::Key(..) => "touch the specified keys",
+            Denial::Channel(..) => "access one of the channels used as arguments",
+        };
+        Reply::error(format!(
+            "NOPERM ACLs rules changed between the moment the transaction was accumulated and the \
+             EXEC call. This command is no longer allowed for the following reason: no permission \
+             to {action}"
+        ))
+    }
+
+    pub fn error_in_script(self) -> Reply {
+        let action = match self {
+            Denial::Command(_) => "run this command or subcommand",
+            Denial::Key(..) => "access at least one of the keys mentioned in the command arguments",
+            Denial::Channel(..) => "publish to the channel mentioned in the command",
+        };
+        Reply::error(format!("ERR The user executing the script can't {action}"))
+    }
+
+    /// The reply of ACL DRYRUN.
+    pub(super) fn explanation(self) -> Reply {
+        let (reason, object) = self.parts();
+        let verb = if matches!(self, Denial::Command(_)) {
+            "run"
+        } else {
+            "access"
+        };
+        let start = format!("This user has no permissions to {verb} the '");
+        Reply::bulk([start.as_bytes(), object, b"' ", reason.as_bytes()].concat())
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(super) enum RuleError {
+    #[error("Syntax error")]
+    Syntax,
+    #[error("Unknown command or category name in ACL")]
+    UnknownName,
+    #[error("Allowing first-arg of a subcommand is not supported")]
+    SubcommandArgument,
+    #[error(
+        "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not \
+         have any effect. Try 'resetkeys' to start with an empty list of patterns"
+    )]
+    AfterAllKeys,
+    #[error(
+        "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does \
+         not have any effect. Try 'resetchannels' to start with an empty list of channels"
+    )]
+    AfterAllChannels,
+    #[error("The password you are trying to remove from the user does not exist")]
+    NoSuchPassword,
+    #[error(
+        "The password hash must be exactly 64 characters and contain only lowercase hexadecimal \
+         characters"
+    )]
+    InvalidHash,
+}
+
+impl RuleError {
+    pub(super) fn reply(self, rule: &[u8]) -> Reply {
+        let rule = quoted(&without_password(rule));
+        Reply::error(format!(
+            "ERR Error in ACL SETUSER modifier '{rule}': {self}"
+        ))
+    }
+}

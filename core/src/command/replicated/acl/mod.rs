@@ -1,0 +1,230 @@
+//! Access control lists: the ACL command, the rule language, and the users in the replicated state.
+//!
+//! The rows are session commands, so a client's arguments never enter the log. The server proposes a
+//! rewritten SETUSER instead, whose passwords are hashes (`change`).
+
+mod category;
+mod change;
+mod command_rules;
+mod denial;
+mod key_flags;
+mod secrets;
+mod selector;
+#[cfg(test)]
+mod tests;
+mod user;
+mod users;
+
+use bytes::Bytes;
+
+pub(crate) use self::category::Categories;
+pub use self::change::{Change, logged_row};
+pub use self::denial::Denial;
+pub(crate) use self::key_flags::{KeyFlags, keys_with_flags};
+pub use self::secrets::redacted;
+pub use self::user::{DEFAULT_USER, PasswordHash, User};
+pub use self::users::{USERS_KEY, Users};
+use crate::command::args::{
+    error, integer, is_word, owned, printable, wrong_arity, wrong_subcommand,
+};
+use crate::command::session::effect::ok;
+use crate::command::session::node::needs_node;
+use crate::command::table::container;
+use crate::command::table::flag_sets::{ADMIN, ALWAYS, NOSCRIPT};
+use crate::command::{Effect, Flags, Group, Spec};
+use crate::level::OPERATIONS_LEVEL;
+use crate::resp::Reply;
+
+pub(crate) const ROWS: &[Spec] = &[Spec::session("acl", -2, container::missing_subcommand)
+    .subcommands(ACL)
+    .complexity("Depends on the subcommand")
+    .docs(Group::Server, "6.0.0", "", "Manages users and permissions")];
+
+const ANYONE: Flags = ALWAYS.with(NOSCRIPT);
+
+const ACL: &[Spec] = &[
+    Spec::session("acl|cat", -2, cat).flags(ANYONE).docs(
+        Group::Server,
+        "6.0.0",
+        "[category]",
+        "Lists the categories, or the commands of one",
+    ),
+    Spec::session("acl|deluser", -3, needs_node)
+        .flags(ADMIN)
+        .level(OPERATIONS_LEVEL)
+        .complexity("O(N) with N users")
+        .docs(
+            Group::Server,
+            "6.0.0",
+            "username [username ...]",
+            "Deletes users and closes their connections on all nodes",
+        ),
+    Spec::session("acl|dryrun", -4, needs_node)
+        .flags(ADMIN)
+        .docs(
+            Group::Server,
+            "7.0.0",
+            "username command [arg [arg ...]]",
+            "Reports whether a user may run a command",
+        ),
+    Spec::session("acl|genpass", -2, needs_node)
+        .flags(ANYONE)
+        .docs(
+            Group::Server,
+            "6.0.0",
+            "[bits]",
+            "Returns a random password, of 256 bits by default",
+        ),
+    Spec::session("acl|getuser", 3, needs_node)
+        .flags(ADMIN)
+        .complexity("O(N) with N rules")
+        .docs(Group::Server, "6.0.0", "username", "Returns a user's rules"),
+    Spec::session("acl|list", 2, needs_node)
+        .flags(ADMIN)
+        .complexity("O(N) with N users")
+        .docs(Group::Server, "6.0.0", "", "Returns the rules of all users"),
+    Spec::session("acl|load", 2, refuse_file).flags(ADMIN).docs(
+        Group::Server,
+        "6.0.0",
+        "",
+        "Refused: there is no ACL file",
+    ),
+    Spec::session("acl|log", -2, needs_node)
+        .flags(ADMIN)
+        .complexity("O(N) with N entries")
+        .docs(
+            Group::Server,
+            "6.0.0",
+            "[count | RESET]",
+            "Returns or clears this node's latest denials",
+        ),
+    Spec::session("acl|save", 2, refuse_file).flags(ADMIN).docs(
+        Group::Server,
+        "6.0.0",
+        "",
+        "Refused: users are always durable",
+    ),
+    Spec::session("acl|setuser", -3, needs_node)
+        .flags(ADMIN)
+        .level(OPERATIONS_LEVEL)
+        .complexity("O(N) with N users")
+        .docs(
+            Group::Server,
+            "6.0.0",
+            "username [rule [rule ...]]",
+            "Creates or changes a user on all nodes",
+        ),
+    Spec::session("acl|users", 2, needs_node)
+        .flags(ADMIN)
+        .complexity("O(N) with N users")
+        .docs(Group::Server, "6.0.0", "", "Lists the user names"),
+    Spec::session("acl|whoami", 2, needs_node)
+        .flags(ANYONE)
+        .docs(
+            Group::Server,
+            "6.0.0",
+            "",
+            "Returns this connection's user name",
+        ),
+    container::help("acl|help", Group::Server, "6.0.0"),
+];
+
+const PASSWORD_BITS: i64 = 256;
+const PASSWORD_BITS_MAX: i64 = 4096;
+const LOG_ENTRIES: usize = 10;
+
+/// The most bytes of an argument that an error quotes.
+const QUOTED_BYTES_MAX: usize = 128;
+
+/// An operation that needs the node's users.
+#[derive(Debug)]
+pub enum AclRequest {
+    Change(Change),
+    GetUser(Bytes),
+    List,
+    Names,
+    WhoAmI,
+    DryRun { user: Bytes, args: Vec<Bytes> },
+    GeneratePassword { digits: usize },
+    Log { count: usize },
+    ResetLog,
+}
+
+/// Parses a request; `None` if its row's function is enough.
+pub(crate) fn request(spec: &Spec, args: &[&[u8]]) -> Option<Result<AclRequest, Reply>> {
+    Some(match (spec.name, args.get(2..)?) {
+        ("acl|setuser", [name, rules @ ..]) => Change::set(name, rules).map(AclRequest::Change),
+        ("acl|deluser", names) => Change::delete(names).map(AclRequest::Change),
+        ("acl|getuser", [name]) => Ok(AclRequest::GetUser(owned(name))),
+        ("acl|list", _) => Ok(AclRequest::List),
+        ("acl|users", _) => Ok(AclRequest::Names),
+        ("acl|whoami", _) => Ok(AclRequest::WhoAmI),
+        ("acl|dryrun", [user, args @ ..]) => Ok(AclRequest::DryRun {
+            user: owned(user),
+            args: args.iter().copied().map(owned).collect(),
+        }),
+        ("acl|genpass", []) => generate_password(PASSWORD_BITS),
+        ("acl|genpass", [bits]) => integer(bits).and_then(generate_password),
+        ("acl|log", []) => Ok(AclRequest::Log { count: LOG_ENTRIES }),
+        ("acl|log", [word]) if is_word(word, "RESET") => Ok(AclRequest::ResetLog),
+        ("acl|log", [count]) => integer(count).map(|count| AclRequest::Log {
+            count: count.max(0) as usize,
+        }),
+        ("acl|genpass" | "acl|log", _) => Err(wrong_subcommand("ACL", args[1])),
+        _ => return None,
+    })
+}
+
+/// The reply of ACL DRYRUN for an existing user.
+pub fn dry_run(user: &User, args: &[&[u8]]) -> Reply {
+    match crate::command::lookup(args) {
+        Err(_) => Reply::error(format!("ERR Command '{}' not found", quoted(args[0]))),
+        Ok(spec) if !spec.accepts(args.len()) => wrong_arity(spec),
+        Ok(spec) => user
+            .check(spec, args)
+            .map_or_else(Denial::explanation, |()| Reply::Ok),
+    }
+}
+
+/// An argument as an error shows it.
+pub fn quoted(arg: &[u8]) -> String {
+    printable(&arg[..arg.len().min(QUOTED_BYTES_MAX)])
+}
+
+pub fn no_such_user(name: &[u8]) -> Reply {
+    Reply::error(format!("ERR No such user '{}'", quoted(name)))
+}
+
+fn generate_password(bits: i64) -> Result<AclRequest, Reply> {
+    match bits {
+        1..=PASSWORD_BITS_MAX => Ok(AclRequest::GeneratePassword {
+            digits: (bits as usize).div_ceil(4),
+        }),
+        _ => error(format!(
+            "ERR ACL GENPASS argument must be the number of bits for the output password, a \
+             positive number up to {PASSWORD_BITS_MAX}"
+        )),
+    }
+}
+
+fn cat(args: &[&[u8]]) -> Result<Effect, Reply> {
+    let names = match args[2..] {
+        [] => Categories::ALL.names().map(Reply::bulk).collect(),
+        [name] => {
+            let Some(category) = Categories::find(name) else {
+                return error(format!("ERR Unknown category '{}'", quoted(name)));
+            };
+            let rows = crate::command::all().filter(|spec| Categories::of(spec).has(category));
+            rows.map(|spec| Reply::bulk(spec.name)).collect()
+        }
+        _ => return Err(wrong_subcommand("ACL", args[1])),
+    };
+    ok(Reply::Array(names))
+}
+
+fn refuse_file(_: &[&[u8]]) -> Result<Effect, Reply> {
+    error(
+        "ERR This Redis instance is not configured to use an ACL file. kvd needs none: ACL SETUSER \
+         stores users durably on all members.",
+    )
+}

@@ -1,0 +1,110 @@
+//! Applies the records of one step. Any failure fails the whole step.
+
+use super::records::{Change, Head, Reader};
+use super::{IMPORT, replica};
+use crate::command::replicated::eval::{Catalog, Library};
+use crate::command::{Failure, contained};
+use crate::keyspace::{Expire, Kind, Txn};
+use crate::rdb;
+use crate::rdb::{Bounds, Builder, Item, quoted};
+use crate::resp::Reply;
+
+/// Stores keys in the hidden spaces.
+pub(super) fn keys(records: &[u8], txn: &mut Txn<'_>) -> Result<(), Failure> {
+    let mut reader = Reader::new(records);
+    txn.in_staging(|txn| {
+        contained(&IMPORT, || {
+            while let Some(head) = reader.key()? {
+                store(&head, &mut reader, txn).map_err(|error| {
+                    let offset = head.offset.map(|offset| format!("offset {offset}, "));
+                    let (offset, key) = (offset.unwrap_or_default(), quoted(head.name));
+                    located(
+                        error.into(),
+                        &format!("{offset}key {key} in database {}", head.db),
+                    )
+                })?;
+            }
+            Ok(())
+        })
+    })?
+}
+
+/// A new value overwrites an earlier one, since SCAN may return a key twice.
+fn store(head: &Head<'_>, reader: &mut Reader<'_>, txn: &mut Txn<'_>) -> rdb::Result<()> {
+    txn.select(head.db);
+    if head.kind == Kind::String {
+        let expire = head.expires_at_ms.map_or(Expire::Clear, Expire::At);
+        return reader.items(&mut |item| match item {
+            Item::Element(value) => Ok(txn.set_string(head.name, value, expire)?),
+            _ => Err(rdb::Error::Malformed),
+        });
+    }
+    let (view, bounds) = (txn.view(), Bounds::importing(*txn.limits()));
+    let collection = match head.continues {
+        true => view.collection(head.name, head.kind)?,
+        false => view.new_collection(head.kind),
+    };
+    let is_new = !collection.exists();
+    let mut builder = Builder::new(&view, collection)?;
+    reader.items(&mut |item| {
+        rdb::stored_bytes(&item, &bounds)?;
+        builder.add(item)
+    })?;
+    txn.save(head.name, builder.finish()?, &[])?;
+    if is_new && head.expires_at_ms.is_some() {
+        txn.set_expiry(head.name, head.expires_at_ms)?;
+    }
+    Ok(())
+}
+
+/// Changes the visible keys and functions.
+pub(super) fn changes(records: &[u8], mut seed: u64, txn: &mut Txn<'_>) -> Result<(), Failure> {
+    let (mut reader, mut savepoint) = (Reader::new(records), txn.long_savepoint());
+    while let Some(change) = reader.change()? {
+        // Each version of a library needs its own, and those of a batch's commands are consecutive.
+        seed = seed.wrapping_add(1 << 32);
+        match change {
+            Change::Libraries(libraries) => replace_libraries(&libraries, seed, txn)?,
+            Change::Command(db, now_ms, args) => txn.as_replica(now_ms, |txn| {
+                txn.select(db);
+                contained(&IMPORT, || replica::execute(&args, txn)).map_err(|failure| {
+                    let start =
+                        Vec::from_iter(args.iter().take(2).map(|arg| quoted(arg))).join(" ");
+                    located(
+                        failure,
+                        &format!("the source's command {start} in database {db}"),
+                    )
+                })
+            })?,
+        }
+        txn.compact_undo(&mut savepoint);
+    }
+    Ok(())
+}
+
+fn replace_libraries(
+    libraries: &[(Library, &[u8])],
+    version: u64,
+    txn: &mut Txn<'_>,
+) -> Result<(), Failure> {
+    let unobserved = &mut |_: &str, _: Option<&[u8]>| {};
+    let mut catalog = Catalog::new(txn, unobserved);
+    // All old libraries go first, because a function may have moved from one to another.
+    for (library, _) in libraries {
+        catalog.remove_library(&library.name)?;
+    }
+    for (library, code) in libraries {
+        rdb::ensure(!catalog.remove_library(&library.name)?)?;
+        catalog.add_library(library, version, code)?;
+    }
+    Ok(())
+}
+
+fn located(failure: Failure, place: &str) -> Failure {
+    match failure {
+        Failure::Answer(Reply::Error(text)) => {
+            Reply::error(format!("ERR {place}: {}", text.trim_start_matches("ERR "))).into()
+        }
+        other => other,
+    }
+}

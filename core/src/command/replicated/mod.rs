@@ -1,0 +1,6 @@
+//! Commands on replicated state beside the keys: users, tokens, scripts and imports.
+
+pub mod acl;
+pub mod eval;
+pub mod ingest;
+pub(super) mod once;

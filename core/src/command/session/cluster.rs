@@ -1,0 +1,214 @@
+//! CLUSTER and its subcommands, for Redis Cluster clients.
+
+use crate::command::args::{error, integer, is_word, printable, syntax_error};
+use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::session::effect::{Cluster, Effect, Successor, ok};
+use crate::command::session::node;
+use crate::command::table::container;
+use crate::command::table::flag_sets::{ADMIN, ALWAYS, COSTLY};
+use crate::command::{Call, Failure, Flags, Group, Spec};
+use crate::keyspace;
+use crate::keyspace::View;
+use crate::resp::Reply;
+
+pub(crate) const ROWS: &[Spec] = &[Spec::session("cluster", -2, container::missing_subcommand)
+    .docs(Group::Cluster, "3.0.0", "", "Commands about the cluster")
+    .complexity("Depends on the subcommand")
+    .subcommands(CLUSTER)];
+
+const CLUSTER: &[Spec] = &[
+    Spec::session("cluster|slots", 2, cluster_slots)
+        .flags(Flags::STALE)
+        .docs(
+            Group::Cluster,
+            "3.0.0",
+            "",
+            "Returns the mapping of slots to nodes",
+        ),
+    Spec::session("cluster|shards", 2, cluster_shards)
+        .flags(Flags::STALE)
+        .docs(
+            Group::Cluster,
+            "7.0.0",
+            "",
+            "Returns the mapping of slots to nodes, by shard",
+        ),
+    Spec::session("cluster|nodes", 2, cluster_nodes)
+        .flags(Flags::STALE)
+        .complexity("O(N) with N members")
+        .docs(Group::Cluster, "3.0.0", "", "Lists the members"),
+    Spec::session("cluster|info", 2, cluster_info)
+        .flags(Flags::STALE)
+        .docs(
+            Group::Cluster,
+            "3.0.0",
+            "",
+            "Returns the state of the cluster as text",
+        ),
+    Spec::session("cluster|myid", 2, cluster_myid)
+        .flags(Flags::STALE)
+        .docs(Group::Cluster, "3.0.0", "", "Returns this node's id"),
+    Spec::session("cluster|myshardid", 2, node::needs_node)
+        .flags(Flags::STALE)
+        .docs(
+            Group::Cluster,
+            "7.2.0",
+            "",
+            "Returns the id of the only shard",
+        ),
+    Spec::session("cluster|keyslot", 3, cluster_keyslot)
+        .flags(Flags::STALE)
+        .complexity("O(N) with N bytes of the key")
+        .docs(Group::Cluster, "3.0.0", "key", "Returns the slot of a key"),
+    Spec::read("cluster|countkeysinslot", 3, cluster_countkeysinslot)
+        .flags(Flags::STALE.with(Flags::LOCAL).with(COSTLY))
+        .check(check_countkeysinslot)
+        .complexity("O(N) with N keys in the slot")
+        .docs(
+            Group::Cluster,
+            "3.0.0",
+            "slot",
+            "Returns how many keys this node holds in a slot",
+        ),
+    Spec::read("cluster|getkeysinslot", 4, cluster_getkeysinslot)
+        .flags(Flags::STALE.with(Flags::LOCAL).with(COSTLY))
+        .check(check_getkeysinslot)
+        .complexity("O(N) with a count of N")
+        .docs(
+            Group::Cluster,
+            "3.0.0",
+            "slot count",
+            "Returns some keys that this node holds in a slot",
+        ),
+    Spec::session("cluster|links", 2, cluster_links)
+        .flags(ALWAYS)
+        .complexity("O(N) with N members")
+        .docs(
+            Group::Cluster,
+            "7.0.0",
+            "",
+            "Returns this node's connections to the other members",
+        ),
+    Spec::session("cluster|replicas", 3, cluster_replicas)
+        .flags(ADMIN)
+        .complexity("O(N) with N members")
+        .docs(
+            Group::Cluster,
+            "5.0.0",
+            "node-id",
+            "Lists the replicas of the leader",
+        ),
+    Spec::session("cluster|slaves", 3, cluster_replicas)
+        .flags(ADMIN)
+        .complexity("O(N) with N members")
+        .docs(
+            Group::Cluster,
+            "3.0.0",
+            "node-id",
+            "Alias of CLUSTER REPLICAS",
+        ),
+    Spec::session("cluster|failover", -2, cluster_failover)
+        .flags(ADMIN)
+        .docs(
+            Group::Cluster,
+            "3.0.0",
+            "[FORCE | TAKEOVER]",
+            "Transfers leadership to this node",
+        ),
+    container::help("cluster|help", Group::Cluster, "5.0.0"),
+];
+
+type Answer = Result<Effect, Reply>;
+
+fn cluster_slots(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::Slots))
+}
+
+fn cluster_shards(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::Shards))
+}
+
+fn cluster_nodes(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::Nodes))
+}
+
+fn cluster_info(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::Info))
+}
+
+fn cluster_myid(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::MyId))
+}
+
+fn cluster_links(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::Links))
+}
+
+fn cluster_replicas(args: &[&[u8]]) -> Answer {
+    Ok(Effect::Cluster(Cluster::Replicas(printable(args[2]))))
+}
+
+/// FORCE and TAKEOVER act like the plain form: Raft elects a new leader by itself when the old one
+/// is unreachable.
+fn cluster_failover(args: &[&[u8]]) -> Answer {
+    match args[2..] {
+        [] => {}
+        [word] if is_word(word, "FORCE") || is_word(word, "TAKEOVER") => {}
+        _ => return Err(syntax_error()),
+    }
+    Ok(Effect::TransferLeader(Successor::This))
+}
+
+fn cluster_keyslot(args: &[&[u8]]) -> Answer {
+    ok(Reply::Int(i64::from(keyspace::slot(args[2]))))
+}
+
+/// The number of slots.
+const SLOTS: i64 = 16384;
+
+fn slot(arg: &[u8]) -> Result<u16, Reply> {
+    let slot = integer(arg)?;
+    if !(0..SLOTS).contains(&slot) {
+        return error("ERR Invalid slot");
+    }
+    Ok(slot as u16)
+}
+
+fn check_countkeysinslot(args: &[&[u8]]) -> Result<(), Reply> {
+    slot(args[2]).map(|_| ())
+}
+
+fn cluster_countkeysinslot(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+    Ok(Reply::Int(
+        view.count_keys_in_slot(slot(call.args[2])?)? as i64
+    ))
+}
+
+/// The most keys that CLUSTER GETKEYSINSLOT returns.
+const KEYS_MAX: usize = 100_000;
+
+fn slot_and_count(args: &[&[u8]]) -> Result<(u16, usize), Reply> {
+    let (slot, count) = (integer(args[2])?, integer(args[3])?);
+    if !(0..SLOTS).contains(&slot) || count < 0 {
+        return error("ERR Invalid slot or number of keys");
+    }
+    let count = usize::try_from(count).map_or(KEYS_MAX, |count| count.min(KEYS_MAX));
+    Ok((slot as u16, count))
+}
+
+fn check_getkeysinslot(args: &[&[u8]]) -> Result<(), Reply> {
+    slot_and_count(args).map(|_| ())
+}
+
+fn cluster_getkeysinslot(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+    let (slot, count) = slot_and_count(call.args)?;
+    let mut keys = BoundedArray::new(call);
+    let mut left = count;
+    if count > 0 {
+        view.keys_in_slot(slot, |key| {
+            left -= 1;
+            keys.push(Reply::bulk_from(key)) && left > 0
+        })?;
+    }
+    keys.finish()
+}

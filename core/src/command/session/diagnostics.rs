@@ -1,0 +1,274 @@
+//! Diagnostic commands: MEMORY, SLOWLOG, LATENCY, MONITOR and DEBUG.
+
+use std::time::Duration;
+
+use crate::command::args::{error, integer, is_word, printable, syntax_error};
+use crate::command::session::effect::{Effect, Latency, SlowLog, ok};
+use crate::command::session::node;
+use crate::command::table::container;
+use crate::command::table::flag_sets::{ADMIN, COSTLY};
+use crate::command::{Call, Failure, Flags, Group, Spec};
+use crate::keyspace::View;
+use crate::resp::Reply;
+
+/// An administrative read of this node's local state.
+const DEBUG_READ: Flags = ADMIN.with(Flags::LOCAL).with(COSTLY).with(Flags::DEBUG);
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::session("memory", -2, container::missing_subcommand)
+        .subcommands(MEMORY)
+        .complexity("Depends on the subcommand")
+        .docs(Group::Server, "4.0.0", "", "Memory diagnostics"),
+    Spec::session("slowlog", -2, container::missing_subcommand)
+        .flags(ADMIN)
+        .subcommands(SLOWLOG)
+        .complexity("Depends on the subcommand")
+        .docs(Group::Server, "2.2.12", "", "Slow log commands"),
+    Spec::session("latency", -2, container::missing_subcommand)
+        .flags(ADMIN)
+        .subcommands(LATENCY)
+        .complexity("Depends on the subcommand")
+        .docs(Group::Server, "2.8.13", "", "Latency diagnostics"),
+    Spec::session("monitor", 1, monitor).flags(ADMIN).docs(
+        Group::Server,
+        "1.0.0",
+        "",
+        "Streams every command that this node receives",
+    ),
+    Spec::session("debug", -2, container::missing_subcommand)
+        .flags(ADMIN.with(Flags::DEBUG))
+        .docs(Group::Server, "1.0.0", "", "Commands for tests")
+        .complexity("Depends on the subcommand")
+        .subcommands(DEBUG),
+];
+
+const MEMORY: &[Spec] = &[
+    Spec::read("memory|usage", -3, memory_usage)
+        .keys(2, 2, 1)
+        .check(check_memory_usage)
+        .docs(
+            Group::Server,
+            "4.0.0",
+            "key [SAMPLES count]",
+            "Returns how many bytes a key and its value take in the store",
+        ),
+    Spec::session("memory|stats", 2, node::needs_node).docs(
+        Group::Server,
+        "4.0.0",
+        "",
+        "Returns the memory use of this node",
+    ),
+    Spec::session("memory|doctor", 2, memory_doctor).docs(
+        Group::Server,
+        "4.0.0",
+        "",
+        "Names the commands that show memory use",
+    ),
+    Spec::session("memory|purge", 2, memory_purge).docs(
+        Group::Server,
+        "4.0.0",
+        "",
+        "Does nothing: free memory is released automatically",
+    ),
+    container::help("memory|help", Group::Server, "4.0.0"),
+];
+
+const SLOWLOG: &[Spec] = &[
+    Spec::session("slowlog|get", -2, slowlog_get)
+        .flags(ADMIN)
+        .complexity("O(N) with N entries")
+        .docs(
+            Group::Server,
+            "2.2.12",
+            "[count]",
+            "Returns the latest slow log entries, 10 by default",
+        ),
+    Spec::session("slowlog|len", 2, slowlog_len)
+        .flags(ADMIN)
+        .docs(
+            Group::Server,
+            "2.2.12",
+            "",
+            "Returns the length of the slow log",
+        ),
+    Spec::session("slowlog|reset", 2, slowlog_reset)
+        .flags(ADMIN)
+        .complexity("O(N) with N entries")
+        .docs(Group::Server, "2.2.12", "", "Clears the slow log"),
+    container::help("slowlog|help", Group::Server, "6.2.0"),
+];
+
+const LATENCY: &[Spec] = &[
+    Spec::session("latency|latest", 2, latency_latest)
+        .flags(ADMIN)
+        .docs(
+            Group::Server,
+            "2.8.13",
+            "",
+            "Returns the latest and the longest spike of each event",
+        ),
+    Spec::session("latency|history", 3, latency_history)
+        .flags(ADMIN)
+        .docs(
+            Group::Server,
+            "2.8.13",
+            "event",
+            "Returns the spikes of an event, each with its time",
+        ),
+    Spec::session("latency|reset", -2, latency_reset)
+        .flags(ADMIN)
+        .docs(
+            Group::Server,
+            "2.8.13",
+            "[event [event ...]]",
+            "Clears the spikes of the given events, or of all",
+        ),
+    Spec::session("latency|histogram", -2, latency_histogram)
+        .flags(ADMIN)
+        .complexity("O(N) with N commands")
+        .docs(
+            Group::Server,
+            "7.0.0",
+            "[command [command ...]]",
+            "Returns the cumulative latency histogram of each command",
+        ),
+    Spec::session("latency|doctor", 2, latency_doctor)
+        .flags(ADMIN)
+        .docs(
+            Group::Server,
+            "2.8.13",
+            "",
+            "Names the commands that help to diagnose latency",
+        ),
+    container::help("latency|help", Group::Server, "2.8.13"),
+];
+
+const DEBUG: &[Spec] = &[
+    Spec::read("debug|digest", 2, debug_digest)
+        .flags(DEBUG_READ)
+        .complexity("O(N) with N bytes in the store")
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "",
+            "Returns an engine-independent digest of this node's applied state",
+        ),
+    Spec::session("debug|sleep", 3, debug_sleep)
+        .flags(ADMIN.with(Flags::DEBUG))
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "seconds",
+            "Blocks this connection for the given time",
+        ),
+    container::help("debug|help", Group::Server, "1.0.0").flags(Flags::DEBUG),
+];
+
+type Answer = Result<Effect, Reply>;
+
+/// The overhead of a record: its header, the key's slot and a possible expiry index entry.
+const RECORD_BYTES: usize = 32;
+
+fn check_memory_usage(args: &[&[u8]]) -> Result<(), Reply> {
+    match args[3..] {
+        [] => Ok(()),
+        [option, count] if is_word(option, "SAMPLES") => match integer(count)? {
+            0.. => Ok(()),
+            _ => Err(syntax_error()),
+        },
+        _ => Err(syntax_error()),
+    }
+}
+
+fn memory_usage(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+    check_memory_usage(call.args)?;
+    let key = call.args[2];
+    let total = |value: u64| Reply::Int((RECORD_BYTES + key.len()) as i64 + value as i64);
+    Ok(view.value_bytes(key)?.map_or(Reply::Null, total))
+}
+
+fn memory_doctor(_: &[&[u8]]) -> Answer {
+    ok(Reply::text(
+        "INFO memory shows the memory of the process, INFO backend the engine's caches, and CLIENT \
+         LIST the buffers of each client (qbuf, omem).",
+    ))
+}
+
+fn memory_purge(_: &[&[u8]]) -> Answer {
+    ok(Reply::Ok)
+}
+
+fn slowlog_get(args: &[&[u8]]) -> Answer {
+    const DEFAULT_COUNT: usize = 10;
+    let count = match args[2..] {
+        [] => Some(DEFAULT_COUNT),
+        [count] => match integer(count).map(usize::try_from) {
+            Ok(Ok(count)) => Some(count),
+            _ if integer(count) == Ok(-1) => None,
+            _ => return error("ERR count should be greater than or equal to -1"),
+        },
+        _ => return error("ERR wrong number of arguments for 'slowlog|get' command"),
+    };
+    Ok(Effect::SlowLog(SlowLog::Get(count)))
+}
+
+fn slowlog_len(_: &[&[u8]]) -> Answer {
+    Ok(Effect::SlowLog(SlowLog::Len))
+}
+
+fn slowlog_reset(_: &[&[u8]]) -> Answer {
+    Ok(Effect::SlowLog(SlowLog::Reset))
+}
+
+fn lower(args: &[&[u8]]) -> Vec<String> {
+    args.iter()
+        .map(|arg| printable(arg).to_ascii_lowercase())
+        .collect()
+}
+
+fn latency_latest(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Latency(Latency::Latest))
+}
+
+fn latency_history(args: &[&[u8]]) -> Answer {
+    Ok(Effect::Latency(Latency::History(printable(args[2]))))
+}
+
+fn latency_reset(args: &[&[u8]]) -> Answer {
+    Ok(Effect::Latency(Latency::Reset(lower(&args[2..]))))
+}
+
+fn latency_histogram(args: &[&[u8]]) -> Answer {
+    Ok(Effect::Latency(Latency::Histogram(lower(&args[2..]))))
+}
+
+fn latency_doctor(_: &[&[u8]]) -> Answer {
+    ok(Reply::text(
+        "LATENCY HISTOGRAM shows how long commands take, SLOWLOG GET which took longest. Spikes \
+         are kept once CONFIG SET latency-monitor-threshold is above 0. A write waits for two \
+         disks: INFO raft shows the members and how far each lags.",
+    ))
+}
+
+fn monitor(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Monitor)
+}
+
+/// The longest DEBUG SLEEP.
+const SLEEP_MAX: Duration = Duration::from_secs(3600);
+
+fn debug_sleep(args: &[&[u8]]) -> Answer {
+    let seconds: Option<f64> = std::str::from_utf8(args[2])
+        .ok()
+        .and_then(|text| text.parse().ok());
+    seconds
+        .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
+        .filter(|duration| *duration <= SLEEP_MAX)
+        .map(Effect::Sleep)
+        .ok_or_else(|| Reply::error("ERR value is not a valid float"))
+}
+
+/// The digest of this node's own applied contents, as 40 hex digits.
+fn debug_digest(_: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+    Ok(Reply::simple(crate::hex::text(&view.digest()?)))
+}

@@ -1,0 +1,15 @@
+//! Commands about the connection or the node. Their functions only parse, and return the work as data.
+
+pub(super) mod client;
+pub(super) mod cluster;
+pub(super) mod connection;
+pub(super) mod diagnostics;
+pub mod effect;
+pub(super) mod membership;
+pub(super) mod node;
+pub(super) mod pubsub;
+pub mod sentinel;
+pub(super) mod server;
+pub mod sync;
+pub(super) mod transaction;
+pub(super) mod unsupported;

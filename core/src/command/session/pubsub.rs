@@ -1,0 +1,265 @@
+//! Pub/Sub commands.
+
+use bytes::Bytes;
+
+use crate::command::args::{error, wrong_subcommand};
+use crate::command::session::effect::{Effect, Topics};
+use crate::command::table::container;
+use crate::command::table::flag_sets::{ALWAYS, FAST, NOSCRIPT};
+use crate::command::{Flags, Group, Spec};
+use crate::pubsub::{Family, Message};
+use crate::resp::Reply;
+
+/// Pub/Sub commands that do not change subscriptions.
+const TOPICS: Flags = ALWAYS.with(Flags::PUBSUB);
+
+const SUBSCRIPTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::PUBSUB);
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::session("subscribe", -2, subscribe)
+        .flags(SUBSCRIPTION)
+        .complexity("O(N) with N channels")
+        .docs(
+            Group::PubSub,
+            "2.0.0",
+            "channel [channel ...]",
+            "Subscribes to channels, for messages published on any node",
+        ),
+    Spec::session("unsubscribe", -1, unsubscribe)
+        .flags(SUBSCRIPTION)
+        .complexity("O(N) with N channels")
+        .docs(
+            Group::PubSub,
+            "2.0.0",
+            "[channel [channel ...]]",
+            "Unsubscribes from the given channels, or from all",
+        ),
+    Spec::session("psubscribe", -2, psubscribe)
+        .flags(SUBSCRIPTION)
+        .complexity("O(N) with N patterns")
+        .docs(
+            Group::PubSub,
+            "2.0.0",
+            "pattern [pattern ...]",
+            "Subscribes to channel patterns",
+        ),
+    Spec::session("punsubscribe", -1, punsubscribe)
+        .flags(SUBSCRIPTION)
+        .complexity("O(N) with N patterns")
+        .docs(
+            Group::PubSub,
+            "2.0.0",
+            "[pattern [pattern ...]]",
+            "Unsubscribes from the given patterns, or from all",
+        ),
+    Spec::session("ssubscribe", -2, ssubscribe)
+        .routed(1)
+        .flags(SUBSCRIPTION)
+        .complexity("O(N) with N channels")
+        .docs(
+            Group::PubSub,
+            "7.0.0",
+            "shardchannel [shardchannel ...]",
+            "Subscribes to shard channels",
+        ),
+    Spec::session("sunsubscribe", -1, sunsubscribe)
+        .routed(1)
+        .flags(SUBSCRIPTION)
+        .complexity("O(N) with N channels")
+        .docs(
+            Group::PubSub,
+            "7.0.0",
+            "[shardchannel [shardchannel ...]]",
+            "Unsubscribes from the given shard channels, or from all",
+        ),
+    Spec::session("publish", 3, publish)
+        .flags(TOPICS.with(FAST))
+        .complexity("O(N+M) with N subscribers and M patterns")
+        .docs(
+            Group::PubSub,
+            "2.0.0",
+            "channel message",
+            "Publishes a message on all nodes and returns the number of local receivers",
+        ),
+    Spec::session("spublish", 3, spublish)
+        .routed(1)
+        .flags(TOPICS.with(FAST))
+        .complexity("O(N) with N subscribers")
+        .docs(
+            Group::PubSub,
+            "7.0.0",
+            "shardchannel message",
+            "Publishes to a shard channel and returns the number of local receivers",
+        ),
+    Spec::session("pubsub", -2, container::missing_subcommand)
+        .subcommands(PUBSUB)
+        .complexity("Depends on the subcommand")
+        .docs(
+            Group::PubSub,
+            "2.8.0",
+            "",
+            "Commands that inspect subscriptions",
+        ),
+];
+
+const PUBSUB: &[Spec] = &[
+    Spec::session("pubsub|channels", -2, channels)
+        .flags(TOPICS)
+        .complexity("O(N) with N channels")
+        .docs(
+            Group::PubSub,
+            "2.8.0",
+            "[pattern]",
+            "Lists the channels that have subscribers on this node",
+        ),
+    Spec::session("pubsub|numsub", -2, numsub)
+        .flags(TOPICS)
+        .complexity("O(N) with N channels asked for")
+        .docs(
+            Group::PubSub,
+            "2.8.0",
+            "[channel [channel ...]]",
+            "Counts this node's subscribers per channel, excluding patterns",
+        ),
+    Spec::session("pubsub|numpat", 2, numpat)
+        .flags(TOPICS)
+        .docs(
+            Group::PubSub,
+            "2.8.0",
+            "",
+            "Counts the patterns subscribed to on this node",
+        ),
+    Spec::session("pubsub|shardchannels", -2, shardchannels)
+        .flags(TOPICS)
+        .complexity("O(N) with N channels")
+        .docs(
+            Group::PubSub,
+            "7.0.0",
+            "[pattern]",
+            "Lists the shard channels that have subscribers on this node",
+        ),
+    Spec::session("pubsub|shardnumsub", -2, shardnumsub)
+        .flags(TOPICS)
+        .complexity("O(N) with N channels asked for")
+        .docs(
+            Group::PubSub,
+            "7.0.0",
+            "[shardchannel [shardchannel ...]]",
+            "Counts this node's subscribers per shard channel",
+        ),
+    container::help("pubsub|help", Group::PubSub, "6.2.0"),
+];
+
+type Answer = Result<Effect, Reply>;
+
+/// Longest name of a channel, in bytes.
+const CHANNEL_BYTES_MAX: usize = 64 << 10;
+
+/// The longest pattern. Every message is matched against every pattern, in quadratic time at worst.
+const PATTERN_BYTES_MAX: usize = 1024;
+
+fn name(family: Family, arg: &[u8]) -> Result<Bytes, Reply> {
+    let (what, max) = match family {
+        Family::Pattern => ("pattern", PATTERN_BYTES_MAX),
+        Family::Channel | Family::Shard => ("channel", CHANNEL_BYTES_MAX),
+    };
+    if arg.len() > max {
+        return error(format!("ERR {what} is longer than {max} bytes"));
+    }
+    Ok(Bytes::copy_from_slice(arg))
+}
+
+fn names(family: Family, args: &[&[u8]]) -> Result<Vec<Bytes>, Reply> {
+    args.iter().map(|arg| name(family, arg)).collect()
+}
+
+fn subscribe_to(family: Family, args: &[&[u8]]) -> Answer {
+    let names = names(family, &args[1..])?;
+    Ok(Effect::Subscribe { family, names })
+}
+
+fn unsubscribe_from(family: Family, args: &[&[u8]]) -> Answer {
+    let names = names(family, &args[1..])?;
+    Ok(Effect::Unsubscribe { family, names })
+}
+
+fn subscribe(args: &[&[u8]]) -> Answer {
+    subscribe_to(Family::Channel, args)
+}
+
+fn psubscribe(args: &[&[u8]]) -> Answer {
+    subscribe_to(Family::Pattern, args)
+}
+
+fn ssubscribe(args: &[&[u8]]) -> Answer {
+    subscribe_to(Family::Shard, args)
+}
+
+fn unsubscribe(args: &[&[u8]]) -> Answer {
+    unsubscribe_from(Family::Channel, args)
+}
+
+fn punsubscribe(args: &[&[u8]]) -> Answer {
+    unsubscribe_from(Family::Pattern, args)
+}
+
+fn sunsubscribe(args: &[&[u8]]) -> Answer {
+    unsubscribe_from(Family::Shard, args)
+}
+
+fn message(shard: bool, args: &[&[u8]]) -> Answer {
+    let message = Message {
+        shard,
+        channel: name(Family::Channel, args[1])?,
+        payload: Bytes::copy_from_slice(args[2]),
+    };
+    if message.is_sentinel_event() {
+        let channel = message.channel.escape_ascii();
+        return error(format!(
+            "ERR channel '{channel}' is reserved for Sentinel events"
+        ));
+    }
+    Ok(Effect::Publish(message))
+}
+
+fn publish(args: &[&[u8]]) -> Answer {
+    message(false, args)
+}
+
+fn spublish(args: &[&[u8]]) -> Answer {
+    message(true, args)
+}
+
+fn active_channels(family: Family, args: &[&[u8]]) -> Answer {
+    let pattern = match args[2..] {
+        [] => None,
+        [pattern] => Some(name(Family::Pattern, pattern)?),
+        _ => return Err(wrong_subcommand("PUBSUB", args[1])),
+    };
+    Ok(Effect::Topics(Topics::Names { family, pattern }))
+}
+
+fn channels(args: &[&[u8]]) -> Answer {
+    active_channels(Family::Channel, args)
+}
+
+fn shardchannels(args: &[&[u8]]) -> Answer {
+    active_channels(Family::Shard, args)
+}
+
+fn numpat(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Topics(Topics::Patterns))
+}
+
+fn subscriber_counts(family: Family, args: &[&[u8]]) -> Answer {
+    let names = names(family, &args[2..])?;
+    Ok(Effect::Topics(Topics::Subscribers { family, names }))
+}
+
+fn numsub(args: &[&[u8]]) -> Answer {
+    subscriber_counts(Family::Channel, args)
+}
+
+fn shardnumsub(args: &[&[u8]]) -> Answer {
+    subscriber_counts(Family::Shard, args)
+}

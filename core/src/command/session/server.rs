@@ -1,0 +1,268 @@
+//! Server administration: INFO, CONFIG, BACKUP and SHUTDOWN.
+
+use crate::command::args::{error, integer, is_word, owned, printable, syntax_error};
+use crate::command::session::effect::{Backup, Config, Effect, Shutdown, ok};
+use crate::command::session::node::needs_node;
+use crate::command::table::container;
+use crate::command::table::flag_sets::{ADMIN, ALWAYS, FAST, NOSCRIPT};
+use crate::command::{Action, Flags, Group, Spec};
+use crate::resp::Reply;
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::session("info", -1, info)
+        .flags(ALWAYS.with(Flags::DANGEROUS))
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "[section [section ...]]",
+            "Returns the state of the server as text",
+        ),
+    Spec::session("config", -2, container::missing_subcommand)
+        .docs(Group::Server, "2.0.0", "", "Commands about settings")
+        .complexity("Depends on the subcommand")
+        .subcommands(CONFIG),
+    Spec::session("time", 1, time)
+        .flags(ALWAYS.with(FAST))
+        .docs(
+            Group::Server,
+            "2.6.0",
+            "",
+            "Returns the time in seconds and microseconds",
+        ),
+    Spec::session("bgsave", -1, needs_node)
+        .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_ASYNC_LOADING))
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "[SCHEDULE]",
+            "Starts a backup to this node's backup directory",
+        ),
+    Spec::session("lastsave", 1, lastsave)
+        .flags(ALWAYS.with(FAST))
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "",
+            "Returns the time of this node's last backup, or of its start if it has none",
+        ),
+    Spec::session("lolwut", -1, lolwut).flags(FAST).docs(
+        Group::Server,
+        "5.0.0",
+        "[VERSION version]",
+        "Draws a picture and shows the version",
+    ),
+    Spec::session("role", 1, role)
+        .flags(ALWAYS.with(NOSCRIPT).with(FAST).with(Flags::DANGEROUS))
+        .docs(
+            Group::Server,
+            "2.8.12",
+            "",
+            "Returns this node's replication role",
+        ),
+    Spec::session("shutdown", -1, shutdown)
+        .flags(ADMIN.with(Flags::NO_MULTI).with(Flags::ALLOW_BUSY))
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
+            "Stops this node",
+        ),
+    Spec::session("backup", -2, container::missing_subcommand)
+        .flags(ADMIN.with(Flags::NO_MULTI))
+        .subcommands(BACKUP)
+        .complexity("Depends on the subcommand")
+        .docs(
+            Group::Server,
+            "kvd 0.1.0",
+            "",
+            "Online backup commands, used by `kvd snapshot save`",
+        ),
+];
+
+const CONFIG: &[Spec] = &[
+    Spec::session("config|get", -3, config_get)
+        .flags(ADMIN)
+        .complexity("O(N) with N settings")
+        .docs(
+            Group::Server,
+            "2.0.0",
+            "pattern [pattern ...]",
+            "Returns the settings whose names match",
+        ),
+    Spec::session("config|set", -4, config_set)
+        .flags(ADMIN)
+        .complexity("O(N) with N settings")
+        .docs(
+            Group::Server,
+            "2.0.0",
+            "setting value [setting value ...]",
+            "Changes settings of this node, all or none",
+        ),
+    Spec::session("config|resetstat", 2, config_resetstat)
+        .flags(ADMIN)
+        .docs(
+            Group::Server,
+            "2.0.0",
+            "",
+            "Sets the counters of INFO to zero",
+        ),
+    Spec::session("config|rewrite", 2, config_rewrite)
+        .flags(ADMIN)
+        .docs(
+            Group::Server,
+            "2.8.0",
+            "",
+            "Refused: kvd never writes its configuration file",
+        ),
+    container::help("config|help", Group::Server, "5.0.0"),
+];
+
+const BACKUP: &[Spec] = &[
+    Spec::session("backup|open", 2, backup_open)
+        .flags(ADMIN.with(Flags::NO_MULTI))
+        .complexity("O(N) with N keys")
+        .docs(
+            Group::Server,
+            "kvd 0.1.0",
+            "",
+            "Takes a snapshot of all acknowledged writes; returns its log index and size",
+        ),
+    Spec::session("backup|read", 3, backup_read)
+        .flags(ADMIN.with(Flags::NO_MULTI))
+        .docs(
+            Group::Server,
+            "kvd 0.1.0",
+            "offset",
+            "Returns up to 1 MiB of this connection's snapshot",
+        ),
+    Spec::session("backup|close", 2, backup_close)
+        .flags(ADMIN.with(Flags::NO_MULTI))
+        .docs(
+            Group::Server,
+            "kvd 0.1.0",
+            "",
+            "Deletes this connection's snapshot, as disconnecting does",
+        ),
+    container::help("backup|help", Group::Server, "kvd 0.1.0"),
+];
+
+type Answer = Result<Effect, Reply>;
+
+fn info(args: &[&[u8]]) -> Answer {
+    Ok(Effect::Info {
+        sections: args[1..]
+            .iter()
+            .map(|arg| printable(arg).to_ascii_lowercase())
+            .collect(),
+    })
+}
+
+fn config_get(args: &[&[u8]]) -> Answer {
+    Ok(Effect::Config(Config::Get(
+        args[2..].iter().map(|arg| owned(arg)).collect(),
+    )))
+}
+
+fn config_set(args: &[&[u8]]) -> Answer {
+    let pairs = args[2..].chunks_exact(2);
+    if !pairs.remainder().is_empty() {
+        return Err(syntax_error());
+    }
+    Ok(Effect::Config(Config::Set(
+        pairs
+            .map(|pair| (printable(pair[0]).to_ascii_lowercase(), owned(pair[1])))
+            .collect(),
+    )))
+}
+
+fn config_resetstat(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Config(Config::ResetStat))
+}
+
+fn config_rewrite(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Config(Config::Rewrite))
+}
+
+fn time(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Time)
+}
+
+/// In Redis, SCHEDULE waits for an AOF rewrite. kvd has none to wait for.
+pub(crate) fn bgsave(args: &[&[u8]]) -> Action {
+    match args {
+        [_] => Action::BackgroundSave,
+        [_, option] if is_word(option, "SCHEDULE") => Action::BackgroundSave,
+        _ => Action::Effect(Effect::Reply(syntax_error())),
+    }
+}
+
+fn lastsave(_: &[&[u8]]) -> Answer {
+    Ok(Effect::LastSave)
+}
+
+fn lolwut(args: &[&[u8]]) -> Answer {
+    match &args[1..] {
+        [] => {}
+        [option, version] if is_word(option, "VERSION") => {
+            integer(version)?;
+        }
+        _ => return Err(syntax_error()),
+    }
+    let version = env!("CARGO_PKG_VERSION");
+    ok(Reply::text(format!(
+        "  [1]--[2]--[3]     one of them leads,\n   |    |    |      two of them agree,\n  \
+         ===  ===  ===     three of them remember.\n\nRedis ver. 7.0.15, kvd ver. {version}\n"
+    )))
+}
+
+fn role(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Role)
+}
+
+fn shutdown(args: &[&[u8]]) -> Answer {
+    let mut shutdown = Shutdown::default();
+    let (mut save, mut nosave) = (false, false);
+    for option in &args[1..] {
+        if is_word(option, "NOSAVE") {
+            nosave = true;
+        } else if is_word(option, "SAVE") {
+            save = true;
+        } else if is_word(option, "NOW") {
+            shutdown.now = true;
+        } else if is_word(option, "FORCE") {
+            shutdown.force = true;
+        } else if is_word(option, "ABORT") {
+            shutdown.abort = true;
+        } else {
+            return Err(syntax_error());
+        }
+    }
+    if (shutdown.abort && args.len() > 2) || (save && nosave) {
+        return Err(syntax_error());
+    }
+    Ok(Effect::Shutdown(shutdown))
+}
+
+fn backup_open(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Backup(Backup::Open))
+}
+
+fn backup_read(args: &[&[u8]]) -> Answer {
+    match u64::try_from(integer(args[2])?) {
+        Ok(offset) => Ok(Effect::Backup(Backup::Read(offset))),
+        Err(_) => error("ERR offset is out of range"),
+    }
+}
+
+fn backup_close(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Backup(Backup::Close))
+}
+
+/// The reply of TIME, for microseconds since the Unix epoch.
+pub fn time_reply(us: u64) -> Reply {
+    Reply::Array(
+        [us / 1_000_000, us % 1_000_000]
+            .map(|part| Reply::bulk(part.to_string()))
+            .into(),
+    )
+}

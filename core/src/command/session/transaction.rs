@@ -1,0 +1,69 @@
+//! MULTI, EXEC and WATCH. The connection holds the transaction.
+
+use crate::command::args::owned;
+use crate::command::session::effect::Effect;
+use crate::command::table::flag_sets::{ALWAYS, FAST, NOSCRIPT};
+use crate::command::{Flags, Group, Spec};
+use crate::resp::Reply;
+
+const TRANSACTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::ALLOW_BUSY);
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::session("multi", 1, multi)
+        .flags(TRANSACTION.with(FAST))
+        .docs(Group::Transactions, "1.2.0", "", "Starts a transaction"),
+    Spec::session("exec", 1, exec)
+        .flags(ALWAYS.with(NOSCRIPT).with(Flags::SKIP_SLOWLOG))
+        .complexity("Depends on the queued commands")
+        .docs(
+            Group::Transactions,
+            "1.2.0",
+            "",
+            "Executes the queued commands atomically",
+        ),
+    Spec::session("discard", 1, discard)
+        .flags(TRANSACTION.with(FAST))
+        .docs(
+            Group::Transactions,
+            "2.0.0",
+            "",
+            "Discards the queued commands",
+        ),
+    Spec::session("watch", -2, watch)
+        .keys(1, -1, 1)
+        .flags(TRANSACTION.with(FAST))
+        .complexity("O(N) with N keys")
+        .docs(
+            Group::Transactions,
+            "2.2.0",
+            "key [key ...]",
+            "Aborts the next EXEC if one of these keys changes",
+        ),
+    Spec::session("unwatch", 1, unwatch)
+        .flags(TRANSACTION.with(FAST))
+        .docs(Group::Transactions, "2.2.0", "", "Stops watching all keys"),
+];
+
+type Answer = Result<Effect, Reply>;
+
+fn multi(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Multi)
+}
+
+fn exec(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Exec)
+}
+
+fn discard(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Discard)
+}
+
+fn watch(args: &[&[u8]]) -> Answer {
+    Ok(Effect::Watch {
+        keys: args[1..].iter().map(|key| owned(key)).collect(),
+    })
+}
+
+fn unwatch(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Unwatch)
+}

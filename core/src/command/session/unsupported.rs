@@ -1,0 +1,130 @@
+//! Redis persistence and replication commands that Raft replaces. Each error names the remedy.
+
+use crate::command::args::error;
+use crate::command::session::effect::Effect;
+use crate::command::table::flag_sets::NOSCRIPT;
+use crate::command::{Flags, Group, Spec};
+use crate::resp::Reply;
+
+/// The flags that Redis reports for REPLICAOF.
+const REFUSED: Flags = Flags::ADMIN
+    .with(NOSCRIPT)
+    .with(Flags::STALE)
+    .with(Flags::NO_ASYNC_LOADING);
+
+pub(crate) const ROWS: &[Spec] = &[
+    Spec::session("replicaof", 3, refuse_replicaof)
+        .flags(REFUSED)
+        .docs(
+            Group::Server,
+            "5.0.0",
+            "host port",
+            "Refused: add a member with JOIN",
+        ),
+    Spec::session("slaveof", 3, refuse_replicaof)
+        .flags(REFUSED)
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "host port",
+            "Refused: add a member with JOIN",
+        ),
+    Spec::session("failover", -1, refuse_failover)
+        .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::STALE))
+        .docs(
+            Group::Server,
+            "6.2.0",
+            "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]",
+            "Refused: Raft elects the leader",
+        ),
+    Spec::session("psync", -3, refuse_psync)
+        .flags(
+            Flags::ADMIN
+                .with(NOSCRIPT)
+                .with(Flags::NO_ASYNC_LOADING)
+                .with(Flags::NO_MULTI),
+        )
+        .docs(
+            Group::Server,
+            "2.8.0",
+            "replicationid offset",
+            "Refused: nodes replicate by Raft",
+        ),
+    Spec::session("save", 1, refuse_save)
+        .flags(
+            Flags::ADMIN
+                .with(NOSCRIPT)
+                .with(Flags::NO_ASYNC_LOADING)
+                .with(Flags::NO_MULTI),
+        )
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "",
+            "Refused: writes are always durable; take backups with `kvd snapshot save`",
+        ),
+    Spec::session("bgrewriteaof", 1, refuse_rewrite)
+        .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_ASYNC_LOADING))
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "",
+            "Refused: the log is purged automatically; COMPACT releases disk space",
+        ),
+    Spec::session("migrate", -6, refuse_migrate)
+        .flags(Flags::DANGEROUS)
+        .docs(
+            Group::Generic,
+            "2.6.0",
+            "host port key destination-db timeout",
+            "Refused: all members hold all keys",
+        ),
+];
+
+type Answer = Result<Effect, Reply>;
+
+fn refuse_replicaof(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Refuse {
+        cluster: "ERR REPLICAOF not allowed in cluster mode.",
+        single: "ERR REPLICAOF not allowed: nodes replicate by Raft. Use JOIN command instead.",
+    })
+}
+
+fn refuse_failover(_: &[&[u8]]) -> Answer {
+    Ok(Effect::Refuse {
+        cluster: "ERR FAILOVER not allowed in cluster mode. Use CLUSTER FAILOVER command instead.",
+        single: "ERR FAILOVER not allowed: nodes elect their leader by Raft. Use \
+                 RAFT.TRANSFER_LEADER command instead.",
+    })
+}
+
+fn refuse_psync(_: &[&[u8]]) -> Answer {
+    Err(no_replication("PSYNC"))
+}
+
+pub(crate) fn no_replication(command: &str) -> Reply {
+    Reply::error(format!(
+        "ERR {command} is not supported: nodes replicate by Raft, add one with JOIN"
+    ))
+}
+
+fn refuse_save(_: &[&[u8]]) -> Answer {
+    error(
+        "ERR SAVE is not supported: every write is on disk on a majority before its reply; to take \
+         a backup, run `kvd snapshot save FILE`",
+    )
+}
+
+fn refuse_rewrite(_: &[&[u8]]) -> Answer {
+    error(
+        "ERR BGREWRITEAOF is not supported: the Raft log is purged automatically; to release disk \
+         space, use COMPACT; to take a backup, run `kvd snapshot save FILE`",
+    )
+}
+
+fn refuse_migrate(_: &[&[u8]]) -> Answer {
+    error(
+        "ERR MIGRATE is not supported: all members of the cluster hold all keys; to copy a key to \
+         another server, use DUMP and RESTORE",
+    )
+}

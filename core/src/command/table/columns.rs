@@ -1,0 +1,274 @@
+//! The crate-private columns of the command table: feature level, family, movable keys, RESP2
+//! shape and range function.
+
+use std::iter::StepBy;
+use std::ops::Range;
+
+use crate::command::args::is_word;
+use crate::command::reply::range_reply::RangeFn;
+use crate::command::{Flags, Group, Spec};
+use crate::level::DATA_TYPES_LEVEL;
+use crate::resp::{Reply, number};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Traits {
+    level: u16,
+    family: Option<Family>,
+    pub(crate) movable_keys: Option<MovableKeys>,
+    shape: Shape,
+    pub(crate) range: Option<RangeFn>,
+}
+
+impl Traits {
+    pub(crate) const DEFAULT: Traits = Traits {
+        level: 1,
+        family: None,
+        movable_keys: None,
+        shape: Shape::Plain,
+        range: None,
+    };
+}
+
+/// The family of a command: the successor of [`Group`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Family {
+    Released(Group),
+    Hash,
+    List,
+    Set,
+    SortedSet,
+    Stream,
+    Bitmap,
+    HyperLogLog,
+    Geo,
+    Scripting,
+}
+
+/// Every family in the order of the reference, with its name and title.
+pub(crate) const FAMILIES: &[(Family, &str, &str)] = &[
+    (Family::Released(Group::String), "string", "Strings"),
+    (Family::Hash, "hash", "Hashes"),
+    (Family::List, "list", "Lists"),
+    (Family::Set, "set", "Sets"),
+    (Family::SortedSet, "sorted-set", "Sorted sets"),
+    (Family::Stream, "stream", "Streams"),
+    (Family::Bitmap, "bitmap", "Bitmaps"),
+    (Family::HyperLogLog, "hyperloglog", "HyperLogLog"),
+    (Family::Geo, "geo", "Geospatial indexes"),
+    (Family::Released(Group::Generic), "generic", "Keys"),
+    (Family::Scripting, "scripting", "Scripts and functions"),
+    (Family::Released(Group::PubSub), "pubsub", "Pub/Sub"),
+    (
+        Family::Released(Group::Transactions),
+        "transactions",
+        "Transactions",
+    ),
+    (
+        Family::Released(Group::Connection),
+        "connection",
+        "Connection",
+    ),
+    (Family::Released(Group::Server), "server", "Server"),
+    (Family::Released(Group::Cluster), "cluster", "Cluster"),
+];
+
+impl Family {
+    /// The name that COMMAND DOCS shows.
+    pub(crate) fn name(self) -> &'static str {
+        FAMILIES[self.position()].1
+    }
+
+    fn position(self) -> usize {
+        FAMILIES
+            .iter()
+            .position(|row| row.0 == self)
+            .expect("every family is listed")
+    }
+}
+
+/// Keys whose positions depend on the arguments. They follow a row's fixed keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MovableKeys {
+    /// The argument at this index is the number of keys after it.
+    Counted(u8),
+    /// The first argument is the number of key-value pairs after it.
+    CountedPairs,
+    /// The first half of the arguments after STREAMS.
+    Streams,
+    /// The argument after the last STORE or STOREDIST among the options from this index on.
+    Store(u8),
+}
+
+impl MovableKeys {
+    /// No position if the arguments are malformed.
+    fn positions(self, args: &[&[u8]]) -> Option<StepBy<Range<usize>>> {
+        let counted = |at: usize| usize::try_from(number::parse_int(args.get(at)?)?).ok();
+        let (first, count, step) = match self {
+            MovableKeys::Counted(at) => (usize::from(at) + 1, counted(at.into())?, 1),
+            MovableKeys::CountedPairs => (2, counted(1)?, 2),
+            MovableKeys::Streams => {
+                let first = options(args, 1).find(|at| is_word(args[*at], "STREAMS"))? + 1;
+                (first, (args.len() - first) / 2, 1)
+            }
+            MovableKeys::Store(from) => {
+                let stores =
+                    |at: &usize| is_word(args[*at], "STORE") || is_word(args[*at], "STOREDIST");
+                (options(args, from.into()).filter(stores).last()? + 1, 1, 1)
+            }
+        };
+        let end = count.checked_mul(step)?.checked_add(first)?;
+        (end <= args.len()).then(|| (first..end).step_by(step))
+    }
+}
+
+/// The position of the last option named `word`.
+pub(crate) fn last_option(args: &[&[u8]], word: &str) -> Option<usize> {
+    options(args, 1)
+        .filter(|at| is_word(args[*at], word))
+        .last()
+}
+
+/// The positions from `from` on, without those where an option takes a user's text.
+fn options(args: &[&[u8]], from: usize) -> impl Iterator<Item = usize> {
+    const TEXTS: [(&str, usize); 5] = [
+        ("GROUP", 2),
+        ("BY", 1),
+        ("GET", 1),
+        ("STORE", 1),
+        ("STOREDIST", 1),
+    ];
+    let next = |at: &usize| {
+        let arg = args.get(*at)?;
+        Some(
+            at + 1
+                + TEXTS
+                    .iter()
+                    .find(|(word, _)| is_word(arg, word))
+                    .map_or(0, |(_, texts)| *texts),
+        )
+    };
+    std::iter::successors(Some(from), next).take_while(|at| *at < args.len())
+}
+
+/// Whether XREAD or XREADGROUP has the BLOCK option.
+pub fn has_block_option(args: &[&[u8]]) -> bool {
+    options(args, 1)
+        .take_while(|at| !is_word(args[*at], "STREAMS"))
+        .any(|at| is_word(args[at], "BLOCK"))
+}
+
+/// How a reply differs in RESP2, beyond its types. Functions return the RESP3 shape, because the log
+/// does not record a client's protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shape {
+    Plain,
+    /// An array of pairs is flat, as for ZRANGE WITHSCORES.
+    FlatPairs,
+    /// A map is an array of pairs, as for XREAD.
+    MapAsPairs,
+    /// Doubles have 17 decimal places, as for GEOPOS.
+    Coordinates,
+}
+
+impl Shape {
+    fn in_resp2(self, reply: Reply) -> Reply {
+        match (self, reply) {
+            (Shape::FlatPairs, Reply::Array(pairs))
+                if matches!(pairs.first(), Some(Reply::Array(_))) =>
+            {
+                let parts = |pair| match pair {
+                    Reply::Array(parts) => parts,
+                    other => vec![other],
+                };
+                Reply::Array(pairs.into_iter().flat_map(parts).collect())
+            }
+            (Shape::MapAsPairs, Reply::Map(pairs)) => Reply::Array(
+                pairs
+                    .into_iter()
+                    .map(|(key, value)| Reply::Array(vec![key, value]))
+                    .collect(),
+            ),
+            (Shape::Coordinates, Reply::Array(parts)) => {
+                Reply::Array(parts.into_iter().map(|part| self.in_resp2(part)).collect())
+            }
+            (Shape::Coordinates, Reply::Double(degrees)) => Reply::bulk_from(
+                format!("{degrees:.17}")
+                    .trim_end_matches('0')
+                    .trim_end_matches('.'),
+            ),
+            (_, reply) => reply,
+        }
+    }
+}
+
+impl Spec {
+    /// The same row, allowed into the log only from this feature level on. A new read needs one
+    /// too, since reads are logged with the writes of their pipeline or transaction.
+    pub(crate) const fn level(mut self, level: u16) -> Spec {
+        self.flags.traits.level = level;
+        self
+    }
+
+    pub(crate) const fn feature_level(&self) -> u16 {
+        self.flags.traits.level
+    }
+
+    /// Like [`Self::docs`], for any family. The row needs at least [`DATA_TYPES_LEVEL`].
+    pub(crate) const fn about(
+        mut self,
+        family: Family,
+        since: &'static str,
+        syntax: &'static str,
+        summary: &'static str,
+    ) -> Spec {
+        self.flags.traits.family = Some(family);
+        if self.feature_level() < DATA_TYPES_LEVEL {
+            self = self.level(DATA_TYPES_LEVEL);
+        }
+        let group = match family {
+            Family::Released(group) => group,
+            _ => Group::Generic,
+        };
+        self.docs(group, since, syntax, summary)
+    }
+
+    pub(crate) fn family(&self) -> Family {
+        self.flags
+            .traits
+            .family
+            .unwrap_or(Family::Released(self.group))
+    }
+
+    #[doc(hidden)]
+    pub fn is_scripting(&self) -> bool {
+        self.family() == Family::Scripting
+    }
+
+    pub(crate) const fn movable_keys(mut self, keys: MovableKeys) -> Spec {
+        self.flags.traits.movable_keys = Some(keys);
+        self.flags(Flags::MOVABLE_KEYS)
+    }
+
+    /// The positions of the fixed and the movable keys.
+    #[doc(hidden)]
+    pub fn all_key_positions(&self, args: &[&[u8]]) -> impl Iterator<Item = usize> + use<> {
+        let movable = self
+            .flags
+            .traits
+            .movable_keys
+            .and_then(|keys| keys.positions(args));
+        self.key_positions(args.len())
+            .chain(movable.into_iter().flatten())
+    }
+
+    pub(crate) const fn shape(mut self, shape: Shape) -> Spec {
+        self.flags.traits.shape = shape;
+        self
+    }
+
+    /// Converts the reply of this row's function for a RESP2 client.
+    #[doc(hidden)]
+    pub fn in_resp2(&self, reply: Reply) -> Reply {
+        self.flags.traits.shape.in_resp2(reply)
+    }
+}

@@ -1,0 +1,46 @@
+//! The parts shared by container commands, such as CLIENT, which group subcommands.
+
+use crate::command::args::{error, printable, syntax_error};
+use crate::command::session::effect::{Effect, ok};
+use crate::command::table::columns::Family;
+use crate::command::table::flag_sets::ALWAYS;
+use crate::command::{Group, Spec, table};
+use crate::resp::Reply;
+
+/// The row of a container's HELP subcommand.
+pub(crate) const fn help(name: &'static str, group: Group, since: &'static str) -> Spec {
+    Spec::session(name, 2, help_text)
+        .flags(ALWAYS)
+        .docs(group, since, "", "Lists the subcommands")
+}
+
+/// As [`help`], for any family.
+pub(crate) const fn family_help(name: &'static str, family: Family, since: &'static str) -> Spec {
+    let row = help(name, Group::Generic, since);
+    row.about(family, since, row.syntax, row.summary)
+}
+
+/// The function of a container that needs a subcommand. The arity check normally fails first.
+pub(crate) fn missing_subcommand(args: &[&[u8]]) -> Result<Effect, Reply> {
+    error(format!(
+        "ERR wrong number of arguments for '{}' command",
+        printable(args[0]).to_ascii_lowercase()
+    ))
+}
+
+/// Builds a container command's HELP text from its rows.
+fn help_text(args: &[&[u8]]) -> Result<Effect, Reply> {
+    let Some(spec) = table::find(args[0]) else {
+        return Err(syntax_error());
+    };
+    let mut lines = vec![format!(
+        "{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+        spec.name.to_ascii_uppercase()
+    )];
+    for row in spec.subcommands {
+        let name = row.short_name().to_ascii_uppercase();
+        lines.push(format!("{name} {}", row.syntax).trim_end().to_owned());
+        lines.push(format!("    {}.", row.summary));
+    }
+    ok(Reply::Array(lines.into_iter().map(Reply::simple).collect()))
+}

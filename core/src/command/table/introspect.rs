@@ -1,0 +1,339 @@
+//! COMMAND and its subcommands, answered from the table.
+
+use crate::command::args::{error, is_word, syntax_error};
+use crate::command::replicated::acl::{Categories, KeyFlags, keys_with_flags};
+use crate::command::session::effect::{Effect, ok};
+use crate::command::table::columns::MovableKeys;
+use crate::command::table::flag_sets::ALWAYS;
+use crate::command::table::{TABLE, all, container, find, find_subcommand, syntax};
+use crate::command::{Flags, Group, Keys, Spec};
+use crate::resp::{Reply, glob};
+
+pub(crate) const ROWS: &[Spec] = &[Spec::session("command", -1, command)
+    .flags(ALWAYS)
+    .complexity("O(N) with N commands")
+    .docs(Group::Connection, "2.8.13", "", "Describes all commands")
+    .subcommands(COMMAND)];
+
+const COMMAND: &[Spec] = &[
+    Spec::session("command|count", 2, count).flags(ALWAYS).docs(
+        Group::Connection,
+        "2.8.13",
+        "",
+        "Returns the number of commands",
+    ),
+    Spec::session("command|info", -2, info)
+        .flags(ALWAYS)
+        .complexity("O(N) with N commands")
+        .docs(
+            Group::Connection,
+            "2.8.13",
+            "[command-name [command-name ...]]",
+            "Returns arity, flags and keys of commands",
+        ),
+    Spec::session("command|docs", -2, docs)
+        .flags(ALWAYS)
+        .complexity("O(N) with N commands")
+        .docs(
+            Group::Connection,
+            "7.0.0",
+            "[command-name [command-name ...]]",
+            "Returns the documentation of commands",
+        ),
+    Spec::session("command|list", -2, list)
+        .flags(ALWAYS)
+        .complexity("O(N) with N commands")
+        .docs(
+            Group::Connection,
+            "7.0.0",
+            "[FILTERBY MODULE module | ACLCAT category | PATTERN pattern]",
+            "Returns the names of commands",
+        ),
+    Spec::session("command|getkeys", -4, getkeys)
+        .flags(ALWAYS)
+        .complexity("O(N) with N arguments")
+        .docs(
+            Group::Connection,
+            "2.8.13",
+            "command arg [arg ...]",
+            "Returns the keys of a request",
+        ),
+    Spec::session("command|getkeysandflags", -4, getkeysandflags)
+        .flags(ALWAYS)
+        .complexity("O(N) with N arguments")
+        .docs(
+            Group::Connection,
+            "7.0.0",
+            "command [arg [arg ...]]",
+            "Returns the keys of a request with their access flags",
+        ),
+    container::help("command|help", Group::Connection, "5.0.0"),
+];
+
+type Answer = Result<Effect, Reply>;
+
+fn bulk(text: &str) -> Reply {
+    Reply::bulk_from(text)
+}
+
+fn command(_: &[&[u8]]) -> Answer {
+    ok(Reply::Array(TABLE.iter().map(info_of).collect()))
+}
+
+fn count(_: &[&[u8]]) -> Answer {
+    ok(Reply::Int(TABLE.len() as i64))
+}
+
+/// The most names in one COMMAND INFO or DOCS request, since each adds kilobytes to the reply.
+const NAMES_MAX: usize = 1024;
+
+/// The row for `get` or `config|get`.
+fn by_full_name(name: &[u8]) -> Option<&'static Spec> {
+    match memchr::memchr(b'|', name) {
+        None => find(name),
+        Some(at) => find_subcommand(find(&name[..at])?, &name[at + 1..]),
+    }
+}
+
+fn info(args: &[&[u8]]) -> Answer {
+    if args.len() == 2 {
+        return command(args);
+    }
+    if args.len() > 2 + NAMES_MAX {
+        return Err(Reply::error(format!("ERR more than {NAMES_MAX} commands")));
+    }
+    ok(Reply::Array(
+        args[2..]
+            .iter()
+            .map(|name| by_full_name(name).map_or(Reply::Null, info_of))
+            .collect(),
+    ))
+}
+
+fn info_of(spec: &Spec) -> Reply {
+    let flags = Flags::SHOWN
+        .iter()
+        .filter(|(flag, _)| spec.has(*flag))
+        .map(|(_, name)| Reply::simple(*name));
+    let (first, last, step) = match spec.keys {
+        Keys::None => (0, 0, 0),
+        Keys::Routed(index) => (index as i64, index as i64, 1),
+        Keys::Range { first, last, step } => (first as i64, i64::from(last), step as i64),
+    };
+    Reply::Array(vec![
+        bulk(spec.name),
+        Reply::Int(i64::from(spec.arity)),
+        Reply::Set(flags.collect()),
+        Reply::Int(first),
+        Reply::Int(last),
+        Reply::Int(step),
+        Reply::Set(
+            Categories::of(spec)
+                .names()
+                .map(|name| Reply::simple(format!("@{name}")))
+                .collect(),
+        ),
+        Reply::Set(Vec::new()),
+        key_specs(spec),
+        if spec.subcommands.is_empty() {
+            Reply::Set(Vec::new())
+        } else {
+            Reply::Array(spec.subcommands.iter().map(info_of).collect())
+        },
+    ])
+}
+
+fn key_specs(spec: &Spec) -> Reply {
+    let flags = KeyFlags::of(spec);
+    let mut searches = Vec::new();
+    match spec.keys {
+        Keys::None => {}
+        Keys::Routed(index) => searches.push((at_index(index as i64), range(0, 1, 0))),
+        Keys::Range { first, last, step } => {
+            let (mut first, last) = (first as i64, i64::from(last));
+            if flags[0] != flags[1] && first != last {
+                searches.push((at_index(first), range(0, 1, 0)));
+                first += 1;
+            }
+            // The last key is relative to the first here, unless it counts from the end.
+            let last = if last < 0 { last } else { last - first };
+            searches.push((at_index(first), range(last, step as i64, 0)));
+        }
+    }
+    searches.extend(movable_key_searches(spec));
+    let described = searches
+        .into_iter()
+        .enumerate()
+        .map(|(nth, (begin, find))| {
+            fields([
+                ("flags", flags[nth.min(1)].reply()),
+                ("begin_search", begin),
+                ("find_keys", find),
+            ])
+        });
+    Reply::Set(described.collect())
+}
+
+/// For each group of movable keys, where its search begins and how it finds them.
+fn movable_key_searches(spec: &Spec) -> Vec<(Reply, Reply)> {
+    let counted = |step| {
+        search(
+            "keynum",
+            [
+                ("keynumidx", Reply::Int(0)),
+                ("firstkey", Reply::Int(1)),
+                ("keystep", Reply::Int(step)),
+            ],
+        )
+    };
+    let keyword = |word, from: u8| {
+        search(
+            "keyword",
+            [
+                ("keyword", bulk(word)),
+                ("startfrom", Reply::Int(from.into())),
+            ],
+        )
+    };
+    match spec.flags.traits.movable_keys {
+        None => Vec::new(),
+        Some(MovableKeys::Counted(at)) => vec![(at_index(at.into()), counted(1))],
+        Some(MovableKeys::CountedPairs) => vec![(at_index(1), counted(2))],
+        Some(MovableKeys::Streams) => {
+            // The shortest request ends with STREAMS, a key and an id.
+            let from = spec.arity.unsigned_abs() as u8 - 3;
+            vec![(keyword("STREAMS", from), range(-1, 1, 2))]
+        }
+        Some(MovableKeys::Store(from)) => ["STORE", "STOREDIST"]
+            .into_iter()
+            .filter(|word| spec.syntax.contains(word))
+            .map(|word| (keyword(word, from), range(0, 1, 0)))
+            .collect(),
+    }
+}
+
+fn at_index(index: i64) -> Reply {
+    search("index", [("index", Reply::Int(index))])
+}
+
+fn range(last: i64, step: i64, limit: i64) -> Reply {
+    search(
+        "range",
+        [
+            ("lastkey", Reply::Int(last)),
+            ("keystep", Reply::Int(step)),
+            ("limit", Reply::Int(limit)),
+        ],
+    )
+}
+
+fn search<const N: usize>(kind: &str, spec: [(&str, Reply); N]) -> Reply {
+    fields([("type", bulk(kind)), ("spec", fields(spec))])
+}
+
+fn fields<const N: usize>(pairs: [(&str, Reply); N]) -> Reply {
+    Reply::Map(pairs.map(|(name, value)| (bulk(name), value)).into())
+}
+
+fn docs(args: &[&[u8]]) -> Answer {
+    if args.len() > 2 + NAMES_MAX {
+        return Err(Reply::error(format!("ERR more than {NAMES_MAX} commands")));
+    }
+    let specs: Vec<&Spec> = if args.len() == 2 {
+        TABLE.iter().collect()
+    } else {
+        args[2..]
+            .iter()
+            .filter_map(|name| by_full_name(name))
+            .collect()
+    };
+    ok(Reply::Map(specs.into_iter().map(docs_of).collect()))
+}
+
+fn docs_of(spec: &Spec) -> (Reply, Reply) {
+    let mut fields = vec![
+        (bulk("summary"), bulk(spec.summary)),
+        (bulk("since"), bulk(spec.since)),
+        (bulk("group"), bulk(spec.family().name())),
+        (bulk("complexity"), bulk(spec.complexity)),
+    ];
+    let arguments = syntax::parse(spec.syntax);
+    if !arguments.is_empty() {
+        fields.push((bulk("arguments"), syntax::reply(&arguments)));
+    }
+    if !spec.subcommands.is_empty() {
+        let subcommands = spec.subcommands.iter().map(docs_of).collect();
+        fields.push((bulk("subcommands"), Reply::Map(subcommands)));
+    }
+    (bulk(spec.name), Reply::Map(fields))
+}
+
+fn list(args: &[&[u8]]) -> Answer {
+    let names = |keep: &dyn Fn(&Spec) -> bool| {
+        let names = all().filter(|spec| keep(spec)).map(|spec| bulk(spec.name));
+        ok(Reply::Array(names.collect()))
+    };
+    match &args[2..] {
+        [] => names(&|_| true),
+        [filter, by, what] if is_word(filter, "FILTERBY") => {
+            if is_word(by, "PATTERN") {
+                names(&|spec| glob::matches(what, spec.name.as_bytes(), true))
+            } else if is_word(by, "ACLCAT") {
+                let wanted = Categories::find(what);
+                names(&|spec| wanted.is_some_and(|wanted| Categories::of(spec).has(wanted)))
+            } else if is_word(by, "MODULE") {
+                ok(Reply::Array(Vec::new()))
+            } else {
+                Err(syntax_error())
+            }
+        }
+        _ => Err(syntax_error()),
+    }
+}
+
+fn getkeys(args: &[&[u8]]) -> Answer {
+    let (_, keys) = keys_of(&args[2..])?;
+    ok(Reply::Array(
+        keys.into_iter().map(Reply::bulk_from).collect(),
+    ))
+}
+
+fn getkeysandflags(args: &[&[u8]]) -> Answer {
+    let request = &args[2..];
+    let (spec, _) = keys_of(request)?;
+    let keys = keys_with_flags(spec, request)
+        .map(|(at, flags)| Reply::Array(vec![Reply::bulk_from(request[at]), flags.reply()]));
+    ok(Reply::Array(keys.collect()))
+}
+
+/// The row of a request, and its keys.
+fn keys_of<'a>(request: &'a [&'a [u8]]) -> Result<(&'static Spec, Vec<&'a [u8]>), Reply> {
+    let Ok(spec) = crate::command::lookup(request) else {
+        return error("ERR Invalid command specified");
+    };
+    if !matches!(spec.keys, Keys::Range { .. }) && spec.flags.traits.movable_keys.is_none() {
+        return error("ERR The command has no key arguments");
+    }
+    if !spec.accepts(request.len()) {
+        return error("ERR Invalid number of arguments specified for command");
+    }
+    let keys: Vec<_> = spec.keys_of(request).collect();
+    if keys.is_empty() && !spec.has(Flags::NO_MANDATORY_KEYS) {
+        return error("ERR Invalid arguments specified for command");
+    }
+    Ok((spec, keys))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Not a script, which every new command would have to update.
+    #[test]
+    fn command_count_is_the_length_of_the_command_reply() {
+        let Ok(Effect::Reply(Reply::Array(rows))) = command(&[]) else {
+            panic!("COMMAND returns an array");
+        };
+        assert_eq!(count(&[]), ok(Reply::Int(rows.len() as i64)));
+    }
+}

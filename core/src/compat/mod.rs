@@ -1,0 +1,4 @@
+//! Released methods that kvd itself does not use, kept so that programs compile.
+
+mod memtable;
+mod txn;

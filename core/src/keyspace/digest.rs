@@ -1,0 +1,115 @@
+//! The digest of the logical contents, which is equal on all members at one log index.
+
+use std::ops::ControlFlow;
+
+use sha2::{Digest, Sha256};
+
+use super::collection::{Collection, Tree};
+use super::encoding::Place;
+use super::types::string::visit_chunks;
+use super::{Db, Failure, Kind, View};
+use crate::storage::Flow;
+
+impl View<'_> {
+    /// SHA-256, truncated to 20 bytes, over the keys of all databases in stored order (key, type,
+    /// expiry and value) and the cluster's metadata, such as the replies that are kept for ONCE.
+    ///
+    /// Equal contents at one replicated time give equal digests, whichever way they came about and
+    /// whichever engine holds them.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn digest(&self) -> Result<[u8; 20], Failure> {
+        let mut hash = Sha256::new();
+        for view in self.databases_in_use()? {
+            view.digest_keys(&mut hash)?;
+        }
+        self.scan_systems("", &mut |name, value| {
+            add(&mut hash, name.as_bytes());
+            add(&mut hash, value);
+            Flow::Continue
+        })?;
+        let mut digest = [0; 20];
+        digest.copy_from_slice(&hash.finalize()[..20]);
+        Ok(digest)
+    }
+
+    fn digest_keys(&self, hash: &mut Sha256) -> Result<(), Failure> {
+        let mut resume_at = Some((Place::first_of(0), Vec::new()));
+        while let Some((from, from_key)) = resume_at.take() {
+            // A scan callback cannot read pages, so the scan pauses at a record that has some.
+            let mut paused = Ok(None);
+            self.records(from, None, &mut |place, key, header, payload, live| {
+                if !live || (place, key) < (from, &from_key) {
+                    return Flow::Continue;
+                }
+                add(hash, key);
+                if self.db() != Db::FIRST {
+                    hash.update([self.db().number()]);
+                }
+                hash.update(header.meta.kind.name());
+                // An expiry of zero cannot exist: it would have been due at every time.
+                hash.update(header.meta.expires_at_ms.unwrap_or(0).to_le_bytes());
+                if !header.layout.structured {
+                    add(hash, payload);
+                    return Flow::Continue;
+                }
+                let len = header.meta.payload_len;
+                paused =
+                    Collection::decode(self.source(), header, payload).and_then(|collection| {
+                        match header.layout.pages {
+                            Some(_) => Ok(Some((collection, len))),
+                            None => add_collection(hash, collection, len).map(|()| None),
+                        }
+                    });
+                if matches!(paused, Ok(None)) {
+                    return Flow::Continue;
+                }
+                resume_at = Some((place, [key, &[0]].concat()));
+                Flow::Stop
+            })?;
+            if let Some((collection, len)) = paused? {
+                add_collection(hash, collection, len)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn add(hash: &mut Sha256, bytes: &[u8]) {
+    hash.update((bytes.len() as u64).to_le_bytes());
+    hash.update(bytes);
+}
+
+fn add_collection(
+    hash: &mut Sha256,
+    mut collection: Collection<'_>,
+    string_len: usize,
+) -> Result<(), Failure> {
+    match collection.kind() {
+        Kind::String => {
+            hash.update((string_len as u64).to_le_bytes());
+            return visit_chunks(&collection, 0..string_len, &mut |piece| {
+                hash.update(piece);
+                ControlFlow::Continue(())
+            });
+        }
+        // Insertion order is not part of the contents.
+        Kind::Hash | Kind::Set | Kind::SortedSet if collection.is_small() => {
+            collection.sort_members()?
+        }
+        _ => {}
+    }
+    add(hash, collection.attributes());
+    for tree @ Tree(number) in collection.trees() {
+        hash.update([number as u8]);
+        hash.update(collection.len(tree).to_le_bytes());
+        for entry in collection.entries(tree, 0..u64::MAX, false) {
+            let entry = entry?;
+            add(hash, &entry.key);
+            add(hash, &entry.value);
+        }
+    }
+    Ok(())
+}

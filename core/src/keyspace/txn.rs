@@ -1,0 +1,513 @@
+//! Keyspace writes: a transaction over one batch of log entries.
+
+mod expiry;
+mod import;
+mod keys;
+mod long_savepoint;
+mod pages;
+mod records;
+mod run;
+
+use bytes::Bytes;
+
+pub use self::long_savepoint::LongSavepoint;
+pub(super) use self::pages::ChangedPages;
+pub use self::run::Step;
+use super::databases::Space;
+use super::encoding::Place;
+use super::record::{State, Version};
+use super::source::Source;
+use super::view::View;
+use super::watch::History;
+use super::{Databases, Db, Failure, Limits, What, encoding, record, watch};
+use crate::storage::{Layer, LayerKey, Read};
+
+/// How setting a value affects the key's expiry.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Expire {
+    /// The key keeps the expiry that it has.
+    Keep,
+    /// The key has none.
+    Clear,
+    /// The key expires at this time, in milliseconds since the Unix epoch. One that is due already
+    /// removes the key.
+    At(u64),
+}
+
+/// The changes of a group of entries over a base, which reads see at once.
+///
+/// It serves one entry after the other ([`Self::begin_entry`]), each at its own index, time and
+/// seed, and ends as one batch ([`Self::finish`]). After an `Engine` failure it must be dropped.
+pub struct Txn<'a> {
+    base: &'a dyn Read,
+    layer: Layer,
+    /// Newer than `layer`, into which they move at the end.
+    pages: ChangedPages,
+    /// The undo log of `layer`.
+    undo: Vec<Undo>,
+    databases: Databases,
+    /// The table that `base` holds.
+    stored: Databases,
+    /// See [`Finished::base_index`].
+    base_index: u64,
+    /// The selected database.
+    db: Db,
+    /// The cluster's feature level.
+    level: u16,
+    /// See [`Self::count_derived`].
+    derived_bytes: u64,
+    version: Version,
+    replicated_ms: u64,
+    seed: u64,
+    limits: Limits,
+    /// Keyspace events, by their Redis names; `None` while disabled.
+    events: Option<Vec<Event>>,
+    /// Removals that are not in the history yet; `None` while no history is kept.
+    removed: Option<Vec<(Db, Place)>>,
+    /// See [`Finished::flushed`].
+    flushed: bool,
+    /// The time of the imported write that is running; see [`Self::as_replica`].
+    replica_ms: Option<u64>,
+    ended_import: bool,
+}
+
+struct Undo {
+    key: LayerKey,
+    old: Option<Option<Bytes>>,
+}
+
+/// Where a [`Txn`] can roll back to, within one entry.
+#[derive(Debug, Clone, Copy)]
+pub struct Savepoint {
+    undo: usize,
+    pages: usize,
+    events: usize,
+    removed: usize,
+    databases: Databases,
+    derived_bytes: u64,
+    index: u64,
+}
+
+/// A keyspace event.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Event {
+    pub db: Db,
+    /// Its Redis name.
+    pub name: &'static str,
+    pub key: Bytes,
+}
+
+/// The result of a [`Txn`]: the successor of [`Changes`].
+#[derive(Clone)]
+pub struct Finished {
+    pub memtable: Layer,
+    pub databases: Databases,
+    pub events: Vec<Event>,
+    /// A flush was executed, even if it changed nothing.
+    pub flushed: bool,
+    /// The last entry before the transaction. A record that is not newer was only stored differently.
+    base_index: u64,
+}
+
+impl Finished {
+    /// The keys that were removed, then the others in the order of their last writes.
+    pub fn changed_keys(&self) -> Vec<(Db, Vec<u8>)> {
+        let changes = self.memtable.points().filter_map(|(key, value)| {
+            let (space, _, key) = encoding::split_record(key)?;
+            let version =
+                value.and_then(|value| Some(record::decode(value).ok()?.0.meta.version()));
+            Some((version, self.databases.with_space(space)?, key))
+        });
+        let mut changes: Vec<_> = changes.collect();
+        changes.retain(|(version, ..)| version.is_none_or(|last| last.index > self.base_index));
+        changes.sort_unstable();
+        changes
+            .into_iter()
+            .map(|(_, db, key)| (db, key.to_vec()))
+            .collect()
+    }
+
+    /// The names of the system keys that were set.
+    pub fn written_system_keys(&self) -> Vec<Vec<u8>> {
+        let names = self
+            .memtable
+            .points()
+            .filter_map(|(key, value)| value.and(key.strip_prefix(encoding::SYSTEM_PREFIX)));
+        names.map(<[u8]>::to_vec).collect()
+    }
+}
+
+impl<'a> Txn<'a> {
+    /// Starts with the entry at `index`, stamped `replicated_ms` (milliseconds since the Unix
+    /// epoch) and `seed`, over a base that holds all earlier ones.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn new(
+        base: &'a dyn Read,
+        index: u64,
+        replicated_ms: u64,
+        seed: u64,
+        limits: Limits,
+    ) -> Result<Self, Failure> {
+        let mut txn = Self::begin(base, Databases::read(base)?, index, replicated_ms);
+        (txn.seed, txn.limits) = (seed, limits);
+        Ok(txn)
+    }
+
+    /// As [`Self::new`] before an entry begins. `databases` must be the table that `base` holds.
+    #[doc(hidden)]
+    pub fn begin(base: &'a dyn Read, databases: Databases, index: u64, replicated_ms: u64) -> Self {
+        Txn {
+            base,
+            layer: Layer::new(),
+            pages: ChangedPages::default(),
+            undo: Vec::new(),
+            databases,
+            stored: databases,
+            base_index: index,
+            db: Db::FIRST,
+            level: u16::MAX,
+            derived_bytes: 0,
+            version: Version { index, ordinal: 0 },
+            replicated_ms,
+            seed: 0,
+            limits: Limits::default(),
+            events: None,
+            removed: None,
+            flushed: false,
+            replica_ms: None,
+            ended_import: false,
+        }
+    }
+
+    /// Advances to the next entry. A stamp below the one before counts as that one. Savepoints of
+    /// the entry before are void.
+    pub fn begin_entry(&mut self, index: u64, replicated_ms: u64, seed: u64) {
+        assert!(index >= self.version.index, "entries are applied in order");
+        if index > self.version.index {
+            self.version = Version { index, ordinal: 0 };
+        }
+        self.replicated_ms = self.replicated_ms.max(replicated_ms);
+        self.seed = seed;
+        self.derived_bytes = 0;
+        self.release_savepoints();
+    }
+
+    /// Lets the next entry begin at an earlier time than the last.
+    #[doc(hidden)]
+    pub fn rewind_time(&mut self) {
+        self.replicated_ms = 0;
+    }
+
+    /// Starts collecting keyspace events.
+    pub fn note_events(&mut self) {
+        self.events = Some(Vec::new());
+    }
+
+    pub(crate) fn collects_events(&self) -> bool {
+        self.events.is_some()
+    }
+
+    #[doc(hidden)]
+    pub fn event_count(&self) -> usize {
+        self.events.as_ref().map_or(0, Vec::len)
+    }
+
+    /// Records a keyspace event, by its Redis name.
+    pub fn tell(&mut self, event: &'static str, key: &[u8]) {
+        if let Some(events) = &mut self.events {
+            events.push(Event {
+                db: self.db,
+                name: event,
+                key: Bytes::copy_from_slice(key),
+            });
+        }
+    }
+
+    /// From here on writes obey these limits.
+    pub fn obey(&mut self, limits: Limits) {
+        self.limits = limits;
+    }
+
+    /// The cluster's feature level. Unless it was set, all features are on.
+    #[doc(hidden)]
+    pub fn level(&self) -> u16 {
+        self.level
+    }
+
+    #[doc(hidden)]
+    pub fn set_level(&mut self, level: u16) {
+        self.level = level;
+    }
+
+    /// The database that reads and writes use.
+    #[doc(hidden)]
+    pub fn db(&self) -> Db {
+        self.db
+    }
+
+    /// Selects a database. A rollback does not undo this.
+    #[doc(hidden)]
+    pub fn select(&mut self, db: Db) {
+        self.db = db;
+    }
+
+    /// Runs `f` with `db` selected.
+    #[doc(hidden)]
+    pub fn in_database<T>(&mut self, db: Db, f: impl FnOnce(&mut Self) -> T) -> T {
+        let selected = std::mem::replace(&mut self.db, db);
+        let result = f(self);
+        self.db = selected;
+        result
+    }
+
+    /// Adds to the bytes that this entry's commands derive from other keys, and returns the total.
+    pub(crate) fn count_derived(&mut self, bytes: u64) -> u64 {
+        self.derived_bytes = self.derived_bytes.saturating_add(bytes);
+        self.derived_bytes
+    }
+
+    /// The selected database with all changes so far.
+    pub fn view(&self) -> View<'_> {
+        View::within(
+            self.source(),
+            &self.databases,
+            self.db,
+            self.replicated_ms,
+            self.now_ms(),
+        )
+    }
+
+    /// The log index of the entry.
+    pub fn index(&self) -> u64 {
+        self.version.index
+    }
+
+    /// Replicated time, in milliseconds since the Unix epoch.
+    pub fn replicated_ms(&self) -> u64 {
+        self.replicated_ms
+    }
+
+    /// The time at which relative times start: replicated time, except for an imported write.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.replica_ms.unwrap_or(self.replicated_ms)
+    }
+
+    /// The random number of the entry, the same on every node.
+    pub fn seed(&self) -> u64 {
+        self.seed
+    }
+
+    /// The limits that writes obey.
+    pub fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    /// The counters and the epoch, with all changes so far.
+    pub fn state(&self) -> &State {
+        &self.space().state
+    }
+
+    /// The keys and values of all changes so far, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.layer.bytes() + self.pages.bytes()
+    }
+
+    /// Removes the keys of all databases at once.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn flush_all(&mut self) -> Result<(), Failure> {
+        self.databases
+            .in_use()
+            .try_for_each(|db| self.in_database(db, Self::flush_database))
+    }
+
+    /// Moves the selected database to a fresh space, unless it is empty.
+    pub(crate) fn flush_database(&mut self) -> Result<(), Failure> {
+        self.flushed = true;
+        if !self.view().is_bare()? {
+            self.note_all_removed()?;
+            self.databases.flush(self.db);
+        }
+        Ok(())
+    }
+
+    /// Exchanges the contents of two databases.
+    pub(crate) fn swap_databases(&mut self, a: Db, b: Db) -> Result<(), Failure> {
+        if a != b {
+            self.in_database(a, Self::note_all_removed)?;
+            self.in_database(b, Self::note_all_removed)?;
+            self.databases.swap(a, b, self.version.index);
+        }
+        Ok(())
+    }
+
+    fn note_all_removed(&mut self) -> Result<(), Failure> {
+        if self.removed.is_some() {
+            let places = watch::flushed_places(&self.view())?.into_iter();
+            self.removed
+                .get_or_insert_default()
+                .extend(places.map(|place| (self.db, place)));
+        }
+        Ok(())
+    }
+
+    /// Records that a client's entry was applied: the node is not blank any more.
+    pub fn set_used(&mut self) {
+        self.databases[Db::FIRST].state.used = true;
+    }
+
+    /// Sets or removes cluster metadata; see [`View::system`].
+    pub fn set_system(&mut self, name: &str, value: Option<&[u8]>) {
+        self.change(
+            encoding::system_key(name).as_slice(),
+            value.map(Bytes::copy_from_slice),
+        );
+    }
+
+    /// Where [`Self::rollback`] can go back to, until the next entry.
+    pub fn savepoint(&self) -> Savepoint {
+        Savepoint {
+            undo: self.undo.len(),
+            pages: self.pages.savepoint(),
+            events: self.event_count(),
+            removed: self.removed.as_ref().map_or(0, Vec::len),
+            databases: self.databases,
+            derived_bytes: self.derived_bytes,
+            index: self.version.index,
+        }
+    }
+
+    /// Undoes all changes since `savepoint`, which stays valid.
+    pub fn rollback(&mut self, savepoint: Savepoint) {
+        assert!(
+            savepoint.index == self.version.index && savepoint.undo <= self.undo.len(),
+            "a savepoint serves its own entry"
+        );
+        while self.undo.len() > savepoint.undo {
+            let undo = self.undo.pop().expect("longer than the savepoint");
+            self.layer.restore(undo.key, undo.old);
+        }
+        self.pages.rollback(savepoint.pages);
+        if let Some(events) = &mut self.events {
+            events.truncate(savepoint.events);
+        }
+        if let Some(removed) = &mut self.removed {
+            removed.truncate(savepoint.removed);
+        }
+        (self.databases, self.derived_bytes) = (savepoint.databases, savepoint.derived_bytes);
+    }
+
+    /// Creates the empty history of removals.
+    #[doc(hidden)]
+    pub fn create_removal_history(&mut self) {
+        History::new(&self.databases).append(&self.databases, &[], &mut self.layer);
+    }
+
+    /// From here on removals are collected for [`Self::record_removals`].
+    #[doc(hidden)]
+    pub fn collect_removals(&mut self) {
+        self.removed.get_or_insert_default();
+    }
+
+    /// Appends the collected removals to the history. All savepoints are void afterwards.
+    #[doc(hidden)]
+    pub fn record_removals(&mut self) -> Result<(), Failure> {
+        let removed = self
+            .removed
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default();
+        if !removed.is_empty() {
+            History::expect(&self.view())?.append(&self.databases, &removed, &mut self.layer);
+        }
+        self.release_savepoints();
+        Ok(())
+    }
+
+    /// Frees the values that were kept for rollback. All savepoints are void afterwards.
+    #[doc(hidden)]
+    pub fn release_savepoints(&mut self) {
+        self.undo.clear();
+        self.pages.release_savepoints();
+    }
+
+    /// All changes, as one.
+    #[doc(hidden)]
+    pub fn end(mut self) -> Finished {
+        self.pages.drain_into(&mut self.layer);
+        self.databases.write(&self.stored, &mut self.layer);
+        if !self.layer.is_empty() {
+            self.layer.count_all(
+                self.databases
+                    .live_spaces()
+                    .into_iter()
+                    .map(encoding::tally)
+                    .collect(),
+            );
+        }
+        Finished {
+            memtable: self.layer,
+            flushed: self.flushed,
+            base_index: self.base_index,
+            databases: self.databases,
+            events: self.events.unwrap_or_default(),
+        }
+    }
+
+    pub(super) fn check(&self, what: What, bytes: usize) -> Result<(), Failure> {
+        let limit = match what {
+            What::Key => self.limits.key_bytes_max,
+            What::Value => self.limits.value_bytes_max,
+        };
+        if bytes as u64 > limit {
+            return Err(Failure::TooLarge { what, limit });
+        }
+        Ok(())
+    }
+
+    fn source(&self) -> Source<'_> {
+        Source::with_changes(self.base, &self.layer, &self.pages)
+    }
+
+    fn space(&self) -> &Space {
+        &self.databases[self.db]
+    }
+
+    fn space_mut(&mut self) -> &mut Space {
+        &mut self.databases[self.db]
+    }
+
+    fn change(&mut self, key: &[u8], value: Option<Bytes>) {
+        let key = LayerKey::from(key);
+        let old = self.layer.set(key.clone(), value);
+        self.undo.push(Undo { key, old });
+    }
+}
+
+/// The changes of a finished [`Txn`].
+#[derive(Debug, Clone)]
+pub struct Changes {
+    /// The changes, as a memtable.
+    pub layer: Layer,
+    /// The keyspace's state after it.
+    pub state: State,
+    /// Keyspace events, if enabled.
+    pub events: Vec<(&'static str, Bytes)>,
+}
+
+impl Changes {
+    /// The keys and values, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.layer.bytes()
+    }
+
+    /// Whether nothing changed.
+    pub fn is_empty(&self) -> bool {
+        self.layer.is_empty()
+    }
+}

@@ -1,0 +1,7 @@
+//! The data types, built on records and collections.
+
+pub(crate) mod hash;
+pub(super) mod members;
+pub(crate) mod sorted_set;
+pub(crate) mod stream;
+pub(super) mod string;

@@ -1,0 +1,214 @@
+//! Partial reads and writes of strings.
+//!
+//! SET stores a string flat, in its record. A partial write to a long one converts it to a
+//! collection of fixed-size chunks, so later writes cost only the chunks that they touch. The main
+//! tree maps a chunk's offset to its bytes, missing bytes are zero, and the attributes hold the
+//! length.
+
+use std::ops::{ControlFlow, Range};
+
+use bytes::{Buf, BufMut};
+
+use crate::keyspace::collection::{Collection, Entry, Tree, damaged};
+use crate::keyspace::{Expire, Failure, Kind, Txn, View, What};
+use crate::level::DATA_TYPES_LEVEL;
+
+/// A partial write leaves a string of up to this length flat.
+const FLAT_BYTES_MAX: usize = 4096;
+
+/// One chunk fills a page.
+const CHUNK_BYTES: usize = 960;
+
+static ZEROS: [u8; 16 << 10] = [0; _];
+
+impl View<'_> {
+    /// Visits part of the string at `key` in consecutive pieces, and returns the string's length.
+    /// `range` gets that length, and its result is clipped to it. Fails with `WrongType`.
+    pub(crate) fn string_pieces(
+        &self,
+        key: &[u8],
+        mut range: impl FnMut(usize) -> Range<usize>,
+        mut out: impl FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Result<Option<usize>, Failure> {
+        let mut chunked = None;
+        let len = self.record(key, &mut |header, payload| {
+            if header.meta.kind != Kind::String {
+                return Err(Failure::WrongType);
+            }
+            let len = header.meta.payload_len;
+            let Range { start, end } = range(len);
+            match start..end.min(len) {
+                range if range.is_empty() => {}
+                range if header.layout.structured => {
+                    chunked = Some((Collection::decode(self.source(), header, payload)?, range))
+                }
+                range => _ = out(&payload[range]),
+            }
+            Ok(len)
+        })?;
+        if let Some((chunks, range)) = chunked {
+            visit_chunks(&chunks, range, &mut out)?;
+        }
+        len.transpose()
+    }
+
+    /// A copy of the bytes that [`Self::string_pieces`] visits.
+    pub(crate) fn substring(
+        &self,
+        key: &[u8],
+        range: impl FnMut(usize) -> Range<usize>,
+    ) -> Result<Option<Vec<u8>>, Failure> {
+        let mut part = Vec::new();
+        let len = self.string_pieces(key, range, append_to(&mut part))?;
+        Ok(len.map(|_| part))
+    }
+
+    /// Fills each buffer from its offset in the string at `key`, as far as the string reaches, with
+    /// one read of the record. Returns the length, 0 if the key is absent. Fails with `WrongType`.
+    pub(crate) fn gather_string<const N: usize>(
+        &self,
+        key: &[u8],
+        parts: &mut [(usize, [u8; N])],
+    ) -> Result<usize, Failure> {
+        let mut chunked = None;
+        let len = self.record(key, &mut |header, payload| {
+            if header.meta.kind != Kind::String {
+                return Err(Failure::WrongType);
+            }
+            if header.layout.structured {
+                chunked = Some(Collection::decode(self.source(), header, payload)?);
+            } else {
+                for (at, buffer) in parts.iter_mut() {
+                    _ = fill(buffer)(payload.get(*at..).unwrap_or_default());
+                }
+            }
+            Ok(header.meta.payload_len)
+        })?;
+        let len = len.unwrap_or(Ok(0))?;
+        if let Some(chunks) = chunked {
+            for (at, buffer) in parts {
+                visit_chunks(&chunks, *at..len.min(*at + N), &mut fill(buffer))?;
+            }
+        }
+        Ok(len)
+    }
+
+    /// The length of the string at `key`. Fails with `WrongType`.
+    pub(crate) fn string_len(&self, key: &[u8]) -> Result<Option<usize>, Failure> {
+        self.string_pieces(key, |_| 0..0, |_| ControlFlow::Break(()))
+    }
+}
+
+impl Txn<'_> {
+    /// Overwrites parts of the string at `key`, each given with its offset, and returns the new
+    /// length. The string is created or padded with zeros to reach every part, even an empty one.
+    pub(crate) fn patch_string(
+        &mut self,
+        key: &[u8],
+        parts: &[(usize, &[u8])],
+    ) -> Result<usize, Failure> {
+        let view = self.view();
+        let stored = view.record(key, &mut |header, payload| (*header, payload.to_vec()))?;
+        let (header, payload) = stored.unzip();
+        let mut payload = payload.unwrap_or_default();
+        if header.is_some_and(|header| header.meta.kind != Kind::String) {
+            return Err(Failure::WrongType);
+        }
+        let ends = parts.iter().map(|(at, part)| at.saturating_add(part.len()));
+        let len = ends.fold(
+            header.map_or(0, |header| header.meta.payload_len),
+            usize::max,
+        );
+        self.check(What::Value, len)?;
+        if len <= FLAT_BYTES_MAX || self.level() < DATA_TYPES_LEVEL {
+            payload.resize(len, 0);
+            for (at, part) in parts {
+                payload[*at..][..part.len()].copy_from_slice(part);
+            }
+            self.set_string(key, &payload, Expire::Keep)?;
+            return Ok(len);
+        }
+        let mut chunks = Collection::replacing(view.source(), Kind::String, header);
+        match header.filter(|header| header.layout.structured) {
+            Some(header) => chunks = Collection::decode(view.source(), &header, &payload)?,
+            None => write_chunks(&mut chunks, 0, &payload)?,
+        }
+        for (at, part) in parts {
+            write_chunks(&mut chunks, *at, part)?;
+        }
+        chunks.set_attributes(&(len as u64).to_le_bytes());
+        chunks.touch();
+        self.save(key, chunks.finish(), &[])?;
+        Ok(len)
+    }
+}
+
+/// A visitor that collects the pieces.
+pub(crate) fn append_to(bytes: &mut Vec<u8>) -> impl FnMut(&[u8]) -> ControlFlow<()> {
+    |piece| {
+        bytes.extend_from_slice(piece);
+        ControlFlow::Continue(())
+    }
+}
+
+/// A visitor that copies the pieces into `buffer`, as far as they fit.
+fn fill(mut buffer: &mut [u8]) -> impl FnMut(&[u8]) -> ControlFlow<()> {
+    move |piece| {
+        buffer.put_slice(&piece[..piece.len().min(buffer.len())]);
+        ControlFlow::Continue(())
+    }
+}
+
+pub(crate) fn visit_chunks(
+    chunks: &Collection<'_>,
+    Range { start: mut at, end }: Range<usize>,
+    out: &mut dyn FnMut(&[u8]) -> ControlFlow<()>,
+) -> Result<(), Failure> {
+    let first = chunks.rank(Tree::MAIN, &chunk_key(at))?;
+    let mut stored = chunks.entries(Tree::MAIN, first..u64::MAX, false);
+    while at < end {
+        let (start, bytes) = match stored.next().transpose()? {
+            Some(Entry { mut key, value }) => {
+                (key.try_get_u64().map_err(|_| damaged())? as usize, value)
+            }
+            None => (end, Default::default()),
+        };
+        while at < end.min(start + bytes.len()) {
+            let piece = match at.checked_sub(start) {
+                Some(within) => &bytes[within..],
+                None => &ZEROS[..ZEROS.len().min(start - at)],
+            };
+            if out(&piece[..piece.len().min(end - at)]).is_break() {
+                return Ok(());
+            }
+            at += piece.len();
+        }
+    }
+    Ok(())
+}
+
+fn write_chunks(
+    chunks: &mut Collection<'_>,
+    mut at: usize,
+    mut bytes: &[u8],
+) -> Result<(), Failure> {
+    while !bytes.is_empty() {
+        let (key, within) = (chunk_key(at), at % CHUNK_BYTES);
+        let (part, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES - within));
+        if part.len() == CHUNK_BYTES {
+            chunks.put(Tree::MAIN, &key, part)?;
+        } else {
+            let mut chunk = Vec::from(chunks.get(Tree::MAIN, &key)?.unwrap_or_default());
+            chunk.resize(chunk.len().max(within + part.len()), 0);
+            chunk[within..][..part.len()].copy_from_slice(part);
+            chunks.put(Tree::MAIN, &key, &chunk)?;
+        }
+        (at, bytes) = (at + part.len(), rest);
+    }
+    Ok(())
+}
+
+/// The key of the chunk that holds the byte at `offset`.
+fn chunk_key(offset: usize) -> [u8; 8] {
+    ((offset - offset % CHUNK_BYTES) as u64).to_be_bytes()
+}

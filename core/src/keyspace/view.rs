@@ -1,0 +1,566 @@
+//! Reads of the keyspace.
+
+mod expiry;
+mod scan;
+mod system;
+
+use std::cell::Cell;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::collection::Collection;
+use super::encoding::Place;
+use super::record::{Header, Kind, RecordMeta, State, Version};
+use super::source::Source;
+use super::types::string::{append_to, visit_chunks};
+use super::{Databases, Db, Failure, KEY_BYTES_MAX, corruption, encoding, record};
+use crate::storage;
+use crate::storage::{Flow, Range, Read};
+
+/// The lower bound of [`View::modified`] for absent keys, above any log index.
+pub(super) const ABSENT: u64 = 1 << 63;
+/// Combined with the epoch for a slot that has had no removal in it.
+const NEVER: u64 = 1 << 62;
+
+/// Lookups of single keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Lookups {
+    /// Those that found the key.
+    pub hits: u64,
+    /// Those that did not.
+    pub misses: u64,
+}
+
+/// One database as it is at one state and one replicated time.
+///
+/// A key exists when its expiry is later than the replicated time. Callbacks get slices that live
+/// only during the call, and never call back into the view.
+pub struct View<'a> {
+    source: Source<'a>,
+    /// The table of databases, if it is known without a read.
+    databases: Option<&'a Databases>,
+    db: Db,
+    state: State,
+    replicated_ms: u64,
+    now_ms: u64,
+    met_due: Cell<bool>,
+    lookups: Cell<Lookups>,
+}
+
+impl<'a> View<'a> {
+    /// A view of database 0 in `read`, whose last applied entry has the stamp `replicated_ms`; TTLs are computed
+    /// with `now_ms`, or with `replicated_ms` where that is later.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn new(read: &'a dyn Read, replicated_ms: u64, now_ms: u64) -> Result<Self, Failure> {
+        let state = State::read(read)?;
+        Ok(Self::with_state(read, state, replicated_ms, now_ms))
+    }
+
+    /// As [`Self::new`], without reading the state: it must be the one that `read` holds.
+    pub fn with_state(read: &'a dyn Read, state: State, replicated_ms: u64, now_ms: u64) -> Self {
+        Self::of(Source::new(read), state, replicated_ms, now_ms)
+    }
+
+    /// A view of any database. `databases` must be the table that `read` holds.
+    #[doc(hidden)]
+    pub fn of_database(
+        read: &'a dyn Read,
+        databases: &'a Databases,
+        db: Db,
+        replicated_ms: u64,
+        now_ms: u64,
+    ) -> Self {
+        Self::within(Source::new(read), databases, db, replicated_ms, now_ms)
+    }
+
+    pub(super) fn within(
+        source: Source<'a>,
+        databases: &'a Databases,
+        db: Db,
+        replicated_ms: u64,
+        now_ms: u64,
+    ) -> Self {
+        View {
+            databases: Some(databases),
+            db,
+            ..Self::of(source, databases.state(db), replicated_ms, now_ms)
+        }
+    }
+
+    /// The same moment in another database, with its own [`Self::met_due`] and [`Self::lookups`].
+    pub(crate) fn select(&self, db: Db) -> Result<View<'a>, Failure> {
+        Ok(self.sibling(&self.databases()?, db))
+    }
+
+    /// Reads another database on behalf of this view, whose [`Self::met_due`] it updates.
+    #[doc(hidden)]
+    pub fn in_database<T>(&self, db: Db, read: impl FnOnce(&View<'a>) -> T) -> Result<T, Failure> {
+        if db == self.db {
+            return Ok(read(self));
+        }
+        let other = self.select(db)?;
+        let result = read(&other);
+        self.met_due.set(self.met_due() || other.met_due());
+        Ok(result)
+    }
+
+    /// A view of each database that may hold keys.
+    #[doc(hidden)]
+    pub fn databases_in_use(&self) -> Result<impl Iterator<Item = View<'a>>, Failure> {
+        let databases = self.databases()?;
+        Ok(databases
+            .in_use()
+            .map(move |db| self.sibling(&databases, db)))
+    }
+
+    fn sibling(&self, databases: &Databases, db: Db) -> View<'a> {
+        View {
+            databases: self.databases,
+            db,
+            ..Self::of(
+                self.source,
+                databases.state(db),
+                self.replicated_ms,
+                self.now_ms,
+            )
+        }
+    }
+
+    pub(crate) fn databases(&self) -> Result<Databases, Failure> {
+        self.databases
+            .map_or_else(|| Databases::read(self.read()), |known| Ok(*known))
+    }
+
+    /// The database that it reads.
+    #[doc(hidden)]
+    pub fn db(&self) -> Db {
+        self.db
+    }
+
+    fn of(source: Source<'a>, state: State, replicated_ms: u64, now_ms: u64) -> Self {
+        View {
+            source,
+            databases: None,
+            db: Db::FIRST,
+            state,
+            replicated_ms,
+            now_ms: now_ms.max(replicated_ms),
+            met_due: Cell::new(false),
+            lookups: Cell::default(),
+        }
+    }
+
+    /// The time by which TTLs are computed, in milliseconds since the Unix epoch.
+    pub fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// The time by which existence is judged, in milliseconds since the Unix epoch.
+    pub fn replicated_ms(&self) -> u64 {
+        self.replicated_ms
+    }
+
+    /// Whether a key was met that is due by `now_ms` and not yet by replicated time: the read must
+    /// then wait for a tick and run again.
+    pub fn met_due(&self) -> bool {
+        self.met_due.get()
+    }
+
+    /// Counts of key lookups, excluding iteration, [`Self::modified`] and [`Self::version`].
+    pub fn lookups(&self) -> Lookups {
+        self.lookups.get()
+    }
+
+    /// A hint that `keys` are about to be used.
+    #[doc(hidden)]
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+        /// Hashing a longer key twice would cost more than the hint saves.
+        const PREFETCHED_KEY_BYTES_MAX: usize = 256;
+        let mut last: &[u8] = &[];
+        let is_worth = |key: &&'k [u8]| {
+            key.len() <= PREFETCHED_KEY_BYTES_MAX && std::mem::replace(&mut last, key) != *key
+        };
+        let engine_key = |key| {
+            encoding::record_key(self.state.epoch, key)
+                .as_slice()
+                .into()
+        };
+        self.read()
+            .prefetch(&mut keys.filter(is_worth).map(engine_key));
+    }
+
+    /// The counters and the epoch.
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Hands the string at `key` to `out`, once, and returns `true`; or returns `false`.
+    ///
+    /// # Errors
+    ///
+    /// `WrongType`, or an engine error.
+    pub fn string(&self, key: &[u8], mut out: impl FnMut(&[u8])) -> Result<bool, Failure> {
+        let mut chunked = None;
+        let found = self.record(key, &mut |header, payload| {
+            let right = header.meta.kind == Kind::String;
+            if !header.layout.structured {
+                out(payload);
+            } else if right {
+                chunked = Some((
+                    Collection::decode(self.source, header, payload),
+                    header.meta.payload_len,
+                ));
+            }
+            right
+        })?;
+        if let Some((chunks, len)) = chunked {
+            let mut value = Vec::with_capacity(len);
+            visit_chunks(&chunks?, 0..len, &mut append_to(&mut value))?;
+            out(&value);
+        }
+        match found {
+            None => Ok(false),
+            Some(true) => Ok(true),
+            Some(false) => Err(Failure::WrongType),
+        }
+    }
+
+    /// The string at `key`.
+    ///
+    /// # Errors
+    ///
+    /// `WrongType`, or an engine error.
+    pub fn get_string(&self, key: &[u8]) -> Result<Option<Bytes>, Failure> {
+        let mut value = None;
+        self.string(key, |bytes| value = Some(Bytes::copy_from_slice(bytes)))?;
+        Ok(value)
+    }
+
+    /// The metadata of `key`, of any type.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn meta(&self, key: &[u8]) -> Result<Option<RecordMeta>, Failure> {
+        self.record(key, &mut |header, _| header.meta)
+    }
+
+    /// The type of `key`.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn kind(&self, key: &[u8]) -> Result<Option<Kind>, Failure> {
+        Ok(self.meta(key)?.map(|meta| meta.kind))
+    }
+
+    /// As [`Self::kind`], but not counted as a hit or miss, for a caller that then opens the key.
+    pub(crate) fn peek_kind(&self, key: &[u8]) -> Result<Option<Kind>, Failure> {
+        self.peek(key, &mut |header, _| header.meta.kind)
+    }
+
+    /// Whether `key` exists.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn exists(&self, key: &[u8]) -> Result<bool, Failure> {
+        Ok(self.meta(key)?.is_some())
+    }
+
+    /// A token that changes whenever `key` is written, removed or flushed. For an existing key it
+    /// is the log index of the last write. For an absent key it is at least 2^63 and identifies the
+    /// last removal in its slot, so it may change spuriously, but never misses a change.
+    ///
+    /// If reads may run between two commands of one entry, compare [`Self::version`] instead.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn modified(&self, key: &[u8]) -> Result<u64, Failure> {
+        if let Some(meta) = self.peek(key, &mut |header, _| header.meta)? {
+            return Ok(meta.modified.max(self.databases()?[self.db].swapped_at));
+        }
+        let epoch = self.state.epoch;
+        let mut removed = Some(NEVER + u64::from(epoch));
+        self.read().get(
+            encoding::removal_key(epoch, Place::of(key)).as_slice(),
+            &mut |value| removed = value.try_into().ok().map(u64::from_le_bytes),
+        )?;
+        match removed {
+            Some(removed) => Ok(ABSENT | removed),
+            None => Err(Failure::corrupt("a removal is not readable")),
+        }
+    }
+
+    /// The last change of `key`, the default when it is absent.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn version(&self, key: &[u8]) -> Result<Version, Failure> {
+        Ok(self
+            .peek(key, &mut |header, _| header.meta.version())?
+            .unwrap_or_default())
+    }
+
+    /// Visits all keys in stored order, until `out` breaks.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn for_each(
+        &self,
+        mut out: impl FnMut(&[u8], &RecordMeta) -> ControlFlow<()>,
+    ) -> Result<(), Failure> {
+        self.live_records(Place::first_of(0), None, &mut |_, key, meta, _| {
+            if out(key, meta).is_break() {
+                Flow::Stop
+            } else {
+                Flow::Continue
+            }
+        })
+    }
+
+    /// Some key, by `seed`; `None` only when there is none.
+    ///
+    /// A random slot is sought first and a random hash within the next slot that holds keys, so
+    /// that keys under one hash tag are all found.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn random_key(&self, seed: u64) -> Result<Option<Bytes>, Failure> {
+        let first = |from: Place, to: Option<Place>| {
+            let mut found = None;
+            self.live_records(from, to, &mut |place, key, _, _| {
+                found = Some((place, Bytes::copy_from_slice(key)));
+                Flow::Stop
+            })?;
+            Ok::<_, Failure>(found)
+        };
+        let slot = Place::first_of((seed >> 48) as u16 % encoding::SLOTS);
+        let found = match first(slot, None)? {
+            Some(found) => Some(found),
+            None => first(Place::first_of(0), Some(slot))?,
+        };
+        let Some((place, fallback)) = found else {
+            return Ok(None);
+        };
+        let end = Place::first_of(place.slot() + 1);
+        let within = first(place.with_hash(seed), Some(end))?;
+        Ok(Some(within.map_or(fallback, |(_, key)| key)))
+    }
+
+    /// The number of keys. Looks up each unflushed key once.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn len(&self) -> Result<u64, Failure> {
+        Ok(self.records_len()?.saturating_sub(self.due()?))
+    }
+
+    /// The same with the records that have expired but are still stored.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn records_len(&self) -> Result<u64, Failure> {
+        self.records_len_while(&mut || true)
+    }
+
+    /// The same, but falls back to a recent count once `goes_on` returns `false`.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn records_len_while(&self, goes_on: &mut dyn FnMut() -> bool) -> Result<u64, Failure> {
+        let tally = encoding::tally(self.state.epoch);
+        let counted = self.read().count_while(&tally, goes_on)?;
+        let records = self.state.keys.checked_add_signed(counted);
+        records.ok_or_else(|| Failure::corrupt("key count is negative"))
+    }
+
+    /// Whether there is no record at all, expired or not.
+    pub(super) fn is_bare(&self) -> Result<bool, Failure> {
+        let mut bare = true;
+        self.records(Place::first_of(0), None, &mut |_, _, _, _, _| {
+            bare = false;
+            Flow::Stop
+        })?;
+        Ok(bare)
+    }
+
+    /// Whether there is no key.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn is_empty(&self) -> Result<bool, Failure> {
+        Ok(self.len()? == 0)
+    }
+
+    /// The number of keys in a slot.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn count_keys_in_slot(&self, slot: u16) -> Result<u64, Failure> {
+        let mut keys = 0;
+        let (from, to) = (Place::first_of(slot), Place::first_of(slot + 1));
+        self.live_records(from, Some(to), &mut |_, _, _, _| {
+            keys += 1;
+            Flow::Continue
+        })?;
+        Ok(keys)
+    }
+
+    /// The keys of a slot in stored order, as long as `more` says so.
+    ///
+    /// # Errors
+    ///
+    /// An engine error.
+    pub fn keys_in_slot(
+        &self,
+        slot: u16,
+        mut more: impl FnMut(&[u8]) -> bool,
+    ) -> Result<(), Failure> {
+        let (from, to) = (Place::first_of(slot), Place::first_of(slot + 1));
+        self.live_records(from, Some(to), &mut |_, key, _, _| {
+            if more(key) {
+                Flow::Continue
+            } else {
+                Flow::Stop
+            }
+        })
+    }
+
+    pub(super) fn read(&self) -> &dyn Read {
+        &self.source
+    }
+
+    pub(super) fn source(&self) -> Source<'a> {
+        self.source
+    }
+
+    /// Whether a record exists at this view's time. Updates [`Self::met_due`].
+    fn live(&self, header: &Header) -> bool {
+        header.deadlines().is_none_or(|(_, gone_at)| {
+            self.meet_deadline(gone_at);
+            gone_at > self.replicated_ms
+        })
+    }
+
+    /// Notes that the read depends on something that expires at `at_ms`.
+    pub(super) fn meet_deadline(&self, at_ms: u64) {
+        if self.replicated_ms < at_ms && at_ms <= self.now_ms {
+            self.met_due.set(true);
+        }
+    }
+
+    /// As [`Self::peek`], counted as a hit or miss.
+    pub(super) fn record<T>(
+        &self,
+        key: &[u8],
+        f: &mut dyn FnMut(&Header, &[u8]) -> T,
+    ) -> Result<Option<T>, Failure> {
+        let found = self.peek(key, f)?;
+        let mut lookups = self.lookups.get();
+        match found {
+            Some(_) => lookups.hits += 1,
+            None => lookups.misses += 1,
+        }
+        self.lookups.set(lookups);
+        Ok(found)
+    }
+
+    /// Maps the record of `key` through `f`, if the key exists.
+    pub(super) fn peek<T>(
+        &self,
+        key: &[u8],
+        f: &mut dyn FnMut(&Header, &[u8]) -> T,
+    ) -> Result<Option<T>, Failure> {
+        // Such a key may exceed the engine's limit.
+        if key.len() > KEY_BYTES_MAX {
+            return Ok(None);
+        }
+        let mut result = Ok(None);
+        self.read().get(
+            encoding::record_key(self.state.epoch, key).as_slice(),
+            &mut |bytes| {
+                result = record::decode(bytes).map(|(header, payload)| {
+                    if self.live(&header) {
+                        Some(f(&header, payload))
+                    } else {
+                        None
+                    }
+                });
+            },
+        )?;
+        Ok(result?)
+    }
+
+    /// Visits the records in a half-open range of places, including expired ones, with their
+    /// liveness.
+    pub(super) fn records(
+        &self,
+        from: Place,
+        to: Option<Place>,
+        out: &mut dyn FnMut(Place, &[u8], &Header, &[u8], bool) -> Flow,
+    ) -> Result<(), Failure> {
+        let epoch = self.state.epoch;
+        let to = to.unwrap_or(Place::first_of(encoding::SLOTS));
+        let from = encoding::record_from(epoch, from);
+        let to = encoding::record_from(epoch, to);
+        let range = Range {
+            from: from.as_slice(),
+            to: Some(to.as_slice()),
+            reverse: false,
+        };
+        let mut failed = None;
+        self.read().scan(
+            range,
+            &mut |engine_key, value| match split_entry(engine_key, value) {
+                Ok((place, key, header, payload)) => {
+                    let live = self.live(&header);
+                    out(place, key, &header, payload, live)
+                }
+                Err(error) => {
+                    failed = Some(error);
+                    Flow::Stop
+                }
+            },
+        )?;
+        failed.map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    fn live_records(
+        &self,
+        from: Place,
+        to: Option<Place>,
+        out: &mut dyn FnMut(Place, &[u8], &RecordMeta, &[u8]) -> Flow,
+    ) -> Result<(), Failure> {
+        self.records(from, to, &mut |place, key, header, payload, live| {
+            if live {
+                out(place, key, &header.meta, payload)
+            } else {
+                Flow::Continue
+            }
+        })
+    }
+}
+
+fn split_entry<'k, 'v>(
+    engine_key: &'k [u8],
+    value: &'v [u8],
+) -> storage::Result<(Place, &'k [u8], Header, &'v [u8])> {
+    let (_, place, key) = encoding::split_record(engine_key)
+        .ok_or_else(|| corruption("the key of a record is too short"))?;
+    let (header, payload) = record::decode(value)?;
+    Ok((place, key, header, payload))
+}

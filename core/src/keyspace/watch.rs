@@ -1,0 +1,449 @@
+//! WATCH: a token for the state of a key, and whether the key has changed since.
+//!
+//! The token of a key that exists is the index of the entry that last wrote it. An absent key has no
+//! record to show that it was set and removed in between. At feature level 1 its token is therefore
+//! the last removal in its slot, so removing a neighbour aborts the transaction too.
+//!
+//! From level 2 on, removals are numbered, and a ring holds the places of the last [`REMOVALS_KEPT`].
+//! The token of an absent key is the number of removals so far. A slot's row holds that number as of
+//! its last removal, which spares most checks the search through the ring.
+//!
+//! ```text
+//! head   removals u64 | removals at the last flush u64 | generation u64 | places of the open block
+//! block  64 places, u64 each, XORed with the number of their database
+//! ```
+
+use std::collections::BTreeMap;
+
+use super::encoding::{HISTORY_KEY, Place};
+use super::view::ABSENT;
+use super::{Databases, Db, Failure, KEY_BYTES_MAX, Txn, View, encoding};
+use crate::level::OPERATIONS_LEVEL;
+use crate::storage::{Flow, Layer, Op};
+
+/// A watch on an absent key that is older than so many removals may abort needlessly.
+const REMOVALS_KEPT: u64 = 1 << 16;
+
+/// Places in one block of the ring.
+const BLOCK_PLACES: u64 = 64;
+
+/// A flush reads at most so many bytes of values to list the keys that it removes.
+const FLUSH_BYTES_MAX: usize = 16 << 20;
+
+/// Stands for all the keys of a flush that was too large to list.
+const EVERY_PLACE: Place = Place(u64::MAX);
+
+/// Marks a token or a slot's row as a number of removals rather than a log index.
+const COUNTED: u64 = 1 << 61;
+
+/// Marks the token of a key that has expired and is still stored. Removing it is no change.
+const EXPIRED: u64 = 1 << 60;
+
+/// A token holds its database in the four bits from here.
+const DB_SHIFT: u32 = 56;
+const DB_BITS: u64 = 0xf << DB_SHIFT;
+
+/// A place as the ring stores it.
+fn in_ring(db: Db, place: Place) -> Place {
+    Place(place.0 ^ u64::from(db.number()))
+}
+
+fn count_in(token: u64) -> Option<u64> {
+    (token & COUNTED != 0).then_some(token & (EXPIRED - 1))
+}
+
+impl Txn<'_> {
+    /// [`View::unchanged`] by the rules of this entry's feature level.
+    #[doc(hidden)]
+    pub fn unchanged<K: AsRef<[u8]>>(
+        &self,
+        watched: impl IntoIterator<Item = (K, u64)>,
+    ) -> Result<bool, Failure> {
+        self.view()
+            .check_tokens(watched, self.level() >= OPERATIONS_LEVEL)
+    }
+}
+
+impl View<'_> {
+    /// The token that WATCH keeps for `key`. It names this view's database.
+    #[doc(hidden)]
+    pub fn watch(&self, key: &[u8]) -> Result<u64, Failure> {
+        Ok(self.token(key)? | u64::from(self.db().number()) << DB_SHIFT)
+    }
+
+    fn token(&self, key: &[u8]) -> Result<u64, Failure> {
+        let modified = self.modified(key)?;
+        if modified < ABSENT {
+            // Makes WATCH wait for the removal of fields that are due.
+            self.has_expired_field(key)?;
+            return Ok(modified);
+        }
+        let Some(history) = History::read(self)? else {
+            return Ok(modified);
+        };
+        let expired = if self.is_stored(key)? { EXPIRED } else { 0 };
+        Ok(ABSENT | COUNTED | expired | history.removals)
+    }
+
+    /// Whether none of these keys, of any databases, has changed since [`Self::watch`] gave its token.
+    #[doc(hidden)]
+    pub fn unchanged<K: AsRef<[u8]>>(
+        &self,
+        watched: impl IntoIterator<Item = (K, u64)>,
+    ) -> Result<bool, Failure> {
+        self.check_tokens(watched, true)
+    }
+
+    /// With `field_expiry`, a hash counts as changed while it stores an expired field.
+    fn check_tokens<K: AsRef<[u8]>>(
+        &self,
+        watched: impl IntoIterator<Item = (K, u64)>,
+        field_expiry: bool,
+    ) -> Result<bool, Failure> {
+        let mut by_database: BTreeMap<Option<Db>, Vec<(K, u64)>> = BTreeMap::new();
+        for (key, token) in watched {
+            let db = Db::new((token & DB_BITS) >> DB_SHIFT);
+            by_database
+                .entry(db)
+                .or_default()
+                .push((key, token & !DB_BITS));
+        }
+        for (db, watched) in by_database {
+            let view = self.select(db.expect("four bits name a database"))?;
+            let unchanged = view.unchanged_here(watched, field_expiry)?;
+            if view.met_due() {
+                self.meet_deadline(self.now_ms());
+            }
+            if !unchanged {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn unchanged_here<K: AsRef<[u8]>>(
+        &self,
+        watched: Vec<(K, u64)>,
+        field_expiry: bool,
+    ) -> Result<bool, Failure> {
+        let mut suspects: BTreeMap<Place, Vec<Suspect>> = BTreeMap::new();
+        for (key, token) in watched {
+            let key = key.as_ref();
+            let now = self.modified(key)?;
+            let Some(since) = count_in(token).filter(|_| now >= ABSENT) else {
+                if now == token && !(field_expiry && self.has_expired_field(key)?) {
+                    continue;
+                }
+                return Ok(false);
+            };
+            let (was_stored, is_stored) = (token & EXPIRED != 0, self.is_stored(key)?);
+            if is_stored && !was_stored {
+                return Ok(false);
+            }
+            if count_in(now) > Some(since) || History::expect(self)?.last_flush(self)? > since {
+                let excused = was_stored && !is_stored;
+                suspects
+                    .entry(in_ring(self.db(), Place::of(key)))
+                    .or_default()
+                    .push(Suspect { since, excused });
+            }
+        }
+        Ok(suspects.is_empty() || History::expect(self)?.clears(self, suspects)?)
+    }
+
+    /// Whether `key` is a hash with an expired field that is still stored. Updates [`Self::met_due`].
+    fn has_expired_field(&self, key: &[u8]) -> Result<bool, Failure> {
+        if self.state().expiring == 0 {
+            return Ok(false);
+        }
+        let fields = self.peek(key, &mut |header, _| header.layout.fields)?;
+        Ok(fields.flatten().is_some_and(|fields| {
+            self.meet_deadline(fields.first_ms);
+            fields.first_ms <= self.replicated_ms()
+        }))
+    }
+
+    /// Whether the absent `key` still has an expired record.
+    fn is_stored(&self, key: &[u8]) -> Result<bool, Failure> {
+        if self.state().expiring == 0 || key.len() > KEY_BYTES_MAX {
+            return Ok(false);
+        }
+        let record = encoding::record_key(self.state().epoch, key);
+        Ok(self.read().get(record.as_slice(), &mut |_| {})?)
+    }
+}
+
+/// The removals that flushing the keyspace amounts to.
+pub(super) fn flushed_places(view: &View<'_>) -> Result<Vec<Place>, Failure> {
+    let (mut places, mut bytes) = (Vec::new(), 0);
+    view.records(Place::first_of(0), None, &mut |place, key, _, value, _| {
+        places.push(place);
+        bytes += key.len() + value.len();
+        if places.len() as u64 > REMOVALS_KEPT || bytes > FLUSH_BYTES_MAX {
+            places = vec![EVERY_PLACE];
+            return Flow::Stop;
+        }
+        Flow::Continue
+    })?;
+    Ok(places)
+}
+
+/// A watched absent key in whose slot a key was removed.
+struct Suspect {
+    /// The number of removals when it was watched.
+    since: u64,
+    /// It had expired by then, so its first removal does not count.
+    excused: bool,
+}
+
+/// The head of the history of removals.
+pub(super) struct History {
+    removals: u64,
+    /// `removals` after the last flush or swap, which dropped the slots' rows.
+    flushed: u64,
+    /// See [`Databases::generation`].
+    generation: u64,
+    open_block: Vec<u64>,
+}
+
+impl History {
+    pub(super) fn new(databases: &Databases) -> Self {
+        History {
+            removals: 0,
+            flushed: 0,
+            generation: databases.generation(),
+            open_block: Vec::new(),
+        }
+    }
+
+    /// `None` at feature level 1.
+    fn read(view: &View<'_>) -> Result<Option<Self>, Failure> {
+        match read_words(view, HISTORY_KEY)?[..] {
+            [] => Ok(None),
+            [removals, flushed, generation, ref open @ ..]
+                if open.len() as u64 == removals % BLOCK_PLACES =>
+            {
+                Ok(Some(History {
+                    removals,
+                    flushed,
+                    generation,
+                    open_block: open.to_vec(),
+                }))
+            }
+            _ => Err(damaged()),
+        }
+    }
+
+    /// The history of a keyspace that must have one.
+    pub(super) fn expect(view: &View<'_>) -> Result<Self, Failure> {
+        Self::read(view)?.ok_or_else(damaged)
+    }
+
+    /// The slots' rows cover only removals after this number. A swap of empty databases moves the rows
+    /// without reaching the history.
+    fn last_flush(&self, view: &View<'_>) -> Result<u64, Failure> {
+        Ok(if self.generation == view.databases()?.generation() {
+            self.flushed
+        } else {
+            self.removals
+        })
+    }
+
+    /// Writes `removed` to the ring. `databases` is the table after these removals.
+    pub(super) fn append(
+        mut self,
+        databases: &Databases,
+        removed: &[(Db, Place)],
+        out: &mut Layer,
+    ) {
+        let generation = databases.generation();
+        let flushed = self.generation != generation;
+        for &(db, place) in removed {
+            self.open_block.push(in_ring(db, place).0);
+            if self.open_block.len() as u64 == BLOCK_PLACES {
+                put_words(
+                    out,
+                    &block_key(self.removals / BLOCK_PLACES),
+                    &self.open_block,
+                );
+                self.open_block.clear();
+            }
+            self.removals += 1;
+            if !flushed {
+                let row = encoding::removal_key(databases[db].id(), place);
+                out.apply(Op::Put(
+                    row.as_slice(),
+                    &(COUNTED | self.removals).to_le_bytes(),
+                ));
+            }
+        }
+        if flushed {
+            self.flushed = self.removals;
+        }
+        let head = [self.removals, self.flushed, generation];
+        put_words(out, HISTORY_KEY, &[&head[..], &self.open_block].concat());
+    }
+
+    /// Whether the ring proves that no suspect was removed since it was watched.
+    fn clears(
+        &self,
+        view: &View<'_>,
+        mut suspects: BTreeMap<Place, Vec<Suspect>>,
+    ) -> Result<bool, Failure> {
+        let watches = suspects.values().flatten().map(|suspect| suspect.since);
+        let oldest = watches.fold(self.removals, u64::min);
+        if self.removals - oldest > REMOVALS_KEPT {
+            return Ok(false);
+        }
+        for block in oldest / BLOCK_PLACES..=self.removals / BLOCK_PLACES {
+            for (number, place) in (block * BLOCK_PLACES..).zip(self.block(view, block)?) {
+                if Place(place) == in_ring(view.db(), EVERY_PLACE) && number >= oldest {
+                    return Ok(false);
+                }
+                for suspect in suspects.get_mut(&Place(place)).into_iter().flatten() {
+                    if number >= suspect.since && !std::mem::take(&mut suspect.excused) {
+                        return Ok(false);
+                    }
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    fn block(&self, view: &View<'_>, block: u64) -> Result<Vec<u64>, Failure> {
+        if block == self.removals / BLOCK_PLACES {
+            return Ok(self.open_block.clone());
+        }
+        let places = read_words(view, &block_key(block))?;
+        (places.len() as u64 == BLOCK_PLACES)
+            .then_some(places)
+            .ok_or_else(damaged)
+    }
+}
+
+fn block_key(block: u64) -> Vec<u8> {
+    let in_ring = (block % (REMOVALS_KEPT / BLOCK_PLACES)) as u16;
+    [HISTORY_KEY, &in_ring.to_be_bytes()].concat()
+}
+
+fn read_words(view: &View<'_>, key: &[u8]) -> Result<Vec<u64>, Failure> {
+    let mut words = Vec::new();
+    view.read().get(key, &mut |bytes| {
+        words.extend(bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes));
+    })?;
+    Ok(words)
+}
+
+fn put_words(out: &mut Layer, key: &[u8], words: &[u64]) {
+    let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
+    out.apply(Op::Put(key, &bytes));
+}
+
+fn damaged() -> Failure {
+    Failure::corrupt("the history of removals is damaged")
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::keyspace::{Expire, Limits, Txn};
+    use crate::storage::MemoryEngine;
+
+    fn with_history(engine: &MemoryEngine) -> Txn<'_> {
+        let mut txn = Txn::new(engine, 1, 1, 0, Limits::default()).unwrap();
+        txn.create_removal_history();
+        txn.collect_removals();
+        txn
+    }
+
+    fn set_and_delete(txn: &mut Txn<'_>, key: &str, times: u64) {
+        for _ in 0..times {
+            txn.set_string(key.as_bytes(), b"", Expire::Clear).unwrap();
+            txn.delete(key.as_bytes()).unwrap();
+        }
+        txn.record_removals().unwrap();
+    }
+
+    proptest! {
+        #[test]
+        fn a_watch_fails_exactly_if_its_key_was_written_or_removed(
+            steps in prop::collection::vec((0..8_u8, 0..3_usize), 1..24),
+        ) {
+            const KEYS: [&[u8]; 3] = [b"{a}0", b"{a}1", b"b"];
+            let engine = MemoryEngine::new();
+            let mut txn = with_history(&engine);
+            // Key, token, whether the key existed, whether it has changed.
+            let mut watches: Vec<(&[u8], u64, bool, bool)> = Vec::new();
+            for (now, (step, key)) in (2..).zip(steps) {
+                let key = KEYS[key];
+                txn.begin_entry(now, now, 0);
+                match step {
+                    0 => txn.set_string(key, b"", Expire::Clear).unwrap(),
+                    1 | 2 => txn.set_string(key, b"", Expire::At(now + 1)).unwrap(),
+                    3 => _ = txn.delete(key).unwrap(),
+                    4 => txn.flush_all().unwrap(),
+                    5 => _ = txn.remove_due(0, 1).unwrap(),
+                    6 => set_and_delete(&mut txn, "{a}other", 40),
+                    _ => {
+                        let savepoint = txn.savepoint();
+                        txn.set_string(key, b"", Expire::Clear).unwrap();
+                        txn.flush_all().unwrap();
+                        txn.rollback(savepoint);
+                    }
+                }
+                txn.record_removals().unwrap();
+                let view = txn.view();
+                for (watched, token, existed, changed) in &mut watches {
+                    *changed |= step <= 2 && *watched == key || view.exists(watched).unwrap() != *existed;
+                    prop_assert_eq!(view.unchanged([(*watched, *token)]).unwrap(), !*changed);
+                }
+                watches.extend(KEYS.map(|key| (key, view.watch(key).unwrap(), view.exists(key).unwrap(), false)));
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_watch_older_than_the_history_in_a_busy_slot_fails_needlessly() {
+        let engine = MemoryEngine::new();
+        let mut txn = with_history(&engine);
+        set_and_delete(&mut txn, "{a}lock", 70);
+        let watches = ["{a}lock", "{a}first", "quiet"]
+            .map(|key| (key, txn.view().watch(key.as_bytes()).unwrap()));
+        let hold = |txn: &Txn<'_>| watches.map(|watch| txn.view().unchanged([watch]).unwrap());
+        set_and_delete(&mut txn, "{a}first", 1);
+        set_and_delete(&mut txn, "{a}other", REMOVALS_KEPT - 1);
+        assert_eq!(hold(&txn), [true, false, true]);
+        set_and_delete(&mut txn, "{a}other", 1);
+        assert_eq!(hold(&txn), [false, false, true]);
+    }
+
+    #[test]
+    fn a_flush_too_large_to_list_fails_earlier_watches_only() {
+        let engine = MemoryEngine::new();
+        let mut txn = with_history(&engine);
+        let before = txn.view().watch(b"{a}k").unwrap();
+        txn.set_string(b"{a}k", &vec![0; FLUSH_BYTES_MAX], Expire::Clear)
+            .unwrap();
+        txn.flush_all().unwrap();
+        txn.record_removals().unwrap();
+        let after = txn.view().watch(b"{a}k").unwrap();
+        set_and_delete(&mut txn, "{a}other", 1);
+        let holds = |token| txn.view().unchanged([("{a}k", token)]).unwrap();
+        assert!(!holds(before) && holds(after));
+    }
+
+    #[test]
+    fn a_watch_from_level_1_still_sees_a_removal_at_level_2() {
+        let engine = MemoryEngine::new();
+        let mut txn = Txn::new(&engine, 1, 1, 0, Limits::default()).unwrap();
+        set_and_delete(&mut txn, "k", 1);
+        let watch = [("k", txn.view().watch(b"k").unwrap())];
+        txn.create_removal_history();
+        txn.collect_removals();
+        assert!(txn.view().unchanged(watch).unwrap());
+        set_and_delete(&mut txn, "k", 1);
+        assert!(!txn.view().unchanged(watch).unwrap());
+    }
+}

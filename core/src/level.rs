@@ -1,0 +1,35 @@
+//! Feature levels: the replicated behaviour that all members of a cluster have agreed on.
+//!
+//! Any change to what a logged command stores or replies takes a new level, and keeps the old
+//! behaviour below it. A level is frozen once a build that offers it has landed.
+
+/// The newest feature level that this version supports.
+pub const FEATURE_LEVEL: u16 = 6;
+
+/// The Redis version whose behaviour clients may expect.
+pub const REDIS_VERSION: &str = "7.0.15";
+
+/// The feature level of version 0.1.0, which every member supports.
+pub const FIRST_LEVEL: u16 = 1;
+
+/// The keyspace keeps a history of removals, for WATCH.
+pub const REMOVAL_HISTORY_LEVEL: u16 = 2;
+
+/// An entry can set replicated time back.
+pub const RESET_TIME_LEVEL: u16 = 2;
+
+/// Further databases, collections and chunked strings.
+pub const DATA_TYPES_LEVEL: u16 = 3;
+
+/// ACLs and imports.
+pub const OPERATIONS_LEVEL: u16 = 4;
+
+/// The leader checks the users of forwarded batches, and may ask for a slow script to be forwarded
+/// alone.
+pub const CHECKED_FORWARD_LEVEL: u16 = 5;
+
+/// A row of the expiry index may be earlier than its key's deadline.
+pub(crate) const EARLY_ROWS_LEVEL: u16 = 6;
+
+/// The leader understands the command that only caches a script.
+pub const CACHING_LEVEL: u16 = 6;

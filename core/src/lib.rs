@@ -1,0 +1,25 @@
+//! The pure core of kvd: the protocol, the commands, the keyspace and the table over an engine.
+//!
+//! Nothing here knows tokio, openraft, Lua, TLS, a socket or a clock. The crate is internal, and any
+//! version may change it. Programs use the items that `kvd` re-exports.
+
+#![allow(
+    missing_docs,
+    rustdoc::private_intra_doc_links,
+    reason = "most items are public only for the `kvd` crate, and are read in the source"
+)]
+
+// First, so that its macros are visible in the other modules.
+#[macro_use]
+pub mod failpoints;
+
+pub mod command;
+mod compat;
+pub mod hex;
+pub mod keyspace;
+pub mod level;
+pub mod pubsub;
+pub mod rdb;
+pub mod resp;
+mod result_limit;
+pub mod storage;

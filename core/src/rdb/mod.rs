@@ -1,0 +1,145 @@
+//! Values in Redis's RDB serialization format.
+//!
+//! Both directions stream. `decode` reads from an [`Input`] and hands each [`Item`] to a visitor,
+//! such as the one in `load`, which builds a collection. `encode` writes a stored value to
+//! an [`Output`]. Memory grows with the bytes that are present, never with a declared length.
+//!
+//! RESTORE decodes when its entry is applied, so accepting or refusing more needs a feature level.
+
+mod decode;
+mod encode;
+pub mod export;
+pub mod file;
+mod format;
+mod input;
+pub mod libraries;
+mod listpack;
+mod load;
+mod lzf;
+mod output;
+mod stream;
+#[cfg(test)]
+mod tests;
+mod value;
+mod ziplist;
+
+use std::borrow::Cow;
+use std::io;
+
+pub(crate) use self::encode::encode;
+pub use self::format::unseal;
+pub(crate) use self::format::{Encoding, STRING, seal};
+pub(crate) use self::input::{Bounds, Input, non_negative};
+pub(crate) use self::load::{Builder, load, stored_bytes};
+pub(crate) use self::output::Output;
+pub use self::value::{ITEM_ROOM_BYTES, Value};
+use crate::keyspace;
+use crate::keyspace::types::stream::{Consumer, Group, History, Id, Pending};
+use crate::resp::number;
+
+/// XNACK of Redis 8.8 leaves pending entries without an owner. An import gives them to this consumer,
+/// under the empty name, which is how Redis's XPENDING shows them. Anyone can claim them at once.
+pub(crate) const RELEASED: Consumer = Consumer {
+    seen_ms: 0,
+    active_ms: None,
+};
+
+/// Why a value was not read or written.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("the value is malformed")]
+    Malformed,
+    #[error("{0}")]
+    Unsupported(String),
+    #[error("the value has too many elements or bytes")]
+    TooLarge,
+    #[error("the output has no room for the value")]
+    NoRoom,
+    #[error(transparent)]
+    Keyspace(#[from] keyspace::Failure),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+pub type Result<T> = std::result::Result<T, Error>;
+
+/// A part of a collection. Decoding checks each alone; the visitor checks that they fit together.
+pub enum Item<'a> {
+    /// Of a list or a set.
+    Element(&'a [u8]),
+    /// The score is not NaN.
+    Scored(&'a [u8], f64),
+    /// A hash field, its value and its deadline in milliseconds since the Unix epoch.
+    Field(&'a [u8], &'a [u8], Option<u64>),
+    /// A stream entry with at least one name and value.
+    Entry(Id, &'a [&'a [u8]]),
+    /// Follows the entries and precedes the groups.
+    History(History),
+    Group {
+        name: &'a [u8],
+        group: Group,
+        /// False before Redis 7.0, which did not store [`Group::entries_read`].
+        has_counter: bool,
+    },
+    Consumer {
+        group: &'a [u8],
+        name: &'a [u8],
+        consumer: Consumer,
+    },
+    /// Follows its consumer.
+    Pending { group: &'a [u8], pending: Pending },
+}
+
+pub(crate) type Visitor<'v> = dyn FnMut(Item<'_>) -> Result<()> + 'v;
+
+/// An element of a ziplist or listpack.
+#[derive(Clone, Copy)]
+enum Packed<'a> {
+    Integer(i64),
+    String(&'a [u8]),
+}
+
+impl<'a> Packed<'a> {
+    fn bytes(self) -> Cow<'a, [u8]> {
+        match self {
+            Packed::Integer(value) => number::format_int(value).into_bytes().into(),
+            Packed::String(bytes) => bytes.into(),
+        }
+    }
+
+    fn integer(self) -> Result<i64> {
+        match self {
+            Packed::Integer(value) => Ok(value),
+            Packed::String(bytes) => number::parse_int(bytes).ok_or(Error::Malformed),
+        }
+    }
+}
+
+/// A cursor in a ziplist or listpack.
+trait Elements<'a> {
+    /// The next element; `None` at the end.
+    fn advance(&mut self) -> Result<Option<Packed<'a>>>;
+
+    fn required(&mut self) -> Result<Packed<'a>> {
+        self.advance()?.ok_or(Error::Malformed)
+    }
+}
+
+pub(crate) fn ensure(is_valid: bool) -> Result<()> {
+    if is_valid {
+        Ok(())
+    } else {
+        Err(Error::Malformed)
+    }
+}
+
+/// Quotes foreign bytes for a message.
+pub fn quoted(bytes: &[u8]) -> String {
+    const SHOWN_BYTES_MAX: usize = 100;
+    let (shown, rest) = bytes.split_at(bytes.len().min(SHOWN_BYTES_MAX));
+    format!(
+        "\"{}\"{}",
+        shown.escape_ascii(),
+        if rest.is_empty() { "" } else { "..." }
+    )
+}

@@ -1,0 +1,84 @@
+//! Reads a value of any size for an import, and skips one that kvd cannot store.
+
+use std::io::Read;
+
+use super::load::{check_name, stored_bytes};
+use super::{Encoding, Error, Input, Item, Result, STRING, decode};
+use crate::keyspace::{Kind, Limits};
+
+const MODULE: u8 = 7;
+
+/// By how much one item or transaction of an import may exceed the limit on values. The rest of the
+/// room in a log entry is for the batch around it.
+pub const ITEM_ROOM_BYTES: u64 = 256 << 10;
+
+/// A value that has not been read yet.
+pub struct Value<'r> {
+    pub(super) input: Input<'r>,
+    pub(super) number: u8,
+    pub(super) version: u16,
+}
+
+impl<'r> Value<'r> {
+    /// The value in the body of a DUMP payload.
+    pub fn dumped(body: &'r mut dyn Read, version: u16, limits: Limits) -> Result<Self> {
+        let mut input = Input::importing(body, limits);
+        let [number] = input.array()?;
+        Ok(Value {
+            input,
+            number,
+            version,
+        })
+    }
+
+    /// Visits the items; a string is one [`Item::Element`]. If the value does not fit into kvd, it is
+    /// still read to its end, and the reason is returned.
+    pub fn read(
+        mut self,
+        mut visit: impl FnMut(Kind, Item<'_>) -> Result<()>,
+    ) -> Result<Option<String>> {
+        let (input, mut misfit) = (&mut self.input, None);
+        let (bounds, limit) = (input.bounds, input.bounds.string_bytes_max);
+        let too_long = |what| format!("{what} is longer than {limit} bytes (--max-entry-bytes)");
+        match self.number {
+            MODULE => {
+                let module = skip_module(input)?;
+                return Ok(Some(format!("the module type {module} is not supported")));
+            }
+            STRING => visit(Kind::String, Item::Element(&input.string()?))?,
+            number => {
+                let encoding = Encoding::of(number, self.version)?;
+                decode::items(input, encoding, &mut |item| {
+                    match (check_name(&item), stored_bytes(&item, &bounds)) {
+                        _ if misfit.is_some() => {}
+                        (Err(error), _) => misfit = Some(error.to_string()),
+                        (_, Ok(bytes)) if bytes as u64 <= limit + ITEM_ROOM_BYTES => {
+                            visit(encoding.kind, item)?
+                        }
+                        _ => misfit = Some(too_long("an element")),
+                    }
+                    Ok(())
+                })?;
+            }
+        }
+        Ok(misfit.or(input.has_skipped.then(|| too_long("a value"))))
+    }
+}
+
+/// Skips the tagged fields that a module has saved, and returns the name of its type.
+pub(super) fn skip_module(input: &mut Input<'_>) -> Result<String> {
+    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    // Nine characters of six bits, then a version.
+    let id = input.length()?;
+    let name = (1..=9).map(|nth| char::from(ALPHABET[(id >> (64 - 6 * nth)) as usize % 64]));
+    loop {
+        match input.length()? {
+            0 => return Ok(name.collect()),
+            1 | 2 => _ = input.length()?,
+            3 => _ = input.array::<4>()?,
+            4 => _ = input.array::<8>()?,
+            5 => _ = input.string()?,
+            _ => return Err(Error::Malformed),
+        }
+    }
+}

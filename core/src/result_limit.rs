@@ -1,0 +1,101 @@
+//! Limits on results that a short command computes from stored data.
+//!
+//! All writes wait while one is applied, and its changes stay in memory until the entry ends. The
+//! limits decide the outcome of logged commands, so changing them needs a feature level.
+
+use crate::keyspace::Txn;
+use crate::keyspace::collection::PAGE_BYTES;
+use crate::level::OPERATIONS_LEVEL;
+use crate::resp::Reply;
+
+/// The most elements that one command may generate, sort or store.
+pub(crate) const RESULT_ELEMENTS_MAX: u64 = 1 << 21;
+
+/// The most bytes of such elements, or of a copied collection.
+pub(crate) const RESULT_BYTES_MAX: u64 = 256 << 20;
+
+/// The most bytes of stored results in one log entry.
+const ENTRY_RESULT_BYTES_MAX: u64 = 512 << 20;
+
+/// Removing up to this many elements is an ordinary write.
+const SMALL_REMOVAL_MAX: u64 = 1024;
+
+/// The error for a result beyond the limits of one command.
+pub(crate) fn too_large() -> Reply {
+    Reply::error(format!(
+        "ERR result is too large: the limit is {RESULT_ELEMENTS_MAX} elements and {RESULT_BYTES_MAX} bytes"
+    ))
+}
+
+/// The size of a result under construction.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct ResultSize {
+    elements: u64,
+    bytes: u64,
+}
+
+impl ResultSize {
+    /// Checks a size that is known in advance.
+    pub(crate) fn new(elements: u64, bytes: u64) -> Result<Self, Reply> {
+        if elements > RESULT_ELEMENTS_MAX || bytes > RESULT_BYTES_MAX {
+            return Err(too_large());
+        }
+        Ok(ResultSize { elements, bytes })
+    }
+
+    /// Checks the pages that change when `elements` are removed from all over a tree.
+    pub(crate) fn scattered(elements: u64, tree_bytes: u64) -> Result<Self, Reply> {
+        Self::new(elements, (elements * PAGE_BYTES as u64).min(tree_bytes))
+    }
+
+    /// Counts one more element of `bytes` bytes.
+    pub(crate) fn add(&mut self, bytes: usize) -> Result<(), Reply> {
+        *self = ResultSize::new(self.elements + 1, self.bytes + bytes as u64)?;
+        Ok(())
+    }
+
+    /// Counts a stored result against the entry's limit.
+    pub(crate) fn charge(self, txn: &mut Txn<'_>) -> Result<(), Reply> {
+        // Roughly what the trees add to an element.
+        const ELEMENT_BYTES: u64 = 32;
+        if txn.count_derived(self.bytes + self.elements * ELEMENT_BYTES) > ENTRY_RESULT_BYTES_MAX {
+            return Err(Reply::error(format!(
+                "ERR results stored by one batch of writes exceed {ENTRY_RESULT_BYTES_MAX} bytes; send fewer at a time"
+            )));
+        }
+        Ok(())
+    }
+}
+
+/// Whether a removal by SPOP or XGROUP DELCONSUMER is subject to the limits.
+pub(crate) fn limits_removal(txn: &Txn<'_>, elements: u64) -> bool {
+    txn.level() >= OPERATIONS_LEVEL && elements > SMALL_REMOVAL_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::test_client::TestClient;
+
+    #[test]
+    fn large_removals_count_against_the_entry() {
+        let mut client = TestClient::new();
+        client.fill("SADD set", 3000, |n| n.to_string());
+        for _ in 0..1100 {
+            client.run("XADD s * f v");
+        }
+        client.run("XGROUP CREATE s g 0");
+        client.run("XREADGROUP GROUP g c STREAMS s >");
+        client.derived_bytes = ENTRY_RESULT_BYTES_MAX;
+        for line in ["SPOP set 1100", "XGROUP DELCONSUMER s g c", "SPOP set 1800"] {
+            client.level = OPERATIONS_LEVEL;
+            assert!(!client.run("SPOP set 2").is_error());
+            assert!(
+                client.run(line).is_error() && client.changed_bytes == 0,
+                "{line}"
+            );
+            client.level -= 1;
+            assert!(!client.run(line).is_error(), "{line}");
+        }
+    }
+}

@@ -1,0 +1,299 @@
+//! The flush path: writes generations to the engine, syncs it, and replaces its contents.
+//!
+//! Only one thread, the flusher, may call these methods.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard};
+
+use super::Store;
+use crate::storage::before_images::{self, BeforeImages};
+use crate::storage::key_filter::Filters;
+use crate::storage::runs::Run;
+use crate::storage::snapshot::Snapshot;
+use crate::storage::table::Version;
+use crate::storage::{Error, ErrorKind, Feed, Flow, Mark, Memtable, Op, Range, Result};
+
+/// The versions that the flusher handles before it lets the apply thread have the table.
+const STEP_VERSIONS: usize = 2048;
+
+impl Store {
+    /// Flushes the oldest generation as one batch, unless it began after the memtable `wanted`.
+    /// Returns its size in bytes; 0 if there was none.
+    ///
+    /// # Errors
+    ///
+    /// The engine's own failure; nothing more may be stored after one.
+    pub fn store_some(&self, wanted: u64) -> Result<usize> {
+        self.tend()?;
+        let Some((snapshot, runs, keys)) = self.take_oldest(wanted) else {
+            return Ok(0);
+        };
+        let mut versions = Vec::with_capacity(keys);
+        let filters = self.filters();
+        snapshot.for_each_version(&runs, |hash, version| {
+            if version.value().is_some() {
+                filters.insert(hash);
+            }
+            versions.push(version);
+        });
+        drop(filters);
+        let (table, sequence) = (snapshot.table.clone(), snapshot.sequence());
+        let mark = snapshot.marked().clone();
+        drop((snapshot, runs));
+        let readers = self.wait_for_readers(sequence);
+        crash_point!("store_taken");
+        self.write_under(&readers, &batch_of(&versions), &mark)?;
+        let mut writer = self.shared.writer();
+        writer.set_flushed();
+        self.shared.publish(&writer);
+        // Without the ended leases, fewer versions are retained below.
+        writer.trim(0);
+        drop(writer);
+        crash_point!("store_dropped");
+        while !versions.is_empty() {
+            let step = versions.split_off(versions.len().saturating_sub(STEP_VERSIONS));
+            let writer = &mut *self.shared.writer();
+            let caches = writer.caches();
+            table.settle(&mut writer.retention, &step, caches);
+        }
+        let mut writer = self.shared.writer();
+        let flushed = writer.sealed.pop_front().expect("it was being flushed");
+        writer.trim(STEP_VERSIONS);
+        self.shared.publish(&writer);
+        Ok(flushed.generation.bytes)
+    }
+
+    /// The snapshot, the runs and the number of keys of the oldest generation.
+    fn take_oldest(&self, wanted: u64) -> Option<(Arc<Snapshot>, Vec<Arc<Run>>, usize)> {
+        let is_wanted = |first: Option<u64>| first.is_some_and(|first| first <= wanted);
+        let mut writer = self.shared.writer();
+        if writer.sealed.is_empty() && is_wanted(writer.open.first) {
+            writer.seal();
+        }
+        let oldest = writer.sealed.front_mut()?;
+        let snapshot = oldest
+            .snapshot
+            .take_if(|_| is_wanted(oldest.generation.first))?;
+        let taken = (
+            snapshot,
+            oldest.generation.runs.clone(),
+            oldest.generation.keys,
+        );
+        self.shared.publish(&writer);
+        Some(taken)
+    }
+
+    /// Waits until the readers of an engine without views allow the batch `sequence` to be flushed.
+    /// Returns the before-images to extend.
+    fn wait_for_readers(&self, sequence: u64) -> Vec<Arc<BeforeImages>> {
+        loop {
+            self.limit_before_images();
+            let state = self.shared.lock();
+            if state.known() >= sequence {
+                return state.kept_for(sequence);
+            }
+            drop(self.shared.wait(state));
+        }
+    }
+
+    fn limit_before_images(&self) {
+        let excess = self.shared.lock().over_budget(self.kept_bytes_max);
+        if let Some((before, needed)) = excess {
+            before.stop_capturing(needed);
+        }
+    }
+
+    /// The work between flushes: builds the key filter, frees what readers no longer need, and
+    /// evicts down to the budget.
+    #[doc(hidden)]
+    pub fn tend(&self) -> Result<()> {
+        self.limit_before_images();
+        let mut filters = self.filters();
+        let lookups = self.shared.absent_lookups.swap(0, Ordering::Relaxed);
+        let (table, bytes_max) = {
+            let writer = self.shared.writer();
+            (writer.current.table.clone(), writer.filter_bytes_max())
+        };
+        filters.advance(&*self.engine, &table, lookups, bytes_max)?;
+        loop {
+            let mut writer = self.shared.writer();
+            writer.set_filter(filters.complete());
+            writer.filter_bytes = filters.memory();
+            let more = writer.trim(STEP_VERSIONS);
+            self.shared.publish(&writer);
+            if !more {
+                return Ok(());
+            }
+        }
+    }
+
+    fn filters(&self) -> MutexGuard<'_, Filters> {
+        self.filters.lock().expect("no panic while held")
+    }
+
+    fn write_under(
+        &self,
+        readers: &[Arc<BeforeImages>],
+        batch: &[Op<'_>],
+        mark: &Mark,
+    ) -> Result<()> {
+        before_images::write_under(readers, &*self.engine, batch, || {
+            self.write_to_engine(batch, mark)
+        })
+    }
+
+    fn write_to_engine(&self, batch: &[Op<'_>], mark: &Mark) -> Result<()> {
+        crash_point!("engine_write_before");
+        let written = self.engine.write(batch, mark);
+        crash_point!("engine_write_after");
+        written.map_err(|error| match error.kind() {
+            // Its limits were checked on open, and keys and values before they were accepted.
+            ErrorKind::TooLarge => refused(batch, &error),
+            _ => error,
+        })
+    }
+
+    /// Flushes everything applied so far.
+    ///
+    /// # Errors
+    ///
+    /// As for [`store_some`](Self::store_some).
+    pub fn store_all(&self) -> Result<()> {
+        let wanted = self.newest();
+        while self.store_some(wanted)? > 0 {}
+        Ok(())
+    }
+
+    /// Writes changes that no reader of the newest state can see, keeping the engine's mark.
+    /// Returns `false`, without writing, while a long reader's before-images
+    /// are at their limit.
+    ///
+    /// # Errors
+    ///
+    /// As for [`store_some`](Self::store_some).
+    pub fn store_unseen(&self, batch: &[Op<'_>]) -> Result<bool> {
+        let mark = self.engine.mark()?;
+        // Long readers may be of a state before.
+        let readers = {
+            let state = self.shared.lock();
+            let mut all = state.readers.values();
+            if all.any(|readers| readers.long > 0 && readers.before.is_full()) {
+                return Ok(false);
+            }
+            state.kept_for(u64::MAX)
+        };
+        let keys = self.keys_changed_by(batch)?;
+        self.write_under(&readers, batch, &mark)?;
+        let writer = &mut *self.shared.writer();
+        for key in &keys {
+            writer.current.table.forget(&mut writer.retention, key);
+        }
+        Ok(true)
+    }
+
+    fn keys_changed_by(&self, batch: &[Op<'_>]) -> Result<Vec<Vec<u8>>> {
+        let mut keys = Vec::new();
+        for op in batch {
+            match *op {
+                Op::Put(key, _) | Op::Delete(key) => keys.push(key.to_vec()),
+                Op::DeleteRange(from, to) => {
+                    let range = Range {
+                        from,
+                        to: Some(to),
+                        reverse: false,
+                    };
+                    self.engine.scan(range, &mut |key, _| {
+                        keys.push(key.to_vec());
+                        Flow::Continue
+                    })?;
+                }
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Applies and flushes a memtable, for a caller with exclusive use of the store.
+    ///
+    /// # Errors
+    ///
+    /// As for [`store_some`](Self::store_some).
+    pub fn write(&self, layer: Memtable, mark: &Mark) -> Result<()> {
+        self.apply(layer, mark.clone())?;
+        self.store_all()
+    }
+
+    /// Flushes everything, syncs the engine and returns the durable mark.
+    ///
+    /// # Errors
+    ///
+    /// The engine's own failure; never called again after one.
+    pub fn sync(&self) -> Result<Mark> {
+        self.store_all()?;
+        self.sync_stored()
+    }
+
+    /// Syncs the engine without flushing, and returns the durable mark.
+    ///
+    /// # Errors
+    ///
+    /// As for [`sync`](Self::sync).
+    pub fn sync_stored(&self) -> Result<Mark> {
+        crash_point!("engine_sync_before");
+        let durable = self.engine.sync();
+        crash_point!("engine_sync_after");
+        durable
+    }
+
+    /// Replaces the engine's contents and empties the table. Nothing may be applied meanwhile.
+    ///
+    /// # Errors
+    ///
+    /// The feed's error or the engine's own; nothing more may be stored after one.
+    pub fn replace(&self, feed: &mut dyn Feed, mark: &Mark) -> Result<()> {
+        if self.views_block_stores() {
+            let mut state = self.shared.lock();
+            state.replacing = true;
+            while !state.readers.is_empty() {
+                state = self.shared.wait(state);
+            }
+        }
+        crash_point!("engine_replace_before");
+        let replaced = self.engine.replace(feed, mark);
+        crash_point!("engine_replace_after");
+        let mut before = None;
+        if replaced.is_ok() {
+            *self.filters() = Filters::default();
+            let mut writer = self.shared.writer();
+            before = Some(writer.restart(mark.clone()));
+            writer.trim(0);
+            self.shared.publish(&writer);
+        }
+        self.shared.lock().replacing = false;
+        self.shared.changed.notify_all();
+        drop(before);
+        replaced
+    }
+}
+
+fn batch_of(versions: &[Version]) -> Vec<Op<'_>> {
+    let ops = versions.iter().map(|version| match version.value() {
+        Some(value) => Op::Put(version.key(), value),
+        None => Op::Delete(version.key()),
+    });
+    ops.collect()
+}
+
+/// The error for a batch that the engine rejected although it is within its limits.
+fn refused(batch: &[Op<'_>], error: &Error) -> Error {
+    let bytes = |op: &Op<'_>| match op {
+        Op::Put(a, b) | Op::DeleteRange(a, b) => a.len() + b.len(),
+        Op::Delete(key) => key.len(),
+    };
+    let message = format!(
+        "it refused a batch of {} changes and {} bytes as too large, which is within its limits: \
+         {error}",
+        batch.len(),
+        batch.iter().map(bytes).sum::<usize>()
+    );
+    Error::new(ErrorKind::TooLarge, message)
+}

@@ -1,0 +1,225 @@
+//! An engine and the write-back table in front of it.
+//!
+//! Changes are visible once [applied](Store::apply) and are [flushed](Store::store_some) later in
+//! large batches, so clients never wait for the engine. One thread applies and one flushes; they
+//! may be the same.
+
+mod apply;
+mod flush;
+mod pins;
+mod read;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+
+use self::pins::Readers;
+pub use self::read::{Latest, ReadView};
+use self::writer::Writer;
+pub use self::writer::{Amount, Budget};
+use super::before_images::KEPT_BYTES_MAX;
+use super::key_filter::Filters;
+use super::snapshot::Snapshot;
+use super::table::CacheCounts;
+use super::{Caps, Engine, Mark, Result};
+
+/// An engine with changes over it, for many readers.
+pub struct Store {
+    engine: Arc<dyn Engine>,
+    shared: Arc<Shared>,
+    /// The flusher's.
+    filters: Mutex<Filters>,
+    /// The memory limit of before-images.
+    kept_bytes_max: usize,
+}
+
+struct Shared {
+    /// Held while the table changes. Lock it before `state`; readers only try it.
+    writer: Mutex<Writer>,
+    state: Mutex<State>,
+    /// Readers of an engine without views have gone.
+    changed: Condvar,
+    /// Engine reads that found nothing, since the key filter was last built on.
+    absent_lookups: AtomicU64,
+}
+
+/// What the writer has published, and the readers of an engine without views.
+struct State {
+    current: Arc<Snapshot>,
+    counters: Counters,
+    /// By the batch that they read. Later batches may be flushed only with before-images.
+    readers: BTreeMap<u64, Readers>,
+    /// The engine's contents are being replaced: an engine without views has no readers meanwhile.
+    replacing: bool,
+}
+
+/// A store's backlog and memory at one moment.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Counters {
+    pub unflushed: Amount,
+    /// The deletions among the unflushed changes, with those that have cancelled a put.
+    pub deletions: usize,
+    /// The part of the unflushed bytes that is being flushed.
+    pub(crate) flushing_bytes: usize,
+    /// The unflushed bytes at which a flush is due, and at which applying must wait for it.
+    pub flush_bytes: usize,
+    pub unflushed_bytes_max: usize,
+    /// How many changes were ever applied, and how many of them have been flushed.
+    pub changes: u64,
+    pub flushed_changes: u64,
+    /// Everything that the table and the key filter hold.
+    pub memory: usize,
+}
+
+impl Shared {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no panic while held")
+    }
+
+    fn wait<'t>(&self, state: MutexGuard<'t, State>) -> MutexGuard<'t, State> {
+        self.changed.wait(state).expect("no panic while held")
+    }
+
+    fn writer(&self) -> MutexGuard<'_, Writer> {
+        self.writer.lock().expect("no panic while held")
+    }
+
+    /// Shows the writer's snapshot and counters to readers.
+    fn publish(&self, writer: &Writer) {
+        let (current, counters) = (writer.current.clone(), writer.counters());
+        let mut state = self.lock();
+        state.counters = counters;
+        let before = std::mem::replace(&mut state.current, current);
+        drop(state);
+        drop(before);
+    }
+}
+
+impl Store {
+    /// Takes an opened engine.
+    pub fn new(engine: Arc<dyn Engine>) -> Self {
+        Self::with_seed(engine, 0)
+    }
+
+    /// The same, with a seed for the table's hash that clients do not know.
+    #[doc(hidden)]
+    pub fn with_seed(engine: Arc<dyn Engine>, seed: u64) -> Self {
+        let writer = Writer::new(seed, engine.caps());
+        let state = State {
+            current: writer.current.clone(),
+            counters: writer.counters(),
+            readers: BTreeMap::new(),
+            replacing: false,
+        };
+        Store {
+            engine,
+            shared: Arc::new(Shared {
+                writer: Mutex::new(writer),
+                state: Mutex::new(state),
+                changed: Condvar::new(),
+                absent_lookups: 0.into(),
+            }),
+            filters: Mutex::default(),
+            kept_bytes_max: KEPT_BYTES_MAX,
+        }
+    }
+
+    /// Enables a read cache of at most `bytes_max`; 0 disables it. A volatile engine gets none.
+    #[must_use]
+    pub fn with_cache(self, bytes_max: usize) -> Self {
+        self.set_budget(Budget::for_cache(bytes_max));
+        self
+    }
+
+    /// A lower budget takes effect as the flusher [tends](Self::tend) and flushes the store.
+    #[doc(hidden)]
+    pub fn set_budget(&self, budget: Budget) {
+        let mut writer = self.shared.writer();
+        writer.set_budget(budget);
+        writer.trim(0);
+        self.shared.publish(&writer);
+    }
+
+    /// The read cache's statistics.
+    pub fn cache_counts(&self) -> CacheCounts {
+        self.current().table.counts()
+    }
+
+    #[cfg(test)]
+    pub(super) fn bound_kept(&mut self, bytes_max: usize) {
+        self.kept_bytes_max = bytes_max;
+    }
+
+    #[cfg(test)]
+    pub(super) fn retained_bytes(&self) -> usize {
+        self.shared.writer().retention.bytes()
+    }
+
+    /// The engine, for its names, properties and limits. Its contents may be stale.
+    pub fn engine(&self) -> &Arc<dyn Engine> {
+        &self.engine
+    }
+
+    /// Whether a short [`ReadView`] blocks flushes.
+    pub fn views_block_stores(&self) -> bool {
+        !self.engine.caps().contains(Caps::VIEW)
+    }
+
+    /// The approximate memory used by before-images.
+    pub fn kept_bytes(&self) -> usize {
+        self.shared.lock().kept_bytes()
+    }
+
+    #[doc(hidden)]
+    pub fn counters(&self) -> Counters {
+        self.shared.lock().counters
+    }
+
+    /// The size of the unflushed changes.
+    pub fn waiting(&self) -> Amount {
+        self.counters().unflushed
+    }
+
+    /// The size of the running flush, in bytes.
+    pub fn being_stored(&self) -> usize {
+        self.counters().flushing_bytes
+    }
+
+    /// How many changes were applied since this was opened.
+    pub fn changes(&self) -> u64 {
+        self.counters().changes
+    }
+
+    /// How many of those changes have been flushed.
+    pub fn stored_changes(&self) -> u64 {
+        self.counters().flushed_changes
+    }
+
+    /// The mark of the newest state.
+    ///
+    /// # Errors
+    ///
+    /// The engine's own failure.
+    pub fn mark(&self) -> Result<Mark> {
+        Ok(self.marked(&self.shared.lock())?.marked().clone())
+    }
+
+    /// The number of the newest memtable; they are counted as they are applied.
+    pub fn newest(&self) -> u64 {
+        self.shared.lock().current.sequence()
+    }
+
+    fn current(&self) -> Arc<Snapshot> {
+        self.shared.lock().current.clone()
+    }
+
+    /// The current snapshot, with its mark set. Nothing was applied or flushed while it has none.
+    fn marked(&self, state: &State) -> Result<Arc<Snapshot>> {
+        if state.current.mark.get().is_none() {
+            let mark = self.engine.mark()?;
+            state.current.mark.get_or_init(|| mark);
+        }
+        Ok(state.current.clone())
+    }
+}

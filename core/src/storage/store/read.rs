@@ -1,0 +1,254 @@
+//! The read path: consistent views over the table and the engine.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+
+use super::pins::{Kind, Pin};
+use super::{Shared, Store};
+use crate::storage::before_images::SHORT_GETS;
+use crate::storage::snapshot::Snapshot;
+use crate::storage::{Engine, EngineView, Flow, Mark, Range, Read, Result, ShortKey};
+
+/// The versions that a reader may evict to make room.
+const TRIM_EFFORT: usize = 1024;
+
+impl Store {
+    /// A consistent read of the newest state.
+    ///
+    /// On an engine without views it blocks flushes until it has read enough to get before-images.
+    /// Never wait for a flush while holding it.
+    ///
+    /// # Errors
+    ///
+    /// The engine's own failure.
+    pub fn read(&self) -> Result<ReadView> {
+        if self.views_block_stores() {
+            return self.read_pinned(Kind::Short);
+        }
+        // The snapshot first: the view is then of a state between its two batches, or newer.
+        let snapshot = self.marked(&self.shared.lock())?;
+        let view = self.engine.view()?;
+        let is_newer = match snapshot.lease.flushed == snapshot.sequence() {
+            true => view.mark() != snapshot.marked(),
+            false => view.mark().index > snapshot.marked().index,
+        };
+        Ok(ReadView {
+            shared: self.shared.clone(),
+            source: match is_newer {
+                true => Source::Newer(view),
+                false => Source::View(snapshot, view),
+            },
+        })
+    }
+
+    /// A view for long, retryable work such as a snapshot. It never blocks flushes, and fails if
+    /// its before-images exceed [`KEPT_BYTES_MAX`](crate::storage::KEPT_BYTES_MAX).
+    ///
+    /// # Errors
+    ///
+    /// The engine's own failure.
+    pub fn read_at_length(&self) -> Result<ReadView> {
+        if self.views_block_stores() {
+            return self.read_pinned(Kind::Optional);
+        }
+        self.read()
+    }
+
+    fn read_pinned(&self, kind: Kind) -> Result<ReadView> {
+        let mut state = self.shared.lock();
+        while state.replacing {
+            state = self.shared.wait(state);
+        }
+        let snapshot = self.marked(&state)?;
+        let number = snapshot.sequence();
+        let readers = state.readers.entry(number).or_default();
+        *readers.of(kind) += 1;
+        let pin = Pin {
+            shared: self.shared.clone(),
+            number,
+            before: readers.before.clone(),
+            optional: kind == Kind::Optional,
+            long: AtomicBool::new(false),
+            gets: AtomicUsize::new(0),
+        };
+        Ok(ReadView {
+            shared: self.shared.clone(),
+            source: Source::Pinned {
+                snapshot,
+                engine: self.engine.clone(),
+                pin,
+            },
+        })
+    }
+
+    /// The newest state, for the thread that applies. It stays consistent until the next
+    /// [`apply`](Self::apply), since no flush can pass it.
+    pub fn latest(&self) -> Latest<'_> {
+        Latest {
+            store: self,
+            snapshot: self.current(),
+        }
+    }
+}
+
+impl Shared {
+    /// Reads from the engine, and lets a miss pay for the key filter.
+    pub(super) fn get(
+        &self,
+        engine: &dyn Read,
+        key: &[u8],
+        out: &mut dyn FnMut(&[u8]),
+    ) -> Result<bool> {
+        let found = engine.get(key, out)?;
+        if !found {
+            self.absent_lookups.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(found)
+    }
+
+    /// Reads `key` in `snapshot`, and caches what comes from `engine`.
+    fn get_through(
+        &self,
+        snapshot: &Snapshot,
+        engine: &dyn Read,
+        key: &[u8],
+        out: &mut dyn FnMut(&[u8]),
+    ) -> Result<bool> {
+        let (table, hash) = (&snapshot.table, snapshot.table.hash(key));
+        if let Some(version) = table.get(hash, key, snapshot.sequence()) {
+            return Ok(version.value().map(out).is_some());
+        }
+        if snapshot.excludes(hash) {
+            return Ok(false);
+        }
+        let mut is_full = false;
+        let found = self.get(engine, key, &mut |value| {
+            is_full = table.cache(hash, key, value, snapshot.lease.flushed);
+            out(value);
+        })?;
+        if is_full && let Ok(mut writer) = self.writer.try_lock() {
+            writer.trim(TRIM_EFFORT);
+        }
+        Ok(found)
+    }
+}
+
+/// The newest state as the thread that applies reads it.
+pub struct Latest<'a> {
+    store: &'a Store,
+    snapshot: Arc<Snapshot>,
+}
+
+impl Read for Latest<'_> {
+    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
+        self.snapshot.prefetch(keys);
+    }
+
+    fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
+        let Store { engine, shared, .. } = self.store;
+        shared.get_through(&self.snapshot, &**engine, key, out)
+    }
+
+    fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
+        self.snapshot.scan(&*self.store.engine, range, out)
+    }
+}
+
+/// A consistent read: owned, and free to move to another thread.
+pub struct ReadView {
+    shared: Arc<Shared>,
+    source: Source,
+}
+
+enum Source {
+    View(Arc<Snapshot>, Box<dyn EngineView>),
+    /// The engine overtook the snapshot, so its view is the whole state.
+    Newer(Box<dyn EngineView>),
+    Pinned {
+        snapshot: Arc<Snapshot>,
+        engine: Arc<dyn Engine>,
+        pin: Pin,
+    },
+}
+
+impl ReadView {
+    /// The mark of the state that is read.
+    pub fn mark(&self) -> &Mark {
+        match &self.source {
+            Source::View(snapshot, _) | Source::Pinned { snapshot, .. } => snapshot.marked(),
+            Source::Newer(view) => view.mark(),
+        }
+    }
+
+    /// Stops blocking flushes at once, for a reader that may take long without reading much.
+    #[doc(hidden)]
+    pub fn become_long(&self) {
+        if let Source::Pinned { pin, .. } = &self.source {
+            pin.become_long();
+        }
+    }
+}
+
+impl Read for ReadView {
+    fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
+        if let Source::View(snapshot, _) | Source::Pinned { snapshot, .. } = &self.source {
+            snapshot.prefetch(keys);
+        }
+    }
+
+    fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
+        match &self.source {
+            Source::View(snapshot, view) => self.shared.get_through(snapshot, &**view, key, out),
+            Source::Newer(view) => view.get(key, out),
+            Source::Pinned {
+                snapshot,
+                engine,
+                pin,
+            } => {
+                if pin.gets.fetch_add(1, Ordering::Relaxed) == SHORT_GETS {
+                    pin.become_long();
+                }
+                let turn = pin.turn(&**engine)?;
+                self.shared.get_through(snapshot, &turn, key, out)
+            }
+        }
+    }
+
+    fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {
+        let (snapshot, engine, pin) = match &self.source {
+            Source::View(snapshot, view) => return snapshot.scan(&**view, range, out),
+            Source::Newer(view) => return view.scan(range, out),
+            Source::Pinned {
+                snapshot,
+                engine,
+                pin,
+            } => (snapshot, engine, pin),
+        };
+        let mut edge: Option<Vec<u8>> = None;
+        loop {
+            let rest = match (&edge, range.reverse) {
+                (None, _) => range,
+                (Some(edge), false) => Range {
+                    from: edge,
+                    ..range
+                },
+                (Some(edge), true) => Range {
+                    to: Some(edge),
+                    ..range
+                },
+            };
+            let turn = pin.turn(&**engine)?;
+            let mut show = |key: &[u8], value: &[u8]| turn.show(range.reverse, key, value, out);
+            snapshot.scan(&turn, rest, &mut show)?;
+            let Some(mut last) = turn.edge() else {
+                return Ok(());
+            };
+            if !range.reverse {
+                // The first key after it.
+                last.push(0);
+            }
+            edge = Some(last);
+            pin.become_long();
+        }
+    }
+}

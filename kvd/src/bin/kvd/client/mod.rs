@@ -1,0 +1,90 @@
+//! The blocking RESP client of the subcommands that talk to a running server.
+//!
+//! [`ConnectFlags`] or a URL give an [`Endpoint`], which opens authenticated [`Client`]s. I/O errors
+//! do not name the address; callers add it.
+
+mod endpoint;
+mod flags;
+mod stream;
+
+use std::io::{self, Read as _, Write as _};
+
+use kvd_core::resp::{Reply, ReplyDecoder};
+
+pub(crate) use self::endpoint::Endpoint;
+pub(crate) use self::flags::{ConnectFlags, read_password};
+pub(crate) use self::stream::Stream;
+
+/// The size of one read, and the amount of queued commands that triggers a write.
+const BUFFER_BYTES: usize = 64 << 10;
+
+/// One connection. After an I/O error it must be dropped.
+pub(crate) struct Client {
+    stream: Stream,
+    decoder: ReplyDecoder,
+    input: Vec<u8>,
+    output: Vec<u8>,
+}
+
+impl Client {
+    fn new(stream: Stream) -> Self {
+        Client {
+            stream,
+            decoder: ReplyDecoder::new(),
+            input: vec![0; BUFFER_BYTES],
+            output: Vec::new(),
+        }
+    }
+
+    /// Sends one command and waits for its reply. An error reply is `Ok(Reply::Error(..))`.
+    pub(crate) fn call(&mut self, args: &[impl AsRef<[u8]>]) -> io::Result<Reply> {
+        self.send(args)?;
+        self.receive()
+    }
+
+    /// Queues one command of a pipeline.
+    pub(crate) fn send(&mut self, args: &[impl AsRef<[u8]>]) -> io::Result<()> {
+        write!(self.output, "*{}\r\n", args.len())?;
+        for arg in args {
+            write!(self.output, "${}\r\n", arg.as_ref().len())?;
+            self.output.extend_from_slice(arg.as_ref());
+            self.output.extend_from_slice(b"\r\n");
+        }
+        if self.output.len() >= BUFFER_BYTES {
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Writes the queued commands.
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
+        self.stream.write_all(&self.output)?;
+        self.output.clear();
+        self.stream.flush()
+    }
+
+    /// The next reply. Flushes before it waits.
+    pub(crate) fn receive(&mut self) -> io::Result<Reply> {
+        loop {
+            if let Some(reply) = self.decoder.next().map_err(io::Error::other)? {
+                return Ok(reply);
+            }
+            self.flush()?;
+            match self.stream.read(&mut self.input) {
+                Ok(0) => {
+                    let text = "the server closed the connection";
+                    return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
+                }
+                Ok(count) => self.decoder.feed(&self.input[..count]),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// The raw connection, positioned after the last reply received. Flush first.
+    pub(crate) fn into_stream(mut self) -> Stream {
+        self.stream.unread(self.decoder.into_undecoded());
+        self.stream
+    }
+}

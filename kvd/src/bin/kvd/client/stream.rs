@@ -1,0 +1,121 @@
+//! A blocking connection, with or without TLS.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Buf as _, Bytes};
+use kvd::tls;
+use rustls::{ClientConfig, ClientConnection};
+
+/// The longest wait for a server to accept a connection, or to continue a TLS handshake.
+const CONNECT_TIME: Duration = Duration::from_secs(5);
+
+/// A connection to a server. A timeout is reported as [`ErrorKind::TimedOut`].
+pub(crate) struct Stream {
+    socket: TcpStream,
+    session: Option<Box<ClientConnection>>,
+    unread: Bytes,
+}
+
+impl Stream {
+    pub(super) fn connect(
+        addr: &str,
+        tls: Option<Arc<ClientConfig>>,
+        timeout: Duration,
+    ) -> io::Result<Self> {
+        let connect_time = timeout.min(CONNECT_TIME);
+        let mut socket = connect_any(addr, connect_time)?;
+        socket.set_nodelay(true)?;
+        socket.set_write_timeout(Some(timeout))?;
+        socket.set_read_timeout(Some(connect_time))?;
+        let session = tls.map(|config| handshake(&mut socket, addr, config));
+        let session = session.transpose()?.map(Box::new);
+        socket.set_read_timeout(Some(timeout))?;
+        Ok(Stream {
+            socket,
+            session,
+            unread: Bytes::new(),
+        })
+    }
+
+    /// Limits each later read; `None` means no limit. A read that timed out can be repeated.
+    pub(crate) fn set_read_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
+        self.socket.set_read_timeout(timeout)
+    }
+
+    /// Makes `bytes` the next ones to be read.
+    pub(super) fn unread(&mut self, bytes: Bytes) {
+        self.unread = bytes;
+    }
+
+    fn with<T>(&mut self, call: impl FnOnce(&mut dyn Duplex) -> io::Result<T>) -> io::Result<T> {
+        match self.session.as_deref_mut() {
+            Some(session) => call(&mut rustls::Stream::new(session, &mut self.socket)),
+            None => call(&mut self.socket),
+        }
+        .map_err(|error| match error.kind() {
+            ErrorKind::WouldBlock => ErrorKind::TimedOut.into(),
+            _ => tls::explain(error),
+        })
+    }
+}
+
+trait Duplex: Read + Write {}
+
+impl<T: Read + Write> Duplex for T {}
+
+impl Read for Stream {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if !self.unread.is_empty() {
+            return (&mut self.unread).reader().read(buffer);
+        }
+        match self.with(|io| io.read(buffer)) {
+            // Redis closes without a TLS close_notify. RESP itself reveals truncation.
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(0),
+            result => result,
+        }
+    }
+}
+
+impl Write for Stream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.with(|io| io.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.with(|io| io.flush())
+    }
+}
+
+fn connect_any(addr: &str, timeout: Duration) -> io::Result<TcpStream> {
+    let mut last = ErrorKind::AddrNotAvailable.into();
+    for address in addr.to_socket_addrs()? {
+        match TcpStream::connect_timeout(&address, timeout) {
+            Ok(socket) => return Ok(socket),
+            Err(error) => last = error,
+        }
+    }
+    Err(last)
+}
+
+fn handshake(
+    socket: &mut TcpStream,
+    addr: &str,
+    config: Arc<ClientConfig>,
+) -> io::Result<ClientConnection> {
+    let name = tls::server_name(addr)?;
+    let mut session = ClientConnection::new(config, name).map_err(io::Error::other)?;
+    while session.is_handshaking() {
+        session.complete_io(socket).map_err(|error| {
+            let text = "no reply to the TLS handshake; is this the TLS port?";
+            match error.kind() {
+                ErrorKind::WouldBlock => io::Error::new(ErrorKind::TimedOut, text),
+                ErrorKind::UnexpectedEof => io::Error::new(error.kind(), text),
+                _ => tls::explain(error),
+            }
+        })?;
+    }
+    Ok(session)
+}

@@ -1,0 +1,218 @@
+//! `kvd import`: its flags, and the requests from signals and the terminal.
+
+use std::io::{self, IsTerminal as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use kvd::exit;
+
+use crate::Failed;
+use crate::client::{ConnectFlags, Endpoint, read_password};
+use crate::import::{self, Import, Requests, Source};
+use crate::output::say;
+use crate::signals::StopSignals;
+
+const SERVER: &str = "Source server";
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ImportFlags {
+    #[arg(
+        required_unless_present_any = ["abort", "cutover"],
+        help = "RDB file to load, or server to follow: redis[s]://[[USER]:PASSWORD@]HOST[:PORT]"
+    )]
+    source: Option<PathBuf>,
+    /// List what would not fit, and change nothing
+    #[arg(long, requires = "source", conflicts_with_all = ["verify", "cutover"])]
+    dry_run: bool,
+    /// Replace all keys and functions of a cluster that has data
+    #[arg(long, requires = "source")]
+    replace: bool,
+    /// Compare both sides after the import; a cluster that already has data is only compared
+    #[arg(long, requires = "source")]
+    verify: bool,
+    /// Accept the base of an append-only file, which lacks every write since its rewrite
+    #[arg(long, requires = "source", conflicts_with_all = ["abort", "cutover", "scan"])]
+    allow_aof_base: bool,
+    /// Finish following a server once kvd has caught up; without a source, ask the running import to
+    #[arg(long)]
+    cutover: bool,
+    /// Discard what an import has staged, and restore writes and expiry
+    #[arg(long, conflicts_with_all = ["dry_run", "replace", "verify", "cutover", "scan"])]
+    abort: bool,
+    /// Copy once with SCAN and DUMP, where PSYNC is forbidden; not a point-in-time copy
+    #[arg(long, requires = "source", conflicts_with = "cutover", help_heading = SERVER)]
+    scan: bool,
+    /// File with the source's password, which keeps it out of the process list
+    #[arg(long, value_name = "FILE", help_heading = SERVER)]
+    source_password_file: Option<PathBuf>,
+    /// CAs that verify the source [default: the system's]
+    #[arg(long, value_name = "FILE", help_heading = SERVER)]
+    source_tls_ca_cert_file: Option<PathBuf>,
+    /// Client certificate for the source
+    #[arg(long, value_name = "FILE", help_heading = SERVER)]
+    source_tls_cert_file: Option<PathBuf>,
+    /// Private key of that certificate
+    #[arg(long, value_name = "FILE", help_heading = SERVER)]
+    source_tls_key_file: Option<PathBuf>,
+    /// Directory that buffers the source's snapshot and writes
+    // Not /tmp, which is often in memory.
+    #[arg(long, value_name = "DIRECTORY", env = "TMPDIR", default_value = "/var/tmp", help_heading = SERVER)]
+    spool_dir: PathBuf,
+    #[command(flatten)]
+    connect: ConnectFlags,
+}
+
+impl From<import::Error> for Failed {
+    fn from(error: import::Error) -> Self {
+        Failed::new(error.code, error.message).with_hint(error.hint.as_deref())
+    }
+}
+
+fn usage(message: impl std::fmt::Display) -> Failed {
+    Failed::new(exit::USAGE, message)
+}
+
+pub(crate) fn run(flags: &ImportFlags) -> Result<(), Failed> {
+    let target = flags.connect.endpoint().map_err(usage)?;
+    let (Some(source), false) = (&flags.source, flags.abort) else {
+        let request = if flags.abort {
+            import::abort
+        } else {
+            import::cut_over
+        };
+        say!("{}", request(&target)?);
+        return Ok(());
+    };
+    let import = Import {
+        source: flags.source(source)?,
+        target,
+        replace: flags.replace,
+        verify: flags.verify,
+        allow_aof_base: flags.allow_aof_base,
+        spool_dir: flags.spool_dir.clone(),
+        requests: Arc::new(Requests {
+            cutover: flags.cutover.into(),
+            ..Requests::default()
+        }),
+        say: print_line,
+    };
+    if flags.dry_run {
+        return Ok(import.dry_run()?);
+    }
+    watch_signals(import.requests.clone())?;
+    if matches!(import.source, Source::Primary(_))
+        && !flags.cutover
+        && !flags.verify
+        && owns_terminal()
+    {
+        watch_terminal(import.requests.clone())?;
+    }
+    Ok(import.run()?)
+}
+
+impl ImportFlags {
+    fn source(&self, path: &Path) -> Result<Source, Failed> {
+        let word = path.to_string_lossy();
+        // A mistyped URL must not be echoed as a file name, with its password.
+        if !path.exists() && (word.contains("://") || word.contains('@')) {
+            let server = self.server(&word)?;
+            return Ok(if self.scan {
+                Source::Scanned(server)
+            } else {
+                Source::Primary(server)
+            });
+        }
+        if self.scan || self.cutover {
+            return Err(usage(
+                "--scan and --cutover need a redis:// URL, not a file",
+            ));
+        }
+        if self.verify && path.exists() && !path.is_file() {
+            return Err(usage(
+                "--verify reads the source again, so it needs a regular file",
+            ));
+        }
+        Ok(Source::File(path.to_owned()))
+    }
+
+    fn server(&self, url: &str) -> Result<Endpoint, Failed> {
+        let password = self
+            .source_password_file
+            .as_deref()
+            .map(read_password)
+            .transpose()
+            .map_err(usage)?;
+        let server = Endpoint::from_url(url)
+            .map_err(usage)?
+            .or_login(None, password.as_deref());
+        if server.database().is_some_and(|db| db > 0) {
+            return Err(usage(
+                "an import copies all databases; remove the number from the URL",
+            ));
+        }
+        match [
+            &self.source_tls_ca_cert_file,
+            &self.source_tls_cert_file,
+            &self.source_tls_key_file,
+        ]
+        .map(Option::as_deref)
+        {
+            [None, None, None] => Ok(server),
+            [ca, cert, key] => server.with_tls(ca, cert, key).map_err(usage),
+        }
+    }
+}
+
+fn print_line(line: &str) {
+    // Erases a progress bar, which then redraws itself below.
+    let shares_line = io::stdout().is_terminal() && io::stderr().is_terminal();
+    say!("{}{line}", if shares_line { "\r\x1b[K" } else { "" });
+}
+
+/// The first signal lets the import clean up. The second ends the process.
+fn watch_signals(requests: Arc<Requests>) -> Result<(), Failed> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()
+        .map_err(Failed::no_thread)?;
+    let mut signals = runtime.block_on(async { StopSignals::new() })?;
+    spawn(move || {
+        runtime.block_on(signals.recv());
+        requests.stop.store(true, Ordering::Relaxed);
+        runtime.block_on(signals.recv());
+        std::process::exit(exit::INTERRUPTED);
+    })
+}
+
+fn watch_terminal(requests: Arc<Requests>) -> Result<(), Failed> {
+    say!("press c and Enter to cut over, once the source's writers have stopped");
+    spawn(move || {
+        let is_typed = io::stdin()
+            .lines()
+            .map_while(Result::ok)
+            .any(|line| matches!(line.trim(), "c" | "cutover"));
+        requests.cutover.store(is_typed, Ordering::Relaxed);
+    })
+}
+
+/// Whether this is a foreground job. Reading the terminal would suspend any other.
+fn owns_terminal() -> bool {
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let fields = Vec::from_iter(
+        stat.rsplit(')')
+            .next()
+            .unwrap_or_default()
+            .split_whitespace(),
+    );
+    io::stdin().is_terminal()
+        && matches!(fields[..], [_, _, group, _, _, foreground, ..] if group == foreground)
+}
+
+#[expect(clippy::disallowed_methods, reason = "there is no node")]
+fn spawn(work: impl FnOnce() + Send + 'static) -> Result<(), Failed> {
+    std::thread::Builder::new()
+        .spawn(work)
+        .map(drop)
+        .map_err(Failed::no_thread)
+}

@@ -1,0 +1,207 @@
+//! The importer's session in the cluster, and its numbered steps.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvd::env::{Random, stopwatch};
+use kvd_core::command::replicated::ingest::records::Writer;
+
+use super::target::{Status, Target};
+use super::{Error, Import, Requests, Result, Source};
+
+/// A batch is full at this size. With a key and one more item it still fits a log entry.
+const BATCH_BYTES: usize = 512 << 10;
+
+/// A batch is full at this many items or arguments, each of which may change a page of its own.
+pub(super) const BATCH_WEIGHT: usize = 8192;
+
+/// The batches that may be unanswered while the next one is decoded.
+const BATCHES_IN_FLIGHT: usize = 2;
+
+/// The longest time without a step. `kvd import --cutover` recognizes a live importer by them.
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(3);
+
+/// The records of one step.
+#[derive(Default)]
+pub(super) struct Batch {
+    pub(super) records: Writer,
+    pub(super) weight: usize,
+}
+
+impl Batch {
+    pub(super) fn is_full(&self) -> bool {
+        self.records.bytes.len() >= BATCH_BYTES || self.weight >= BATCH_WEIGHT
+    }
+}
+
+pub(super) struct Session {
+    pub(super) target: Target,
+    /// The committed position in a followed source, or empty.
+    pub(super) position: String,
+    requests: Arc<Requests>,
+    source: String,
+    token: String,
+    /// Counts the imports that the cluster has begun.
+    number: u64,
+    sequence: u64,
+    last_step: Duration,
+    may_have_published: bool,
+}
+
+impl Session {
+    /// Begins an import, or takes over one that follows the same source.
+    pub(super) fn begin(import: &Import, mut target: Target, status: &Status) -> Result<Self> {
+        let source = format!("{:.200}", import.source.to_string());
+        let resumes = matches!(import.source, Source::Primary(_)) && status.source == source;
+        let option = match status.is_running() {
+            true if resumes => Some("RESUME"),
+            true => {
+                let message = format!(
+                    "an import of {} is in progress at {}",
+                    status.source, import.target
+                );
+                return Err(Error::refused(message)
+                    .hint("if its process has died, run `kvd import --abort`"));
+            }
+            false if import.replace => Some("REPLACE"),
+            false if status.is_vacant => None,
+            false => {
+                let message = format!("the cluster at {} has data", import.target);
+                return Err(Error::refused(message)
+                    .hint("--replace replaces all of its keys and functions"));
+            }
+        };
+        let number = status.number + 1;
+        let token = claim(&mut target, number, &source, option)?;
+        // Until now the previous importer could still advance it.
+        let position = target.status()?.position;
+        Ok(Session {
+            target,
+            position,
+            requests: import.requests.clone(),
+            source,
+            token,
+            number,
+            sequence: 0,
+            last_step: stopwatch(),
+            may_have_published: false,
+        })
+    }
+
+    pub(super) fn stage(&mut self) -> Result<()> {
+        self.step("STAGE", None, Batch::default())
+    }
+
+    pub(super) fn load(&mut self, keys: Batch) -> Result<()> {
+        self.step("LOAD", None, keys)
+    }
+
+    /// Makes the loaded keys visible.
+    pub(super) fn publish(&mut self, position: &str, libraries: Batch) -> Result<()> {
+        self.target.settle(0)?;
+        self.requests.check_stop()?;
+        self.may_have_published = true;
+        self.step("PUBLISH", Some(position), libraries)
+    }
+
+    pub(super) fn apply(&mut self, position: &str, commands: Batch) -> Result<()> {
+        self.step("APPLY", Some(position), commands)
+    }
+
+    pub(super) fn heartbeat(&mut self) -> Result<()> {
+        if stopwatch() >= self.last_step + HEARTBEAT {
+            self.apply(&self.position.clone(), Batch::default())?;
+        }
+        Ok(())
+    }
+
+    /// Whether `kvd import --cutover` is waiting.
+    pub(super) fn wants_cutover(&mut self) -> Result<bool> {
+        let status = self.target.status()?;
+        match self.owns(&status) {
+            true => Ok(status.wants_cutover),
+            false => Err(Error::refused("the import was aborted or taken over")),
+        }
+    }
+
+    /// Drops the request of `kvd import --cutover`, and lets that command know. Resuming does both.
+    pub(super) fn withdraw_cutover(&mut self) -> Result<()> {
+        self.token = claim(
+            &mut self.target,
+            self.number + 1,
+            &self.source,
+            Some("RESUME"),
+        )?;
+        (self.number, self.sequence) = (self.number + 1, 0);
+        Ok(())
+    }
+
+    pub(super) fn finish(&mut self) -> Result<()> {
+        self.target
+            .call(&["IMPORT", "END", &self.token, "FINISHED"])
+            .map(drop)
+    }
+
+    /// Ends the import unless it can be resumed, and tells the user what is left.
+    pub(super) fn fail(&mut self, error: Error) -> Error {
+        self.target.forget();
+        match self.clean_up() {
+            Ok(None) => error,
+            Ok(Some(hint)) => error.hint(hint),
+            Err(_) => {
+                error.hint("the cluster may refuse writes until you run `kvd import --abort`")
+            }
+        }
+    }
+
+    fn clean_up(&mut self) -> Result<Option<&'static str>> {
+        let status = self.target.status()?;
+        if !self.owns(&status) {
+            return Ok(None);
+        }
+        if !status.position.is_empty() {
+            return Ok(Some(
+                "the cluster still refuses writes: repeat the command to resume, or run `kvd import --abort`",
+            ));
+        }
+        self.target
+            .call(&["IMPORT", "END", &self.token, "FAILED"])?;
+        Ok((!self.may_have_published).then_some("the cluster is unchanged"))
+    }
+
+    fn owns(&self, status: &Status) -> bool {
+        status.is_running() && status.number == self.number
+    }
+
+    /// A step with a position is committed when this returns. Others are pipelined.
+    fn step(&mut self, name: &str, position: Option<&str>, batch: Batch) -> Result<()> {
+        self.sequence += 1;
+        self.last_step = stopwatch();
+        let sequence = self.sequence.to_string();
+        let words = ["IMPORT", name, &self.token, &sequence]
+            .into_iter()
+            .chain(position);
+        // No argument may exceed the limit on values.
+        let records = batch
+            .records
+            .bytes
+            .chunks(self.target.limits.value_bytes_max as usize);
+        self.target
+            .send(&Vec::from_iter(words.map(str::as_bytes).chain(records)));
+        let Some(position) = position else {
+            self.requests.check_stop()?;
+            return self.target.settle(BATCHES_IN_FLIGHT);
+        };
+        self.target.settle(0)?;
+        position.clone_into(&mut self.position);
+        Ok(())
+    }
+}
+
+/// Makes this process the owner of import `number`, and returns its token.
+fn claim(target: &mut Target, number: u64, source: &str, option: Option<&str>) -> Result<String> {
+    let token = format!("{:016x}", Random::from_os().next());
+    let words = ["IMPORT", "BEGIN", &token, &number.to_string(), source];
+    target.call(&[&words, option.as_slice()].concat())?;
+    Ok(token)
+}
