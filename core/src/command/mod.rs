@@ -31,7 +31,9 @@ pub mod table;
 #[cfg(test)]
 pub(crate) mod test_client;
 
-pub use self::data::key::database::{LOGGED_SELECT, selected};
+pub use table::{TABLE, all, find};
+
+pub use self::data::key::database::selected;
 #[doc(hidden)]
 pub use self::replicated::ingest::fuzz_rdb;
 pub use self::replicated::once::{Attempt, REPLY_BYTES_MAX as ONCE_REPLY_BYTES_MAX, unwrapped};
@@ -39,12 +41,11 @@ pub use self::reply::bounded_array::too_long;
 pub use self::reply::range_reply::run_range;
 pub use self::session::client::ExtraFilters;
 pub use self::session::effect::Effect;
-pub use self::session::node::NodeRequest;
 pub use self::session::server::time_reply;
+pub use self::table::behaviour::Role;
 pub use self::table::columns::has_block_option;
 pub use self::table::reference::reference;
 pub use self::table::spec::{Call, Flags, Group, Keys, Kind, REPLY_BYTES_MAX, Spec};
-pub use table::{TABLE, all, find};
 
 /// Why a command gave no ordinary reply.
 #[derive(Debug)]
@@ -240,13 +241,21 @@ pub fn session_effect(spec: &Spec, args: &[&[u8]]) -> Option<Result<Effect, Repl
     }
 }
 
-/// The work that a session command asks the server for.
+/// The work that a session command asks the server for. The released [`Effect`] is exhaustive, so new
+/// work gets a variant here.
 #[derive(Debug)]
 pub enum Action {
     Effect(Effect),
     BackgroundSave,
     Sentinel(session::sentinel::Request),
-    Node(NodeRequest),
+    MemoryStats,
+    ShardId,
+    Compact,
+    ResetTime,
+    Status,
+    KillScript {
+        function: bool,
+    },
     Acl(replicated::acl::AclRequest),
     Select(Db),
     ConfigureSync(Vec<session::sync::SyncOption>),
@@ -261,48 +270,20 @@ pub enum Action {
 /// Like [`session_effect`], but also covers the commands that have no [`Effect`]. An error in the
 /// arguments becomes an [`Effect::Reply`].
 pub fn action(spec: &Spec, args: &[&[u8]]) -> Option<Action> {
-    if let Some(db) = selected(spec, args) {
-        return Some(Action::Select(db));
-    }
-    if let Some(request) = session::sentinel::request(spec, args) {
-        return Some(Action::Sentinel(request));
-    }
-    if spec.name == "bgsave" {
-        return Some(session::server::bgsave(args));
-    }
-    if let Some(action) = session::sync::action(spec, args) {
-        return Some(action);
-    }
-    if spec.name == "client|kill"
-        && let Some(action) = session::client::kill_action(args)
-    {
-        return Some(action);
-    }
-    if let Some(request) = replicated::acl::request(spec, args) {
-        return Some(
-            request.map_or_else(|error| Action::Effect(Effect::Reply(error)), Action::Acl),
-        );
-    }
-    Some(match session::node::request(spec) {
-        Some(request) => Action::Node(request),
-        None => match session_effect(spec, args)?.unwrap_or_else(Effect::Reply) {
-            Effect::Wait { replicas, timeout } if spec.name == "waitaof" => {
-                Action::WaitAof { replicas, timeout }
-            }
-            effect => Action::Effect(effect),
-        },
-    })
+    let parsed = spec.behaviour().action.and_then(|hook| hook.0(args));
+    let parsed = parsed.or_else(|| Some(session_effect(spec, args)?.map(Action::Effect)))?;
+    Some(parsed.unwrap_or_else(|error| Action::Effect(Effect::Reply(error))))
 }
 
 /// The feature level that the cluster needs before this request may enter the log. For ONCE it
 /// includes the level of the wrapped command.
 pub fn required_level(spec: &Spec, args: &[&[u8]]) -> u16 {
     let (spec, args) = unwrapped(spec, args);
-    match data::key::database::needs_databases(spec, args) || data::string::is_set_ifeq(spec, args)
-    {
-        true => crate::level::DATA_TYPES_LEVEL,
-        false => spec.feature_level(),
-    }
+    let by_args = spec
+        .behaviour()
+        .level_by_args
+        .map_or(0, |hook| hook.0(args));
+    spec.feature_level().max(by_args)
 }
 
 /// The reply of a command that executes below its [`required_level`].

@@ -146,10 +146,10 @@ fn allowed(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
             "ERR Wrong number of args calling Redis command from script",
         ));
     }
-    if spec.has(Flags::NOSCRIPT) || spec.has(Flags::DEBUG) || spec.name.starts_with("once") {
+    if spec.has(Flags::NOSCRIPT) || spec.has(Flags::DEBUG) || spec.has(Flags::ABOUT_TOKENS) {
         return Err(not_allowed());
     }
-    if spec.name.starts_with("xread") && command::has_block_option(args) {
+    if command::has_block_option(spec, args) {
         let name = String::from_utf8_lossy(args[0]);
         return Err(Reply::error(format!(
             "ERR {name} command is not allowed with BLOCK option from scripts"

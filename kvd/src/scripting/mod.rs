@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvd_core::command::replicated::eval::{
-    Library, Request, decode_libraries, function_flags, is_cached, script_body,
+    Library, Request, ScriptOperation, decode_libraries, function_flags, is_cached, script_body,
 };
 use kvd_core::command::{Call, Failure, Spec};
 use kvd_core::keyspace::{Txn, View};
@@ -146,9 +146,11 @@ impl Scripts {
         data: Data<'_, '_>,
         allowance: Allowance<'_>,
     ) -> storage::Result<(Reply, Effects)> {
-        let budget = match spec.name.starts_with("function|") {
-            true => Budget::new("FUNCTION LOAD", self.time_limit.min(LOAD_TIME_MAX)),
-            false => Budget::new("script", self.time_limit),
+        let budget = match spec.script_operation() {
+            Some(
+                ScriptOperation::LoadLibrary | ScriptOperation::Restore | ScriptOperation::Stats,
+            ) => Budget::new("FUNCTION LOAD", self.time_limit.min(LOAD_TIME_MAX)),
+            _ => Budget::new("script", self.time_limit),
         };
         let idle = self.idle.lock().expect("no panic while held").pop();
         let mut interpreter = idle.unwrap_or_else(Interpreter::new);
@@ -185,7 +187,8 @@ impl Scripts {
 
 /// Whether the request is an EVAL_RO whose script is not cached yet. Only the log can add it.
 pub(crate) fn adds_script(spec: &Spec, args: &[&[u8]], view: &View<'_>) -> storage::Result<bool> {
-    if spec.name != "eval_ro" || Request::parse(spec, args).is_err() {
+    let is_eval_ro = spec.is_read() && spec.script_operation() == Some(ScriptOperation::Body);
+    if !is_eval_ro || Request::parse(spec, args).is_err() {
         return Ok(false);
     }
     match is_cached(view, sha1_hex(args[1]).as_bytes()) {
@@ -196,14 +199,16 @@ pub(crate) fn adds_script(spec: &Spec, args: &[&[u8]], view: &View<'_>) -> stora
 
 /// Whether the program that EVAL, EVALSHA or FCALL names by `source` has the flag `no-writes`.
 pub(crate) fn declares_no_writes(
-    command: &str,
+    operation: ScriptOperation,
     source: &[u8],
     view: &View<'_>,
 ) -> Result<bool, Failure> {
-    let flags = match command {
-        "eval" => shebang::of_script(source)?.0,
-        "evalsha" if is_cached(view, source)? => shebang::of_script(&script_body(view, source)?)?.0,
-        "fcall" => function_flags(view, source)?,
+    let flags = match operation {
+        ScriptOperation::Body => shebang::of_script(source)?.0,
+        ScriptOperation::Sha if is_cached(view, source)? => {
+            shebang::of_script(&script_body(view, source)?)?.0
+        }
+        ScriptOperation::Function => function_flags(view, source)?,
         _ => None,
     };
     Ok(flags.is_some_and(|flags| flags.no_writes()))

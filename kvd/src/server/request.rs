@@ -5,7 +5,7 @@ use std::ops::{Index, Range};
 use bytes::Bytes;
 use kvd_core::command;
 use kvd_core::command::data::blocking::Blocking;
-use kvd_core::command::{Flags, Spec};
+use kvd_core::command::{Flags, Role, Spec};
 use kvd_core::keyspace::Db;
 use kvd_core::resp::{Protocol, Reply};
 use smallvec::SmallVec;
@@ -81,7 +81,7 @@ pub(super) struct Request {
 impl Request {
     /// `None` unless it may wait for a key.
     pub(super) fn blocking(&self) -> Option<Blocking> {
-        if !self.spec.has(Flags::BLOCKING) && self.spec.name != "once" {
+        if !self.spec.has(Flags::BLOCKING) && !self.spec.is(Role::Once) {
             return None;
         }
         Blocking::of(self.spec, &self.args.slices())

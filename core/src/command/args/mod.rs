@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::command::Spec;
+use crate::command::{Flags, Spec};
 use crate::resp::{Reply, number};
 
 /// Redis's maximum string length, which applies regardless of the cluster's limits.
@@ -156,7 +156,7 @@ pub(super) fn unknown_command(args: &[&[u8]]) -> Reply {
 
 /// The error for a subcommand that its container does not have.
 pub(super) fn unknown_subcommand(container: &Spec, name: &[u8]) -> Reply {
-    if container.name == "debug" {
+    if container.has(Flags::DEBUG) {
         return wrong_subcommand("DEBUG", name);
     }
     Reply::error(format!(

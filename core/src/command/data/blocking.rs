@@ -13,7 +13,7 @@ use super::stream;
 use crate::command::args::{count, owned, timeout_seconds};
 use crate::command::data::wait_queue::{Interest, Queue};
 use crate::command::replicated::once;
-use crate::command::{Call, Failure, Flags, Spec, run_read, unwrapped};
+use crate::command::{Call, Failure, Spec, run_read, unwrapped};
 use crate::keyspace;
 use crate::keyspace::collection::Tree;
 use crate::keyspace::types::stream::Stream;
@@ -33,14 +33,16 @@ pub struct Blocking {
     pub timeout: Option<Duration>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Form {
+/// Where a blocking command has its keys and its timeout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Form {
     /// `key [key ...] timeout`
     Pop(Kind),
     /// `timeout numkeys key [key ...] end [COUNT count]`
     MultiPop(Kind),
     /// `source destination ... timeout`
     Move,
+    /// `[BLOCK timeout] STREAMS key [key ...] id [id ...]`
     Read,
     /// Holds the position of the group's name.
     GroupRead(usize),
@@ -60,17 +62,11 @@ pub struct Supplies(BTreeMap<Queue, u64>);
 
 /// The form of a request that may wait, the position of its timeout, and the timeout.
 fn parse(spec: &Spec, args: &[&[u8]]) -> Option<(Form, usize, Option<Duration>)> {
-    if !spec.has(Flags::BLOCKING) {
-        return None;
-    }
-    let last = args.len() - 1;
-    let (form, at) = match spec.name {
-        "blpop" | "brpop" => (Form::Pop(Kind::List), last),
-        "bzpopmin" | "bzpopmax" => (Form::Pop(Kind::SortedSet), last),
-        "blmpop" => (Form::MultiPop(Kind::List), 1),
-        "bzmpop" => (Form::MultiPop(Kind::SortedSet), 1),
-        "blmove" | "brpoplpush" => (Form::Move, last),
-        _ => {
+    let form = spec.behaviour().blocking?;
+    let at = match form {
+        Form::Pop(_) | Form::Move => args.len() - 1,
+        Form::MultiPop(_) => 1,
+        Form::Read | Form::GroupRead(_) => {
             let value_of = |word| {
                 crate::command::table::columns::last_option(
                     &args[..spec.all_key_positions(args).next()?],

@@ -30,13 +30,13 @@ fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
         Some(action @ (Action::WaitAof { .. } | Action::Kill(..))) => {
             Err(Reply::simple(format!("{action:?}")))
         }
-        Some(Action::Select(_)) => Ok(&command::LOGGED_SELECT),
+        Some(Action::Select(_)) => Ok(spec.logged_row().unwrap()),
         Some(Action::Effect(Effect::Reply(reply))) => Err(reply),
         // Cluster mode is the default.
         Some(Action::Effect(Effect::Refuse { cluster, .. })) => Err(Reply::error(cluster)),
         Some(Action::Effect(effect)) => Err(Reply::simple(format!("effect {effect:?}"))),
         Some(Action::Acl(request)) => Err(Reply::simple(format!("acl {request:?}"))),
-        Some(Action::Node(request)) => Err(Reply::simple(format!("node {request:?}"))),
+        Some(action) => Err(Reply::simple(format!("node {action:?}"))),
     }
 }
 

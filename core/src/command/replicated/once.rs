@@ -15,13 +15,14 @@ use std::ops::ControlFlow;
 
 use crate::command::args::{error, integer, is_word};
 use crate::command::table::flag_sets::GROWS;
-use crate::command::{Call, Failure, Group, Kind, Spec};
+use crate::command::{Call, Failure, Flags, Group, Kind, Role, Spec};
 use crate::keyspace::{Txn, View};
 use crate::resp::{OutputBuffer, Protocol, Reply, ReplyDecoder};
 use crate::{command, resp};
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("once.token", -1, token)
+        .flags(Flags::ABOUT_TOKENS)
         .check(check_token)
         .complexity("O(N) with N tokens")
         .docs(
@@ -31,8 +32,9 @@ pub(crate) const ROWS: &[Spec] = &[
             "Issues a token for ONCE with an idle lifetime, one hour by default",
         ),
     Spec::write("once", -4, once)
+        .role(Role::Once)
         .routed(1)
-        .flags(GROWS)
+        .flags(GROWS.with(Flags::ABOUT_TOKENS))
         .check(check)
         .complexity("Depends on the command")
         .docs(
@@ -235,7 +237,7 @@ fn wrapped(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
 
 /// The command inside an ONCE request, or else the request itself.
 pub fn unwrapped<'s, 'a, 'b>(spec: &'s Spec, args: &'a [&'b [u8]]) -> (&'s Spec, &'a [&'b [u8]]) {
-    if spec.name == "once"
+    if spec.is(Role::Once)
         && spec.accepts(args.len())
         && let Ok(inner) = command::lookup(&args[3..])
     {
@@ -379,10 +381,11 @@ fn decode(mut decoder: ReplyDecoder, bytes: &[u8]) -> Option<Reply> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use crate::keyspace::Limits;
     use crate::storage::{Mark, MemoryEngine, Store};
-    use std::sync::Arc;
 
     struct World {
         store: Store,

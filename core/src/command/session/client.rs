@@ -18,6 +18,7 @@ use crate::command::{Action, Flags, Group, Spec};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[Spec::session("client", -2, container::missing_subcommand)
+    .flags(Flags::CLIENT_CONTROL.with(Flags::NODE_LOCAL))
     .docs(
         Group::Connection,
         "2.4.0",
@@ -68,6 +69,7 @@ const CLIENT: &[Spec] = &[
             "Sets the name or version of the client library",
         ),
     Spec::session("client|kill", -3, client_kill)
+        .action(|args| kill_action(args).map(Ok))
         .flags(ADMIN)
         .complexity("O(N) with N connections")
         .docs(
@@ -102,7 +104,7 @@ const CLIENT: &[Spec] = &[
             "Changes nothing: access times are not recorded",
         ),
     Spec::session("client|tracking", -3, tracking)
-        .flags(ALWAYS.with(NOSCRIPT))
+        .flags(ALWAYS.with(NOSCRIPT).with(Flags::TRACKING_CONTROL))
         .complexity("O(1), and O(N) with N keys for each invalidation")
         .docs(
             Group::Connection,
@@ -112,7 +114,7 @@ const CLIENT: &[Spec] = &[
             "Turns invalidation messages for client-side caching on or off",
         ),
     Spec::session("client|caching", 3, caching)
-        .flags(ALWAYS.with(NOSCRIPT))
+        .flags(ALWAYS.with(NOSCRIPT).with(Flags::TRACKING_CONTROL))
         .docs(
             Group::Connection,
             "6.0.0",
@@ -136,7 +138,7 @@ const CLIENT: &[Spec] = &[
             "Returns this connection's tracking options",
         ),
     Spec::session("client|capa", -3, client_capa)
-        .flags(ALWAYS.with(NOSCRIPT))
+        .flags(ALWAYS.with(NOSCRIPT).with(Flags::FROM_VALKEY))
         .docs(
             Group::Connection,
             "8.0.0",
@@ -239,7 +241,7 @@ pub struct ExtraFilters {
 }
 
 /// The action of a valid CLIENT KILL that an [`Effect`] cannot express.
-pub(crate) fn kill_action(args: &[&[u8]]) -> Option<Action> {
+fn kill_action(args: &[&[u8]]) -> Option<Action> {
     let (filter, extra) = kill_filter(&args[2..]).ok()?;
     (extra != ExtraFilters::default()).then_some(Action::Kill(filter, extra))
 }

@@ -3,15 +3,15 @@
 use crate::command::args::{error, integer, is_word, printable, syntax_error};
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::session::effect::{Cluster, Effect, Successor, ok};
-use crate::command::session::node;
 use crate::command::table::container;
 use crate::command::table::flag_sets::{ADMIN, ALWAYS, COSTLY};
-use crate::command::{Call, Failure, Flags, Group, Spec};
+use crate::command::{Action, Call, Failure, Flags, Group, Spec};
 use crate::keyspace;
 use crate::keyspace::View;
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[Spec::session("cluster", -2, container::missing_subcommand)
+    .flags(Flags::CLUSTER_ONLY.with(Flags::NODE_LOCAL))
     .docs(Group::Cluster, "3.0.0", "", "Commands about the cluster")
     .complexity("Depends on the subcommand")
     .subcommands(CLUSTER)];
@@ -48,7 +48,7 @@ const CLUSTER: &[Spec] = &[
     Spec::session("cluster|myid", 2, cluster_myid)
         .flags(Flags::STALE)
         .docs(Group::Cluster, "3.0.0", "", "Returns this node's id"),
-    Spec::session("cluster|myshardid", 2, node::needs_node)
+    Spec::node("cluster|myshardid", 2, |_| Some(Ok(Action::ShardId)))
         .flags(Flags::STALE)
         .docs(
             Group::Cluster,
@@ -108,7 +108,7 @@ const CLUSTER: &[Spec] = &[
             "Alias of CLUSTER REPLICAS",
         ),
     Spec::session("cluster|failover", -2, cluster_failover)
-        .flags(ADMIN)
+        .flags(ADMIN.with(Flags::NEEDS_QUORUM))
         .docs(
             Group::Cluster,
             "3.0.0",

@@ -7,7 +7,7 @@ use crate::command::data::key::database;
 use crate::command::session::client::client_name;
 use crate::command::session::effect::{Credentials, Effect, Hello, ok};
 use crate::command::table::flag_sets::{ALWAYS, FAST, NOSCRIPT};
-use crate::command::{Flags, Group, Spec};
+use crate::command::{Action, Flags, Group, Role, Spec};
 use crate::keyspace::Db;
 use crate::resp::Reply;
 
@@ -19,40 +19,57 @@ const HANDSHAKE: Flags = ALWAYS
     .with(Flags::ALLOW_BUSY);
 
 pub(crate) const ROWS: &[Spec] = &[
-    Spec::session("ping", -1, ping).flags(FAST).docs(
-        Group::Connection,
-        "1.0.0",
-        "[message]",
-        "Returns PONG, or the message",
-    ),
+    Spec::session("ping", -1, ping)
+        .role(Role::Ping)
+        .flags(FAST.with(Flags::WHILE_SUBSCRIBED))
+        .docs(
+            Group::Connection,
+            "1.0.0",
+            "[message]",
+            "Returns PONG, or the message",
+        ),
     Spec::session("echo", 2, echo)
         .flags(ALWAYS.with(FAST))
         .docs(Group::Connection, "1.0.0", "message", "Returns the message"),
-    Spec::session("hello", -1, hello).flags(HANDSHAKE).docs(
-        Group::Connection,
-        "6.0.0",
-        "[protover [AUTH username password] [SETNAME clientname]]",
-        "Negotiates the protocol, and optionally authenticates and names the connection",
-    ),
-    Spec::session("auth", -2, auth).flags(HANDSHAKE).docs(
-        Group::Connection,
-        "1.0.0",
-        "[username] password",
-        "Authenticates the connection",
-    ),
-    Spec::session("quit", -1, quit).flags(HANDSHAKE).docs(
-        Group::Connection,
-        "1.0.0",
-        "",
-        "Closes the connection",
-    ),
-    Spec::session("reset", 1, reset).flags(HANDSHAKE).docs(
-        Group::Connection,
-        "6.2.0",
-        "",
-        "Resets the connection to its initial state",
-    ),
+    Spec::session("hello", -1, hello)
+        .flags(HANDSHAKE.with(Flags::CREDENTIALS))
+        .docs(
+            Group::Connection,
+            "6.0.0",
+            "[protover [AUTH username password] [SETNAME clientname]]",
+            "Negotiates the protocol, and optionally authenticates and names the connection",
+        ),
+    Spec::session("auth", -2, auth)
+        .flags(HANDSHAKE.with(Flags::CREDENTIALS))
+        .docs(
+            Group::Connection,
+            "1.0.0",
+            "[username] password",
+            "Authenticates the connection",
+        ),
+    Spec::session("quit", -1, quit)
+        .flags(Flags::IMMEDIATE.with(Flags::WHILE_SUBSCRIBED))
+        .flags(HANDSHAKE)
+        .docs(Group::Connection, "1.0.0", "", "Closes the connection"),
+    Spec::session("reset", 1, reset)
+        .flags(Flags::IMMEDIATE.with(Flags::WHILE_SUBSCRIBED))
+        .flags(HANDSHAKE)
+        .docs(
+            Group::Connection,
+            "6.2.0",
+            "",
+            "Resets the connection to its initial state",
+        ),
     Spec::session("select", 2, select)
+        .action(|args| {
+            database::parse(args.get(1)?)
+                .ok()
+                .map(Action::Select)
+                .map(Ok)
+        })
+        .logged_as(&database::LOGGED_SELECT)
+        .level_by(database::select_level)
+        .role(Role::Select)
         .flags(ALWAYS.with(FAST))
         .docs(
             Group::Connection,
@@ -66,14 +83,17 @@ pub(crate) const ROWS: &[Spec] = &[
         "numreplicas timeout",
         "Waits until other members hold the last write, and returns how many do",
     ),
-    Spec::session("waitaof", 4, waitaof).flags(NOSCRIPT).docs(
-        Group::Connection,
-        "7.2.0",
-        "numlocal numreplicas timeout",
-        "As WAIT, since members sync what they hold; returns 1 for the leader, then the count",
-    ),
+    Spec::session("waitaof", 4, waitaof)
+        .action(waitaof_action)
+        .flags(NOSCRIPT)
+        .docs(
+            Group::Connection,
+            "7.2.0",
+            "numlocal numreplicas timeout",
+            "As WAIT, since members sync what they hold; returns 1 for the leader, then the count",
+        ),
     Spec::session("readonly", 1, readonly)
-        .flags(ALWAYS.with(FAST))
+        .flags(ALWAYS.with(FAST).with(Flags::CLUSTER_ONLY))
         .docs(
             Group::Connection,
             "3.0.0",
@@ -81,14 +101,16 @@ pub(crate) const ROWS: &[Spec] = &[
             "Serves this connection's reads from local state, which may be stale",
         ),
     Spec::session("readwrite", 1, readwrite)
-        .flags(ALWAYS.with(FAST))
+        .flags(ALWAYS.with(FAST).with(Flags::CLUSTER_ONLY))
         .docs(Group::Connection, "3.0.0", "", "Ends READONLY"),
-    Spec::session("asking", 1, asking).flags(FAST).docs(
-        Group::Connection,
-        "3.0.0",
-        "",
-        "Marks the connection as a cluster client",
-    ),
+    Spec::session("asking", 1, asking)
+        .flags(FAST.with(Flags::CLUSTER_ONLY))
+        .docs(
+            Group::Connection,
+            "3.0.0",
+            "",
+            "Marks the connection as a cluster client",
+        ),
 ];
 
 type Answer = Result<Effect, Reply>;
@@ -163,7 +185,7 @@ fn reset(_: &[&[u8]]) -> Answer {
     Ok(Effect::Reset)
 }
 
-/// [`Effect`] cannot name a database, so the server gets a valid SELECT from [`crate::command::action`].
+/// [`Effect`] cannot name a database, so the server gets a valid SELECT from the row's action.
 fn select(args: &[&[u8]]) -> Answer {
     match database::parse(args[1])? {
         Db::FIRST => ok(Reply::Ok),
@@ -194,6 +216,13 @@ fn waitaof(args: &[&[u8]]) -> Answer {
     }
     count(args[2])?;
     wait(&args[1..])
+}
+
+fn waitaof_action(args: &[&[u8]]) -> Option<Result<Action, Reply>> {
+    match waitaof(args) {
+        Ok(Effect::Wait { replicas, timeout }) => Some(Ok(Action::WaitAof { replicas, timeout })),
+        _ => None,
+    }
 }
 
 fn readonly(_: &[&[u8]]) -> Answer {

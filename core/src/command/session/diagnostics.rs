@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use crate::command::args::{error, integer, is_word, printable, syntax_error};
 use crate::command::session::effect::{Effect, Latency, SlowLog, ok};
-use crate::command::session::node;
 use crate::command::table::container;
 use crate::command::table::flag_sets::{ADMIN, COSTLY};
-use crate::command::{Call, Failure, Flags, Group, Spec};
+use crate::command::table::key_flags::KeyFlags;
+use crate::command::{Action, Call, Failure, Flags, Group, Spec};
 use crate::keyspace::View;
 use crate::resp::Reply;
 
@@ -20,23 +20,25 @@ pub(crate) const ROWS: &[Spec] = &[
         .complexity("Depends on the subcommand")
         .docs(Group::Server, "4.0.0", "", "Memory diagnostics"),
     Spec::session("slowlog", -2, container::missing_subcommand)
-        .flags(ADMIN)
+        .flags(ADMIN.with(Flags::NODE_LOCAL))
         .subcommands(SLOWLOG)
         .complexity("Depends on the subcommand")
         .docs(Group::Server, "2.2.12", "", "Slow log commands"),
     Spec::session("latency", -2, container::missing_subcommand)
-        .flags(ADMIN)
+        .flags(ADMIN.with(Flags::NODE_LOCAL))
         .subcommands(LATENCY)
         .complexity("Depends on the subcommand")
         .docs(Group::Server, "2.8.13", "", "Latency diagnostics"),
-    Spec::session("monitor", 1, monitor).flags(ADMIN).docs(
-        Group::Server,
-        "1.0.0",
-        "",
-        "Streams every command that this node receives",
-    ),
+    Spec::session("monitor", 1, monitor)
+        .flags(ADMIN.with(Flags::NODE_LOCAL))
+        .docs(
+            Group::Server,
+            "1.0.0",
+            "",
+            "Streams every command that this node receives",
+        ),
     Spec::session("debug", -2, container::missing_subcommand)
-        .flags(ADMIN.with(Flags::DEBUG))
+        .flags(ADMIN.with(Flags::DEBUG).with(Flags::NODE_LOCAL))
         .docs(Group::Server, "1.0.0", "", "Commands for tests")
         .complexity("Depends on the subcommand")
         .subcommands(DEBUG),
@@ -44,6 +46,7 @@ pub(crate) const ROWS: &[Spec] = &[
 
 const MEMORY: &[Spec] = &[
     Spec::read("memory|usage", -3, memory_usage)
+        .access(KeyFlags::INSPECT)
         .keys(2, 2, 1)
         .check(check_memory_usage)
         .docs(
@@ -52,7 +55,7 @@ const MEMORY: &[Spec] = &[
             "key [SAMPLES count]",
             "Returns how many bytes a key and its value take in the store",
         ),
-    Spec::session("memory|stats", 2, node::needs_node).docs(
+    Spec::node("memory|stats", 2, |_| Some(Ok(Action::MemoryStats))).docs(
         Group::Server,
         "4.0.0",
         "",

@@ -24,7 +24,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Removes a member from the cluster",
         ),
     Spec::session("raft.cluster", -2, raft_cluster)
-        .flags(ADMIN)
+        .flags(ADMIN.with(Flags::NODE_LOCAL))
         .docs(
             Group::Cluster,
             "kvd 0.1.0",

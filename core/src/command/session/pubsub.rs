@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::command::args::{error, wrong_subcommand};
 use crate::command::session::effect::{Effect, Topics};
+use crate::command::table::behaviour::Channels;
 use crate::command::table::container;
 use crate::command::table::flag_sets::{ALWAYS, FAST, NOSCRIPT};
 use crate::command::{Flags, Group, Spec};
@@ -17,7 +18,8 @@ const SUBSCRIPTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::PUBSUB);
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::session("subscribe", -2, subscribe)
-        .flags(SUBSCRIPTION)
+        .channels(Channels::All)
+        .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N channels")
         .docs(
             Group::PubSub,
@@ -26,7 +28,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Subscribes to channels, for messages published on any node",
         ),
     Spec::session("unsubscribe", -1, unsubscribe)
-        .flags(SUBSCRIPTION)
+        .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N channels")
         .docs(
             Group::PubSub,
@@ -35,7 +37,8 @@ pub(crate) const ROWS: &[Spec] = &[
             "Unsubscribes from the given channels, or from all",
         ),
     Spec::session("psubscribe", -2, psubscribe)
-        .flags(SUBSCRIPTION)
+        .channels(Channels::Patterns)
+        .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N patterns")
         .docs(
             Group::PubSub,
@@ -44,7 +47,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Subscribes to channel patterns",
         ),
     Spec::session("punsubscribe", -1, punsubscribe)
-        .flags(SUBSCRIPTION)
+        .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N patterns")
         .docs(
             Group::PubSub,
@@ -53,8 +56,9 @@ pub(crate) const ROWS: &[Spec] = &[
             "Unsubscribes from the given patterns, or from all",
         ),
     Spec::session("ssubscribe", -2, ssubscribe)
+        .channels(Channels::All)
         .routed(1)
-        .flags(SUBSCRIPTION)
+        .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N channels")
         .docs(
             Group::PubSub,
@@ -64,7 +68,7 @@ pub(crate) const ROWS: &[Spec] = &[
         ),
     Spec::session("sunsubscribe", -1, sunsubscribe)
         .routed(1)
-        .flags(SUBSCRIPTION)
+        .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N channels")
         .docs(
             Group::PubSub,
@@ -73,7 +77,8 @@ pub(crate) const ROWS: &[Spec] = &[
             "Unsubscribes from the given shard channels, or from all",
         ),
     Spec::session("publish", 3, publish)
-        .flags(TOPICS.with(FAST))
+        .channels(Channels::First)
+        .flags(TOPICS.with(FAST).with(Flags::MAY_REPLICATE))
         .complexity("O(N+M) with N subscribers and M patterns")
         .docs(
             Group::PubSub,
@@ -82,8 +87,9 @@ pub(crate) const ROWS: &[Spec] = &[
             "Publishes a message on all nodes and returns the number of local receivers",
         ),
     Spec::session("spublish", 3, spublish)
+        .channels(Channels::First)
         .routed(1)
-        .flags(TOPICS.with(FAST))
+        .flags(TOPICS.with(FAST).with(Flags::MAY_REPLICATE))
         .complexity("O(N) with N subscribers")
         .docs(
             Group::PubSub,

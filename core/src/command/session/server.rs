@@ -1,8 +1,8 @@
 //! Server administration: INFO, CONFIG, BACKUP and SHUTDOWN.
 
 use crate::command::args::{error, integer, is_word, owned, printable, syntax_error};
+use crate::command::replicated::acl::Categories;
 use crate::command::session::effect::{Backup, Config, Effect, Shutdown, ok};
-use crate::command::session::node::needs_node;
 use crate::command::table::container;
 use crate::command::table::flag_sets::{ADMIN, ALWAYS, FAST, NOSCRIPT};
 use crate::command::{Action, Flags, Group, Spec};
@@ -18,6 +18,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns the state of the server as text",
         ),
     Spec::session("config", -2, container::missing_subcommand)
+        .flags(Flags::NODE_LOCAL)
         .docs(Group::Server, "2.0.0", "", "Commands about settings")
         .complexity("Depends on the subcommand")
         .subcommands(CONFIG),
@@ -29,7 +30,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "",
             "Returns the time in seconds and microseconds",
         ),
-    Spec::session("bgsave", -1, needs_node)
+    Spec::node("bgsave", -1, |args| Some(bgsave(args)))
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_ASYNC_LOADING))
         .docs(
             Group::Server,
@@ -38,6 +39,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Starts a backup to this node's backup directory",
         ),
     Spec::session("lastsave", 1, lastsave)
+        .categories(Categories::ADMIN, Categories::NONE)
         .flags(ALWAYS.with(FAST))
         .docs(
             Group::Server,
@@ -45,13 +47,17 @@ pub(crate) const ROWS: &[Spec] = &[
             "",
             "Returns the time of this node's last backup, or of its start if it has none",
         ),
-    Spec::session("lolwut", -1, lolwut).flags(FAST).docs(
-        Group::Server,
-        "5.0.0",
-        "[VERSION version]",
-        "Draws a picture and shows the version",
-    ),
+    Spec::session("lolwut", -1, lolwut)
+        .categories(Categories::READ, Categories::NONE)
+        .flags(FAST)
+        .docs(
+            Group::Server,
+            "5.0.0",
+            "[VERSION version]",
+            "Draws a picture and shows the version",
+        ),
     Spec::session("role", 1, role)
+        .categories(Categories::ADMIN, Categories::NONE)
         .flags(ALWAYS.with(NOSCRIPT).with(FAST).with(Flags::DANGEROUS))
         .docs(
             Group::Server,
@@ -60,7 +66,12 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns this node's replication role",
         ),
     Spec::session("shutdown", -1, shutdown)
-        .flags(ADMIN.with(Flags::NO_MULTI).with(Flags::ALLOW_BUSY))
+        .flags(
+            ADMIN
+                .with(Flags::NO_MULTI)
+                .with(Flags::ALLOW_BUSY)
+                .with(Flags::NODE_LOCAL),
+        )
         .docs(
             Group::Server,
             "1.0.0",
@@ -188,11 +199,11 @@ fn time(_: &[&[u8]]) -> Answer {
 }
 
 /// In Redis, SCHEDULE waits for an AOF rewrite. kvd has none to wait for.
-pub(crate) fn bgsave(args: &[&[u8]]) -> Action {
+fn bgsave(args: &[&[u8]]) -> Result<Action, Reply> {
     match args {
-        [_] => Action::BackgroundSave,
-        [_, option] if is_word(option, "SCHEDULE") => Action::BackgroundSave,
-        _ => Action::Effect(Effect::Reply(syntax_error())),
+        [_] => Ok(Action::BackgroundSave),
+        [_, option] if is_word(option, "SCHEDULE") => Ok(Action::BackgroundSave),
+        _ => Err(syntax_error()),
     }
 }
 

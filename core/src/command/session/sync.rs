@@ -11,7 +11,7 @@ use crate::command::{Action, Effect, Flags, Group, Spec};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
-    Spec::session("sync", 1, sync)
+    Spec::session("sync", 1, sync).action(|_| Some(Ok(Action::Sync)))
         .flags(
             Flags::ADMIN
                 .with(NOSCRIPT)
@@ -25,7 +25,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "",
             "After REPLCONF RDB-ONLY 1, sends an RDB file and closes the connection; otherwise refused",
         ),
-    Spec::session("replconf", -1, replconf)
+    Spec::session("replconf", -1, replconf).action(|args| Some(options(args).map(Action::ConfigureSync)))
         .flags(ADMIN.with(Flags::ALLOW_BUSY))
         .docs(
             Group::Server,
@@ -50,15 +50,6 @@ pub enum SyncOption {
     ShortBacklen(bool),
     /// `CAPA summary`: a status line that describes the file precedes it.
     Summary,
-}
-
-/// The action of a valid request of this family.
-pub(crate) fn action(spec: &Spec, args: &[&[u8]]) -> Option<Action> {
-    match spec.name {
-        "sync" => Some(Action::Sync),
-        "replconf" => options(args).ok().map(Action::ConfigureSync),
-        _ => None,
-    }
 }
 
 /// The reply to SYNC from a client that expects a replication stream.

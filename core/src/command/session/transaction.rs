@@ -3,17 +3,24 @@
 use crate::command::args::owned;
 use crate::command::session::effect::Effect;
 use crate::command::table::flag_sets::{ALWAYS, FAST, NOSCRIPT};
-use crate::command::{Flags, Group, Spec};
+use crate::command::table::key_flags::KeyFlags;
+use crate::command::{Flags, Group, Role, Spec};
 use crate::resp::Reply;
 
 const TRANSACTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::ALLOW_BUSY);
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::session("multi", 1, multi)
-        .flags(TRANSACTION.with(FAST))
+        .flags(TRANSACTION.with(FAST).with(Flags::IMMEDIATE))
         .docs(Group::Transactions, "1.2.0", "", "Starts a transaction"),
     Spec::session("exec", 1, exec)
-        .flags(ALWAYS.with(NOSCRIPT).with(Flags::SKIP_SLOWLOG))
+        .role(Role::Exec)
+        .flags(
+            ALWAYS
+                .with(NOSCRIPT)
+                .with(Flags::SKIP_SLOWLOG)
+                .with(Flags::IMMEDIATE),
+        )
         .complexity("Depends on the queued commands")
         .docs(
             Group::Transactions,
@@ -22,7 +29,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Executes the queued commands atomically",
         ),
     Spec::session("discard", 1, discard)
-        .flags(TRANSACTION.with(FAST))
+        .flags(TRANSACTION.with(FAST).with(Flags::IMMEDIATE))
         .docs(
             Group::Transactions,
             "2.0.0",
@@ -30,8 +37,10 @@ pub(crate) const ROWS: &[Spec] = &[
             "Discards the queued commands",
         ),
     Spec::session("watch", -2, watch)
+        .role(Role::Watch)
+        .access(KeyFlags::INSPECT)
         .keys(1, -1, 1)
-        .flags(TRANSACTION.with(FAST))
+        .flags(TRANSACTION.with(FAST).with(Flags::IMMEDIATE))
         .complexity("O(N) with N keys")
         .docs(
             Group::Transactions,

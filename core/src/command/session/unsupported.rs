@@ -1,8 +1,12 @@
 //! Redis persistence and replication commands that Raft replaces. Each error names the remedy.
 
+use std::ops::Range;
+
 use crate::command::args::error;
+use crate::command::replicated::acl::Categories;
 use crate::command::session::effect::Effect;
 use crate::command::table::flag_sets::NOSCRIPT;
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Flags, Group, Spec};
 use crate::resp::Reply;
 
@@ -72,6 +76,9 @@ pub(crate) const ROWS: &[Spec] = &[
             "Refused: the log is purged automatically; COMPACT releases disk space",
         ),
     Spec::session("migrate", -6, refuse_migrate)
+        .categories(Categories::WRITE, Categories::NONE)
+        .unrouted_keys(migrated_keys)
+        .access(KeyFlags::POP)
         .flags(Flags::DANGEROUS)
         .docs(
             Group::Generic,
@@ -127,4 +134,18 @@ fn refuse_migrate(_: &[&[u8]]) -> Answer {
         "ERR MIGRATE is not supported: all members of the cluster hold all keys; to copy a key to \
          another server, use DUMP and RESTORE",
     )
+}
+
+/// MIGRATE is refused, so its row has no keys, but ACL DRYRUN answers for it.
+fn migrated_keys(args: &[&[u8]]) -> Range<usize> {
+    let mut at = 6;
+    while let Some(option) = args.get(at) {
+        at += match &*option.to_ascii_uppercase() {
+            b"KEYS" => return at + 1..args.len(),
+            b"AUTH2" => 3,
+            b"AUTH" => 2,
+            _ => 1,
+        };
+    }
+    3..args.len().min(4)
 }

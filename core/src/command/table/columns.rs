@@ -1,10 +1,12 @@
-//! The crate-private columns of the command table: feature level, family, movable keys, RESP2
-//! shape and range function.
+//! The columns of the command table that the released [`Spec`] has no fields for.
 
 use std::iter::StepBy;
 use std::ops::Range;
 
+use super::behaviour::Behaviour;
+use super::key_flags::KeyAccess;
 use crate::command::args::is_word;
+use crate::command::data::blocking::Form;
 use crate::command::reply::range_reply::RangeFn;
 use crate::command::{Flags, Group, Spec};
 use crate::level::DATA_TYPES_LEVEL;
@@ -17,7 +19,21 @@ pub(crate) struct Traits {
     pub(crate) movable_keys: Option<MovableKeys>,
     shape: Shape,
     pub(crate) range: Option<RangeFn>,
+    pub(super) access: KeyAccess,
+    pub(super) behaviour: Behaviour,
 }
+
+/// A function or row in a column. Rows are not compared by these.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Hook<T>(pub(crate) T);
+
+impl<T> PartialEq for Hook<T> {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl<T> Eq for Hook<T> {}
 
 impl Traits {
     pub(crate) const DEFAULT: Traits = Traits {
@@ -26,6 +42,8 @@ impl Traits {
         movable_keys: None,
         shape: Shape::Plain,
         range: None,
+        access: KeyAccess::DEFAULT,
+        behaviour: Behaviour::DEFAULT,
     };
 }
 
@@ -150,11 +168,12 @@ fn options(args: &[&[u8]], from: usize) -> impl Iterator<Item = usize> {
     std::iter::successors(Some(from), next).take_while(|at| *at < args.len())
 }
 
-/// Whether XREAD or XREADGROUP has the BLOCK option.
-pub fn has_block_option(args: &[&[u8]]) -> bool {
-    options(args, 1)
-        .take_while(|at| !is_word(args[*at], "STREAMS"))
-        .any(|at| is_word(args[at], "BLOCK"))
+/// Whether the request is an XREAD or XREADGROUP with the BLOCK option.
+pub fn has_block_option(spec: &Spec, args: &[&[u8]]) -> bool {
+    spec.behaviour().blocking == Some(Form::Read)
+        && options(args, 1)
+            .take_while(|at| !is_word(args[*at], "STREAMS"))
+            .any(|at| is_word(args[at], "BLOCK"))
 }
 
 /// How a reply differs in RESP2, beyond its types. Functions return the RESP3 shape, because the log

@@ -1,7 +1,7 @@
 //! COMMAND and its subcommands, answered from the table.
 
 use crate::command::args::{error, is_word, syntax_error};
-use crate::command::replicated::acl::{Categories, KeyFlags, keys_with_flags};
+use crate::command::replicated::acl::Categories;
 use crate::command::session::effect::{Effect, ok};
 use crate::command::table::columns::MovableKeys;
 use crate::command::table::flag_sets::ALWAYS;
@@ -144,7 +144,7 @@ fn info_of(spec: &Spec) -> Reply {
 }
 
 fn key_specs(spec: &Spec) -> Reply {
-    let flags = KeyFlags::of(spec);
+    let flags = spec.key_flags();
     let mut searches = Vec::new();
     match spec.keys {
         Keys::None => {}
@@ -301,7 +301,8 @@ fn getkeys(args: &[&[u8]]) -> Answer {
 fn getkeysandflags(args: &[&[u8]]) -> Answer {
     let request = &args[2..];
     let (spec, _) = keys_of(request)?;
-    let keys = keys_with_flags(spec, request)
+    let keys = spec
+        .keys_with_flags(request)
         .map(|(at, flags)| Reply::Array(vec![Reply::bulk_from(request[at]), flags.reply()]));
     ok(Reply::Array(keys.collect()))
 }

@@ -1,10 +1,12 @@
 //! The command table: the rows of all families, and a hash index over their names. Both are built
 //! at compile time.
 
+pub(crate) mod behaviour;
 pub(super) mod columns;
 pub(super) mod container;
 pub(super) mod flag_sets;
 pub(super) mod introspect;
+pub(crate) mod key_flags;
 pub(super) mod reference;
 pub mod spec;
 pub(super) mod syntax;

@@ -17,9 +17,6 @@ reads. *Write* commands go through the Raft log and are on a majority's disks be
 The others act on the connection, the node or the cluster.
 ";
 
-/// Commands whose `since` is a version of Valkey.
-const FROM_VALKEY: [&str; 3] = ["client|capa", "delifeq", "msetex"];
-
 /// The page `docs/reference/commands.md`.
 pub fn reference() -> String {
     let mut page = INTRODUCTION.to_owned();
@@ -54,7 +51,7 @@ fn entry(spec: &Spec, page: &mut String) {
     };
     let origin = match spec.since.split_once(' ') {
         Some((_, version)) => format!("kvd {version}"),
-        None if FROM_VALKEY.contains(&spec.name) => format!("Valkey {}", spec.since),
+        None if spec.has(Flags::FROM_VALKEY) => format!("Valkey {}", spec.since),
         None => format!("Redis {}", spec.since),
     };
     write!(

@@ -107,7 +107,7 @@ pub enum Keys {
 /// A set of command flags. The bit values are never stored, so they may change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Flags {
-    bits: u32,
+    bits: u64,
     /// Kept here because the public [`Spec`] cannot gain a field.
     pub(crate) traits: Traits,
 }
@@ -173,6 +173,44 @@ impl Flags {
     #[doc(hidden)]
     pub const INTERPRETED: Flags = Flags::of(1 << 30);
 
+    /// The row belongs to a container.
+    pub(crate) const SUBCOMMAND: Flags = Flags::of(1 << 32);
+    /// Is executed at once after MULTI, instead of being queued.
+    #[doc(hidden)]
+    pub const IMMEDIATE: Flags = Flags::of(1 << 33);
+    /// Allowed on a RESP2 connection that has subscriptions.
+    #[doc(hidden)]
+    pub const WHILE_SUBSCRIBED: Flags = Flags::of(1 << 34);
+    /// Refused unless `cluster-enabled` is set.
+    #[doc(hidden)]
+    pub const CLUSTER_ONLY: Flags = Flags::of(1 << 35);
+    /// No pause holds it, and it does not use up CLIENT CACHING.
+    #[doc(hidden)]
+    pub const CLIENT_CONTROL: Flags = Flags::of(1 << 36);
+    /// Changes which reads are tracked.
+    #[doc(hidden)]
+    pub const TRACKING_CONTROL: Flags = Flags::of(1 << 37);
+    /// An administrative command that needs no quorum.
+    #[doc(hidden)]
+    pub const NODE_LOCAL: Flags = Flags::of(1 << 38);
+    /// Needs a quorum although its container does not.
+    #[doc(hidden)]
+    pub const NEEDS_QUORUM: Flags = Flags::of(1 << 39);
+    /// Carries a password, so MONITOR does not show it.
+    #[doc(hidden)]
+    pub const CREDENTIALS: Flags = Flags::of(1 << 40);
+    /// Not a write, but Redis replicates it: CLIENT PAUSE WRITE holds it.
+    #[doc(hidden)]
+    pub const MAY_REPLICATE: Flags = Flags::of(1 << 41);
+    /// A read that `--read-level` must not weaken.
+    #[doc(hidden)]
+    pub const LINEARIZABLE: Flags = Flags::of(1 << 42);
+    /// About the tokens of ONCE: changes no keys by itself, and is not for scripts.
+    #[doc(hidden)]
+    pub const ABOUT_TOKENS: Flags = Flags::of(1 << 43);
+    /// Its version is that of Valkey.
+    pub(crate) const FROM_VALKEY: Flags = Flags::of(1 << 44);
+
     /// The flags that clients see, with Redis's names and in Redis's order.
     pub const SHOWN: &'static [(Flags, &'static str)] = &[
         (Flags::WRITE, "write"),
@@ -196,7 +234,7 @@ impl Flags {
         (Flags::ALLOW_BUSY, "allow_busy"),
     ];
 
-    const fn of(bits: u32) -> Flags {
+    const fn of(bits: u64) -> Flags {
         Flags {
             bits,
             traits: Traits::DEFAULT,
@@ -266,7 +304,14 @@ impl Group {
 const CHEAP_KEYS_MAX: usize = 256;
 
 impl Spec {
-    const fn new(name: &'static str, arity: i32, kind: Kind, flags: Flags) -> Spec {
+    const fn new(name: &'static str, arity: i32, kind: Kind, mut flags: Flags) -> Spec {
+        let mut rest = name.as_bytes();
+        while let [byte, tail @ ..] = rest {
+            if *byte == b'|' {
+                flags = flags.with(Flags::SUBCOMMAND);
+            }
+            rest = tail;
+        }
         Spec {
             name,
             arity,

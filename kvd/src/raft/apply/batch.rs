@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod tests;
 
-use kvd_core::command::{self, Call, Flags, Kind, REPLY_BYTES_MAX, Spec};
+use kvd_core::command::{self, Call, Flags, REPLY_BYTES_MAX, Spec};
 use kvd_core::keyspace::{Failure, Step, Txn};
 use kvd_core::resp::Reply;
 use kvd_core::storage;
@@ -200,12 +200,8 @@ pub(crate) fn logged_row(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
         return Err(Reply::error("ERR empty command"));
     }
     let spec = command::lookup(args)?;
-    match spec.kind {
-        Kind::Read(_) | Kind::Write(_) => Ok(spec),
-        Kind::Session(_) if spec.name == "select" => Ok(&command::LOGGED_SELECT),
-        Kind::Session(_) => command::replicated::acl::logged_row(spec)
-            .ok_or_else(|| Reply::error(format!("ERR '{}' cannot be replicated", spec.name))),
-    }
+    spec.logged_row()
+        .ok_or_else(|| Reply::error(format!("ERR '{}' cannot be replicated", spec.name)))
 }
 
 /// The proposing node knew the command. Skipping it would make this replica diverge.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvd_core::command::{self, Flags, Spec};
+use kvd_core::command::{self, Flags, Role, Spec};
 use kvd_core::resp::Reply;
 
 use crate::config::DebugCommand;
@@ -43,7 +43,7 @@ impl<S: Service> Connection<S> {
         if let Some(transaction) = &mut self.transaction {
             transaction.fail();
         }
-        self.reset_caching_flag("");
+        self.reset_caching_flag(None);
         self.batch.push_reply(reply);
     }
 
@@ -75,9 +75,9 @@ impl<S: Service> Connection<S> {
     /// Counts a refused request, and returns its reply.
     pub(super) fn refusal(&mut self, spec: &Spec, cause: Reply) -> Reply {
         self.shared.metrics.refused(spec);
-        match spec.name {
-            "exec" => self.abort_exec(&cause),
-            _ => cause,
+        match spec.is(Role::Exec) {
+            true => self.abort_exec(&cause),
+            false => cause,
         }
     }
 
@@ -93,13 +93,13 @@ impl<S: Service> Connection<S> {
                 ));
             }
             self.check_permissions(spec, args)?;
-            self.check_subscriber_mode(spec.name)?;
+            self.check_subscriber_mode(spec)?;
             self.check_busy(spec)?;
         }
         let limits = self.shared.service.limits().keyspace();
         let validate = match &self.transaction {
             // Queued unchecked, the password in `ONCE ... AUTH` would reach the log.
-            Some(_) if spec.name == "once" && command::replicated::acl::redacted(args) != args => {
+            Some(_) if spec.is(Role::Once) && command::replicated::acl::redacted(args) != args => {
                 command::validate
             }
             Some(_) => command::validate_queued,
@@ -109,9 +109,7 @@ impl<S: Service> Connection<S> {
         if self.transaction.is_some() && spec.has(Flags::NO_MULTI) {
             return Err(Reply::error("ERR Command not allowed inside a transaction"));
         }
-        let of_clusters = spec.name.starts_with("cluster|")
-            || ["readonly", "readwrite", "asking"].contains(&spec.name);
-        if of_clusters && !self.settings.cluster_enabled {
+        if !self.settings.cluster_enabled && spec.inherits(Flags::CLUSTER_ONLY) {
             return Err(Reply::error(
                 "ERR This instance has cluster support disabled",
             ));
@@ -127,11 +125,12 @@ impl<S: Service> Connection<S> {
             return Ok(());
         }
         let writes = |request: &Request| request.spec.is_write();
-        let busy = match (spec.name, &self.transaction) {
-            ("ping", _) if self.settings.values.busy_reply_threshold < PING_BUSY_THRESHOLD_MAX => {
-                running.busy(false)
+        let threshold = self.settings.values.busy_reply_threshold;
+        let busy = match &self.transaction {
+            _ if spec.is(Role::Ping) && threshold < PING_BUSY_THRESHOLD_MAX => running.busy(false),
+            Some(queued) if spec.is(Role::Exec) && queued.requests().iter().any(writes) => {
+                running.busy(true)
             }
-            ("exec", Some(queued)) if queued.requests().iter().any(writes) => running.busy(true),
             _ if spec.is_write() => running.busy(true),
             _ => None,
         };

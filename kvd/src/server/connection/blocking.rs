@@ -35,7 +35,7 @@ impl<S: Service> Connection<S> {
     ) -> Result<(), Disconnected> {
         self.report_running(&request);
         self.track_read(&request);
-        self.reset_caching_flag(request.spec.name);
+        self.reset_caching_flag(Some(request.spec));
         let redirect = self.redirect_target();
         if let Some(moved) = redirect.and_then(|leader| self.redirected(&request, &leader)) {
             self.batch.push_reply(moved);

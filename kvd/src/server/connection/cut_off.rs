@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use futures_util::FutureExt as _;
-use kvd_core::command::Spec;
+use kvd_core::command::{Role, Spec};
 
 use super::Connection;
 use super::socket::Disconnected;
@@ -25,7 +25,7 @@ impl<S: Service> Connection<S> {
     /// Whether a request with this row reads or writes keys now, and needs the leader for it.
     pub(super) fn uses_leader(&self, spec: &Spec) -> bool {
         self.executes(spec, |spec| {
-            spec.name == "watch" || (spec.is_read() || spec.is_write()) && self.needs_quorum(spec)
+            spec.is(Role::Watch) || (spec.is_read() || spec.is_write()) && self.needs_quorum(spec)
         })
     }
 }

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use kvd_core::command::replicated::eval::ScriptOperation;
+use kvd_core::command::{Flags, Role};
+
 use super::Connection;
 use super::socket::Disconnected;
 use crate::node::ReadLevel;
@@ -12,13 +15,13 @@ use crate::{env, scripting};
 impl<S: Service> Connection<S> {
     /// Waits while a pause holds this command. Returns false if the connection is to close.
     pub(super) async fn wait_for_pause(&mut self, request: &Request) -> Result<bool, Disconnected> {
-        let (shared, name) = (self.shared.clone(), request.spec.name);
+        let (shared, spec) = (self.shared.clone(), request.spec);
         // CLIENT is exempt, so that a pause can be ended.
-        if name.starts_with("client|") || !shared.pause.holds(true) {
+        if !shared.pause.holds(true) || spec.inherits(Flags::CLIENT_CONTROL) {
             return Ok(true);
         }
         let requests = match &self.transaction {
-            Some(transaction) if name == "exec" => transaction.requests(),
+            Some(transaction) if spec.is(Role::Exec) => transaction.requests(),
             _ => std::slice::from_ref(request),
         };
         let mut writes = false;
@@ -41,13 +44,15 @@ impl<S: Service> Connection<S> {
 
 /// Whether CLIENT PAUSE WRITE holds a request. The exceptions are those of Redis.
 async fn counts_as_write<S: Service>(shared: &Shared<S>, request: &Request, after: u64) -> bool {
-    match request.spec.name {
-        "publish" | "spublish" | "pfcount" => true,
-        "script|load" => false,
-        "eval" | "evalsha" | "fcall" => {
+    let spec = request.spec;
+    match spec.script_operation() {
+        Some(ScriptOperation::LoadScript) => false,
+        Some(ScriptOperation::Body | ScriptOperation::Sha | ScriptOperation::Function)
+            if spec.is_write() =>
+        {
             declares_no_writes(shared, request, after).await != Some(true)
         }
-        _ => request.spec.is_write(),
+        _ => spec.is_write() || spec.has(Flags::MAY_REPLICATE),
     }
 }
 
@@ -57,8 +62,8 @@ async fn declares_no_writes<S: Service>(
     after: u64,
 ) -> Option<bool> {
     let reading = shared.service.read(ReadLevel::Local, after).await.ok()?;
-    let (command, source) = (request.spec.name, request.args[1].to_vec());
+    let (operation, source) = (request.spec.script_operation()?, request.args[1].to_vec());
     let look_up =
-        move || scripting::declares_no_writes(command, &source, &reading.view().ok()?).ok();
+        move || scripting::declares_no_writes(operation, &source, &reading.view().ok()?).ok();
     env::blocking(&*shared.env.workers, look_up).await?
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use kvd_core::command;
 use kvd_core::command::replicated::acl::Denial;
-use kvd_core::command::{Flags, Spec};
+use kvd_core::command::{Flags, Role, Spec};
 use kvd_core::resp::Reply;
 
 use super::Connection;
@@ -169,7 +169,7 @@ impl<S: Service> Connection<S> {
             self.refresh_login();
         }
         if let Err(mut reply) = confirmed {
-            if request.spec.name == "exec" {
+            if request.spec.is(Role::Exec) {
                 self.end_transaction();
             } else if request.spec.is_read() && reply == outcome::cluster_down() {
                 reply = outcome::no_read_quorum();
@@ -200,7 +200,7 @@ impl<S: Service> Connection<S> {
     pub(super) fn executes(&self, spec: &Spec, test: impl Fn(&Spec) -> bool) -> bool {
         match &self.transaction {
             Some(_) if Transaction::queues(spec) => false,
-            Some(queued) if spec.name == "exec" => {
+            Some(queued) if spec.is(Role::Exec) => {
                 queued.requests().iter().any(|queued| test(queued.spec))
             }
             _ => test(spec),
@@ -234,14 +234,7 @@ impl<S: Service> Connection<S> {
         if spec.is_read() {
             return self.read_level() != ReadLevel::Local && !spec.has(Flags::LOCAL);
         }
-        match (spec.top_name(), spec.short_name()) {
-            ("acl", "setuser" | "deluser") | ("cluster" | "sentinel", "failover") => true,
-            (
-                "acl" | "client" | "cluster" | "compact" | "config" | "debug" | "latency"
-                | "monitor" | "raft.cluster" | "sentinel" | "shutdown" | "slowlog",
-                _,
-            ) => false,
-            _ => spec.is_write() || spec.has(Flags::ADMIN),
-        }
+        spec.has(Flags::NEEDS_QUORUM)
+            || (spec.is_write() || spec.has(Flags::ADMIN)) && !spec.inherits(Flags::NODE_LOCAL)
     }
 }

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use kvd_core::command::{self, Action, Effect};
+use kvd_core::command::{self, Action, Effect, Role};
 use kvd_core::resp::{Parsed, Reply};
 use tokio::time::Instant;
 
@@ -130,7 +130,7 @@ impl<S: Service> Connection<S> {
                 Box::pin(self.execute_batch()).await?;
             }
             self.track_batched(&request);
-            self.reset_caching_flag(spec.name);
+            self.reset_caching_flag(Some(spec));
             self.batch.push(request, bytes);
         } else {
             Box::pin(self.execute_session(request)).await?;
@@ -151,7 +151,7 @@ impl<S: Service> Connection<S> {
     /// Executes a command about the connection, the node or the cluster.
     async fn execute_session(&mut self, request: Request) -> Result<(), Disconnected> {
         // Monitors see EXEC after the commands that it ran.
-        let is_exec = request.spec.name == "exec";
+        let is_exec = request.spec.is(Role::Exec);
         if !is_exec {
             self.feed_monitors(&request);
         }
@@ -191,7 +191,7 @@ impl<S: Service> Connection<S> {
         let metrics = &self.shared.metrics;
         metrics.ran(request.spec, 1, usize::from(failed), took);
         self.record_slow(std::slice::from_ref(request), took);
-        self.reset_caching_flag(request.spec.name);
+        self.reset_caching_flag(Some(request.spec));
     }
 
     /// Parses a session command.

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
-use kvd_core::command::replicated::eval::caching_command;
+use kvd_core::command::replicated::eval::{ScriptOperation, caching_command};
 use kvd_core::command::session::effect::ReplyMode;
-use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX};
+use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX, Role};
 use kvd_core::keyspace::{Db, Lookups};
 use kvd_core::level::CACHING_LEVEL;
 use kvd_core::resp::Reply;
@@ -174,7 +174,7 @@ impl<S: Service> Connection<S> {
                 continue;
             }
             let Some(request) = left.next() else { break };
-            let reply = if request.spec.name == "get" {
+            let reply = if request.spec.is(Role::Get) {
                 let out = &mut self.socket.out;
                 match command::run_get(request.spec, &request.args[1], &view, &mut |value| {
                     out.put_value(value);
@@ -275,7 +275,7 @@ impl<S: Service> Connection<S> {
         let mut specs = requests.iter().map(|request| request.spec);
         let local = !requests.is_empty() && specs.all(|spec| spec.has(Flags::LOCAL));
         // An importer resumes and verifies by these replies, so `--read-level` must not weaken them.
-        let is_import = |request: &Request| request.spec.name.starts_with("import|");
+        let is_import = |request: &Request| request.spec.inherits(Flags::LINEARIZABLE);
         let level = if local {
             ReadLevel::Local
         } else if !self.readonly && requests.iter().any(is_import) {
@@ -379,7 +379,7 @@ impl<S: Service> Connection<S> {
         let mut group = GroupBuilder::new(Rule::Each);
         for request in requests
             .iter()
-            .filter(|request| request.spec.name == "eval_ro")
+            .filter(|request| request.spec.script_operation() == Some(ScriptOperation::Body))
         {
             if let Some(body) = request.args.slices().get(1) {
                 group.command(&caching_command(body));

@@ -90,7 +90,7 @@ impl<S: Service> Connection<S> {
     /// Shows a request to MONITOR clients, unless it is administrative or may hold a password.
     pub(super) fn feed_monitors(&self, request: &Request) {
         let (monitors, spec) = (&self.shared.scripts.monitors, request.spec);
-        if monitors.any() && !spec.has(Flags::ADMIN) && !["auth", "hello"].contains(&spec.name) {
+        if monitors.any() && !spec.has(Flags::ADMIN) && !spec.has(Flags::CREDENTIALS) {
             let at_us = self.shared.env.clock.wall_us();
             let args = request.args.slices();
             let db = command::selected(spec, &args).unwrap_or(request.db);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::command;
-use kvd_core::command::{Action, Effect, Spec};
+use kvd_core::command::{Action, Effect, Flags, Spec};
 use kvd_core::keyspace::{Db, KEY_BYTES_MAX};
 use kvd_core::pubsub::Family;
 use kvd_core::resp::{Protocol, Reply};
@@ -38,7 +38,7 @@ pub(crate) struct Transaction {
 impl Transaction {
     /// Whether this command is queued after MULTI rather than executed at once.
     pub(super) fn queues(spec: &Spec) -> bool {
-        !["exec", "discard", "multi", "watch", "quit", "reset"].contains(&spec.name)
+        !spec.has(Flags::IMMEDIATE)
     }
 
     /// Queues a request and returns the reply for it.

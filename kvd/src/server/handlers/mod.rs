@@ -13,7 +13,7 @@ mod subscriptions;
 mod tracking;
 
 use kvd_core::command::session::effect::ReplyMode;
-use kvd_core::command::{Action, Effect, NodeRequest, time_reply};
+use kvd_core::command::{Action, Effect, time_reply};
 use kvd_core::resp::Reply;
 
 pub(super) use self::backup::OpenBackup;
@@ -22,7 +22,7 @@ pub(super) use self::tracking::TrackingState;
 use crate::node::JoinRequest;
 use crate::scripting::pubsub_reply;
 use crate::server::connection::{Connection, internal};
-use crate::server::{Service, Shared, cluster};
+use crate::server::{Service, cluster};
 
 impl<S: Service> Connection<S> {
     /// Performs a session command and returns its reply, if it has one.
@@ -52,7 +52,13 @@ impl<S: Service> Connection<S> {
                 self.select(db);
                 return Some(Reply::Ok);
             }
-            Action::Node(request) => return Some(perform_on_node(&self.shared, request).await),
+            // These run to completion even if the client disconnects.
+            Action::Compact => return Some(service.compact().await),
+            Action::KillScript { function } => return Some(service.kill_script(function).await),
+            Action::Status => return Some(service.status_json().await),
+            Action::MemoryStats => return Some(self.shared.memory_stats().await),
+            Action::ShardId => return Some(cluster::shard_id(&service.status())),
+            Action::ResetTime => return Some(service.reset_time().await),
         };
         Some(match effect {
             Effect::Reply(reply) => reply,
@@ -154,18 +160,5 @@ impl<S: Service> Connection<S> {
             }
             Effect::Wait { replicas, timeout } => self.wait(replicas, timeout).await?,
         })
-    }
-}
-
-/// These operations run to completion even if the client disconnects.
-async fn perform_on_node(shared: &Shared<impl Service>, request: NodeRequest) -> Reply {
-    let service = &shared.service;
-    match request {
-        NodeRequest::Compact => service.compact().await,
-        NodeRequest::KillScript { function } => service.kill_script(function).await,
-        NodeRequest::Status => service.status_json().await,
-        NodeRequest::MemoryStats => shared.memory_stats().await,
-        NodeRequest::ShardId => cluster::shard_id(&service.status()),
-        NodeRequest::ResetTime => service.reset_time().await,
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kvd_core::command::replicated::acl::User;
 use kvd_core::command::session::effect::ReplyMode;
+use kvd_core::command::{Flags, Role, Spec};
 use kvd_core::pubsub::{Family, Message};
 use kvd_core::resp;
 use kvd_core::resp::{Protocol, Reply};
@@ -22,19 +23,6 @@ const NAME_BYTES: usize = 200;
 
 /// The channel on which RESP2 clients receive invalidations.
 const INVALIDATIONS: &str = "__redis__:invalidate";
-
-/// The commands that a subscribed RESP2 client may send.
-const SUBSCRIBER_COMMANDS: [&str; 9] = [
-    "subscribe",
-    "unsubscribe",
-    "psubscribe",
-    "punsubscribe",
-    "ssubscribe",
-    "sunsubscribe",
-    "ping",
-    "quit",
-    "reset",
-];
 
 /// The names that a connection is subscribed to.
 #[derive(Default)]
@@ -98,8 +86,9 @@ impl<S: Service> Connection<S> {
     }
 
     /// Rejects a command that subscriber mode does not allow.
-    pub(crate) fn check_subscriber_mode(&self, name: &str) -> Result<(), Reply> {
-        if !self.in_subscriber_mode() || SUBSCRIBER_COMMANDS.contains(&name) {
+    pub(crate) fn check_subscriber_mode(&self, spec: &Spec) -> Result<(), Reply> {
+        let name = spec.name;
+        if !self.in_subscriber_mode() || spec.has(Flags::WHILE_SUBSCRIBED) {
             return Ok(());
         }
         Err(Reply::error(format!(
@@ -184,7 +173,7 @@ impl<S: Service> Connection<S> {
     /// The reply to PING in subscriber mode.
     pub(crate) fn subscriber_pong(&self, request: &Request) -> Option<Reply> {
         let args = request.args.slices();
-        if request.spec.name != "ping" || args.len() > 2 || !self.in_subscriber_mode() {
+        if !request.spec.is(Role::Ping) || args.len() > 2 || !self.in_subscriber_mode() {
             return None;
         }
         let message = args.get(1).copied().unwrap_or_default();

@@ -5,6 +5,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use kvd_core::command::session::effect;
 use kvd_core::command::session::effect::TrackingOptions;
+use kvd_core::command::{Flags, Spec};
 use kvd_core::level::DATA_TYPES_LEVEL;
 use kvd_core::resp::Reply;
 
@@ -243,10 +244,10 @@ impl<S: Service> Connection<S> {
     }
 
     /// CLIENT CACHING lasts for one command or one transaction.
-    pub(crate) fn reset_caching_flag(&mut self, name: &str) {
+    pub(crate) fn reset_caching_flag(&mut self, spec: Option<&Spec>) {
         if let Some(tracking) = &mut self.tracking
             && self.transaction.is_none()
-            && !name.starts_with("client|")
+            && !spec.is_some_and(|spec| spec.inherits(Flags::CLIENT_CONTROL))
         {
             tracking.caching_flag = false;
         }
@@ -320,8 +321,8 @@ impl<S: Service> Connection<S> {
         table: &'t Tracking,
         requests: &[Request],
     ) -> Option<Probe<'t>> {
-        let mut names = requests.iter().map(|request| request.spec.name);
-        if !names.any(|name| matches!(name, "client|tracking" | "client|caching")) {
+        let mut specs = requests.iter().map(|request| request.spec);
+        if !specs.any(|spec| spec.has(Flags::TRACKING_CONTROL)) {
             requests.iter().for_each(|request| self.track_read(request));
             return None;
         }

@@ -6,12 +6,14 @@ use super::Answer;
 use crate::command::args::{error, syntax_error};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::GROWS;
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::{Expire, Txn, View};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
 pub(crate) const ROWS: &[Spec] = &[Spec::write("bitop", -4, bitop)
+    .access_apart(KeyFlags::OVERWRITE, KeyFlags::READ)
     .keys(2, -1, 1)
     .flags(GROWS)
     .check(|args| Operator::parse(args).map(drop))

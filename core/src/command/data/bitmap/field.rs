@@ -5,6 +5,7 @@ use super::words::{Bits, Words};
 use crate::command::args::{STRING_BYTES_MAX, error, integer, is_word, syntax_error};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
@@ -33,6 +34,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns a bit of a string",
         ),
     Spec::write("bitfield", -2, bitfield)
+        .access_by(bitfield_access)
         .keys(1, 1, 1)
         .flags(GROWS)
         .check(|args| parse_operations(args).map(drop))
@@ -268,4 +270,12 @@ fn bitfield_ro(call: &Call<'_>, view: &View<'_>) -> Answer {
         return Err(Reply::error("ERR BITFIELD_RO only supports the GET subcommand").into());
     }
     Ok(Reply::Array(evaluate(view, call.args[1], &operations)?.1))
+}
+
+fn bitfield_access(args: &[&[u8]]) -> KeyFlags {
+    let writes = |arg: &&[u8]| is_word(arg, "SET") || is_word(arg, "INCRBY");
+    match args.iter().skip(2).any(writes) {
+        true => KeyFlags::MODIFY,
+        false => KeyFlags::READ,
+    }
 }

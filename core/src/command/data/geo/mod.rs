@@ -13,6 +13,7 @@ use crate::command::data::sorted_set::add::Addition;
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::table::columns::{Family, Shape};
 use crate::command::table::flag_sets::GROWS;
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::types::sorted_set::SortedSet;
 use crate::keyspace::{Txn, View};
@@ -20,6 +21,7 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("geoadd", -5, geoadd)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .check(|args| parse_geoadd(args).map(drop))
         .flags(GROWS)

@@ -8,6 +8,7 @@ use crate::command::data::sorted_set::output::NewSet;
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::table::columns::{Family, MovableKeys, Shape};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::types::sorted_set::{Boundary, Scored, SortedSet};
 use crate::keyspace::{Txn, View};
@@ -31,6 +32,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("geosearchstore", -8, |call, txn| {
         write(call, txn, Form::Search)
     })
+    .access_apart(KeyFlags::OVERWRITE, KeyFlags::READ)
     .keys(1, 2, 1)
     .flags(GROWS)
     .complexity("O(log N + M log M) with M members near the area")
@@ -43,6 +45,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Stores the members within a circle or a box",
     ),
     Spec::write("georadius", -6, |call, txn| write(call, txn, Form::Radius))
+        .access_apart(KeyFlags::READ, KeyFlags::OVERWRITE)
         .keys(1, 1, 1)
         .shape(Shape::Coordinates)
         .movable_keys(MovableKeys::Store(6))
@@ -72,6 +75,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("georadiusbymember", -5, |call, txn| {
         write(call, txn, Form::RadiusByMember)
     })
+    .access_apart(KeyFlags::READ, KeyFlags::OVERWRITE)
     .keys(1, 1, 1)
     .shape(Shape::Coordinates)
     .movable_keys(MovableKeys::Store(5))

@@ -5,6 +5,7 @@ use super::{Answer, edit, field_list, per_field, value_or_null};
 use crate::command::args::{Unit, is_word, syntax_error};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::Txn;
 use crate::keyspace::types::hash::Hash;
@@ -24,6 +25,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per field"),
     Spec::write("hsetex", -6, hsetex)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .check(|args| parse_hsetex(args).map(drop))
@@ -37,6 +39,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per field"),
     Spec::write("hgetdel", -5, hgetdel)
+        .access(KeyFlags::POP)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| field_list::after_key(args).map(drop))

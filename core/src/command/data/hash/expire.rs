@@ -8,6 +8,7 @@ use crate::command::args::{Unit, command_name, deadline, integer, syntax_error};
 use crate::command::data::key::expire::{TTL_ABSENT, TTL_NONE, remaining_ms, rounded_seconds};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::FAST;
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Spec};
 use crate::keyspace::types::hash::Hash;
 use crate::keyspace::{Txn, View};
@@ -15,6 +16,7 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("hexpire", -6, |call, txn| expire(call, txn, Unit::Ex))
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| parse(args, Unit::Ex, 0).map(drop))
@@ -26,6 +28,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per field"),
     Spec::write("hpexpire", -6, |call, txn| expire(call, txn, Unit::Px))
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| parse(args, Unit::Px, 0).map(drop))
@@ -37,6 +40,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per field"),
     Spec::write("hexpireat", -6, |call, txn| expire(call, txn, Unit::ExAt))
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| parse(args, Unit::ExAt, 0).map(drop))
@@ -48,6 +52,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per field"),
     Spec::write("hpexpireat", -6, |call, txn| expire(call, txn, Unit::PxAt))
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| parse(args, Unit::PxAt, 0).map(drop))
@@ -103,6 +108,7 @@ pub(crate) const ROWS: &[Spec] = &[
     )
     .complexity("O(log N) per field"),
     Spec::write("hpersist", -5, hpersist)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| field_list::after_key(args).map(drop))

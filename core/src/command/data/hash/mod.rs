@@ -14,6 +14,7 @@ use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::reply::range_reply::{RangeReply, range_read};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, FAST, GROWS, ONE_EDIT};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::types::hash::{Field, FieldMeta, Hash};
 use crate::keyspace::{Txn, View};
@@ -21,6 +22,7 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("hset", -4, hset)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .check(|args| pairs(args, 2).map(drop))
@@ -32,6 +34,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per field"),
     Spec::write("hmset", -4, hmset)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .check(|args| pairs(args, 2).map(drop))
@@ -43,6 +46,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per field"),
     Spec::write("hsetnx", 4, hsetnx)
+        .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .about(
@@ -53,6 +57,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N)"),
     Spec::write("hdel", -3, hdel)
+        .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .flags(FAST.with(ONE_EDIT))
         .about(
@@ -83,6 +88,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per field"),
     Spec::read("hexists", 3, hexists)
+        .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
         .about(
@@ -93,6 +99,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N)"),
     Spec::read("hstrlen", 3, hstrlen)
+        .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
         .about(
@@ -103,6 +110,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N)"),
     Spec::read("hlen", 2, hlen)
+        .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
         .about(Family::Hash, "2.0.0", "key", "Counts the fields of a hash")

@@ -12,9 +12,11 @@ use std::collections::BTreeSet;
 use self::estimate::{REGISTERS, Ranks, cardinality};
 use self::sketch::{SKETCH_BYTES_MAX, Sketch};
 use crate::command::args::{error, printable};
+use crate::command::replicated::acl::Categories;
 use crate::command::session::effect::{Effect, ok};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, FAST, GROWS};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Flags, Spec};
 use crate::keyspace::{Expire, Txn, View};
 use crate::resp::Reply;
@@ -22,6 +24,7 @@ use crate::result_limit::ResultSize;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("pfadd", -2, pfadd)
+        .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .complexity("O(N) with N elements")
@@ -32,8 +35,9 @@ pub(crate) const ROWS: &[Spec] = &[
             "Adds elements to a HyperLogLog and returns whether it changed",
         ),
     Spec::read("pfcount", -2, pfcount)
+        .access(KeyFlags::READ_CACHED)
         .keys(1, -1, 1)
-        .flags(COSTLY)
+        .flags(COSTLY.with(Flags::MAY_REPLICATE))
         .complexity("O(N) with N keys")
         .about(
             Family::HyperLogLog,
@@ -42,6 +46,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Estimates the number of distinct elements in the union of HyperLogLogs",
         ),
     Spec::write("pfmerge", -2, pfmerge)
+        .access_apart(KeyFlags::MERGE, KeyFlags::READ)
         .keys(1, -1, 1)
         .flags(GROWS)
         .complexity("O(N) with N keys")
@@ -52,6 +57,8 @@ pub(crate) const ROWS: &[Spec] = &[
             "Adds the elements of other HyperLogLogs to one",
         ),
     Spec::write("pfdebug", 3, pfdebug)
+        .categories(Categories::WRITE, Categories::NONE)
+        .access(KeyFlags::READ_CACHED)
         .keys(2, 2, 1)
         .flags(GROWS.with(Flags::ADMIN))
         .about(

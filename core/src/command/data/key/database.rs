@@ -2,14 +2,17 @@
 
 use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::table::flag_sets::{COSTLY, FAST, GROWS};
-use crate::command::{Call, Failure, Flags, Group, Spec};
+use crate::command::table::key_flags::KeyFlags;
+use crate::command::{Call, Failure, Flags, Group, Role, Spec};
 use crate::keyspace::{Db, Kind, Txn, View};
-use crate::level::DATA_TYPES_LEVEL;
+use crate::level::{DATA_TYPES_LEVEL, FIRST_LEVEL};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("copy", -3, copy)
+        .level_by(copy_level)
+        .access_apart(KeyFlags::READ, KeyFlags::OVERWRITE)
         .keys(1, 2, 1)
         .flags(GROWS)
         .check(|args| CopyOptions::parse(args).map(drop))
@@ -66,7 +69,7 @@ pub(crate) const ROWS: &[Spec] = &[
 ];
 
 /// SELECT inside a command batch. It lasts until the end of the batch.
-pub static LOGGED_SELECT: Spec = Spec::write("select", 2, select).level(DATA_TYPES_LEVEL);
+pub(crate) static LOGGED_SELECT: Spec = Spec::write("select", 2, select).level(DATA_TYPES_LEVEL);
 
 type Answer = Result<Reply, Failure>;
 
@@ -89,19 +92,25 @@ fn numbered(number: i32) -> Result<Db, Reply> {
 
 /// The database that a valid SELECT names; `None` for any other request.
 pub fn selected(spec: &Spec, args: &[&[u8]]) -> Option<Db> {
-    match (spec.name, args) {
-        ("select", [_, number]) => parse(number).ok(),
+    match args {
+        [_, number] if spec.is(Role::Select) => parse(number).ok(),
         _ => None,
     }
 }
 
-/// Whether a request can succeed only if there are several databases.
-pub(in crate::command) fn needs_databases(spec: &Spec, args: &[&[u8]]) -> bool {
-    match spec.name {
-        "copy" if spec.accepts(args.len()) => {
-            CopyOptions::parse(args).is_ok_and(|options| options.needs_databases)
-        }
-        _ => selected(spec, args).is_some_and(|db| db != Db::FIRST),
+/// A SELECT that can succeed only if there are several databases needs their level.
+pub(crate) fn select_level(args: &[&[u8]]) -> u16 {
+    match args {
+        [_, number] if parse(number).is_ok_and(|db| db != Db::FIRST) => DATA_TYPES_LEVEL,
+        _ => FIRST_LEVEL,
+    }
+}
+
+/// The same for COPY.
+fn copy_level(args: &[&[u8]]) -> u16 {
+    match args.len() >= 3 && CopyOptions::parse(args).is_ok_and(|options| options.needs_databases) {
+        true => DATA_TYPES_LEVEL,
+        false => FIRST_LEVEL,
     }
 }
 

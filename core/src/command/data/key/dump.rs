@@ -2,6 +2,7 @@
 
 use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Flags, Group, Spec};
 use crate::keyspace::collection::Edit;
 use crate::keyspace::{Expire, Txn, View};
@@ -26,12 +27,14 @@ pub(crate) const ROWS: &[Spec] = &[
         "restore",
         "2.6.0",
         "Creates a key from a value serialized by DUMP in kvd or Redis",
-    ),
+    )
+    .access(KeyFlags::OVERWRITE),
     restore_row(
         "restore-asking",
         "3.0.0",
         "Equals RESTORE; a Redis Cluster node sends it for MIGRATE",
     )
+    .access(KeyFlags::OVERWRITE)
     .flags(Flags::ASKING)
     .level(DATA_TYPES_LEVEL),
 ];

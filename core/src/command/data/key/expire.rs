@@ -3,12 +3,14 @@
 use crate::command::args::expiry_condition::ExpiryCondition;
 use crate::command::args::{integer, invalid_expire};
 use crate::command::table::flag_sets::FAST;
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Group, Spec};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("expire", -3, expire)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(check_expire)
@@ -19,6 +21,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Sets a key's time to live in seconds",
         ),
     Spec::write("pexpire", -3, pexpire)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(check_pexpire)
@@ -29,6 +32,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Sets a key's time to live in milliseconds",
         ),
     Spec::write("expireat", -3, expireat)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(check_expireat)
@@ -39,6 +43,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Sets a key's expiry as a Unix time in seconds",
         ),
     Spec::write("pexpireat", -3, pexpireat)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(check_pexpireat)
@@ -79,6 +84,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns a key's expiry as a Unix time in milliseconds",
         ),
     Spec::write("persist", 2, persist)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .docs(Group::Generic, "2.2.0", "key", "Removes a key's expiry"),

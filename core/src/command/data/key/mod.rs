@@ -9,12 +9,14 @@ use crate::command::args::scan::ScanOptions;
 use crate::command::args::{is_word, scan};
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::table::flag_sets::{COSTLY, FAST};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Flags, Group, Spec};
 use crate::keyspace::{Txn, View};
 use crate::resp::{Reply, glob};
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("del", -2, del)
+        .access(KeyFlags::REMOVE)
         .keys(1, -1, 1)
         .complexity("O(N) with N keys")
         .docs(
@@ -24,6 +26,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Deletes keys and returns how many there were",
         ),
     Spec::write("unlink", -2, del)
+        .access(KeyFlags::REMOVE)
         .keys(1, -1, 1)
         .flags(FAST)
         .complexity("O(N) with N keys")
@@ -34,6 +37,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Deletes keys and returns how many there were, as DEL does",
         ),
     Spec::read("exists", -2, exists)
+        .access(KeyFlags::INSPECT)
         .keys(1, -1, 1)
         .flags(FAST)
         .complexity("O(N) with N keys")
@@ -44,6 +48,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns how many of these keys exist",
         ),
     Spec::read("touch", -2, exists)
+        .access(KeyFlags::INSPECT)
         .keys(1, -1, 1)
         .flags(FAST)
         .complexity("O(N) with N keys")
@@ -54,6 +59,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns how many of these keys exist",
         ),
     Spec::read("type", 2, type_of)
+        .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
         .docs(
@@ -82,13 +88,17 @@ pub(crate) const ROWS: &[Spec] = &[
             "Iterates over keys with a cursor",
         ),
     Spec::read("randomkey", 1, randomkey).docs(Group::Generic, "1.0.0", "", "Returns a random key"),
-    Spec::write("rename", 3, rename).keys(1, 2, 1).docs(
-        Group::Generic,
-        "1.0.0",
-        "key newkey",
-        "Renames a key, overwriting the destination",
-    ),
+    Spec::write("rename", 3, rename)
+        .access_apart(KeyFlags::POP, KeyFlags::OVERWRITE)
+        .keys(1, 2, 1)
+        .docs(
+            Group::Generic,
+            "1.0.0",
+            "key newkey",
+            "Renames a key, overwriting the destination",
+        ),
     Spec::write("renamenx", 3, renamenx)
+        .access_apart(KeyFlags::POP, KeyFlags::CREATE)
         .keys(1, 2, 1)
         .flags(FAST)
         .docs(

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use crate::command::table::container;
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Group, Spec};
 use crate::keyspace::{Kind, RecordMeta, View};
 use crate::resp::{Reply, number};
@@ -14,6 +15,7 @@ pub(crate) const ROWS: &[Spec] = &[Spec::session("object", -2, container::missin
 
 const OBJECT: &[Spec] = &[
     Spec::read("object|encoding", 3, encoding)
+        .access(KeyFlags::INSPECT)
         .keys(2, 2, 1)
         .docs(
             Group::Generic,
@@ -21,13 +23,17 @@ const OBJECT: &[Spec] = &[
             "key",
             "Returns the encoding that Redis would use for a key's value",
         ),
-    Spec::read("object|freq", 3, freq).keys(2, 2, 1).docs(
-        Group::Generic,
-        "4.0.0",
-        "key",
-        "Refused: accesses are not counted",
-    ),
+    Spec::read("object|freq", 3, freq)
+        .access(KeyFlags::INSPECT)
+        .keys(2, 2, 1)
+        .docs(
+            Group::Generic,
+            "4.0.0",
+            "key",
+            "Refused: accesses are not counted",
+        ),
     Spec::read("object|idletime", 3, idletime)
+        .access(KeyFlags::INSPECT)
         .keys(2, 2, 1)
         .docs(
             Group::Generic,
@@ -36,6 +42,7 @@ const OBJECT: &[Spec] = &[
             "Returns 0: access times are not recorded",
         ),
     Spec::read("object|refcount", 3, refcount)
+        .access(KeyFlags::INSPECT)
         .keys(2, 2, 1)
         .docs(
             Group::Generic,

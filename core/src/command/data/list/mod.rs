@@ -14,6 +14,7 @@ use crate::command::args::{error, integer, is_word, rank_range, syntax_error};
 use crate::command::reply::range_reply::{RangeReply, range_read};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS, ONE_EDIT};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree};
 use crate::keyspace::{Kind, Txn, View};
@@ -21,6 +22,7 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("lpush", -3, |call, txn| push(call, txn, End::Left))
+        .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .about(
@@ -31,6 +33,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per element"),
     Spec::write("rpush", -3, |call, txn| push(call, txn, End::Right))
+        .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .about(
@@ -41,6 +44,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per element"),
     Spec::write("lpushx", -3, |call, txn| pushx(call, txn, End::Left))
+        .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .about(
@@ -51,6 +55,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per element"),
     Spec::write("rpushx", -3, |call, txn| pushx(call, txn, End::Right))
+        .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .about(
@@ -60,12 +65,16 @@ pub(crate) const ROWS: &[Spec] = &[
             "Adds elements at the tail of an existing list",
         )
         .complexity("O(log N) per element"),
-    Spec::read("llen", 2, llen).keys(1, 1, 1).flags(FAST).about(
-        Family::List,
-        "1.0.0",
-        "key",
-        "Counts the elements of a list",
-    ),
+    Spec::read("llen", 2, llen)
+        .access(KeyFlags::INSPECT)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .about(
+            Family::List,
+            "1.0.0",
+            "key",
+            "Counts the elements of a list",
+        ),
     Spec::read("lindex", 3, lindex)
         .keys(1, 1, 1)
         .about(
@@ -76,6 +85,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N)"),
     Spec::write("lset", 4, lset)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(GROWS)
         .about(
@@ -95,6 +105,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N + M) for M returned elements"),
     Spec::write("ltrim", 4, ltrim)
+        .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .check(|args| indexes(args).map(drop))
         .about(

@@ -5,16 +5,19 @@ use bytes::Bytes;
 use super::{Answer, End, elements};
 use crate::command::args::multi_pop::{MultiPop, last_timeout};
 use crate::command::args::{count, optional, timeout_seconds, wrong_arity_of};
+use crate::command::data::blocking::Form;
 use crate::command::reply::range_reply::RangeReply;
 use crate::command::table::columns::{Family, MovableKeys};
 use crate::command::table::flag_sets::{FAST, GROWS, NOSCRIPT, ONE_EDIT};
-use crate::command::{Call, Failure, Flags, Spec};
+use crate::command::table::key_flags::KeyFlags;
+use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree};
 use crate::keyspace::{Kind, Txn};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("lpop", -2, |call, txn| lpop(call, txn, End::Left))
+        .access(KeyFlags::POP)
         .keys(1, 1, 1)
         .flags(FAST.with(ONE_EDIT))
         .check(|args| pop_count(args).map(drop))
@@ -26,6 +29,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per element"),
     Spec::write("rpop", -2, |call, txn| lpop(call, txn, End::Right))
+        .access(KeyFlags::POP)
         .keys(1, 1, 1)
         .flags(FAST.with(ONE_EDIT))
         .check(|args| pop_count(args).map(drop))
@@ -37,8 +41,10 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per element"),
     Spec::write("blpop", -3, |call, txn| blpop(call, txn, End::Left))
+        .blocks(Form::Pop(Kind::List))
+        .access(KeyFlags::POP)
         .keys(1, -2, 1)
-        .flags(NOSCRIPT.with(Flags::BLOCKING))
+        .flags(NOSCRIPT)
         .check(last_timeout)
         .about(
             Family::List,
@@ -48,8 +54,10 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(K + log N) for K keys"),
     Spec::write("brpop", -3, |call, txn| blpop(call, txn, End::Right))
+        .blocks(Form::Pop(Kind::List))
+        .access(KeyFlags::POP)
         .keys(1, -2, 1)
-        .flags(NOSCRIPT.with(Flags::BLOCKING))
+        .flags(NOSCRIPT)
         .check(last_timeout)
         .about(
             Family::List,
@@ -59,6 +67,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(K + log N) for K keys"),
     Spec::write("lmpop", -4, lmpop)
+        .access(KeyFlags::POP)
         .movable_keys(MovableKeys::Counted(1))
         .check(|args| MultiPop::parse(args, End::parse).map(drop))
         .about(
@@ -69,8 +78,9 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(K + M log N) for K keys and M popped elements"),
     Spec::write("blmpop", -5, blmpop)
+        .blocks(Form::MultiPop(Kind::List))
+        .access(KeyFlags::POP)
         .movable_keys(MovableKeys::Counted(2))
-        .flags(Flags::BLOCKING)
         .check(|args| MultiPop::parse_blocking(args, End::parse).map(drop))
         .about(
             Family::List,
@@ -80,6 +90,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(K + M log N) for K keys and M popped elements"),
     Spec::write("lmove", 5, lmove)
+        .access_apart(KeyFlags::POP, KeyFlags::ADD)
         .keys(1, 2, 1)
         .flags(GROWS)
         .check(|args| ends(args).map(drop))
@@ -91,8 +102,10 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N)"),
     Spec::write("blmove", 6, lmove)
+        .blocks(Form::Move)
+        .access_apart(KeyFlags::POP, KeyFlags::ADD)
         .keys(1, 2, 1)
-        .flags(GROWS.with(NOSCRIPT).with(Flags::BLOCKING))
+        .flags(GROWS.with(NOSCRIPT))
         .check(|args| ends(args).map(drop))
         .about(
             Family::List,
@@ -102,6 +115,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N)"),
     Spec::write("rpoplpush", 3, rpoplpush)
+        .access_apart(KeyFlags::POP, KeyFlags::ADD)
         .keys(1, 2, 1)
         .flags(GROWS)
         .about(
@@ -112,8 +126,10 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N)"),
     Spec::write("brpoplpush", 4, brpoplpush)
+        .blocks(Form::Move)
+        .access_apart(KeyFlags::POP, KeyFlags::ADD)
         .keys(1, 2, 1)
-        .flags(GROWS.with(NOSCRIPT).with(Flags::BLOCKING))
+        .flags(GROWS.with(NOSCRIPT))
         .check(last_timeout)
         .about(
             Family::List,

@@ -7,6 +7,7 @@ use crate::command::args::{at_least, error, integer, is_word, syntax_error};
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, GROWS};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, PAGE_BYTES, Tree};
 use crate::keyspace::{Kind, Txn, View};
@@ -15,6 +16,7 @@ use crate::result_limit::ResultSize;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("linsert", 5, linsert)
+        .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS)
         .check(|args| pivot_offset(args[2]).map(drop))
@@ -26,6 +28,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(N)"),
     Spec::write("lrem", 4, lrem)
+        .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .check(|args| integer(args[2]).map(drop))
         .about(

@@ -8,6 +8,7 @@ use super::{Answer, members, ordered};
 use crate::command::args::{at_least, error, is_word, syntax_error};
 use crate::command::table::columns::{Family, MovableKeys};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree, damaged};
 use crate::keyspace::{Kind, Txn, View};
@@ -28,6 +29,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("sinterstore", -3, |call, txn| {
         store(call, txn, intersection, "sinterstore")
     })
+    .access_apart(KeyFlags::UPDATE, KeyFlags::READ)
     .keys(1, -1, 1)
     .flags(GROWS)
     .about(
@@ -60,6 +62,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("sunionstore", -3, |call, txn| {
         store(call, txn, union, "sunionstore")
     })
+    .access_apart(KeyFlags::OVERWRITE, KeyFlags::READ)
     .keys(1, -1, 1)
     .flags(GROWS)
     .about(
@@ -82,6 +85,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("sdiffstore", -3, |call, txn| {
         store(call, txn, difference, "sdiffstore")
     })
+    .access_apart(KeyFlags::OVERWRITE, KeyFlags::READ)
     .keys(1, -1, 1)
     .flags(GROWS)
     .about(

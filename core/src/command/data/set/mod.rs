@@ -17,6 +17,7 @@ use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::reply::range_reply::{RangeReply, range_read};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, FAST, GROWS, ONE_EDIT};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree};
 use crate::keyspace::{Kind, Txn, View};
@@ -24,6 +25,7 @@ use crate::resp::{Reply, number};
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("sadd", -3, sadd)
+        .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .about(
@@ -34,6 +36,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per member"),
     Spec::write("srem", -3, srem)
+        .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .flags(FAST.with(ONE_EDIT))
         .about(
@@ -44,6 +47,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per member"),
     Spec::write("smove", 4, smove)
+        .access_apart(KeyFlags::POP, KeyFlags::ADD)
         .keys(1, 2, 1)
         .flags(FAST)
         .about(
@@ -54,10 +58,12 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N)"),
     Spec::read("scard", 2, scard)
+        .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
         .about(Family::Set, "1.0.0", "key", "Counts the members of a set"),
     Spec::read("sismember", 3, sismember)
+        .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
         .about(

@@ -9,6 +9,7 @@ use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::reply::range_reply::RangeReply;
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, FAST};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree};
 use crate::keyspace::{Kind, Txn, View};
@@ -17,6 +18,7 @@ use crate::result_limit::{ResultSize, limits_removal};
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("spop", -2, spop)
+        .access(KeyFlags::POP)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| optional(args, count).map(drop))

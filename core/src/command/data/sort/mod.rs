@@ -11,9 +11,11 @@ use bytes::Bytes;
 use self::pattern::Pattern;
 use crate::command::args::window::Window;
 use crate::command::args::{integer, syntax_error, take};
+use crate::command::replicated::acl::Categories;
 use crate::command::table::columns::{Family, MovableKeys};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
-use crate::command::{Call, Failure, Flags, Group, Spec};
+use crate::command::table::key_flags::KeyFlags;
+use crate::command::{Call, Failure, Flags, Group, Role, Spec};
 use crate::keyspace::collection::{Collection, Tree};
 use crate::keyspace::types::sorted_set::{SortedSet, ordered_bits};
 use crate::keyspace::{Kind, Txn, View};
@@ -23,6 +25,9 @@ use crate::result_limit::ResultSize;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("sort", -2, sort)
+        .categories(Categories::SORTABLE, Categories::KEYSPACE)
+        .role(Role::Sort)
+        .access_apart(KeyFlags::READ, KeyFlags::OVERWRITE)
         .keys(1, 1, 1)
         .movable_keys(MovableKeys::Store(2))
         .check(|args| Query::parse(args, true).map(drop))
@@ -36,6 +41,8 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns or stores the elements of a list, set or sorted set in order",
         ),
     Spec::read("sort_ro", -2, sort_ro)
+        .categories(Categories::SORTABLE, Categories::KEYSPACE)
+        .role(Role::Sort)
         .keys(1, 1, 1)
         .flags(COSTLY.with(Flags::DANGEROUS).with(Flags::MOVABLE_KEYS))
         .complexity("O(N log N)")
@@ -97,7 +104,7 @@ fn sort_ro(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
 
 /// The first option of a SORT or SORT_RO that reads keys by a pattern.
 pub(crate) fn pattern_option(spec: &Spec, args: &[&[u8]]) -> Option<&'static str> {
-    if !matches!(spec.name, "sort" | "sort_ro") || !spec.accepts(args.len()) {
+    if !spec.is(Role::Sort) || !spec.accepts(args.len()) {
         return None;
     }
     Query::parse(args, spec.is_write()).ok()?.pattern_option

@@ -3,6 +3,7 @@
 use crate::command::args::{double, error, is_word, syntax_error};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS, ONE_EDIT};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::Txn;
 use crate::keyspace::types::sorted_set::SortedSet;
@@ -10,6 +11,7 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zadd", -4, |call, txn| add(call, txn, false))
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .check(|args| parse(args, false).map(drop))
         .flags(GROWS.with(FAST).with(ONE_EDIT))

@@ -12,6 +12,7 @@ use crate::command::data::set::algebra as sets;
 use crate::command::data::set::algebra::Sources;
 use crate::command::table::columns::{Family, MovableKeys, Shape};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree, damaged};
 use crate::keyspace::types::sorted_set::{Scored, decode_score, ordered_bits};
@@ -64,6 +65,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zunionstore", -4, |call, txn| {
         store(call, txn, Operation::Union)
     })
+    .access_apart(KeyFlags::OVERWRITE, KeyFlags::READ)
     .keys(1, 1, 1)
     .movable_keys(MovableKeys::Counted(2))
     .check(|args| split_keys(args, 2).map(drop))
@@ -79,6 +81,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zinterstore", -4, |call, txn| {
         store(call, txn, Operation::Intersection)
     })
+    .access_apart(KeyFlags::OVERWRITE, KeyFlags::READ)
     .keys(1, 1, 1)
     .movable_keys(MovableKeys::Counted(2))
     .check(|args| split_keys(args, 2).map(drop))
@@ -94,6 +97,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zdiffstore", -4, |call, txn| {
         store(call, txn, Operation::Difference)
     })
+    .access_apart(KeyFlags::OVERWRITE, KeyFlags::READ)
     .keys(1, 1, 1)
     .movable_keys(MovableKeys::Counted(2))
     .check(|args| split_keys(args, 2).map(drop))

@@ -16,6 +16,7 @@ use crate::command::data::random::{Random, Sample};
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::table::columns::{Family, Shape};
 use crate::command::table::flag_sets::{COSTLY, FAST};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::View;
 use crate::keyspace::types::sorted_set::{Scored, SortedSet, decode_score};
@@ -23,6 +24,7 @@ use crate::resp::{Reply, number};
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::read("zcard", 2, zcard)
+        .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
         .about(

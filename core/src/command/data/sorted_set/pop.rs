@@ -5,15 +5,18 @@ use super::remove::Removal;
 use crate::command::args::multi_pop::{MultiPop, last_timeout};
 use crate::command::args::window::Window;
 use crate::command::args::{count, is_word, optional, syntax_error};
+use crate::command::data::blocking::Form;
 use crate::command::table::columns::{Family, MovableKeys, Shape};
 use crate::command::table::flag_sets::{FAST, NOSCRIPT};
-use crate::command::{Call, Failure, Flags, Spec};
-use crate::keyspace::Txn;
+use crate::command::table::key_flags::KeyFlags;
+use crate::command::{Call, Failure, Spec};
 use crate::keyspace::types::sorted_set::SortedSet;
+use crate::keyspace::{Kind, Txn};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zpopmin", -2, |call, txn| zpop(call, txn, End::Min))
+        .access(KeyFlags::POP)
         .keys(1, 1, 1)
         .shape(Shape::FlatPairs)
         .check(|args| optional(args, count).map(drop))
@@ -26,6 +29,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Removes and returns the members with the lowest scores",
         ),
     Spec::write("zpopmax", -2, |call, txn| zpop(call, txn, End::Max))
+        .access(KeyFlags::POP)
         .keys(1, 1, 1)
         .shape(Shape::FlatPairs)
         .check(|args| optional(args, count).map(drop))
@@ -38,9 +42,11 @@ pub(crate) const ROWS: &[Spec] = &[
             "Removes and returns the members with the highest scores",
         ),
     Spec::write("bzpopmin", -3, |call, txn| bzpop(call, txn, End::Min))
+        .blocks(Form::Pop(Kind::SortedSet))
+        .access(KeyFlags::POP)
         .keys(1, -2, 1)
         .check(last_timeout)
-        .flags(FAST.with(NOSCRIPT).with(Flags::BLOCKING))
+        .flags(FAST.with(NOSCRIPT))
         .complexity("O(log N)")
         .about(
             Family::SortedSet,
@@ -49,9 +55,11 @@ pub(crate) const ROWS: &[Spec] = &[
             "Pops the lowest member of the first sorted set that exists, or waits for one",
         ),
     Spec::write("bzpopmax", -3, |call, txn| bzpop(call, txn, End::Max))
+        .blocks(Form::Pop(Kind::SortedSet))
+        .access(KeyFlags::POP)
         .keys(1, -2, 1)
         .check(last_timeout)
-        .flags(FAST.with(NOSCRIPT).with(Flags::BLOCKING))
+        .flags(FAST.with(NOSCRIPT))
         .complexity("O(log N)")
         .about(
             Family::SortedSet,
@@ -60,6 +68,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Pops the highest member of the first sorted set that exists, or waits for one",
         ),
     Spec::write("zmpop", -4, zmpop)
+        .access(KeyFlags::POP)
         .movable_keys(MovableKeys::Counted(1))
         .check(|args| MultiPop::parse(args, End::parse).map(drop))
         .complexity("O(log N) for each member popped")
@@ -70,9 +79,10 @@ pub(crate) const ROWS: &[Spec] = &[
             "Pops members from the first sorted set that exists",
         ),
     Spec::write("bzmpop", -5, bzmpop)
+        .blocks(Form::MultiPop(Kind::SortedSet))
+        .access(KeyFlags::POP)
         .movable_keys(MovableKeys::Counted(2))
         .check(|args| MultiPop::parse_blocking(args, End::parse).map(drop))
-        .flags(Flags::BLOCKING)
         .complexity("O(log N) for each member popped")
         .about(
             Family::SortedSet,

@@ -9,6 +9,7 @@ use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::reply::range_reply::{RangeReply, range_read};
 use crate::command::table::columns::{Family, Shape};
 use crate::command::table::flag_sets::{FAST, GROWS};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::types::sorted_set::SortedSet;
 use crate::keyspace::{Txn, View};
@@ -90,6 +91,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Returns the members between two names, last first",
     ),
     Spec::write("zrangestore", -5, zrangestore)
+        .access_apart(KeyFlags::OVERWRITE, KeyFlags::READ)
         .keys(1, 2, 1)
         .check(|args| Query::parse(&args[3..], Form::Store).map(drop))
         .flags(GROWS)

@@ -6,6 +6,7 @@ use super::interval::{By, Interval};
 use super::output;
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, ONE_EDIT};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::Txn;
 use crate::keyspace::collection::Edit;
@@ -15,6 +16,7 @@ use crate::result_limit::ResultSize;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zrem", -3, zrem)
+        .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .flags(FAST.with(ONE_EDIT))
         .complexity("O(log N) for each member")
@@ -27,6 +29,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zremrangebyrank", 4, |call, txn| {
         remove(call, txn, By::Rank)
     })
+    .access(KeyFlags::TRIM)
     .keys(1, 1, 1)
     .check(|args| interval(args, By::Rank).map(drop))
     .complexity("O(M log N) with M members removed")
@@ -39,6 +42,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zremrangebyscore", 4, |call, txn| {
         remove(call, txn, By::Score)
     })
+    .access(KeyFlags::TRIM)
     .keys(1, 1, 1)
     .check(|args| interval(args, By::Score).map(drop))
     .complexity("O(M log N) with M members removed")
@@ -49,6 +53,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Removes the members between two scores",
     ),
     Spec::write("zremrangebylex", 4, |call, txn| remove(call, txn, By::Lex))
+        .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .check(|args| interval(args, By::Lex).map(drop))
         .complexity("O(M log N) with M members removed")

@@ -6,6 +6,7 @@ use crate::command::args::{error, integer, is_word, printable, syntax_error};
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::FAST;
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::Txn;
 use crate::keyspace::collection::damaged;
@@ -15,6 +16,7 @@ use crate::result_limit::RESULT_ELEMENTS_MAX;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("xclaim", -6, xclaim)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .complexity("O(log N) per id, with N entries")
@@ -26,6 +28,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Transfers pending entries that are idle to a consumer",
         ),
     Spec::write("xautoclaim", -6, xautoclaim)
+        .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| AutoClaim::parse(args).map(drop))

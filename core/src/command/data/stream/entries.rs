@@ -9,6 +9,7 @@ use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::reply::range_reply::{RangeReply, range_read};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS, ONE_EDIT};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::types::stream::{Id, Stream};
 use crate::keyspace::{Txn, View};
@@ -16,6 +17,7 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("xadd", -5, xadd)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
         .check(|args| Add::parse(args).map(drop))
@@ -28,6 +30,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Appends an entry to a stream; the id * is generated",
         ),
     Spec::write("xtrim", -4, xtrim)
+        .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .check(|args| parse_xtrim(args).map(drop))
         .complexity("O(log N + M) with N entries and M trimmed")
@@ -38,6 +41,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Removes the oldest entries of a stream",
         ),
     Spec::write("xdel", -3, xdel)
+        .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .flags(FAST)
         .complexity("O(log N) per id, with N entries")
@@ -47,12 +51,16 @@ pub(crate) const ROWS: &[Spec] = &[
             "key id [id ...]",
             "Deletes entries from a stream",
         ),
-    Spec::read("xlen", 2, xlen).keys(1, 1, 1).flags(FAST).about(
-        Family::Stream,
-        "5.0.0",
-        "key",
-        "Returns the number of entries in a stream",
-    ),
+    Spec::read("xlen", 2, xlen)
+        .access(KeyFlags::INSPECT)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .about(
+            Family::Stream,
+            "5.0.0",
+            "key",
+            "Returns the number of entries in a stream",
+        ),
     range_read!("xrange", -4, |call, view, reply| range(
         call, view, reply, false
     ))
@@ -76,6 +84,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "Returns the entries between two ids, newest first",
     ),
     Spec::write("xsetid", -3, xsetid)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .check(|args| SetId::parse(args).map(drop))

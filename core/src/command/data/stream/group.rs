@@ -5,6 +5,7 @@ use crate::command::args::{error, integer, is_word, wrong_subcommand};
 use crate::command::table::columns::Family;
 use crate::command::table::container;
 use crate::command::table::flag_sets::GROWS;
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::Txn;
 use crate::keyspace::types::stream::{Consumer, Group, NAME_BYTES_MAX, Stream};
@@ -23,6 +24,7 @@ pub(crate) const ROWS: &[Spec] = &[Spec::session("xgroup", -2, container::missin
 
 const XGROUP: &[Spec] = &[
     Spec::write("xgroup|create", -5, create)
+        .access(KeyFlags::ADD)
         .keys(2, 2, 1)
         .flags(GROWS)
         .check(|args| Options::parse(args).map(drop))
@@ -34,6 +36,7 @@ const XGROUP: &[Spec] = &[
             "Creates a group that reads the entries after an id, or new ones for $",
         ),
     Spec::write("xgroup|createconsumer", 5, create_consumer)
+        .access(KeyFlags::ADD)
         .keys(2, 2, 1)
         .flags(GROWS)
         .complexity("O(log N) with N consumers")
@@ -44,6 +47,7 @@ const XGROUP: &[Spec] = &[
             "Adds a consumer to a group",
         ),
     Spec::write("xgroup|delconsumer", 5, delete_consumer)
+        .access(KeyFlags::TRIM)
         .keys(2, 2, 1)
         .complexity("O(M log N) with N pending entries and M removed")
         .about(
@@ -53,6 +57,7 @@ const XGROUP: &[Spec] = &[
             "Removes a consumer and its pending entries",
         ),
     Spec::write("xgroup|destroy", 4, destroy)
+        .access(KeyFlags::TRIM)
         .keys(2, 2, 1)
         .complexity("O(N) with N consumers and pending entries in the group")
         .about(
@@ -62,6 +67,7 @@ const XGROUP: &[Spec] = &[
             "Removes a group with its consumers and pending entries",
         ),
     Spec::write("xgroup|setid", -5, set_id)
+        .access(KeyFlags::UPDATE)
         .keys(2, 2, 1)
         .check(|args| Options::parse(args).map(drop))
         .complexity("O(log N) with N groups")

@@ -7,6 +7,7 @@ use crate::command::args::{is_word, syntax_error};
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, FAST};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Spec};
 use crate::keyspace::types::stream::{Id, Pending, Stream};
 use crate::keyspace::{Txn, View};
@@ -14,6 +15,7 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("xack", -4, xack)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
         .complexity("O(log N) per id, with N pending entries")

@@ -7,18 +7,21 @@ use bytes::Bytes;
 use super::delivery::Delivery;
 use super::{Answer, clamped, ids, list};
 use crate::command::args::{error, is_word, owned, syntax_error};
+use crate::command::data::blocking::Form;
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::table::columns::{Family, MovableKeys, Shape};
 use crate::command::table::flag_sets::COSTLY;
-use crate::command::{Call, Failure, Flags, Spec};
+use crate::command::table::key_flags::KeyFlags;
+use crate::command::{Call, Failure, Spec};
 use crate::keyspace::types::stream::{Id, Stream, increment};
 use crate::keyspace::{Txn, View};
 use crate::resp::{Reply, number};
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::read("xread", -4, xread)
+        .blocks(Form::Read)
         .movable_keys(MovableKeys::Streams)
-        .flags(Flags::BLOCKING.with(COSTLY))
+        .flags(COSTLY)
         .shape(Shape::MapAsPairs)
         .check(|args| Request::parse(args).map(drop))
         .complexity("O(log N + M) per stream, with N entries and M returned")
@@ -29,8 +32,9 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns the entries after an id from each stream, or waits for some",
         ),
     Spec::write("xreadgroup", -7, xreadgroup)
+        .blocks(Form::Read)
+        .access(KeyFlags::READ)
         .movable_keys(MovableKeys::Streams)
-        .flags(Flags::BLOCKING)
         .shape(Shape::MapAsPairs)
         .check(|args| Request::parse(args)?.names().map(drop))
         .complexity("O(M log N) per stream, with N entries and M returned")

@@ -8,25 +8,26 @@ pub(crate) mod range;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::options::is_set_ifeq;
 use self::options::{Condition, SetOptions, expiry_option};
 use crate::command::args::{Unit, deadline, error, integer, is_word, pairs, syntax_error};
 use crate::command::data::key::expire;
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::table::columns::{Family, MovableKeys};
 use crate::command::table::flag_sets::{FAST, GROWS};
-use crate::command::{Call, Failure, Group, Spec};
+use crate::command::table::key_flags::KeyFlags;
+use crate::command::{Call, Failure, Flags, Group, Role, Spec};
 use crate::keyspace::{Expire, Txn, View};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
-    Spec::read("get", 2, get).keys(1, 1, 1).flags(FAST).docs(
-        Group::String,
-        "1.0.0",
-        "key",
-        "Returns the value of a key",
-    ),
+    Spec::read("get", 2, get)
+        .role(Role::Get)
+        .keys(1, 1, 1)
+        .flags(FAST)
+        .docs(Group::String, "1.0.0", "key", "Returns the value of a key"),
     Spec::write("set", -3, set)
+        .level_by(options::set_level)
+        .access_by(set_access)
         .keys(1, 1, 1)
         .flags(GROWS)
         .check(check_set)
@@ -38,6 +39,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Sets the value of a key, with an optional condition and expiry",
         ),
     Spec::write("setnx", 3, setnx)
+        .access(KeyFlags::CREATE)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .docs(
@@ -47,6 +49,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Sets the value of a key that does not exist",
         ),
     Spec::write("setex", 4, setex)
+        .access(KeyFlags::OVERWRITE)
         .keys(1, 1, 1)
         .flags(GROWS)
         .check(check_setex)
@@ -57,6 +60,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Sets the value of a key with an expiry in seconds",
         ),
     Spec::write("psetex", 4, psetex)
+        .access(KeyFlags::OVERWRITE)
         .keys(1, 1, 1)
         .flags(GROWS)
         .check(check_psetex)
@@ -87,6 +91,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns the value of a key and changes its expiry",
         ),
     Spec::write("getdel", 2, getdel)
+        .access(KeyFlags::POP)
         .keys(1, 1, 1)
         .flags(FAST)
         .docs(
@@ -106,6 +111,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns the values of several keys",
         ),
     Spec::write("mset", -3, mset)
+        .access(KeyFlags::OVERWRITE)
         .keys(1, -1, 2)
         .flags(GROWS)
         .check(|args| pairs(args, 1).map(drop))
@@ -117,6 +123,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Sets the values of several keys at once",
         ),
     Spec::write("msetnx", -3, msetnx)
+        .access(KeyFlags::CREATE)
         .keys(1, -1, 2)
         .flags(GROWS)
         .check(|args| pairs(args, 1).map(drop))
@@ -128,8 +135,9 @@ pub(crate) const ROWS: &[Spec] = &[
             "Sets the values of several keys at once if none of them exists",
         ),
     Spec::write("msetex", -4, msetex)
+        .access(KeyFlags::OVERWRITE)
         .movable_keys(MovableKeys::CountedPairs)
-        .flags(GROWS)
+        .flags(GROWS.with(Flags::FROM_VALKEY))
         .check(|args| parse_msetex(args).map(drop))
         .complexity("O(N) with N keys")
         .about(
@@ -140,8 +148,9 @@ pub(crate) const ROWS: &[Spec] = &[
             "Sets the values of several keys at once, with an optional condition and expiry",
         ),
     Spec::write("delifeq", 3, delifeq)
+        .access(KeyFlags::POP)
         .keys(1, 1, 1)
-        .flags(FAST)
+        .flags(FAST.with(Flags::FROM_VALKEY))
         .about(
             Family::Released(Group::String),
             "9.0.0",
@@ -375,4 +384,12 @@ fn set_pairs(
         put(txn, pair[0], pair[1], expire)?;
     }
     Ok(Reply::Int(1))
+}
+
+fn set_access(args: &[&[u8]]) -> KeyFlags {
+    let reads = |arg: &&[u8]| is_word(arg, "GET") || is_word(arg, "IFEQ");
+    match args.iter().skip(3).any(reads) {
+        true => KeyFlags::MODIFY,
+        false => KeyFlags::OVERWRITE,
+    }
 }

@@ -1,8 +1,9 @@
 //! The conditions and expiry options of SET and MSETEX.
 
+use crate::command::Failure;
 use crate::command::args::{Deadline, Unit, deadline, is_word, syntax_error};
-use crate::command::{Failure, Spec};
 use crate::keyspace::{Expire, Txn};
+use crate::level::{DATA_TYPES_LEVEL, FIRST_LEVEL};
 use crate::resp::Reply;
 
 #[derive(Debug, Default)]
@@ -90,12 +91,16 @@ impl Condition<'_> {
     }
 }
 
-/// Whether a request is a valid SET with IFEQ, which older members do not know.
-pub(crate) fn is_set_ifeq(spec: &Spec, args: &[&[u8]]) -> bool {
-    args.len() > 4
-        && spec.name == "set"
+/// Older members do not know a valid SET with IFEQ.
+pub(super) fn set_level(args: &[&[u8]]) -> u16 {
+    let has_ifeq = args.len() > 4
         && SetOptions::parse(&args[3..], "set")
-            .is_ok_and(|options| matches!(options.condition, Condition::Equal(_)))
+            .is_ok_and(|options| matches!(options.condition, Condition::Equal(_)));
+    if has_ifeq {
+        DATA_TYPES_LEVEL
+    } else {
+        FIRST_LEVEL
+    }
 }
 
 /// Parses EX, PX, EXAT or PXAT with its value. Redis allows repeating one, but not mixing them.

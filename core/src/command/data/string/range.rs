@@ -4,12 +4,14 @@ use std::ops::Range;
 
 use crate::command::args::{error, integer};
 use crate::command::table::flag_sets::{FAST, GROWS};
+use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Group, Spec, args};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("append", 3, append)
+        .access(KeyFlags::ADD)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .complexity("O(N) with N bytes written")
@@ -20,6 +22,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Appends to the value of a key",
         ),
     Spec::read("strlen", 2, strlen)
+        .access(KeyFlags::INSPECT)
         .keys(1, 1, 1)
         .flags(FAST)
         .docs(
@@ -49,6 +52,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns a part of a key's value, as GETRANGE does",
         ),
     Spec::write("setrange", 4, setrange)
+        .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(GROWS)
         .check(check_setrange)

@@ -51,6 +51,12 @@ pub(crate) struct Categories(u32);
 
 impl Categories {
     pub(super) const ALL: Categories = Categories(u32::MAX);
+    pub(crate) const NONE: Categories = Categories(0);
+    pub(crate) const KEYSPACE: Categories = Categories(KEYSPACE);
+    pub(crate) const READ: Categories = Categories(READ);
+    pub(crate) const WRITE: Categories = Categories(WRITE);
+    pub(crate) const ADMIN: Categories = Categories(ADMIN | DANGEROUS);
+    pub(crate) const SORTABLE: Categories = Categories(SET | SORTEDSET | LIST);
 
     /// The category with this name, in any case and without `@`.
     pub(crate) fn find(name: &[u8]) -> Option<Self> {
@@ -65,18 +71,15 @@ impl Categories {
         let usual = flagged.fold(speed | of_family(spec.family()), |all, (_, bits)| {
             all | bits
         });
-        Categories(match spec.name {
-            "sort" | "sort_ro" => usual & !KEYSPACE | SET | SORTEDSET | LIST,
-            "lastsave" | "role" => usual | ADMIN | DANGEROUS,
-            "lolwut" => usual | READ,
-            "migrate" => usual | WRITE,
+        Categories(match spec.behaviour().categories {
+            Some((added, removed)) => usual & !removed.0 | added.0,
             // Redis's DEBUG is a single command.
             _ if spec.has(Flags::DEBUG) => ADMIN | DANGEROUS | SLOW,
             _ if !spec.subcommands.is_empty() && !spec.accepts(1) => SLOW,
             // `+@read` grants neither scripts nor the inspection of a node.
             _ if spec.is_scripting() || spec.has(Flags::LOCAL) => usual & !READ,
-            // Nor do `+@read` and `+@write` grant administration, with Redis's one exception.
-            name if spec.has(Flags::ADMIN) && name != "pfdebug" => usual & !(READ | WRITE),
+            // Nor do `+@read` and `+@write` grant administration.
+            _ if spec.has(Flags::ADMIN) => usual & !(READ | WRITE),
             _ => usual,
         })
     }

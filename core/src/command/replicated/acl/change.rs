@@ -28,19 +28,13 @@ const USER_BYTES_MAX: usize = 64 << 10;
 /// The limit on all users, since every change rewrites them.
 const USERS_BYTES_MAX: u64 = 4 << 20;
 
-static LOGGED: [Spec; 2] = [
-    Spec::write("acl|setuser", -4, set_user)
-        .flags(Flags::ADMIN)
-        .level(OPERATIONS_LEVEL),
-    Spec::write("acl|deluser", -3, delete_users)
-        .flags(Flags::ADMIN)
-        .level(OPERATIONS_LEVEL),
-];
+pub(super) static LOGGED_SETUSER: Spec = Spec::write("acl|setuser", -4, set_user)
+    .flags(Flags::ADMIN)
+    .level(OPERATIONS_LEVEL);
 
-/// The row that applies the logged form of a session command of this family.
-pub fn logged_row(spec: &Spec) -> Option<&'static Spec> {
-    LOGGED.iter().find(|row| row.name == spec.name)
-}
+pub(super) static LOGGED_DELUSER: Spec = Spec::write("acl|deluser", -3, delete_users)
+    .flags(Flags::ADMIN)
+    .level(OPERATIONS_LEVEL);
 
 /// A checked change. It holds no clear password.
 #[derive(Debug)]

@@ -6,7 +6,7 @@
 use super::category::Categories;
 use super::denial::RuleError;
 use crate::command::table::{find, find_subcommand};
-use crate::command::{self, Spec};
+use crate::command::{self, Flags, Spec};
 
 /// Commands of Redis 7.0 that kvd lacks. Rules may name them, so that a user can be copied from Redis.
 const ABSENT: &str = "cluster|addslots cluster|addslotsrange cluster|bumpepoch \
@@ -143,7 +143,7 @@ pub(super) fn check_name(rule: &[u8]) -> Result<(), RuleError> {
         (Some(_), [], _) => true,
         (Some(_), [b""], true) => return Err(RuleError::Syntax),
         // Redis's DEBUG is a single command.
-        (Some(spec), [_], true) if spec.subcommands.is_empty() || spec.name == "debug" => true,
+        (Some(spec), [_], true) if spec.subcommands.is_empty() || spec.has(Flags::DEBUG) => true,
         (Some(spec), [name], _) => find_subcommand(spec, name).is_some(),
         (Some(spec), [name, _], true) if find_subcommand(spec, name).is_some() => {
             return Err(RuleError::SubcommandArgument);

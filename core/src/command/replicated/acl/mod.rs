@@ -7,7 +7,6 @@ mod category;
 mod change;
 mod command_rules;
 mod denial;
-mod key_flags;
 mod secrets;
 mod selector;
 #[cfg(test)]
@@ -18,9 +17,8 @@ mod users;
 use bytes::Bytes;
 
 pub(crate) use self::category::Categories;
-pub use self::change::{Change, logged_row};
+pub use self::change::Change;
 pub use self::denial::Denial;
-pub(crate) use self::key_flags::{KeyFlags, keys_with_flags};
 pub use self::secrets::redacted;
 pub use self::user::{DEFAULT_USER, PasswordHash, User};
 pub use self::users::{USERS_KEY, Users};
@@ -28,14 +26,14 @@ use crate::command::args::{
     error, integer, is_word, owned, printable, wrong_arity, wrong_subcommand,
 };
 use crate::command::session::effect::ok;
-use crate::command::session::node::needs_node;
 use crate::command::table::container;
 use crate::command::table::flag_sets::{ADMIN, ALWAYS, NOSCRIPT};
-use crate::command::{Effect, Flags, Group, Spec};
+use crate::command::{Action, Effect, Flags, Group, Spec};
 use crate::level::OPERATIONS_LEVEL;
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[Spec::session("acl", -2, container::missing_subcommand)
+    .flags(Flags::NODE_LOCAL)
     .subcommands(ACL)
     .complexity("Depends on the subcommand")
     .docs(Group::Server, "6.0.0", "", "Manages users and permissions")];
@@ -49,17 +47,20 @@ const ACL: &[Spec] = &[
         "[category]",
         "Lists the categories, or the commands of one",
     ),
-    Spec::session("acl|deluser", -3, needs_node)
-        .flags(ADMIN)
-        .level(OPERATIONS_LEVEL)
-        .complexity("O(N) with N users")
-        .docs(
-            Group::Server,
-            "6.0.0",
-            "username [username ...]",
-            "Deletes users and closes their connections on all nodes",
-        ),
-    Spec::session("acl|dryrun", -4, needs_node)
+    Spec::node("acl|deluser", -3, |args| {
+        ask(Change::delete(args.get(2..)?).map(AclRequest::Change))
+    })
+    .logged_as(&change::LOGGED_DELUSER)
+    .flags(ADMIN.with(Flags::NEEDS_QUORUM))
+    .level(OPERATIONS_LEVEL)
+    .complexity("O(N) with N users")
+    .docs(
+        Group::Server,
+        "6.0.0",
+        "username [username ...]",
+        "Deletes users and closes their connections on all nodes",
+    ),
+    Spec::node("acl|dryrun", -4, parse_dry_run)
         .flags(ADMIN)
         .docs(
             Group::Server,
@@ -67,7 +68,7 @@ const ACL: &[Spec] = &[
             "username command [arg [arg ...]]",
             "Reports whether a user may run a command",
         ),
-    Spec::session("acl|genpass", -2, needs_node)
+    Spec::node("acl|genpass", -2, parse_genpass)
         .flags(ANYONE)
         .docs(
             Group::Server,
@@ -75,11 +76,13 @@ const ACL: &[Spec] = &[
             "[bits]",
             "Returns a random password, of 256 bits by default",
         ),
-    Spec::session("acl|getuser", 3, needs_node)
-        .flags(ADMIN)
-        .complexity("O(N) with N rules")
-        .docs(Group::Server, "6.0.0", "username", "Returns a user's rules"),
-    Spec::session("acl|list", 2, needs_node)
+    Spec::node("acl|getuser", 3, |args| {
+        ask(Ok(AclRequest::GetUser(owned(args.get(2)?))))
+    })
+    .flags(ADMIN)
+    .complexity("O(N) with N rules")
+    .docs(Group::Server, "6.0.0", "username", "Returns a user's rules"),
+    Spec::node("acl|list", 2, |_| ask(Ok(AclRequest::List)))
         .flags(ADMIN)
         .complexity("O(N) with N users")
         .docs(Group::Server, "6.0.0", "", "Returns the rules of all users"),
@@ -89,7 +92,7 @@ const ACL: &[Spec] = &[
         "",
         "Refused: there is no ACL file",
     ),
-    Spec::session("acl|log", -2, needs_node)
+    Spec::node("acl|log", -2, parse_log)
         .flags(ADMIN)
         .complexity("O(N) with N entries")
         .docs(
@@ -104,21 +107,24 @@ const ACL: &[Spec] = &[
         "",
         "Refused: users are always durable",
     ),
-    Spec::session("acl|setuser", -3, needs_node)
-        .flags(ADMIN)
-        .level(OPERATIONS_LEVEL)
-        .complexity("O(N) with N users")
-        .docs(
-            Group::Server,
-            "6.0.0",
-            "username [rule [rule ...]]",
-            "Creates or changes a user on all nodes",
-        ),
-    Spec::session("acl|users", 2, needs_node)
+    Spec::node("acl|setuser", -3, |args| {
+        ask(Change::set(args.get(2)?, &args[3..]).map(AclRequest::Change))
+    })
+    .logged_as(&change::LOGGED_SETUSER)
+    .flags(ADMIN.with(Flags::NEEDS_QUORUM))
+    .level(OPERATIONS_LEVEL)
+    .complexity("O(N) with N users")
+    .docs(
+        Group::Server,
+        "6.0.0",
+        "username [rule [rule ...]]",
+        "Creates or changes a user on all nodes",
+    ),
+    Spec::node("acl|users", 2, |_| ask(Ok(AclRequest::Names)))
         .flags(ADMIN)
         .complexity("O(N) with N users")
         .docs(Group::Server, "6.0.0", "", "Lists the user names"),
-    Spec::session("acl|whoami", 2, needs_node)
+    Spec::node("acl|whoami", 2, |_| ask(Ok(AclRequest::WhoAmI)))
         .flags(ANYONE)
         .docs(
             Group::Server,
@@ -150,28 +156,35 @@ pub enum AclRequest {
     ResetLog,
 }
 
-/// Parses a request; `None` if its row's function is enough.
-pub(crate) fn request(spec: &Spec, args: &[&[u8]]) -> Option<Result<AclRequest, Reply>> {
-    Some(match (spec.name, args.get(2..)?) {
-        ("acl|setuser", [name, rules @ ..]) => Change::set(name, rules).map(AclRequest::Change),
-        ("acl|deluser", names) => Change::delete(names).map(AclRequest::Change),
-        ("acl|getuser", [name]) => Ok(AclRequest::GetUser(owned(name))),
-        ("acl|list", _) => Ok(AclRequest::List),
-        ("acl|users", _) => Ok(AclRequest::Names),
-        ("acl|whoami", _) => Ok(AclRequest::WhoAmI),
-        ("acl|dryrun", [user, args @ ..]) => Ok(AclRequest::DryRun {
-            user: owned(user),
-            args: args.iter().copied().map(owned).collect(),
-        }),
-        ("acl|genpass", []) => generate_password(PASSWORD_BITS),
-        ("acl|genpass", [bits]) => integer(bits).and_then(generate_password),
-        ("acl|log", []) => Ok(AclRequest::Log { count: LOG_ENTRIES }),
-        ("acl|log", [word]) if is_word(word, "RESET") => Ok(AclRequest::ResetLog),
-        ("acl|log", [count]) => integer(count).map(|count| AclRequest::Log {
+type Parsed = Option<Result<Action, Reply>>;
+
+fn ask(request: Result<AclRequest, Reply>) -> Parsed {
+    Some(request.map(Action::Acl))
+}
+
+fn parse_dry_run(args: &[&[u8]]) -> Parsed {
+    ask(Ok(AclRequest::DryRun {
+        user: owned(args.get(2)?),
+        args: args[3..].iter().copied().map(owned).collect(),
+    }))
+}
+
+fn parse_genpass(args: &[&[u8]]) -> Parsed {
+    ask(match args.get(2..)? {
+        [] => generate_password(PASSWORD_BITS),
+        [bits] => integer(bits).and_then(generate_password),
+        _ => Err(wrong_subcommand("ACL", args[1])),
+    })
+}
+
+fn parse_log(args: &[&[u8]]) -> Parsed {
+    ask(match args.get(2..)? {
+        [] => Ok(AclRequest::Log { count: LOG_ENTRIES }),
+        [word] if is_word(word, "RESET") => Ok(AclRequest::ResetLog),
+        [count] => integer(count).map(|count| AclRequest::Log {
             count: count.max(0) as usize,
         }),
-        ("acl|genpass" | "acl|log", _) => Err(wrong_subcommand("ACL", args[1])),
-        _ => return None,
+        _ => Err(wrong_subcommand("ACL", args[1])),
     })
 }
 

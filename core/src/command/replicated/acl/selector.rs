@@ -2,7 +2,7 @@
 
 use super::command_rules::CommandRules;
 use super::denial::{Denial, RuleError};
-use super::key_flags::keys_with_flags;
+use crate::command::table::behaviour::Channels;
 use crate::command::{Flags, Spec};
 use crate::resp::{Reply, glob};
 
@@ -79,17 +79,19 @@ impl Selector {
             return Err(Denial::Command(spec.name));
         }
         if !self.all_keys
-            && let Some((at, _)) = keys_with_flags(spec, args)
+            && let Some((at, _)) = spec
+                .keys_with_flags(args)
                 .find(|(at, flags)| !self.allows_key(args[*at], flags.reads(), flags.writes()))
         {
             return Err(Denial::Key(at, args[at]));
         }
-        let end = match spec.name {
-            "publish" | "spublish" => args.len().min(2),
-            "subscribe" | "ssubscribe" | "psubscribe" => args.len(),
-            _ => return Ok(()),
+        let end = match spec.behaviour().channels {
+            Channels::First => args.len().min(2),
+            Channels::All | Channels::Patterns => args.len(),
+            Channels::None => return Ok(()),
         };
-        let denied = (1..end).find(|at| !self.allows_channel(args[*at], spec.name == "psubscribe"));
+        let is_pattern = spec.behaviour().channels == Channels::Patterns;
+        let denied = (1..end).find(|at| !self.allows_channel(args[*at], is_pattern));
         denied.map_or(Ok(()), |at| Err(Denial::Channel(at, args[at])))
     }
 

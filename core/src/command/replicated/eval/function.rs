@@ -1,13 +1,13 @@
 //! The subcommands of FUNCTION.
 
 use super::{
-    Catalog, FunctionInfo, Request, SCRIPTING, is_flush_mode, kill, libraries, library_code,
-    on_any_node, on_leader, parse_name,
+    Catalog, FunctionInfo, Request, SCRIPTING, ScriptOperation, is_flush_mode, kill, libraries,
+    library_code, on_any_node, on_leader, parse_name,
 };
 use crate::command::args::{error, is_word, printable, wrong_subcommand};
 use crate::command::table::container::help;
 use crate::command::table::flag_sets::{COSTLY, GROWS, NOSCRIPT};
-use crate::command::{Call, Failure, Flags, Group, Spec};
+use crate::command::{Action, Call, Failure, Flags, Group, Spec};
 use crate::keyspace::libraries::library_codes;
 use crate::keyspace::{Txn, View};
 use crate::rdb::libraries::encode_libraries;
@@ -45,7 +45,10 @@ pub(super) const ROWS: &[Spec] = &[
             "[ASYNC | SYNC]",
             "Deletes all libraries",
         ),
-    kill("function|kill").about(
+    kill("function|kill", |_| {
+        Some(Ok(Action::KillScript { function: true }))
+    })
+    .about(
         SCRIPTING,
         "7.0.0",
         "",
@@ -62,6 +65,7 @@ pub(super) const ROWS: &[Spec] = &[
             "Lists libraries and their functions",
         ),
     on_leader("function|load", -3)
+        .script(ScriptOperation::LoadLibrary)
         .flags(GROWS)
         .complexity(BY_CODE)
         .about(
@@ -71,6 +75,7 @@ pub(super) const ROWS: &[Spec] = &[
             "Adds a library on all members",
         ),
     on_leader("function|restore", -3)
+        .script(ScriptOperation::Restore)
         .flags(GROWS)
         .complexity(BY_CODE)
         .about(
@@ -80,6 +85,7 @@ pub(super) const ROWS: &[Spec] = &[
             "Adds the libraries of a FUNCTION DUMP",
         ),
     on_any_node("function|stats", 2)
+        .script(ScriptOperation::Stats)
         .unclassified()
         .flags(Flags::ALLOW_BUSY)
         .complexity(BY_FUNCTIONS)

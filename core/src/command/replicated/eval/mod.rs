@@ -15,11 +15,11 @@ pub use self::library::{
 };
 use crate::command::args::{error, integer, is_word};
 use crate::command::session::effect::ok;
-use crate::command::session::node::needs_node;
+use crate::command::table::behaviour::ActionFn;
 use crate::command::table::columns::{Family, MovableKeys};
 use crate::command::table::container::{help, missing_subcommand};
 use crate::command::table::flag_sets::{COSTLY, NOSCRIPT};
-use crate::command::{Call, Effect, Failure, Flags, Group, Spec};
+use crate::command::{Action, Call, Effect, Failure, Flags, Group, Spec};
 use crate::keyspace::{Txn, View};
 pub use crate::rdb::libraries::decode_libraries;
 use crate::resp::Reply;
@@ -31,37 +31,37 @@ const EVALSHA: &str = "sha1 numkeys [key [key ...]] [arg [arg ...]]";
 const FCALL: &str = "function numkeys [key [key ...]] [arg [arg ...]]";
 
 pub(crate) const ROWS: &[Spec] = &[
-    invocation(on_leader("eval", -3).unclassified()).about(
-        SCRIPTING,
-        "2.6.0",
-        EVAL,
-        "Runs a Lua script atomically",
-    ),
-    invocation(on_leader("evalsha", -3).unclassified()).about(
-        SCRIPTING,
-        "2.6.0",
-        EVALSHA,
-        "Runs a cached script",
-    ),
-    invocation(on_leader("fcall", -3).unclassified()).about(
-        SCRIPTING,
-        "7.0.0",
-        FCALL,
-        "Calls a function of a library",
-    ),
-    invocation(on_any_node("eval_ro", -3)).about(
+    invocation(
+        on_leader("eval", -3)
+            .script(ScriptOperation::Body)
+            .unclassified(),
+    )
+    .about(SCRIPTING, "2.6.0", EVAL, "Runs a Lua script atomically"),
+    invocation(
+        on_leader("evalsha", -3)
+            .script(ScriptOperation::Sha)
+            .unclassified(),
+    )
+    .about(SCRIPTING, "2.6.0", EVALSHA, "Runs a cached script"),
+    invocation(
+        on_leader("fcall", -3)
+            .script(ScriptOperation::Function)
+            .unclassified(),
+    )
+    .about(SCRIPTING, "7.0.0", FCALL, "Calls a function of a library"),
+    invocation(on_any_node("eval_ro", -3).script(ScriptOperation::Body)).about(
         SCRIPTING,
         "7.0.0",
         EVAL,
         "Runs a Lua script that only reads",
     ),
-    invocation(on_any_node("evalsha_ro", -3)).about(
+    invocation(on_any_node("evalsha_ro", -3).script(ScriptOperation::Sha)).about(
         SCRIPTING,
         "7.0.0",
         EVALSHA,
         "Runs a cached script that only reads",
     ),
-    invocation(on_any_node("fcall_ro", -3)).about(
+    invocation(on_any_node("fcall_ro", -3).script(ScriptOperation::Function)).about(
         SCRIPTING,
         "7.0.0",
         FCALL,
@@ -104,13 +104,17 @@ const SCRIPT: &[Spec] = &[
             "[ASYNC | SYNC]",
             "Empties the script cache of the cluster",
         ),
-    kill("script|kill").about(
+    kill("script|kill", |_| {
+        Some(Ok(Action::KillScript { function: false }))
+    })
+    .about(
         SCRIPTING,
         "2.6.0",
         "",
         "Aborts a running script and discards its writes",
     ),
     on_leader("script|load", 3)
+        .script(ScriptOperation::LoadScript)
         .unclassified()
         .flags(Flags::STALE)
         .complexity("O(N) with N bytes of script")
@@ -151,8 +155,8 @@ const fn invocation(spec: Spec) -> Spec {
     .complexity("Depends on the script")
 }
 
-const fn kill(name: &'static str) -> Spec {
-    Spec::session(name, 2, needs_node).flags(NOSCRIPT.with(Flags::ALLOW_BUSY))
+const fn kill(name: &'static str, action: ActionFn) -> Spec {
+    Spec::node(name, 2, action).flags(NOSCRIPT.with(Flags::ALLOW_BUSY))
 }
 
 /// The reply when a row's function is called directly, without an interpreter.
@@ -184,6 +188,21 @@ const UNPINNED: &[u8] = b"UNPINNED";
 /// has one argument too many.
 pub fn caching_command(body: &[u8]) -> [&[u8]; 4] {
     [b"SCRIPT", b"LOAD", body, UNPINNED]
+}
+
+/// What a row asks of the interpreter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ScriptOperation {
+    /// Runs the script in its first argument.
+    Body,
+    /// Runs a cached script.
+    Sha,
+    /// Calls a function.
+    Function,
+    LoadScript,
+    LoadLibrary,
+    Restore,
+    Stats,
 }
 
 /// What an invocation runs.
@@ -219,25 +238,26 @@ pub enum Request<'a> {
 
 impl<'a> Request<'a> {
     pub fn parse(spec: &Spec, args: &'a [&'a [u8]]) -> Result<Self, Reply> {
-        if let ("script|load", [_, _, body, UNPINNED]) = (spec.name, args) {
+        let operation = spec.script_operation().expect("the row is interpreted");
+        if let (ScriptOperation::LoadScript, [_, _, body, UNPINNED]) = (operation, args) {
             return Ok(Request::LoadScript { body, pin: false });
         }
         if !spec.accepts(args.len()) {
             return Err(crate::command::args::wrong_arity(spec));
         }
-        let source = match spec.name {
-            "script|load" => {
+        let source = match operation {
+            ScriptOperation::LoadScript => {
                 return Ok(Request::LoadScript {
                     body: args[2],
                     pin: true,
                 });
             }
-            "function|load" => return function::parse_load(args),
-            "function|restore" => return function::parse_restore(args),
-            "function|stats" => return Ok(Request::Stats),
-            "eval" | "eval_ro" => Source::Body(args[1]),
-            "evalsha" | "evalsha_ro" => Source::Sha(args[1]),
-            _ => Source::Function(args[1]),
+            ScriptOperation::LoadLibrary => return function::parse_load(args),
+            ScriptOperation::Restore => return function::parse_restore(args),
+            ScriptOperation::Stats => return Ok(Request::Stats),
+            ScriptOperation::Body => Source::Body(args[1]),
+            ScriptOperation::Sha => Source::Sha(args[1]),
+            ScriptOperation::Function => Source::Function(args[1]),
         };
         let count = match (integer(args[2]), source) {
             (Err(_), Source::Function(_)) => return error("ERR Bad number of keys provided"),

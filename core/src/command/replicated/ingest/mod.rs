@@ -32,6 +32,7 @@ const SINCE: &str = "kvd 0.2.0";
 const BY_RECORDS: &str = "O(N log M) with N records and M stored elements";
 
 const IMPORT: Spec = Spec::session("import", -2, missing_subcommand)
+    .flags(Flags::LINEARIZABLE)
     .docs(
         Group::Server,
         SINCE,
@@ -128,7 +129,7 @@ pub fn check_writable(spec: &Spec, txn: &Txn<'_>) -> Result<(), Reply> {
 
 /// ONCE itself does not: it must still return stored replies, and checks the command inside it.
 fn changes_data(spec: &Spec) -> bool {
-    spec.has(Flags::WRITE) && !spec.has(Flags::ADMIN) && !spec.name.starts_with("once")
+    spec.has(Flags::WRITE) && !spec.has(Flags::ADMIN) && !spec.has(Flags::ABOUT_TOKENS)
 }
 
 fn refusal<T>(reason: &str) -> Result<T, Failure> {

@@ -45,8 +45,9 @@ pub(super) fn execute(args: Args<'_>, txn: &mut Txn<'_>) -> Result<(), Failure> 
 
 /// Runs one of kvd's own commands. The source has replaced all that need a seed.
 fn run(args: Args<'_>, txn: &mut Txn<'_>) -> Answer {
-    let is_known = |spec: &&command::Spec| {
-        (changes_data(spec) || spec.name == "pfcount")
+    let is_known = |spec: &&'static command::Spec| {
+        (changes_data(spec)
+            || spec.has(command::Flags::MAY_REPLICATE) && spec.logged_row().is_some())
             && command::required_level(spec, args) <= txn.level()
     };
     let Some(spec) = command::lookup(args).ok().filter(is_known) else {
