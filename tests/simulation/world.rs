@@ -12,7 +12,7 @@ use kvd::env::{Clock, Env, NodeScope, Random};
 use kvd::node::{ConfigLimits, Node, Parts, ReadLevel, Role, Settings};
 use kvd::raft::log::LogStore;
 use kvd::raft::transport::NoAuth;
-use kvd::server::{self, Server, ServerSettings};
+use kvd::server::{RespServer, ServerSettings};
 use kvd::storage::{Caps, Engine as _, MemoryEngine};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -44,7 +44,7 @@ impl Clock for WallClock {
 
 struct Running {
     node: Node,
-    server: Server<Node>,
+    server: RespServer<Node>,
     scope: Arc<NodeScope>,
 }
 
@@ -234,8 +234,8 @@ impl World {
                 },
                 ..ServerSettings::default()
             };
-            let server = Server::new(node.clone(), settings, env);
-            kvd::env::spawn(server::serve(server.clone(), clients));
+            let server = RespServer::new(node.clone(), settings, env);
+            kvd::env::spawn(server.clone().serve(clients, None));
             Ok::<_, kvd::node::StartError>((node, server))
         });
         let started = timeout(Duration::from_secs(60), starting).await;

@@ -1,6 +1,8 @@
-//! Paths and types of release 0.1.0 that kvd itself does not use, kept so that programs compile.
+//! Paths and types of earlier releases that kvd itself does not use, kept so that programs compile.
 
 pub(crate) mod config;
+pub(crate) mod server;
+pub(crate) mod service;
 
 /// Now in [`crate::env`](mod@crate::env).
 pub mod clock {

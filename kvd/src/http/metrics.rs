@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::exposition::Exposition;
 use crate::node::{Node, Status};
-use crate::server::Server;
+use crate::server::RespServer;
 
 /// Metric, INFO field and help. The metric has no series while the field is absent.
 #[rustfmt::skip]
@@ -74,7 +74,7 @@ const PHASES: [(&str, &str); 4] = [
     ("kvd_engine_write_duration_seconds", "Time of one background write to the engine"),
 ];
 
-pub(super) async fn render(node: &Node, server: &Server<Node>) -> String {
+pub(super) async fn render(node: &Node, server: &RespServer<Node>) -> String {
     let (info, ready) = tokio::join!(server.info(), node.check_ready());
     let info = Info(
         info.lines()

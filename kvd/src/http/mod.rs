@@ -21,7 +21,7 @@ use self::routes::Routes;
 use crate::config::NodeConfig;
 use crate::env::{self, DescriptorBudget, Listener, Stream};
 use crate::node::Node;
-use crate::server::Server;
+use crate::server::RespServer;
 use crate::tls::Tls;
 
 /// Leaves room for the cookies that a browser has from other ports of the same host.
@@ -36,7 +36,7 @@ const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
 /// Serves HTTP on at least one listener until the future is dropped.
 pub fn serve(
     node: Node,
-    server: Server<Node>,
+    server: RespServer<Node>,
     config: &NodeConfig,
     tls: Option<Arc<Tls>>,
     listeners: Vec<Box<dyn Listener>>,

@@ -8,7 +8,7 @@ use prometheus_client::encoding::prometheus_text;
 
 use super::metrics;
 use crate::node::Node;
-use crate::server::Server;
+use crate::server::RespServer;
 
 type Response = hyper::Response<String>;
 
@@ -34,7 +34,7 @@ const CONTENT_POLICY: &str =
 #[derive(Clone)]
 pub(super) struct Routes {
     pub(super) node: Node,
-    pub(super) server: Server<Node>,
+    pub(super) server: RespServer<Node>,
     /// Whether all paths but the probes need credentials.
     pub(super) authenticates: bool,
 }

@@ -25,9 +25,11 @@ use super::upkeep::compaction::Compaction;
 use super::upkeep::disk::DiskGuard;
 use super::write::Proposer;
 use super::{NodeMetrics, OnFatal, Settings};
+use crate::access::Access;
 use crate::config::Tuning;
 use crate::env::{Env, Watched as _};
 use crate::metrics::status::Election;
+use crate::push::Audience;
 use crate::raft::apply::state_machine::{Observer, StateMachine};
 use crate::raft::log::LogStore;
 use crate::raft::transport::{CallError, RaftSlot, RequestClient};
@@ -85,6 +87,8 @@ pub(super) struct Core {
     pub(super) proposer: Arc<Proposer>,
     pub(super) barrier: Barrier,
     pub(super) scripts: Arc<Scripts>,
+    pub(super) access: Arc<Access>,
+    pub(super) audience: Arc<Audience>,
     pub(super) published: Published,
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) time: Timekeeper,

@@ -44,6 +44,7 @@ pub use self::types::{
 };
 use self::upkeep::budgets::Budgets;
 use self::upkeep::disk::DiskGuard;
+use crate::access::Access;
 use crate::config::Tuning;
 use crate::data_dir::{Addresses, DataDir, Stage};
 use crate::env::{Env, NodeScope};
@@ -168,6 +169,7 @@ struct Shared {
     /// This node's subscribers and tracking clients.
     audience: Arc<Audience>,
     scripts: Arc<Scripts>,
+    access: Arc<Access>,
     /// Held while a peer's Pub/Sub messages are delivered.
     publishing: Arc<tokio::sync::Mutex<()>>,
     /// Held while an RDB file is written.
@@ -242,7 +244,8 @@ impl Node {
         );
         let audience = Arc::<Audience>::default();
         let shared = Arc::new(Shared {
-            scripts: Arc::new(Scripts::new(tuning.script_time_limit, audience.clone())),
+            scripts: Arc::new(Scripts::new(tuning.script_time_limit)),
+            access: Arc::default(),
             wire: timeouts::transport_limits(&tuning),
             budgets: Arc::new(Mutex::new(Budgets::new(
                 &tuning,

@@ -33,6 +33,10 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
 impl Node {
+    pub(crate) fn access(&self) -> Arc<Access> {
+        self.shared.access.clone()
+    }
+
     /// Waits, as a write waits for a leader, until the users include every acknowledged change.
     pub(crate) async fn confirm_users(&self) -> Result<(), Reply> {
         let core = self.core()?;
@@ -44,14 +48,14 @@ impl Node {
     /// Tries briefly to confirm the users. After a failure, no call waits until a leader is back.
     pub(crate) async fn refresh_users(&self) {
         let Ok(core) = self.core() else { return };
-        let patience = match core.access().directory().freshness {
+        let patience = match core.access.directory().freshness {
             Freshness::Current => REFRESH_TIME,
             _ if core.users_unavailable.load(Relaxed) => return,
             _ => REFRESH_TIME_WITHOUT_CONTACT,
         };
         if timeout(patience, core.confirm_users()).await.is_err() {
             core.users_unavailable.store(true, Relaxed);
-            core.access().set_freshness(Freshness::Stale);
+            core.access.set_freshness(Freshness::Stale);
         }
     }
 
@@ -68,19 +72,15 @@ impl Node {
 }
 
 impl Core {
-    fn access(&self) -> &Access {
-        &self.scripts.access
-    }
-
     /// Confirms the users at startup, and after each loss of the leader.
     pub(super) async fn run_users(self: Arc<Self>) {
         loop {
-            self.access().notice_pause();
+            self.access.notice_pause();
             self.renew_users();
             if !self.has_leader() {
-                self.access().set_freshness(Freshness::Stale);
+                self.access.set_freshness(Freshness::Stale);
             }
-            if self.access().directory().freshness != Freshness::Current {
+            if self.access.directory().freshness != Freshness::Current {
                 self.confirm_users().await;
             }
             sleep(CHECK_INTERVAL).await;
@@ -89,7 +89,7 @@ impl Core {
 
     /// A change is acknowledged without this node only after it has been silent for the peer timeout.
     fn renew_users(&self) {
-        self.access().renew(self.peer_timeout() * 3 / 4);
+        self.access.renew(self.peer_timeout() * 3 / 4);
     }
 
     /// Retries until a leader answers.
@@ -111,7 +111,7 @@ impl Core {
         }
         self.users_unavailable.store(false, Relaxed);
         self.renew_users();
-        self.access().set_freshness(Freshness::Current);
+        self.access.set_freshness(Freshness::Current);
     }
 
     async fn fetch_users(&self) -> Option<()> {
@@ -126,12 +126,12 @@ impl Core {
             }
         }
         let request = Request::FetchUsers {
-            known: self.access().directory().users.version,
+            known: self.access.directory().users.version,
         };
         let deadline = Instant::now() + self.settings.write_timeout;
         match self.ask(id, &member, &request, deadline).await.ok()? {
             Response::Reply(Reply::Null) => Some(()),
-            Response::Reply(Reply::Bulk(stored)) => self.access().install(stored).ok(),
+            Response::Reply(Reply::Bulk(stored)) => self.access.install(stored).ok(),
             _ => None,
         }
     }
@@ -148,13 +148,13 @@ impl Core {
         if self.catch_up_as_leader().await.is_none() {
             return Response::Refused;
         }
-        let users = self.access().directory().users;
+        let users = self.access.directory().users;
         Response::Reply((users.version > known).then(|| users.stored.clone()).into())
     }
 
     /// Sends the users, if there are any. A member that misses them fetches them later.
     pub(super) async fn push_users(&self, id: NodeId, member: &Member, index: u64) {
-        let stored = self.access().directory().users.stored.clone();
+        let stored = self.access.directory().users.stored.clone();
         if !stored.is_empty() {
             let deadline = Instant::now() + self.peer_timeout();
             drop(
@@ -166,7 +166,7 @@ impl Core {
 
     /// Answers [`Request::PushUsers`].
     pub(super) async fn receive_users(&self, index: u64, stored: Bytes) -> Response {
-        match self.access().install(stored).is_ok() && self.persist_commit(index).await {
+        match self.access.install(stored).is_ok() && self.persist_commit(index).await {
             true => Response::Reply(Reply::Ok),
             false => Response::Unknown,
         }

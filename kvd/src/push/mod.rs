@@ -30,6 +30,11 @@ pub struct Audience {
 }
 
 impl Audience {
+    /// The MONITOR clients, which also see the commands of scripts.
+    pub(crate) fn monitors(&self) -> &Monitors {
+        &self.topics.monitors
+    }
+
     pub(crate) fn awaited(&self) -> &AwaitedKeys {
         &self.tracking.awaited
     }

@@ -10,6 +10,7 @@ use kvd_core::keyspace::Db;
 use kvd_core::pubsub::{Family, Message};
 use kvd_core::resp::glob;
 
+use super::Monitors;
 use super::events::Events;
 use super::inbox::{Inbox, Push};
 
@@ -22,6 +23,7 @@ pub struct Topics {
     subscriptions: Mutex<Subscriptions>,
     /// The enabled keyspace notifications.
     events: AtomicU16,
+    pub(super) monitors: Monitors,
 }
 
 #[derive(Default)]

@@ -13,9 +13,10 @@ use kvd_core::storage;
 
 use super::budget::Budget;
 use super::lua::{Interpreter, Program};
-use super::{Allowance, Effects, Scripts, sha1_hex, shebang};
-use crate::access::Caller;
+use super::{Allowance, Effects, ScriptContext, Scripts, sha1_hex, shebang};
+use crate::access::{Access, Caller};
 use crate::outcome;
+use crate::push::Audience;
 
 pub(super) enum Data<'e, 'a> {
     Txn(&'e mut Txn<'a>, Box<LongSavepoint>),
@@ -37,6 +38,8 @@ impl Data<'_, '_> {
 
 pub(super) struct Execution<'e, 'a> {
     pub(super) scripts: &'e Scripts,
+    pub(super) audience: &'e Audience,
+    pub(super) access: &'e Access,
     /// `None` for an unrestricted client.
     pub(super) caller: Option<(&'e Caller, Arc<User>)>,
     pub(super) budget: Arc<Budget>,
@@ -58,17 +61,19 @@ fn refusal<T>(text: impl Into<String>) -> Result<T, Failure> {
 impl<'e, 'a> Execution<'e, 'a> {
     pub(super) fn new(
         scripts: &'e Scripts,
-        caller: Option<&'e Caller>,
+        context: ScriptContext<'e>,
         budget: Arc<Budget>,
         data: Data<'e, 'a>,
         seed: u64,
         allowance: Allowance<'e>,
     ) -> Self {
         // A user that was deleted meanwhile may do nothing.
-        let user = |name| scripts.access.directory().user(name).unwrap_or_default();
+        let user = |name| context.access.directory().user(name).unwrap_or_default();
         Execution {
             scripts,
-            caller: caller.map(|caller| (caller, user(&caller.user))),
+            audience: context.audience,
+            access: context.access,
+            caller: context.caller.map(|caller| (caller, user(&caller.user))),
             budget,
             data,
             seed,

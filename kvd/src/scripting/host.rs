@@ -44,9 +44,9 @@ impl Execution<'_, '_> {
             seed: self.next_seed(),
             room: MEMORY_BYTES_MAX,
         };
-        if self.scripts.monitors.any() {
+        if self.audience.monitors().any() {
             let db = self.data.read(|view| Ok(view.db()))?;
-            self.scripts.monitors.show(
+            self.audience.monitors().show(
                 self.now_us()?,
                 db,
                 "lua",
@@ -72,8 +72,7 @@ impl Execution<'_, '_> {
             return Ok(());
         };
         if let Err(denial) = user.check(spec, args) {
-            self.scripts
-                .access
+            self.access
                 .log
                 .record(caller, Context::Script, denial.parts());
             return Err(denial.error_in_script());
@@ -109,7 +108,7 @@ impl Execution<'_, '_> {
     }
 
     fn session(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<Reply, Failure> {
-        let audience = &self.scripts.audience;
+        let audience = self.audience;
         Ok(match command::action(spec, args).ok_or_else(not_allowed)? {
             Action::Effect(Effect::Reply(reply)) => reply,
             Action::Select(db) => {

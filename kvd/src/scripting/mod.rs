@@ -36,7 +36,7 @@ pub(crate) use self::pubsub::pubsub_reply;
 use self::running::Running;
 pub(crate) use self::running::not_busy;
 use crate::access::{Access, Caller};
-use crate::push::{Audience, Monitors};
+use crate::push::Audience;
 
 /// The most read-only scripts that run at once on a node. Each has its own memory limit.
 const READERS_MAX: usize = 4;
@@ -47,17 +47,23 @@ const LOAD_TIME_MAX: Duration = Duration::from_secs(5);
 /// A node's interpreters and running scripts.
 pub struct Scripts {
     pub(crate) time_limit: Duration,
-    pub(crate) audience: Arc<Audience>,
-    /// The node's users.
-    pub(crate) access: Arc<Access>,
     /// The most recently used is last.
     idle: Mutex<Vec<Interpreter>>,
     readers: Arc<Semaphore>,
     pub(crate) running: Running,
-    /// The node's MONITOR clients, which also see the commands of scripts.
-    pub(crate) monitors: Monitors,
     /// The last reply of TIME, in microseconds.
     last_time_us: Mutex<u64>,
+}
+
+/// What a script may use of its node, beside the data.
+#[derive(Clone, Copy)]
+pub(crate) struct ScriptContext<'a> {
+    /// Subscribers and MONITOR clients.
+    pub(crate) audience: &'a Audience,
+    /// The users, for checking the script's commands.
+    pub(crate) access: &'a Access,
+    /// `None` for an unrestricted client.
+    pub(crate) caller: Option<&'a Caller>,
 }
 
 /// What the log can take from one script.
@@ -72,15 +78,12 @@ pub(crate) struct Allowance<'a> {
 }
 
 impl Scripts {
-    pub(crate) fn new(time_limit: Duration, audience: Arc<Audience>) -> Self {
+    pub(crate) fn new(time_limit: Duration) -> Self {
         Scripts {
             time_limit,
-            audience,
-            access: Arc::default(),
             idle: Mutex::default(),
             readers: Arc::new(Semaphore::new(READERS_MAX)),
             running: Running::default(),
-            monitors: Monitors::default(),
             last_time_us: Mutex::new(0),
         }
     }
@@ -91,13 +94,13 @@ impl Scripts {
         &self,
         spec: &Spec,
         call: &Call<'_>,
-        caller: Option<&Caller>,
+        context: ScriptContext<'_>,
         txn: &mut Txn<'_>,
         allowance: Allowance<'_>,
     ) -> storage::Result<(Reply, Effects)> {
         txn.in_database(txn.db(), |txn| {
             let savepoint = Box::new(txn.long_savepoint());
-            self.execute(spec, call, caller, Data::Txn(txn, savepoint), allowance)
+            self.execute(spec, call, context, Data::Txn(txn, savepoint), allowance)
         })
     }
 
@@ -106,7 +109,7 @@ impl Scripts {
         &self,
         spec: &Spec,
         call: &Call<'_>,
-        caller: Option<&Caller>,
+        context: ScriptContext<'_>,
         view: &View<'_>,
     ) -> storage::Result<(Reply, bool)> {
         let allowance = Allowance {
@@ -115,7 +118,7 @@ impl Scripts {
             cancelled: None,
         };
         let (reply, effects) =
-            self.execute(spec, call, caller, Data::View(view, view.db()), allowance)?;
+            self.execute(spec, call, context, Data::View(view, view.db()), allowance)?;
         Ok((reply, effects.has_read))
     }
 
@@ -142,7 +145,7 @@ impl Scripts {
         &self,
         spec: &Spec,
         call: &Call<'_>,
-        caller: Option<&Caller>,
+        context: ScriptContext<'_>,
         data: Data<'_, '_>,
         allowance: Allowance<'_>,
     ) -> storage::Result<(Reply, Effects)> {
@@ -156,7 +159,7 @@ impl Scripts {
         let mut interpreter = idle.unwrap_or_else(Interpreter::new);
         let budget = Arc::new(budget.cancelled_by(allowance.cancelled.cloned()));
         let mut execution =
-            Execution::new(self, caller, budget.clone(), data, call.seed, allowance);
+            Execution::new(self, context, budget.clone(), data, call.seed, allowance);
         let result = command::contained(spec, || {
             interpreter.begin(budget, call.seed);
             let result = execution.run(&mut interpreter, spec, call.args);

@@ -5,7 +5,7 @@ use kvd_core::command::session::effect::Cluster;
 use kvd_core::resp::Reply;
 use sha2::{Digest as _, Sha256};
 
-use super::Service;
+use super::Host;
 use crate::config::address;
 use crate::node::{MemberStatus, Role, Status};
 
@@ -28,10 +28,10 @@ pub(super) fn host_port(addr: &str) -> (String, i64) {
 ///
 /// A member without such a port is down, with port 0. If that member leads, this node appears as
 /// the primary, since it forwards commands.
-pub(super) fn for_transport(service: &impl Service, mut status: Status, tls: bool) -> Status {
+pub(super) fn for_transport(host: &impl Host, mut status: Status, tls: bool) -> Status {
     let mut stands_in = false;
     for peer in &mut status.members {
-        let addr = service.client_addr(peer.id, &peer.member, tls);
+        let addr = host.client_addr(peer.id, &peer.member, tls);
         peer.member.client_addr = addr.unwrap_or_else(|| {
             stands_in |= std::mem::take(&mut peer.leader);
             peer.is_down = true;

@@ -12,7 +12,7 @@ use std::time::Duration;
 use kvd_core::command::session::effect::ClientKind;
 use tokio::time::{sleep, timeout};
 
-use super::{Service, Shared};
+use super::{Host, Shared};
 
 /// How often the node's status is checked for a leader.
 const POLL: Duration = Duration::from_millis(50);
@@ -43,13 +43,13 @@ impl Reliance {
     }
 }
 
-impl<S: Service> Shared<S> {
+impl<S: Host> Shared<S> {
     pub(super) async fn watch_quorum(self: Arc<Self>) {
         // Clients with lower ids connected while there was a leader.
         let mut first_later_id = 0;
         while !self.is_stopping() {
             let next_id = self.next_id.load(SeqCst);
-            match self.service.status().leader {
+            match self.host.status().leader {
                 Some(_) => first_later_id = next_id,
                 None => self.ride_out_quorum_loss(first_later_id).await,
             }
@@ -64,7 +64,7 @@ impl<S: Service> Shared<S> {
         let disconnect_after =
             (values.hold / 5 * 3).max(DISCONNECT_TIMEOUTS_MIN * values.election_timeout);
         // A leader without a majority is heard now and then, so only a confirmed one counts.
-        let mut quorum = std::pin::pin!(self.service.await_quorum());
+        let mut quorum = std::pin::pin!(self.host.await_quorum());
         if timeout(cut_off_after, &mut quorum).await.is_ok() {
             return;
         }

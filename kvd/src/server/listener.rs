@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::clients::ClientEntry;
 use super::connection::Connection;
-use super::{Server, Service};
+use super::{Host, RespServer};
 use crate::env::{self, Listener, Stream};
 use crate::tls::Tls;
 
@@ -32,19 +32,15 @@ restart it with the '--protected-mode no' option. 4) Setup a an authentication p
 default user. NOTE: You only need to do one of the above things in order for the server to start \
 accepting connections from the outside.\r\n";
 
-/// Serves clients of one listener until the server stops; returns when no more are accepted.
-pub async fn serve<S: Service>(server: Server<S>, listener: Box<dyn Listener>) {
-    accept_clients(server, listener, None).await;
+impl<S: Host> RespServer<S> {
+    /// Serves clients of one listener until the server stops; returns when no more are accepted.
+    pub async fn serve(self, listener: Box<dyn Listener>, tls: Option<Arc<Tls>>) {
+        accept_clients(self, listener, tls).await;
+    }
 }
 
-/// Like [`serve`], for clients that use TLS.
-#[doc(hidden)]
-pub async fn serve_tls<S: Service>(server: Server<S>, listener: Box<dyn Listener>, tls: Arc<Tls>) {
-    accept_clients(server, listener, Some(tls)).await;
-}
-
-async fn accept_clients<S: Service>(
-    server: Server<S>,
+async fn accept_clients<S: Host>(
+    server: RespServer<S>,
     mut listener: Box<dyn Listener>,
     tls: Option<Arc<Tls>>,
 ) {
@@ -81,8 +77,8 @@ pub(super) fn is_loopback(addr: &str) -> bool {
 }
 
 /// Starts serving a connection, or returns it as rejected.
-pub(super) fn begin<S: Service>(
-    server: &Server<S>,
+pub(super) fn begin<S: Host>(
+    server: &RespServer<S>,
     stream: Stream,
     addr: String,
     local_addr: &str,

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use kvd_core::command::replicated::acl::{DEFAULT_USER, User};
 
 use super::clients::ClientEntry;
-use super::{Server, Service, Shared};
+use super::{Host, RespServer, Shared};
 use crate::access::{Access, Directory, Login, Observer};
 use crate::push::KeyFilter;
 
@@ -27,7 +27,7 @@ impl SharedLogin {
     }
 }
 
-impl<S: Service> Shared<S> {
+impl<S: Host> Shared<S> {
     pub(super) fn follow_users(self: &Arc<Self>) {
         let values = &self.settings().values;
         self.access().log.set_limit(values.acllog_max_len);
@@ -44,7 +44,7 @@ impl<S: Service> Shared<S> {
     }
 
     pub(super) fn access(&self) -> &Access {
-        &self.scripts.access
+        &self.access
     }
 
     /// A stored user, or this node's own `default`.
@@ -78,7 +78,7 @@ impl<S: Service> Shared<S> {
         if login.authenticated && is_local && !login.in_doubt {
             return login;
         }
-        self.service.refresh_users().await;
+        self.host.refresh_users().await;
         self.attempt_login(name, Some(password))
     }
 
@@ -95,7 +95,7 @@ impl<S: Service> Shared<S> {
     }
 }
 
-impl<S: Service> Server<S> {
+impl<S: Host> RespServer<S> {
     /// Whether these are the credentials of a user who has a password and may run INFO.
     pub(crate) async fn may_observe(&self, name: &[u8], password: &[u8], client: &str) -> bool {
         let login = self.shared.authenticate(name, password).await;
@@ -108,7 +108,7 @@ impl<S: Service> Server<S> {
     }
 }
 
-impl<S: Service> Observer for Shared<S> {
+impl<S: Host> Observer for Shared<S> {
     fn users_changed(&self, directory: &Directory) {
         for entry in self.clients().values() {
             let mut login = entry.login.lock();

@@ -1,7 +1,7 @@
 //! The Redis-protocol server: accepts clients and serves each in its own task.
 //!
 //! A connection parses pipelined requests, batches them into one proposal or one read barrier, and
-//! replies in request order. It sees the node only as a [`Service`].
+//! replies in request order. It sees the node only as a `Host`.
 
 mod backups;
 mod blocked;
@@ -10,12 +10,12 @@ mod cluster;
 mod connection;
 mod cut_off;
 mod handlers;
+mod host;
 mod info;
 mod listener;
 mod logins;
 mod pause;
 mod request;
-mod service;
 mod settings;
 mod slow_log;
 #[cfg(test)]
@@ -24,7 +24,8 @@ mod tls_handshakes;
 mod worker_reads;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
 use tokio::sync::watch;
@@ -33,36 +34,40 @@ use self::backups::Backups;
 use self::blocked::BlockedClients;
 use self::clients::ClientEntry;
 use self::connection::LastClient;
-pub use self::listener::{serve, serve_tls};
+pub(crate) use self::host::Host;
 use self::pause::Pause;
-pub use self::service::Service;
 use self::settings::LiveSettings;
 pub use self::settings::ServerSettings;
 use self::slow_log::{SlowLog, Spikes};
 use self::tls_handshakes::Handshakes;
 use self::worker_reads::WorkerReads;
+use crate::access::Access;
+pub use crate::compat::server::{Server, serve};
+pub use crate::compat::service::Service;
 use crate::config::{LogLevel, NodeConfig, Values};
 use crate::env::{DescriptorBudget, Env, Stream};
 use crate::metrics::Metrics;
-use crate::scripting::Scripts;
+use crate::scripting::{ScriptContext, Scripts};
 use crate::tls::Tls;
 
 /// The client-facing server of one node. Cheap to clone.
-pub struct Server<S> {
+#[doc(hidden)]
+pub struct RespServer<S> {
     shared: Arc<Shared<S>>,
 }
 
-impl<S> Clone for Server<S> {
+impl<S> Clone for RespServer<S> {
     fn clone(&self) -> Self {
-        Server {
+        RespServer {
             shared: self.shared.clone(),
         }
     }
 }
 
 struct Shared<S> {
-    service: S,
+    host: S,
     scripts: Arc<Scripts>,
+    access: Arc<Access>,
     settings: Mutex<Arc<LiveSettings>>,
     /// Serializes CONFIG SET.
     changing: Mutex<()>,
@@ -94,27 +99,27 @@ struct Shared<S> {
     run_id: String,
 }
 
-impl<S: Service> Server<S> {
-    /// A server without connections. `clients_max` is reduced to [`Service::client_capacity`].
-    pub fn new(service: S, settings: ServerSettings, env: Env) -> Self {
-        let mut values = settings.into_values().with_tuning(&service.tuning());
-        values.max_entry_bytes = service.limits().value_bytes_max;
-        Self::with_values(service, values, env, |_| {})
+impl<S: Host> RespServer<S> {
+    /// A server without connections. `clients_max` is reduced to [`Host::client_capacity`].
+    pub fn new(host: S, settings: ServerSettings, env: Env) -> Self {
+        let mut values = settings.into_values().with_tuning(&host.tuning());
+        values.max_entry_bytes = host.limits().value_bytes_max;
+        Self::with_values(host, values, env, |_| {})
     }
 
     /// Like [`new`](Self::new), with all of a node's settings for CONFIG GET to report.
     /// `set_log_level` is called when CONFIG SET changes `log-level`.
     pub fn with_config(
-        service: S,
+        host: S,
         config: &NodeConfig,
         env: Env,
         set_log_level: fn(LogLevel),
     ) -> Self {
-        Self::with_values(service, config.values.clone(), env, set_log_level)
+        Self::with_values(host, config.values.clone(), env, set_log_level)
     }
 
-    fn with_values(service: S, mut values: Values, env: Env, set_log_level: fn(LogLevel)) -> Self {
-        let capacity = client_capacity(&service, &values);
+    fn with_values(host: S, mut values: Values, env: Env, set_log_level: fn(LogLevel)) -> Self {
+        let capacity = client_capacity(&host, &values);
         if values.maxclients > capacity {
             tracing::warn!(
                 requested = values.maxclients,
@@ -129,14 +134,15 @@ impl<S: Service> Server<S> {
             run_id += &format!("{:016x}", env.random.next());
         }
         run_id.truncate(40);
-        let scripts = service.scripts();
-        settings.configure(service.audience(), &scripts);
-        let server = Server {
+        let scripts = host.scripts();
+        settings.configure(host.audience(), &scripts);
+        let server = RespServer {
             shared: Arc::new(Shared {
                 set_log_level,
                 scripts,
-                metrics: service.client_metrics(),
-                service,
+                access: host.access(),
+                metrics: host.client_metrics(),
+                host,
                 settings: Mutex::new(Arc::new(settings)),
                 changing: Mutex::default(),
                 settings_changes: AtomicU64::new(0),
@@ -202,18 +208,18 @@ impl<S: Service> Server<S> {
 }
 
 /// The most clients that leave descriptors for the node and its HTTP listener.
-fn client_capacity(service: &impl Service, values: &Values) -> usize {
+fn client_capacity(host: &impl Host, values: &Values) -> usize {
     let http = match values.http_addr {
         Some(_) => DescriptorBudget::current().http_connections(),
         None => 0,
     };
-    service.client_capacity().saturating_sub(http).max(1)
+    host.client_capacity().saturating_sub(http).max(1)
 }
 
-impl<S: Service> Shared<S> {
+impl<S: Host> Shared<S> {
     /// Checks a new `maxclients` against the limit on open files. The error is Redis's text.
     fn check_clients_max(&self, wanted: usize) -> Result<(), String> {
-        let capacity = client_capacity(&self.service, &self.settings().values);
+        let capacity = client_capacity(&self.host, &self.settings().values);
         if wanted > capacity {
             return Err(format!(
                 "The operating system is not able to handle the specified number of clients, try \
@@ -223,12 +229,21 @@ impl<S: Service> Shared<S> {
         Ok(())
     }
 
+    /// What a script may use of the node, before its caller is known.
+    fn script_context(&self) -> ScriptContext<'_> {
+        ScriptContext {
+            audience: self.host.audience(),
+            access: &self.access,
+            caller: None,
+        }
+    }
+
     fn change_settings(&self, changed: LiveSettings) {
         if changed.values.log_level != self.settings().values.log_level {
             (self.set_log_level)(changed.values.log_level);
         }
-        changed.configure(self.service.audience(), &self.scripts);
-        self.service
+        changed.configure(self.host.audience(), &self.scripts);
+        self.host
             .set_budgets(changed.values.maxmemory, changed.values.recovery_target);
         self.access().log.set_limit(changed.values.acllog_max_len);
         *self.settings.lock().expect("no panic while held") = changed.into();

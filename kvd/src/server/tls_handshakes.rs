@@ -5,14 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::listener::begin;
-use super::{Server, Service};
+use super::{Host, RespServer};
 use crate::config::address;
 use crate::env::{self, Stream};
 use crate::log_throttle::Throttle;
@@ -54,7 +55,7 @@ impl Handshakes {
     }
 }
 
-impl<S: Service> Server<S> {
+impl<S: Host> RespServer<S> {
     /// Starts a handshake, after which the client is served like any other.
     pub(super) fn start_handshake(
         &self,

@@ -9,7 +9,7 @@ use kvd_core::resp::Reply;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::node::{ReadLevel, Reading};
-use crate::server::{Service, Shared};
+use crate::server::{Host, Shared};
 
 /// Half of the runtime's blocking threads, so that no job waits for a thread.
 const RUNNING_MAX: usize = 256;
@@ -29,7 +29,7 @@ impl WorkerReads {
     }
 }
 
-impl<S: Service> Shared<S> {
+impl<S: Host> Shared<S> {
     /// Waits for `permit`, and returns it with a view that is at least as fresh as `reading`, which
     /// was taken with `level` and `after`.
     pub(super) async fn admit_read<P>(
@@ -47,9 +47,9 @@ impl<S: Service> Shared<S> {
         let permit = permit.await;
         // The barrier has been passed, and the node's state only advances. Another barrier would keep
         // the permit idle for a round trip.
-        let reading = match self.service.read(ReadLevel::Local, after).await {
+        let reading = match self.host.read(ReadLevel::Local, after).await {
             Ok(reading) => reading.not_before(now_ms),
-            Err(_) => self.service.read(level, after).await?,
+            Err(_) => self.host.read(level, after).await?,
         };
         Ok((reading, permit))
     }

@@ -12,7 +12,7 @@ use kvd::exit;
 use kvd::node::{Node, Parts, Settings, StartError};
 use kvd::raft::log::LogStore;
 use kvd::raft::transport::Auth;
-use kvd::server::{self, Server};
+use kvd::server::RespServer;
 use kvd::tls::{self, Tls};
 use kvd_core::storage::Calls;
 use tokio::signal::unix::{Signal, SignalKind};
@@ -157,7 +157,7 @@ async fn serve(
         .await
         .map_err(start_failed)?;
     node_config.set_name(name);
-    let server = Server::with_config(node.clone(), &node_config, env, logging::set_level);
+    let server = RespServer::with_config(node.clone(), &node_config, env, logging::set_level);
     server.start_background_tasks().await;
     // Handle signals before the first client gets a reply.
     let (stop, hangup) = (StopSignals::new()?, listen(SignalKind::hangup())?);
@@ -250,16 +250,16 @@ impl ClientPorts {
         })
     }
 
-    fn serve(self, server: &Server<Node>, tls: Option<&Arc<Tls>>) {
+    fn serve(self, server: &RespServer<Node>, tls: Option<&Arc<Tls>>) {
         if let Some(tls) = tls {
             server.attach_tls(tls.clone());
             kvd::env::spawn(tls.clone().watch(Arc::new(Threads)));
             for listener in self.tls {
-                kvd::env::spawn(server::serve_tls(server.clone(), listener, tls.clone()));
+                kvd::env::spawn(server.clone().serve(listener, Some(tls.clone())));
             }
         }
         for listener in self.plain {
-            kvd::env::spawn(server::serve(server.clone(), listener));
+            kvd::env::spawn(server.clone().serve(listener, None));
         }
     }
 }

@@ -123,9 +123,9 @@ impl Shared {
         let snapshots = Arc::new(SnapshotDir::open(&snapshot_dir)?);
         let durable = state_machine::recover(&store, &snapshots)?;
         crash_point!("open_recovered");
-        self.scripts.access.reset();
+        self.access.reset();
         let executor = Executor::new(store.clone())
-            .and_then(|executor| executor.with_access(self.scripts.access.clone()))
+            .and_then(|executor| executor.with_access(self.access.clone()))
             .map_err(StartError::State)?;
         let mut executor = executor.with_audience(self.audience.clone());
         self.check_page_limit(&**store.engine(), executor.position().level)?;
@@ -204,6 +204,8 @@ impl Shared {
             proposer,
             barrier: Barrier::new(),
             scripts: self.scripts.clone(),
+            access: self.access.clone(),
+            audience: self.audience.clone(),
             published: Published::default(),
             metrics: self.metrics.clone(),
             time: Timekeeper::default(),

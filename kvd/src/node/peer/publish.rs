@@ -94,7 +94,7 @@ impl Core {
     /// Publishes the messages of committed scripts on all members.
     pub(in crate::node) fn publish_all(&self, messages: Vec<Message>) {
         for message in messages {
-            self.scripts.audience.topics.publish(&message);
+            self.audience.topics.publish(&message);
             self.published.add(message);
         }
     }

@@ -425,7 +425,7 @@ impl Core {
             return None;
         };
         // The leader has its time only after it has applied all earlier terms, so its users are current.
-        let users = self.scripts.access.directory().users;
+        let users = self.access.directory().users;
         let (jobs, outdated): (Vec<_>, Vec<_>) = jobs
             .into_iter()
             .partition(|job| job.grant.is_none_or(|grant| users.has_grant(grant)));

@@ -23,7 +23,7 @@ use crate::raft::apply::executor::Stop;
 use crate::raft::apply::precomputed::Overlay;
 use crate::raft::apply::rehearsal::{Base, Control, Prepared, Rehearsal, batch_time, has_scripts};
 use crate::raft::entry::{Group, Stamp};
-use crate::scripting::Allowance;
+use crate::scripting::{Allowance, ScriptContext};
 
 /// A batch that still runs this long after its entry began is slow.
 const SLOW_AFTER: Duration = Duration::from_millis(250);
@@ -255,6 +255,7 @@ impl Core {
             self.disk.clone(),
             self.machine.store().clone(),
         );
+        let (audience, access) = (self.audience.clone(), self.access.clone());
         let (expiry_floor, bytes) = (
             self.machine.expiry_floor(),
             script_bytes_max(self.settings.limits.group_bytes_max),
@@ -267,6 +268,11 @@ impl Core {
             };
             let rehearsal = Rehearsal {
                 scripts: &scripts,
+                context: ScriptContext {
+                    audience: &audience,
+                    access: &access,
+                    caller: None,
+                },
                 stamp,
                 allowance,
                 entry_bytes: ENTRY_BYTES_MAX,

@@ -26,7 +26,7 @@ use super::precomputed::{Computed, Overlay};
 use super::prepared::{Guard, put_effects, within_once};
 use crate::access::Caller;
 use crate::raft::entry::{Group, GroupBuilder, Rule, Stamp};
-use crate::scripting::{Allowance, Effects, Scripts};
+use crate::scripting::{Allowance, Effects, ScriptContext, Scripts};
 
 /// After this time, the batches not yet started wait for the next entry.
 const ENTRY_TIME: Duration = Duration::from_millis(50);
@@ -46,6 +46,7 @@ const ERROR_BYTES: usize = 256 << 10;
 
 pub(crate) struct Rehearsal<'a> {
     pub(crate) scripts: &'a Scripts,
+    pub(crate) context: ScriptContext<'a>,
     pub(crate) stamp: Stamp,
     /// The limit for a whole batch, and for the entry.
     pub(crate) allowance: Allowance<'a>,
@@ -181,7 +182,7 @@ impl Rehearsal<'_> {
         let state = Stack::new(&stored, &memtables);
         let databases = Databases::read(&state).map_err(|error| stop(error.into()))?;
         let mut txn = Txn::begin(&state, databases, index - 1, progress.time_ms());
-        let has_events = wants_events(&self.scripts.audience);
+        let has_events = wants_events(self.context.audience);
         if has_events {
             txn.note_events();
         }
@@ -322,7 +323,10 @@ impl Rehearsal<'_> {
                             room,
                             ..*call
                         },
-                        caller,
+                        ScriptContext {
+                            caller,
+                            ..self.context
+                        },
                         txn,
                         allowance,
                     )

@@ -10,7 +10,7 @@ use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep};
 
 use self::directory::{BackupDir, BackupFile};
-use super::{Service, Shared};
+use super::{Host, Shared};
 use crate::env;
 use crate::raft::NodeId;
 
@@ -79,7 +79,7 @@ impl Backups {
     }
 }
 
-impl<S: Service> Shared<S> {
+impl<S: Host> Shared<S> {
     pub(super) fn backups(&self) -> MutexGuard<'_, Backups> {
         self.backups.lock().expect("no panic while held")
     }
@@ -105,7 +105,7 @@ impl<S: Service> Shared<S> {
     pub(super) async fn schedule_backups(self: Arc<Self>) {
         while !self.is_stopping() {
             if let Some(interval) = self.settings().values.backup_interval {
-                let status = self.service.status();
+                let status = self.host.status();
                 if self.backups().node != status.id {
                     self.find_last_backup().await;
                 }
@@ -134,7 +134,7 @@ impl<S: Service> Shared<S> {
     }
 
     async fn write_backup(&self) -> io::Result<BackupFile> {
-        let spooled = self.service.guarded_backup().await;
+        let spooled = self.host.guarded_backup().await;
         let (index, spool) = spooled.map_err(|reply| match reply {
             Reply::Error(text) => io::Error::other(text),
             other => io::Error::other(format!("{other:?}")),
@@ -162,7 +162,7 @@ impl<S: Service> Shared<S> {
                 .backup_dir
                 .clone()
                 .unwrap_or_else(|| values.directory.join("backups")),
-            node: self.service.status().id,
+            node: self.host.status().id,
         }
     }
 

@@ -19,7 +19,7 @@ use crate::env;
 use crate::node::{ReadLevel, Reading};
 use crate::push::Queued;
 use crate::raft::entry::Group;
-use crate::server::{Service, Shared};
+use crate::server::{Host, Shared};
 
 /// How often the node checks that it still has a leader, without which no signal would come.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ const CHAIN_ROUNDS_MAX: usize = 4;
 /// An attempt to propose, or a reply that needs none.
 type Turn = (Arc<Waiter>, Result<Group, Reply>);
 
-pub(super) async fn run<S: Service>(shared: Arc<Shared<S>>) {
+pub(super) async fn run<S: Host>(shared: Arc<Shared<S>>) {
     let mut probe_at = Instant::now() + PROBE_INTERVAL;
     loop {
         tokio::select! {
@@ -55,15 +55,15 @@ pub(super) async fn run<S: Service>(shared: Arc<Shared<S>>) {
 }
 
 /// Returns whether no client is left. The next one then starts a new dispatcher.
-fn retire<S: Service>(shared: &Shared<S>) -> bool {
+fn retire<S: Host>(shared: &Shared<S>) -> bool {
     let mut blocked = shared.blocked();
     blocked.has_dispatcher = !blocked.places.is_empty() || !blocked.yielding.is_empty();
     !blocked.has_dispatcher
 }
 
 /// A linearizable view. If the node cannot get one, all waiters get the error.
-async fn read_or_release<S: Service>(shared: &Shared<S>) -> Option<Reading> {
-    let error = match shared.service.read(ReadLevel::Linearizable, 0).await {
+async fn read_or_release<S: Host>(shared: &Shared<S>) -> Option<Reading> {
+    let error = match shared.host.read(ReadLevel::Linearizable, 0).await {
         Ok(reading) => return Some(reading),
         Err(error) => error,
     };
@@ -77,7 +77,7 @@ async fn read_or_release<S: Service>(shared: &Shared<S>) -> Option<Reading> {
 }
 
 /// Returns whether it has left something for other waiters.
-async fn round<S: Service>(shared: &Arc<Shared<S>>) -> bool {
+async fn round<S: Host>(shared: &Arc<Shared<S>>) -> bool {
     let (signalled, mut heads) = (shared.awaited().take_signalled(), Heads::default());
     // A client that blocks from here on is left out, and signals again the changes that it has missed.
     shared.blocked().round += 1;
@@ -102,7 +102,7 @@ async fn round<S: Service>(shared: &Arc<Shared<S>>) -> bool {
 }
 
 /// The oldest waiter after a ticket that this round may serve.
-fn next_in<S: Service>(
+fn next_in<S: Host>(
     shared: &Shared<S>,
     queue: &Queue,
     mut after: u64,
@@ -120,7 +120,7 @@ fn next_in<S: Service>(
     }
 }
 
-fn plan<S: Service>(shared: &Shared<S>, reading: &Reading, heads: Heads) -> Vec<Turn> {
+fn plan<S: Host>(shared: &Shared<S>, reading: &Reading, heads: Heads) -> Vec<Turn> {
     let mut turns = Vec::new();
     for (waiter, step) in heads.plan(reading, |queue, after| next_in(shared, queue, after)) {
         match step.unwrap_or_else(|failure| shared.failed_step(failure)) {
@@ -133,13 +133,13 @@ fn plan<S: Service>(shared: &Shared<S>, reading: &Reading, heads: Heads) -> Vec<
 }
 
 /// Returns whether it has left something for other waiters.
-async fn serve<S: Service>(shared: &Shared<S>, (waiter, turn): Turn) -> bool {
+async fn serve<S: Host>(shared: &Shared<S>, (waiter, turn): Turn) -> bool {
     let took = match ((waiter.recheck)(), turn) {
         (Err(denied), _) => {
             waiter.end(denied).await;
             false
         }
-        (Ok(()), Ok(batch)) => waiter.attempt(&shared.service, batch).await,
+        (Ok(()), Ok(batch)) => waiter.attempt(&shared.host, batch).await,
         (Ok(()), Err(reply)) => {
             waiter.end(reply).await;
             return false;

@@ -22,7 +22,7 @@ pub(super) use self::waiter::{Recheck, Served, Waiter, propose};
 use crate::env;
 use crate::push::AwaitedKeys;
 use crate::server::connection::internal;
-use crate::server::{Service, Shared};
+use crate::server::{Host, Shared};
 
 /// The longest that a command yields to waiters. It matters during a failover or CLIENT PAUSE.
 const YIELD_TIME_MAX: Duration = Duration::from_secs(1);
@@ -46,14 +46,14 @@ struct Place {
 }
 
 /// A client's place in the queues of its keys. Dropping it withdraws the client.
-pub(super) struct Ticket<S: Service> {
+pub(super) struct Ticket<S: Host> {
     shared: Arc<Shared<S>>,
     number: u64,
     keys: Vec<(Db, Bytes)>,
     registered_at: u64,
 }
 
-impl<S: Service> Ticket<S> {
+impl<S: Host> Ticket<S> {
     pub(super) fn take(shared: &Arc<Shared<S>>, keys: Vec<(Db, Bytes)>) -> Self {
         let mut blocked = shared.blocked();
         blocked.last_ticket += 1;
@@ -94,7 +94,7 @@ impl<S: Service> Ticket<S> {
     }
 }
 
-impl<S: Service> Drop for Ticket<S> {
+impl<S: Host> Drop for Ticket<S> {
     fn drop(&mut self) {
         let place = self.shared.blocked().places.remove(&self.number);
         if let Some(Place { waiter, .. }) = place.flatten() {
@@ -105,9 +105,9 @@ impl<S: Service> Drop for Ticket<S> {
     }
 }
 
-impl<S: Service> Shared<S> {
+impl<S: Host> Shared<S> {
     pub(super) fn awaited(&self) -> &AwaitedKeys {
-        self.service.audience().awaited()
+        self.host.audience().awaited()
     }
 
     /// Waits until the waiters of the keys signalled so far have been served.
@@ -130,7 +130,7 @@ impl<S: Service> Shared<S> {
         Step::Reply(match failure {
             Failure::Answer(reply) => reply,
             Failure::Engine(error) => {
-                self.service.engine_failed(&error);
+                self.host.engine_failed(&error);
                 internal()
             }
         })

@@ -7,7 +7,7 @@ use kvd_core::resp::Reply;
 use tokio::sync::watch;
 
 use crate::raft::entry::{Group, GroupBuilder, Rule};
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::connection::internal;
 
 /// Checks a waiter's permissions against the node's current users.
@@ -109,7 +109,7 @@ impl Waiter {
     }
 
     /// Proposes an attempt if the client still waits. Returns whether it took something.
-    pub(super) async fn attempt(&self, service: &impl Service, batch: Group) -> bool {
+    pub(super) async fn attempt(&self, host: &impl Host, batch: Group) -> bool {
         if !self.stop_waiting(State::Attempting) {
             return false;
         }
@@ -117,7 +117,7 @@ impl Waiter {
             biased;
             // The proposer skips a dropped proposal that it has not appended or forwarded yet.
             () = self.until(|state| matches!(state, State::Gone)) => return false,
-            served = propose(service, batch) => served,
+            served = propose(host, batch) => served,
         };
         // As in Redis, a slow script does not end a wait. The proposer paces the next attempts.
         let is_busy = served.index == 0 && served.reply.error_prefix() == Some("BUSY");
@@ -153,8 +153,8 @@ impl Waiter {
 }
 
 /// Proposes a batch of one command.
-pub(crate) async fn propose(service: &impl Service, batch: Group) -> Served {
-    match service.propose(batch, None).await {
+pub(crate) async fn propose(host: &impl Host, batch: Group) -> Served {
+    match host.propose(batch, None).await {
         Ok(mut written) => Served {
             reply: written.replies.pop().unwrap_or_else(internal),
             index: written.index,

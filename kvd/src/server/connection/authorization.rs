@@ -6,7 +6,7 @@ use kvd_core::command::{self, Flags, Role, Spec};
 use kvd_core::resp::Reply;
 
 use crate::config::DebugCommand;
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::connection::Connection;
 use crate::server::listener::is_loopback;
 use crate::server::request::{Args, Request};
@@ -18,7 +18,7 @@ const UNAUTHENTICATED_QUERY_BYTES_MAX: usize = 1 << 20;
 /// it, and reads must keep working with the default settings.
 const PING_BUSY_THRESHOLD_MAX: Duration = Duration::from_secs(2);
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     /// Looks up and checks a request. A rejected one gets its error reply here.
     pub(super) fn admit(&mut self, args: Args) -> Option<Request> {
         self.refresh_login();
@@ -51,7 +51,7 @@ impl<S: Service> Connection<S> {
     pub(super) async fn check_level(&mut self, request: &Request) -> bool {
         let allowed = self
             .shared
-            .service
+            .host
             .require_level(request.spec.name, request.level)
             .await;
         if let Err(reply) = allowed {
@@ -96,7 +96,7 @@ impl<S: Service> Connection<S> {
             self.check_subscriber_mode(spec)?;
             self.check_busy(spec)?;
         }
-        let limits = self.shared.service.limits().keyspace();
+        let limits = self.shared.host.limits().keyspace();
         let validate = match &self.transaction {
             // Queued unchecked, the password in `ONCE ... AUTH` would reach the log.
             Some(_) if spec.is(Role::Once) && command::replicated::acl::redacted(args) != args => {

@@ -21,13 +21,13 @@ use crate::raft::entry::Group;
 use crate::server::blocked::{Served, Ticket, Waiter};
 use crate::server::clients::unblocked_error;
 use crate::server::request::Request;
-use crate::server::{Service, Shared, blocked};
+use crate::server::{Host, Shared, blocked};
 
 /// The time that a half-closed client gets to reach its first attempt. It is
 /// short, because a client that gave up during a failover looks the same and must take nothing.
 pub(super) const ARRIVAL_GRACE: Duration = Duration::from_millis(100);
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(super) async fn execute_blocking(
         &mut self,
         request: Request,
@@ -113,8 +113,8 @@ impl<S: Service> Connection<S> {
     }
 
     async fn attempt(&mut self, batch: Group) -> Option<Served> {
-        let service = self.shared.service.clone();
-        self.unless_gone(blocked::propose(&service, batch), HALF_CLOSE_GRACE)
+        let host = self.shared.host.clone();
+        self.unless_gone(blocked::propose(&host, batch), HALF_CLOSE_GRACE)
             .await
     }
 
@@ -175,17 +175,17 @@ impl<S: Service> Connection<S> {
 }
 
 /// Reads the keys of a request that has just arrived.
-async fn first_step<S: Service>(
+async fn first_step<S: Host>(
     shared: &Shared<S>,
     request: &Request,
     mut command: Blocking,
     level: ReadLevel,
     after: u64,
 ) -> Result<(Blocking, Step), Reply> {
-    let (service, db, mut ticks) = (&shared.service, request.db, 0);
-    let inline = request.spec.is_cheap(request.args.len()) && service.reads_are_fast();
+    let (host, db, mut ticks) = (&shared.host, request.db, 0);
+    let inline = request.spec.is_cheap(request.args.len()) && host.reads_are_fast();
     loop {
-        let reading = service.read(level, after).await?;
+        let reading = host.read(level, after).await?;
         let look = move |reading: Reading| {
             let view = reading.database(db).map_err(Into::into);
             let seen = view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())));
@@ -204,7 +204,7 @@ async fn first_step<S: Service>(
         };
         match seen {
             Ok((Step::Reply(_), true)) if level == ReadLevel::Linearizable && ticks < TICKS_MAX => {
-                service.tick().await?
+                host.tick().await?
             }
             Ok((step, _)) => return Ok((command, step)),
             Err(failure) => return Ok((command, shared.failed_step(failure))),

@@ -48,7 +48,7 @@ use crate::env::{BoxFuture, Stream};
 use crate::server::clients::ClientEntry;
 use crate::server::handlers::{OpenBackup, Subscriptions, TrackingState};
 use crate::server::settings::LiveSettings;
-use crate::server::{Service, Shared};
+use crate::server::{Host, Shared};
 
 /// When the server stops, requests that are already on their way get this long to arrive.
 const STOP_GRACE: Duration = Duration::from_millis(100);
@@ -57,7 +57,7 @@ const STOP_GRACE: Duration = Duration::from_millis(100);
 /// server cannot tell a client that still waits for replies from one that is gone.
 const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
 
-pub(super) struct Connection<S: Service> {
+pub(super) struct Connection<S: Host> {
     pub(super) shared: Arc<Shared<S>>,
     /// A copy of the settings, refreshed whenever input arrives.
     pub(super) settings: Arc<LiveSettings>,
@@ -104,7 +104,7 @@ enum Event {
     Stop,
 }
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(super) fn new(shared: Arc<Shared<S>>, stream: Stream, entry: Arc<ClientEntry>) -> Self {
         let settings_changes = shared.settings_changes.load(SeqCst);
         let settings = shared.settings();
@@ -180,7 +180,7 @@ impl<S: Service> Connection<S> {
             }
             // Push messages can be large and come at any time, so they stay off the Raft thread.
             let gets_pushes = self.subscriptions.any() || self.tracking.is_some();
-            let raft = || self.shared.service.leading_runtime();
+            let raft = || self.shared.host.leading_runtime();
             let next = self.affinity.next(|| raft().filter(|_| !gets_pushes));
             if next.is_some() {
                 return Ok(next);

@@ -9,10 +9,10 @@ use super::Connection;
 use super::socket::Disconnected;
 use crate::node::ReadLevel;
 use crate::server::request::Request;
-use crate::server::{Service, Shared};
+use crate::server::{Host, Shared};
 use crate::{env, scripting};
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     /// Waits while a pause holds this command. Returns false if the connection is to close.
     pub(super) async fn wait_for_pause(&mut self, request: &Request) -> Result<bool, Disconnected> {
         let (shared, spec) = (self.shared.clone(), request.spec);
@@ -43,7 +43,7 @@ impl<S: Service> Connection<S> {
 }
 
 /// Whether CLIENT PAUSE WRITE holds a request. The exceptions are those of Redis.
-async fn counts_as_write<S: Service>(shared: &Shared<S>, request: &Request, after: u64) -> bool {
+async fn counts_as_write<S: Host>(shared: &Shared<S>, request: &Request, after: u64) -> bool {
     let spec = request.spec;
     match spec.script_operation() {
         Some(ScriptOperation::LoadScript) => false,
@@ -56,12 +56,12 @@ async fn counts_as_write<S: Service>(shared: &Shared<S>, request: &Request, afte
     }
 }
 
-async fn declares_no_writes<S: Service>(
+async fn declares_no_writes<S: Host>(
     shared: &Shared<S>,
     request: &Request,
     after: u64,
 ) -> Option<bool> {
-    let reading = shared.service.read(ReadLevel::Local, after).await.ok()?;
+    let reading = shared.host.read(ReadLevel::Local, after).await.ok()?;
     let (operation, source) = (request.spec.script_operation()?, request.args[1].to_vec());
     let look_up =
         move || scripting::declares_no_writes(operation, &source, &reading.view().ok()?).ok();

@@ -15,7 +15,7 @@ use super::transaction::Transaction;
 use crate::access::{Caller, Context};
 use crate::node::ReadLevel;
 use crate::outcome;
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::blocked::Recheck;
 use crate::server::request::Request;
 
@@ -23,7 +23,7 @@ fn not_authenticated() -> Reply {
     Reply::error("NOAUTH Authentication required.")
 }
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     /// Checks a request that has just arrived.
     pub(super) fn check_permissions(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
         if !self.is_authenticated() && !spec.has(Flags::NO_AUTH) {
@@ -152,7 +152,7 @@ impl<S: Service> Connection<S> {
         self.shared.access().notice_pause();
         self.refresh_login();
         if self.login.in_doubt {
-            Box::pin(self.shared.service.refresh_users()).await;
+            Box::pin(self.shared.host.refresh_users()).await;
         }
     }
 
@@ -160,7 +160,7 @@ impl<S: Service> Connection<S> {
     /// whether it may run.
     pub(super) async fn readmit(&mut self, request: &mut Request) -> Result<bool, Disconnected> {
         if !self.login.in_doubt && self.needs_fresh_users(request.spec) {
-            self.shared.service.refresh_users().await;
+            self.shared.host.refresh_users().await;
         }
         self.refresh_login();
         let mut confirmed = Ok(());
@@ -212,18 +212,18 @@ impl<S: Service> Connection<S> {
         &mut self,
         request: &Request,
     ) -> Result<Result<(), Reply>, Disconnected> {
-        let service = self.shared.service.clone();
+        let host = self.shared.host.clone();
         if !self.executes(request.spec, |spec| self.needs_quorum(spec)) {
-            service.refresh_users().await;
+            host.refresh_users().await;
             return Ok(Ok(()));
         }
         if self.confirmation.is_ok() {
             self.confirmation = match request.blocking() {
                 Some(_) => self
-                    .unless_gone(service.confirm_users(), ARRIVAL_GRACE)
+                    .unless_gone(host.confirm_users(), ARRIVAL_GRACE)
                     .await
                     .ok_or(Disconnected)?,
-                None => service.confirm_users().await,
+                None => host.confirm_users().await,
             };
         }
         Ok(self.confirmation.clone())

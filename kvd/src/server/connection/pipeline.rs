@@ -12,7 +12,7 @@ use super::batch::Batch;
 use super::socket::Disconnected;
 use super::transaction::Transaction;
 use crate::node::ReadLevel;
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::connection::Connection;
 use crate::server::request::{Args, Ranges, Request};
 
@@ -24,7 +24,7 @@ enum Next {
     Http,
 }
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     /// Executes all complete requests in the input. Returns how many bytes the next one lacks.
     pub(super) async fn process_input(&mut self) -> Result<usize, Disconnected> {
         loop {
@@ -109,7 +109,7 @@ impl<S: Service> Connection<S> {
             return Ok(());
         }
         let bytes = request.bytes();
-        let bytes_max = self.shared.service.limits().group_bytes_max;
+        let bytes_max = self.shared.host.limits().group_bytes_max;
         if bytes > bytes_max {
             let text = format!("ERR request is longer than {bytes_max} bytes");
             self.reject(Reply::error(text));
@@ -234,7 +234,7 @@ impl<S: Service> Connection<S> {
     /// Whether scripts read is known only afterwards, so a probe covers their keys meanwhile.
     async fn execute_tracked_scripts(&mut self, batch: Batch) -> Result<(), Disconnected> {
         let shared = self.shared.clone();
-        let probe = self.probe_scripts(&shared.service.audience().tracking);
+        let probe = self.probe_scripts(&shared.host.audience().tracking);
         let result = self.execute_requests(batch).await;
         self.settle_scripts(probe);
         result

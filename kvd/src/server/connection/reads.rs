@@ -22,10 +22,10 @@ use super::transaction::Watched;
 use crate::access::Caller;
 use crate::node::{ReadLevel, Reading};
 use crate::raft::entry::{GroupBuilder, Rule};
-use crate::scripting::Scripts;
+use crate::scripting::ScriptContext;
 use crate::server::connection::{Connection, internal};
 use crate::server::request::Request;
-use crate::server::{Service, Shared};
+use crate::server::{Host, Shared};
 use crate::{env, scripting};
 
 /// Once the replies reach this size, they are written before the rest of the batch executes.
@@ -59,7 +59,7 @@ struct Ran {
     met_due: bool,
 }
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(super) async fn execute_reads(&mut self, batch: Batch) -> Result<(), Disconnected> {
         let (mut requests, order) = (batch.requests, batch.order);
         let started = Instant::now();
@@ -111,13 +111,13 @@ impl<S: Service> Connection<S> {
             && requests.len() <= INLINE_READS_MAX
             && requests.iter().all(quick)
             && !self.settings.events.has_misses()
-            && self.shared.service.reads_are_fast();
+            && self.shared.host.reads_are_fast();
         if !here {
             return None;
         }
         let level = self.read_level();
         for attempt in 0.. {
-            let reading = match self.shared.service.read(level, self.last_write).await {
+            let reading = match self.shared.host.read(level, self.last_write).await {
                 Ok(reading) => reading,
                 Err(reply) => return Some(self.refuse(requests, order, &reply, started)),
             };
@@ -133,14 +133,14 @@ impl<S: Service> Connection<S> {
                     if ran.met_due && level == ReadLevel::Linearizable && attempt < TICKS_MAX =>
                 {
                     self.socket.out.roll_back(&mark);
-                    if let Err(reply) = Box::pin(self.shared.service.tick()).await {
+                    if let Err(reply) = Box::pin(self.shared.host.tick()).await {
                         return Some(self.refuse(requests, order, &reply, started));
                     }
                 }
                 Ok(ran) if ran.order == 0 => return None,
                 Ok(ran) => return Some(self.note(requests, &ran, started)),
                 Err(error) => {
-                    self.shared.service.engine_failed(&error);
+                    self.shared.host.engine_failed(&error);
                     self.socket.out.roll_back(&mark);
                     return Some(self.refuse(requests, order, &internal(), started));
                 }
@@ -289,9 +289,9 @@ impl<S: Service> Connection<S> {
                 .all(|request| request.spec.is_cheap(request.args.len()));
         let mut has_cached = false;
         for attempt in 0.. {
-            let inline = cheap && self.shared.service.reads_are_fast();
+            let inline = cheap && self.shared.host.reads_are_fast();
             let (shared, after) = (&self.shared, self.last_write);
-            let admitted = match shared.service.read(level, after).await {
+            let admitted = match shared.host.read(level, after).await {
                 Ok(reading) if !inline => {
                     let permit = permit_for(shared, &requests).map(Some);
                     Box::pin(shared.admit_read(reading, (level, after), permit)).await
@@ -313,14 +313,14 @@ impl<S: Service> Connection<S> {
                 has_cached,
             };
             let outcome = if inline {
-                let outcome = run_reads(&reading, &requests, &watched, &self.shared.scripts, how);
+                let outcome = run_reads(&reading, &requests, &watched, &self.shared, how);
                 drop(reading);
                 outcome
             } else {
                 let workers = self.shared.env.workers.clone();
-                let scripts = self.shared.scripts.clone();
+                let shared = self.shared.clone();
                 let ran = env::blocking(&*workers, move || {
-                    let outcome = run_reads(&reading, &requests, &watched, &scripts, how);
+                    let outcome = run_reads(&reading, &requests, &watched, &shared, how);
                     drop((reading, permit));
                     (requests, watched, outcome)
                 });
@@ -333,14 +333,14 @@ impl<S: Service> Connection<S> {
                 Ok(seen)
                     if seen.met_due && level == ReadLevel::Linearizable && attempt < TICKS_MAX =>
                 {
-                    if let Err(reply) = Box::pin(self.shared.service.tick()).await {
+                    if let Err(reply) = Box::pin(self.shared.host.tick()).await {
                         return (requests, Err(reply));
                     }
                 }
                 Ok(seen) if seen.needs_log => {
                     let count = if together { requests.len() } else { 1 };
                     let logged = &requests[..count];
-                    let has_level = self.shared.service.require_level("eval_ro", CACHING_LEVEL);
+                    let has_level = self.shared.host.require_level("eval_ro", CACHING_LEVEL);
                     if Box::pin(has_level).await.is_err() {
                         let replies = Box::pin(self.propose(logged.iter(), &watched)).await;
                         return (requests, replies);
@@ -354,7 +354,7 @@ impl<S: Service> Connection<S> {
                     self.shared.metrics.looked_up(seen.lookups);
                     for (db, key) in &seen.missed {
                         self.shared
-                            .service
+                            .host
                             .audience()
                             .topics
                             .notify(*db, "keymiss", key);
@@ -366,7 +366,7 @@ impl<S: Service> Connection<S> {
                     return (requests, Ok(replies));
                 }
                 Err(error) => {
-                    self.shared.service.engine_failed(&error);
+                    self.shared.host.engine_failed(&error);
                     return (requests, Err(internal()));
                 }
             }
@@ -385,14 +385,14 @@ impl<S: Service> Connection<S> {
                 group.command(&caching_command(body));
             }
         }
-        if let Ok(written) = self.shared.service.propose(group.finish(), None).await {
+        if let Ok(written) = self.shared.host.propose(group.finish(), None).await {
             self.last_write = self.last_write.max(written.index);
         }
     }
 }
 
 /// Waits for the right to execute these reads on a worker.
-async fn permit_for<S: Service>(shared: &Shared<S>, requests: &[Request]) -> OwnedSemaphorePermit {
+async fn permit_for<S: Host>(shared: &Shared<S>, requests: &[Request]) -> OwnedSemaphorePermit {
     let runs_script = |request: &Request| {
         request.spec.has(Flags::INTERPRETED) && !request.spec.has(Flags::ALLOW_BUSY)
     };
@@ -439,7 +439,7 @@ fn run_reads(
     reading: &Reading,
     requests: &[Request],
     watched: &Watched,
-    scripts: &Scripts,
+    shared: &Shared<impl Host>,
     ReadOptions {
         caller,
         seed,
@@ -481,7 +481,11 @@ fn run_reads(
         } else {
             reading.become_long();
             scripts_began.get_or_insert_with(Instant::now);
-            let (reply, has_read) = scripts.read(request.spec, &call, caller.as_deref(), &view)?;
+            let context = ScriptContext {
+                caller: caller.as_deref(),
+                ..shared.script_context()
+            };
+            let (reply, has_read) = shared.scripts.read(request.spec, &call, context, &view)?;
             seen.script_has_read |= has_read;
             reply
         };

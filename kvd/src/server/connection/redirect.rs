@@ -6,7 +6,7 @@ use kvd_core::resp::Reply;
 use crate::node::{ReadLevel, RedirectMode};
 use crate::server::connection::Connection;
 use crate::server::request::Request;
-use crate::server::{Service, cluster};
+use crate::server::{Host, cluster};
 
 /// The target of a redirect.
 pub(super) struct Redirect {
@@ -15,7 +15,7 @@ pub(super) struct Redirect {
     whole: bool,
 }
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     /// The leader, if it is another node and this client is to be redirected.
     pub(super) fn redirect_target(&self) -> Option<Redirect> {
         let redirects = match self.settings.follower_writes {
@@ -26,7 +26,7 @@ impl<S: Service> Connection<S> {
         if !redirects {
             return None;
         }
-        let leader = self.shared.service.redirect_addr(self.is_tls)?;
+        let leader = self.shared.host.redirect_addr(self.is_tls)?;
         // Clients split at the last colon and do not expect brackets around an IPv6 host.
         let (host, port) = cluster::host_port(&leader);
         Some(Redirect {

@@ -7,11 +7,11 @@ use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
 use super::transaction::Transaction;
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::connection::Connection;
 use crate::server::request::Request;
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     /// Records requests that executed together, each with an equal share of the time.
     pub(super) fn count(&self, requests: &[Request], replies: &[Reply], started: Instant) {
         let failed = |n: usize| replies.get(n).is_some_and(Reply::is_error);
@@ -89,7 +89,7 @@ impl<S: Service> Connection<S> {
 
     /// Shows a request to MONITOR clients, unless it is administrative or may hold a password.
     pub(super) fn feed_monitors(&self, request: &Request) {
-        let (monitors, spec) = (&self.shared.scripts.monitors, request.spec);
+        let (monitors, spec) = (self.shared.host.audience().monitors(), request.spec);
         if monitors.any() && !spec.has(Flags::ADMIN) && !spec.has(Flags::CREDENTIALS) {
             let at_us = self.shared.env.clock.wall_us();
             let args = request.args.slices();

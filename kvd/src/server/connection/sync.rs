@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::Connection;
 use super::socket::Disconnected;
 use crate::raft::snapshot::spool::Spool;
-use crate::server::Service;
+use crate::server::Host;
 
 /// While the file is written, the client gets a newline this often, so that it does not time out.
 const KEEPALIVE: Duration = Duration::from_secs(1);
@@ -43,14 +43,14 @@ impl SyncSettings {
     }
 }
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     /// Returns a reply only if there is no file to send.
     pub(crate) async fn sync(&mut self) -> Option<Reply> {
         if !self.sync.rdb_only {
             return Some(sync::refusal());
         }
-        let service = self.shared.service.clone();
-        let mut export = pin!(service.export(self.sync.file));
+        let host = self.shared.host.clone();
+        let mut export = pin!(host.export(self.sync.file));
         let (summary, spool) = loop {
             match self
                 .while_connected(timeout(KEEPALIVE, &mut export))

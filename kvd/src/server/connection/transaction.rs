@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::reads::{TICKS_MAX, failed, modified};
 use crate::env;
 use crate::node::ReadLevel;
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::connection::{Connection, internal};
 use crate::server::request::Request;
 
@@ -73,7 +73,7 @@ impl Transaction {
     }
 }
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(crate) fn multi(&mut self) -> Reply {
         if self.transaction.is_some() {
             return Reply::error("ERR MULTI calls can not be nested");
@@ -117,8 +117,8 @@ impl<S: Service> Connection<S> {
         if self.transaction.is_some() {
             return Reply::error("ERR WATCH inside MULTI is not allowed");
         }
-        let service = self.shared.service.clone();
-        let (limits, db) = (service.limits(), self.db);
+        let host = self.shared.host.clone();
+        let (limits, db) = (host.limits(), self.db);
         // An over-long key can never exist, and a key that is already watched keeps its first
         // version.
         keys.retain(|key| {
@@ -130,7 +130,7 @@ impl<S: Service> Connection<S> {
             return Reply::error(format!("ERR watched keys are longer than {max} bytes"));
         }
         for attempt in 0.. {
-            let read = service.read(ReadLevel::Linearizable, self.last_write).await;
+            let read = host.read(ReadLevel::Linearizable, self.last_write).await;
             let reading = match read {
                 Ok(reading) => reading,
                 Err(reply) => return reply,
@@ -145,7 +145,7 @@ impl<S: Service> Connection<S> {
                 // Remove expired keys first, or the transaction's own entry would change them.
                 Some((back, Ok((_, true)))) if attempt < TICKS_MAX => {
                     keys = back;
-                    if let Err(reply) = Box::pin(service.tick()).await {
+                    if let Err(reply) = Box::pin(host.tick()).await {
                         return reply;
                     }
                 }
@@ -155,7 +155,7 @@ impl<S: Service> Connection<S> {
                     return Reply::Ok;
                 }
                 Some((_, Err(error))) => {
-                    service.engine_failed(&failed(error));
+                    host.engine_failed(&failed(error));
                     return internal();
                 }
                 None => return internal(),
@@ -186,7 +186,7 @@ impl<S: Service> Connection<S> {
             order.last().is_some_and(Result::is_ok)
         });
         let shared = self.shared.clone();
-        let probe = self.track_transaction(&shared.service.audience().tracking, &requests);
+        let probe = self.track_transaction(&shared.host.audience().tracking, &requests);
         let (data, session): (Vec<_>, Vec<_>) = requests.into_iter().partition(in_keyspace);
         let (data, replies) = match self.execute_atomically(data, watched).await {
             Ok(executed) => executed,

@@ -12,11 +12,11 @@ use super::socket::Disconnected;
 use super::transaction::Watched;
 use crate::outcome;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::connection::{Connection, internal};
 use crate::server::request::Request;
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(super) async fn execute_writes(&mut self, batch: Batch) -> Result<(), Disconnected> {
         let (requests, started) = (&batch.requests, Instant::now());
         let replies = match self.propose(requests.iter(), &Watched::new()).await {
@@ -66,7 +66,7 @@ impl<S: Service> Connection<S> {
         requests: Vec<&Request>,
         watched: &Watched,
     ) -> Result<Vec<Reply>, Reply> {
-        self.shared.service.confirm_users().await?;
+        self.shared.host.confirm_users().await?;
         self.refresh_login();
         let (mut allowed, mut denials) = (Vec::new(), Vec::new());
         for request in requests {
@@ -95,7 +95,7 @@ impl<S: Service> Connection<S> {
         group.author = self.author();
         group.caller = self.script_caller(requests.clone());
         let commands = group.len();
-        let mut written = self.shared.service.propose(group, None).await?;
+        let mut written = self.shared.host.propose(group, None).await?;
         // A leader that refuses a batch before the log, as on a full disk, reports index 0 and
         // repeats the error for each command.
         if written.index == 0 && written.replies.iter().all(Reply::is_error) {

@@ -13,9 +13,10 @@ use crate::env;
 use crate::raft::entry::{GroupBuilder, Rule};
 use crate::server::blocked::Served;
 use crate::server::connection::{Connection, internal};
-use crate::server::{Service, blocked};
+use crate::server::{Host, blocked};
+use crate::{env, hex};
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(super) async fn acl(&mut self, request: AclRequest) -> Reply {
         match request {
             AclRequest::Change(change) => self.change_users(change).await,
@@ -52,7 +53,7 @@ impl<S: Service> Connection<S> {
 
     /// All users, including `default`: the leader's if there is a quorum.
     async fn users(&mut self) -> BTreeMap<Bytes, Arc<User>> {
-        self.shared.service.refresh_users().await;
+        self.shared.host.refresh_users().await;
         let mut users = self.shared.access().directory().users.by_name.clone();
         users.extend(
             self.shared
@@ -63,7 +64,7 @@ impl<S: Service> Connection<S> {
     }
 
     async fn change_users(&mut self, change: Change) -> Reply {
-        let (service, settings) = (self.shared.service.clone(), self.shared.settings());
+        let (host, settings) = (self.shared.host.clone(), self.shared.settings());
         let args = change.logged(
             settings.password.as_deref(),
             settings.values.acl_pubsub_default,
@@ -73,7 +74,7 @@ impl<S: Service> Connection<S> {
         let mut batch = batch.finish();
         batch.grant = self.login.grant();
         self.entry.login.spared.store(true, SeqCst);
-        let Served { reply, index } = blocked::propose(&service, batch).await;
+        let Served { reply, index } = blocked::propose(&host, batch).await;
         if !reply.is_error() {
             tracing::info!(
                 client = %self.entry.addr,
@@ -83,7 +84,7 @@ impl<S: Service> Connection<S> {
                 "users changed"
             );
             self.last_write = self.last_write.max(index);
-            service.spread_users(index).await;
+            host.spread_users(index).await;
         }
         self.entry.login.spared.store(false, SeqCst);
         self.refresh_login();

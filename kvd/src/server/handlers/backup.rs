@@ -11,7 +11,7 @@ use kvd_core::resp::Reply;
 
 use crate::env;
 use crate::raft::snapshot::spool::Spool;
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::connection::{Connection, internal};
 
 /// The size of one BACKUP READ reply.
@@ -38,7 +38,7 @@ impl Drop for BackupLock {
     }
 }
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(super) async fn backup(&mut self, what: Backup) -> Option<Reply> {
         match what {
             Backup::Open => self.open_backup().await,
@@ -57,8 +57,8 @@ impl<S: Service> Connection<S> {
                 "ERR another connection has a backup open; there is one at a time",
             ));
         };
-        let service = self.shared.service.clone();
-        let (index, spool) = match self.while_connected(service.backup()).await? {
+        let host = self.shared.host.clone();
+        let (index, spool) = match self.while_connected(host.backup()).await? {
             Ok(taken) => taken,
             Err(reply) => return Some(reply),
         };

@@ -5,11 +5,11 @@ use kvd_core::command::replicated::acl;
 use kvd_core::command::session::effect::{Client, KillFilter, LibraryInfo};
 use kvd_core::resp::Reply;
 
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::clients::ClientEntry;
 use crate::server::connection::Connection;
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(super) fn client(&mut self, client: Client) -> Reply {
         let mut info = self.entry.info();
         match client {

@@ -10,7 +10,7 @@ use kvd_core::resp::{Reply, glob};
 
 use crate::config::Setting;
 use crate::push::INBOX_BYTES_MAX;
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::connection::Connection;
 use crate::server::settings::LiveSettings;
 use crate::tls::Credentials;
@@ -18,13 +18,13 @@ use crate::tls::Credentials;
 /// The setting that the engine applies, one `name=value` at a time. It may be repeated.
 const BACKEND_OPTION: &str = "backend-opt";
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(super) fn config(&mut self, config: Config) -> Reply {
         match config {
             Config::Get(patterns) => get(&self.shared.settings(), &patterns),
             Config::Set(pairs) => self.config_set(&pairs).err().unwrap_or(Reply::Ok),
             Config::ResetStat => {
-                let expired = self.shared.service.status().expired;
+                let expired = self.shared.host.status().expired;
                 self.shared.metrics.reset(expired);
                 Reply::Ok
             }
@@ -95,7 +95,7 @@ impl<S: Service> Connection<S> {
         // Last, because an engine option cannot be rolled back.
         for option in options {
             self.shared
-                .service
+                .host
                 .set_backend_option(&option)
                 .map_err(|reason| set_failed(BACKEND_OPTION, &reason))?;
             values

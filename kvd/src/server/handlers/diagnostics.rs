@@ -4,10 +4,10 @@ use kvd_core::command::Spec;
 use kvd_core::command::session::effect::{Latency, SlowLog};
 use kvd_core::resp::Reply;
 
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::connection::Connection;
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(super) fn slow_log(&self, what: SlowLog) -> Reply {
         let slow_log = &self.shared.slow_log;
         match what {
@@ -52,7 +52,7 @@ impl<S: Service> Connection<S> {
 
     pub(crate) fn stop_monitoring(&mut self) {
         if self.monitor.take().is_some() {
-            self.shared.scripts.monitors.left();
+            self.shared.host.audience().monitors().left();
         }
     }
 }

@@ -8,11 +8,11 @@ use kvd_core::resp::{Protocol, Reply};
 
 use crate::access::{Caller, Context, Login};
 use crate::node::Role;
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::connection::Connection;
 use crate::server::listener::is_loopback;
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     /// `command` is the name for ACL LOG.
     pub(super) async fn auth(&mut self, command: &str, credentials: &Credentials) -> Reply {
         let name = credentials.username.as_deref().unwrap_or(DEFAULT_USER);

@@ -4,12 +4,12 @@ use kvd_core::resp::Reply;
 
 use crate::server::connection::Connection;
 use crate::server::info::Info;
-use crate::server::{Service, cluster};
+use crate::server::{Host, cluster};
 
 /// The sections that a bare INFO leaves out.
 const ON_REQUEST: [&str; 2] = ["commandstats", "latencystats"];
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(super) async fn info(&mut self, sections: &[String]) -> Reply {
         let named = |name: &str| sections.iter().any(|section| section == name);
         let all = named("all") || named("everything");

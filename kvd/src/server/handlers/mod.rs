@@ -22,9 +22,9 @@ pub(super) use self::tracking::TrackingState;
 use crate::node::JoinRequest;
 use crate::scripting::pubsub_reply;
 use crate::server::connection::{Connection, internal};
-use crate::server::{Service, cluster};
+use crate::server::{Host, cluster};
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     /// Performs a session command and returns its reply, if it has one.
     pub(super) async fn perform(&mut self, action: Action) -> Option<Reply> {
         match action {
@@ -35,7 +35,7 @@ impl<S: Service> Connection<S> {
 
     /// Performs any command but EXEC, which calls this for its queued commands.
     pub(super) async fn perform_single(&mut self, action: Action) -> Option<Reply> {
-        let service = self.shared.service.clone();
+        let host = self.shared.host.clone();
         let effect = match action {
             Action::Effect(effect) => effect,
             Action::BackgroundSave => return Some(self.shared.start_backup()),
@@ -53,12 +53,12 @@ impl<S: Service> Connection<S> {
                 return Some(Reply::Ok);
             }
             // These run to completion even if the client disconnects.
-            Action::Compact => return Some(service.compact().await),
-            Action::KillScript { function } => return Some(service.kill_script(function).await),
-            Action::Status => return Some(service.status_json().await),
+            Action::Compact => return Some(host.compact().await),
+            Action::KillScript { function } => return Some(host.kill_script(function).await),
+            Action::Status => return Some(host.status_json().await),
             Action::MemoryStats => return Some(self.shared.memory_stats().await),
-            Action::ShardId => return Some(cluster::shard_id(&service.status())),
-            Action::ResetTime => return Some(service.reset_time().await),
+            Action::ShardId => return Some(cluster::shard_id(&host.status())),
+            Action::ResetTime => return Some(host.reset_time().await),
         };
         Some(match effect {
             Effect::Reply(reply) => reply,
@@ -83,8 +83,8 @@ impl<S: Service> Connection<S> {
                 self.put_subscriptions(&replies);
                 return None;
             }
-            Effect::Publish(message) => Reply::Int(service.publish(message) as i64),
-            Effect::Topics(what) => pubsub_reply(what, service.audience()),
+            Effect::Publish(message) => Reply::Int(host.publish(message) as i64),
+            Effect::Topics(what) => pubsub_reply(what, host.audience()),
             Effect::Unwatch => {
                 self.watched.clear();
                 Reply::Ok
@@ -117,7 +117,7 @@ impl<S: Service> Connection<S> {
             Effect::Latency(what) => self.latency(what),
             Effect::Monitor => {
                 if self.monitor.is_none() {
-                    self.monitor = Some(self.shared.scripts.monitors.subscribe());
+                    self.monitor = Some(self.shared.host.audience().monitors().subscribe());
                 }
                 Reply::Ok
             }
@@ -129,7 +129,7 @@ impl<S: Service> Connection<S> {
                     return Some(Reply::error("ERR No shutdown in progress."));
                 }
                 tracing::info!(client = %self.entry.addr, "shutdown requested");
-                service.shutdown();
+                host.shutdown();
                 self.close_at_exit().await;
                 return None;
             }
@@ -138,7 +138,7 @@ impl<S: Service> Connection<S> {
                 Reply::Ok
             }
             Effect::Join { name, addr, voter } => {
-                service
+                host
                     .join(JoinRequest {
                         name,
                         raft_addr: addr,
@@ -146,11 +146,11 @@ impl<S: Service> Connection<S> {
                     })
                     .await
             }
-            Effect::Found => service.found().await,
-            Effect::Enter { members } => self.while_connected(service.enter(members)).await?,
-            Effect::Compare => self.while_connected(service.compare()).await?,
+            Effect::Found => host.found().await,
+            Effect::Enter { members } => self.while_connected(host.enter(members)).await?,
+            Effect::Compare => self.while_connected(host.compare()).await?,
             Effect::Backup(what) => return self.backup(what).await,
-            Effect::Leave { name } => service.leave(name).await,
+            Effect::Leave { name } => host.leave(name).await,
             Effect::Cluster(what) => self.cluster(what).await,
             Effect::ReadOnly => self.set_readonly(true),
             Effect::ReadWrite => self.set_readonly(false),

@@ -9,17 +9,17 @@ use kvd_core::resp::Reply;
 use crate::node::{JoinRequest, Role, Status};
 use crate::server::clients::unblocked_error;
 use crate::server::connection::{Connection, internal};
-use crate::server::{Service, cluster};
+use crate::server::{Host, cluster};
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(super) async fn cluster(&mut self, what: Cluster) -> Reply {
-        let service = &self.shared.service;
+        let host = &self.shared.host;
         self.cluster_aware = true;
         // The topology needs a leader. INFO and MYID are for diagnosis, so they do not wait for
         // one.
         let status = match what {
-            Cluster::Info | Cluster::MyId => Ok(service.status()),
-            _ => service.topology(self.shared.settings().hold).await,
+            Cluster::Info | Cluster::MyId => Ok(host.status()),
+            _ => host.topology(self.shared.settings().hold).await,
         };
         let wall_ms = self.shared.env.clock.wall_ms();
         match status {
@@ -30,13 +30,13 @@ impl<S: Service> Connection<S> {
 
     /// `status` with each member's client address for this connection.
     pub(super) fn localize(&self, status: Status) -> Status {
-        cluster::for_transport(&self.shared.service, status, self.is_tls)
+        cluster::for_transport(&self.shared.host, status, self.is_tls)
     }
 
     /// The status that clients see. In standalone mode every node accepts writes, so each appears
     /// as a primary, unless it is cut off.
     pub(super) fn shown_status(&self) -> Status {
-        let mut status = self.localize(self.shared.service.status());
+        let mut status = self.localize(self.shared.host.status());
         if !self.settings.cluster_enabled && !self.shared.is_cut_off.load(SeqCst) {
             status.role = Role::Leader;
             status.members.clear();
@@ -55,19 +55,19 @@ impl<S: Service> Connection<S> {
 
     /// WAIT, which CLIENT UNBLOCK can end. `None` if the client disconnects.
     pub(super) async fn wait(&mut self, replicas: u64, timeout: Option<Duration>) -> Option<Reply> {
-        let (service, last_write) = (self.shared.service.clone(), self.last_write);
+        let (host, last_write) = (self.shared.host.clone(), self.last_write);
         let told = self.entry.block();
         let wait = async {
             tokio::select! {
                 biased;
                 Ok(with) = told => Err(with),
-                holders = service.replicas(last_write, replicas, timeout) => Ok(holders),
+                holders = host.replicas(last_write, replicas, timeout) => Ok(holders),
             }
         };
         let holders = match self.while_connected(wait).await? {
             Ok(holders) => holders,
             Err(Unblocked::Timeout) => {
-                let now = service.replicas(last_write, replicas, Some(Duration::ZERO));
+                let now = host.replicas(last_write, replicas, Some(Duration::ZERO));
                 self.while_connected(now).await?
             }
             Err(Unblocked::Error) => return Some(unblocked_error()),
@@ -87,8 +87,8 @@ impl<S: Service> Connection<S> {
     }
 
     pub(super) async fn transfer_leader(&self, to: Successor) -> Reply {
-        let service = &self.shared.service;
-        let status = service.status();
+        let host = &self.shared.host;
+        let status = host.status();
         let to = match to {
             Successor::Any => None,
             Successor::This if status.role == Role::Leader => {
@@ -105,14 +105,14 @@ impl<S: Service> Connection<S> {
                 }
             }
         };
-        service.transfer(to).await
+        host.transfer(to).await
     }
 
     /// RAFT.NODE ADD has no name argument, so the address is the name.
     pub(super) async fn add_node(&self, addr: String) -> Reply {
-        let service = &self.shared.service;
+        let host = &self.shared.host;
         let name = addr.clone();
-        let reply = service
+        let reply = host
             .join(JoinRequest {
                 name: name.clone(),
                 raft_addr: addr,
@@ -122,7 +122,7 @@ impl<S: Service> Connection<S> {
         if reply.is_error() {
             return reply;
         }
-        let status = service.status();
+        let status = host.status();
         let added = status
             .members
             .iter()
@@ -137,10 +137,10 @@ impl<S: Service> Connection<S> {
     }
 
     pub(super) async fn remove_node(&self, id: u64) -> Reply {
-        let service = &self.shared.service;
-        let members = service.status().members;
+        let host = &self.shared.host;
+        let members = host.status().members;
         match members.into_iter().find(|member| member.id == id) {
-            Some(member) => service.leave(member.member.name).await,
+            Some(member) => host.leave(member.member.name).await,
             None => Reply::error("ERR node id does not exist"),
         }
     }

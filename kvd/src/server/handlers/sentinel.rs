@@ -16,7 +16,7 @@ use crate::node::{MemberStatus, Status};
 use crate::raft::{Member, NodeId};
 use crate::server::cluster::{for_transport, host_port, node_name};
 use crate::server::connection::Connection;
-use crate::server::{Service, Shared};
+use crate::server::{Host, Shared};
 
 /// How often the node's status is checked for a new leader.
 const POLL: Duration = Duration::from_millis(50);
@@ -27,9 +27,9 @@ const WAIT_TIMEOUTS: u32 = 6;
 
 type Fields = Vec<(&'static str, String)>;
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(super) async fn sentinel(&self, request: Request) -> Reply {
-        let (service, name) = (&self.shared.service, &self.settings.values.sentinel_name);
+        let (host, name) = (&self.shared.host, &self.settings.values.sentinel_name);
         if request.master.is_some_and(|given| given != name.as_bytes()) {
             return match request.subcommand {
                 Subcommand::MasterAddr => Reply::NullArray,
@@ -37,7 +37,7 @@ impl<S: Service> Connection<S> {
             };
         }
         let status = match request.subcommand {
-            Subcommand::MyId | Subcommand::Failover => service.status(),
+            Subcommand::MyId | Subcommand::Failover => host.status(),
             _ => self.localize(self.status_after_election().await),
         };
         match request.subcommand {
@@ -51,14 +51,14 @@ impl<S: Service> Connection<S> {
             Subcommand::Failover if voters(&status).count() < 2 => {
                 Reply::error("NOGOODSLAVE No suitable replica to promote")
             }
-            Subcommand::Failover => service.transfer(None).await,
+            Subcommand::Failover => host.transfer(None).await,
         }
     }
 
     /// The status with a live leader or, after a wait, with none. The latter is not an error,
     /// because some clients do not try their next Sentinel after an error reply.
     async fn status_after_election(&self) -> Status {
-        let (service, values) = (&self.shared.service, &self.settings.values);
+        let (host, values) = (&self.shared.host, &self.settings.values);
         // A client asks once for each of its connections, so a node that is cut off answers at once.
         let wait = match self.shared.is_cut_off.load(SeqCst) {
             true => Duration::ZERO,
@@ -67,10 +67,10 @@ impl<S: Service> Connection<S> {
         let deadline = Instant::now() + wait;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let Ok(status) = service.topology(left).await else {
+            let Ok(status) = host.topology(left).await else {
                 return Status {
                     leader: None,
-                    ..service.status()
+                    ..host.status()
                 };
             };
             // A killed leader keeps its lease for a moment, but not its connections.
@@ -84,15 +84,15 @@ impl<S: Service> Connection<S> {
     }
 }
 
-impl<S: Service> Shared<S> {
+impl<S: Host> Shared<S> {
     /// Publishes `+switch-master` to this node's subscribers whenever the leader changes.
     pub(in crate::server) async fn announce_leaders(self: Arc<Self>) {
         // Plain and TLS clients know the leader by different addresses.
         let mut known = [(false, None), (true, None)];
         while !self.is_stopping() {
-            let status = self.service.status();
+            let status = self.host.status();
             for (tls, known) in &mut known {
-                let status = for_transport(&self.service, status.clone(), *tls);
+                let status = for_transport(&self.host, status.clone(), *tls);
                 if let Some(new) = leader(&status).map(|leader| &leader.member.client_addr)
                     && let Some(old) = known.replace(new.clone())
                     && old != *new
@@ -117,7 +117,7 @@ impl<S: Service> Shared<S> {
             .iter()
             .filter_map(|(id, client)| (client.info().is_tls == tls).then_some(*id))
             .collect();
-        self.service
+        self.host
             .audience()
             .topics
             .publish_to(&message, |id| clients.contains(&id));

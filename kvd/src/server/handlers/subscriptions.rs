@@ -11,7 +11,7 @@ use kvd_core::resp;
 use kvd_core::resp::{Protocol, Reply};
 
 use crate::push::{Overflow, Push};
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::connection::Connection;
 use crate::server::request::Request;
 
@@ -79,7 +79,7 @@ fn word(family: Family, begins: bool) -> &'static str {
     }
 }
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     /// Whether the client is limited to [`SUBSCRIBER_COMMANDS`].
     pub(crate) fn in_subscriber_mode(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.subscriptions.any()
@@ -112,7 +112,7 @@ impl<S: Service> Connection<S> {
                 self.subscriptions.bytes += bytes;
                 self.subscriptions.of(family).insert(name.clone());
                 let inbox = self.entry.inbox.clone();
-                let topics = &self.shared.service.audience().topics;
+                let topics = &self.shared.host.audience().topics;
                 topics.subscribe(family, name.clone(), self.entry.id, inbox);
             }
             let count = Reply::Int(self.subscriptions.count(family));
@@ -142,7 +142,7 @@ impl<S: Service> Connection<S> {
         for name in names {
             if self.subscriptions.of(family).remove(&name) {
                 self.subscriptions.bytes -= NAME_BYTES + name.len();
-                let topics = &self.shared.service.audience().topics;
+                let topics = &self.shared.host.audience().topics;
                 topics.unsubscribe(family, &name, self.entry.id);
             }
             replies.push(answer(Reply::Bulk(name), self.subscriptions.count(family)));

@@ -10,7 +10,7 @@ use kvd_core::level::DATA_TYPES_LEVEL;
 use kvd_core::resp::Reply;
 
 use crate::push::{Inbox, Probe, Reader, Tracking};
-use crate::server::Service;
+use crate::server::Host;
 use crate::server::clients::TrackingInfo;
 use crate::server::connection::Connection;
 use crate::server::request::Request;
@@ -121,7 +121,7 @@ fn shown(prefix: &Bytes) -> String {
     String::from_utf8_lossy(prefix).replace(['\r', '\n'], " ")
 }
 
-impl<S: Service> Connection<S> {
+impl<S: Host> Connection<S> {
     pub(crate) async fn client_tracking(&mut self, what: effect::Caching) -> Reply {
         match what {
             effect::Caching::Begin(options) => self.track(options).await,
@@ -141,7 +141,7 @@ impl<S: Service> Connection<S> {
         let names_author = options.no_loop
             && self
                 .shared
-                .service
+                .host
                 .require_level("client|tracking", DATA_TYPES_LEVEL)
                 .await
                 .is_ok();
@@ -187,7 +187,7 @@ impl<S: Service> Connection<S> {
             prefixes: tracking.prefixes.clone(),
         };
         self.shared
-            .service
+            .host
             .audience()
             .tracking
             .begin_as(self.entry.id, reader, tracking.author);
@@ -207,7 +207,7 @@ impl<S: Service> Connection<S> {
     /// CLIENT TRACKING OFF.
     pub(crate) fn untrack(&mut self) {
         if self.tracking.take().is_some() {
-            self.shared.service.audience().tracking.end(self.entry.id);
+            self.shared.host.audience().tracking.end(self.entry.id);
             self.update_tracking_info();
         }
     }
@@ -263,7 +263,7 @@ impl<S: Service> Connection<S> {
             let args = request.args.slices();
             let keys = request.spec.keys_of(&args);
             self.shared
-                .service
+                .host
                 .audience()
                 .tracking
                 .note(self.entry.id, keys);

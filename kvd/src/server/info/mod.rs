@@ -14,7 +14,7 @@ use kvd_core::level::REDIS_VERSION;
 use kvd_core::pubsub::Family;
 
 use self::usage::{Usage, human};
-use super::{Server, Service, Shared, cluster};
+use super::{Host, RespServer, Shared, cluster};
 use crate::env;
 use crate::metrics::{LOG_LINES_DROPPED, line};
 use crate::node::{ReadLevel, Status};
@@ -30,7 +30,7 @@ pub(super) struct Info<'a, S> {
     out: String,
 }
 
-impl<'a, S: Service> Info<'a, S> {
+impl<'a, S: Host> Info<'a, S> {
     /// `status` and `port` are as the asking client is to see them.
     pub(super) fn new(shared: &'a Shared<S>, status: Status, port: i64) -> Self {
         Info {
@@ -71,9 +71,9 @@ impl<'a, S: Service> Info<'a, S> {
                 info.shared.metrics.error_lines(&mut info.out)
             }),
             ("Cluster", Self::cluster),
-            ("Raft", |info| info.fields(info.shared.service.raft_info())),
+            ("Raft", |info| info.fields(info.shared.host.raft_info())),
             ("Backend", |info| {
-                info.fields(info.shared.service.backend_info())
+                info.fields(info.shared.host.backend_info())
             }),
         ];
         for (title, section) in sections {
@@ -131,7 +131,7 @@ impl<'a, S: Service> Info<'a, S> {
             let blocked = clients.values().filter(|entry| entry.is_blocked());
             (clients.len(), blocked.count())
         };
-        let tracking = shared.service.audience().tracking.noted();
+        let tracking = shared.host.audience().tracking.noted();
         self.field("connected_clients", connected);
         self.field("maxclients", shared.settings().clients_max);
         self.field("blocked_clients", blocked);
@@ -170,7 +170,7 @@ impl<'a, S: Service> Info<'a, S> {
     }
 
     fn stats(&mut self) {
-        let (metrics, audience) = (&self.shared.metrics, self.shared.service.audience());
+        let (metrics, audience) = (&self.shared.metrics, self.shared.host.audience());
         let [commands, input, output] = metrics.rates();
         let kbps = |bytes: f64| format!("{:.2}", bytes / 1024.0);
         self.field(
@@ -210,21 +210,21 @@ impl<'a, S: Service> Info<'a, S> {
     }
 }
 
-impl<S: Service> Server<S> {
+impl<S: Host> RespServer<S> {
     /// All sections of INFO.
     pub(crate) async fn info(&self) -> String {
         let shared = &self.shared;
         let (_, port) = cluster::host_port(&shared.settings().values.addr);
-        Info::new(shared, shared.service.status(), port)
+        Info::new(shared, shared.host.status(), port)
             .render(|_| true)
             .await
     }
 }
 
-impl<S: Service> Shared<S> {
+impl<S: Host> Shared<S> {
     /// Reads on a worker and without a barrier, so that INFO works without a leader.
     async fn read_locally<T: Send + 'static>(&self, read: fn(&View<'_>) -> Option<T>) -> Option<T> {
-        let reading = self.service.read(ReadLevel::Local, 0).await.ok()?;
+        let reading = self.host.read(ReadLevel::Local, 0).await.ok()?;
         env::blocking(&*self.env.workers, move || read(&reading.view().ok()?)).await?
     }
 }

@@ -132,7 +132,7 @@ async fn monitor_shows_other_clients_commands_without_passwords() {
     }
     // It is still a client: RESET makes it an ordinary one.
     monitor.says("RESET\r\n", "+RESET\r\n").await;
-    assert!(!world.server.shared.scripts.monitors.any());
+    assert!(!world.server.shared.host.audience().monitors().any());
     monitor.says("PING\r\n", "+PONG\r\n").await;
 }
 

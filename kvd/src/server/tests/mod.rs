@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use self::fake::Fake;
 use super::*;
+use crate::compat::service::Adapter;
 use crate::config::{DebugCommand, Tuning};
 use crate::env::{BoxFuture, Listener, Net, Random, SystemClock, Threads};
 use crate::node::{ReadLevel, RedirectMode};
@@ -42,7 +43,7 @@ impl Net for NoNet {
 /// A server on a fake node.
 struct World {
     fake: Fake,
-    server: Server<Fake>,
+    server: RespServer<Adapter<Fake>>,
 }
 
 impl World {
@@ -63,7 +64,7 @@ impl World {
         };
         let fake = Fake::new();
         fake.state().tuning = tuning;
-        let server = Server::new(fake.clone(), settings, env);
+        let server = RespServer::new(Adapter(fake.clone()), settings, env);
         World { fake, server }
     }
 

@@ -38,7 +38,12 @@ fn script(body: &str) -> Group {
 /// there was one.
 fn prepare(leader: &Executor, last: u64, groups: &[Group], entry_bytes: usize) -> (Bytes, bool) {
     let rehearsal = Rehearsal {
-        scripts: &Scripts::new(Duration::from_secs(1), Arc::default()),
+        scripts: &Scripts::new(Duration::from_secs(1)),
+        context: ScriptContext {
+            audience: &Default::default(),
+            access: &Default::default(),
+            caller: None,
+        },
         stamp: stamp(),
         allowance: Allowance {
             bytes: 1 << 20,

@@ -8,6 +8,7 @@ use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
 use kvd_core::storage;
 
+use crate::access::Access;
 use crate::config::Tuning;
 use crate::metrics::Metrics;
 use crate::node::{ConfigLimits, Early, JoinRequest, Node, ReadLevel, Reading, Status, Written};
@@ -15,10 +16,12 @@ use crate::push::Audience;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::{Member, NodeId};
-use crate::scripting::{Scripts, not_busy};
+use crate::scripting::Scripts;
 
 /// The operations that connections need from a node. An error applies to every command of a batch.
-pub trait Service: Clone + Send + Sync + 'static {
+///
+/// No method has a default, because one that succeeded silently could skip a check.
+pub trait Host: Clone + Send + Sync + 'static {
     /// Proposes a command batch. It is held while there is no leader, and forwarded on a follower.
     /// The server always passes `None` for `early`.
     fn propose(
@@ -77,8 +80,7 @@ pub trait Service: Clone + Send + Sync + 'static {
     /// Sets an engine option, given as `name=value`.
     fn set_backend_option(&self, option: &str) -> Result<(), String>;
     /// Changes the memory budget and the recovery target.
-    #[doc(hidden)]
-    fn set_budgets(&self, _maxmemory: Option<usize>, _recovery_target: Duration) {}
+    fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration);
     /// The lines of INFO's `# Raft`.
     fn raft_info(&self) -> Vec<(String, String)>;
     /// Begins a graceful stop.
@@ -86,96 +88,55 @@ pub trait Service: Clone + Send + Sync + 'static {
     /// Sizes that are checked before a command enters the log.
     fn limits(&self) -> ConfigLimits;
     /// As [`backup`](Self::backup), but fails rather than fill the disk.
-    #[doc(hidden)]
-    fn guarded_backup(&self) -> impl Future<Output = Result<(u64, Spool), Reply>> + Send {
-        self.backup()
-    }
+    fn guarded_backup(&self) -> impl Future<Output = Result<(u64, Spool), Reply>> + Send;
     /// Compacts this node's engine, and replies when it is done.
-    fn compact(&self) -> impl Future<Output = Reply> + Send {
-        async { Reply::error("ERR this service does not support COMPACT") }
-    }
+    fn compact(&self) -> impl Future<Output = Reply> + Send;
     /// The state of all members, as JSON.
-    fn status_json(&self) -> impl Future<Output = Reply> + Send {
-        async { Reply::error("ERR this service does not support RAFT.STATUS") }
-    }
+    fn status_json(&self) -> impl Future<Output = Reply> + Send;
     /// Sets replicated time back to the voters' clocks.
-    fn reset_time(&self) -> impl Future<Output = Reply> + Send {
-        async { Reply::error("ERR this service does not support RAFT.RESETTIME") }
-    }
+    fn reset_time(&self) -> impl Future<Output = Reply> + Send;
     /// Refuses the named command unless the cluster has this feature level.
     fn require_level(
         &self,
-        _command: &str,
-        _level: u16,
-    ) -> impl Future<Output = Result<(), Reply>> + Send {
-        async { Ok(()) }
-    }
+        command: &str,
+        level: u16,
+    ) -> impl Future<Output = Result<(), Reply>> + Send;
     /// The interpreters for read-only scripts. The server asks once.
-    #[doc(hidden)]
-    fn scripts(&self) -> Arc<Scripts> {
-        Arc::new(Scripts::new(
-            self.tuning().script_time_limit,
-            Arc::default(),
-        ))
-    }
+    fn scripts(&self) -> Arc<Scripts>;
+    /// The node's users. The server asks once.
+    fn access(&self) -> Arc<Access>;
     /// The counters that the server updates. It asks once.
-    #[doc(hidden)]
-    fn client_metrics(&self) -> Arc<Metrics> {
-        Arc::default()
-    }
+    fn client_metrics(&self) -> Arc<Metrics>;
     /// Writes an RDB file that holds everything acknowledged so far, and describes it in a line.
-    #[doc(hidden)]
     fn export(
         &self,
-        _options: export::Options,
-    ) -> impl Future<Output = Result<(String, Spool), Reply>> + Send {
-        async { Err(Reply::error("ERR this service does not support SYNC")) }
-    }
+        options: export::Options,
+    ) -> impl Future<Output = Result<(String, Spool), Reply>> + Send;
     /// Waits until the node knows every acknowledged change of the users.
-    #[doc(hidden)]
-    fn confirm_users(&self) -> impl Future<Output = Result<(), Reply>> + Send {
-        async { Ok(()) }
-    }
+    fn confirm_users(&self) -> impl Future<Output = Result<(), Reply>> + Send;
     /// The same, but gives up quickly without a quorum.
-    #[doc(hidden)]
-    fn refresh_users(&self) -> impl Future<Output = ()> + Send {
-        async {}
-    }
+    fn refresh_users(&self) -> impl Future<Output = ()> + Send;
     /// Waits until the reachable members enforce the change of the users at this log index.
-    #[doc(hidden)]
-    fn spread_users(&self, _index: u64) -> impl Future<Output = ()> + Send {
-        async {}
-    }
+    fn spread_users(&self, index: u64) -> impl Future<Output = ()> + Send;
     /// Waits until a majority confirms a leader, or the node belongs to no cluster.
-    #[doc(hidden)]
-    fn await_quorum(&self) -> impl Future<Output = ()> + Send {
-        async {}
-    }
+    fn await_quorum(&self) -> impl Future<Output = ()> + Send;
     /// Aborts a running script, or a running function.
-    fn kill_script(&self, _function: bool) -> impl Future<Output = Reply> + Send {
-        async { not_busy() }
-    }
+    fn kill_script(&self, function: bool) -> impl Future<Output = Reply> + Send;
     /// The node's tuning, from which the server takes its connection limits.
-    fn tuning(&self) -> Tuning {
-        Tuning::default()
-    }
+    fn tuning(&self) -> Tuning;
     /// Where a member serves TLS clients, or else plain ones; `None` if it has no such port.
-    #[doc(hidden)]
-    fn client_addr(&self, _id: NodeId, member: &Member, tls: bool) -> Option<String> {
-        (!tls).then(|| member.client_addr.clone())
-    }
+    fn client_addr(&self, id: NodeId, member: &Member, tls: bool) -> Option<String>;
     /// The same for the leader, when that is known to be another node.
-    #[doc(hidden)]
-    fn redirect_addr(&self, tls: bool) -> Option<String> {
-        Some(self.redirect().filter(|_| !tls)?.client_addr)
-    }
+    fn redirect_addr(&self, tls: bool) -> Option<String>;
     /// The most clients that leave the node enough file descriptors.
-    fn client_capacity(&self) -> usize {
-        usize::MAX
-    }
+    fn client_capacity(&self) -> usize;
 }
 
-impl Service for Node {
+impl Host for Node {
+    fn access(&self) -> Arc<Access> {
+        Node::access(self)
+    }
+
     fn client_metrics(&self) -> Arc<Metrics> {
         Node::client_metrics(self).clone()
     }

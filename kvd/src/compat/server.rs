@@ -1,0 +1,59 @@
+//! The released server, which takes any [`Service`].
+
+use super::service::{Adapter, Service};
+use crate::config::{LogLevel, NodeConfig};
+use crate::env::{Env, Listener};
+use crate::metrics::Metrics;
+use crate::server::{RespServer, ServerSettings};
+
+/// The client-facing server of one node. Cheap to clone.
+pub struct Server<S>(RespServer<Adapter<S>>);
+
+impl<S> Clone for Server<S> {
+    fn clone(&self) -> Self {
+        Server(self.0.clone())
+    }
+}
+
+impl<S: Service> Server<S> {
+    /// A server without connections. `clients_max` is reduced to [`Service::client_capacity`].
+    pub fn new(service: S, settings: ServerSettings, env: Env) -> Self {
+        Server(RespServer::new(Adapter(service), settings, env))
+    }
+
+    /// Like [`new`](Self::new), with all of a node's settings for CONFIG GET to report.
+    /// `set_log_level` is called when CONFIG SET changes `log-level`.
+    pub fn with_config(
+        service: S,
+        config: &NodeConfig,
+        env: Env,
+        set_log_level: fn(LogLevel),
+    ) -> Self {
+        Server(RespServer::with_config(
+            Adapter(service),
+            config,
+            env,
+            set_log_level,
+        ))
+    }
+
+    /// Stops accepting, and closes each connection after its pending replies.
+    pub fn stop(&self) {
+        self.0.stop();
+    }
+
+    /// The current number of connections.
+    pub fn connected(&self) -> usize {
+        self.0.connected()
+    }
+
+    /// The counters.
+    pub fn metrics(&self) -> &Metrics {
+        self.0.metrics()
+    }
+}
+
+/// Serves clients of one listener until the server stops; returns when no more are accepted.
+pub async fn serve<S: Service>(server: Server<S>, listener: Box<dyn Listener>) {
+    server.0.serve(listener, None).await;
+}
