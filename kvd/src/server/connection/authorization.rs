@@ -7,7 +7,7 @@ use kvd_core::resp::Reply;
 
 use crate::config::DebugCommand;
 use crate::server::Host;
-use crate::server::connection::Connection;
+use crate::server::connection::{Connection, Session};
 use crate::server::listener::is_loopback;
 use crate::server::request::{Args, Request};
 
@@ -21,15 +21,15 @@ const PING_BUSY_THRESHOLD_MAX: Duration = Duration::from_secs(2);
 impl<S: Host> Connection<S> {
     /// Looks up and checks a request. A rejected one gets its error reply here.
     pub(super) fn admit(&mut self, args: Args) -> Option<Request> {
-        self.refresh_login();
-        let checked = self.check(&args.slices());
+        self.session.refresh_login();
+        let checked = self.session.check(&args.slices());
         match checked {
             Ok((spec, level)) => Some(Request {
                 spec,
                 args,
-                db: self.db,
+                db: self.session.db,
                 level,
-                grant: self.login.grant(),
+                grant: self.session.login.grant(),
             }),
             Err(reply) => {
                 self.reject(reply);
@@ -40,29 +40,43 @@ impl<S: Host> Connection<S> {
 
     /// Replies with an error, and makes an open transaction fail at EXEC.
     pub(super) fn reject(&mut self, reply: Reply) {
-        if let Some(transaction) = &mut self.transaction {
+        if let Some(transaction) = &mut self.session.transaction {
             transaction.fail();
         }
-        self.reset_caching_flag(None);
+        self.session.reset_caching_flag(None);
         self.batch.push_reply(reply);
     }
 
     /// Rejects a request that the cluster's feature level does not allow. Returns whether it may run.
     pub(super) async fn check_level(&mut self, request: &Request) -> bool {
         let allowed = self
+            .session
             .shared
             .host
             .require_level(request.spec.name, request.level)
             .await;
         if let Err(reply) = allowed {
-            self.shared.metrics.refused(request.spec);
+            self.session.shared.metrics.refused(request.spec);
             self.reject(reply);
             return false;
         }
-        self.level = request.level;
+        self.session.level = request.level;
         true
     }
 
+    /// Applies the input limits that match the authentication state.
+    pub(super) fn update_input_limits(&mut self) {
+        let authenticated = self.session.is_authenticated();
+        self.parser.set_authenticated(authenticated);
+        let limit = self.session.settings.values.client_query_buffer_limit;
+        self.socket.query_bytes_max = match authenticated {
+            true => limit,
+            false => limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX),
+        };
+    }
+}
+
+impl<S: Host> Session<S> {
     /// Returns the row and the required feature level.
     fn check(&mut self, args: &[&[u8]]) -> Result<(&'static Spec, u16), Reply> {
         let spec = command::lookup(args)?;
@@ -152,16 +166,5 @@ impl<S: Host> Connection<S> {
                 Some(user) => user.is_open(),
                 None => self.settings.password.is_none(),
             }
-    }
-
-    /// Applies the input limits that match the authentication state.
-    pub(super) fn update_input_limits(&mut self) {
-        let authenticated = self.is_authenticated();
-        self.parser.set_authenticated(authenticated);
-        let limit = self.settings.values.client_query_buffer_limit;
-        self.socket.query_bytes_max = match authenticated {
-            true => limit,
-            false => limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX),
-        };
     }
 }

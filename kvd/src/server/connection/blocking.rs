@@ -34,10 +34,11 @@ impl<S: Host> Connection<S> {
         command: Blocking,
     ) -> Result<(), Disconnected> {
         self.report_running(&request);
-        self.track_read(&request);
-        self.reset_caching_flag(Some(request.spec));
-        let redirect = self.redirect_target();
-        if let Some(moved) = redirect.and_then(|leader| self.redirected(&request, &leader)) {
+        self.session.track_read(&request);
+        self.session.reset_caching_flag(Some(request.spec));
+        let redirect = self.session.redirect_target();
+        if let Some(moved) = redirect.and_then(|leader| self.session.redirected(&request, &leader))
+        {
             self.batch.push_reply(moved);
             return Ok(());
         }
@@ -45,16 +46,16 @@ impl<S: Host> Connection<S> {
         let Some(Served { reply, index }) =
             self.serve_blocking(&request, command, &mut started).await
         else {
-            self.closing = true;
+            self.session.closing = true;
             return Ok(());
         };
-        self.last_write = self.last_write.max(index);
-        self.count_if(
+        self.session.last_write = self.session.last_write.max(index);
+        self.session.count_if(
             std::slice::from_ref(&request),
             |_| reply.is_error(),
             started,
         );
-        self.put(&request.shaped(reply, self.protocol));
+        self.put(&request.shaped(reply, self.session.protocol));
         self.socket.flush_if_large().await
     }
 
@@ -65,24 +66,29 @@ impl<S: Host> Connection<S> {
         command: Blocking,
         started: &mut Instant,
     ) -> Option<Served> {
-        let shared = self.shared.clone();
-        let ticket = Ticket::take(&shared, command.awaited_keys(self.db));
+        let shared = self.session.shared.clone();
+        let ticket = Ticket::take(&shared, command.awaited_keys(self.session.db));
         let level = if request.spec.is_read() {
-            self.read_level()
+            self.session.read_level()
         } else {
             ReadLevel::Linearizable
         };
-        let first = first_step(&shared, request, command, level, self.last_write);
+        let first = first_step(&shared, request, command, level, self.session.last_write);
         let (command, step) = match self.unless_gone(first, ARRIVAL_GRACE).await? {
             Ok(first) => first,
             Err(reply) => return Some(reply.into()),
         };
-        self.refresh_login();
-        if let Err(denied) = self.recheck(request) {
+        self.session.refresh_login();
+        if let Err(denied) = self.session.recheck(request) {
             return Some(denied.into());
         }
-        let recheck = self.recheck_later(request);
-        let waiter = Arc::new(Waiter::new(command, self.db, self.author(), recheck));
+        let recheck = self.session.recheck_later(request);
+        let waiter = Arc::new(Waiter::new(
+            command,
+            self.session.db,
+            self.session.author(),
+            recheck,
+        ));
         match step {
             Step::Wait => {}
             Step::Reply(reply) => return Some(reply.into()),
@@ -113,7 +119,7 @@ impl<S: Host> Connection<S> {
     }
 
     async fn attempt(&mut self, batch: Group) -> Option<Served> {
-        let host = self.shared.host.clone();
+        let host = self.session.shared.host.clone();
         self.unless_gone(blocked::propose(&host, batch), HALF_CLOSE_GRACE)
             .await
     }
@@ -125,8 +131,8 @@ impl<S: Host> Connection<S> {
         waiter: &Waiter,
         elapsed: Duration,
     ) -> Option<Served> {
-        let entry = self.entry.clone();
-        let (unblocked, mut stopping) = (entry.block(), self.shared.stopping.subscribe());
+        let entry = self.session.entry.clone();
+        let (unblocked, mut stopping) = (entry.block(), self.session.shared.stopping.subscribe());
         let expired = async {
             match waiter.command.timeout {
                 Some(timeout) => sleep(timeout.saturating_sub(elapsed)).await,
@@ -164,9 +170,12 @@ impl<S: Host> Connection<S> {
                 // The invalidations that an attempt causes must follow its reply.
                 () = pushed.then(|()| waiter.idle()) => {}
             }
-            self.deliver().ok().filter(|()| !self.closing)?;
+            self.deliver().ok().filter(|()| !self.session.closing)?;
             // A change of the user arrives like a push message.
-            if let Err(denied) = self.check_permissions(request.spec, &request.args.slices()) {
+            if let Err(denied) = self
+                .session
+                .check_permissions(request.spec, &request.args.slices())
+            {
                 waiter.end(denied).await;
             }
             self.socket.flush().await.ok()?;

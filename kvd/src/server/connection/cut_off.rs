@@ -7,7 +7,7 @@ use std::task::Poll;
 use futures_util::FutureExt as _;
 use kvd_core::command::{Role, Spec};
 
-use super::Connection;
+use super::Session;
 use super::socket::Disconnected;
 use crate::server::Host;
 use crate::server::clients::ClientEntry;
@@ -15,7 +15,7 @@ use crate::server::clients::ClientEntry;
 /// Watches one command of a connection; see `server::cut_off`.
 pub(super) struct CutOffGuard(Arc<ClientEntry>);
 
-impl<S: Host> Connection<S> {
+impl<S: Host> Session<S> {
     /// Records whether the next command needs the leader.
     pub(super) fn guard(&self, uses_leader: bool) -> CutOffGuard {
         self.entry.reliance.record(uses_leader);

@@ -1,4 +1,4 @@
-//! One client connection: its state and its event loop.
+//! One client connection and its event loop. The state that commands set is in `session`.
 //!
 //! The loop reads input (`socket`), parses and checks requests (`pipeline`, `authorization`), collects
 //! them (`batch`, `transaction`), executes them (`reads`, `writes`, `blocking` or the server's `handlers`) and
@@ -14,6 +14,7 @@ mod permissions;
 mod pipeline;
 mod reads;
 mod redirect;
+mod session;
 mod socket;
 mod stats;
 mod sync;
@@ -27,27 +28,20 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use kvd_core::command::replicated::acl::DEFAULT_USER;
 use kvd_core::command::session::effect::ReplyMode;
-use kvd_core::keyspace::Db;
-use kvd_core::level::FIRST_LEVEL;
 use kvd_core::resp;
-use kvd_core::resp::{Protocol, Reply, RequestParser};
+use kvd_core::resp::{Reply, RequestParser};
 use tokio::runtime::Handle;
 use tokio::sync::broadcast;
 
 use self::affinity::Affinity;
 pub(super) use self::affinity::LastClient;
 use self::batch::Batch;
+pub(super) use self::session::Session;
 use self::socket::{Disconnected, Socket};
-use self::sync::SyncSettings;
-use self::transaction::{Transaction, Watched};
-use crate::access::Login;
 use crate::env;
 use crate::env::{BoxFuture, Stream};
 use crate::server::clients::ClientEntry;
-use crate::server::handlers::{OpenBackup, Subscriptions, TrackingState};
-use crate::server::settings::LiveSettings;
 use crate::server::{Host, Shared};
 
 /// When the server stops, requests that are already on their way get this long to arrive.
@@ -57,43 +51,16 @@ const STOP_GRACE: Duration = Duration::from_millis(100);
 /// server cannot tell a client that still waits for replies from one that is gone.
 const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
 
+/// A client's socket, with the requests and replies in transit.
 pub(super) struct Connection<S: Host> {
-    pub(super) shared: Arc<Shared<S>>,
-    /// A copy of the settings, refreshed whenever input arrives.
-    pub(super) settings: Arc<LiveSettings>,
+    pub(super) session: Session<S>,
     settings_changes: u64,
-    pub(super) entry: Arc<ClientEntry>,
     pub(super) socket: Socket,
-    pub(super) is_tls: bool,
     parser: RequestParser,
-    pub(super) protocol: Protocol,
-    /// A copy of the entry's login.
-    pub(super) login: Login,
     /// The failure to confirm the users, which the rest of a pipeline shares instead of waiting again.
     confirmation: Result<(), Reply>,
-    /// The client has used a Redis Cluster command, so it understands MOVED.
-    pub(super) cluster_aware: bool,
-    pub(super) readonly: bool,
-    /// The client understands REDIRECT.
-    pub(super) redirectable: bool,
-    pub(super) monitor: Option<broadcast::Receiver<String>>,
-    pub(super) backup: Option<OpenBackup>,
-    pub(super) sync: SyncSettings,
-    pub(super) subscriptions: Subscriptions,
-    pub(super) tracking: Option<Box<TrackingState>>,
-    /// The log index of this connection's last write.
-    pub(super) last_write: u64,
-    pub(super) transaction: Option<Transaction>,
-    pub(super) reply_mode: ReplyMode,
-    pub(super) watched: Watched,
-    /// The selected database.
-    db: Db,
-    /// A feature level that the cluster is known to have.
-    level: u16,
     batch: Batch,
     affinity: Affinity,
-    /// No further request is executed, and the connection closes after the pending replies.
-    pub(super) closing: bool,
 }
 
 /// The reason that an idle connection wakes up.
@@ -107,44 +74,22 @@ enum Event {
 impl<S: Host> Connection<S> {
     pub(super) fn new(shared: Arc<Shared<S>>, stream: Stream, entry: Arc<ClientEntry>) -> Self {
         let settings_changes = shared.settings_changes.load(SeqCst);
-        let settings = shared.settings();
-        entry.info().is_tls = stream.is_tls();
-        shared.access().notice_pause();
+        let is_tls = stream.is_tls();
         Connection {
-            is_tls: stream.is_tls(),
             socket: Socket::new(stream, entry.clone(), shared.metrics.clone()),
-            login: shared.set_login(&entry, shared.attempt_login(DEFAULT_USER, None)),
-            confirmation: Ok(()),
-            shared,
-            settings,
+            session: Session::new(shared, entry, is_tls),
             settings_changes,
-            entry,
             parser: RequestParser::new(resp::Limits::default()),
-            protocol: Protocol::Resp2,
-            cluster_aware: false,
-            readonly: false,
-            redirectable: false,
-            monitor: None,
-            backup: None,
-            sync: SyncSettings::default(),
-            subscriptions: Subscriptions::default(),
-            tracking: None,
-            last_write: 0,
-            transaction: None,
-            reply_mode: ReplyMode::On,
-            watched: Watched::new(),
-            db: Db::FIRST,
-            level: FIRST_LEVEL,
+            confirmation: Ok(()),
             batch: Batch::default(),
             affinity: Affinity::home(),
-            closing: false,
         }
     }
 
     pub(super) async fn run(mut self) {
         match self.serve().await {
             Ok(Some(runtime)) => self.move_to(&runtime),
-            Err(Disconnected) if self.entry.reliance.must_close() => {
+            Err(Disconnected) if self.session.entry.reliance.must_close() => {
                 // The replies before the abandoned command, if the socket takes them at once.
                 self.socket.flush().now_or_never();
                 self.end();
@@ -156,51 +101,52 @@ impl<S: Host> Connection<S> {
     /// Returns the runtime to continue on, or `None` when the connection is closed.
     async fn serve(&mut self) -> Result<Option<Handle>, Disconnected> {
         loop {
-            let changes = self.shared.settings_changes.load(SeqCst);
+            let changes = self.session.shared.settings_changes.load(SeqCst);
             if changes != self.settings_changes {
-                (self.settings, self.settings_changes) = (self.shared.settings(), changes);
+                (self.session.settings, self.settings_changes) =
+                    (self.session.shared.settings(), changes);
             }
             self.confirmation = Ok(());
-            self.shared.access().notice_pause();
-            self.refresh_login();
+            self.session.shared.access().notice_pause();
+            self.session.refresh_login();
             self.update_input_limits();
             let needed = self.process_input().await?;
-            if self.tracking.is_some() {
-                self.entry.inbox.reads_answered();
+            if self.session.tracking.is_some() {
+                self.session.entry.inbox.reads_answered();
             }
-            if !self.closing {
+            if !self.session.closing {
                 self.deliver().map_err(|_| Disconnected)?;
                 self.socket.flush().await?;
             }
             // On a stop, close right after a reply, before the client sends its next request.
             let is_idle = needed == 0 && !self.affinity.must_leave();
-            self.closing |= is_idle && self.shared.is_stopping();
-            if self.closing || self.socket.has_overflowed() {
+            self.session.closing |= is_idle && self.session.shared.is_stopping();
+            if self.session.closing || self.socket.has_overflowed() {
                 return Box::pin(self.close()).await.map(|()| None);
             }
             // Push messages can be large and come at any time, so they stay off the Raft thread.
-            let gets_pushes = self.subscriptions.any() || self.tracking.is_some();
-            let raft = || self.shared.host.leading_runtime();
+            let gets_pushes = self.session.subscriptions.any() || self.session.tracking.is_some();
+            let raft = || self.session.shared.host.leading_runtime();
             let next = self.affinity.next(|| raft().filter(|_| !gets_pushes));
             if next.is_some() {
                 return Ok(next);
             }
             self.wait_for_input(needed).await?;
             self.affinity
-                .record_input(&self.shared.last_client, self.entry.id);
+                .record_input(&self.session.shared.last_client, self.session.entry.id);
         }
     }
 
     /// Waits for more input, and writes push messages and MONITOR lines meanwhile.
     async fn wait_for_input(&mut self, needed: usize) -> Result<(), Disconnected> {
         while !self.socket.has_overflowed() {
-            if !self.entry.is_killed() && self.socket.fill_from_read_ahead() {
+            if !self.session.entry.is_killed() && self.socket.fill_from_read_ahead() {
                 // A long queue must not starve the other connections of this thread.
                 tokio::task::yield_now().await;
                 break;
             }
-            let idle = self.settings.idle_timeout;
-            let may_idle = self.monitor.is_some() || self.subscriptions.any();
+            let idle = self.session.settings.idle_timeout;
+            let may_idle = self.session.monitor.is_some() || self.session.subscriptions.any();
             let event = if idle.is_zero() || may_idle {
                 self.next_event(needed).await
             } else {
@@ -215,16 +161,20 @@ impl<S: Host> Connection<S> {
                     return filled.map_err(|_| Disconnected)?;
                 }
                 Event::Push => {
-                    self.refresh_doubtful_login().await;
-                    if self.deliver().is_err() || self.closing {
+                    self.session.refresh_doubtful_login().await;
+                    if self.deliver().is_err() || self.session.closing {
                         return Err(Disconnected);
                     }
                 }
                 Event::MonitorLine(Ok(line)) => {
-                    resp::write(&Reply::simple(line), self.protocol, &mut self.socket.out);
+                    resp::write(
+                        &Reply::simple(line),
+                        self.session.protocol,
+                        &mut self.socket.out,
+                    );
                 }
                 Event::MonitorLine(Err(_)) => {
-                    tracing::warn!(client = %self.entry.addr, "closing a slow MONITOR client");
+                    tracing::warn!(client = %self.session.entry.addr, "closing a slow MONITOR client");
                     return Err(Disconnected);
                 }
             }
@@ -234,8 +184,8 @@ impl<S: Host> Connection<S> {
     }
 
     async fn next_event(&mut self, needed: usize) -> Result<Event, Disconnected> {
-        let (shared, entry, socket) = (&self.shared, &self.entry, &mut self.socket);
-        let mut line = std::pin::pin!(self.monitor.as_mut().map(broadcast::Receiver::recv));
+        let (shared, entry, socket) = (&self.session.shared, &self.session.entry, &mut self.socket);
+        let mut line = std::pin::pin!(self.session.monitor.as_mut().map(broadcast::Receiver::recv));
         poll_fn(|cx| {
             // Checked first, so that a client whose input never pauses can be killed too.
             if entry.is_killed() {
@@ -274,13 +224,13 @@ impl<S: Host> Connection<S> {
         work: impl Future<Output = T>,
         grace: Duration,
     ) -> Option<T> {
-        let mut stopping = self.shared.stopping.subscribe();
+        let mut stopping = self.session.shared.stopping.subscribe();
         let done = tokio::select! {
             biased;
             done = self.unless_gone(work, grace) => done,
             _ = stopping.wait_for(|stop| *stop) => None,
         };
-        self.closing |= done.is_none();
+        self.session.closing |= done.is_none();
         done
     }
 
@@ -302,25 +252,20 @@ impl<S: Host> Connection<S> {
         }
     }
 
-    pub(super) fn select(&mut self, db: Db) {
-        self.db = db;
-        self.entry.info().db = db;
-    }
-
     /// Encodes a reply, unless CLIENT REPLY suppresses it.
     fn put(&mut self, reply: &Reply) {
-        match self.reply_mode {
+        match self.session.reply_mode {
             ReplyMode::On => {}
             ReplyMode::Off => return,
             ReplyMode::Skip => {
-                self.reply_mode = ReplyMode::On;
+                self.session.reply_mode = ReplyMode::On;
                 return;
             }
         }
         if let Some(prefix) = reply.error_prefix() {
-            self.shared.metrics.error(prefix);
+            self.session.shared.metrics.error(prefix);
         }
-        resp::write(reply, self.protocol, &mut self.socket.out);
+        resp::write(reply, self.session.protocol, &mut self.socket.out);
     }
 
     fn move_to(mut self, runtime: &Handle) {
@@ -349,9 +294,9 @@ impl<S: Host> Connection<S> {
     /// Keeps the socket open until the process exits: a client that sent SHUTDOWN takes the close
     /// as the sign that the data directory is unlocked.
     pub(super) async fn close_at_exit(&mut self) {
-        self.closing = true;
+        self.session.closing = true;
         if self.socket.flush().await.is_ok() {
-            let waiters = self.shared.shutdown_waiters.lock();
+            let waiters = self.session.shared.shutdown_waiters.lock();
             waiters
                 .expect("no panic while held")
                 .push(self.socket.take_stream());
@@ -361,7 +306,7 @@ impl<S: Host> Connection<S> {
     async fn close(&mut self) -> Result<(), Disconnected> {
         if self.socket.has_overflowed() {
             let limit = self.socket.query_bytes_max;
-            self.reply_mode = ReplyMode::On;
+            self.session.reply_mode = ReplyMode::On;
             self.put(&Reply::error(format!(
                 "ERR client query buffer limit of {limit} bytes exceeded; send less before reading \
                  replies, or raise client-query-buffer-limit"
@@ -371,12 +316,12 @@ impl<S: Host> Connection<S> {
     }
 
     fn end(&mut self) {
-        self.stop_monitoring();
-        self.unsubscribe_all();
-        self.untrack();
+        self.session.stop_monitoring();
+        self.session.unsubscribe_all();
+        self.session.untrack();
         // Free the descriptor before the client's slot.
         drop(self.socket.take_stream());
-        self.shared.clients().remove(&self.entry.id);
+        self.session.shared.clients().remove(&self.session.entry.id);
     }
 }
 

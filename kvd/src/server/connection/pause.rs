@@ -15,29 +15,29 @@ use crate::{env, scripting};
 impl<S: Host> Connection<S> {
     /// Waits while a pause holds this command. Returns false if the connection is to close.
     pub(super) async fn wait_for_pause(&mut self, request: &Request) -> Result<bool, Disconnected> {
-        let (shared, spec) = (self.shared.clone(), request.spec);
+        let (shared, spec) = (self.session.shared.clone(), request.spec);
         // CLIENT is exempt, so that a pause can be ended.
         if !shared.pause.holds(true) || spec.inherits(Flags::CLIENT_CONTROL) {
             return Ok(true);
         }
-        let requests = match &self.transaction {
+        let requests = match &self.session.transaction {
             Some(transaction) if spec.is(Role::Exec) => transaction.requests(),
             _ => std::slice::from_ref(request),
         };
         let mut writes = false;
         for request in requests {
-            writes = writes || counts_as_write(&shared, request, self.last_write).await;
+            writes = writes || counts_as_write(&shared, request, self.session.last_write).await;
         }
         if !shared.pause.holds(writes) {
             return Ok(true);
         }
         self.execute_batch().await?;
         self.report_running(request);
-        self.entry.info().paused = true;
+        self.session.entry.info().paused = true;
         // No grace: the write of a client that gave up must not run when the pause ends.
         let over = self.wait_with_grace(shared.pause.over(writes), Duration::ZERO);
         let resumed = over.await.is_some();
-        self.entry.info().paused = false;
+        self.session.entry.info().paused = false;
         Ok(resumed)
     }
 }

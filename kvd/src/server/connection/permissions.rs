@@ -17,6 +17,7 @@ use crate::node::ReadLevel;
 use crate::outcome;
 use crate::server::Host;
 use crate::server::blocked::Recheck;
+use crate::server::connection::Session;
 use crate::server::request::Request;
 
 fn not_authenticated() -> Reply {
@@ -24,6 +25,66 @@ fn not_authenticated() -> Reply {
 }
 
 impl<S: Host> Connection<S> {
+    /// Checks an admitted request again, once the users are as current as it needs them. Returns
+    /// whether it may run.
+    pub(super) async fn readmit(&mut self, request: &mut Request) -> Result<bool, Disconnected> {
+        if !self.session.login.in_doubt && self.session.needs_fresh_users(request.spec) {
+            self.session.shared.host.refresh_users().await;
+        }
+        self.session.refresh_login();
+        let mut confirmed = Ok(());
+        if self.session.login.in_doubt {
+            confirmed = self.confirm_users(request).await?;
+            self.session.refresh_login();
+        }
+        if let Err(mut reply) = confirmed {
+            if request.spec.is(Role::Exec) {
+                self.session.end_transaction();
+            } else if request.spec.is_read() && reply == outcome::cluster_down() {
+                reply = outcome::no_read_quorum();
+            }
+            self.session.shared.metrics.refused(request.spec);
+            self.reject(reply);
+        } else if let Err(reply) = self
+            .session
+            .check_permissions(request.spec, &request.args.slices())
+        {
+            let reply = self.session.refusal(request.spec, reply);
+            self.reject(reply);
+        } else {
+            request.grant = self.session.login.grant();
+            return Ok(!self.session.closing);
+        }
+        Ok(false)
+    }
+
+    /// Outdated users must not authorize anything beyond this node.
+    async fn confirm_users(
+        &mut self,
+        request: &Request,
+    ) -> Result<Result<(), Reply>, Disconnected> {
+        let host = self.session.shared.host.clone();
+        if !self
+            .session
+            .executes(request.spec, |spec| self.session.needs_quorum(spec))
+        {
+            host.refresh_users().await;
+            return Ok(Ok(()));
+        }
+        if self.confirmation.is_ok() {
+            self.confirmation = match request.blocking() {
+                Some(_) => self
+                    .unless_gone(host.confirm_users(), ARRIVAL_GRACE)
+                    .await
+                    .ok_or(Disconnected)?,
+                None => host.confirm_users().await,
+            };
+        }
+        Ok(self.confirmation.clone())
+    }
+}
+
+impl<S: Host> Session<S> {
     /// Checks a request that has just arrived.
     pub(super) fn check_permissions(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
         if !self.is_authenticated() && !spec.has(Flags::NO_AUTH) {
@@ -156,36 +217,6 @@ impl<S: Host> Connection<S> {
         }
     }
 
-    /// Checks an admitted request again, once the users are as current as it needs them. Returns
-    /// whether it may run.
-    pub(super) async fn readmit(&mut self, request: &mut Request) -> Result<bool, Disconnected> {
-        if !self.login.in_doubt && self.needs_fresh_users(request.spec) {
-            self.shared.host.refresh_users().await;
-        }
-        self.refresh_login();
-        let mut confirmed = Ok(());
-        if self.login.in_doubt {
-            confirmed = self.confirm_users(request).await?;
-            self.refresh_login();
-        }
-        if let Err(mut reply) = confirmed {
-            if request.spec.is(Role::Exec) {
-                self.end_transaction();
-            } else if request.spec.is_read() && reply == outcome::cluster_down() {
-                reply = outcome::no_read_quorum();
-            }
-            self.shared.metrics.refused(request.spec);
-            self.reject(reply);
-        } else if let Err(reply) = self.check_permissions(request.spec, &request.args.slices()) {
-            let reply = self.refusal(request.spec, reply);
-            self.reject(reply);
-        } else {
-            request.grant = self.login.grant();
-            return Ok(!self.closing);
-        }
-        Ok(false)
-    }
-
     /// Whether the users must be confirmed before the request, because no barrier or check at the
     /// leader would notice a change: it administers the cluster, or its login is provisional.
     pub(super) fn needs_fresh_users(&self, spec: &Spec) -> bool {
@@ -205,28 +236,6 @@ impl<S: Host> Connection<S> {
             }
             _ => test(spec),
         }
-    }
-
-    /// Outdated users must not authorize anything beyond this node.
-    async fn confirm_users(
-        &mut self,
-        request: &Request,
-    ) -> Result<Result<(), Reply>, Disconnected> {
-        let host = self.shared.host.clone();
-        if !self.executes(request.spec, |spec| self.needs_quorum(spec)) {
-            host.refresh_users().await;
-            return Ok(Ok(()));
-        }
-        if self.confirmation.is_ok() {
-            self.confirmation = match request.blocking() {
-                Some(_) => self
-                    .unless_gone(host.confirm_users(), ARRIVAL_GRACE)
-                    .await
-                    .ok_or(Disconnected)?,
-                None => host.confirm_users().await,
-            };
-        }
-        Ok(self.confirmation.clone())
     }
 
     /// An administrative command counts as one unless it is known to be local.

@@ -13,7 +13,7 @@ use super::socket::Disconnected;
 use super::transaction::Transaction;
 use crate::node::ReadLevel;
 use crate::server::Host;
-use crate::server::connection::Connection;
+use crate::server::connection::{Connection, Session};
 use crate::server::request::{Args, Ranges, Request};
 
 /// The item at the front of the input.
@@ -32,7 +32,7 @@ impl<S: Host> Connection<S> {
                 Next::Args(args) => args,
                 Next::Incomplete(needed) => return self.execute_batch().await.map(|()| needed),
                 Next::Http => {
-                    tracing::warn!(client = %self.entry.addr, "HTTP request on the client port");
+                    tracing::warn!(client = %self.session.entry.addr, "HTTP request on the client port");
                     self.execute_batch().await?;
                     return Err(Disconnected);
                 }
@@ -49,7 +49,7 @@ impl<S: Host> Connection<S> {
     fn parse_next(&mut self) -> Next {
         loop {
             let input = &mut self.socket.input;
-            if self.closing || input.is_empty() {
+            if self.session.closing || input.is_empty() {
                 return Next::Incomplete(0);
             }
             let (consumed, ranges, inline) = match self.parser.parse(input) {
@@ -67,7 +67,7 @@ impl<S: Host> Connection<S> {
                 }
                 Parsed::Error(error) => {
                     self.batch.push_reply(error.to_reply());
-                    self.closing = true;
+                    self.session.closing = true;
                     return Next::Incomplete(0);
                 }
                 Parsed::Command { args, consumed } => {
@@ -95,42 +95,42 @@ impl<S: Host> Connection<S> {
     /// The rare waits are boxed, because this future is created for every request.
     async fn route(&mut self, mut request: Request) -> Result<(), Disconnected> {
         let spec = request.spec;
-        if self.shared.pause.any() && !Box::pin(self.wait_for_pause(&request)).await? {
+        if self.session.shared.pause.any() && !Box::pin(self.wait_for_pause(&request)).await? {
             return Ok(());
         }
-        if request.level > self.level && !Box::pin(self.check_level(&request)).await {
+        if request.level > self.session.level && !Box::pin(self.check_level(&request)).await {
             return Ok(());
         }
         let is_data = spec.is_write() || spec.is_read();
-        let in_doubt = self.login.in_doubt || self.login_is_outdated();
-        if (in_doubt || !is_data && self.needs_fresh_users(spec))
+        let in_doubt = self.session.login.in_doubt || self.session.login_is_outdated();
+        if (in_doubt || !is_data && self.session.needs_fresh_users(spec))
             && !Box::pin(self.readmit_unless_cut_off(&mut request)).await?
         {
             return Ok(());
         }
         let bytes = request.bytes();
-        let bytes_max = self.shared.host.limits().group_bytes_max;
+        let bytes_max = self.session.shared.host.limits().group_bytes_max;
         if bytes > bytes_max {
             let text = format!("ERR request is longer than {bytes_max} bytes");
             self.reject(Reply::error(text));
-        } else if let Some(transaction) = &mut self.transaction
+        } else if let Some(transaction) = &mut self.session.transaction
             && Transaction::queues(spec)
         {
             self.batch.push_reply(transaction.push(request, bytes_max));
-            self.report_state(spec.name);
+            self.session.report_state(spec.name);
         } else if is_data {
-            self.feed_monitors(&request);
+            self.session.feed_monitors(&request);
             if let Some(command) = request.blocking() {
                 Box::pin(self.execute_batch()).await?;
-                let guard = self.guard(self.needs_quorum(spec));
+                let guard = self.session.guard(self.session.needs_quorum(spec));
                 let executed = Box::pin(self.execute_blocking(request, command));
                 return guard.run(executed).await?;
             }
             if !self.batch.accepts(&request, bytes, bytes_max) {
                 Box::pin(self.execute_batch()).await?;
             }
-            self.track_batched(&request);
-            self.reset_caching_flag(Some(spec));
+            self.session.track_batched(&request);
+            self.session.reset_caching_flag(Some(spec));
             self.batch.push(request, bytes);
         } else {
             Box::pin(self.execute_session(request)).await?;
@@ -142,8 +142,13 @@ impl<S: Host> Connection<S> {
         &mut self,
         request: &mut Request,
     ) -> Result<bool, Disconnected> {
-        match self.uses_leader(request.spec) {
-            true => self.guard(true).run(pin!(self.readmit(request))).await?,
+        match self.session.uses_leader(request.spec) {
+            true => {
+                self.session
+                    .guard(true)
+                    .run(pin!(self.readmit(request)))
+                    .await?
+            }
             false => self.readmit(request).await,
         }
     }
@@ -153,12 +158,13 @@ impl<S: Host> Connection<S> {
         // Monitors see EXEC after the commands that it ran.
         let is_exec = request.spec.is(Role::Exec);
         if !is_exec {
-            self.feed_monitors(&request);
+            self.session.feed_monitors(&request);
         }
-        let action = match self.action(&request) {
+        let action = match self.session.action(&request) {
             // A plain reply, such as that of PING, does not end the batch.
             Action::Effect(Effect::Reply(reply)) => {
-                self.finish_session(&request, reply.is_error(), Duration::ZERO);
+                self.session
+                    .finish_session(&request, reply.is_error(), Duration::ZERO);
                 self.batch.push_reply(reply);
                 return Ok(());
             }
@@ -167,25 +173,73 @@ impl<S: Host> Connection<S> {
         self.execute_batch().await?;
         self.report_running(&request);
         let started = Instant::now();
-        let guard = self.uses_leader(request.spec).then(|| self.guard(true));
+        let guard = self
+            .session
+            .uses_leader(request.spec)
+            .then(|| self.session.guard(true));
         let performed = Box::pin(self.perform(action));
         let reply = match guard {
             Some(guard) => guard.run(performed).await?,
             None => performed.await,
         };
         if is_exec {
-            self.feed_monitors(&request);
+            self.session.feed_monitors(&request);
         }
-        self.settings = self.shared.settings();
+        self.session.settings = self.session.shared.settings();
         self.update_input_limits();
         let failed = reply.as_ref().is_some_and(Reply::is_error);
-        self.finish_session(&request, failed, started.elapsed());
+        self.session
+            .finish_session(&request, failed, started.elapsed());
         if let Some(reply) = reply {
             self.put(&reply);
         }
         self.socket.flush_if_large().await
     }
 
+    /// Executes the pending batch and encodes its replies.
+    pub(super) async fn execute_batch(&mut self) -> Result<(), Disconnected> {
+        if self.batch.order.is_empty() {
+            return Ok(());
+        }
+        let mut batch = std::mem::take(&mut self.batch);
+        let needs_leader = batch.has_writes() || self.session.read_level() != ReadLevel::Local;
+        if needs_leader && let Some(leader) = self.session.redirect_target() {
+            batch.resolve(|request| self.session.redirected(request, &leader));
+        }
+        if let (Some(last), Some(None)) = (batch.requests.last(), batch.order.last()) {
+            self.session.entry.info().command = last.spec.name;
+        }
+        let Some(first) = batch.requests.first() else {
+            return Box::pin(self.execute_requests(batch)).await;
+        };
+        let guard = self
+            .session
+            .guard(batch.has_writes() || self.session.needs_quorum(first.spec));
+        if self.session.has_tracked_scripts() {
+            let executed = Box::pin(self.execute_tracked_scripts(batch));
+            return guard.run(executed).await?;
+        }
+        guard.run(pin!(self.execute_requests(batch))).await?
+    }
+
+    /// Whether scripts read is known only afterwards, so a probe covers their keys meanwhile.
+    async fn execute_tracked_scripts(&mut self, batch: Batch) -> Result<(), Disconnected> {
+        let shared = self.session.shared.clone();
+        let probe = self.session.probe_scripts(&shared.host.audience().tracking);
+        let result = self.execute_requests(batch).await;
+        self.session.settle_scripts(probe);
+        result
+    }
+
+    async fn execute_requests(&mut self, batch: Batch) -> Result<(), Disconnected> {
+        match batch.has_writes() {
+            true => self.execute_writes(batch).await,
+            false => self.execute_reads(batch).await,
+        }
+    }
+}
+
+impl<S: Host> Session<S> {
     fn finish_session(&mut self, request: &Request, failed: bool, took: Duration) {
         self.report_state(request.spec.name);
         let metrics = &self.shared.metrics;
@@ -204,46 +258,6 @@ impl<S: Host> Connection<S> {
                 }
                 action => action.expect("the caller passes only session commands"),
             },
-        }
-    }
-
-    /// Executes the pending batch and encodes its replies.
-    pub(super) async fn execute_batch(&mut self) -> Result<(), Disconnected> {
-        if self.batch.order.is_empty() {
-            return Ok(());
-        }
-        let mut batch = std::mem::take(&mut self.batch);
-        let needs_leader = batch.has_writes() || self.read_level() != ReadLevel::Local;
-        if needs_leader && let Some(leader) = self.redirect_target() {
-            batch.resolve(|request| self.redirected(request, &leader));
-        }
-        if let (Some(last), Some(None)) = (batch.requests.last(), batch.order.last()) {
-            self.entry.info().command = last.spec.name;
-        }
-        let Some(first) = batch.requests.first() else {
-            return Box::pin(self.execute_requests(batch)).await;
-        };
-        let guard = self.guard(batch.has_writes() || self.needs_quorum(first.spec));
-        if self.has_tracked_scripts() {
-            let executed = Box::pin(self.execute_tracked_scripts(batch));
-            return guard.run(executed).await?;
-        }
-        guard.run(pin!(self.execute_requests(batch))).await?
-    }
-
-    /// Whether scripts read is known only afterwards, so a probe covers their keys meanwhile.
-    async fn execute_tracked_scripts(&mut self, batch: Batch) -> Result<(), Disconnected> {
-        let shared = self.shared.clone();
-        let probe = self.probe_scripts(&shared.host.audience().tracking);
-        let result = self.execute_requests(batch).await;
-        self.settle_scripts(probe);
-        result
-    }
-
-    async fn execute_requests(&mut self, batch: Batch) -> Result<(), Disconnected> {
-        match batch.has_writes() {
-            true => self.execute_writes(batch).await,
-            false => self.execute_reads(batch).await,
         }
     }
 }

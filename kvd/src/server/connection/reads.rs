@@ -23,7 +23,7 @@ use crate::access::Caller;
 use crate::node::{ReadLevel, Reading};
 use crate::raft::entry::{GroupBuilder, Rule};
 use crate::scripting::ScriptContext;
-use crate::server::connection::{Connection, internal};
+use crate::server::connection::{Connection, Session, internal};
 use crate::server::request::Request;
 use crate::server::{Host, Shared};
 use crate::{env, scripting};
@@ -71,10 +71,10 @@ impl<S: Host> Connection<S> {
                 self.socket.flush_if_large().await?;
                 continue;
             }
-            let (mut left, replies) = self.read(requests, Watched::new(), false).await;
+            let (mut left, replies) = self.session.read(requests, Watched::new(), false).await;
             let replies = replies.unwrap_or_else(|error| vec![error; left.len()]);
             let done = replies.len();
-            self.count(&left[..done], &replies, started);
+            self.session.count(&left[..done], &replies, started);
             for (request, reply) in left.drain(..done).zip(replies) {
                 // Known replies that precede this read.
                 while let Some(answer) = order.get(next) {
@@ -84,7 +84,7 @@ impl<S: Host> Connection<S> {
                         None => break,
                     }
                 }
-                self.put(&request.shaped(reply, self.protocol));
+                self.put(&request.shaped(reply, self.session.protocol));
                 self.socket.flush_if_large().await?;
             }
             requests = left;
@@ -107,22 +107,28 @@ impl<S: Host> Connection<S> {
             request.spec.is_range_read()
                 || request.spec.is_cheap(request.args.len()) && !request.spec.has(Flags::LOCAL)
         };
-        let here = self.reply_mode == ReplyMode::On
+        let here = self.session.reply_mode == ReplyMode::On
             && requests.len() <= INLINE_READS_MAX
             && requests.iter().all(quick)
-            && !self.settings.events.has_misses()
-            && self.shared.host.reads_are_fast();
+            && !self.session.settings.events.has_misses()
+            && self.session.shared.host.reads_are_fast();
         if !here {
             return None;
         }
-        let level = self.read_level();
+        let level = self.session.read_level();
         for attempt in 0.. {
-            let reading = match self.shared.host.read(level, self.last_write).await {
+            let reading = match self
+                .session
+                .shared
+                .host
+                .read(level, self.session.last_write)
+                .await
+            {
                 Ok(reading) => reading,
                 Err(reply) => return Some(self.refuse(requests, order, &reply, started)),
             };
             // The barrier may have brought a change of the user, which the general path handles.
-            if self.login_is_outdated() || requests[0].grant != self.login.grant() {
+            if self.session.login_is_outdated() || requests[0].grant != self.session.login.grant() {
                 return None;
             }
             let mark = self.socket.out.mark();
@@ -133,14 +139,14 @@ impl<S: Host> Connection<S> {
                     if ran.met_due && level == ReadLevel::Linearizable && attempt < TICKS_MAX =>
                 {
                     self.socket.out.roll_back(&mark);
-                    if let Err(reply) = Box::pin(self.shared.host.tick()).await {
+                    if let Err(reply) = Box::pin(self.session.shared.host.tick()).await {
                         return Some(self.refuse(requests, order, &reply, started));
                     }
                 }
                 Ok(ran) if ran.order == 0 => return None,
-                Ok(ran) => return Some(self.note(requests, &ran, started)),
+                Ok(ran) => return Some(self.session.note(requests, &ran, started)),
                 Err(error) => {
-                    self.shared.host.engine_failed(&error);
+                    self.session.shared.host.engine_failed(&error);
                     self.socket.out.roll_back(&mark);
                     return Some(self.refuse(requests, order, &internal(), started));
                 }
@@ -155,7 +161,7 @@ impl<S: Host> Connection<S> {
         requests: &[Request],
         order: &[Option<Reply>],
     ) -> Result<Ran, storage::Error> {
-        let view = reading.database(self.db).map_err(failed)?;
+        let view = reading.database(self.session.db).map_err(failed)?;
         if requests.len() > 1 {
             let with_key = requests.iter().filter(|request| request.args.len() > 1);
             view.prefetch(with_key.map(|request| &request.args[1][..]));
@@ -170,7 +176,7 @@ impl<S: Host> Connection<S> {
             ran.order += 1;
             if let Some(answer) = answer {
                 ran.errors.extend(answer.error_prefix().map(str::to_owned));
-                resp::write(answer, self.protocol, &mut self.socket.out);
+                resp::write(answer, self.session.protocol, &mut self.socket.out);
                 continue;
             }
             let Some(request) = left.next() else { break };
@@ -189,13 +195,13 @@ impl<S: Host> Connection<S> {
             } else {
                 let mut call = Call {
                     args: &request.args.slices(),
-                    seed: self.shared.env.random.next(),
+                    seed: self.session.shared.env.random.next(),
                     room: REPLY_BYTES_MAX,
                 };
                 if request.spec.is_range_read() {
                     call.room = INLINE_RANGE_BYTES_MAX;
                     let (lookups, out) = (view.lookups(), &mut self.socket.out);
-                    if command::run_range(request.spec, &call, &view, self.protocol, out)? {
+                    if command::run_range(request.spec, &call, &view, self.session.protocol, out)? {
                         ran.requests += 1;
                         continue;
                     }
@@ -207,14 +213,14 @@ impl<S: Host> Connection<S> {
                     });
                 }
                 let reply = command::run_read(request.spec, &call, &view)?;
-                request.shaped(reply, self.protocol)
+                request.shaped(reply, self.session.protocol)
             };
             if let Some(prefix) = reply.error_prefix() {
                 ran.errors.push(prefix.to_owned());
                 ran.failed |= 1 << ran.requests;
             }
             ran.requests += 1;
-            resp::write(&reply, self.protocol, &mut self.socket.out);
+            resp::write(&reply, self.session.protocol, &mut self.socket.out);
         }
         (ran.lookups, ran.met_due) = (view.lookups(), view.met_due());
         Ok(ran)
@@ -229,7 +235,7 @@ impl<S: Host> Connection<S> {
         started: Instant,
     ) -> Answered {
         let replies = vec![reply.clone(); requests.len()];
-        self.count(requests, &replies, started);
+        self.session.count(requests, &replies, started);
         for answer in order {
             self.put(answer.as_ref().unwrap_or(reply));
         }
@@ -238,7 +244,9 @@ impl<S: Host> Connection<S> {
             order: order.len(),
         }
     }
+}
 
+impl<S: Host> Session<S> {
     /// Records the statistics of inline reads.
     fn note(&self, requests: &[Request], ran: &Ran, started: Instant) -> Answered {
         let done = &requests[..ran.requests];

@@ -4,7 +4,7 @@ use kvd_core::keyspace;
 use kvd_core::resp::Reply;
 
 use crate::node::{ReadLevel, RedirectMode};
-use crate::server::connection::Connection;
+use crate::server::connection::Session;
 use crate::server::request::Request;
 use crate::server::{Host, cluster};
 
@@ -15,7 +15,7 @@ pub(super) struct Redirect {
     whole: bool,
 }
 
-impl<S: Host> Connection<S> {
+impl<S: Host> Session<S> {
     /// The leader, if it is another node and this client is to be redirected.
     pub(super) fn redirect_target(&self) -> Option<Redirect> {
         let redirects = match self.settings.follower_writes {

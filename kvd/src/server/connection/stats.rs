@@ -8,10 +8,20 @@ use tokio::time::Instant;
 
 use super::transaction::Transaction;
 use crate::server::Host;
-use crate::server::connection::Connection;
+use crate::server::connection::{Connection, Session};
 use crate::server::request::Request;
 
 impl<S: Host> Connection<S> {
+    /// Updates CLIENT LIST for a command that may take long.
+    pub(super) fn report_running(&self, request: &Request) {
+        self.socket.report_buffers();
+        let mut info = self.session.entry.info();
+        (info.command, info.command_bytes) = (request.spec.name, request.bytes());
+        info.last = Instant::now();
+    }
+}
+
+impl<S: Host> Session<S> {
     /// Records requests that executed together, each with an equal share of the time.
     pub(super) fn count(&self, requests: &[Request], replies: &[Reply], started: Instant) {
         let failed = |n: usize| replies.get(n).is_some_and(Reply::is_error);
@@ -69,14 +79,6 @@ impl<S: Host> Connection<S> {
                 );
             }
         }
-    }
-
-    /// Updates CLIENT LIST for a command that may take long.
-    pub(super) fn report_running(&self, request: &Request) {
-        self.socket.report_buffers();
-        let mut info = self.entry.info();
-        (info.command, info.command_bytes) = (request.spec.name, request.bytes());
-        info.last = Instant::now();
     }
 
     /// Updates CLIENT LIST after a command that may have changed the connection's state.

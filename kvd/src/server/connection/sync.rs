@@ -46,11 +46,11 @@ impl SyncSettings {
 impl<S: Host> Connection<S> {
     /// Returns a reply only if there is no file to send.
     pub(crate) async fn sync(&mut self) -> Option<Reply> {
-        if !self.sync.rdb_only {
+        if !self.session.sync.rdb_only {
             return Some(sync::refusal());
         }
-        let host = self.shared.host.clone();
-        let mut export = pin!(host.export(self.sync.file));
+        let host = self.session.shared.host.clone();
+        let mut export = pin!(host.export(self.session.sync.file));
         let (summary, spool) = loop {
             match self
                 .while_connected(timeout(KEEPALIVE, &mut export))
@@ -61,18 +61,18 @@ impl<S: Host> Connection<S> {
                 Err(_) => self.socket.out.put(b"\n"),
             }
             if self.socket.flush().await.is_err() {
-                self.closing = true;
+                self.session.closing = true;
                 return None;
             }
         };
-        if self.sync.wants_summary {
+        if self.session.sync.wants_summary {
             self.put(&Reply::simple(summary));
         }
         let bytes = spool.bytes;
         let complete = self.send_file(Arc::new(spool)).await.is_ok();
-        tracing::info!(client = %self.entry.addr, bytes, complete, "RDB transfer ended");
+        tracing::info!(client = %self.session.entry.addr, bytes, complete, "RDB transfer ended");
         self.socket.out.clear();
-        self.closing = true;
+        self.session.closing = true;
         None
     }
 
@@ -82,10 +82,14 @@ impl<S: Host> Connection<S> {
             .put(format!("${}\r\n", spool.bytes).as_bytes());
         let mut offset = 0;
         while offset < spool.bytes {
-            if self.shared.is_stopping() || self.entry.is_killed() {
+            if self.session.shared.is_stopping() || self.session.entry.is_killed() {
                 return Err(Disconnected);
             }
-            let piece = self.read_piece(&spool, offset).await.ok_or(Disconnected)?;
+            let piece = self
+                .session
+                .read_piece(&spool, offset)
+                .await
+                .ok_or(Disconnected)?;
             offset += piece.len() as u64;
             self.socket.out.put_shared(&piece.into());
             self.socket.flush().await?;

@@ -19,7 +19,7 @@ use super::reads::{TICKS_MAX, failed, modified};
 use crate::env;
 use crate::node::ReadLevel;
 use crate::server::Host;
-use crate::server::connection::{Connection, internal};
+use crate::server::connection::{Connection, Session, internal};
 use crate::server::request::Request;
 
 /// Watched keys with the tokens that WATCH took.
@@ -74,6 +74,100 @@ impl Transaction {
 }
 
 impl<S: Host> Connection<S> {
+    pub(crate) async fn exec(&mut self) -> Reply {
+        let Some(transaction) = self.session.transaction.take() else {
+            return Reply::error("ERR EXEC without MULTI");
+        };
+        let watched = std::mem::take(&mut self.session.watched);
+        if transaction.failed {
+            return Reply::error("EXECABORT Transaction discarded because of previous errors.");
+        }
+        let mut requests = transaction.requests;
+        if let Some(leader) = self.session.redirect_target()
+            && let Some(moved) = requests
+                .iter()
+                .find_map(|r| self.session.redirected(r, &leader))
+        {
+            return moved;
+        }
+        let in_keyspace = |request: &Request| request.spec.is_write() || request.spec.is_read();
+        // As in Redis, a command that is no longer allowed fails alone.
+        let mut order = Vec::with_capacity(requests.len());
+        requests.retain_mut(|request| {
+            order.push(
+                self.session
+                    .check_queued(request)
+                    .map(|()| in_keyspace(request)),
+            );
+            order.last().is_some_and(Result::is_ok)
+        });
+        let shared = self.session.shared.clone();
+        let probe = self
+            .session
+            .track_transaction(&shared.host.audience().tracking, &requests);
+        let (data, session): (Vec<_>, Vec<_>) = requests.into_iter().partition(in_keyspace);
+        let (data, replies) = match self.session.execute_atomically(data, watched).await {
+            Ok(executed) => executed,
+            Err(reply) => return reply,
+        };
+        let (mut data, mut session) = (data.iter().zip(replies), session.iter());
+        let mut all = Vec::with_capacity(order.len());
+        for slot in order {
+            let is_data = matches!(slot, Ok(true));
+            if let Err(denied) = slot {
+                all.push(denied);
+            } else if is_data && let Some((request, reply)) = data.next() {
+                self.session.feed_monitors(request);
+                if probe.is_some() {
+                    self.session.track_read(request);
+                }
+                all.push(request.shaped(reply, self.session.protocol));
+            } else if !is_data && let Some(request) = session.next() {
+                self.session.feed_monitors(request);
+                self.perform_queued(request, &mut all).await;
+            } else {
+                all.push(internal());
+            }
+        }
+        if let Some(probe) = probe {
+            probe.commit();
+        }
+        Reply::Array(all)
+    }
+
+    /// Performs a queued session command and appends its replies.
+    async fn perform_queued(&mut self, request: &Request, replies: &mut Vec<Reply>) {
+        let mut action = self.session.action(request);
+        // As in Redis, WAIT does not block inside a transaction.
+        if let Action::Effect(Effect::Wait { timeout, .. }) | Action::WaitAof { timeout, .. } =
+            &mut action
+        {
+            *timeout = Some(Duration::ZERO);
+        }
+        match action {
+            Action::Effect(Effect::Subscribe {
+                family: Family::Shard,
+                ..
+            }) => replies.push(Reply::error(
+                "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
+            )),
+            // One element per name. Redis counts only one, which desynchronizes its clients.
+            Action::Effect(Effect::Subscribe { family, names }) => {
+                replies.extend(self.session.subscribe(family, names));
+            }
+            Action::Effect(Effect::Unsubscribe { family, names }) => {
+                replies.extend(self.session.unsubscribe(family, names));
+                // Outside subscriber mode, a RESP2 client would take a late message for a reply.
+                if self.session.protocol == Protocol::Resp2 && !self.session.subscriptions.any() {
+                    self.session.closing |= self.session.entry.inbox.take().is_err();
+                }
+            }
+            action => replies.push(self.perform_single(action).await.unwrap_or(Reply::Ok)),
+        }
+    }
+}
+
+impl<S: Host> Session<S> {
     pub(crate) fn multi(&mut self) -> Reply {
         if self.transaction.is_some() {
             return Reply::error("ERR MULTI calls can not be nested");
@@ -164,59 +258,6 @@ impl<S: Host> Connection<S> {
         unreachable!("the attempts are bounded")
     }
 
-    pub(crate) async fn exec(&mut self) -> Reply {
-        let Some(transaction) = self.transaction.take() else {
-            return Reply::error("ERR EXEC without MULTI");
-        };
-        let watched = std::mem::take(&mut self.watched);
-        if transaction.failed {
-            return Reply::error("EXECABORT Transaction discarded because of previous errors.");
-        }
-        let mut requests = transaction.requests;
-        if let Some(leader) = self.redirect_target()
-            && let Some(moved) = requests.iter().find_map(|r| self.redirected(r, &leader))
-        {
-            return moved;
-        }
-        let in_keyspace = |request: &Request| request.spec.is_write() || request.spec.is_read();
-        // As in Redis, a command that is no longer allowed fails alone.
-        let mut order = Vec::with_capacity(requests.len());
-        requests.retain_mut(|request| {
-            order.push(self.check_queued(request).map(|()| in_keyspace(request)));
-            order.last().is_some_and(Result::is_ok)
-        });
-        let shared = self.shared.clone();
-        let probe = self.track_transaction(&shared.host.audience().tracking, &requests);
-        let (data, session): (Vec<_>, Vec<_>) = requests.into_iter().partition(in_keyspace);
-        let (data, replies) = match self.execute_atomically(data, watched).await {
-            Ok(executed) => executed,
-            Err(reply) => return reply,
-        };
-        let (mut data, mut session) = (data.iter().zip(replies), session.iter());
-        let mut all = Vec::with_capacity(order.len());
-        for slot in order {
-            let is_data = matches!(slot, Ok(true));
-            if let Err(denied) = slot {
-                all.push(denied);
-            } else if is_data && let Some((request, reply)) = data.next() {
-                self.feed_monitors(request);
-                if probe.is_some() {
-                    self.track_read(request);
-                }
-                all.push(request.shaped(reply, self.protocol));
-            } else if !is_data && let Some(request) = session.next() {
-                self.feed_monitors(request);
-                self.perform_queued(request, &mut all).await;
-            } else {
-                all.push(internal());
-            }
-        }
-        if let Some(probe) = probe {
-            probe.commit();
-        }
-        Reply::Array(all)
-    }
-
     /// Returns the requests with their replies, or the reply of an EXEC that did not succeed.
     async fn execute_atomically(
         &mut self,
@@ -238,37 +279,6 @@ impl<S: Host> Connection<S> {
             self.shared.metrics.error(prefix);
         }
         Ok((requests, replies))
-    }
-
-    /// Performs a queued session command and appends its replies.
-    async fn perform_queued(&mut self, request: &Request, replies: &mut Vec<Reply>) {
-        let mut action = self.action(request);
-        // As in Redis, WAIT does not block inside a transaction.
-        if let Action::Effect(Effect::Wait { timeout, .. }) | Action::WaitAof { timeout, .. } =
-            &mut action
-        {
-            *timeout = Some(Duration::ZERO);
-        }
-        match action {
-            Action::Effect(Effect::Subscribe {
-                family: Family::Shard,
-                ..
-            }) => replies.push(Reply::error(
-                "ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client",
-            )),
-            // One element per name. Redis counts only one, which desynchronizes its clients.
-            Action::Effect(Effect::Subscribe { family, names }) => {
-                replies.extend(self.subscribe(family, names));
-            }
-            Action::Effect(Effect::Unsubscribe { family, names }) => {
-                replies.extend(self.unsubscribe(family, names));
-                // Outside subscriber mode, a RESP2 client would take a late message for a reply.
-                if self.protocol == Protocol::Resp2 && !self.subscriptions.any() {
-                    self.closing |= self.entry.inbox.take().is_err();
-                }
-            }
-            action => replies.push(self.perform_single(action).await.unwrap_or(Reply::Ok)),
-        }
     }
 }
 

@@ -13,21 +13,21 @@ use super::transaction::Watched;
 use crate::outcome;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::server::Host;
-use crate::server::connection::{Connection, internal};
+use crate::server::connection::{Connection, Session, internal};
 use crate::server::request::Request;
 
 impl<S: Host> Connection<S> {
     pub(super) async fn execute_writes(&mut self, batch: Batch) -> Result<(), Disconnected> {
         let (requests, started) = (&batch.requests, Instant::now());
-        let replies = match self.propose(requests.iter(), &Watched::new()).await {
+        let replies = match self.session.propose(requests.iter(), &Watched::new()).await {
             Ok(replies) => replies,
             Err(error) if error.error_prefix() == Some("MISCONF") => {
-                Box::pin(self.retry_without_growth(requests, &error)).await
+                Box::pin(self.session.retry_without_growth(requests, &error)).await
             }
             Err(error) => vec![error; requests.len()],
         };
-        self.count(requests, &replies, started);
-        let protocol = self.protocol;
+        self.session.count(requests, &replies, started);
+        let protocol = self.session.protocol;
         let mut replies = requests.iter().zip(replies);
         for known in batch.order {
             let executed = || {
@@ -41,7 +41,9 @@ impl<S: Host> Connection<S> {
         }
         Ok(())
     }
+}
 
+impl<S: Host> Session<S> {
     /// Returns one reply per request. An error is the outcome of the whole command batch: a null
     /// array if a watched key has changed.
     pub(super) async fn propose<'r>(

@@ -12,11 +12,10 @@ use kvd_core::resp::Reply;
 use crate::env;
 use crate::raft::entry::{GroupBuilder, Rule};
 use crate::server::blocked::Served;
-use crate::server::connection::{Connection, internal};
+use crate::server::connection::{Session, internal};
 use crate::server::{Host, blocked};
-use crate::{env, hex};
 
-impl<S: Host> Connection<S> {
+impl<S: Host> Session<S> {
     pub(super) async fn acl(&mut self, request: AclRequest) -> Reply {
         match request {
             AclRequest::Change(change) => self.change_users(change).await,

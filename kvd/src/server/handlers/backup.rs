@@ -12,7 +12,7 @@ use kvd_core::resp::Reply;
 use crate::env;
 use crate::raft::snapshot::spool::Spool;
 use crate::server::Host;
-use crate::server::connection::{Connection, internal};
+use crate::server::connection::{Connection, Session, internal};
 
 /// The size of one BACKUP READ reply.
 const PIECE_BYTES: usize = 1 << 20;
@@ -44,26 +44,26 @@ impl<S: Host> Connection<S> {
             Backup::Open => self.open_backup().await,
             Backup::Read(offset) => Some(self.read_backup(offset).await),
             Backup::Close => {
-                self.backup = None;
+                self.session.backup = None;
                 Some(Reply::Ok)
             }
         }
     }
 
     async fn open_backup(&mut self) -> Option<Reply> {
-        self.backup = None;
-        let Some(lock) = BackupLock::take(&self.shared.backup_open) else {
+        self.session.backup = None;
+        let Some(lock) = BackupLock::take(&self.session.shared.backup_open) else {
             return Some(Reply::error(
                 "ERR another connection has a backup open; there is one at a time",
             ));
         };
-        let host = self.shared.host.clone();
+        let host = self.session.shared.host.clone();
         let (index, spool) = match self.while_connected(host.backup()).await? {
             Ok(taken) => taken,
             Err(reply) => return Some(reply),
         };
         let bytes = spool.bytes;
-        self.backup = Some(OpenBackup {
+        self.session.backup = Some(OpenBackup {
             spool: Arc::new(spool),
             _lock: lock,
         });
@@ -74,13 +74,15 @@ impl<S: Host> Connection<S> {
     }
 
     async fn read_backup(&self, offset: u64) -> Reply {
-        let Some(copy) = &self.backup else {
+        let Some(copy) = &self.session.backup else {
             return Reply::error("ERR this connection has no backup open");
         };
-        let piece = self.read_piece(&copy.spool, offset).await;
+        let piece = self.session.read_piece(&copy.spool, offset).await;
         piece.map_or_else(internal, Reply::bulk)
     }
+}
 
+impl<S: Host> Session<S> {
     /// The next part of a file, from `offset` on; `None` if reading fails.
     pub(crate) async fn read_piece(&self, spool: &Arc<Spool>, offset: u64) -> Option<Vec<u8>> {
         let spool = spool.clone();

@@ -7,9 +7,9 @@ use kvd_core::resp::Reply;
 
 use crate::server::Host;
 use crate::server::clients::ClientEntry;
-use crate::server::connection::Connection;
+use crate::server::connection::Session;
 
-impl<S: Host> Connection<S> {
+impl<S: Host> Session<S> {
     pub(super) fn client(&mut self, client: Client) -> Reply {
         let mut info = self.entry.info();
         match client {

@@ -11,14 +11,14 @@ use kvd_core::resp::{Reply, glob};
 use crate::config::Setting;
 use crate::push::INBOX_BYTES_MAX;
 use crate::server::Host;
-use crate::server::connection::Connection;
+use crate::server::connection::Session;
 use crate::server::settings::LiveSettings;
 use crate::tls::Credentials;
 
 /// The setting that the engine applies, one `name=value` at a time. It may be repeated.
 const BACKEND_OPTION: &str = "backend-opt";
 
-impl<S: Host> Connection<S> {
+impl<S: Host> Session<S> {
     pub(super) fn config(&mut self, config: Config) -> Reply {
         match config {
             Config::Get(patterns) => get(&self.shared.settings(), &patterns),

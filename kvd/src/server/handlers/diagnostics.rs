@@ -5,9 +5,9 @@ use kvd_core::command::session::effect::{Latency, SlowLog};
 use kvd_core::resp::Reply;
 
 use crate::server::Host;
-use crate::server::connection::Connection;
+use crate::server::connection::Session;
 
-impl<S: Host> Connection<S> {
+impl<S: Host> Session<S> {
     pub(super) fn slow_log(&self, what: SlowLog) -> Reply {
         let slow_log = &self.shared.slow_log;
         match what {

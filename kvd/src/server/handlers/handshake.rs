@@ -9,10 +9,78 @@ use kvd_core::resp::{Protocol, Reply};
 use crate::access::{Caller, Context, Login};
 use crate::node::Role;
 use crate::server::Host;
-use crate::server::connection::Connection;
+use crate::server::connection::{Connection, Session};
 use crate::server::listener::is_loopback;
 
 impl<S: Host> Connection<S> {
+    pub(super) async fn hello(&mut self, hello: Hello) -> Reply {
+        if let Some(credentials) = &hello.auth {
+            let reply = self.session.auth("HELLO", credentials).await;
+            if reply.is_error() {
+                return reply;
+            }
+        }
+        if !self.session.is_authenticated() {
+            return Reply::error(
+                "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
+                 HELLO AUTH <user> <pass> option can be used to authenticate the client and select \
+                 the RESP protocol version at the same time",
+            );
+        }
+        if hello.protocol == Some(2) && self.session.protocol == Protocol::Resp3 {
+            // Deliver pending pushes first: in RESP2 they would look like replies.
+            self.session.closing |= self.deliver().is_err();
+        }
+        match hello.protocol {
+            Some(3) => self.session.protocol = Protocol::Resp3,
+            Some(_) => self.session.protocol = Protocol::Resp2,
+            None => {}
+        }
+        let mut info = self.session.entry.info();
+        if let Some(name) = hello.name {
+            info.name = String::from_utf8_lossy(&name).into_owned();
+        }
+        info.protocol = self.session.protocol.version();
+        drop(info);
+        let leads = self.session.shown_status().role == Role::Leader;
+        let text = |text: &'static str| Reply::bulk(text);
+        Reply::Map(vec![
+            (text("server"), text("redis")),
+            (text("version"), text(REDIS_VERSION)),
+            (text("proto"), Reply::Int(self.session.protocol.version())),
+            (text("id"), Reply::Int(self.session.entry.id as i64)),
+            (text("mode"), text(self.session.settings.mode())),
+            (text("role"), text(if leads { "master" } else { "replica" })),
+            (text("modules"), Reply::Array(Vec::new())),
+        ])
+    }
+
+    pub(super) fn reset(&mut self) -> Reply {
+        self.session.backup = None;
+        (
+            self.session.transaction,
+            self.session.cluster_aware,
+            self.session.readonly,
+        ) = (None, false, false);
+        self.session.redirectable = false;
+        self.session.stop_monitoring();
+        self.session.unsubscribe_all();
+        // Deliver pending pushes first, since RESET returns to RESP2.
+        self.session.closing |= self.deliver().is_err();
+        self.session.untrack();
+        self.session.watched.clear();
+        self.session.select(Db::FIRST);
+        self.session.protocol = Protocol::Resp2;
+        self.session.reply_mode = ReplyMode::On;
+        let login = self.session.shared.attempt_login(DEFAULT_USER, None);
+        self.session.login = self.session.shared.set_login(&self.session.entry, login);
+        let mut info = self.session.entry.info();
+        (info.name, info.protocol, info.readonly) = (String::new(), 2, false);
+        Reply::simple("RESET")
+    }
+}
+
+impl<S: Host> Session<S> {
     /// `command` is the name for ACL LOG.
     pub(super) async fn auth(&mut self, command: &str, credentials: &Credentials) -> Reply {
         let name = credentials.username.as_deref().unwrap_or(DEFAULT_USER);
@@ -55,67 +123,5 @@ impl<S: Host> Connection<S> {
         }
         let login = Login::recover(self.settings.password.as_deref()?, name, password);
         login.authenticated.then_some(login)
-    }
-
-    pub(super) async fn hello(&mut self, hello: Hello) -> Reply {
-        if let Some(credentials) = &hello.auth {
-            let reply = self.auth("HELLO", credentials).await;
-            if reply.is_error() {
-                return reply;
-            }
-        }
-        if !self.is_authenticated() {
-            return Reply::error(
-                "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
-                 HELLO AUTH <user> <pass> option can be used to authenticate the client and select \
-                 the RESP protocol version at the same time",
-            );
-        }
-        if hello.protocol == Some(2) && self.protocol == Protocol::Resp3 {
-            // Deliver pending pushes first: in RESP2 they would look like replies.
-            self.closing |= self.deliver().is_err();
-        }
-        match hello.protocol {
-            Some(3) => self.protocol = Protocol::Resp3,
-            Some(_) => self.protocol = Protocol::Resp2,
-            None => {}
-        }
-        let mut info = self.entry.info();
-        if let Some(name) = hello.name {
-            info.name = String::from_utf8_lossy(&name).into_owned();
-        }
-        info.protocol = self.protocol.version();
-        drop(info);
-        let leads = self.shown_status().role == Role::Leader;
-        let text = |text: &'static str| Reply::bulk(text);
-        Reply::Map(vec![
-            (text("server"), text("redis")),
-            (text("version"), text(REDIS_VERSION)),
-            (text("proto"), Reply::Int(self.protocol.version())),
-            (text("id"), Reply::Int(self.entry.id as i64)),
-            (text("mode"), text(self.settings.mode())),
-            (text("role"), text(if leads { "master" } else { "replica" })),
-            (text("modules"), Reply::Array(Vec::new())),
-        ])
-    }
-
-    pub(super) fn reset(&mut self) -> Reply {
-        self.backup = None;
-        (self.transaction, self.cluster_aware, self.readonly) = (None, false, false);
-        self.redirectable = false;
-        self.stop_monitoring();
-        self.unsubscribe_all();
-        // Deliver pending pushes first, since RESET returns to RESP2.
-        self.closing |= self.deliver().is_err();
-        self.untrack();
-        self.watched.clear();
-        self.select(Db::FIRST);
-        self.protocol = Protocol::Resp2;
-        self.reply_mode = ReplyMode::On;
-        let login = self.shared.attempt_login(DEFAULT_USER, None);
-        self.login = self.shared.set_login(&self.entry, login);
-        let mut info = self.entry.info();
-        (info.name, info.protocol, info.readonly) = (String::new(), 2, false);
-        Reply::simple("RESET")
     }
 }

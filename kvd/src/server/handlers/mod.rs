@@ -35,100 +35,103 @@ impl<S: Host> Connection<S> {
 
     /// Performs any command but EXEC, which calls this for its queued commands.
     pub(super) async fn perform_single(&mut self, action: Action) -> Option<Reply> {
-        let host = self.shared.host.clone();
+        let host = self.session.shared.host.clone();
         let effect = match action {
             Action::Effect(effect) => effect,
-            Action::BackgroundSave => return Some(self.shared.start_backup()),
-            Action::Sentinel(request) => return Some(self.sentinel(request).await),
+            Action::BackgroundSave => return Some(self.session.shared.start_backup()),
+            Action::Sentinel(request) => return Some(self.session.sentinel(request).await),
             Action::ConfigureSync(options) => {
-                self.sync.set(&options);
+                self.session.sync.set(&options);
                 return Some(Reply::Ok);
             }
-            Action::Kill(filter, extra) => return Some(self.kill_matching(&filter, &extra)),
+            Action::Kill(filter, extra) => {
+                return Some(self.session.kill_matching(&filter, &extra));
+            }
             Action::Sync => return Box::pin(self.sync()).await,
             Action::WaitAof { replicas, timeout } => return self.wait_aof(replicas, timeout).await,
-            Action::Acl(request) => return Some(self.acl(request).await),
+            Action::Acl(request) => return Some(self.session.acl(request).await),
             Action::Select(db) => {
-                self.select(db);
+                self.session.select(db);
                 return Some(Reply::Ok);
             }
             // These run to completion even if the client disconnects.
             Action::Compact => return Some(host.compact().await),
             Action::KillScript { function } => return Some(host.kill_script(function).await),
             Action::Status => return Some(host.status_json().await),
-            Action::MemoryStats => return Some(self.shared.memory_stats().await),
+            Action::MemoryStats => return Some(self.session.shared.memory_stats().await),
             Action::ShardId => return Some(cluster::shard_id(&host.status())),
             Action::ResetTime => return Some(host.reset_time().await),
         };
         Some(match effect {
             Effect::Reply(reply) => reply,
             Effect::Refuse { cluster, single } => {
-                let is_cluster = self.settings.cluster_enabled;
+                let is_cluster = self.session.settings.cluster_enabled;
                 Reply::error(if is_cluster { cluster } else { single })
             }
-            Effect::Multi => self.multi(),
+            Effect::Multi => self.session.multi(),
             Effect::Exec => internal(),
-            Effect::Discard => self.discard(),
-            Effect::Watch { keys } => self.watch(keys).await,
+            Effect::Discard => self.session.discard(),
+            Effect::Watch { keys } => self.session.watch(keys).await,
             Effect::Subscribe { family, names } => {
-                let replies = self.subscribe(family, names);
+                let replies = self.session.subscribe(family, names);
                 self.put_subscriptions(&replies);
                 return None;
             }
             Effect::Unsubscribe { family, names } => {
-                let replies = self.unsubscribe(family, names);
+                let replies = self.session.unsubscribe(family, names);
                 // Deliver pending messages first: a RESP2 client would take a later one for the
                 // reply to its next request.
-                self.closing |= self.deliver().is_err();
+                self.session.closing |= self.deliver().is_err();
                 self.put_subscriptions(&replies);
                 return None;
             }
             Effect::Publish(message) => Reply::Int(host.publish(message) as i64),
             Effect::Topics(what) => pubsub_reply(what, host.audience()),
             Effect::Unwatch => {
-                self.watched.clear();
+                self.session.watched.clear();
                 Reply::Ok
             }
             Effect::Quit => {
-                self.closing = true;
+                self.session.closing = true;
                 Reply::Ok
             }
             Effect::Hello(hello) => self.hello(hello).await,
             Effect::Reset => self.reset(),
-            Effect::Auth(credentials) => self.auth("AUTH", &credentials).await,
+            Effect::Auth(credentials) => self.session.auth("AUTH", &credentials).await,
             Effect::ReplyMode(mode) => {
                 // SKIP does not override OFF, and neither has a reply.
-                if self.reply_mode != ReplyMode::Off || mode == ReplyMode::On {
-                    self.reply_mode = mode;
+                if self.session.reply_mode != ReplyMode::Off || mode == ReplyMode::On {
+                    self.session.reply_mode = mode;
                 }
                 if mode != ReplyMode::On {
                     return None;
                 }
                 Reply::Ok
             }
-            Effect::Client(client) => self.client(client),
-            Effect::Caching(what) => self.client_tracking(what).await,
-            Effect::Config(config) => self.config(config),
-            Effect::Info { sections } => self.info(&sections).await,
-            Effect::Time => time_reply(self.shared.env.clock.wall_us()),
-            Effect::Role => cluster::role(&self.shown_status()),
-            Effect::LastSave => Reply::Int(self.shared.backups().last_save() as i64),
-            Effect::SlowLog(what) => self.slow_log(what),
-            Effect::Latency(what) => self.latency(what),
+            Effect::Client(client) => self.session.client(client),
+            Effect::Caching(what) => self.session.client_tracking(what).await,
+            Effect::Config(config) => self.session.config(config),
+            Effect::Info { sections } => self.session.info(&sections).await,
+            Effect::Time => time_reply(self.session.shared.env.clock.wall_us()),
+            Effect::Role => cluster::role(&self.session.shown_status()),
+            Effect::LastSave => Reply::Int(self.session.shared.backups().last_save() as i64),
+            Effect::SlowLog(what) => self.session.slow_log(what),
+            Effect::Latency(what) => self.session.latency(what),
             Effect::Monitor => {
-                if self.monitor.is_none() {
-                    self.monitor = Some(self.shared.host.audience().monitors().subscribe());
+                if self.session.monitor.is_none() {
+                    self.session.monitor =
+                        Some(self.session.shared.host.audience().monitors().subscribe());
                 }
                 Reply::Ok
             }
-            Effect::TransferLeader(to) => self.transfer_leader(to).await,
-            Effect::AddNode { addr } => self.add_node(addr).await,
-            Effect::RemoveNode(id) => self.remove_node(id).await,
+            Effect::TransferLeader(to) => self.session.transfer_leader(to).await,
+            Effect::AddNode { addr } => self.session.add_node(addr).await,
+            Effect::RemoveNode(id) => self.session.remove_node(id).await,
             Effect::Shutdown(shutdown) => {
                 if shutdown.abort {
                     return Some(Reply::error("ERR No shutdown in progress."));
                 }
-                tracing::info!(client = %self.entry.addr, "shutdown requested");
+                tracing::info!(client = %self.session.entry.addr, "shutdown requested");
                 host.shutdown();
                 self.close_at_exit().await;
                 return None;
@@ -138,24 +141,23 @@ impl<S: Host> Connection<S> {
                 Reply::Ok
             }
             Effect::Join { name, addr, voter } => {
-                host
-                    .join(JoinRequest {
-                        name,
-                        raft_addr: addr,
-                        voter,
-                    })
-                    .await
+                host.join(JoinRequest {
+                    name,
+                    raft_addr: addr,
+                    voter,
+                })
+                .await
             }
             Effect::Found => host.found().await,
             Effect::Enter { members } => self.while_connected(host.enter(members)).await?,
             Effect::Compare => self.while_connected(host.compare()).await?,
             Effect::Backup(what) => return self.backup(what).await,
             Effect::Leave { name } => host.leave(name).await,
-            Effect::Cluster(what) => self.cluster(what).await,
-            Effect::ReadOnly => self.set_readonly(true),
-            Effect::ReadWrite => self.set_readonly(false),
+            Effect::Cluster(what) => self.session.cluster(what).await,
+            Effect::ReadOnly => self.session.set_readonly(true),
+            Effect::ReadWrite => self.session.set_readonly(false),
             Effect::Asking => {
-                self.cluster_aware = true;
+                self.session.cluster_aware = true;
                 Reply::Ok
             }
             Effect::Wait { replicas, timeout } => self.wait(replicas, timeout).await?,

@@ -8,10 +8,45 @@ use kvd_core::resp::Reply;
 
 use crate::node::{JoinRequest, Role, Status};
 use crate::server::clients::unblocked_error;
-use crate::server::connection::{Connection, internal};
+use crate::server::connection::{Connection, Session, internal};
 use crate::server::{Host, cluster};
 
 impl<S: Host> Connection<S> {
+    /// WAIT, which CLIENT UNBLOCK can end. `None` if the client disconnects.
+    pub(super) async fn wait(&mut self, replicas: u64, timeout: Option<Duration>) -> Option<Reply> {
+        let (host, last_write) = (self.session.shared.host.clone(), self.session.last_write);
+        let told = self.session.entry.block();
+        let wait = async {
+            tokio::select! {
+                biased;
+                Ok(with) = told => Err(with),
+                holders = host.replicas(last_write, replicas, timeout) => Ok(holders),
+            }
+        };
+        let holders = match self.while_connected(wait).await? {
+            Ok(holders) => holders,
+            Err(Unblocked::Timeout) => {
+                let now = host.replicas(last_write, replicas, Some(Duration::ZERO));
+                self.while_connected(now).await?
+            }
+            Err(Unblocked::Error) => return Some(unblocked_error()),
+        };
+        Some(Reply::Int(holders as i64))
+    }
+
+    pub(super) async fn wait_aof(
+        &mut self,
+        replicas: u64,
+        timeout: Option<Duration>,
+    ) -> Option<Reply> {
+        Some(match self.wait(replicas, timeout).await? {
+            holders @ Reply::Int(_) => Reply::Array(vec![Reply::Int(1), holders]),
+            error => error,
+        })
+    }
+}
+
+impl<S: Host> Session<S> {
     pub(super) async fn cluster(&mut self, what: Cluster) -> Reply {
         let host = &self.shared.host;
         self.cluster_aware = true;
@@ -51,39 +86,6 @@ impl<S: Host> Connection<S> {
             self.entry.reliance.record(false);
         }
         Reply::Ok
-    }
-
-    /// WAIT, which CLIENT UNBLOCK can end. `None` if the client disconnects.
-    pub(super) async fn wait(&mut self, replicas: u64, timeout: Option<Duration>) -> Option<Reply> {
-        let (host, last_write) = (self.shared.host.clone(), self.last_write);
-        let told = self.entry.block();
-        let wait = async {
-            tokio::select! {
-                biased;
-                Ok(with) = told => Err(with),
-                holders = host.replicas(last_write, replicas, timeout) => Ok(holders),
-            }
-        };
-        let holders = match self.while_connected(wait).await? {
-            Ok(holders) => holders,
-            Err(Unblocked::Timeout) => {
-                let now = host.replicas(last_write, replicas, Some(Duration::ZERO));
-                self.while_connected(now).await?
-            }
-            Err(Unblocked::Error) => return Some(unblocked_error()),
-        };
-        Some(Reply::Int(holders as i64))
-    }
-
-    pub(super) async fn wait_aof(
-        &mut self,
-        replicas: u64,
-        timeout: Option<Duration>,
-    ) -> Option<Reply> {
-        Some(match self.wait(replicas, timeout).await? {
-            holders @ Reply::Int(_) => Reply::Array(vec![Reply::Int(1), holders]),
-            error => error,
-        })
     }
 
     pub(super) async fn transfer_leader(&self, to: Successor) -> Reply {

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::node::{MemberStatus, Status};
 use crate::raft::{Member, NodeId};
 use crate::server::cluster::{for_transport, host_port, node_name};
-use crate::server::connection::Connection;
+use crate::server::connection::Session;
 use crate::server::{Host, Shared};
 
 /// How often the node's status is checked for a new leader.
@@ -27,7 +27,7 @@ const WAIT_TIMEOUTS: u32 = 6;
 
 type Fields = Vec<(&'static str, String)>;
 
-impl<S: Host> Connection<S> {
+impl<S: Host> Session<S> {
     pub(super) async fn sentinel(&self, request: Request) -> Reply {
         let (host, name) = (&self.shared.host, &self.settings.values.sentinel_name);
         if request.master.is_some_and(|given| given != name.as_bytes()) {

@@ -12,7 +12,7 @@ use kvd_core::resp::{Protocol, Reply};
 
 use crate::push::{Overflow, Push};
 use crate::server::Host;
-use crate::server::connection::Connection;
+use crate::server::connection::{Connection, Session};
 use crate::server::request::Request;
 
 /// The memory limit for one client's subscriptions.
@@ -80,7 +80,39 @@ fn word(family: Family, begins: bool) -> &'static str {
 }
 
 impl<S: Host> Connection<S> {
-    /// Whether the client is limited to [`SUBSCRIBER_COMMANDS`].
+    /// Encodes confirmations, which CLIENT REPLY does not suppress.
+    pub(crate) fn put_subscriptions(&mut self, replies: &[Reply]) {
+        for reply in replies {
+            resp::write(reply, self.session.protocol, &mut self.socket.out);
+        }
+        if self.session.reply_mode == ReplyMode::Skip {
+            self.session.reply_mode = ReplyMode::On;
+        }
+    }
+
+    /// Appends the pending push messages to the output. Fails if the inbox has overflowed.
+    pub(crate) fn deliver(&mut self) -> Result<(), Overflow> {
+        if !self.session.entry.inbox.any() {
+            return Ok(());
+        }
+        let pushes = self.session.entry.inbox.take().inspect_err(|_| {
+            tracing::warn!(client = %self.session.entry.addr, "closing a slow subscriber");
+        })?;
+        self.session.refresh_login();
+        if self.session.closing {
+            return Ok(());
+        }
+        for push in pushes {
+            if let Some(shown) = self.session.shown(push) {
+                resp::write(&shown, self.session.protocol, &mut self.socket.out);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<S: Host> Session<S> {
+    /// Whether the client is limited to the commands with [`Flags::WHILE_SUBSCRIBED`].
     pub(crate) fn in_subscriber_mode(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.subscriptions.any()
     }
@@ -160,16 +192,6 @@ impl<S: Host> Connection<S> {
         }
     }
 
-    /// Encodes confirmations, which CLIENT REPLY does not suppress.
-    pub(crate) fn put_subscriptions(&mut self, replies: &[Reply]) {
-        for reply in replies {
-            resp::write(reply, self.protocol, &mut self.socket.out);
-        }
-        if self.reply_mode == ReplyMode::Skip {
-            self.reply_mode = ReplyMode::On;
-        }
-    }
-
     /// The reply to PING in subscriber mode.
     pub(crate) fn subscriber_pong(&self, request: &Request) -> Option<Reply> {
         let args = request.args.slices();
@@ -186,26 +208,6 @@ impl<S: Host> Connection<S> {
     fn update_subscription_counts(&self) {
         let mut info = self.entry.info();
         info.subscriptions = self.subscriptions.counts();
-    }
-
-    /// Appends the pending push messages to the output. Fails if the inbox has overflowed.
-    pub(crate) fn deliver(&mut self) -> Result<(), Overflow> {
-        if !self.entry.inbox.any() {
-            return Ok(());
-        }
-        let pushes = self.entry.inbox.take().inspect_err(|_| {
-            tracing::warn!(client = %self.entry.addr, "closing a slow subscriber");
-        })?;
-        self.refresh_login();
-        if self.closing {
-            return Ok(());
-        }
-        for push in pushes {
-            if let Some(shown) = self.shown(push) {
-                resp::write(&shown, self.protocol, &mut self.socket.out);
-            }
-        }
-        Ok(())
     }
 
     /// A push message as a reply, if the client's protocol can express it.

@@ -12,7 +12,7 @@ use kvd_core::resp::Reply;
 use crate::push::{Inbox, Probe, Reader, Tracking};
 use crate::server::Host;
 use crate::server::clients::TrackingInfo;
-use crate::server::connection::Connection;
+use crate::server::connection::Session;
 use crate::server::request::Request;
 
 /// The most prefixes per client, because a changed key is looked up once per prefix length.
@@ -121,7 +121,7 @@ fn shown(prefix: &Bytes) -> String {
     String::from_utf8_lossy(prefix).replace(['\r', '\n'], " ")
 }
 
-impl<S: Host> Connection<S> {
+impl<S: Host> Session<S> {
     pub(crate) async fn client_tracking(&mut self, what: effect::Caching) -> Reply {
         match what {
             effect::Caching::Begin(options) => self.track(options).await,
