@@ -104,16 +104,12 @@ pub(super) struct Core {
     pub(super) elections: Mutex<VecDeque<Election>>,
     /// Raft's latest report of leader and membership.
     pub(super) raft_state: ServerMetricsWatch,
-    /// The applied state was current at this time.
-    pub(super) fresh_at: Mutex<Option<Instant>>,
     pub(super) disk: Arc<DiskGuard>,
     pub(super) compaction: Compaction,
     /// Ends the process.
     pub(super) fatal: OnFatal,
     pub(super) offers: Offers,
     pub(super) moved: Arc<Moved>,
-    /// The last log index at startup. Entries up to it are replayed, not new.
-    pub(super) last_index_at_start: u64,
 }
 
 /// Completes waiting proposals from the state machine's notifications.

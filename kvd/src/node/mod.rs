@@ -410,7 +410,8 @@ impl Node {
             self.core()?.check_commands(&group)?;
             self.shared.used.store(true, Ordering::SeqCst);
         }
-        let written = self.core()?.propose(group).await?;
+        let core = self.core()?;
+        let written = core.proposer.propose(&core, group).await?;
         if let Some(early) = early {
             early(&written.replies);
         }
@@ -428,7 +429,8 @@ impl Node {
     ///
     /// `CLUSTERDOWN` when no leader confirms in time, `LOADING`, `NOCLUSTER`.
     pub async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {
-        let reading = self.core()?.read(level, after).await;
+        let core = self.core()?;
+        let reading = core.barrier.read(&core, level, after).await;
         reading.map_err(|error| match level {
             ReadLevel::Linearizable if error == outcome::cluster_down() => {
                 outcome::no_read_quorum()
@@ -441,7 +443,9 @@ impl Node {
     pub(crate) async fn await_quorum(&self) {
         // The node may join another cluster meanwhile.
         while let Ok(core) = self.core()
-            && timeout(core.peer_timeout(), core.round()).await.is_err()
+            && timeout(core.peer_timeout(), core.barrier.round(&core))
+                .await
+                .is_err()
         {}
     }
 
@@ -575,7 +579,7 @@ impl Node {
     /// `CLUSTERDOWN` if no leader confirms in time, or an error if the disk failed.
     pub async fn backup(&self) -> Result<(u64, Spool), Reply> {
         let core = self.core()?;
-        drop(core.read(ReadLevel::Linearizable, 0).await?);
+        drop(core.barrier.read(&core, ReadLevel::Linearizable, 0).await?);
         match core.machine.spool().await {
             Ok((meta, spool)) => Ok((meta.last_log_id.map_or(0, |id| id.index), spool)),
             Err(error) => {

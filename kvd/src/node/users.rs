@@ -137,7 +137,7 @@ impl Core {
     }
 
     async fn catch_up_as_leader(&self) -> Option<()> {
-        let point = self.confirm(None).await?;
+        let point = self.barrier.confirm(self, None).await?;
         self.applied(point.index, Instant::now() + self.peer_timeout())
             .await
             .map(drop)

@@ -151,7 +151,7 @@ impl Core {
         if moved == member {
             return Response::Reply(kvd_core::resp::Reply::Ok);
         }
-        self.wait_for_scripts().await;
+        self.proposer.wait_for_scripts().await;
         crash_point!("move_before");
         let nodes = BTreeMap::from([(id, moved)]);
         let change = self

@@ -23,6 +23,9 @@ use crate::node::peer::publish::Published;
 use crate::node::read::Barrier;
 use crate::node::time::Timekeeper;
 use crate::node::timeouts::raft_config;
+use crate::node::upkeep::compaction::Compaction;
+use crate::node::upkeep::disk::DiskGuard;
+use crate::node::upkeep::maintain::Maintenance;
 use crate::node::write::Proposer;
 use crate::node::{Node, Settings, Shared, StartError};
 use crate::raft::apply::executor::Executor;
@@ -208,21 +211,19 @@ impl Shared {
             audience: self.audience.clone(),
             published: Published::default(),
             metrics: self.metrics.clone(),
-            time: Timekeeper::default(),
+            time: Timekeeper::new(last_index_at_start),
             recover_to: AtomicU64::new(recover_to),
             recovered: AtomicBool::new(false),
             users_unavailable: AtomicBool::new(false),
             change: tokio::sync::Mutex::new(true),
             leadership: watch::Sender::new(Leadership::Nobody),
             raft_state: raft.server_metrics(),
-            fresh_at: Mutex::new(None),
             disk: self.disk.clone(),
             compaction: Default::default(),
             fatal: self.fatal.clone(),
             offers: Mutex::default(),
             elections: Mutex::default(),
             moved: self.moved.clone(),
-            last_index_at_start,
         });
         self.slot.set(Some(Arc::new(raft)));
         if identity.stage == Stage::Founding {
@@ -235,20 +236,20 @@ impl Shared {
         let mut tasks = vec![
             self.spawn(core.clone().run_leadership()),
             self.spawn(core.clone().run_heartbeats()),
-            self.spawn(core.clone().run_proposer()),
-            self.spawn(core.clone().run_barrier()),
+            self.spawn(Proposer::run(core.clone())),
+            self.spawn(Barrier::run(core.clone())),
             self.spawn(core.clone().run_intents()),
-            self.spawn(core.clone().run_clock()),
-            self.spawn(core.clone().run_ticks()),
-            self.spawn(core.clone().run_upkeep(self.budgets.clone())),
+            self.spawn(Timekeeper::run(core.clone())),
+            self.spawn(Timekeeper::run_ticks(core.clone())),
+            self.spawn(Maintenance::new(core.clone(), self.budgets.clone()).run()),
             self.spawn(self.clone().greet(core.clone())),
-            self.spawn(core.clone().run_freshness()),
+            self.spawn(Barrier::run_freshness(core.clone())),
             self.spawn(core.clone().run_users()),
-            self.spawn(core.clone().run_disk_guard()),
-            self.spawn(core.clone().run_compaction(self.tuning.auto_compact)),
+            self.spawn(DiskGuard::run(core.clone())),
+            self.spawn(Compaction::run(core.clone(), self.tuning.auto_compact)),
         ];
         self.scope
-            .spawn_on(&self.io, Core::run_deadlines(Arc::downgrade(&core)));
+            .spawn_on(&self.io, Proposer::run_deadlines(Arc::downgrade(&core)));
         // Pub/Sub must not load the Raft thread.
         let publishing = core.clone().run_publishing();
         tasks.push(self.scope.spawn_on(&self.io, publishing).abort_handle());
@@ -273,7 +274,7 @@ impl Shared {
                 );
                 core.raise_feature_level().await;
                 // Local reads must not see keys that expired during the downtime.
-                core.tick_if_needed().await;
+                core.time.tick_if_needed(&core).await;
                 core.confirm_users().await;
             };
             if timeout(2 * core.peer_timeout(), leads).await.is_err() {

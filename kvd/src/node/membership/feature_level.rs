@@ -75,7 +75,7 @@ impl Core {
     ) -> Result<(), Reply> {
         let reached = || self.feature_level() >= required;
         if !reached() {
-            self.read(ReadLevel::Linearizable, 0).await?;
+            self.barrier.read(self, ReadLevel::Linearizable, 0).await?;
         }
         if reached() {
             return Ok(());
@@ -164,7 +164,7 @@ impl Core {
         }
         tokio::select! {
             biased;
-            raised = self.propose_level(term, level) => {
+            raised = self.proposer.propose_level(term, level) => {
                 if raised {
                     tracing::info!(feature_level = level, "feature level raised");
                 }

@@ -176,7 +176,8 @@ impl Core {
     }
 
     pub(super) async fn bookkeep(&self, group: GroupBuilder) -> Result<(), ChangeError> {
-        self.propose(group.finish())
+        self.proposer
+            .propose(self, group.finish())
             .await
             .map_err(ChangeError::Refused)?;
         Ok(())

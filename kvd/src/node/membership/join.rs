@@ -363,7 +363,7 @@ impl Core {
         member.client_addr = reachable(&member.client_addr, raft_addr);
         // It must not stay open to clients while it catches up.
         self.push_users(id, &member, 0).await;
-        self.wait_for_scripts().await;
+        self.proposer.wait_for_scripts().await;
         let learner = self.raft.add_learner(id, member, false).await?;
         crash_point!("join_learner");
         Ok((id, learner.log_id.index))

@@ -142,7 +142,7 @@ impl Core {
     pub(super) async fn leave(self: &Arc<Self>, name: String) -> Reply {
         let meant = self.find(&name);
         // This node may not have applied an acknowledged change yet.
-        if let Err(down) = self.read(ReadLevel::Linearizable, 0).await {
+        if let Err(down) = self.barrier.read(self, ReadLevel::Linearizable, 0).await {
             return down;
         }
         match (meant, self.find(&name)) {
@@ -177,7 +177,7 @@ impl Core {
             if let Some(reply) = self.at_leader(&change.request(), answered_by).await {
                 return reply;
             }
-            deadline += self.wait_for_scripts().await;
+            deadline += self.proposer.wait_for_scripts().await;
             let here = async {
                 match change {
                     Change::Join(request) => self.join_here(request, begun).await,
@@ -226,7 +226,11 @@ impl Core {
     /// index covers every acknowledged change.
     async fn settled(&self) -> Result<u64, ChangeError> {
         loop {
-            let point = self.confirm(None).await.ok_or(ChangeError::NotLeader)?;
+            let point = self
+                .barrier
+                .confirm(self, None)
+                .await
+                .ok_or(ChangeError::NotLeader)?;
             if self.changed_at() <= point.index {
                 return Ok(point.index);
             }
@@ -248,7 +252,7 @@ impl Core {
         retain: bool,
     ) -> Result<(), ChangeError> {
         loop {
-            self.wait_for_scripts().await;
+            self.proposer.wait_for_scripts().await;
             match self.raft.change_membership(change.clone(), retain).await {
                 Ok(_) if self.configurations() <= 1 => return Ok(()),
                 Ok(_) => {}

@@ -148,7 +148,11 @@ impl Core {
         // every acknowledged change.
         if unknown
             && was_member
-            && self.read(ReadLevel::Linearizable, 0).await.is_ok()
+            && self
+                .barrier
+                .read(self, ReadLevel::Linearizable, 0)
+                .await
+                .is_ok()
             && !self.machine.position().has_member(from)
         {
             return Response::TakenOut;

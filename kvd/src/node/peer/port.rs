@@ -437,7 +437,9 @@ fn holds_something(core: &Core) -> bool {
 async fn answer(core: &Arc<Core>, asker: NodeId, request: Request) -> Response {
     let leads = matches!(core.leadership(), Leadership::Mine { .. });
     match request {
-        Request::Forward { term, groups } => core.append_forwarded(term, groups).await,
+        Request::Forward { term, groups } => {
+            core.proposer.append_forwarded(core, term, groups).await
+        }
         Request::Stand { term } => match core.log.standing().stands_by(term) {
             true => Response::Stands,
             false => Response::Refused,
@@ -447,7 +449,7 @@ async fn answer(core: &Arc<Core>, asker: NodeId, request: Request) -> Response {
         Request::Absent => Response::Refused,
         Request::FetchUsers { known } => core.users_after(known).await,
         Request::PushUsers { index, stored } => core.receive_users(index, stored).await,
-        Request::Barrier { term } => match core.confirm(Some((asker, term))).await {
+        Request::Barrier { term } => match core.barrier.confirm(core, Some((asker, term))).await {
             Some(point) => Response::Barrier {
                 index: point.index,
                 time_ms: point.time_ms,

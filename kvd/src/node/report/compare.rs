@@ -29,7 +29,7 @@ impl Core {
     pub(in crate::node) async fn compare(self: &Arc<Self>) -> Reply {
         let mut group = GroupBuilder::internal();
         group.command(&[META_DIGEST]);
-        let index = match self.propose(group.finish()).await {
+        let index = match self.proposer.propose(self, group.finish()).await {
             Ok(written) => written.index,
             Err(reply) => return reply,
         };

@@ -50,7 +50,7 @@ impl Node {
         let core = self.shared.core().ok_or("no cluster")?;
         core.status().leader.ok_or("no quorum")?;
         let deadline = core.health_deadline();
-        let point = timeout_at(deadline, core.round())
+        let point = timeout_at(deadline, core.barrier.round(&core))
             .await
             .or(Err("no quorum"))?;
         core.applied(point.index, deadline)
@@ -126,7 +126,10 @@ impl Core {
             .members
             .iter()
             .map(|member| self.report_of(member, deadline));
-        let (round, reports) = tokio::join!(timeout_at(deadline, self.round()), join_all(asked));
+        let (round, reports) = tokio::join!(
+            timeout_at(deadline, self.barrier.round(self)),
+            join_all(asked)
+        );
         let leader = self.named_leader().filter(|_| round.is_ok());
         let leader_id = leader.as_ref().map(|(_, id, _)| *id);
         let known = || reports.iter().flatten();

@@ -46,11 +46,12 @@ const ROUNDING_MS: u64 = 2;
 const RESET_SKEW_MS_MAX: u64 = 5000;
 
 /// The leader's clock.
-#[derive(Default)]
 pub(super) struct Timekeeper {
     clock: Mutex<Option<TermClock>>,
     /// Held during a poll, so that callers share it.
     polling: tokio::sync::Mutex<()>,
+    /// The last log index at startup. Entries up to it are replayed, not new.
+    last_index_at_start: u64,
 }
 
 struct TermClock {
@@ -61,6 +62,14 @@ struct TermClock {
 }
 
 impl Timekeeper {
+    pub(super) fn new(last_index_at_start: u64) -> Self {
+        Timekeeper {
+            clock: Mutex::default(),
+            polling: tokio::sync::Mutex::default(),
+            last_index_at_start,
+        }
+    }
+
     fn clock(&self) -> MutexGuard<'_, Option<TermClock>> {
         self.clock.lock().expect("no panic while held")
     }
@@ -71,53 +80,36 @@ impl Timekeeper {
     }
 }
 
-impl Core {
+impl Timekeeper {
     /// The leader's time in `term`. At the start of a term and after a jump of the wall clock this
     /// polls the voters first, and is `None` unless a majority answers.
-    pub(super) async fn leader_time(&self, term: u64) -> Option<u64> {
-        if let Some(ms) = self.running_time(term) {
+    pub(super) async fn leader_time(&self, core: &Core, term: u64) -> Option<u64> {
+        if let Some(ms) = self.running_time(core, term) {
             return Some(ms);
         }
         let polled = async {
-            let _one = self.time.polling.lock().await;
-            match self.running_time(term) {
+            let _one = self.polling.lock().await;
+            match self.running_time(core, term) {
                 Some(ms) => Some(ms),
-                None => self.correct_time(term, false).await,
+                None => self.correct_time(core, term, false).await,
             }
         };
         // Boxed, to keep the futures of reads and writes small.
-        Box::pin(timeout(2 * self.peer_timeout(), polled))
+        Box::pin(timeout(2 * core.peer_timeout(), polled))
             .await
             .ok()?
     }
 
     /// Sets the leader's time to the voters' clocks, for the entry that resets replicated time.
-    pub(super) async fn restart_time(&self, term: u64) -> Option<u64> {
-        let _one = self.time.polling.lock().await;
-        self.correct_time(term, true).await
+    pub(super) async fn restart_time(&self, core: &Core, term: u64) -> Option<u64> {
+        let _one = self.polling.lock().await;
+        self.correct_time(core, term, true).await
     }
 
-    /// `RAFT.RESETTIME`, on any node.
-    pub(super) async fn reset_time(&self) -> Result<(), Reply> {
-        self.require_level("raft.resettime", RESET_TIME_LEVEL)?;
-        let majority = self.poll_clocks().await.majority(Instant::now());
-        let majority = majority.ok_or_else(outcome::cluster_down)?;
-        if majority.latest - majority.earliest > RESET_SKEW_MS_MAX {
-            return Err(Reply::error(
-                "ERR the clocks of the reachable voters disagree; correct them first",
-            ));
-        }
-        let mut reset = GroupBuilder::internal();
-        reset.command(&[META_RESET_TIME]);
-        self.propose(reset.finish()).await?;
-        tracing::warn!("replicated time was reset to the wall clock");
-        Ok(())
-    }
-
-    fn running_time(&self, term: u64) -> Option<u64> {
-        let clock = self.time.clock();
+    fn running_time(&self, core: &Core, term: u64) -> Option<u64> {
+        let clock = self.clock();
         let time = &clock.as_ref().filter(|clock| clock.term == term)?.time;
-        let (now, wall_ms) = (Instant::now(), self.env.clock.wall_ms());
+        let (now, wall_ms) = (Instant::now(), core.env.clock.wall_ms());
         let ms = (!time.wall_jumped(now, wall_ms)).then(|| time.now(now))?;
         Some(if ms.abs_diff(wall_ms) <= ROUNDING_MS {
             wall_ms
@@ -126,18 +118,18 @@ impl Core {
         })
     }
 
-    async fn correct_time(&self, term: u64, reset: bool) -> Option<u64> {
+    async fn correct_time(&self, core: &Core, term: u64, reset: bool) -> Option<u64> {
         // The time continues from the last entry of the earlier terms, which may have reset it.
-        let mut progress = self.machine.progress();
+        let mut progress = core.machine.progress();
         let caught_up = async {
             let applied = progress.wait_for(|progress| progress.term >= term);
-            Some(*timeout(self.peer_timeout(), applied).await.ok()?.ok()?)
+            Some(*timeout(core.peer_timeout(), applied).await.ok()?.ok()?)
         };
-        let (last, poll) = tokio::join!(caught_up, self.poll_clocks());
+        let (last, poll) = tokio::join!(caught_up, core.poll_clocks());
         let last = last.filter(|last| last.term == term)?;
-        let mut slot = self.time.clock();
+        let mut slot = self.clock();
         let now = Instant::now();
-        let (wall_ms, majority) = (poll.clock_of(self.id, now)?, poll.majority(now)?);
+        let (wall_ms, majority) = (poll.clock_of(core.id, now)?, poll.majority(now)?);
         slot.take_if(|clock| reset || clock.term != term);
         let clock = slot.get_or_insert_with(|| {
             let time = match reset || last.time_ms == 0 {
@@ -154,13 +146,90 @@ impl Core {
                 warned: false,
             }
         });
-        let step_max = self
+        let step_max = core
             .tuning
             .clock_step_max
             .filter(|_| poll.clocks.len() == 1);
         let correction = clock.time.correct(now, wall_ms, majority, step_max);
         clock.warned = log_correction(correction, clock.warned);
         Some(clock.time.now(now))
+    }
+
+    /// Keeps the leader's time in line with the voters' clocks.
+    pub(super) async fn run(core: Arc<Core>) {
+        let time = &core.time;
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if let Leadership::Mine { term } = core.leadership() {
+                let _one = time.polling.lock().await;
+                time.correct_time(&core, term, false).await;
+            }
+        }
+    }
+
+    /// Proposes a tick whenever expiry needs the time and no write has carried it.
+    pub(super) async fn run_ticks(core: Arc<Core>) {
+        let time = &core.time;
+        loop {
+            let backlog = time.tick_if_needed(&core).await && core.has_expiry_backlog().await;
+            sleep(if backlog {
+                BACKLOG_TICK_INTERVAL
+            } else {
+                TICK_INTERVAL
+            })
+            .await;
+        }
+    }
+
+    /// Returns whether a tick was applied. A refused one is proposed again in the next round.
+    pub(super) async fn tick_if_needed(&self, core: &Arc<Core>) -> bool {
+        let log = |reply: &Reply| tracing::debug!(?reply, "tick refused");
+        self.needs_tick(core).await && core.tick().await.inspect_err(log).is_ok()
+    }
+
+    async fn needs_tick(&self, core: &Arc<Core>) -> bool {
+        let Leadership::Mine { term } = core.leadership() else {
+            return false;
+        };
+        let Some(now) = self.leader_time(core, term).await else {
+            return false;
+        };
+        let progress = core.machine.progress().current();
+        let idle = progress.at.elapsed();
+        // Local reads compute TTLs from the last entry's time, so they need to hear of a step.
+        let stepped = now > progress.time_ms + (idle + POLL_INTERVAL).as_millis() as u64;
+        if progress.due_left || idle >= IDLE_TICK_INTERVAL {
+            return true;
+        }
+        // The first stamped entry since startup has removed the keys that expired earlier.
+        let from_ms = match progress.stamped {
+            0 => 0,
+            _ => progress.time_ms,
+        };
+        let next = core.read_expiry_time(&progress, move |view| {
+            let times = [view.next_row_ms(from_ms)?, view.next_visit_ms()?];
+            Ok(times.into_iter().flatten().min())
+        });
+        next.await.is_some_and(|at| stepped || at <= now)
+    }
+}
+
+impl Core {
+    /// `RAFT.RESETTIME`, on any node.
+    pub(super) async fn reset_time(&self) -> Result<(), Reply> {
+        self.require_level("raft.resettime", RESET_TIME_LEVEL)?;
+        let majority = self.poll_clocks().await.majority(Instant::now());
+        let majority = majority.ok_or_else(outcome::cluster_down)?;
+        if majority.latest - majority.earliest > RESET_SKEW_MS_MAX {
+            return Err(Reply::error(
+                "ERR the clocks of the reachable voters disagree; correct them first",
+            ));
+        }
+        let mut reset = GroupBuilder::internal();
+        reset.command(&[META_RESET_TIME]);
+        self.proposer.propose(self, reset.finish()).await?;
+        tracing::warn!("replicated time was reset to the wall clock");
+        Ok(())
     }
 
     /// Reads the voters' clocks until a majority agrees, or no more answers come.
@@ -192,62 +261,6 @@ impl Core {
             }
         }
         poll
-    }
-
-    /// Keeps the leader's time in line with the voters' clocks.
-    pub(super) async fn run_clock(self: Arc<Self>) {
-        loop {
-            sleep(POLL_INTERVAL).await;
-            if let Leadership::Mine { term } = self.leadership() {
-                let _one = self.time.polling.lock().await;
-                self.correct_time(term, false).await;
-            }
-        }
-    }
-
-    /// Proposes a tick whenever expiry needs the time and no write has carried it.
-    pub(super) async fn run_ticks(self: Arc<Self>) {
-        loop {
-            let backlog = self.tick_if_needed().await && self.has_expiry_backlog().await;
-            sleep(if backlog {
-                BACKLOG_TICK_INTERVAL
-            } else {
-                TICK_INTERVAL
-            })
-            .await;
-        }
-    }
-
-    /// Returns whether a tick was applied. A refused one is proposed again in the next round.
-    pub(super) async fn tick_if_needed(self: &Arc<Self>) -> bool {
-        let log = |reply: &Reply| tracing::debug!(?reply, "tick refused");
-        self.needs_tick().await && self.tick().await.inspect_err(log).is_ok()
-    }
-
-    async fn needs_tick(self: &Arc<Self>) -> bool {
-        let Leadership::Mine { term } = self.leadership() else {
-            return false;
-        };
-        let Some(now) = self.leader_time(term).await else {
-            return false;
-        };
-        let progress = self.machine.progress().current();
-        let idle = progress.at.elapsed();
-        // Local reads compute TTLs from the last entry's time, so they need to hear of a step.
-        let stepped = now > progress.time_ms + (idle + POLL_INTERVAL).as_millis() as u64;
-        if progress.due_left || idle >= IDLE_TICK_INTERVAL {
-            return true;
-        }
-        // The first stamped entry since startup has removed the keys that expired earlier.
-        let from_ms = match progress.stamped {
-            0 => 0,
-            _ => progress.time_ms,
-        };
-        let next = self.read_expiry_time(&progress, move |view| {
-            let times = [view.next_row_ms(from_ms)?, view.next_visit_ms()?];
-            Ok(times.into_iter().flatten().min())
-        });
-        next.await.is_some_and(|at| stepped || at <= now)
     }
 
     /// Whether the last entry has left expired keys, or rows of the index that it should have visited.

@@ -43,7 +43,7 @@ impl Node {
         write: impl FnOnce(&Store, &mut dyn Write) -> io::Result<T> + Send + 'static,
     ) -> Result<(T, Spool), Reply> {
         let core = self.core()?;
-        drop(core.read(ReadLevel::Linearizable, 0).await?);
+        drop(core.barrier.read(&core, ReadLevel::Linearizable, 0).await?);
         let waiting = Arc::new(());
         let (caller, disk) = (Arc::downgrade(&waiting), self.shared.disk.clone());
         let job = move || {

@@ -46,18 +46,34 @@ fn default_log_bytes_max(recovery_target: Duration) -> u64 {
     wanted.clamp(LOG_BYTES, log::bytes_of_files(files / 3))
 }
 
-impl Core {
+/// The task that requests checkpoints and purges the log.
+pub(in crate::node) struct Maintenance {
+    core: Arc<Core>,
+    budgets: Arc<Mutex<Budgets>>,
+}
+
+impl Maintenance {
+    pub(in crate::node) fn new(core: Arc<Core>, budgets: Arc<Mutex<Budgets>>) -> Self {
+        Maintenance { core, budgets }
+    }
+
     /// Keeps the engine durable and the log short. Under load the flusher begins most checkpoints
     /// by itself.
-    pub(in crate::node) async fn run_upkeep(self: Arc<Self>, budgets: Arc<Mutex<Budgets>>) {
+    pub(in crate::node) async fn run(self) {
         let mut every = interval(Duration::from_millis(250));
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let durable_engine = self.machine.store().engine().caps().contains(Caps::DURABLE);
-        let log_bytes_max = self.settings.log_bytes_max;
+        let durable_engine = self
+            .core
+            .machine
+            .store()
+            .engine()
+            .caps()
+            .contains(Caps::DURABLE);
+        let log_bytes_max = self.core.settings.log_bytes_max;
         let log_waits =
-            durable_engine && !self.tuning.log_size_is_set && log_bytes_max == LOG_BYTES;
+            durable_engine && !self.core.tuning.log_size_is_set && log_bytes_max == LOG_BYTES;
         // The log that an earlier run left counts too.
-        let stats = self.log.stats();
+        let stats = self.core.log.stats();
         let (mut kept, mut purged_at) = (stats.bytes, stats.appended_bytes);
         let mut synced = (self.durable_index(), Instant::now());
         let mut applied_before = (0, Instant::now());
@@ -67,33 +83,33 @@ impl Core {
         let (mut last_purge, mut held_back) = (0, None::<u64>);
         loop {
             every.tick().await;
-            let applied = self.machine.progress().current().index;
+            let applied = self.core.machine.progress().current().index;
             let durable = self.durable_index();
             let mut checkpointed = durable > synced.0;
             if checkpointed {
                 // It covers what was admitted before the previous one ended.
-                self.sync_ended().await;
-                self.disk.sync_begins();
+                self.core.disk.sync_ended(&self.core).await;
+                self.core.disk.sync_begins();
                 synced = (durable, Instant::now());
             }
-            let appended = self.log.stats().appended_bytes;
+            let appended = self.core.log.stats().appended_bytes;
             let log_bytes = kept + (appended - purged_at);
             // When disk space is low, purge as much of the log as possible.
-            let short = self.disk.is_below() && log_bytes > 0;
+            let short = self.core.disk.is_below() && log_bytes > 0;
             // A purge that a snapshot transfer blocked is repeated when the transfer ends.
             let hold_released = held_back.is_some() && self.held_from().is_none();
-            let disk = self.disk.budget();
+            let disk = self.core.disk.budget();
             let bytes_max = match (disk.is_low(), log_waits) {
                 (true, _) => log_bytes_max.min(disk.floor / 8),
                 (false, true) => {
-                    let budgets = *budgets.lock().expect("no panic while held");
+                    let budgets = *self.budgets.lock().expect("no panic while held");
                     default_log_bytes_max(budgets.recovery_target)
                 }
                 (false, false) => log_bytes_max,
             };
             // A compaction returns the log's space too. Under load that takes two purges, as the
             // first only closes the open chunk.
-            let completed = self.compaction.completed.load(Ordering::Relaxed);
+            let completed = self.core.compaction.completed.load(Ordering::Relaxed);
             let compacted = std::mem::replace(&mut compactions, completed) != completed;
             let reclaim = std::mem::replace(&mut purge_again, compacted) || compacted;
             let purge_due = short || hold_released || reclaim || log_bytes > bytes_max;
@@ -101,7 +117,7 @@ impl Core {
             if !idle {
                 applied_before = (applied, Instant::now());
             }
-            let is_trickle = self.machine.store().waiting().changes <= TRICKLE_KEYS_MAX;
+            let is_trickle = self.core.machine.store().waiting().changes <= TRICKLE_KEYS_MAX;
             let paused = idle && (is_trickle || applied_before.1.elapsed() >= SYNC_INTERVAL_IDLE);
             let interval = match paused {
                 true => SYNC_INTERVAL_IDLE,
@@ -109,9 +125,9 @@ impl Core {
             };
             let sync_due = durable_engine && (synced.1.elapsed() >= interval || disk.needs_sync());
             if applied > durable && (sync_due || purge_due) {
-                self.disk.sync_begins();
-                let kept = self.machine.make_durable().await;
-                self.sync_ended().await;
+                self.core.disk.sync_begins();
+                let kept = self.core.machine.make_durable().await;
+                self.core.disk.sync_ended(&self.core).await;
                 if let Err(error) = kept {
                     if durable_engine {
                         return;
@@ -126,8 +142,8 @@ impl Core {
             } else if applied <= durable && (sync_due || synced.1.elapsed() >= SYNC_INTERVAL_IDLE) {
                 // Otherwise entries that a leader keeps resending would count against the budget
                 // forever.
-                self.disk.sync_begins();
-                self.sync_ended().await;
+                self.core.disk.sync_begins();
+                self.core.disk.sync_ended(&self.core).await;
                 synced.1 = Instant::now();
             }
             // A log that the start found may be durable already.
@@ -135,7 +151,7 @@ impl Core {
             if purge_due || is_covered && log_bytes > log_bytes_max {
                 let held = held_back.map_or(0, |since| appended - since);
                 if short || held > HELD_LOGS_MAX.saturating_mul(log_bytes_max) {
-                    self.log.give_up_holds();
+                    self.core.log.give_up_holds();
                 }
                 held_back = self.held_from().map(|_| held_back.unwrap_or(appended));
                 // A compaction alone is no reason to make a lagging follower take a snapshot.
@@ -150,30 +166,30 @@ impl Core {
                 }
                 (kept, purged_at) = (0, appended);
             }
-            let flushed_changes = self.machine.store().stored_changes();
+            let flushed_changes = self.core.machine.store().stored_changes();
             if flushed_changes != flushed.0 {
                 flushed = (flushed_changes, Instant::now());
             }
             // A volatile engine has no checkpoint that would flush a larger backlog.
             let is_cheap = is_trickle || !durable_engine;
             if is_cheap && (idle || flushed.1.elapsed() >= FLUSH_INTERVAL) {
-                self.machine.store_all().await;
+                self.core.machine.store_all().await;
                 flushed.1 = Instant::now();
             }
-            if let Err(error) = self.machine.retire_spools().await {
+            if let Err(error) = self.core.machine.retire_spools().await {
                 tracing::warn!(%error, "received snapshot files could not be removed");
             }
         }
     }
 
     fn durable_index(&self) -> u64 {
-        let durable = self.machine.durable();
+        let durable = self.core.machine.durable();
         durable.map_or(0, |position| position.index())
     }
 
     /// Each follower's match index; `None` unless this node leads.
     fn matched(&self) -> Option<BTreeMap<NodeId, u64>> {
-        let metrics = self.raft.data_metrics();
+        let metrics = self.core.raft.data_metrics();
         let metrics = metrics.borrow_watched();
         let replication = metrics.replication.as_ref()?;
         let index = |id: &Option<LogId>| id.map_or(0, |id| id.index);
@@ -183,7 +199,7 @@ impl Core {
     /// The last entry that running snapshot transfers allow to be purged, if there are any.
     fn held_from(&self) -> Option<u64> {
         let matched = self.matched().unwrap_or_default();
-        self.log.held_from(&matched, CAUGHT_UP_LAG_MAX)
+        self.core.log.held_from(&matched, CAUGHT_UP_LAG_MAX)
     }
 
     /// Purges the log up to the durable state. Entries after `last_purge` that a follower still
@@ -191,10 +207,10 @@ impl Core {
     /// Returns the durable index; `None` once Raft has stopped.
     async fn purge_log(&self, last_purge: u64) -> Option<u64> {
         let durable = self.durable_index();
-        self.machine.offer_durable_as_snapshot();
-        self.raft.trigger().snapshot().await.ok()?;
+        self.core.machine.offer_durable_as_snapshot();
+        self.core.raft.trigger().snapshot().await.ok()?;
         // Raft purges no further than the last snapshot that it knows of.
-        let mut raft_state = self.raft.data_metrics();
+        let mut raft_state = self.core.raft.data_metrics();
         let known = async {
             while raft_state
                 .borrow_watched()
@@ -215,7 +231,7 @@ impl Core {
         let upto = slowest.unwrap_or(durable).max(last_purge).min(durable);
         let upto = self.held_from().map_or(upto, |held| upto.min(held));
         if upto > 0 {
-            self.raft.trigger().purge_log(upto).await.ok()?;
+            self.core.raft.trigger().purge_log(upto).await.ok()?;
         }
         Some(durable)
     }

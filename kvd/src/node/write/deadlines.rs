@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Job, Outcome, refuse};
 use crate::node::core::{Core, Leadership};
+use crate::node::write::Proposer;
 
 /// How often deadlines are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -111,10 +112,10 @@ impl InFlight {
     }
 }
 
-impl Core {
+impl Proposer {
     /// Enforces deadlines for as long as a client can wait on this core, even after Raft has stopped.
     /// It must not run on the Raft thread, which a slow disk can block.
-    pub(in crate::node) async fn run_deadlines(core: Weak<Self>) {
+    pub(in crate::node) async fn run_deadlines(core: Weak<Core>) {
         while let Some(core) = {
             sleep(CHECK_INTERVAL).await;
             core.upgrade()
@@ -127,25 +128,25 @@ impl Core {
             core.proposer
                 .parked
                 .expire(|job| job.hold_until + core.settings.write_timeout <= now);
-            core.expire_queued();
+            core.proposer.expire_queued(&core);
         }
     }
 
     /// Answers the queued batches that cannot wait any longer.
-    pub(super) fn expire_queued(&self) {
-        if self.proposer.is_empty() {
+    pub(super) fn expire_queued(&self, core: &Core) {
+        if self.is_empty() {
             return;
         }
-        let (now, has_leader) = (Instant::now(), self.has_leader());
-        let script_time = self.proposer.scripts.elapsed();
-        let script_time = script_time.filter(|_| !self.proposer.parked.is_waiting());
-        let busy = script_time.and_then(|time| self.scripts.running.busy_after(time));
-        let is_held_up = match self.leadership() {
-            Leadership::Mine { .. } => script_time.is_some() || self.is_in_long_apply(),
+        let (now, has_leader) = (Instant::now(), core.has_leader());
+        let script_time = self.scripts.elapsed();
+        let script_time = script_time.filter(|_| !self.parked.is_waiting());
+        let busy = script_time.and_then(|time| core.scripts.running.busy_after(time));
+        let is_held_up = match core.leadership() {
+            Leadership::Mine { .. } => script_time.is_some() || core.is_in_long_apply(),
             // The leader bounds the requests that hold the permits.
-            _ => self.proposer.forwards.available_permits() == 0,
+            _ => self.forwards.available_permits() == 0,
         };
-        self.proposer.finish_queued(|job| {
+        self.finish_queued(|job| {
             if !has_leader {
                 return (job.hold_until <= now || job.term.is_some()).then_some(Outcome::Refused);
             }
@@ -153,9 +154,9 @@ impl Core {
                 return Some(job.unlogged(busy));
             }
             if is_held_up {
-                job.hold_until = now + self.settings.hold;
+                job.hold_until = now + core.settings.hold;
             }
-            (job.hold_until + self.settings.write_timeout <= now).then_some(Outcome::Refused)
+            (job.hold_until + core.settings.write_timeout <= now).then_some(Outcome::Refused)
         });
     }
 }

@@ -18,6 +18,7 @@ use crate::env::{BoxFuture, Watched as _};
 use crate::node::core::{AskError, Core, Leadership};
 use crate::node::peer::{Request, Response};
 use crate::node::types::Written;
+use crate::node::write::Proposer;
 use crate::raft::apply::rehearsal::has_scripts;
 use crate::raft::entry::Group;
 use crate::raft::{Member, NodeId};
@@ -75,17 +76,18 @@ impl Origins {
     }
 }
 
-impl Core {
+impl Proposer {
     /// Appends batches that another node forwards, if this node still leads `term`.
     pub(in crate::node) async fn append_forwarded(
         &self,
+        core: &Core,
         term: u64,
         groups: Vec<Group>,
     ) -> Response {
-        let shares_response = groups.len() > 1 && self.feature_level() >= CHECKED_FORWARD_LEVEL;
+        let shares_response = groups.len() > 1 && core.feature_level() >= CHECKED_FORWARD_LEVEL;
         let queue = |group| {
             let (job, outcome) = Job::new(group, Duration::ZERO);
-            self.proposer.push(Job {
+            self.push(Job {
                 term: Some(term),
                 shares_response,
                 ..job
@@ -113,18 +115,19 @@ impl Core {
 
     /// Sends batches to the leader, and settles their outcomes.
     pub(super) async fn forward(
-        self: Arc<Self>,
+        core: Arc<Core>,
         leader: Arc<Leader>,
         mut jobs: Vec<Job>,
         permit: Option<OwnedSemaphorePermit>,
     ) {
-        let is_checked = self.feature_level() >= CHECKED_FORWARD_LEVEL;
+        let proposer = &core.proposer;
+        let is_checked = core.feature_level() >= CHECKED_FORWARD_LEVEL;
         let mut applied = Vec::with_capacity(jobs.len());
         let mut groups = Vec::with_capacity(jobs.len());
         for job in &mut jobs {
-            let sequence = self.proposer.sequence.fetch_add(1, Ordering::Relaxed);
-            (job.group.origin, job.group.sequence) = (self.id, sequence);
-            applied.push(self.proposer.origins.register(sequence));
+            let sequence = proposer.sequence.fetch_add(1, Ordering::Relaxed);
+            (job.group.origin, job.group.sequence) = (core.id, sequence);
+            applied.push(proposer.origins.register(sequence));
             let mut group = job.group.clone();
             group.grant = job.grant.filter(|_| is_checked);
             groups.push(group);
@@ -132,21 +135,21 @@ impl Core {
         let sent = Sent {
             to: leader.clone(),
             at: Instant::now(),
-            installed: self.machine.progress().current().installed,
+            installed: core.machine.progress().current().installed,
         };
         // The leader enforces the deadlines, unless it runs an older version, and the transport
         // detects a dead one.
         let patience = match is_checked || has_scripts(&groups) {
-            true => self.settings.hold + 2 * (self.settings.write_timeout + self.script_wait_max()),
-            false => self.settings.write_timeout,
+            true => core.settings.hold + 2 * (core.settings.write_timeout + core.script_wait_max()),
+            false => core.settings.write_timeout,
         };
         let (term, count) = (leader.term, jobs.len());
         let request = Request::Forward { term, groups };
-        let asked = self.ask(leader.id, &leader.member, &request, sent.at + patience);
+        let asked = core.ask(leader.id, &leader.member, &request, sent.at + patience);
         let mut asked = std::pin::pin!(async { outcomes(asked.await, count) });
         let leads =
             |now: &Leadership| matches!(now, Leadership::Other { term: of, .. } if *of == term);
-        let mut leadership = self.leadership_changes();
+        let mut leadership = core.leadership_changes();
         let next_leader = async { drop(leadership.wait_for(|now| !leads(now)).await) };
         let answered = tokio::select! {
             biased;
@@ -157,13 +160,19 @@ impl Core {
         let (mut answered, mut late) = (answered.into_iter(), Vec::new());
         for (job, applied) in jobs.into_iter().zip(applied) {
             match answered.next() {
-                Some(Outcome::Unknown) if planted!("sent_again") => self.try_again(vec![job]),
+                Some(Outcome::Unknown) if planted!("sent_again") => proposer.try_again(vec![job]),
                 outcome @ (None | Some(Outcome::Unknown)) => {
                     let (answer, response) = oneshot::channel();
                     late.extend(outcome.is_none().then_some(answer));
-                    env::spawn(self.clone().resolve(sent.clone(), job, applied, response));
+                    env::spawn(Proposer::resolve(
+                        core.clone(),
+                        sent.clone(),
+                        job,
+                        applied,
+                        response,
+                    ));
                 }
-                Some(outcome) => self.settle(&sent, job, outcome),
+                Some(outcome) => proposer.settle(&core, &sent, job, outcome),
             }
         }
         if !late.is_empty() {
@@ -175,13 +184,14 @@ impl Core {
 
     /// Settles a batch by this node's own log, or by the leader's `response` if that is faster.
     async fn resolve(
-        self: Arc<Self>,
+        core: Arc<Core>,
         sent: Sent,
         job: Job,
         mut applied: oneshot::Receiver<Written>,
         response: oneshot::Receiver<Outcome>,
     ) {
-        let mut progress = self.machine.progress();
+        let proposer = &core.proposer;
+        let mut progress = core.machine.progress();
         // Only the leader of that term could have appended the batch, and all its entries precede
         // those of later terms.
         let later_term = async {
@@ -191,8 +201,8 @@ impl Core {
         let response = async {
             let outcome = response.await.unwrap_or(Outcome::Unknown);
             if matches!(outcome, Outcome::Unknown) {
-                let deadline = sent.at + self.settings.write_timeout;
-                sleep_until(deadline.max(Instant::now() + self.peer_timeout())).await;
+                let deadline = sent.at + core.settings.write_timeout;
+                sleep_until(deadline.max(Instant::now() + core.peer_timeout())).await;
             }
             outcome
         };
@@ -200,7 +210,7 @@ impl Core {
             biased;
             written = &mut applied => written.map_or(Outcome::Unknown, Outcome::Done),
             () = later_term => {
-                let skipped = self.machine.progress().current().installed != sent.installed;
+                let skipped = core.machine.progress().current().installed != sent.installed;
                 // It may have been applied just before.
                 match applied.try_recv() {
                     Ok(written) => Outcome::Done(written),
@@ -210,11 +220,11 @@ impl Core {
             }
             outcome = response => outcome,
         };
-        self.settle(&sent, job, outcome);
+        proposer.settle(&core, &sent, job, outcome);
     }
 
-    fn settle(self: &Arc<Self>, sent: &Sent, mut job: Job, outcome: Outcome) {
-        self.proposer.origins.forget(job.group.sequence);
+    fn settle(&self, core: &Arc<Core>, sent: &Sent, mut job: Job, outcome: Outcome) {
+        self.origins.forget(job.group.sequence);
         match outcome {
             Outcome::Refused => {
                 // The time that its script ran on the leader was no wait for a leader.
@@ -224,14 +234,16 @@ impl Core {
                 }
                 self.try_again(vec![job]);
             }
-            Outcome::SendAlone => drop(env::spawn(self.forward_alone(sent.to.clone(), job))),
+            Outcome::SendAlone => drop(env::spawn(core.forward_alone(sent.to.clone(), job))),
             outcome => job.finish(outcome),
         }
     }
+}
 
+impl Core {
     /// Boxed, because `forward` leads here.
     fn forward_alone(self: &Arc<Self>, leader: Arc<Leader>, job: Job) -> BoxFuture<'static, ()> {
-        Box::pin(self.clone().forward(leader, vec![job], None))
+        Box::pin(Proposer::forward(self.clone(), leader, vec![job], None))
     }
 }
 

@@ -283,12 +283,12 @@ fn drop_given_up(queue: &mut VecDeque<Job>) {
     while queue.pop_front_if(|job| job.done.is_closed()).is_some() {}
 }
 
-impl Core {
+impl Proposer {
     /// Proposes a client's batch and waits for its outcome, for a bounded time.
-    pub(super) async fn propose(&self, group: Group) -> Result<Written, Reply> {
+    pub(super) async fn propose(&self, core: &Core, group: Group) -> Result<Written, Reply> {
         let is_internal = group.is_internal();
-        let (job, outcome) = Job::new(group, self.settings.hold);
-        self.proposer.push(job);
+        let (job, outcome) = Job::new(group, core.settings.hold);
+        self.push(job);
         match outcome.await {
             Ok(Outcome::Done(mut written)) if is_internal && written.index == 0 => {
                 Err(written.replies.pop().unwrap_or_else(outcome::cluster_down))
@@ -305,7 +305,7 @@ impl Core {
     /// command, so a blank node stays blank.
     pub(super) async fn propose_level(&self, term: u64, level: u16) -> bool {
         let (job, outcome) = Job::new(GroupBuilder::internal().finish(), Duration::ZERO);
-        self.proposer.push(Job {
+        self.push(Job {
             term: Some(term),
             raises: Some(level),
             ..job
@@ -314,15 +314,15 @@ impl Core {
     }
 
     /// Serves the queue until the node stops.
-    pub(super) async fn run_proposer(self: Arc<Self>) {
-        let mut leadership = self.leadership_changes();
+    pub(super) async fn run(core: Arc<Core>) {
+        let proposer = &core.proposer;
+        let mut leadership = core.leadership_changes();
         loop {
-            if self.proposer.is_empty() {
-                self.proposer.wake.notified().await;
+            if proposer.is_empty() {
+                proposer.wake.notified().await;
                 continue;
             }
-            let again_at = self
-                .proposer
+            let again_at = proposer
                 .again_at
                 .lock()
                 .expect("no panic while held")
@@ -337,16 +337,16 @@ impl Core {
                 continue;
             }
             // A batch that is sent or appended without contact would have an unknown outcome.
-            let leader = match self.has_leader() {
-                true => self.leadership(),
+            let leader = match core.has_leader() {
+                true => core.leadership(),
                 false => Leadership::Nobody,
             };
             match leader {
                 Leadership::Mine { term } => {
-                    if let Some(turn) = self.early_turn(term) {
-                        if self.append(term, turn).await.is_none() {
+                    if let Some(turn) = proposer.early_turn(&core, term) {
+                        if proposer.append(&core, term, turn).await.is_none() {
                             // Otherwise this would repeat until the previous entry is committed.
-                            self.proposer.pipeline.reset();
+                            proposer.pipeline.reset();
                         }
                         continue;
                     }
@@ -354,34 +354,34 @@ impl Core {
                     // batches.
                     let turn = tokio::select! {
                         biased;
-                        turn = self.proposer.turn() => turn,
+                        turn = proposer.turn() => turn,
                         _ = leadership.changed() => continue,
                     };
                     // A sole voter does not linger: its entries are cheap and overlap with client
                     // round trips.
-                    if self.alone().is_none() {
-                        self.proposer.linger().await;
+                    if core.alone().is_none() {
+                        proposer.linger().await;
                     }
-                    self.append(term, turn).await;
+                    proposer.append(&core, term, turn).await;
                 }
                 Leadership::Other { term, id, member } => {
                     // Requests to a dead leader keep their permits.
                     let permit = tokio::select! {
                         biased;
                         _ = leadership.changed() => continue,
-                        permit = acquire(&self.proposer.forwards) => permit,
+                        permit = acquire(&proposer.forwards) => permit,
                     };
-                    let jobs = self.proposer.take();
+                    let jobs = proposer.take();
                     let (forwarded, own): (Vec<_>, Vec<_>) =
                         jobs.into_iter().partition(|job| job.term.is_some());
                     refuse(forwarded);
                     if !own.is_empty() {
                         let leader = Arc::new(Leader { term, id, member });
-                        env::spawn(self.clone().forward(leader, own, Some(permit)));
+                        env::spawn(Proposer::forward(core.clone(), leader, own, Some(permit)));
                     }
                 }
                 Leadership::Nobody => {
-                    self.expire_queued();
+                    proposer.expire_queued(&core);
                     tokio::select! {
                         biased;
                         _ = leadership.changed() => {}
@@ -393,20 +393,20 @@ impl Core {
     }
 
     /// A turn for scripts that run while the previous entry commits.
-    fn early_turn(&self, term: u64) -> Option<Turn> {
+    fn early_turn(&self, core: &Core, term: u64) -> Option<Turn> {
         Some(Turn {
-            predecessors: Some(self.uncommitted_predecessors(term)?),
-            entry: self.proposer.entries.clone().try_acquire_owned().ok()?,
+            predecessors: Some(self.uncommitted_predecessors(core, term)?),
+            entry: self.entries.clone().try_acquire_owned().ok()?,
             uncommitted: None,
         })
     }
 
     /// Turns queued batches into an entry. `None` if nothing was appended.
-    async fn append(self: &Arc<Self>, term: u64, mut turn: Turn) -> Option<()> {
-        let (jobs, scripted) = self.take_jobs(term, &mut turn).await;
+    async fn append(&self, core: &Arc<Core>, term: u64, mut turn: Turn) -> Option<()> {
+        let (jobs, scripted) = self.take_jobs(core, term, &mut turn).await;
         let is_early = turn.uncommitted.is_none();
         if is_early && !scripted {
-            self.proposer.push_back_to_front(jobs);
+            self.push_back_to_front(jobs);
             return None;
         }
         let (stale, jobs): (Vec<_>, Vec<_>) = jobs
@@ -414,25 +414,25 @@ impl Core {
             .partition(|job| job.term.is_some_and(|expected| expected != term));
         refuse(stale);
         let bytes = jobs.iter().map(|job| job.group.bytes()).sum();
-        self.disk.wait_for_space(bytes).await;
+        core.disk.wait_for_space(bytes).await;
         let resets = jobs.iter().any(|job| resets_time(&job.group));
         let time_ms = match resets {
-            true => self.restart_time(term).await,
-            false => self.leader_time(term).await,
+            true => core.time.restart_time(core, term).await,
+            false => core.time.leader_time(core, term).await,
         };
         let Some(time_ms) = time_ms else {
             self.try_again(jobs);
             return None;
         };
         // The leader has its time only after it has applied all earlier terms, so its users are current.
-        let users = self.access.directory().users;
+        let users = core.access.directory().users;
         let (jobs, outdated): (Vec<_>, Vec<_>) = jobs
             .into_iter()
             .partition(|job| job.grant.is_none_or(|grant| users.has_grant(grant)));
         answer_unlogged(outdated, &outcome::user_changed());
         let (mut jobs, full): (Vec<_>, Vec<_>) = jobs
             .into_iter()
-            .partition(|job| self.disk.spend(job.group.bytes()) || !grows(&job.group));
+            .partition(|job| core.disk.spend(job.group.bytes()) || !grows(&job.group));
         answer_unlogged(full, &outcome::disk_full());
         if jobs.is_empty() {
             return None;
@@ -440,15 +440,15 @@ impl Core {
         let mut groups: Vec<Group> = jobs.iter().map(|job| job.group.clone()).collect();
         let raises = jobs.iter().filter_map(|job| job.raises);
         let stamp = Stamp {
-            level: raises.fold(self.feature_level(), u16::max),
+            level: raises.fold(core.feature_level(), u16::max),
             time_ms,
-            seed: self.env.random.next(),
-            limits: self.settings.limits.keyspace(),
+            seed: core.env.random.next(),
+            limits: core.settings.limits.keyspace(),
         };
         let (mut messages, mut result) = (Vec::new(), None);
         if scripted {
             let (prepared, took) = self
-                .prepare(term, stamp, &mut jobs, groups, &mut turn)
+                .prepare(core, term, stamp, &mut jobs, groups, &mut turn)
                 .await?;
             (groups, messages) = (prepared.groups, prepared.messages);
             if !(is_early && planted!("stale_scripts")) {
@@ -459,9 +459,9 @@ impl Core {
                 .map(|computed| (computed, prepared.index, took));
         }
         let commands: usize = jobs.iter().map(|job| job.group.len()).sum();
-        self.metrics.entry(commands as u64);
+        core.metrics.entry(commands as u64);
         let now = Instant::now();
-        let phases = self.log.phases();
+        let phases = core.log.phases();
         if let Some(oldest) = jobs.iter().map(|job| job.since).min() {
             phases.queue.note(now.saturating_duration_since(oldest));
         }
@@ -471,18 +471,19 @@ impl Core {
         };
         drop(groups);
         let tip = result.map(|(computed, index, took)| {
-            self.machine
+            core.machine
                 .precomputed()
                 .add(proposal.bytes.clone(), computed);
             let per_command = took / commands.max(1) as u32;
-            self.proposer.pipeline.advance(term, index, per_command)
+            self.pipeline.advance(term, index, per_command)
         });
-        let core = self.clone();
+        let owned = core.clone();
         let (entry, uncommitted) = (turn.entry, turn.uncommitted.expect("scripts wait for it"));
-        let unanswered = Unanswered::new(&self.proposer.unanswered, jobs.len());
-        let (uncommitted, deadline) = (Arc::new(uncommitted), now + self.settings.write_timeout);
-        let appended = self.proposer.in_flight.add(jobs, &uncommitted, deadline);
+        let unanswered = Unanswered::new(&self.unanswered, jobs.len());
+        let (uncommitted, deadline) = (Arc::new(uncommitted), now + core.settings.write_timeout);
+        let appended = self.in_flight.add(jobs, &uncommitted, deadline);
         let slot = ReplySlot::new(uncommitted, move |result: ClientWriteResult<TypeConfig>| {
+            let core = owned;
             drop((entry, unanswered));
             let jobs = appended.take();
             if resets && result.is_err() {
@@ -501,8 +502,8 @@ impl Core {
                         job.finish(Outcome::Done(Written { replies, index }));
                     }
                 }
-                Err(ClientWriteError::ForwardToLeader(_)) => core.try_again(jobs),
-                Err(_) if planted!("sent_again") => core.try_again(jobs),
+                Err(ClientWriteError::ForwardToLeader(_)) => core.proposer.try_again(jobs),
+                Err(_) if planted!("sent_again") => core.proposer.try_again(jobs),
                 // Dropping the jobs reports an unknown outcome.
                 Err(_) => drop(jobs),
             }
@@ -510,13 +511,13 @@ impl Core {
         let slot = match tip {
             Some(tip) => slot.notifying_commit(move |log_id| tip.committed_as(log_id)),
             None => {
-                self.proposer.pipeline.reset();
+                self.pipeline.reset();
                 slot
             }
         };
         // An error means that Raft has stopped. The reply slot is then either dropped or called.
         drop(
-            self.raft
+            core.raft
                 .write(proposal)
                 .with_leader(CommittedLeaderId::new(term))
                 .responder(slot)
@@ -526,7 +527,7 @@ impl Core {
     }
 
     /// Puts back batches that were refused before they were appended.
-    fn try_again(self: &Arc<Self>, jobs: Vec<Job>) {
+    fn try_again(&self, jobs: Vec<Job>) {
         let (forwarded, own): (Vec<_>, Vec<_>) =
             jobs.into_iter().partition(|job| job.term.is_some());
         refuse(forwarded);
@@ -537,9 +538,9 @@ impl Core {
         let (held, expired): (Vec<_>, Vec<_>) =
             own.into_iter().partition(|job| job.hold_until > now);
         refuse(expired);
-        *self.proposer.again_at.lock().expect("no panic while held") = Some(now + RETRY_AFTER);
-        self.proposer.push_back_to_front(held);
-        self.proposer.wake.notify_one();
+        *self.again_at.lock().expect("no panic while held") = Some(now + RETRY_AFTER);
+        self.push_back_to_front(held);
+        self.wake.notify_one();
     }
 }
 

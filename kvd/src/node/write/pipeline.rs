@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::env::Watched as _;
 use crate::node::core::Core;
+use crate::node::write::Proposer;
 use crate::raft::apply::precomputed::Overlay;
 use crate::raft::apply::rehearsal::has_scripts;
 use crate::raft::types::LogId;
@@ -82,26 +83,28 @@ impl Pipeline {
     }
 }
 
-impl Core {
+impl Proposer {
     /// The entries to run the queued scripts on, if the last one is committed.
-    pub(super) fn committed_predecessors(&self, term: u64) -> Option<Predecessors> {
-        let tip = self.proposer.pipeline.tip().clone()?;
-        self.predecessors(term, tip)
-            .filter(|predecessors| self.obstacle(predecessors).is_none())
+    pub(super) fn committed_predecessors(&self, core: &Core, term: u64) -> Option<Predecessors> {
+        let tip = self.pipeline.tip().clone()?;
+        core.predecessors(term, tip)
+            .filter(|predecessors| core.obstacle(predecessors).is_none())
     }
 
     /// The same while the last one is not committed, if the queued scripts should start already.
-    pub(super) fn uncommitted_predecessors(&self, term: u64) -> Option<Predecessors> {
-        let tip = self.proposer.pipeline.tip().clone()?;
-        let should_start = self.proposer.uncommitted.available_permits() == 0 && {
-            let queue = self.proposer.queue.lock().expect("no panic while held");
+    pub(super) fn uncommitted_predecessors(&self, core: &Core, term: u64) -> Option<Predecessors> {
+        let tip = self.pipeline.tip().clone()?;
+        let should_start = self.uncommitted.available_permits() == 0 && {
+            let queue = self.queue.lock().expect("no panic while held");
             let groups = || queue.iter().map(|job| &job.group);
             tip.is_worth_overlapping(groups().map(|group| group.len()).sum())
                 && has_scripts(groups())
         };
-        should_start.then(|| self.predecessors(term, tip))?
+        should_start.then(|| core.predecessors(term, tip))?
     }
+}
 
+impl Core {
     fn predecessors(&self, term: u64, tip: Arc<Tip>) -> Option<Predecessors> {
         if tip.term != term || self.log.stats().last_index > tip.index {
             return None;

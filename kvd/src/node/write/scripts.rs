@@ -18,6 +18,7 @@ use super::{ENTRY_BYTES_MAX, Job, Outcome, Turn, acquire, answer_unlogged};
 use crate::env;
 use crate::env::Watched as _;
 use crate::node::core::{Core, Leadership};
+use crate::node::write::Proposer;
 use crate::raft::apply::batch::resets_time;
 use crate::raft::apply::executor::Stop;
 use crate::raft::apply::precomputed::Overlay;
@@ -74,49 +75,47 @@ fn any(jobs: &[Job]) -> bool {
     has_scripts(jobs.iter().map(|job| &job.group))
 }
 
-impl Core {
+impl Proposer {
     /// Takes the jobs of the next entry, and tells whether they have scripts. Those need the state after
     /// the whole log. Unless `turn` has or can get the predecessors for that, it first waits until the
     /// log is applied, and takes nothing if `term` ends meanwhile.
-    pub(super) async fn take_jobs(&self, term: u64, turn: &mut Turn) -> (Vec<Job>, bool) {
-        let mut jobs = self.proposer.take();
+    pub(super) async fn take_jobs(
+        &self,
+        core: &Core,
+        term: u64,
+        turn: &mut Turn,
+    ) -> (Vec<Job>, bool) {
+        let mut jobs = self.take();
         if !any(&jobs) {
             return (jobs, false);
         }
         if turn.predecessors.is_none() {
-            turn.predecessors = self.committed_predecessors(term);
+            turn.predecessors = self.committed_predecessors(core, term);
         }
         if turn.predecessors.is_none() {
-            self.proposer.push_back_to_front(jobs);
+            self.push_back_to_front(jobs);
             let (mut progress, mut leadership) =
-                (self.machine.progress(), self.leadership_changes());
-            let last = self.log.stats().last_index;
+                (core.machine.progress(), core.leadership_changes());
+            let last = core.log.stats().last_index;
             tokio::select! {
                 biased;
                 _ = leadership.wait_for(|now| *now != Leadership::Mine { term }) => return (Vec::new(), false),
                 _ = progress.wait_for(|progress| progress.index >= last) => {}
             }
-            jobs = self.proposer.take();
+            jobs = self.take();
         }
         // A reset acts at the start of its entry, so it must not be among batches that may be deferred.
         if let Some(reset) = jobs.iter().position(|job| resets_time(&job.group)) {
-            self.proposer
-                .push_back_to_front(jobs.split_off(reset.max(1)));
+            self.push_back_to_front(jobs.split_off(reset.max(1)));
         }
         let scripted = any(&jobs);
         (jobs, scripted)
     }
 
-    /// The longest that the scripts of one entry hold up the proposer.
-    pub(in crate::node) fn script_wait_max(&self) -> Duration {
-        let limit = self.tuning.script_time_limit;
-        batch_time(limit) + 2 * limit
-    }
-
     /// Waits for the scripts that are running now, and returns how long that took. An entry that is
     /// appended meanwhile would void their results.
     pub(in crate::node) async fn wait_for_scripts(&self) -> Duration {
-        let (began, mut clock) = (Instant::now(), self.proposer.scripts.0.subscribe());
+        let (began, mut clock) = (Instant::now(), self.scripts.0.subscribe());
         let running = clock.current();
         drop(clock.wait_for(|now| now.is_none() || *now != running).await);
         began.elapsed()
@@ -125,23 +124,21 @@ impl Core {
     /// Runs the scripts on a worker. Leaves in `jobs` those that are in the entry, and requeues or
     /// answers the others. Also returns how long the scripts took. After that, `turn` is complete.
     pub(super) async fn prepare(
-        self: &Arc<Self>,
+        &self,
+        core: &Arc<Core>,
         term: u64,
         stamp: Stamp,
         jobs: &mut Vec<Job>,
         groups: Vec<Group>,
         turn: &mut Turn,
     ) -> Option<(Prepared, Duration)> {
-        let (run, kills) = (
-            Run::start(&self.proposer.scripts),
-            self.scripts.running.kills(),
-        );
+        let (run, kills) = (Run::start(&self.scripts), core.scripts.running.kills());
         let slow_at = Instant::now() + SLOW_AFTER;
         let overlays = turn
             .predecessors
             .as_mut()
             .map(|predecessors| std::mem::take(&mut predecessors.overlays));
-        let work = self.rehearse(
+        let work = core.rehearse(
             stamp,
             groups,
             overlays.unwrap_or_default(),
@@ -154,31 +151,30 @@ impl Core {
             let mut result = None;
             let both = async {
                 result = Some(timeout_at(slow_at, &mut work).await);
-                let committed = acquire(&self.proposer.uncommitted);
+                let committed = acquire(&self.uncommitted);
                 turn.uncommitted = timeout_at(slow_at, committed).await.ok();
             };
-            let is_wanted = self.proposer.parked.during(jobs, both).await;
+            let is_wanted = self.parked.during(jobs, both).await;
             let obstacle = match (&turn.predecessors, &turn.uncommitted) {
                 (_, Some(_)) if is_wanted && planted!("stale_scripts") => None,
-                (Some(predecessors), Some(_)) if is_wanted => self.obstacle(predecessors),
+                (Some(predecessors), Some(_)) if is_wanted => core.obstacle(predecessors),
                 _ => Some("the previous entry is not committed"),
             };
             if let Some(reason) = obstacle {
                 tracing::debug!(reason, "discarded the results of scripts");
-                self.proposer.push_back_to_front(std::mem::take(jobs));
+                self.push_back_to_front(std::mem::take(jobs));
                 return None;
             }
             result?
         };
         if result.is_err() {
-            self.proposer
-                .push_back_to_front(jobs.split_off(run.control.close()));
+            self.push_back_to_front(jobs.split_off(run.control.close()));
             // A script that was killed must not start again.
-            if (jobs.len() > 1 || jobs[0].shares_response) && self.scripts.running.kills() == kills
+            if (jobs.len() > 1 || jobs[0].shares_response) && core.scripts.running.kills() == kills
             {
                 run.control.cancel();
             }
-            let mut leadership = self.leadership_changes();
+            let mut leadership = core.leadership_changes();
             let deposed = async {
                 drop(
                     leadership
@@ -189,10 +185,10 @@ impl Core {
             let finished = tokio::select! {
                 biased;
                 () = deposed => None,
-                result = timeout(self.script_wait_max(), work) => Some(result),
+                result = timeout(core.script_wait_max(), work) => Some(result),
             };
             for job in jobs.iter_mut() {
-                job.hold_until = Instant::now() + self.settings.hold;
+                job.hold_until = Instant::now() + core.settings.hold;
             }
             let Some(finished) = finished else {
                 self.try_again(std::mem::take(jobs));
@@ -208,12 +204,11 @@ impl Core {
                 for job in alone {
                     job.finish(Outcome::SendAlone);
                 }
-                self.proposer.push_back_to_front(rest);
+                self.push_back_to_front(rest);
                 return Some((prepared, took)).filter(|_| !jobs.is_empty());
             }
             Ok(Some((Ok(prepared), took))) => {
-                self.proposer
-                    .push_back_to_front(jobs.split_off(prepared.groups.len().max(1)));
+                self.push_back_to_front(jobs.split_off(prepared.groups.len().max(1)));
                 if !prepared.groups.is_empty() {
                     return Some((prepared, took));
                 }
@@ -225,7 +220,7 @@ impl Core {
             }
             Ok(failed) => {
                 if let Some((Err(Stop::Engine(error)), _)) = failed {
-                    self.engine_failed(&error);
+                    core.engine_failed(&error);
                 }
                 "ERR internal error"
             }
@@ -237,8 +232,16 @@ impl Core {
         };
         let (failed, others) = jobs.drain(..).partition(|job| has_scripts([&job.group]));
         answer_unlogged(failed, &Reply::error(error));
-        self.proposer.push_back_to_front(others);
+        self.push_back_to_front(others);
         None
+    }
+}
+
+impl Core {
+    /// The longest that the scripts of one entry hold up the proposer.
+    pub(in crate::node) fn script_wait_max(&self) -> Duration {
+        let limit = self.tuning.script_time_limit;
+        batch_time(limit) + 2 * limit
     }
 
     /// Also returns how long the worker took to start and finish. `None` if it has panicked.

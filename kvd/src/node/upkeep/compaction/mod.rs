@@ -76,23 +76,26 @@ impl Node {
     }
 }
 
-impl Core {
+impl Compaction {
     /// Sweeps after FLUSHALL, and compacts on request or, if `automatic`, when it is due.
-    pub(in crate::node) async fn run_compaction(self: Arc<Self>, automatic: bool) {
+    pub(in crate::node) async fn run(core: Arc<Core>, automatic: bool) {
+        let compaction = &core.compaction;
         let mut policy = Policy::default();
         let (mut changes, mut busy_at) = (0, Instant::now());
         // A pause ends early when the live size falls to half of what it was.
         let (mut rest_until, mut live_at_rest) = (Instant::now(), 0);
         for round in 0.. {
-            drop(timeout(CHECK_INTERVAL, self.compaction.requested.notified()).await);
-            self.serve_compaction_requests(&mut policy).await;
-            self.machine.sweep().await;
-            let before = std::mem::replace(&mut changes, self.machine.store().changes());
+            drop(timeout(CHECK_INTERVAL, compaction.requested.notified()).await);
+            compaction
+                .serve_compaction_requests(&core, &mut policy)
+                .await;
+            core.machine.sweep().await;
+            let before = std::mem::replace(&mut changes, core.machine.store().changes());
             if changes - before >= BUSY_CHANGES {
                 busy_at = Instant::now();
             }
-            let Ok(estimate) = self
-                .live_bytes(move |read| estimate_live_bytes(read, round))
+            let Ok(estimate) = compaction
+                .live_bytes(&core, move |read| estimate_live_bytes(read, round))
                 .await
             else {
                 continue;
@@ -103,39 +106,41 @@ impl Core {
             let rested = Instant::now() >= rest_until || halved;
             if automatic
                 && rested
-                && self.can_compact()
-                && policy.is_due(&self.disk.budget(), estimate, quiet)
+                && core.can_compact()
+                && policy.is_due(&core.disk.budget(), estimate, quiet)
             {
-                let rest = self.compact_if_confirmed(&mut policy, quiet).await;
+                let rest = compaction
+                    .compact_if_confirmed(&core, &mut policy, quiet)
+                    .await;
                 (rest_until, live_at_rest) = (Instant::now() + rest, estimate);
             }
         }
     }
 
-    fn can_compact(&self) -> bool {
-        let caps = self.machine.store().engine().caps();
-        caps.contains(Caps::COMPACT) || !caps.contains(Caps::DURABLE)
-    }
-
     /// Checks an estimate by a full scan before acting on it; returns the pause that should follow.
-    async fn compact_if_confirmed(&self, policy: &mut Policy, quiet: bool) -> Duration {
+    async fn compact_if_confirmed(
+        &self,
+        core: &Core,
+        policy: &mut Policy,
+        quiet: bool,
+    ) -> Duration {
         // A FLUSHALL may have reached the engine since the last sweep.
-        self.machine.sweep().await;
+        core.machine.sweep().await;
         let started = Instant::now();
-        if let Ok(live) = self.live_bytes(measure_live_bytes).await
-            && policy.is_due(&self.disk.budget(), live, quiet)
+        if let Ok(live) = self.live_bytes(core, measure_live_bytes).await
+            && policy.is_due(&core.disk.budget(), live, quiet)
         {
-            return self.compact_in_turn(policy, live).await.1;
+            return self.compact_in_turn(core, policy, live).await.1;
         }
         started.elapsed() * SCAN_REST_FACTOR
     }
 
-    async fn serve_compaction_requests(&self, policy: &mut Policy) {
-        let requests = std::mem::take(&mut *self.compaction.requests.lock().await);
+    async fn serve_compaction_requests(&self, core: &Core, policy: &mut Policy) {
+        let requests = std::mem::take(&mut *self.requests.lock().await);
         if requests.is_empty() {
             return;
         }
-        let reply = match self.compact_on_demand(policy).await {
+        let reply = match self.compact_on_demand(core, policy).await {
             Ok(()) => Reply::Ok,
             Err(reason) => Reply::error(format!("ERR cannot compact: {reason}")),
         };
@@ -144,54 +149,55 @@ impl Core {
         }
     }
 
-    async fn compact_on_demand(&self, policy: &mut Policy) -> Result<(), String> {
-        if !self.can_compact() {
-            let name = self.machine.store().engine().name();
+    async fn compact_on_demand(&self, core: &Core, policy: &mut Policy) -> Result<(), String> {
+        if !core.can_compact() {
+            let name = core.machine.store().engine().name();
             return Err(format!("the engine '{name}' does not support compaction"));
         }
-        self.machine.store_all().await;
-        self.machine.sweep().await;
-        let live = self.live_bytes(measure_live_bytes).await?;
-        self.compact_in_turn(policy, live).await.0
+        core.machine.store_all().await;
+        core.machine.sweep().await;
+        let live = self.live_bytes(core, measure_live_bytes).await?;
+        self.compact_in_turn(core, policy, live).await.0
     }
 
     /// Returns the outcome and the pause before the next automatic compaction.
     async fn compact_in_turn(
         &self,
+        core: &Core,
         policy: &mut Policy,
         live: u64,
     ) -> (Result<(), String>, Duration) {
-        let flushed = self.machine.store().stored_changes();
-        self.claim_turn().await;
-        let leads = matches!(self.leadership(), Leadership::Mine { .. });
+        let flushed = core.machine.store().stored_changes();
+        self.claim_turn(core).await;
+        let leads = matches!(core.leadership(), Leadership::Mine { .. });
         if live > LEADER_COPY_BYTES_MAX
             && leads
-            && self.alone().is_none()
-            && let Err(reason) = self.hand_over(None).await
+            && core.alone().is_none()
+            && let Err(reason) = core.hand_over(None).await
         {
             tracing::warn!(%reason, "compacting as the leader; writes may wait");
         }
-        self.measure_disk().await;
-        let (before, started) = (self.disk.budget().engine, Instant::now());
+        core.disk.measure_disk(core).await;
+        let (before, started) = (core.disk.budget().engine, Instant::now());
         let result = self
-            .compact_now(policy.compacted_size(live).min(before))
+            .compact_now(core, policy.compacted_size(live).min(before))
             .await;
-        let (after, took) = (self.disk.budget().engine, started.elapsed());
+        let (after, took) = (core.disk.budget().engine, started.elapsed());
         match &result {
             Ok(()) => tracing::info!(before, after, ?took, "compaction finished"),
             Err(reason) => tracing::warn!(%reason, "compaction failed"),
         }
-        self.compaction.claimed.store(false, Ordering::SeqCst);
+        self.claimed.store(false, Ordering::SeqCst);
         // The ratio of the two sizes means nothing if a flush came between, or a view pins old files.
-        if result.is_ok() && after <= before && flushed == self.machine.store().stored_changes() {
+        if result.is_ok() && after <= before && flushed == core.machine.store().stored_changes() {
             policy.calibrate(live, after);
         }
         let backoff = policy.record(live, before, after);
         (result, backoff.max(took * COMPACTION_REST_FACTOR))
     }
 
-    async fn compact_now(&self, copy_bytes: u64) -> Result<(), String> {
-        let (free, needed) = (self.disk.budget().free, space_needed(copy_bytes));
+    async fn compact_now(&self, core: &Core, copy_bytes: u64) -> Result<(), String> {
+        let (free, needed) = (core.disk.budget().free, space_needed(copy_bytes));
         if free < needed {
             return Err(format!(
                 "a copy of the live data needs {needed} bytes and {free} are free; delete keys or \
@@ -199,33 +205,33 @@ impl Core {
             ));
         }
         tracing::info!(copy_bytes, "compaction started");
-        self.compaction.running.store(true, Ordering::Relaxed);
-        self.disk.set_compacting(Some(copy_bytes));
-        let result = self.machine.compact().await;
-        self.measure_disk().await;
-        self.disk.set_compacting(None);
-        self.compaction.running.store(false, Ordering::Relaxed);
+        self.running.store(true, Ordering::Relaxed);
+        core.disk.set_compacting(Some(copy_bytes));
+        let result = core.machine.compact().await;
+        core.disk.measure_disk(core).await;
+        core.disk.set_compacting(None);
+        self.running.store(false, Ordering::Relaxed);
         result.map_err(|error| error.to_string())?;
-        self.compaction.completed.fetch_add(1, Ordering::Relaxed);
+        self.completed.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }
 
-    async fn claim_turn(&self) {
+    async fn claim_turn(&self, core: &Core) {
         loop {
-            self.compaction.claimed.store(true, Ordering::SeqCst);
-            let mut peers = self.members();
-            peers.retain(|(id, _)| *id != self.id);
+            self.claimed.store(true, Ordering::SeqCst);
+            let mut peers = core.members();
+            peers.retain(|(id, _)| *id != core.id);
             let deadline = Instant::now() + PEER_TIMEOUT;
             let asked = peers.into_iter().map(|(id, member)| async move {
-                let answer = self.ask(id, &member, &Request::Compacting, deadline).await;
+                let answer = core.ask(id, &member, &Request::Compacting, deadline).await;
                 matches!(answer, Ok(Response::Reply(Reply::Int(1))))
             });
             if !join_all(asked).await.contains(&true) {
                 return;
             }
-            self.compaction.claimed.store(false, Ordering::SeqCst);
+            self.claimed.store(false, Ordering::SeqCst);
             sleep(Duration::from_millis(
-                TURN_RETRY_MS + self.env.random.next() % TURN_RETRY_MS,
+                TURN_RETRY_MS + core.env.random.next() % TURN_RETRY_MS,
             ))
             .await;
         }
@@ -233,12 +239,20 @@ impl Core {
 
     async fn live_bytes(
         &self,
+        core: &Core,
         method: impl FnOnce(&dyn Read) -> Result<u64, Failure> + Send + 'static,
     ) -> Result<u64, String> {
-        let engine = self.machine.store().engine().clone();
-        let live = env::blocking(&*self.env.workers, move || method(&*engine)).await;
+        let engine = core.machine.store().engine().clone();
+        let live = env::blocking(&*core.env.workers, move || method(&*engine)).await;
         let live = live.ok_or(STOPPING)?.map_err(|error| error.to_string())?;
-        self.compaction.live_bytes.store(live, Ordering::Relaxed);
+        self.live_bytes.store(live, Ordering::Relaxed);
         Ok(live)
+    }
+}
+
+impl Core {
+    fn can_compact(&self) -> bool {
+        let caps = self.machine.store().engine().caps();
+        caps.contains(Caps::COMPACT) || !caps.contains(Caps::DURABLE)
     }
 }

@@ -213,37 +213,37 @@ pub(in crate::node) fn grows(group: &Group) -> bool {
     false
 }
 
-impl Core {
+impl DiskGuard {
     /// Keeps the disk guard's measurements current for as long as the node runs.
-    pub(in crate::node) async fn run_disk_guard(self: Arc<Self>) {
-        *self.disk.store.lock().expect("no panic while held") =
-            Arc::downgrade(self.machine.store());
-        self.disk.set_compacting(None);
+    pub(in crate::node) async fn run(core: Arc<Core>) {
+        let disk = &core.disk;
+        *disk.store.lock().expect("no panic while held") = Arc::downgrade(core.machine.store());
+        disk.set_compacting(None);
         // Calls into the engine may block for long, and must not delay the volume's measurement.
         tokio::join!(
-            self.watch_volume(),
-            self.watch_engine(),
-            self.watch_reusable()
+            disk.watch_volume(&core),
+            disk.watch_engine(&core),
+            disk.watch_reusable(&core)
         );
     }
 
     /// A leader that runs out of space transfers leadership, once: the next may have more.
-    async fn watch_volume(self: &Arc<Self>) {
-        let durable = self.machine.store().engine().caps().contains(Caps::DURABLE);
+    async fn watch_volume(&self, core: &Arc<Core>) {
+        let durable = core.machine.store().engine().caps().contains(Caps::DURABLE);
         let mut was_below = false;
         loop {
             if !durable {
                 // A volatile engine writes nothing until the log is purged.
-                self.disk.lock().admitted = 0;
+                self.lock().admitted = 0;
             }
-            let guard = self.disk.clone();
-            env::blocking(&*self.env.workers, move || guard.measure_volume()).await;
-            self.machine
-                .limit_unsynced(self.disk.budget().unsynced_changes_max());
-            let below = self.disk.is_below();
-            let leads = matches!(self.leadership(), Leadership::Mine { .. });
-            if below && !was_below && leads && self.members().len() > 1 {
-                match self.hand_over(None).await {
+            let guard = core.disk.clone();
+            env::blocking(&*core.env.workers, move || guard.measure_volume()).await;
+            core.machine
+                .limit_unsynced(self.budget().unsynced_changes_max());
+            let below = self.is_below();
+            let leads = matches!(core.leadership(), Leadership::Mine { .. });
+            if below && !was_below && leads && core.members().len() > 1 {
+                match core.hand_over(None).await {
                     Ok(()) => tracing::info!("leadership handed over"),
                     Err(reason) => tracing::warn!(%reason, "leadership transfer failed"),
                 }
@@ -253,11 +253,11 @@ impl Core {
         }
     }
 
-    async fn watch_engine(&self) {
+    async fn watch_engine(&self, core: &Core) {
         loop {
             let started = Instant::now();
-            self.measure_disk().await;
-            let budget = self.disk.budget();
+            self.measure_disk(core).await;
+            let budget = self.budget();
             let rest = started.elapsed() * REST_FACTOR;
             let plenty = budget.available(0) / 16 > budget.floor;
             sleep(match plenty {
@@ -269,36 +269,36 @@ impl Core {
     }
 
     /// While space is short, asks the engine after each sync how much of its files it can reuse.
-    async fn watch_reusable(&self) {
-        let engine = self.machine.store().engine();
+    async fn watch_reusable(&self, core: &Core) {
+        let engine = core.machine.store().engine();
         let Some(costs) = engine.costs() else { return };
         let mut measured_at = None;
         loop {
             let started = Instant::now();
             let budget = Budget {
                 reusable: 0,
-                ..self.disk.budget()
+                ..self.budget()
             };
             let version =
                 Some([Call::Sync, Call::Compact, Call::Replace].map(|call| costs.of(call).calls));
             if budget.reserve == 0 || !budget.is_low() {
-                self.disk.lock().reusable = 0;
+                self.lock().reusable = 0;
                 measured_at = None;
             } else if measured_at != version {
                 measured_at = version;
                 let engine = engine.clone();
                 let ask = move || engine.property(space::REUSABLE_BYTES)?.parse().ok();
-                let reusable = env::blocking(&*self.env.workers, ask).await;
-                self.disk.lock().reusable = reusable.flatten().unwrap_or(0);
+                let reusable = env::blocking(&*core.env.workers, ask).await;
+                self.lock().reusable = reusable.flatten().unwrap_or(0);
             }
             sleep(POLL_INTERVAL.max(started.elapsed() * REST_FACTOR)).await;
         }
     }
 
     /// Measures the engine's files, its reserve and the volume now.
-    pub(in crate::node) async fn measure_disk(&self) {
-        let (guard, engine) = (self.disk.clone(), self.machine.store().engine().clone());
-        let snapshots = self.machine.snapshot_dir().clone();
+    pub(in crate::node) async fn measure_disk(&self, core: &Core) {
+        let (guard, engine) = (core.disk.clone(), core.machine.store().engine().clone());
+        let snapshots = core.machine.snapshot_dir().clone();
         let measure = move || {
             let listed = engine
                 .properties()
@@ -318,13 +318,13 @@ impl Core {
             }
             guard.measure_volume();
         };
-        env::blocking(&*self.env.workers, measure).await;
+        env::blocking(&*core.env.workers, measure).await;
     }
 
     /// The sync announced by [`DiskGuard::sync_begins`] has ended: measures what it took.
-    pub(in crate::node) async fn sync_ended(&self) {
-        self.measure_disk().await;
-        let mut budget = self.disk.lock();
+    pub(in crate::node) async fn sync_ended(&self, core: &Core) {
+        self.measure_disk(core).await;
+        let mut budget = self.lock();
         let written = std::mem::take(&mut budget.syncing);
         budget.reusable = budget.reusable.saturating_sub(written);
     }
