@@ -64,11 +64,10 @@ pub fn begin_write_out(file: &File, piece: Range<u64>) -> io::Result<()> {
 #[cfg(target_os = "linux")]
 mod linux {
     use std::fs::File;
-    use std::io;
     use std::ops::Range;
     use std::os::fd::AsRawFd as _;
-    use std::thread;
     use std::time::{Duration, Instant};
+    use std::{io, thread};
 
     /// A call that returns within this time had nothing to write.
     const CLEAN: Duration = Duration::from_micros(300);
@@ -93,7 +92,11 @@ mod linux {
             writing += took;
             let pause = took.mul_f64(pause).min(PAUSE_MAX);
             if took > CLEAN && !pause.is_zero() {
-                thread::park_timeout(pause);
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "the pause leaves the disk to the log"
+                )]
+                thread::sleep(pause);
             }
         }
         Ok(writing)

@@ -8,7 +8,7 @@ use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use kvd_tests::patience::Patience;
-use kvd_tests::{Node, cluster, leader, level_digests, shared, until};
+use kvd_tests::{Node, assert_equal_replicas, cluster, leader, pause, shared, until};
 use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::programs::client_script;
@@ -70,7 +70,7 @@ impl Application {
                 Some(status) if status.success() => return None,
                 Some(status) => break status.to_string(),
                 None if patience.is_over() => break "timed out".to_owned(),
-                None => std::thread::park_timeout(Duration::from_millis(100)),
+                None => pause("polling", Duration::from_millis(100)),
             }
         };
         let output = fs::read_to_string(&self.log).unwrap();
@@ -114,11 +114,7 @@ fn applications_work_through_a_follower() {
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "fjall", "sled"]);
     run_all(&nodes[(leader(&nodes) + 1) % nodes.len()], temp.path());
-    let digests = level_digests(&nodes);
-    assert!(
-        digests.iter().all(|digest| *digest == digests[0]),
-        "{digests:?}"
-    );
+    assert_equal_replicas(&nodes);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, cluster, leader, level_digests, repetitions, rounds, until};
+use kvd_tests::{Node, alone, assert_equal_replicas, cluster, leader, repetitions, rounds, until};
 
 /// Requests of each test of redis-benchmark.
 fn requests() -> String {
@@ -124,6 +124,6 @@ fn redis_benchmark_on_a_survivor_outlives_the_leader() {
             "round {round}: {complained}{said}"
         );
         nodes[first].start();
-        level_digests(&nodes);
+        assert_equal_replicas(&nodes);
     }
 }

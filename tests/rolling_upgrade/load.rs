@@ -1,13 +1,14 @@
 //! The clients that run through every member during an upgrade.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::workloads::{Request, Workloads};
-use kvd_tests::{Client, Node, history, until};
+use kvd_tests::{Client, Node, history, pause, until};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -49,8 +50,10 @@ impl Load {
             for (id, node) in nodes[..1].iter().chain(nodes).enumerate() {
                 let mut random = StdRng::seed_from_u64(id as u64);
                 load.spawn(node, move |shared, client| {
-                    // The checkers search whole histories, which must stay short.
-                    thread::park_timeout(Duration::from_millis(20));
+                    pause(
+                        "keeps the history short enough to check",
+                        Duration::from_millis(20),
+                    );
                     let request = shared.workloads.lock().unwrap().next(id, random.next_u64());
                     history::fate(shared.send(client, &request).as_ref()).is_none()
                 });
@@ -87,7 +90,7 @@ impl Load {
                     counted.fetch_add(1, SeqCst);
                     continue;
                 }
-                thread::park_timeout(Duration::from_millis(20));
+                pause("the node may be restarting", Duration::from_millis(20));
                 client = Client::connect(&addr).ok().and_then(|mut client| {
                     (!logs_in || client.try_call(&LOGIN).ok()? == Reply::Ok).then_some(client)
                 });

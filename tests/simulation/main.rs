@@ -37,7 +37,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kvd_tests::{is_soak, repetitions, told};
+use kvd_tests::{is_soak, pause, repetitions, told};
 
 use self::run::Scenario;
 
@@ -296,7 +296,7 @@ fn child(seed: u64, scenario: Scenario, plant: Option<&str>) -> Result<String, S
                 give_up(&mut child);
                 break None;
             }
-            None => std::thread::park_timeout(Duration::from_millis(5)),
+            None => pause("polling", Duration::from_millis(5)),
         }
     };
     let (out, err) = (out.join().unwrap(), err.join().unwrap());

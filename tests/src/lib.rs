@@ -192,8 +192,13 @@ pub fn until(what: &str, mut done: impl FnMut() -> bool) {
     while !done() {
         let over = patience.is_over();
         assert!(!over, "timed out after {}: {what}", patience.spent());
-        std::thread::park_timeout(Duration::from_millis(20));
+        pause("polling", Duration::from_millis(20));
     }
+}
+
+/// Sleeps. Where a test can observe what it waits for, it uses [`until`] instead.
+pub fn pause(_reason: &str, time: Duration) {
+    std::thread::sleep(time);
 }
 
 /// One INFO field of the node at `addr`; `None` if the node does not reply or lacks the field.
@@ -579,12 +584,13 @@ pub fn join(nodes: &mut [Node]) {
     }
 }
 
-/// Waits until all nodes have applied the same entry, and returns their digests.
+/// Waits until all nodes have applied the same entry, and returns the digest that they share.
 ///
 /// # Panics
 ///
-/// They do not catch up.
-pub fn level_digests(nodes: &[Node]) -> Vec<String> {
+/// They do not catch up, or their contents differ.
+#[track_caller]
+pub fn assert_equal_replicas(nodes: &[Node]) -> String {
     let mut digests = Vec::new();
     until("all nodes have applied the same entry", || {
         let applied = |node: &Node| node.info_number("raft_applied_index");
@@ -596,7 +602,9 @@ pub fn level_digests(nodes: &[Node]) -> Vec<String> {
         let after: Vec<u64> = nodes.iter().map(applied).collect();
         before == after
     });
-    digests
+    let equal = digests.iter().all(|digest| *digest == digests[0]);
+    assert!(equal, "the replicas differ: {digests:?}");
+    digests.swap_remove(0)
 }
 
 /// Waits for a leader and returns its index.

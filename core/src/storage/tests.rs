@@ -403,13 +403,13 @@ fn reads_are_consistent_while_changes_are_stored(engine: TestEngine) {
 }
 
 #[test]
-fn reads_are_consistent_while_changes_are_stored_under_views() {
+fn reads_are_consistent_during_flushes_with_views() {
     let caps = Caps::DURABLE.with(Caps::VIEW);
     reads_are_consistent_while_changes_are_stored(TestEngine::new(caps, at_leisure));
 }
 
 #[test]
-fn reads_are_consistent_while_changes_are_stored_without_views() {
+fn reads_are_consistent_during_flushes_without_views() {
     reads_are_consistent_while_changes_are_stored(TestEngine::new(Caps::DURABLE, in_halves));
 }
 
@@ -588,7 +588,7 @@ fn a_reader_that_the_engine_overtakes_sees_one_state() {
 /// Between a replacement and the news of it, a reader has the new contents, whatever was read of
 /// the old ones, and what it reads is not taken for theirs.
 #[test]
-fn what_was_read_of_replaced_contents_is_never_mixed_with_the_new_ones() {
+fn a_read_never_mixes_replaced_and_new_contents() {
     let caps = Caps::DURABLE.with(Caps::VIEW);
     let engine = Arc::new(TestEngine::new(caps, at_leisure));
     let store = Arc::new(Store::new(engine.clone()).with_cache(CACHE_BYTES));
@@ -646,7 +646,7 @@ proptest! {
 
 /// The first entry has the index of no entry at all, and is not taken for stored.
 #[test]
-fn the_mark_of_the_first_layer_is_seen() {
+fn a_reader_sees_the_mark_of_the_first_memtable() {
     let store = Store::new(Arc::new(MemoryEngine::new()));
     store.apply(layer(&[Op::Put(b"a", b"1")]), mark(0)).unwrap();
     let view = store.read().unwrap();
@@ -703,7 +703,7 @@ fn batches_for_the_engine_are_bounded() {
 
 /// A view that was opened in one thread may be closed in another, which unblocks the writer.
 #[test]
-fn writer_goes_on_when_the_last_view_closes() {
+fn the_flusher_continues_when_the_last_view_closes() {
     let store = Store::new(Arc::new(MemoryEngine::with_caps(Caps::DURABLE)));
     let (first, second) = (store.read().unwrap(), store.read().unwrap());
     std::thread::scope(|scope| {

@@ -4,11 +4,10 @@
 //! unlinked first and then truncated in steps, as RocksDB does with its tables.
 
 use std::fs::{self, File};
-use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 /// Bytes truncated per step.
 const STEP: u64 = 1 << 20;
@@ -47,7 +46,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
         )]
         let thread = thread::Builder::new()
             .name("kvd-remove".to_owned())
-            .spawn(move || shrink(&file, || thread::park_timeout(PAUSE)));
+            .spawn(move || shrink(&file, || thread::sleep(PAUSE)));
         drop(thread);
     }
     Ok(())
@@ -72,7 +71,11 @@ mod tests {
         assert!(!path.exists());
         // Poll far more often than there are truncation steps.
         let goes = (0..2000).any(|_| {
-            thread::park_timeout(PAUSE);
+            #[expect(
+                clippy::disallowed_methods,
+                reason = "polls a file that a detached thread shrinks"
+            )]
+            thread::sleep(PAUSE);
             file.metadata().unwrap().len() == 0
         });
         assert!(goes, "{} bytes stay", file.metadata().unwrap().len());

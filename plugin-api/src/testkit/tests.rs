@@ -9,14 +9,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::thread;
 use std::time::Duration;
 
+use super::history::{self, Lives, Model};
+use super::subject::Entries;
+use super::{Candidate, Clause, Kit, Outcome, check, crash, run};
 use crate::{
     Backend, Caps, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, OpenContext, OptionKind,
     OptionSpec, Options, Range, Result, View,
 };
-
-use super::history::{self, Lives, Model};
-use super::subject::Entries;
-use super::{Candidate, Clause, Kit, Outcome, check, crash, run};
 
 /// What is wrong with an engine.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -130,7 +129,11 @@ struct MemoryView<F: Fault> {
 
 /// Pauses long enough for a reader to run on a busy machine.
 fn let_readers_in() {
-    thread::park_timeout(Duration::from_millis(5));
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the engine under test cannot see its readers"
+    )]
+    thread::sleep(Duration::from_millis(5));
 }
 
 fn visit(

@@ -8,8 +8,8 @@ use std::time::Duration;
 use kvd::resp::Reply;
 use kvd_tests::importer::Importer;
 use kvd_tests::{
-    Client, Node, cluster, done, free_port, info_of, leader, level_digests, refused, shared, text,
-    until,
+    Client, Node, assert_equal_replicas, cluster, done, free_port, info_of, leader, refused,
+    shared, text, until,
 };
 
 use crate::programs::Redis;
@@ -243,8 +243,7 @@ fn a_redis_under_load_is_followed_through_failures_and_cut_over() {
     assert!(importer.ends(0).contains("no differences"));
     assert_eq!(info_of(&redis.addr, "sync_full").unwrap(), "2");
     assert_equal(&mut source, &nodes[old]);
-    let digests = level_digests(&nodes);
-    assert!(digests.iter().all(|digest| *digest == digests[0]));
+    assert_equal_replicas(&nodes);
 }
 
 #[test]

@@ -1,7 +1,9 @@
 //! Clusters: bootstrap, JOIN, reads and writes on every node, and member failures.
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, cluster, join, leader, level_digests, rounds, shared, until};
+use kvd_tests::{
+    Client, Node, assert_equal_replicas, cluster, join, leader, rounds, shared, until,
+};
 
 #[test]
 fn three_members_serve_reads_and_writes_on_every_node() {
@@ -16,11 +18,7 @@ fn three_members_serve_reads_and_writes_on_every_node() {
             assert_eq!(other.client().call(&["GET", &key]), Reply::bulk("value"));
         }
     }
-    let digests = level_digests(&nodes);
-    assert!(
-        digests.iter().all(|digest| *digest == digests[0]),
-        "{digests:?}"
-    );
+    assert_equal_replicas(&nodes);
 }
 
 #[test]
@@ -68,11 +66,7 @@ fn acknowledged_writes_survive_a_leader_kill() {
         );
     }
     nodes[first].start();
-    let digests = level_digests(&nodes);
-    assert!(
-        digests.iter().all(|digest| *digest == digests[0]),
-        "{digests:?}"
-    );
+    assert_equal_replicas(&nodes);
 }
 
 #[test]
@@ -340,11 +334,7 @@ fn a_retry_with_a_token_applies_once_across_a_failover() {
         nodes[first].client().call(&["GET", "counter"]),
         Reply::bulk("6")
     );
-    let digests = level_digests(&nodes);
-    assert!(
-        digests.iter().all(|digest| *digest == digests[0]),
-        "{digests:?}"
-    );
+    assert_equal_replicas(&nodes);
 }
 
 #[test]
@@ -441,8 +431,7 @@ fn a_cluster_bootstraps_from_its_initial_members() {
             .all(|node| node.info("raft_cluster_id") == cluster)
     );
     assert_eq!(nodes[0].client().call(&["SET", "a", "1"]), Reply::Ok);
-    let digests = level_digests(&nodes);
-    assert!(digests.iter().all(|digest| *digest == digests[0]));
+    assert_equal_replicas(&nodes);
 }
 
 #[test]
@@ -468,8 +457,7 @@ fn a_member_can_restart_at_new_addresses() {
         }
         assert_eq!(nodes[n].client().call(&["SET", "a", "1"]), Reply::Ok);
     }
-    let digests = level_digests(&nodes);
-    assert!(digests.iter().all(|digest| *digest == digests[0]));
+    assert_equal_replicas(&nodes);
     // They form a majority at their new addresses.
     nodes[1].kill();
     assert_eq!(nodes[0].client().call(&["SET", "a", "2"]), Reply::Ok);
@@ -516,7 +504,7 @@ fn members_reconnect_after_most_or_all_change_address() {
                 })
             });
         }
-        level_digests(&nodes);
+        assert_equal_replicas(&nodes);
     }
     assert_eq!(nodes[1].client().call(&["GET", "a"]), Reply::bulk("4"));
 }
@@ -546,7 +534,7 @@ fn a_paused_leader_serves_no_stale_read_after_a_voter_restart() {
         reader.send(&["GET", "a"]).unwrap();
         nodes[paused].resume();
         assert_eq!(reader.receive().unwrap(), Reply::bulk(after));
-        level_digests(&nodes);
+        assert_equal_replicas(&nodes);
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::patience::Patience;
-use kvd_tests::{Node, leader, level_digests, rounds, shared, until, variants};
+use kvd_tests::{Node, assert_equal_replicas, leader, pause, rounds, shared, until, variants};
 
 use crate::preload::preload;
 
@@ -68,24 +68,16 @@ fn a_member_catches_up_by_snapshot_after_a_purge() {
                 .call(&["SET", "brief", "life", "EX", "100000"]),
             Reply::Ok
         );
-        level_digests(&nodes);
+        assert_equal_replicas(&nodes);
         let last = nodes[2].info_number("raft_last_log_index");
         nodes[2].kill();
         write_beyond(&nodes[..2], last + 1);
         nodes[2].start();
-        let digests = level_digests(&nodes);
-        assert!(
-            digests.iter().all(|digest| *digest == digests[0]),
-            "{backends:?}: {digests:?}"
-        );
+        assert_equal_replicas(&nodes);
         // Restart it, to check that the state is on its own disk.
         nodes[2].kill();
         nodes[2].start();
-        let digests = level_digests(&nodes);
-        assert!(
-            digests.iter().all(|digest| *digest == digests[0]),
-            "{backends:?}: {digests:?}"
-        );
+        assert_equal_replicas(&nodes);
         assert_eq!(
             nodes[2].client().call(&["GET", "early"]),
             Reply::bulk("bird")
@@ -141,7 +133,7 @@ fn ends_and_middle(writes: &[usize]) -> Vec<usize> {
 
 /// Lets the last node miss a log purge; the others are caught up and their log begins later.
 fn be_away(nodes: &mut [Node]) {
-    level_digests(nodes);
+    assert_equal_replicas(nodes);
     let away = nodes.len() - 1;
     let last = nodes[away].info_number("raft_last_log_index");
     nodes[away].kill();
@@ -177,7 +169,7 @@ fn comes_back_after_kills_at_steps(backend: &str, kills: usize) {
     nodes[2].set_env("KVD_KILL_TRACE", trace.to_str());
     be_away(&mut nodes);
     nodes[2].start();
-    level_digests(&nodes);
+    assert_equal_replicas(&nodes);
     let durable = nodes[2]
         .info("backend_capabilities")
         .unwrap()
@@ -218,12 +210,7 @@ fn comes_back_after_kills_at_steps(backend: &str, kills: usize) {
         nodes[2].kill();
         nodes[2].set_env("KVD_KILL_AT", None);
         nodes[2].start();
-        let digests = level_digests(&nodes);
-        assert!(
-            digests.iter().all(|digest| *digest == digests[0]),
-            "{backend}, killed at step {at} {:?}: {digests:?}",
-            seen[at]
-        );
+        assert_equal_replicas(&nodes);
     }
     assert!(killed > 0);
 }
@@ -263,7 +250,7 @@ fn a_purge_reaches_the_latest_durable_state() {
             if patience.is_over() {
                 return false;
             }
-            std::thread::park_timeout(Duration::from_millis(20));
+            pause("polling", Duration::from_millis(20));
         }
         true
     };

@@ -1,10 +1,13 @@
-//! Writes wait for a new leader instead of failing. The tests print how long that takes.
+//! Writes wait for a new leader instead of failing. The tests assert that, and print
+//! the waits for docs/benchmarks.md.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, cluster, join, leader, level_digests, rounds, shared, until};
+use kvd_tests::{
+    Client, Node, assert_equal_replicas, cluster, join, leader, pause, rounds, shared, until,
+};
 
 fn other_than(nodes: &[Node], gone: usize) -> &Node {
     &nodes[(gone + 1) % nodes.len()]
@@ -20,6 +23,7 @@ fn longest_gap(client: &mut Client, since: Instant) -> Duration {
         longest = longest.max(last.elapsed());
         last = Instant::now();
     }
+    assert_eq!(client.call(&["GET", "gap"]), Reply::bulk("19"));
     longest
 }
 
@@ -45,8 +49,9 @@ fn a_write_waits_for_the_next_leader_after_a_kill_or_a_handover() {
         let began = Instant::now();
         nodes[first].kill();
         killed.push(longest_gap(&mut client, began));
+        assert_ne!(leader(&nodes), first);
         nodes[first].start();
-        level_digests(&nodes);
+        assert_equal_replicas(&nodes);
         let to = format!("node{}", round % nodes.len());
         let mut client = other_than(&nodes, round).client();
         client.call(&["SET", "gap", "second"]);
@@ -56,6 +61,7 @@ fn a_write_waits_for_the_next_leader_after_a_kill_or_a_handover() {
             scope.spawn(|| handed.push(longest_gap(&mut client, began)));
             assert_eq!(operator.call(&["RAFT.TRANSFER_LEADER", &to]), Reply::Ok);
         });
+        assert_equal_replicas(&nodes);
     }
     report("kill -9 of the leader", killed);
     report("handover of leadership", handed);
@@ -91,7 +97,7 @@ fn a_write_waits_for_the_next_leader_during_log_purges() {
                         if client.try_call(&["SET", &key, &value]).is_err() {
                             break;
                         }
-                        std::thread::park_timeout(Duration::from_millis(5));
+                        pause("limits the rate of writes", Duration::from_millis(5));
                     }
                 }
             });
@@ -112,6 +118,6 @@ fn a_write_waits_for_the_next_leader_during_log_purges() {
         }
         stop.store(true, Ordering::Relaxed);
     });
-    level_digests(&nodes);
+    assert_equal_replicas(&nodes);
     report("kill -9 of the leader while logs are cut", killed);
 }

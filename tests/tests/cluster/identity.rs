@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, cluster, leader, level_digests, shared, until};
+use kvd_tests::{Node, assert_equal_replicas, cluster, leader, shared, until};
 
 fn copy_folder(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
@@ -29,7 +29,7 @@ fn a_member_restored_from_an_old_copy_is_refused_however_often_it_starts() {
     // The original keeps running, and may cast votes that the copy does not know of.
     nodes[2].start();
     assert_eq!(nodes[2].client().call(&["SET", "a", "1"]), Reply::Ok);
-    level_digests(&nodes);
+    assert_equal_replicas(&nodes);
     nodes[2].kill();
     // The peers' record of its starts must survive their restart.
     for node in &mut nodes[..2] {
@@ -62,7 +62,7 @@ fn a_member_with_the_directory_of_another_is_refused() {
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     assert_eq!(nodes[0].client().call(&["SET", "a", "1"]), Reply::Ok);
-    level_digests(&nodes);
+    assert_equal_replicas(&nodes);
     nodes[1].kill();
     nodes[2].kill();
     std::fs::remove_dir_all(&nodes[2].dir).unwrap();
@@ -108,11 +108,7 @@ fn a_wiped_member_serves_nothing_until_it_rejoins() {
     );
     assert_eq!(nodes[2].client().call(&["GET", "a"]), Reply::bulk("1"));
     assert_eq!(nodes[0].info("raft_members").as_deref(), Some("3"));
-    let digests = level_digests(&nodes);
-    assert!(
-        digests.iter().all(|digest| *digest == digests[0]),
-        "{digests:?}"
-    );
+    assert_equal_replicas(&nodes);
     // It counts as a voter again, so the cluster survives the loss of another member.
     nodes[1].kill();
     assert_eq!(nodes[2].client().call(&["SET", "a", "3"]), Reply::Ok);
@@ -124,12 +120,12 @@ fn a_fenced_node_is_not_wiped_by_joining_another_cluster() {
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     assert_eq!(nodes[0].client().call(&["SET", "a", "1"]), Reply::Ok);
-    level_digests(&nodes);
+    assert_equal_replicas(&nodes);
     assert_eq!(nodes[2].terminate(), Some(0));
     let copy = temp.path().join("copy");
     copy_folder(&nodes[2].dir, &copy);
     nodes[2].start();
-    level_digests(&nodes);
+    assert_equal_replicas(&nodes);
     nodes[2].kill();
     std::fs::remove_dir_all(&nodes[2].dir).unwrap();
     copy_folder(&copy, &nodes[2].dir);

@@ -1,7 +1,9 @@
 //! Every data type survives crashes, snapshots and backups on any engine, and returns its space.
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, cluster, done, join, leader, level_digests, shared, text, until};
+use kvd_tests::{
+    Client, Node, assert_equal_replicas, cluster, done, join, leader, shared, text, until,
+};
 
 /// Enough elements for several pages.
 const ELEMENTS: i64 = 300;
@@ -91,14 +93,14 @@ fn every_type_survives_a_snapshot_a_crash_and_a_backup_on_mixed_engines() {
         nodes[leader(&nodes[..2])].info_number("raft_purged_index") > written
     });
     nodes[2].start();
-    let digest = level_digests(&nodes).remove(0);
+    let digest = assert_equal_replicas(&nodes);
     assert!(nodes[2].info_number("raft_snapshots_installed") > 0);
 
     nodes.iter_mut().for_each(Node::kill);
     nodes.iter_mut().for_each(Node::start);
     leader(&nodes);
     nodes.iter().for_each(assert_has_every_type);
-    assert_eq!(level_digests(&nodes), [digest.as_str(); 3]);
+    assert_eq!(assert_equal_replicas(&nodes), digest);
 
     let (file, mut restored) = (
         temp.path().join("backup"),

@@ -1,6 +1,6 @@
 //! The sixteen databases, through a follower and across a failover.
 
-use kvd_tests::{Node, cluster, leader, level_digests, shared};
+use kvd_tests::{Node, assert_equal_replicas, cluster, leader, shared};
 
 use crate::dialogue::{Dialogue as _, shown};
 
@@ -29,8 +29,7 @@ fn databases_are_replicated_and_survive_a_failover() {
     nodes[old].start();
     nodes[old].client().asks("SELECT 3; GET k", "OK; 1");
     client.asks(&format!("{once}; GET k; RESET; GET k"), "1; 2; RESET; 0");
-    let digests = level_digests(&nodes);
-    assert!(digests.iter().all(|digest| *digest == digests[0]));
+    assert_equal_replicas(&nodes);
     assert_eq!(
         nodes[old].info("db3").unwrap(),
         "keys=1,expires=0,avg_ttl=0"

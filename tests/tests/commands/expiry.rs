@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, cluster, done, level_digests, shared, text, until};
+use kvd_tests::{Client, assert_equal_replicas, cluster, done, shared, text, until};
 
 /// More rows than one tick moves.
 const KEYS: i64 = 4000;
@@ -58,8 +58,7 @@ fn extended_keys_outlive_their_first_ttl_unnoticed_and_the_ticks_end() {
 
     // Leave early rows for the snapshot.
     call(&mut client, "EXPIRE stays:1 7200");
-    let digests = level_digests(&nodes);
-    assert!(digests.iter().all(|digest| *digest == digests[0]));
+    assert_equal_replicas(&nodes);
     assert_eq!(nodes[0].terminate(), Some(0));
     done(&["data", "verify", text(&nodes[0].dir)]);
 }

@@ -1,7 +1,9 @@
 //! Sizes and counts at their limits, and the peak memory that they cost.
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, cluster, join, leader, level_digests, request, shared};
+use kvd_tests::{
+    Client, Node, alone, assert_equal_replicas, cluster, join, leader, request, shared,
+};
 
 /// Asserts that the node's resident memory has never exceeded `bound_mib`.
 #[track_caller]
@@ -244,15 +246,11 @@ fn followers_apply_entries_above_their_own_size_limit() {
         client.call(&["APPEND", "a", "v"]),
         Reply::Int((3 << 20) + 1)
     );
-    let digests = level_digests(&nodes);
-    assert!(
-        digests.iter().all(|digest| *digest == digests[0]),
-        "{digests:?}"
-    );
+    let digest = assert_equal_replicas(&nodes);
     let length = nodes[1].client().call(&["STRLEN", "a"]);
     assert_eq!(length, Reply::Int((3 << 20) + 1));
     // The entries also replay after a restart with the lower limit.
     nodes[1].kill();
     nodes[1].start();
-    assert_eq!(level_digests(&nodes)[1], digests[0]);
+    assert_eq!(assert_equal_replicas(&nodes), digest);
 }

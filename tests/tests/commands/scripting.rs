@@ -1,11 +1,12 @@
 //! Scripts and functions on real nodes: replication, transactions, limits and leader changes.
 
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use kvd::outcome::{Fate, fate};
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, done, join, leader, level_digests, shared, text, until};
+use kvd_tests::{Client, Node, assert_equal_replicas, done, join, leader, shared, text, until};
 
 use crate::dialogue::{Dialogue as _, shown};
 
@@ -35,11 +36,6 @@ pub(crate) fn assert_error(reply: Reply, part: &str) {
         matches!(&reply, Reply::Error(text) if text.contains(part)),
         "{reply:?}"
     );
-}
-
-pub(crate) fn assert_equal_replicas(nodes: &[Node]) {
-    let digests = level_digests(nodes);
-    assert!(digests.iter().all(|digest| *digest == digests[0]));
 }
 
 #[test]

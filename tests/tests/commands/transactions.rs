@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, cluster, leader, level_digests, shared, until};
+use kvd_tests::{Node, assert_equal_replicas, cluster, leader, shared, until};
 
 #[test]
 fn a_forwarded_transaction_returns_per_command_errors() {
@@ -58,7 +58,7 @@ fn a_watched_key_is_watched_across_a_failover() {
             Reply::bulk(value)
         );
         nodes[first].start();
-        level_digests(&nodes);
+        assert_equal_replicas(&nodes);
     }
 }
 
@@ -75,7 +75,7 @@ fn the_next_leader_finishes_an_interrupted_join() {
     nodes[3].pause();
     let addr = nodes[3].raft_addr();
     let mut client = nodes[one].client();
-    level_digests(&nodes[..3]);
+    assert_equal_replicas(&nodes[..3]);
     let before = nodes[first].info_number("raft_last_log_index");
     client.send(&["JOIN", "node3", &addr]).unwrap();
     until("the intent is on both survivors", || {
@@ -95,8 +95,7 @@ fn the_next_leader_finishes_an_interrupted_join() {
         nodes[other].info("raft_num_voting_nodes").as_deref() == Some("4")
     });
     nodes[first].start();
-    let digests = level_digests(&nodes);
-    assert!(digests.iter().all(|digest| *digest == digests[0]));
+    assert_equal_replicas(&nodes);
 }
 
 #[test]

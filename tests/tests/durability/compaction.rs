@@ -4,7 +4,9 @@ use std::path::Path;
 
 use kvd::resp::Reply;
 use kvd_plugin_api::space::allocated_bytes;
-use kvd_tests::{Node, alone, cluster, done, join, level_digests, refused, shared, text, until};
+use kvd_tests::{
+    Node, alone, assert_equal_replicas, cluster, done, join, refused, shared, text, until,
+};
 
 use crate::preload::preload;
 
@@ -93,8 +95,7 @@ fn members_compact_in_turn_under_traffic_and_lose_nothing() {
             .iter()
             .all(|node| allocated_bytes(&node.dir) < 13 * MIB)
     });
-    let digests = level_digests(&nodes);
-    assert!(digests.iter().all(|digest| *digest == digests[0]));
+    assert_equal_replicas(&nodes);
     assert_no_overlap(&nodes);
 }
 

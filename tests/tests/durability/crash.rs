@@ -8,7 +8,8 @@ use std::time::Duration;
 use kvd::outcome::{self, Fate};
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, cluster, is_soak, join, leader, level_digests, shared, until, variants,
+    Client, Node, assert_equal_replicas, cluster, is_soak, join, leader, pause, shared, until,
+    variants,
 };
 
 /// Rounds of each kind of crash.
@@ -43,7 +44,7 @@ impl Writes {
         while !stop.load(Ordering::Relaxed) {
             turn += 1;
             let Ok(mut client) = Client::connect(&addrs[turn % addrs.len()]) else {
-                std::thread::park_timeout(Duration::from_millis(10));
+                pause("the node may be restarting", Duration::from_millis(10));
                 continue;
             };
             while !stop.load(Ordering::Relaxed) {
@@ -129,11 +130,7 @@ pub(crate) fn survive(nodes: &mut [Node], writes: &Writes, crash: impl FnOnce(&m
     for node in &*nodes {
         writes.check(node);
     }
-    let digests = level_digests(nodes);
-    assert!(
-        digests.iter().all(|digest| *digest == digests[0]),
-        "{digests:?}"
-    );
+    assert_equal_replicas(nodes);
 }
 
 fn kill_the_only_node(nodes: &mut [Node]) {

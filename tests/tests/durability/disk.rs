@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::Path;
 
 use kvd::resp::Reply;
-use kvd_tests::{Node, alone, free_bytes, join, level_digests, until};
+use kvd_tests::{Node, alone, assert_equal_replicas, free_bytes, join, until};
 
 /// Allocates disk space at once, without writing.
 fn fill(path: &Path, bytes: u64) {
@@ -66,6 +66,5 @@ fn a_follower_with_a_full_disk_lags_and_catches_up_later() {
     });
     assert_eq!(full.call(&["PING"]), Reply::pong());
     std::fs::remove_file(&filler).unwrap();
-    let digests = level_digests(&nodes);
-    assert_eq!(digests[0], digests[2]);
+    assert_equal_replicas(&nodes);
 }

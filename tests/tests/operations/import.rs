@@ -7,8 +7,8 @@ use std::sync::mpsc::{self, Receiver};
 use kvd_core::rdb::export::ChecksumWriter;
 use kvd_tests::importer::Importer;
 use kvd_tests::{
-    Node, PATIENCE, cluster, done, free_port, join, kvd, leader, level_digests, request, shared,
-    text, until,
+    Node, PATIENCE, assert_equal_replicas, cluster, done, free_port, join, kvd, leader, request,
+    shared, text, until,
 };
 
 use crate::dialogue::{Dialogue as _, shown};
@@ -268,7 +268,7 @@ fn staged_keys_survive_a_snapshot_transfer_a_failover_and_a_restart() {
             .all(|n| nodes[*n].info_number("raft_purged_index") > missed)
     });
     nodes[late].start();
-    level_digests(&nodes);
+    assert_equal_replicas(&nodes);
     let old = leader(&nodes);
     nodes[old].client().asks("DBSIZE", "0");
     nodes[old].kill();
@@ -276,8 +276,7 @@ fn staged_keys_survive_a_snapshot_transfer_a_failover_and_a_restart() {
     nodes[old].start();
     importer.ends(0);
 
-    let digests = level_digests(&nodes);
-    assert!(digests.iter().all(|digest| *digest == digests[0]));
+    assert_equal_replicas(&nodes);
     nodes[late]
         .client()
         .asks("READONLY; DBSIZE; SELECT 5; LLEN l", "OK; 1; OK; 3000");
@@ -329,7 +328,7 @@ fn the_importer_gets_no_stale_reply_where_reads_are_local() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb"; 2]);
-    level_digests(&nodes);
+    assert_equal_replicas(&nodes);
     let old = leader(&nodes);
     nodes[old].kill();
     let mut client = nodes[1 - old].client();

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, cluster, done, kvd, leader, level_digests, refused, shared, text, until, variants,
+    Client, Node, assert_equal_replicas, cluster, done, kvd, leader, refused, shared, text, until,
+    variants,
 };
 
 use crate::durability::crash::{Writes, survive};
@@ -192,13 +193,12 @@ fn the_old_directory_is_refused_after_the_migrated_one_ran() {
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
     assert_eq!(nodes[0].client().call(&["SET", "a", "1"]), Reply::Ok);
-    level_digests(&nodes);
+    assert_equal_replicas(&nodes);
     nodes[2].terminate();
     let old = nodes[2].dir.clone();
     migrate(&mut nodes[2], "sled");
     nodes[2].start();
-    let digests = level_digests(&nodes);
-    assert!(digests.iter().all(|digest| *digest == digests[0]));
+    assert_equal_replicas(&nodes);
     nodes[2].terminate();
     nodes[2].change_to(old, "redb");
     nodes[2].spawn();

@@ -8,7 +8,7 @@ use std::process::Command;
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::{
-    Node, built, cluster, done, kvd, level_digests, refused, shared, text, until, variants,
+    Node, assert_equal_replicas, built, cluster, done, kvd, refused, shared, text, until, variants,
 };
 
 /// The value after a name in what `kvd data verify` and its like print.
@@ -85,7 +85,7 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_on_any_engine() {
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "sled", "memory"]);
     fill(&nodes[0], 0, 50);
-    let digest = level_digests(&nodes).remove(0);
+    let digest = assert_equal_replicas(&nodes);
     let file = temp.path().join("saved.snap");
     let follower = nodes[1].addr();
     let said = done(&["snapshot", "save", text(&file), "--addr", &follower]);
@@ -120,8 +120,7 @@ fn a_backup_of_a_running_cluster_becomes_a_new_cluster_on_any_engine() {
         let joined = client.call(&["JOIN", "second", &second.raft_addr()]);
         assert_eq!(joined, Reply::Ok);
         fill(&second, 60, 70);
-        let digests = level_digests(&[reborn, second]);
-        assert_eq!(digests[0], digests[1], "{backend}");
+        assert_equal_replicas(&[reborn, second]);
     }
 }
 
@@ -161,7 +160,7 @@ fn a_survivor_can_force_a_new_cluster_after_quorum_loss() {
         fs::create_dir(&root).unwrap();
         let mut nodes = cluster(&root, &[backend, backend, backend]);
         fill(&nodes[0], 0, 30);
-        let digest = level_digests(&nodes).remove(0);
+        let digest = assert_equal_replicas(&nodes);
         for node in &mut nodes {
             node.kill();
         }
@@ -331,7 +330,7 @@ fn a_member_whose_log_was_shortened_does_not_vote() {
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["memory", "memory", "memory"]);
     fill(&nodes[0], 0, 20);
-    level_digests(&nodes);
+    assert_equal_replicas(&nodes);
     nodes[2].kill();
     let verified = done(&["log", "verify", text(&nodes[2].dir)]);
     let last = value(&verified, "last");

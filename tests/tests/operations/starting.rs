@@ -5,8 +5,8 @@ use std::path::Path;
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, built, cluster, done, free_port, kvd, level_digests, refused, request, shared,
-    text, until,
+    Client, Node, assert_equal_replicas, built, cluster, done, free_port, kvd, refused, request,
+    shared, text, until,
 };
 
 /// Flags with unused addresses.
@@ -171,7 +171,7 @@ fn a_member_with_lost_data_refuses_to_start() {
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = cluster(temp.path(), &["redb", "redb"]);
     assert_eq!(nodes[0].client().call(&["SET", "a", "42"]), Reply::Ok);
-    level_digests(&nodes);
+    assert_equal_replicas(&nodes);
     for node in &mut nodes {
         node.kill();
         std::fs::remove_dir_all(node.dir.join("groups")).unwrap();

@@ -49,9 +49,9 @@ fn old_entries() -> Vec<(Vec<u8>, Vec<u8>)> {
     (0..ENTRIES).map(|n| (key_of(n), b"old".to_vec())).collect()
 }
 
-/// One thread does all: it would wait for ever if it waited for its own view.
+/// On one thread, so a flush that waited for the view would never end.
 #[test]
-fn a_long_read_lets_the_engine_change_and_sees_what_was() {
+fn a_long_read_keeps_its_state_while_the_engine_changes() {
     let store = filled(without_views());
     let optional = store.read_at_length().unwrap();
     let plain = store.read().unwrap();
@@ -88,7 +88,7 @@ fn a_long_read_lets_the_engine_change_and_sees_what_was() {
 
 /// Keys removed in the background stay visible to earlier readers.
 #[test]
-fn a_long_read_sees_what_is_swept() {
+fn a_long_read_still_sees_swept_keys() {
     let store = filled(without_views());
     let view = store.read_at_length().unwrap();
     let (from, to) = (key_of(10), key_of(2000));
@@ -99,7 +99,7 @@ fn a_long_read_sees_what_is_swept() {
 }
 
 #[test]
-fn nothing_is_swept_under_a_long_read_for_which_nothing_more_is_kept() {
+fn the_sweep_waits_while_before_images_are_at_their_limit() {
     let mut store = filled(without_views());
     store.bound_kept(1);
     let view = store.read().unwrap();
@@ -117,7 +117,7 @@ fn nothing_is_swept_under_a_long_read_for_which_nothing_more_is_kept() {
 /// A turn that ends at an entry which the reader does not see shows what the reader's own memtables have
 /// before it.
 #[test]
-fn a_turn_may_end_at_what_is_hidden() {
+fn a_scan_turn_may_end_at_a_deleted_key() {
     for is_reverse in [false, true] {
         let last = TURN_ENTRIES as u64 - 1;
         let store = Store::new(Arc::new(without_views()));
@@ -146,7 +146,7 @@ fn a_turn_may_end_at_what_is_hidden() {
 /// While one thread reads, again and again in one view, another stores: it waits for one turn at
 /// most, which is bounded by [`TURN_ENTRIES`], and not for the view.
 #[test]
-fn who_stores_waits_for_one_turn_of_a_long_read() {
+fn the_flusher_waits_for_at_most_one_turn_of_a_long_read() {
     const STORES: u64 = 50;
     let engine = TestEngine::new(Caps::empty(), MemoryEngine::write);
     let longest_scan = engine.longest_scan.clone();
@@ -178,10 +178,11 @@ fn who_stores_waits_for_one_turn_of_a_long_read() {
     assert!(longest <= TURN_ENTRIES, "{longest} entries at once");
 }
 
-/// Large entries make turns of few.
 #[test]
-fn a_turn_ends_after_its_bytes() {
-    let store = Store::new(Arc::new(without_views()));
+fn a_long_scan_releases_the_engine_after_a_limited_number_of_bytes() {
+    let engine = TestEngine::new(Caps::empty(), MemoryEngine::write);
+    let longest_scan = engine.longest_scan.clone();
+    let store = Store::new(Arc::new(engine));
     let large = vec![0; TURN_BYTES / 2];
     for n in 0..6_u64 {
         store
@@ -193,7 +194,7 @@ fn a_turn_ends_after_its_bytes() {
     std::thread::scope(|scope| {
         let store = &store;
         scope.spawn(move || {
-            // It is in the middle of a turn now, and of those there are several.
+            // The scan has begun, and needs several turns.
             heard.recv().unwrap();
             store
                 .write(layer(&[Op::Delete(&key_of(5))]), &mark(9))
@@ -210,6 +211,7 @@ fn a_turn_ends_after_its_bytes() {
         .unwrap();
         assert_eq!(seen, 6);
     });
+    assert_eq!(longest_scan.load(Ordering::Relaxed), 2);
     assert_eq!(
         value(&view, &key_of(5)).map(|value| value.len()),
         Some(large.len())
@@ -219,7 +221,7 @@ fn a_turn_ends_after_its_bytes() {
 /// Where too much would have to be kept, a read that may fail fails, and nobody waits for it; one
 /// that may not is waited for.
 #[test]
-fn what_is_kept_is_bounded() {
+fn before_images_are_bounded() {
     const BOUND: usize = 100_000;
     let mut store = filled(without_views());
     store.bound_kept(BOUND);

@@ -148,7 +148,7 @@ fn the_table_keeps_to_its_budget_and_keeps_hot_keys() {
 }
 
 #[test]
-fn a_full_cache_follows_the_reads() {
+fn a_full_cache_admits_newly_read_keys() {
     let bench = Bench::with_views(1 << 20);
     for first in (0..20_000).step_by(1000) {
         bench.write(first..first + 1000, Some(&VALUE));

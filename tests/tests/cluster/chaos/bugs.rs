@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use kvd_tests::{Node, shared, until};
+use kvd_tests::{Node, pause, shared, until};
 
 use super::clients::{Plant, Shared};
 use super::cluster::Cluster;
@@ -30,7 +30,7 @@ fn the_checker_detects_stale_local_reads() {
             for other in [0, 1] {
                 cluster.wires.cut(cluster.id(other), cluster.id(2));
             }
-            std::thread::park_timeout(Duration::from_secs(1));
+            pause("the length of the partition", Duration::from_secs(1));
             cluster.wires.heal();
             shared.record.lock().unwrap().check().is_err()
         });
@@ -49,7 +49,7 @@ fn the_checker_detects_retries_without_a_token() {
     until("a write is executed twice", || {
         let workers = work(&shared, 1, || {
             for n in 0..3 {
-                std::thread::park_timeout(Duration::from_millis(300));
+                pause("the time between kills", Duration::from_millis(300));
                 cluster.kill(n);
                 cluster.mend();
             }
@@ -79,7 +79,10 @@ fn the_checker_detects_ignored_syncs_after_a_power_loss() {
     }
     cluster.settle();
     work(&shared, 1, || {
-        std::thread::park_timeout(Duration::from_secs(2));
+        pause(
+            "writes accumulate before the power loss",
+            Duration::from_secs(2),
+        );
         for n in 0..3 {
             cluster.kill(n);
         }

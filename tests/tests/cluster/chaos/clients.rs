@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use kvd::outcome::{self, Fate};
 use kvd::resp::Reply;
-use kvd_tests::Client;
 use kvd_tests::history::{self, Op, PAIR, PLAIN, Record, TEXT};
 use kvd_tests::lease::Lease;
+use kvd_tests::{Client, pause};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -123,7 +123,7 @@ impl<'a> Worker<'a> {
         while !self.shared.stopped() {
             let n = self.below(self.shared.addrs.len() as u64) as usize;
             let Ok(mut client) = Client::connect(&self.shared.addrs[n]) else {
-                std::thread::park_timeout(Duration::from_millis(20));
+                pause("the node may be restarting", Duration::from_millis(20));
                 continue;
             };
             client.set_patience(PATIENCE);
@@ -138,7 +138,10 @@ impl<'a> Worker<'a> {
                 if self.one(&mut client).is_err() {
                     break;
                 }
-                std::thread::park_timeout(Duration::from_millis(self.below(40)));
+                pause(
+                    "keeps the history short enough to check",
+                    Duration::from_millis(self.below(40)),
+                );
             }
         }
     }

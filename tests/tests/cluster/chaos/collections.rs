@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::workloads::{Request, Workloads};
-use kvd_tests::{Client, history, until};
+use kvd_tests::{Client, history, pause, until};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -32,7 +32,10 @@ impl Collections {
         let mut random = StdRng::seed_from_u64(seed);
         let mut connection = None::<Client>;
         while !shared.stopped() {
-            std::thread::park_timeout(Duration::from_millis(random.next_u64() % 20));
+            pause(
+                "limits the rate of writes",
+                Duration::from_millis(random.next_u64() % 20),
+            );
             let Some(client) = &mut connection else {
                 let addr = &shared.addrs[random.next_u64() as usize % shared.addrs.len()];
                 connection = Client::connect(addr).ok();

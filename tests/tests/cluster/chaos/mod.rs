@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use kvd::outcome::Fate;
 use kvd::resp::Reply;
 use kvd_tests::history::{self, Op, Record, keys};
-use kvd_tests::{Node, alone, leader, level_digests, repository, told, until};
+use kvd_tests::{Node, alone, assert_equal_replicas, leader, pause, repository, told, until};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -136,7 +136,7 @@ impl Stretch<'_> {
             };
             while began.elapsed() < Duration::from_secs(limit) {
                 let pause_ms = 100 + random.next_u64() % pause_ms_max;
-                std::thread::park_timeout(Duration::from_millis(pause_ms));
+                pause("the time between faults", Duration::from_millis(pause_ms));
                 cluster.supervise(&mut random);
                 cluster.administer(&mut random);
                 if random.next_u64().is_multiple_of(4) {
@@ -169,9 +169,7 @@ impl Stretch<'_> {
             let settled = worker.settle(&mut cluster.nodes[n % count].client());
             settled.unwrap_or_else(|error| panic!("{error}"));
         }
-        let digests = level_digests(&cluster.nodes);
-        let equal = digests.iter().all(|digest| *digest == digests[0]);
-        assert!(equal, "{digests:?}");
+        assert_equal_replicas(&cluster.nodes);
         cluster.compare();
         let term = cluster.nodes[0].info_number("raft_term");
         cluster.report.lock().unwrap().happened("terms", term);
@@ -348,7 +346,7 @@ fn a_forwarded_write_hidden_by_a_snapshot_is_unknown_and_not_repeated() {
     });
     cluster.nodes[0].resume();
     cluster.wires.heal();
-    level_digests(&cluster.nodes);
+    assert_equal_replicas(&cluster.nodes);
     let mut reader = cluster.nodes[1].client();
     assert_eq!(reader.call(&["GET", "counter"]), counter);
 }

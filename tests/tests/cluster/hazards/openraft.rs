@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use kvd::outcome::Fate;
 use kvd::resp::Reply;
-use kvd_tests::history;
 use kvd_tests::proxy::Trouble;
-use kvd_tests::{Client, Node, alone, level_digests, rounds, shared, until};
+use kvd_tests::{
+    Client, Node, alone, assert_equal_replicas, history, pause, rounds, shared, until,
+};
 
 use super::proxied::{SMALL_LOG, Wired, members_are, name, write_beyond};
 
@@ -20,13 +21,6 @@ fn pass(time: Duration) {
     until("time has passed", || Instant::now() >= end);
 }
 
-fn same(digests: &[String]) {
-    assert!(
-        digests.iter().all(|digest| *digest == digests[0]),
-        "{digests:?}"
-    );
-}
-
 /// If the log were purged past a snapshot that is still being sent, the snapshot would be stale on
 /// arrival, and so would the next.
 #[test]
@@ -35,7 +29,7 @@ fn a_member_catches_up_by_one_snapshot_despite_concurrent_purges() {
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
     wired.lead(0);
-    level_digests(&wired.nodes);
+    assert_equal_replicas(&wired.nodes);
     let last = wired.nodes[2].info_number("raft_last_log_index");
     wired.nodes[2].kill();
     write_beyond(&wired.nodes[0], last + 1);
@@ -54,7 +48,10 @@ fn a_member_catches_up_by_one_snapshot_despite_concurrent_purges() {
                 }
                 let key = format!("large:{}", n % 50);
                 assert_eq!(client.call(&["SET", &key, &value]), Reply::Ok);
-                std::thread::park_timeout(Duration::from_millis(200));
+                pause(
+                    "limits the rate of large writes",
+                    Duration::from_millis(200),
+                );
             }
         });
         let applied = |node: &Node| node.info_number("raft_applied_index");
@@ -70,7 +67,7 @@ fn a_member_catches_up_by_one_snapshot_despite_concurrent_purges() {
     });
     wired.wires.heal();
     wired.nodes.push(away);
-    same(&level_digests(&wired.nodes));
+    assert_equal_replicas(&wired.nodes);
 }
 
 /// There are no further writes, so the snapshot alone must catch the member up.
@@ -81,7 +78,7 @@ fn a_new_member_joins_after_a_log_purge() {
     let wired = Wired::start(temp.path(), 2, 1, &SMALL_LOG);
     write_beyond(&wired.nodes[0], 20);
     assert_eq!(wired.join(0, 1), Reply::Ok);
-    same(&level_digests(&wired.nodes));
+    assert_equal_replicas(&wired.nodes);
     assert_eq!(wired.nodes[1].info_number("raft_snapshots_installed"), 1);
 }
 
@@ -91,7 +88,7 @@ fn a_member_that_missed_one_purge_needs_no_snapshot() {
     let temp = tempfile::tempdir().unwrap();
     let mut wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
     wired.lead(0);
-    level_digests(&wired.nodes);
+    assert_equal_replicas(&wired.nodes);
     wired.nodes[2].kill();
     let mut client = wired.nodes[0].client();
     let value = "x".repeat(60_000);
@@ -103,7 +100,7 @@ fn a_member_that_missed_one_purge_needs_no_snapshot() {
         wired.nodes[0].info_number("raft_snapshot_index") >= last
     });
     wired.nodes[2].start();
-    same(&level_digests(&wired.nodes));
+    assert_equal_replicas(&wired.nodes);
     assert_eq!(wired.nodes[2].info_number("raft_snapshots_installed"), 0);
 }
 
@@ -117,7 +114,7 @@ fn a_pending_write_gets_a_reply_when_a_snapshot_replaces_its_entry() {
     wired.nodes[0].keep_clients_when_cut_off();
     let mut writer = wired.nodes[0].client();
     assert_eq!(writer.call(&["SET", "a", "before"]), Reply::Ok);
-    level_digests(&wired.nodes);
+    assert_equal_replicas(&wired.nodes);
     let last = wired.nodes[0].info_number("raft_last_log_index");
     wired.cut_off(0);
     writer.send(&["SET", "a", "never"]).unwrap();
@@ -141,7 +138,7 @@ fn a_pending_write_gets_a_reply_when_a_snapshot_replaces_its_entry() {
         Some(Fate::Unknown),
         "{answer:?}"
     );
-    same(&level_digests(&wired.nodes));
+    assert_equal_replicas(&wired.nodes);
     assert_eq!(wired.nodes[0].info_number("raft_snapshots_installed"), 1);
     assert_eq!(writer.call(&["GET", "a"]), Reply::bulk("before"));
 }
@@ -169,7 +166,7 @@ fn a_member_returning_from_a_partition_does_not_depose_the_leader() {
     let temp = tempfile::tempdir().unwrap();
     let wired = Wired::start(temp.path(), 3, 3, &[]);
     wired.lead(0);
-    level_digests(&wired.nodes);
+    assert_equal_replicas(&wired.nodes);
     let term = wired.term(0);
     wired.cut_off(2);
     // Give it time for several failed pre-votes.
@@ -347,7 +344,10 @@ fn membership_changes_survive_leadership_transfers() {
                 moves += 1;
                 // A change needs several round trips under one leader. Their duration depends on
                 // the machine, so vary the pause to make some terms long enough.
-                std::thread::park_timeout(Duration::from_millis(50 << (moves % 6)));
+                pause(
+                    "varies the length of terms",
+                    Duration::from_millis(50 << (moves % 6)),
+                );
             }
         });
         let writer = scope.spawn(move || {
@@ -383,5 +383,5 @@ fn membership_changes_survive_leadership_transfers() {
     assert!(written > 0);
     let nodes: Vec<&Node> = wired.nodes[..3].iter().collect();
     members_are(&nodes, 3, 3);
-    same(&level_digests(&wired.nodes[..3]));
+    assert_equal_replicas(&wired.nodes[..3]);
 }

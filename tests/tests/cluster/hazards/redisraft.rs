@@ -7,16 +7,11 @@ use std::time::Duration;
 
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
-use kvd_tests::{Client, Node, alone, cluster, level_digests, repository, rounds, shared, until};
+use kvd_tests::{
+    Client, Node, alone, assert_equal_replicas, cluster, repository, rounds, shared, until,
+};
 
 use super::proxied::{SMALL_LOG, Wired, members_are, name, write_beyond};
-
-fn same(digests: &[String]) {
-    assert!(
-        digests.iter().all(|digest| *digest == digests[0]),
-        "{digests:?}"
-    );
-}
 
 /// In RedisRaft, an applied command was intercepted and appended to the log again, endlessly.
 #[test]
@@ -24,7 +19,7 @@ fn a_write_is_one_entry_applied_once_on_every_member() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let nodes = cluster(temp.path(), &["redb", "redb", "redb"]);
-    level_digests(&nodes);
+    assert_equal_replicas(&nodes);
     let last = |node: &Node| node.info_number("raft_last_log_index");
     let (before, mut clients) = (last(&nodes[0]), nodes.iter().map(Node::client));
     let mut clients: Vec<Client> = clients.by_ref().collect();
@@ -32,7 +27,7 @@ fn a_write_is_one_entry_applied_once_on_every_member() {
         let length = clients[n % 3].call(&["APPEND", "text", "x"]);
         assert_eq!(length, Reply::Int(n as i64 + 1));
     }
-    level_digests(&nodes);
+    assert_equal_replicas(&nodes);
     for node in &nodes {
         assert_eq!(last(node), before + 30);
         let mut client = node.client();
@@ -168,7 +163,7 @@ fn forwarded_replies_reach_the_right_client_over_lossy_links() {
         }
         stop.store(true, Ordering::Relaxed);
     });
-    same(&level_digests(&wired.nodes));
+    assert_equal_replicas(&wired.nodes);
 }
 
 /// In RedisRaft, a snapshot of a state that came from a snapshot lost the membership.
@@ -195,7 +190,7 @@ fn membership_survives_successive_snapshots() {
         for node in &mut wired.nodes {
             node.start();
         }
-        same(&level_digests(&wired.nodes));
+        assert_equal_replicas(&wired.nodes);
         let first = kvd_tests::leader(&wired.nodes);
         let last = wired.nodes[first].info_number("raft_last_log_index");
         write_beyond(&wired.nodes[first], last);
@@ -241,7 +236,7 @@ fn a_snapshot_installs_during_reads_and_flushall() {
     let mut wired = Wired::start(temp.path(), 3, 3, &SMALL_LOG);
     wired.lead(0);
     for round in 0..rounds(2, 6) {
-        level_digests(&wired.nodes);
+        assert_equal_replicas(&wired.nodes);
         let last = wired.nodes[2].info_number("raft_last_log_index");
         wired.nodes[2].kill();
         write_beyond(&wired.nodes[0], last + 1);
@@ -271,7 +266,7 @@ fn a_snapshot_installs_during_reads_and_flushall() {
                     && reads.load(Ordering::Relaxed) > 30
             });
             assert_eq!(wired.nodes[0].client().call(&["FLUSHALL"]), Reply::Ok);
-            same(&level_digests(&wired.nodes));
+            assert_equal_replicas(&wired.nodes);
             stop.store(true, Ordering::Relaxed);
         });
         for node in &wired.nodes {

@@ -1,12 +1,13 @@
 //! Mutual TLS between members.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 use std::{fs, thread};
 
 use kvd::resp::Reply;
 use kvd_tests::tls::{Authority, authority, client_config};
-use kvd_tests::{Client, Node, alone, join, leader, level_digests, shared, text, until};
+use kvd_tests::{Client, Node, alone, assert_equal_replicas, join, leader, shared, text, until};
 use rustix::process::Signal;
 
 use super::{assert_mentions, serves, tls_node, wait_for_log};
@@ -26,8 +27,7 @@ fn lead_and_write(nodes: &[Node], n: usize) {
             !node.client().call(&["INCR", "writes"]).is_error()
         });
     }
-    let digests = level_digests(nodes);
-    assert!(digests.iter().all(|digest| *digest == digests[0]));
+    assert_equal_replicas(nodes);
 }
 
 #[test]
