@@ -13,6 +13,7 @@
 #[macro_use]
 pub mod failpoints;
 
+pub mod address;
 pub mod command;
 mod compat;
 pub mod hex;

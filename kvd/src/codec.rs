@@ -1,6 +1,6 @@
 //! A bounds-checked reader of little-endian fields, shared by the disk and wire formats.
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 
 /// A decoding error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -32,21 +32,13 @@ impl Reader {
         Ok(self.bytes.split_to(n))
     }
 
-    fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N]> {
-        let bytes = self.take(N, what)?;
-        Ok(bytes
-            .as_ref()
-            .try_into()
-            .expect("exactly N bytes were taken"))
-    }
-
     /// One byte.
     ///
     /// # Errors
     ///
     /// The buffer is exhausted.
     pub fn u8(&mut self, what: &'static str) -> Result<u8> {
-        Ok(self.array::<1>(what)?[0])
+        self.bytes.try_get_u8().map_err(|_| Malformed(what))
     }
 
     /// A 16-bit number.
@@ -55,7 +47,7 @@ impl Reader {
     ///
     /// Fewer than two bytes are left.
     pub fn u16(&mut self, what: &'static str) -> Result<u16> {
-        Ok(u16::from_le_bytes(self.array(what)?))
+        self.bytes.try_get_u16_le().map_err(|_| Malformed(what))
     }
 
     /// A 32-bit number.
@@ -64,7 +56,7 @@ impl Reader {
     ///
     /// Fewer than four bytes are left.
     pub fn u32(&mut self, what: &'static str) -> Result<u32> {
-        Ok(u32::from_le_bytes(self.array(what)?))
+        self.bytes.try_get_u32_le().map_err(|_| Malformed(what))
     }
 
     /// A 64-bit number.
@@ -73,7 +65,7 @@ impl Reader {
     ///
     /// Fewer than eight bytes are left.
     pub fn u64(&mut self, what: &'static str) -> Result<u64> {
-        Ok(u64::from_le_bytes(self.array(what)?))
+        self.bytes.try_get_u64_le().map_err(|_| Malformed(what))
     }
 
     /// A byte string with a 32-bit length prefix.

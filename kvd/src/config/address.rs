@@ -1,7 +1,9 @@
-//! Parsing and classification of `HOST:PORT` addresses.
+//! The addresses in settings, and their classification.
 
-use std::fmt::Display;
 use std::net::{IpAddr, Ipv6Addr};
+
+pub(crate) use kvd_core::address::join;
+use kvd_core::address::{self, bare, split_port};
 
 use super::syntax::Invalid;
 
@@ -20,7 +22,7 @@ pub fn is_loopback(addr: &str) -> bool {
 
 /// The client address to advertise: `addr`, with the host of `raft_addr` in place of a wildcard.
 pub fn reachable(addr: &str, raft_addr: &str) -> String {
-    match (raft_addr.rsplit_once(':'), addr.rsplit_once(':')) {
+    match (split_port(raft_addr), split_port(addr)) {
         (Some((host, _)), Some((_, port))) if is_wildcard(addr) => format!("{host}:{port}"),
         _ => addr.to_owned(),
     }
@@ -29,8 +31,8 @@ pub fn reachable(addr: &str, raft_addr: &str) -> String {
 /// Checks a `HOST:PORT`. An empty host means all interfaces.
 pub(super) fn parse(text: &str) -> Result<String, Invalid> {
     let text = text.trim();
-    let (host, port) = text.rsplit_once(':').ok_or(Invalid::Form)?;
-    if port.parse::<u16>().is_err() || host.contains(['/', ' ', ',']) {
+    let (host, port) = address::parse(text).ok_or(Invalid::Form)?;
+    if host.contains(['/', ' ', ',']) {
         return Err(Invalid::Form);
     }
     Ok(match host {
@@ -54,7 +56,7 @@ pub(super) fn is_off(addr: &str) -> bool {
 /// Checks a host without a port, as Redis's `bind` spells it.
 pub(super) fn parse_host(text: &str) -> Result<String, Invalid> {
     let invalid = |reason: &str| Err(Invalid::Other(reason.to_owned()));
-    let host = text.trim().trim_matches(['[', ']']);
+    let host = bare(text.trim());
     let without_zone = host.split('%').next().unwrap_or(host);
     match host {
         "" => Err(Invalid::Form),
@@ -73,16 +75,8 @@ pub(super) fn parse_host(text: &str) -> Result<String, Invalid> {
 /// The host, without brackets, and the port.
 pub(crate) fn split(addr: &str) -> (&str, &str) {
     let addr = if addr == OFF { "localhost" } else { addr };
-    let (host, port) = addr.rsplit_once(':').unwrap_or((addr, "0"));
-    (host.trim_matches(['[', ']']), port)
-}
-
-#[doc(hidden)]
-pub fn join(host: &str, port: impl Display) -> String {
-    match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
-    }
+    let (host, port) = split_port(addr).unwrap_or((addr, "0"));
+    (bare(host), port)
 }
 
 fn ip(addr: &str) -> Option<IpAddr> {

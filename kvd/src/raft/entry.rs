@@ -19,7 +19,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use kvd_core::keyspace::{Db, Limits};
 pub use kvd_core::level::FEATURE_LEVEL;
 
@@ -336,8 +336,8 @@ impl Group {
         let mut rest = &self.preconditions[..];
         for _ in 0..self.precondition_count {
             let key = split_bytes(&mut rest)?;
-            let modified = split::<8>(&mut rest)?;
-            each(key, u64::from_le_bytes(modified));
+            let modified = rest.try_get_u64_le().map_err(|_| Malformed("command"))?;
+            each(key, modified);
         }
         Ok(())
     }
@@ -362,7 +362,7 @@ impl<'a> Commands<'a> {
     /// The first argument of the next command, which is usually its key.
     pub(crate) fn next_key(&self) -> Option<&'a [u8]> {
         let mut rest = self.rest;
-        let count = u32::from_le_bytes(split::<4>(&mut rest).ok()?);
+        let count = split_len(&mut rest).ok()?;
         split_bytes(&mut rest).ok().filter(|_| count > 1)?;
         split_bytes(&mut rest).ok()
     }
@@ -382,7 +382,7 @@ impl<'a> Commands<'a> {
             };
         }
         self.left -= 1;
-        let count = u32::from_le_bytes(split::<4>(&mut self.rest)?);
+        let count = split_len(&mut self.rest)?;
         for _ in 0..count {
             args.push(split_bytes(&mut self.rest)?);
         }
@@ -390,20 +390,14 @@ impl<'a> Commands<'a> {
     }
 }
 
-fn split<const N: usize>(rest: &mut &[u8]) -> Result<[u8; N], Malformed> {
-    let (head, tail) = rest.split_first_chunk::<N>().ok_or(Malformed("command"))?;
-    *rest = tail;
-    Ok(*head)
+fn split_len(rest: &mut &[u8]) -> Result<usize, Malformed> {
+    let len = rest.try_get_u32_le().map_err(|_| Malformed("command"))?;
+    Ok(len as usize)
 }
 
 fn split_bytes<'a>(rest: &mut &'a [u8]) -> Result<&'a [u8], Malformed> {
-    let len = u32::from_le_bytes(split::<4>(rest)?) as usize;
-    if rest.len() < len {
-        return Err(Malformed("command"));
-    }
-    let (head, tail) = rest.split_at(len);
-    *rest = tail;
-    Ok(head)
+    let len = split_len(rest)?;
+    rest.split_off(..len).ok_or(Malformed("command"))
 }
 
 /// The header shared by all commands of an entry.

@@ -162,10 +162,8 @@ fn member_address(arg: &[u8]) -> Result<String, Reply> {
         .ok()
         .filter(|text| text.len() <= ADDRESS_BYTES_MAX)
         .filter(|text| {
-            text.rsplit_once(':').is_some_and(|(host, port)| {
-                is_plain(host.as_bytes())
-                    && !host.is_empty()
-                    && port.parse::<u16>().is_ok_and(|port| port != 0)
+            crate::address::parse(text).is_some_and(|(host, port)| {
+                is_plain(host.as_bytes()) && !host.is_empty() && port != 0
             })
         })
         .map(str::to_owned)

@@ -135,9 +135,7 @@ fn likely_intent(word: &str) -> Option<String> {
     if let Some(command) = commands.find(|name| *name != "data" && resembles(name)) {
         return Some(format!("use `kvd {command}`, with any flags after it"));
     }
-    let has_port = word
-        .rsplit_once(':')
-        .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let has_port = kvd_core::address::parse(word).is_some();
     let hint = if is_alphabetic && parse_bool(word).is_some() || resembles("false") {
         SWITCH_HINT
     } else if has_port || word.contains('=') || word.parse::<IpAddr>().is_ok() {

@@ -360,7 +360,7 @@ async fn connection(
         }
         _ => {
             // Ignore the port, which differs for each connection.
-            let host = peer.rsplit_once(':').map_or(peer, |(host, _)| host);
+            let host = kvd_core::address::split_port(peer).map_or(peer, |(host, _)| host);
             if let Some(held_back) = service.complaints.pass(format!("{host} {error}")) {
                 tracing::warn!(peer, held_back, %error, "peer's connection closed");
             }

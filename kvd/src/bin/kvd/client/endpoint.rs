@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
-use kvd::config::{ConfigError, address};
+use kvd::config::ConfigError;
 use kvd::tls;
+use kvd_core::address;
 use kvd_core::resp::Reply;
 use percent_encoding::percent_decode_str;
 use rustls::ClientConfig;
@@ -60,16 +61,13 @@ impl Endpoint {
         }
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         let database = (!path.is_empty()).then(|| path.parse()).transpose();
-        let (host, port) = match authority.rsplit_once(':') {
-            Some((host, port)) if !authority.ends_with(']') => (host, port),
-            _ => (authority, "6379"),
-        };
+        let (host, port) = address::split_port(authority).unwrap_or((authority, "6379"));
         let port: u16 = port.parse().map_err(|_| invalid("bad port number"))?;
         let decode = |text: &str| (!text.is_empty()).then(|| percent_decode_str(text).collect());
         Ok(Endpoint {
             addr: match host {
                 "" => address::join("localhost", port),
-                _ => address::join(host.trim_matches(['[', ']']), port),
+                _ => address::join(address::bare(host), port),
             },
             user: decode(user),
             password: decode(password),

@@ -6,8 +6,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd::config::address;
 use kvd::env::stopwatch;
+use kvd_core::address;
 use kvd_core::keyspace::{KEY_BYTES_MAX, Limits};
 use kvd_core::resp::Reply;
 
@@ -254,10 +254,7 @@ fn members(slots: &Reply) -> VecDeque<String> {
 }
 
 fn redirection(error: &str) -> Option<String> {
-    let (host, port) = error
-        .strip_prefix("MOVED ")?
-        .split_once(' ')?
-        .1
-        .rsplit_once(':')?;
+    let (_slot, addr) = error.strip_prefix("MOVED ")?.split_once(' ')?;
+    let (host, port) = address::split_port(addr)?;
     Some(address::join(host, port))
 }
