@@ -740,6 +740,9 @@ fn plugin_bench_measures_the_engine_and_the_ffi_calls() {
         "get",
         "scan, an entry",
         "write, batches of 1 ",
+        "delete, adjacent keys",
+        "delete, a range",
+        "replace, an entry",
     ] {
         assert!(figure(what) > 100.0, "{said}");
     }

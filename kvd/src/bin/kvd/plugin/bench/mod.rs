@@ -5,6 +5,8 @@
     reason = "measures how long calls really take"
 )]
 
+mod bulk;
+
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
@@ -91,11 +93,12 @@ pub(super) fn bench(flags: &PluginBenchFlags) -> std::result::Result<(), Failed>
     if let Some(disk) = disk {
         row("on disk", &format!("{disk} bytes"));
     }
-    drop(engine);
-    match flags.batch {
-        Some(_) => Ok(()),
-        None => interface(folder.path()).map_err(failed),
+    if flags.batch.is_some() {
+        return Ok(());
     }
+    bulk::run(&engine, flags).map_err(failed)?;
+    drop(engine);
+    interface(folder.path()).map_err(failed)
 }
 
 fn row(what: &str, figure: &str) {
