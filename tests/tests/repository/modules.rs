@@ -1,4 +1,5 @@
-//! The top-level modules of the `kvd` crate have no import cycle. `compat` and test code are exempt.
+//! The top-level modules of `kvd` and `kvd-core` have no import cycle, and only re-export `compat`.
+//! Test code is exempt.
 //!
 //! The sources are scanned as text, which relies on rustfmt's layout.
 
@@ -39,6 +40,8 @@ fn imports(code: &str, depth: usize) -> BTreeSet<String> {
             .collect()
     };
     let mut found = BTreeSet::new();
+    // A module may mount a released path, but not use it.
+    let code = code.replace("pub use crate::compat", "");
     let code = code.replace(&"super::".repeat(depth), "crate::");
     for path in code.split("crate::").skip(1) {
         found.insert(first_word(path));
@@ -104,16 +107,29 @@ fn find_cycle(mut graph: Graph) -> Option<String> {
     }
 }
 
-#[test]
-fn top_level_modules_have_no_import_cycle() {
-    let src = repository().join("kvd/src");
+fn graph_of(package: &str) -> Graph {
+    let src = repository().join(package).join("src");
     let root = production_code(&fs::read_to_string(src.join("lib.rs")).unwrap());
-    let graph: Graph = children(&root)
+    children(&root)
         .filter(|name| *name != "compat")
         .map(|name| (name.to_owned(), imports_below(&src.join(name), 1)))
-        .collect();
-    assert!(graph["server"].contains("node"), "{graph:#?}");
-    assert_eq!(find_cycle(graph), None);
+        .collect()
+}
+
+#[test]
+fn top_level_modules_have_no_import_cycle() {
+    for (package, upper, lower) in [("kvd", "server", "node"), ("core", "command", "rdb")] {
+        let graph = graph_of(package);
+        assert!(graph[upper].contains(lower), "{graph:#?}");
+        assert_eq!(find_cycle(graph), None);
+    }
+}
+
+#[test]
+fn live_code_does_not_use_compat() {
+    for (module, imports) in graph_of("kvd").into_iter().chain(graph_of("core")) {
+        assert!(!imports.contains("compat"), "{module}");
+    }
 }
 
 #[test]
