@@ -89,7 +89,7 @@ struct Args {
     /// Add the rows of an earlier run's JSON that this run lacks
     #[arg(long, value_name = "FILE")]
     merge: Option<PathBuf>,
-    /// Draw the main table's ratios and targets as SVG
+    /// Draw the main table's ratios as SVG
     #[arg(long, value_name = "FILE")]
     ratios: Option<PathBuf>,
     /// Measure throughput against latency, and draw it as SVG

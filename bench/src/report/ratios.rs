@@ -1,4 +1,4 @@
-//! An SVG bar chart of the main table's ratios, with their targets.
+//! An SVG bar chart of the main table's ratios.
 
 use super::curves::escaped;
 use super::{Outcome, Report};
@@ -9,9 +9,7 @@ const BARS_LEFT: f64 = 330.0;
 const BARS_WIDTH: f64 = 400.0;
 const LINE_HEIGHT: f64 = 20.0;
 
-const MET: &str = "#1b6ca8";
-const MISSED: &str = "#e08a1e";
-const NO_TARGET: &str = "#a0a0a0";
+const BAR: &str = "#1b6ca8";
 
 /// One panel per kind of ratio, each with its own linear scale.
 pub(crate) fn svg(report: &Report) -> String {
@@ -41,7 +39,7 @@ pub(crate) fn svg(report: &Report) -> String {
         body: String::new(),
         y: LINE_HEIGHT,
     };
-    chart.legend(&report.engine);
+    chart.title(&report.engine);
     for (title, bars) in &panels {
         chart.panel(title, bars);
     }
@@ -60,33 +58,20 @@ struct Chart {
 }
 
 impl Chart {
-    fn legend(&mut self, engine: &str) {
+    fn title(&mut self, engine: &str) {
         self.text(
             12.0,
             "font-size='15' font-weight='bold'",
             &format!("kvd on {engine}"),
         );
-        let mut x = BARS_LEFT;
-        for (colour, label) in [(MET, "met"), (MISSED, "missed"), (NO_TARGET, "no target")] {
-            self.rect(x, 12.0, 12.0, colour);
-            self.text(x + 18.0, "", label);
-            x += 100.0;
-        }
-        self.target(x + 10.0);
-        self.text(x + 18.0, "", "target");
     }
 
     fn panel(&mut self, title: &str, bars: &[(&Row, &Outcome)]) {
         self.y += 1.75 * LINE_HEIGHT;
         self.text(12.0, "font-weight='bold'", title);
-        let extent = |outcome: &Outcome| {
-            outcome
-                .figure()
-                .max(outcome.goal.map_or(0.0, |goal| goal.target))
-        };
         let largest = bars
             .iter()
-            .map(|(_, outcome)| extent(outcome))
+            .map(|(_, outcome)| outcome.figure())
             .fold(1.0, f64::max);
         // A power of two that gives four to eight grid lines.
         let step = (largest / 4.0).log2().floor().exp2();
@@ -108,15 +93,7 @@ impl Chart {
                 "text-anchor='end'",
                 &format!("{figure:.2}"),
             );
-            let colour = match outcome.meets_target() {
-                Some(true) => MET,
-                Some(false) => MISSED,
-                None => NO_TARGET,
-            };
-            self.rect(BARS_LEFT, length(figure), 12.0, colour);
-            if let Some(goal) = outcome.goal {
-                self.target(BARS_LEFT + length(goal.target));
-            }
+            self.rect(BARS_LEFT, length(figure), 12.0, BAR);
         }
         self.y += LINE_HEIGHT;
         for tick in ticks {
@@ -126,10 +103,6 @@ impl Chart {
                 &tick.to_string(),
             );
         }
-    }
-
-    fn target(&mut self, x: f64) {
-        self.rect(x - 1.0, 2.0, 17.0, "black");
     }
 
     fn rect(&mut self, x: f64, width: f64, height: f64, colour: &str) {
@@ -151,12 +124,12 @@ mod tests {
     use crate::report::tests::report;
 
     #[test]
-    fn bars_show_the_main_rows_and_whether_they_meet_their_targets() {
+    fn bars_show_the_ratios_of_the_main_rows() {
         let mut report = report(&[("set-p16", 0.5), ("get-p16", 1.0), ("rb-mset", 9.0)]);
         report.peer = "<peer>".to_owned();
         let chart = svg(&report);
-        assert!(chart.contains(&format!("width='200.0' height='12' fill='{MISSED}'")));
-        assert!(chart.contains(&format!("width='400.0' height='12' fill='{MET}'")));
+        assert!(chart.contains(&format!("width='200.0' height='12' fill='{BAR}'")));
+        assert!(chart.contains(&format!("width='400.0' height='12' fill='{BAR}'")));
         assert!(chart.contains("&lt;peer") && !chart.contains("MSET"));
     }
 }
