@@ -58,7 +58,7 @@ fn hincrby(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 
 fn finite(arg: &[u8]) -> Result<LongDouble, Reply> {
     match LongDouble::parse(arg) {
-        Some(number @ LongDouble::Finite { .. }) => Ok(number),
+        Some(number) if number.is_finite() => Ok(number),
         Some(_) => error("ERR value is NaN or Infinity"),
         None => error("ERR value is not a valid float"),
     }
