@@ -1,6 +1,6 @@
 //! Benchmarks kvd against Redis or Valkey and etcd on this machine, and prints the ratios.
 //!
-//! `docs/benchmarks.md` has the method, the targets and the current result.
+//! `docs/benchmarks.md` has the method and the current result.
 
 mod certificates;
 mod cleanup;
