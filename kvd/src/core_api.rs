@@ -113,5 +113,5 @@ pub mod storage {
         Store,
     };
     #[doc(hidden)]
-    pub use kvd_core::storage::{Layer, Tally};
+    pub use kvd_core::storage::{KeyCount as Tally, Memtable as Layer};
 }

@@ -9,7 +9,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, repetitions, told};
+use kvd_tests::{Client, Node, alone, env_number, repetitions};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -414,7 +414,7 @@ fn random_requests_are_answered_as_redis_answers_them() {
     let redis = Redis::start(temp.path());
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
-    let seed = told("KVD_SEED").unwrap_or(7);
+    let seed = env_number("KVD_SEED").unwrap_or(7);
     let mut generator = Generator(StdRng::seed_from_u64(seed));
     let connect = || {
         let mut pair = [node.addr(), redis.addr.clone()].map(|a| Client::connect(&a).unwrap());

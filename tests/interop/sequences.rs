@@ -4,7 +4,7 @@
 use std::fs;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, cluster, repetitions, repository, shared, told};
+use kvd_tests::{Client, cluster, env_number, repetitions, repository, shared};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -30,7 +30,7 @@ fn compare_with(server: &str) {
     for file in fs::read_dir(repository().join("tests/interop/sequences").join(server)).unwrap() {
         let path = file.unwrap().path();
         let text = fs::read_to_string(&path).unwrap();
-        let seed = told("KVD_SEED").unwrap_or(1);
+        let seed = env_number("KVD_SEED").unwrap_or(1);
         let (grammar, mut random) = (Grammar::parse(&text), StdRng::seed_from_u64(seed));
         for (protocol, database) in [("2", "0"), ("3", "9")] {
             let mut clients = [nodes[0].client(), Client::connect(&reference.addr).unwrap()];

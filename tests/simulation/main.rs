@@ -37,7 +37,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use kvd_tests::{is_soak, pause, repetitions, told};
+use kvd_tests::{env_number, is_soak, pause, repetitions};
 
 use self::run::Scenario;
 
@@ -143,7 +143,7 @@ fn one(seed: u64, scenario: Scenario) -> ExitCode {
 /// Runs the seeds, as many at a time as there are processors.
 fn all() -> ExitCode {
     let (first, count) = (
-        told("KVD_SEED").unwrap_or(1),
+        env_number("KVD_SEED").unwrap_or(1),
         repetitions("KVD_SEEDS", 6, 500),
     );
     let threads = std::thread::available_parallelism().map_or(1, usize::from);

@@ -83,14 +83,14 @@ pub fn built() -> &'static Path {
 /// # Panics
 ///
 /// The value is not a number.
-pub fn told(variable: &str) -> Option<u64> {
+pub fn env_number(variable: &str) -> Option<u64> {
     let told = std::env::var(variable).ok();
     told.map(|told| told.parse().expect("a number"))
 }
 
 /// Whether this is a run of `tests/soak`.
 pub fn is_soak() -> bool {
-    told("KVD_SOAK").is_some_and(|soak| soak != 0)
+    env_number("KVD_SOAK").is_some_and(|soak| soak != 0)
 }
 
 /// How often to repeat a scenario: `KVD_ROUNDS`, else `soak` in a soak run, else `quick`.
@@ -100,7 +100,7 @@ pub fn rounds(quick: usize, soak: usize) -> usize {
 
 /// The number in `variable`, else `soak` in a soak run, else `quick`.
 pub fn repetitions(variable: &str, quick: u64, soak: u64) -> u64 {
-    told(variable).unwrap_or(if is_soak() { soak } else { quick })
+    env_number(variable).unwrap_or(if is_soak() { soak } else { quick })
 }
 
 /// The variants of a scenario to run: `always`, and in a soak run `soak_only` as well.

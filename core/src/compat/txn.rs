@@ -1,6 +1,6 @@
-//! The released ways to begin and end a [`Txn`], which know only database 0.
+//! Released methods of [`Txn`]. Those that begin and end it know only database 0.
 
-use crate::keyspace::{Changes, Databases, Db, State, Txn};
+use crate::keyspace::{Changes, Databases, Db, Limits, State, Txn};
 use crate::storage::{Error, ErrorKind, Flow, Range, Read, Result};
 
 impl<'a> Txn<'a> {
@@ -11,6 +11,11 @@ impl<'a> Txn<'a> {
             Ok(databases) => Txn::begin(base, databases, index, replicated_ms),
             Err(_) => Txn::begin(&Unreadable, Databases::only(state), index, replicated_ms),
         }
+    }
+
+    /// From here on writes obey these limits.
+    pub fn obey(&mut self, limits: Limits) {
+        self.set_limits(limits);
     }
 
     /// All changes, as one, with the state and the events of database 0.

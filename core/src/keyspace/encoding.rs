@@ -24,7 +24,7 @@
 
 use bytes::Bytes;
 
-use crate::storage::Tally;
+use crate::storage::KeyCount;
 
 /// First byte of meta keys.
 pub const META: u8 = 0x01;
@@ -209,9 +209,9 @@ pub fn epoch_from(first: u8, epoch: Option<u32>) -> KeyBuf {
 }
 
 /// The range of an epoch's records, and the key of their count.
-pub fn tally(epoch: u32) -> Tally {
+pub fn tally(epoch: u32) -> KeyCount {
     let of = |first| Bytes::copy_from_slice(epoch_from(first, Some(epoch)).as_slice());
-    Tally {
+    KeyCount {
         prefix: of(RECORD),
         number: of(COUNT),
     }

@@ -20,7 +20,7 @@ use super::source::Source;
 use super::view::View;
 use super::watch::History;
 use super::{Databases, Db, Failure, Limits, What, encoding, record, watch};
-use crate::storage::{Layer, LayerKey, Read};
+use crate::storage::{Memtable, MemtableKey, Read};
 
 /// How setting a value affects the key's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub enum Expire {
 /// seed, and ends as one batch ([`Self::finish`]). After an `Engine` failure it must be dropped.
 pub struct Txn<'a> {
     base: &'a dyn Read,
-    layer: Layer,
+    layer: Memtable,
     /// Newer than `layer`, into which they move at the end.
     pages: ChangedPages,
     /// The undo log of `layer`.
@@ -72,7 +72,7 @@ pub struct Txn<'a> {
 }
 
 struct Undo {
-    key: LayerKey,
+    key: MemtableKey,
     old: Option<Option<Bytes>>,
 }
 
@@ -100,7 +100,7 @@ pub struct Event {
 /// The result of a [`Txn`]: the successor of [`Changes`].
 #[derive(Clone)]
 pub struct Finished {
-    pub memtable: Layer,
+    pub memtable: Memtable,
     pub databases: Databases,
     pub events: Vec<Event>,
     /// A flush was executed, even if it changed nothing.
@@ -161,7 +161,7 @@ impl<'a> Txn<'a> {
     pub fn begin(base: &'a dyn Read, databases: Databases, index: u64, replicated_ms: u64) -> Self {
         Txn {
             base,
-            layer: Layer::new(),
+            layer: Memtable::new(),
             pages: ChangedPages::default(),
             undo: Vec::new(),
             databases,
@@ -227,7 +227,8 @@ impl<'a> Txn<'a> {
     }
 
     /// From here on writes obey these limits.
-    pub fn obey(&mut self, limits: Limits) {
+    #[doc(hidden)]
+    pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
 
@@ -483,7 +484,7 @@ impl<'a> Txn<'a> {
     }
 
     fn change(&mut self, key: &[u8], value: Option<Bytes>) {
-        let key = LayerKey::from(key);
+        let key = MemtableKey::from(key);
         let old = self.layer.set(key.clone(), value);
         self.undo.push(Undo { key, old });
     }
@@ -493,7 +494,7 @@ impl<'a> Txn<'a> {
 #[derive(Debug, Clone)]
 pub struct Changes {
     /// The changes, as a memtable.
-    pub layer: Layer,
+    pub layer: Memtable,
     /// The keyspace's state after it.
     pub state: State,
     /// Keyspace events, if enabled.

@@ -19,7 +19,7 @@ use super::encoding::{HISTORY_KEY, Place};
 use super::view::ABSENT;
 use super::{Databases, Db, Failure, KEY_BYTES_MAX, Txn, View, encoding};
 use crate::level::OPERATIONS_LEVEL;
-use crate::storage::{Flow, Layer, Op};
+use crate::storage::{Flow, Memtable, Op};
 
 /// A watch on an absent key that is older than so many removals may abort needlessly.
 const REMOVALS_KEPT: u64 = 1 << 16;
@@ -254,7 +254,7 @@ impl History {
         mut self,
         databases: &Databases,
         removed: &[(Db, Place)],
-        out: &mut Layer,
+        out: &mut Memtable,
     ) {
         let generation = databases.generation();
         let flushed = self.generation != generation;
@@ -334,7 +334,7 @@ fn read_words(view: &View<'_>, key: &[u8]) -> Result<Vec<u64>, Failure> {
     Ok(words)
 }
 
-fn put_words(out: &mut Layer, key: &[u8], words: &[u64]) {
+fn put_words(out: &mut Memtable, key: &[u8], words: &[u64]) {
     let bytes: Vec<u8> = words.iter().flat_map(|word| word.to_le_bytes()).collect();
     out.apply(Op::Put(key, &bytes));
 }

@@ -16,7 +16,7 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 
-use super::{Engine, Flow, LayerKey, Memtable, Op, Range, Read, Result, Stack};
+use super::{Engine, Flow, Memtable, MemtableKey, Op, Range, Read, Result, Stack};
 
 /// A reader lets the engine change after this many entries of a scan.
 pub(super) const TURN_ENTRIES: usize = 1024;
@@ -119,7 +119,7 @@ impl BeforeImages {
 }
 
 /// A key, and what it had.
-type Kept = (LayerKey, Option<Bytes>);
+type Kept = (MemtableKey, Option<Bytes>);
 
 /// Saves the readers' before-images, then runs `write` between their turns.
 pub(super) fn write_under<T>(

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::memtable_key::{Key, LayerKey, SearchKey};
+use super::memtable_key::{Key, MemtableKey, SearchKey};
 use super::{Engine, KeyCount, Mark, Op, Range, Read, Result, Stack};
 
 /// An ordered set of changes: a value or a removal for single keys, and ranges that are removed.
@@ -17,7 +17,7 @@ pub struct Memtable {
     points: Points,
     /// Removed ranges, from inclusive to exclusive; they neither overlap nor touch. A point within
     /// one is later than it.
-    ranges: BTreeMap<LayerKey, LayerKey>,
+    ranges: BTreeMap<MemtableKey, MemtableKey>,
     /// The keys and values of `points`.
     bytes: usize,
     /// The key ranges that are counted, in ascending order.
@@ -50,7 +50,7 @@ impl Memtable {
     }
 
     /// Sets a value or tombstone and returns the previous point entry.
-    pub(crate) fn set(&mut self, key: LayerKey, value: Option<Bytes>) -> Option<Option<Bytes>> {
+    pub(crate) fn set(&mut self, key: MemtableKey, value: Option<Bytes>) -> Option<Option<Bytes>> {
         let key_bytes = key.len();
         self.bytes += key_bytes + value.as_ref().map_or(0, Bytes::len);
         let old = self.points.insert(key, value);
@@ -61,7 +61,7 @@ impl Memtable {
     }
 
     /// Undoes a [`Self::set`], given its return value.
-    pub(crate) fn restore(&mut self, key: LayerKey, old: Option<Option<Bytes>>) {
+    pub(crate) fn restore(&mut self, key: MemtableKey, old: Option<Option<Bytes>>) {
         match old {
             Some(old) => {
                 self.set(key, old);
@@ -75,7 +75,11 @@ impl Memtable {
     }
 
     /// Removes and returns the puts and tombstones in `from..to`.
-    pub(crate) fn take_points(&mut self, from: &[u8], to: &[u8]) -> Vec<(LayerKey, Option<Bytes>)> {
+    pub(crate) fn take_points(
+        &mut self,
+        from: &[u8],
+        to: &[u8],
+    ) -> Vec<(MemtableKey, Option<Bytes>)> {
         let points = between(&self.points, from, Some(to));
         let taken: Vec<_> = points
             .map(|(key, value)| (key.clone(), value.clone()))
@@ -91,8 +95,8 @@ impl Memtable {
             return;
         }
         self.take_points(from, to);
-        let mut from: LayerKey = from.into();
-        let mut to: LayerKey = to.into();
+        let mut from: MemtableKey = from.into();
+        let mut to: MemtableKey = to.into();
         // The one range that begins before this one and reaches it, then those that begin in it.
         if let Some((start, end)) = self.ranges.range(..=from.clone()).next_back()
             && **end >= *from
@@ -238,25 +242,25 @@ impl Memtable {
     pub(super) fn in_range(
         &self,
         range: Range<'_>,
-    ) -> btree_map::Range<'_, LayerKey, Option<Bytes>> {
+    ) -> btree_map::Range<'_, MemtableKey, Option<Bytes>> {
         between(&self.points, range.from, range.to)
     }
 }
 
 fn bytes_of(points: &Points) -> usize {
-    let bytes = |(key, value): (&LayerKey, &Option<Bytes>)| {
+    let bytes = |(key, value): (&MemtableKey, &Option<Bytes>)| {
         key.len() + value.as_ref().map_or(0, Bytes::len)
     };
     points.iter().map(bytes).sum()
 }
 
-type Points = BTreeMap<LayerKey, Option<Bytes>>;
+type Points = BTreeMap<MemtableKey, Option<Bytes>>;
 
 fn between<'p>(
     points: &'p Points,
     from: &[u8],
     to: Option<&[u8]>,
-) -> btree_map::Range<'p, LayerKey, Option<Bytes>> {
+) -> btree_map::Range<'p, MemtableKey, Option<Bytes>> {
     let (from, to) = (SearchKey::new(from), to.map(SearchKey::new));
     let end = match &to {
         Some(to) => Bound::Excluded(to as &dyn Key),

@@ -19,28 +19,28 @@ fn head_of(key: &[u8]) -> Head {
 
 /// Bytes that are shared, because an undo log keeps them too; ordered as they are.
 #[derive(Debug, Clone)]
-pub(crate) struct LayerKey {
+pub(crate) struct MemtableKey {
     head: Head,
     bytes: Arc<[u8]>,
 }
 
-impl From<&[u8]> for LayerKey {
+impl From<&[u8]> for MemtableKey {
     fn from(bytes: &[u8]) -> Self {
-        LayerKey {
+        MemtableKey {
             head: head_of(bytes),
             bytes: bytes.into(),
         }
     }
 }
 
-impl LayerKey {
+impl MemtableKey {
     /// How it stands to a key that is looked up.
     pub(super) fn cmp_to(&self, sought: &SearchKey<'_>) -> Ordering {
         compare(self.parts(), sought.parts())
     }
 }
 
-impl Deref for LayerKey {
+impl Deref for MemtableKey {
     type Target = [u8];
 
     fn deref(&self) -> &[u8] {
@@ -48,7 +48,7 @@ impl Deref for LayerKey {
     }
 }
 
-/// A key that is looked up: a [`LayerKey`] without a copy.
+/// A key that is looked up: a [`MemtableKey`] without a copy.
 pub(super) struct SearchKey<'a> {
     head: Head,
     bytes: &'a [u8],
@@ -67,8 +67,8 @@ impl<'a> SearchKey<'a> {
     }
 }
 
-impl<'a> From<&'a LayerKey> for SearchKey<'a> {
-    fn from(key: &'a LayerKey) -> Self {
+impl<'a> From<&'a MemtableKey> for SearchKey<'a> {
+    fn from(key: &'a MemtableKey) -> Self {
         SearchKey {
             head: key.head,
             bytes: key,
@@ -81,7 +81,7 @@ pub(super) trait Key {
     fn parts(&self) -> (&Head, &[u8]);
 }
 
-impl Key for LayerKey {
+impl Key for MemtableKey {
     fn parts(&self) -> (&Head, &[u8]) {
         (&self.head, &self.bytes)
     }
@@ -93,7 +93,7 @@ impl Key for SearchKey<'_> {
     }
 }
 
-impl<'a> Borrow<dyn Key + 'a> for LayerKey {
+impl<'a> Borrow<dyn Key + 'a> for MemtableKey {
     fn borrow(&self) -> &(dyn Key + 'a) {
         self
     }
@@ -123,25 +123,25 @@ impl PartialEq for dyn Key + '_ {
 
 impl Eq for dyn Key + '_ {}
 
-impl Ord for LayerKey {
+impl Ord for MemtableKey {
     fn cmp(&self, other: &Self) -> Ordering {
         compare(self.parts(), other.parts())
     }
 }
 
-impl PartialOrd for LayerKey {
+impl PartialOrd for MemtableKey {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for LayerKey {
+impl PartialEq for MemtableKey {
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other) == Ordering::Equal
     }
 }
 
-impl Eq for LayerKey {}
+impl Eq for MemtableKey {}
 
 #[cfg(test)]
 mod tests {
@@ -156,7 +156,7 @@ mod tests {
             a in prop::collection::vec(0_u8..2, 0..20),
             b in prop::collection::vec(0_u8..2, 0..20),
         ) {
-            let keys = [&a, &b].map(|bytes| LayerKey::from(&bytes[..]));
+            let keys = [&a, &b].map(|bytes| MemtableKey::from(&bytes[..]));
             prop_assert_eq!(keys[0].cmp(&keys[1]), a.cmp(&b));
             let sought: &dyn Key = &SearchKey::new(&a);
             prop_assert_eq!(sought.cmp(keys[1].borrow()), a.cmp(&b));

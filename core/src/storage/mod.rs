@@ -24,14 +24,10 @@ mod tests;
 pub use before_images::KEPT_BYTES_MAX;
 pub use call_stats::{Call, Cost, Costs, READS_PER_SAMPLE, Stopwatch};
 pub use key_count::KeyCount;
-#[doc(hidden)]
-pub use key_count::KeyCount as Tally;
 pub use kvd_plugin_api::{Caps, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, Range, Result};
 pub use memory::MemoryEngine;
 pub use memtable::Memtable;
-#[doc(hidden)]
-pub use memtable::Memtable as Layer;
-pub(crate) use memtable_key::LayerKey;
+pub(crate) use memtable_key::MemtableKey;
 pub use plugin::{Calls, Origin, PluginEngine};
 pub use stack::Stack;
 pub use store::{Amount, Budget, Counters, Latest, ReadView, Store};

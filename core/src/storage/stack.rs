@@ -6,7 +6,7 @@ use std::collections::{BinaryHeap, btree_map};
 
 use bytes::Bytes;
 
-use super::memtable_key::{LayerKey, SearchKey};
+use super::memtable_key::{MemtableKey, SearchKey};
 use super::{Flow, KeyCount, Memtable, Range, Read, Result, ShortKey};
 
 /// How many entries of the base a range tombstone may hide in a row before the scan seeks past it.
@@ -130,7 +130,7 @@ enum Lookup<'a> {
 /// The next change of one memtable. The greatest of them is the one that is visited first; of one key,
 /// the newest.
 struct Next<'a> {
-    key: &'a LayerKey,
+    key: &'a MemtableKey,
     value: Option<&'a Bytes>,
     layer: usize,
     reverse: bool,
@@ -162,7 +162,7 @@ impl Eq for Next<'_> {}
 
 /// The changes of one memtable that a scan has not reached yet.
 struct Rest<'a> {
-    points: btree_map::Range<'a, LayerKey, Option<Bytes>>,
+    points: btree_map::Range<'a, MemtableKey, Option<Bytes>>,
     layer: usize,
     reverse: bool,
 }

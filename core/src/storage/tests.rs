@@ -196,7 +196,7 @@ proptest! {
         let before = layer.clone();
         let mut undo = Vec::new();
         for (key, value) in &later {
-            let key: LayerKey = key.as_slice().into();
+            let key: MemtableKey = key.as_slice().into();
             let value = value.map(|value| bytes::Bytes::from(vec![value]));
             undo.push((key.clone(), layer.set(key, value)));
         }

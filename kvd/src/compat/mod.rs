@@ -4,6 +4,9 @@ pub(crate) mod config;
 pub(crate) mod server;
 pub(crate) mod service;
 
+pub use crate::raft::apply::{executor, position, replay, state_machine};
+pub use crate::raft::snapshot::spool;
+
 /// Now in [`crate::env`](mod@crate::env).
 pub mod clock {
     pub use crate::env::SystemClock;

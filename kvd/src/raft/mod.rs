@@ -13,11 +13,7 @@ pub mod types;
 mod vote_state;
 
 #[doc(hidden)]
-pub use crate::compat::speculation;
-#[doc(hidden)]
-pub use apply::{executor, position, replay, state_machine};
-#[doc(hidden)]
-pub use snapshot::spool;
+pub use crate::compat::{executor, position, replay, speculation, spool, state_machine};
 pub use types::{
     Applied, Entry, LogId, Member, NodeId, NodeRuntime, Proposal, ReplySlot, StoredMembership,
     TypeConfig, Vote, log_id,

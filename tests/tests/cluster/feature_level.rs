@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use kvd::keyspace::Limits;
+use kvd::raft::apply::executor::Executor;
 use kvd::raft::entry::{self, FEATURE_LEVEL, GroupBuilder, Rule, Stamp};
-use kvd::raft::executor::Executor;
 use kvd::raft::{Entry, Proposal, log_id};
 use kvd::resp::Reply;
 use kvd::storage::{MemoryEngine, Store};

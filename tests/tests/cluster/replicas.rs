@@ -8,7 +8,7 @@ use kvd::command::{self, Call};
 use kvd::env::stopwatch;
 use kvd::exit;
 use kvd::keyspace::{Limits, Txn};
-use kvd::raft::position::Position;
+use kvd::raft::apply::position::Position;
 use kvd::resp::Reply;
 use kvd::storage::{Engine as _, PluginEngine};
 use kvd_plugin_api::host::Plugin;

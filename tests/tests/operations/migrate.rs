@@ -208,7 +208,7 @@ fn the_old_directory_is_refused_after_the_migrated_one_ran() {
 }
 
 /// Waits until a member has caught up with the current commit index.
-fn come_level(nodes: &[Node], n: usize) {
+fn wait_until_caught_up(nodes: &[Node], n: usize) {
     let committed = nodes[leader(nodes)].info_number("raft_commit_index");
     until("the member is caught up", || {
         let applied = nodes[n].info("raft_applied_index");
@@ -245,7 +245,7 @@ fn a_serving_cluster_changes_engine_by_rolling_migration() {
                 assert_eq!(nodes[n].terminate(), Some(exit::OK), "{}", nodes[n].log());
                 migrate(&mut nodes[n], backend);
                 nodes[n].start();
-                come_level(nodes, n);
+                wait_until_caught_up(nodes, n);
                 compare(nodes);
             }
         });
@@ -274,7 +274,7 @@ fn a_serving_cluster_changes_engine_by_leave_and_join() {
             nodes[n].start();
             let address = nodes[n].raft_addr();
             assert_eq!(client.call(&["JOIN", &name, &address]), Reply::Ok);
-            come_level(nodes, n);
+            wait_until_caught_up(nodes, n);
             compare(nodes);
         }
     });

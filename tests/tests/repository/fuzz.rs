@@ -5,7 +5,7 @@ use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use kvd_tests::{repetitions, shared, told};
+use kvd_tests::{env_number, repetitions, shared};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -71,7 +71,7 @@ fn parsers_never_panic_on_mutated_input() {
     let corpora = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus");
     let (rounds, seed) = (
         repetitions("KVD_FUZZ_ROUNDS", 1000, 100_000),
-        told("KVD_SEED").unwrap_or(1),
+        env_number("KVD_SEED").unwrap_or(1),
     );
     for (name, target) in TARGETS {
         let seeds: Vec<Vec<u8>> = fs::read_dir(corpora.join(name))

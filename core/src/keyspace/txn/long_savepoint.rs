@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use super::{Savepoint, Txn, Undo};
-use crate::storage::LayerKey;
+use crate::storage::MemtableKey;
 
 pub struct LongSavepoint {
     start: Savepoint,
     /// The size of the transaction's changes at the start.
     bytes: usize,
     /// The keys whose old value is in the undo log.
-    saved: BTreeSet<LayerKey>,
+    saved: BTreeSet<MemtableKey>,
     /// The same for pages, by collection and number.
     saved_pages: BTreeSet<(u64, u64)>,
 }
@@ -45,7 +45,7 @@ impl Txn<'_> {
         self.pages
             .compact_undo(savepoint.start.pages, &mut savepoint.saved_pages);
         let saved = savepoint.saved.len() + savepoint.saved_pages.len();
-        let undo_bytes = saved * size_of::<(LayerKey, Undo)>();
+        let undo_bytes = saved * size_of::<(MemtableKey, Undo)>();
         self.bytes().saturating_sub(savepoint.bytes).max(undo_bytes)
     }
 }

@@ -412,7 +412,7 @@ impl Progress {
             txn.collect_removals();
         }
         txn.begin_entry(index, position.time_ms, stamp.seed);
-        txn.obey(stamp.limits);
+        txn.set_limits(stamp.limits);
         txn.set_level(position.level);
         let removed;
         (removed, self.expired_ms) = txn

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kvd_core::resp::Reply;
-use kvd_core::storage::{Engine, Layer, MemoryEngine, Store};
+use kvd_core::storage::{Engine, MemoryEngine, Memtable, Store};
 use openraft::StorageError;
 use openraft::storage::{RaftLogStorage as _, RaftStateMachine as _};
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -102,7 +102,7 @@ fn snapshot_at(files: &SnapshotDir, term: u64, index: u64) -> Spool {
         log_id: Some(log_id(term, index)),
         ..Position::default()
     };
-    source.write(Layer::new(), &position.to_mark()).unwrap();
+    source.write(Memtable::new(), &position.to_mark()).unwrap();
     let (_, spool) = files.spool_out(source.read().unwrap()).unwrap();
     files.take_in(spool).unwrap()
 }

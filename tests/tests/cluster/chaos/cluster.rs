@@ -8,7 +8,7 @@ use std::time::Duration;
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::proxy::{Id, Wires, source_address};
-use kvd_tests::{Client, Node, PATIENCE, told, until};
+use kvd_tests::{Client, Node, PATIENCE, env_number, until};
 use rand::Rng as _;
 use rand::rngs::StdRng;
 
@@ -96,7 +96,7 @@ impl<'a> Cluster<'a> {
             // Small enough to force checkpoints and evictions.
             .with(&["--maxmemory", "1mb", "--min-free-bytes", &floor])
             .log_in(&self.root);
-        if told("KVD_CHAOS_TLS").is_some_and(|tls| tls != 0) {
+        if env_number("KVD_CHAOS_TLS").is_some_and(|tls| tls != 0) {
             let source = source_address(node.raft_port).to_string();
             node = node
                 .with_tls()

@@ -22,7 +22,7 @@ use std::time::{Duration, Instant};
 use kvd::outcome::Fate;
 use kvd::resp::Reply;
 use kvd_tests::history::{self, Op, Record, keys};
-use kvd_tests::{Node, alone, assert_equal_replicas, leader, pause, repository, told, until};
+use kvd_tests::{Node, alone, assert_equal_replicas, env_number, leader, pause, repository, until};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -251,7 +251,10 @@ fn version() -> String {
 #[test]
 fn histories_of_real_processes_under_faults_are_linearizable() {
     let _alone = alone();
-    let (seconds, seed) = (told("KVD_CHAOS_SECONDS"), told("KVD_SEED").unwrap_or(1));
+    let (seconds, seed) = (
+        env_number("KVD_CHAOS_SECONDS"),
+        env_number("KVD_SEED").unwrap_or(1),
+    );
     let (told, faults) = (std::env::var("KVD_CHAOS_ENGINES").ok(), faults());
     let engines: Vec<&str> = match (&told, seconds) {
         (Some(told), _) => told.split(';').collect(),

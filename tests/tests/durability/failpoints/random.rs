@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use kvd_tests::{Client, Node, rounds, shared, told, until};
+use kvd_tests::{Client, Node, env_number, rounds, shared, until};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -46,7 +46,7 @@ impl Cluster {
 #[test]
 fn writes_survive_crashes_at_random_failpoints() {
     let _shared = shared();
-    let (seed, rounds) = (told("KVD_SEED").unwrap_or(1), rounds(3, 200));
+    let (seed, rounds) = (env_number("KVD_SEED").unwrap_or(1), rounds(3, 200));
     eprintln!("KVD_SEED={seed} KVD_ROUNDS={rounds}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut below = |end: usize| random.next_u64() as usize % end;
