@@ -18,6 +18,9 @@ const UNKNOWN_DEFAULT: u64 = 1 << 30;
 /// The program, the log's cache and connections get this, or half of a small budget.
 const PROCESS_BYTES: usize = 48 << 20;
 
+/// The allocator loses about this part of the table's share in partly used pages.
+const ALLOCATOR_PART: usize = 5;
+
 /// The table gets at least this, whatever the budget.
 const TABLE_BYTES_MIN: usize = 16 << 10;
 
@@ -63,7 +66,9 @@ impl MemoryPlan {
     pub(crate) fn store(&self, maxmemory: Option<usize>) -> Budget {
         let total = self.total(maxmemory);
         let rest = total.saturating_sub(self.engine.saturating_add(PROCESS_BYTES.min(total / 2)));
-        let rest = rest.max(total / 8).max(TABLE_BYTES_MIN);
+        let rest = (rest - rest / ALLOCATOR_PART)
+            .max(total / 8)
+            .max(TABLE_BYTES_MIN);
         let fixed = self.read_cache.unwrap_or(0);
         let unflushed = rest.saturating_sub(fixed).clamp(rest / 4, rest / 3 * 2);
         Budget {
@@ -164,19 +169,19 @@ mod tests {
 
     #[test]
     fn a_small_budget_lowers_the_engines_default() {
-        assert_eq!(plan(&[("maxmemory", "1gb")]), ([944, 944, 629], vec![]));
+        assert_eq!(plan(&[("maxmemory", "1gb")]), ([755, 755, 503], vec![]));
         let lowered = vec![("cache_size".to_owned(), (16 * MIB).to_string())];
-        assert_eq!(plan(&[("maxmemory", "128mb")]), ([64, 64, 42], lowered));
+        assert_eq!(plan(&[("maxmemory", "128mb")]), ([51, 51, 34], lowered));
     }
 
     #[test]
     fn explicit_cache_sizes_hold() {
         let (sizes, options) =
             plan(&[("maxmemory", "256mb"), ("backend-opt", "cache-size=128MiB")]);
-        assert_eq!((sizes, options.len()), ([80, 80, 53], 1));
+        assert_eq!((sizes, options.len()), ([64, 64, 42], 1));
         let (sizes, _) = plan(&[("maxmemory", "128mb"), ("read-cache-bytes", "200mb")]);
-        assert_eq!(sizes, [216, 200, 16]);
+        assert_eq!(sizes, [212, 200, 12]);
         let (sizes, _) = plan(&[("maxmemory", "1gb"), ("read-cache-bytes", "0")]);
-        assert_eq!(sizes, [944, 0, 629]);
+        assert_eq!(sizes, [755, 0, 503]);
     }
 }
