@@ -133,6 +133,11 @@ impl Work {
         self
     }
 
+    pub(crate) const fn hundredth_of_keys(mut self) -> Self {
+        self.keys_divisor = 100;
+        self
+    }
+
     pub(crate) const fn one_key(mut self) -> Self {
         self.keys_divisor = u64::MAX;
         self

@@ -68,7 +68,8 @@ fn compare(
     // Half of the faster system's peak may be more than the other can serve at all.
     let rate = our_peak.min(their_peak) / 2.0;
     let (ours, theirs) = (run(kvd, rate, time)?, run(Spec::ETCD3, rate, time)?);
-    let at_own_half = run(kvd, our_peak / 2.0, time * 3 / 4)?;
+    // Longer than a minute, so that it contains a checkpoint.
+    let at_own_half = run(kvd, our_peak / 2.0, time.max(setup.sizes.long * 7 / 6))?;
     let [p99, p999, own] = [
         ours.p99_ms / theirs.p99_ms,
         ours.p999_ms / theirs.p999_ms,

@@ -9,7 +9,7 @@ use crate::work::Work;
 #[rustfmt::skip]
 pub(super) const ROWS: &[Row] = &[
     Comparison::new(Spec::KVD.empty(), Spec::PEER.empty(), SLIDING)
-        .row("sliding-p16", "SET EX 2, P=16, 100,000 keys"),
+        .row("sliding-p16", "SET EX 2, P=16, 10,000 keys"),
     Row::new("resident", "resident memory, default flags", "peer", Method::Resident).at_most(1.5),
     Row::new("keys-load", "load, 10 million keys", FEWER, Method::Load).at_least(0.6),
     many("keys-set", "SET, P=16, 10 million keys", Work::SET).at_least(0.6),
@@ -20,7 +20,7 @@ pub(super) const ROWS: &[Row] = &[
 
 /// With so few keys, nearly every TTL is extended before it ends.
 const SLIDING: Work = Work::write(Command("SET key:__rand_int__ <value> EX 2"))
-    .tenth_of_keys()
+    .hundredth_of_keys()
     .pipeline(16);
 
 const FEWER: &str = "1 million keys";

@@ -115,7 +115,7 @@ impl Profile {
             "sled" => vec![format!("--backend-opt=cache_capacity={bytes}")],
             _ => Vec::new(),
         };
-        Ok(match self {
+        let mut flags = match self {
             Profile::Default => Vec::new(),
             Profile::EngineCache(bytes) => engine_cache(bytes),
             Profile::SmallCaches => {
@@ -136,6 +136,11 @@ impl Profile {
                     format!("--tls-ca-cert-file={dir}/{CA}"),
                 ]
             }
-        })
+        };
+        // An idle node would compact during the other system's turn, and slow that system down.
+        if !matches!(self, Profile::Budget(_)) {
+            flags.push("--auto-compact=no".to_owned());
+        }
+        Ok(flags)
     }
 }
