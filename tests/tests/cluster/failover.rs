@@ -119,5 +119,5 @@ fn a_write_waits_for_the_next_leader_during_log_purges() {
         stop.store(true, Ordering::Relaxed);
     });
     assert_equal_replicas(&nodes);
-    report("kill -9 of the leader while logs are cut", killed);
+    report("kill -9 of the leader during log purges", killed);
 }

@@ -17,7 +17,7 @@ use crate::server::handlers::{OpenBackup, Subscriptions, TrackingState};
 use crate::server::settings::LiveSettings;
 use crate::server::{Host, Shared};
 
-/// A client's state without its socket. A handler on it returns a reply and cannot do I/O.
+/// A client's state without its socket. A handler on it returns a reply and cannot reach the socket.
 pub(in crate::server) struct Session<S: Host> {
     pub(in crate::server) shared: Arc<Shared<S>>,
     /// A copy of the settings, refreshed whenever input arrives.
