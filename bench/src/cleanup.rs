@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, bail};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The exit code of a run that a signal ended, as shells have it for Ctrl-C.
+/// The exit code after a signal, as shells report Ctrl-C.
 const INTERRUPTED: i32 = 130;
 
 /// The usual time limit for [`run`].
@@ -35,8 +35,8 @@ fn live() -> MutexGuard<'static, Live> {
     LIVE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// From here on SIGINT, SIGTERM and SIGHUP end every process, remove every directory, and then end
-/// this one.
+/// Installs a handler for SIGINT, SIGTERM and SIGHUP that kills all child processes, removes the
+/// run's directories and exits.
 pub(crate) fn on_signals() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_io()
@@ -78,23 +78,23 @@ pub(crate) fn on_signals() -> Result<()> {
     Ok(())
 }
 
-/// `kill -9`, and waits for the end.
+/// Sends SIGKILL and waits for the process to exit.
 fn end(process: u32) {
     if let Some(pid) = i32::try_from(process).ok().and_then(Pid::from_raw) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = kill_process(pid, Signal::KILL);
         let _ = waitpid(Some(pid), WaitOptions::empty());
     }
 }
 
-/// A process that ends when this is dropped.
+/// A child process that is killed on drop.
 #[derive(Debug)]
 pub(crate) struct Process {
     child: Child,
 }
 
 impl Process {
-    /// Starts one.
+    /// Spawns `command`.
     pub(crate) fn start(command: &mut Command) -> Result<Self> {
         let mut live = live();
         let child = command
@@ -135,7 +135,7 @@ impl Process {
     pub(crate) fn kill(&mut self) {
         let mut live = live();
         if live.processes.remove(&self.child.id()) {
-            // It may have ended by itself.
+            // It may have exited already.
             let _ = self.child.kill();
             let _ = self.child.wait();
         }
@@ -161,7 +161,7 @@ impl Drop for Process {
 
 /// Runs a program that must succeed within `timeout`.
 ///
-/// Its outputs go to files of `dir`, so that it never waits for this process.
+/// Its output goes to files in `dir`, so it never blocks on a full pipe.
 pub(crate) fn run(command: &mut Command, dir: &Path, timeout: Duration) -> Result<Output> {
     run_with_input(command, Stdio::null(), dir, timeout)
 }
@@ -210,7 +210,7 @@ pub(crate) struct RunDir {
 }
 
 impl RunDir {
-    /// Makes one within `parent`.
+    /// Creates a directory in `parent`.
     pub(crate) fn new(parent: &Path) -> Result<Self> {
         let mut live = live();
         let made = tempfile::Builder::new()
@@ -222,7 +222,7 @@ impl RunDir {
         Ok(RunDir { path })
     }
 
-    /// Where it is.
+    /// The directory's path.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_process_ends_with_its_owner() {
+    fn dropping_a_process_kills_it() {
         let process = Process::start(Command::new("sleep").arg("1000")).unwrap();
         let id = process.id();
         assert!(runs(id) && live().processes.contains(&id));
@@ -256,14 +256,14 @@ mod tests {
     }
 
     #[test]
-    fn a_process_is_asked_to_end_before_it_is_killed() {
+    fn terminate_stops_the_process() {
         let mut process = Process::start(Command::new("sleep").arg("1000")).unwrap();
         process.terminate(Duration::from_secs(60)).unwrap();
         assert!(!runs(process.id()));
     }
 
     #[test]
-    fn a_directory_goes_with_all_that_is_in_it() {
+    fn dropping_a_run_dir_removes_its_contents() {
         let parent = tempfile::tempdir().unwrap();
         let run_dir = RunDir::new(parent.path()).unwrap();
         let path = run_dir.path().to_owned();

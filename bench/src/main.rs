@@ -97,7 +97,7 @@ struct Args {
     plot: Option<PathBuf>,
 }
 
-/// Up to a day.
+/// Parses a duration in seconds, of at most a day.
 fn seconds(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(seconds) if seconds > 0.0 && seconds <= 86_400.0 => Ok(seconds),
@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_flags_fit_together() {
+    fn flags_parse_and_validate() {
         Args::command().debug_assert();
         let args = Args::parse_from(["kvd-bench"]);
         assert_eq!(

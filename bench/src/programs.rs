@@ -128,7 +128,7 @@ pub(crate) fn server_version(program: &str) -> Option<String> {
     Some(format!("{name} {version}"))
 }
 
-/// The machine, in a line.
+/// A one-line description of the machine.
 pub(crate) fn machine(dir: &Path) -> String {
     let read = |file: &str| std::fs::read_to_string(file).unwrap_or_default();
     let (cpu, memory) = (read("/proc/cpuinfo"), read("/proc/meminfo"));
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_are_found_and_asked() {
+    fn programs_are_detected_and_their_first_line_is_read() {
         assert!(is_installed("sh") && !is_installed("no-such-program"));
         assert_eq!(first_line("echo", &["one"]).as_deref(), Some("one"));
         assert_eq!(first_line("false", &[]), None);

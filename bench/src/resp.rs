@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, bail};
 
 use crate::template::Template;
 
-/// How long an answer may take: JOIN waits until the new member is caught up.
+/// The reply timeout. It is long because JOIN waits until the new member is caught up.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The pipeline depth for loading data.
@@ -34,8 +34,8 @@ impl Client {
         })
     }
 
-    /// Sends a command and returns the text of its answer, or of an array's last element; none
-    /// for a null or an empty array.
+    /// Sends a command and returns the text of its reply, or of an array's last element; `None` for
+    /// a null or an empty array.
     pub(crate) fn call(&mut self, args: &[&str]) -> Result<Option<String>> {
         let mut request = Vec::new();
         put(&mut request, args.iter().map(|arg| arg.as_bytes()));
@@ -120,7 +120,7 @@ impl Client {
     }
 }
 
-/// The key of a number, as redis-benchmark has it.
+/// The key for `number`, in redis-benchmark's format.
 pub(crate) fn key(number: u64) -> String {
     format!("key:{number:012}")
 }
@@ -146,7 +146,7 @@ mod tests {
 
     use super::*;
 
-    /// A server that takes so many bytes and answers them.
+    /// A mock server that reads `bytes` bytes and replies with `answer`.
     fn answering(bytes: usize, answer: &'static str) -> (Client, thread::JoinHandle<Vec<u8>>) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read_whole() {
+    fn replies_are_parsed() {
         let request = "*1\r\n$4\r\nPING\r\n";
         for (answer, expected) in [
             ("+PONG\r\n", Some("PONG")),
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn filling_sets_the_keys_that_redis_benchmark_asks_for() {
+    fn fill_uses_redis_benchmark_key_names() {
         let set = Template::new("SET key:__rand_int__ v", 0);
         let expected = "*3\r\n$3\r\nSET\r\n$16\r\nkey:000000000007\r\n$1\r\nv\r\n\
                         *3\r\n$3\r\nSET\r\n$16\r\nkey:000000000008\r\n$1\r\nv\r\n";

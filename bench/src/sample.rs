@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_does_not_follow_an_outlier() {
+    fn median_ignores_an_outlier() {
         assert_eq!(median(&[5.0]), 5.0);
         assert_eq!(median(&[9.0, 1.0, 2.0]), 2.0);
         assert_eq!(median(&[4.0, 1.0, 1000.0, 2.0]), 3.0);

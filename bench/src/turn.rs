@@ -18,7 +18,7 @@ use crate::work::{Effect, Work};
 pub(crate) enum Extent {
     /// Each round takes about this long, and the warm-up half of it.
     Time(Duration),
-    /// The same, with up to so many further rounds until one has contained a checkpoint.
+    /// The same, with up to this many extra rounds until one contains a checkpoint.
     Checkpoint(Duration, u32),
     /// The requests of the warm-up and of each round.
     Counts(Vec<u64>),

@@ -6,25 +6,24 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 
-/// What processes have used so far.
+/// The cumulative resource use of processes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Usage {
-    /// Processor time, in user and system mode, with that of children that have ended, such as an
-    /// AOF rewrite.
+    /// User and system CPU time, including that of exited children such as an AOF rewrite.
     pub cpu: Duration,
-    /// Bytes that went to the disk.
+    /// Bytes written to disk.
     pub written_bytes: u64,
 }
 
 impl Usage {
-    /// Of one process.
+    /// The usage of one process.
     pub(crate) fn of(process: u32) -> Result<Self> {
         Self::parse(&read(process, "stat")?, &read(process, "io")?)
             .with_context(|| format!("/proc/{process} has an unexpected format"))
     }
 
     fn parse(stat: &str, io: &str) -> Option<Self> {
-        // The name, in parentheses, may hold blanks.
+        // The process name, in parentheses, may contain spaces.
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_ascii_whitespace().collect();
         let ticks = |nth: usize| fields.get(nth)?.parse::<u64>().ok();
         let ticks = (11..=14).map(ticks).sum::<Option<u64>>()?;
@@ -104,7 +103,7 @@ fn read(process: u32, file: &str) -> Result<String> {
     std::fs::read_to_string(&path).with_context(|| path)
 }
 
-/// What follows `name` in its line.
+/// The rest of the line after `name`.
 pub(crate) fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     Some(line.trim())
@@ -126,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn this_process_uses_something() {
+    fn own_usage_is_nonzero() {
         let own = std::process::id();
         assert!(resident_bytes(&[own]).unwrap() > 100_000);
         assert!(resident_bytes(&[own, own]).unwrap() > resident_bytes(&[own]).unwrap());

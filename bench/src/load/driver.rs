@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_counts_for_every_call_that_was_due_during_it() {
+    fn latency_includes_the_wait_during_a_stall() {
         let client = |index| {
             if index == 0 {
                 thread::sleep(Duration::from_millis(100));

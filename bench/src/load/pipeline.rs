@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_counts_once_it_is_complete() {
+    fn reply_length_needs_a_complete_reply() {
         for reply in ["+OK\r\n", ":12\r\n", "$3\r\na\nb\r\n"] {
             let input = reply.repeat(2).into_bytes();
             for end in 0..input.len() {
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_and_nulls_are_not_throughput() {
+    fn error_and_null_replies_fail() {
         assert!(reply_bytes(b"-ERR no\r\n").is_err());
         assert!(reply_bytes(b"$-1\r\n").is_err());
     }

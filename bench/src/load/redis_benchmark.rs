@@ -66,7 +66,7 @@ mod tests {
                        \"SET\",\"2000.00\",\"2.419\",\"0.280\",\"1.423\",\"6.391\",\"7.247\",\"10.711\"\n";
 
     #[test]
-    fn figures_are_found_by_their_headings() {
+    fn csv_columns_are_parsed_by_header() {
         let load = parse(CSV, 1000).unwrap();
         assert_eq!((load.count, load.seconds, load.rate()), (1000, 0.5, 2000.0));
         assert_eq!(
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_table_is_refused() {
+    fn invalid_csv_is_rejected() {
         for text in ["", "Error from server: ERR", CSV.lines().next().unwrap()] {
             assert_eq!(parse(text, 1000), None);
         }

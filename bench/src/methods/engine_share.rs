@@ -21,7 +21,7 @@ const VALUE_BYTES: &str = "17";
 /// The batch size of a busy node.
 const BATCH: &str = "1000";
 
-/// How long it may take to fill its engine.
+/// The time allowed for `kvd plugin bench` to fill the engine.
 const FILL_TIME: Duration = Duration::from_secs(300);
 
 /// Measures kvd, then `kvd plugin bench`.
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rate_of_large_batches_is_found() {
+    fn batch_write_rate_is_parsed() {
         let text = "  fill, batches of 1000                  107000 /s        9.35 us each\n  \
                     write, batches of 1000                 145000 /s        6.90 us each\n";
         assert_eq!(parse(text), Some(145_000.0));

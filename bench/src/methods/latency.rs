@@ -17,12 +17,12 @@ use crate::work::Work;
 /// The measurement lasts this many rounds: by default 20 s.
 const ROUNDS: u32 = 8;
 
-/// On the servers of the neighbouring rows.
+/// Measures on the servers shared with the neighbouring rows.
 pub(crate) fn measure(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
     compare(row, Spec::KVD3, setup.sizes.short * ROUNDS, pool, setup)
 }
 
-/// For `--tail` seconds, on a large data set.
+/// Measures for `--tail` seconds on a large data set.
 pub(crate) fn measure_long(
     row: &Row,
     engine: Option<&'static str>,

@@ -18,7 +18,7 @@ use crate::turn::{self, Extent};
 use crate::usage;
 use crate::work::{VALUE_BYTES, Work};
 
-/// What is measured with few keys and with many.
+/// The workloads that run on both data sets.
 const WORKS: [Work; 4] = [
     Work::SET,
     Work::SET.pipeline(16),
@@ -110,7 +110,7 @@ fn rates(system: &mut System, setup: &Setup) -> Result<Vec<Vec<f64>>> {
         .collect()
 }
 
-/// Starts all nodes, and says when the first of them gave a linearizable answer.
+/// Starts all nodes, and reports the time to the first linearizable reply.
 fn restart(kvd: &mut Kvd) -> Result<String> {
     let began = Instant::now();
     for node in kvd.nodes() {
@@ -144,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_files_of_all_folders_count() {
+    fn disk_usage_includes_subdirectories() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("inner")).unwrap();
         std::fs::write(dir.path().join("one"), [1; 5000]).unwrap();

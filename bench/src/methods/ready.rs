@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kill_comes_near_the_peak_of_the_cycle_before() {
+    fn kill_point_is_near_the_previous_backlog_peak() {
         let mut cycle = Cycle::default();
         // The second cycle ends early, and so lowers the expected peak.
         let readings = [

@@ -28,7 +28,7 @@ impl Axis {
             .fold((f64::INFINITY, 0.0_f64), |(low, high), figure| {
                 (low.min(figure), high.max(figure))
             });
-        // A drawing of nothing still has a decade.
+        // An axis without data still spans one decade.
         let (low, high) = if low.is_finite() {
             (low, high)
         } else {
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_makes_an_empty_drawing() {
+    fn no_curves_give_an_empty_plot() {
         assert!(svg(&[]).ends_with("</svg>\n"));
     }
 }

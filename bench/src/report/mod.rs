@@ -22,11 +22,11 @@ pub(crate) struct Report {
     pub peer: String,
     /// The programs' versions.
     pub versions: Vec<String>,
-    /// When, as `YYYY-MM-DD HH:MM` in UTC.
+    /// The time of the run, as `YYYY-MM-DD HH:MM` in UTC.
     pub date: String,
     /// The command line.
     pub command: String,
-    /// What was measured.
+    /// The rows' results.
     pub outcomes: Vec<Outcome>,
     /// Throughput against latency.
     pub curves: Vec<Curve>,
@@ -48,11 +48,11 @@ pub(crate) struct Outcome {
     pub sides: Vec<(String, Sample)>,
     /// Further findings, as text.
     pub notes: Vec<String>,
-    /// When, as in [`Report::date`].
+    /// The time of the measurement, formatted as [`Report::date`].
     pub date: String,
 }
 
-/// A system under more and more clients.
+/// One system's throughput and latency at increasing client counts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Curve {
     /// Its name.
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_merged_report_has_the_newest_of_each_row_in_the_tables_order() {
+    fn merge_keeps_the_newest_results_in_table_order() {
         let mut newer = report(&[("ready", 2.0), ("set-c50", 2.0)]);
         newer.merge(report(&[("set-c50", 1.0), ("set-c1", 1.0)]));
         let merged: Vec<_> = newer

@@ -94,7 +94,7 @@ fn verdict(met: bool) -> &'static str {
     if met { "met" } else { "**missed**" }
 }
 
-/// Nothing for a figure that was not measured.
+/// Formats a figure; empty if it was not measured.
 fn measured(figure: f64, decimals: usize) -> String {
     match figure > 0.0 {
         true => format!("{figure:.decimals$}"),
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mean_has_all_main_rows_against_the_peer_and_the_lowest_has_a_target() {
+    fn mean_covers_main_peer_rows_and_minimum_only_those_with_targets() {
         let main = [("set-p16", 64.0), ("script", 0.5), ("get-10x", 0.25)];
         let others = [("set3-c50", 0.1), ("set-c1", 0.1), ("memory", 0.1)];
         let text = against_peer(&report(&[main, others].concat()));
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_short() {
+    fn numbers_are_rounded_and_grouped() {
         assert_eq!(
             [0.4567, 4.567, 45.67, 456.7].map(short),
             ["0.457", "4.57", "45.7", "457"]

@@ -132,7 +132,7 @@ const fn large(id: &'static str, what: &'static str, collection: &'static size::
 }
 
 const fn aged(id: &'static str, what: &'static str, engine: &'static str) -> Row {
-    // Equal rates, less the noise of a measurement.
+    // The target is an equal rate, with a margin for noise.
     Row::new(id, what, "its rate at the start", Method::Queue(engine)).at_least(0.9)
 }
 

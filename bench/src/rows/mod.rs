@@ -245,13 +245,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_row_has_a_name_of_its_own() {
+    fn row_ids_are_unique() {
         let ids: BTreeSet<_> = all().map(|row| row.id).collect();
         assert_eq!(ids.len(), all().count());
     }
 
     #[test]
-    fn the_page_has_every_row() {
+    fn benchmark_docs_list_every_row() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/benchmarks.md");
         let page = std::fs::read_to_string(page).unwrap();
         for row in all() {

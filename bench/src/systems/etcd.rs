@@ -53,7 +53,7 @@ struct RangeRequest {
     key: Vec<u8>,
 }
 
-/// `etcdserverpb.RangeResponse`, with what was found.
+/// `etcdserverpb.RangeResponse`, reduced to the matching entries.
 #[derive(Clone, PartialEq, Message)]
 struct RangeResponse {
     #[prost(message, repeated, tag = "2")]
@@ -295,17 +295,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_are_those_of_etcd() {
+    fn messages_match_etcd_wire_format() {
         let put = PutRequest {
             key: b"k".to_vec(),
             value: b"vv".to_vec(),
         };
         assert_eq!(put.encode_to_vec(), b"\x0a\x01k\x12\x02vv");
-        // A header with a member 5 and a revision 6; one key of the value "v"; a count of 1.
+        // Header (member 5, revision 6), one key with the value "v", count 1.
         let range = b"\x0a\x04\x10\x05\x18\x06\x12\x06\x0a\x01k\x2a\x01v\x20\x01";
         let range = RangeResponse::decode(&range[..]).unwrap();
         assert_eq!(range.kvs[0].value, b"v");
-        // The same header; a version, a size, a leader 7.
+        // The same header, then version, size and leader 7.
         let status = b"\x0a\x04\x10\x05\x18\x06\x12\x013\x18\x64\x20\x07";
         let status = StatusResponse::decode(&status[..]).unwrap();
         assert_eq!((status.header.unwrap().member_id, status.leader), (5, 7));

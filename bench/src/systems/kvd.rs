@@ -52,7 +52,7 @@ impl Kvd {
         let (first, others) = kvd.nodes.split_first().context("a node at least")?;
         for node in others {
             let addr = format!("127.0.0.1:{}", node.raft_port);
-            // The first may not lead yet.
+            // The first node may not be the leader yet.
             until("a node has joined", POLL_INTERVAL, || {
                 first.client()?.call(&["JOIN", &node.name, &addr])
             })?;
@@ -60,12 +60,12 @@ impl Kvd {
         Ok(kvd)
     }
 
-    /// The node that leads.
+    /// The current leader.
     pub(crate) fn leader(&self) -> Result<&Node> {
         self.leader_index().map(|leader| &self.nodes[leader])
     }
 
-    /// A node that does not lead.
+    /// Any follower.
     pub(crate) fn follower(&self) -> Result<&Node> {
         let leader = self.leader_index()?;
         let follower = self.nodes.iter().enumerate().find(|(n, _)| *n != leader);
@@ -207,12 +207,12 @@ impl Node {
         }
     }
 
-    /// Where clients connect.
+    /// The client port.
     pub(crate) fn port(&self) -> u16 {
         self.port
     }
 
-    /// Where its data is.
+    /// The data directory.
     pub(crate) fn dir(&self) -> &std::path::Path {
         &self.dir
     }
@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_of_info_are_found_by_their_whole_name() {
+    fn info_fields_match_by_full_name() {
         let info = Info(
             "# Raft\r\nraft_log_entries:12\r\nraft_log_entries_x:1\r\nraft_role:leader\r\n"
                 .to_owned(),

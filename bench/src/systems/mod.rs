@@ -242,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waiting_ends_with_the_first_answer() {
+    fn polling_returns_the_first_value() {
         let mut asked = 0;
         let answer = until("it", Duration::ZERO, || {
             asked += 1;

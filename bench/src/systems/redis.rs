@@ -74,7 +74,7 @@ impl Redis {
         )
     }
 
-    /// Where clients connect.
+    /// The client port.
     pub(crate) fn port(&self) -> u16 {
         self.port
     }
