@@ -120,7 +120,7 @@ pub struct Databases {
     spaces: [Space; DATABASES],
     /// A bit for database 0 and for each one that was ever written.
     in_use: u16,
-    /// The number of collection ids given out.
+    /// The number of collection ids allocated.
     pub(super) collections: u64,
     /// The number of collections that were ever queued for garbage collection.
     pub(super) discarded: u64,
@@ -195,7 +195,7 @@ impl Databases {
         self[db].state
     }
 
-    /// The last id given out. Only a newer one replaces it, so it is live or was hidden.
+    /// The last space id allocated. Only a newer one replaces it, so it is live or was hidden.
     fn newest_space(&self) -> u32 {
         let ids = self.in_use().map(|db| self[db].id());
         ids.filter(|id| *id < INITIAL_SPACES)
@@ -255,7 +255,7 @@ impl Databases {
         if rest == stored.encode() {
             return;
         }
-        // Likewise the default table, which only the end of a lookahead brings back.
+        // So is the default table, which recurs only when a lookahead ends.
         match stored.lookahead.is_some() && rest == Self::only(State::default()).encode() {
             true => out.apply(Op::Delete(encoding::DATABASES_KEY)),
             false => out.apply(Op::Put(encoding::DATABASES_KEY, &rest)),

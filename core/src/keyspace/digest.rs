@@ -14,8 +14,8 @@ impl View<'_> {
     /// SHA-256, truncated to 20 bytes, over the keys of all databases in stored order (key, type,
     /// expiry and value) and the cluster's metadata, such as the replies that are kept for ONCE.
     ///
-    /// Equal contents at one replicated time give equal digests, whichever way they came about and
-    /// whichever engine holds them.
+    /// Equal contents at one replicated time give equal digests, regardless of write history and
+    /// engine.
     ///
     /// # Errors
     ///

@@ -1,7 +1,7 @@
 //! The order of engine keys.
 //!
-//! This layout is on disk and in snapshots: it never changes, it only grows by first bytes.
-//! Numbers in keys are big-endian, so that their order is the order of bytes.
+//! This layout is on disk and in snapshots. It never changes, except by adding first bytes. Numbers
+//! in keys are big-endian, so they sort bytewise.
 //!
 //! | first byte | then | value |
 //! | --- | --- | --- |
@@ -64,16 +64,16 @@ pub(super) const STAGED_KEY: &[u8] = &[META, 0x04];
 
 /// The number of slots.
 pub const SLOTS: u16 = 16384;
-/// The bits of a hash.
+/// The width of a key's hash.
 const HASH_BITS: u32 = 48;
-/// All hashes.
+/// The mask of a hash's bits.
 const HASH_MASK: u64 = (1 << HASH_BITS) - 1;
 /// The bits of a SCAN cursor: as many as a double holds exactly.
 const CURSOR_BITS: u32 = 53;
 /// The bits of a place that a cursor lacks.
 const PLACES_PER_CURSOR_BITS: u32 = SLOTS.ilog2() + HASH_BITS - CURSOR_BITS;
 
-/// The most that an engine key of ours adds to a Redis key: that of the expiry index.
+/// The most bytes that an engine key adds to a Redis key, reached in the expiry index.
 pub const KEY_BYTES_ADDED: u64 = 1 + 4 + 8 + 8;
 
 /// A key's slot and hash as one number, ordered like the engine keys.
@@ -86,7 +86,7 @@ impl Place {
         Place(u64::from(slot(key)) << HASH_BITS | hash48(key))
     }
 
-    /// The first place of a slot; of [`SLOTS`], the place after all.
+    /// The first place of a slot. [`SLOTS`] gives the exclusive upper bound of all places.
     pub fn first_of(slot: u16) -> Self {
         Place(u64::from(slot) << HASH_BITS)
     }
@@ -107,7 +107,7 @@ impl Place {
         (self.0 >> HASH_BITS) as u16
     }
 
-    /// The same slot at another hash, of which the low 48 bits count.
+    /// The same slot with the low 48 bits of `hash`.
     pub fn with_hash(self, hash: u64) -> Self {
         Place(self.0 & !HASH_MASK | hash & HASH_MASK)
     }
@@ -124,7 +124,7 @@ impl KeyBuf {
     /// Engine keys up to this many bytes need no allocation.
     const INLINE: usize = 120;
 
-    /// The parts one after the other.
+    /// Concatenates `parts`.
     #[inline]
     fn of<const N: usize>(parts: [&[u8]; N]) -> Self {
         let len = parts.iter().map(|part| part.len()).sum();
@@ -261,7 +261,7 @@ pub fn removal_key(epoch: u32, place: Place) -> KeyBuf {
     ])
 }
 
-/// The epoch of a removal.
+/// The epoch in the key of a removal row.
 pub fn split_removal(engine_key: &[u8]) -> Option<u32> {
     match engine_key {
         [REMOVAL, a, b, c, d, _, _] => Some(u32::from_be_bytes([*a, *b, *c, *d])),
@@ -321,7 +321,7 @@ fn mix(hash: u64, word: u64) -> u64 {
     ((product >> 64) as u64 ^ product as u64).wrapping_add(SEED)
 }
 
-/// The hash of a key, of 48 bits. It is on disk: it is the same for ever.
+/// The 48-bit hash of a key. It is part of the disk format and must never change.
 ///
 /// Starting from `SEED ^ length * MULTIPLIER`, each eight bytes (little-endian, the last ones
 /// filled up with zeros) are mixed in by a multiplication to 128 bits whose halves are xored, plus
@@ -350,7 +350,7 @@ pub(crate) mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_those_of_redis_cluster() {
+    fn slots_match_redis_cluster() {
         assert_eq!(crc16(b"123456789"), 0x31c3);
         assert_eq!(slot(b"foo"), 12182);
         assert_eq!(slot(b"bar"), 5061);
@@ -393,8 +393,8 @@ pub(crate) mod tests {
         assert!(least > Some(&55) && most < Some(&150), "{least:?} {most:?}");
     }
 
-    /// Another key with the same tag, and so slot, and the same hash: the second word undoes the
-    /// difference that the first one made.
+    /// Keys that collide in slot and hash: they share a tag, and the second word cancels the
+    /// difference in the first.
     pub(crate) fn colliding(tag: u8, number: u8) -> [u8; 16] {
         let first = |number: u8| [b'{', tag, b'}', b'-', number, b'x', b'y', b'z'];
         let after = |number: u8| {
@@ -418,7 +418,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn keys_split_into_what_they_were_made_of() {
+    fn record_and_expiry_keys_round_trip() {
         for key in [&b""[..], b"k", &[7; 500]] {
             let place = Place::of(key);
             let record = record_key(9, key);
@@ -433,7 +433,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_cursor_goes_on_no_later_than_at_its_place() {
+    fn a_cursor_resumes_at_or_before_its_place() {
         for key in [&b"a"[..], b"b", b"{tag}1", b"{tag}2"] {
             let place = Place::of(key);
             let cursor = place.cursor();
@@ -443,7 +443,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_last_place_ends_the_epoch() {
+    fn the_end_place_bounds_the_epochs_records() {
         let end = record_from(3, Place::first_of(SLOTS));
         assert!(record_key(3, &[0xff; 40]).as_slice() < end.as_slice());
         assert!(end.as_slice() < record_from(4, Place::first_of(0)).as_slice());

@@ -3,10 +3,10 @@
 use super::{encoding, record};
 use crate::storage;
 
-/// The longest key that any node may be set to store, in bytes.
+/// The upper bound of the configurable key size limit, in bytes.
 pub const KEY_BYTES_MAX: usize = 64 << 10;
 
-/// The largest things a command may store, in bytes; the same on every member.
+/// The size limits of keys and values, in bytes; the same on every member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// Longest key.
@@ -16,8 +16,8 @@ pub struct Limits {
 }
 
 impl Default for Limits {
-    /// Keys up to 64 KiB, which every engine of ours stores; values up to 64 MiB, the size of the
-    /// largest entry of the log.
+    /// Keys up to 64 KiB, which every bundled engine stores; values up to 64 MiB, the size of the
+    /// largest log entry.
     fn default() -> Self {
         Limits {
             key_bytes_max: KEY_BYTES_MAX as u64,
@@ -29,20 +29,20 @@ impl Default for Limits {
 /// An engine limit that is too low for the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Misfit {
-    /// Its keys are too short.
+    /// The engine's key size limit is too low.
     #[error("takes keys of {found} bytes at most (key_bytes_max), and kvd needs {needed}")]
     Key {
-        /// Its longest key.
+        /// The engine's limit.
         found: u64,
-        /// The longest that kvd gives to an engine.
+        /// The longest key that kvd writes to an engine.
         needed: u64,
     },
-    /// Its values are too short.
+    /// The engine's value size limit is too low.
     #[error("takes values of {found} bytes at most (value_bytes_max), and kvd needs {needed}")]
     Value {
-        /// Its longest value.
+        /// The engine's limit.
         found: u64,
-        /// The longest that kvd gives to an engine.
+        /// The longest value that kvd writes to an engine.
         needed: u64,
     },
     /// It limits the batch size. An entry's changes are written atomically with its mark and have
@@ -53,14 +53,13 @@ pub enum Misfit {
         u64::MAX
     )]
     Batch {
-        /// Its largest batch.
+        /// The engine's limit.
         found: u64,
     },
 }
 
 impl Limits {
-    /// Whether an engine with limits of its own can hold the largest key with the largest value,
-    /// and whatever a transaction changes.
+    /// Checks that the engine can store the largest key and value, and a batch of any size.
     ///
     /// # Errors
     ///
@@ -99,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_engine_that_stores_less_is_told_which_limit_and_what_is_needed() {
+    fn misfit_reports_the_engine_limit_and_the_required_size() {
         let limits = Limits::default();
         let engine = storage::Limits {
             key_bytes_max: limits.key_bytes_max + encoding::KEY_BYTES_ADDED,

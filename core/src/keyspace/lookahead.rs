@@ -51,7 +51,7 @@ impl Lookahead {
         self.next <= position && position.at_ms < self.end_ms
     }
 
-    /// Goes back to `horizon_ms` if only a reset of replicated time can have left it so far ahead.
+    /// Rewinds to `horizon_ms` if the lookahead is so far ahead that replicated time was reset.
     pub(super) fn rewind(&mut self, horizon_ms: u64) {
         if self.next.at_ms > horizon_ms.saturating_add(LEAD_MS_MAX) {
             self.next = RowPosition::first_at(horizon_ms);

@@ -46,7 +46,7 @@ pub enum What {
     Value,
 }
 
-/// Why a read or a write did not happen.
+/// The error of a read or write.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The key holds another type. A deterministic error reply.
@@ -55,7 +55,7 @@ pub enum Failure {
     /// The key or value exceeds its limit. A deterministic error reply.
     #[error("{what:?} is longer than {limit} bytes")]
     TooLarge {
-        /// What is too long.
+        /// Whether the key or the value is too long.
         what: What,
         /// Its limit in bytes.
         limit: u64,

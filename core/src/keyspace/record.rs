@@ -15,7 +15,7 @@
 use super::{Failure, collection, corruption};
 use crate::storage;
 
-/// The type of a value, as TYPE says it.
+/// The type of a value, as TYPE reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kind {
@@ -58,7 +58,7 @@ impl Kind {
         }
     }
 
-    /// The word that TYPE answers.
+    /// The name in TYPE's reply.
     pub fn name(self) -> &'static str {
         match self {
             Kind::String => "string",
@@ -89,14 +89,14 @@ pub struct RecordMeta {
     pub expires_at_ms: Option<u64>,
     /// The log index of the entry that changed the key last; for OBJECT and WATCH.
     pub modified: u64,
-    /// Which write of that entry did.
+    /// The ordinal of that write within the entry.
     pub ordinal: u32,
-    /// The bytes of the payload: for a string its length.
+    /// The payload size in bytes, which is the length of a flat string.
     pub payload_len: usize,
 }
 
 impl RecordMeta {
-    /// The last change: two states of a key with the same version are the same.
+    /// The version of the last write. Equal versions of a key imply equal contents.
     pub fn version(&self) -> Version {
         Version {
             index: self.modified,
@@ -104,13 +104,13 @@ impl RecordMeta {
         }
     }
 
-    /// Whether the key is gone at `time_ms`.
+    /// Whether the key has expired at `time_ms`.
     pub(crate) fn due(&self, time_ms: u64) -> bool {
         self.expires_at_ms.is_some_and(|at| at <= time_ms)
     }
 }
 
-/// Everything that a record says besides its value: the successor of [`RecordMeta`].
+/// A record's fields other than its payload: the successor of [`RecordMeta`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) meta: RecordMeta,
@@ -160,7 +160,7 @@ pub(super) struct FieldDeadlines {
 }
 
 impl Layout {
-    /// When a record first loses something to expiry, and when all of it is gone.
+    /// The record's first deadline, of the key or a field, and the time when all of it has expired.
     pub(super) fn deadlines(&self, expires_at_ms: Option<u64>) -> Option<(u64, u64)> {
         let Some(fields) = self.fields else {
             return expires_at_ms.map(|at| (at, at));
@@ -316,12 +316,12 @@ fn word(bytes: &mut &[u8]) -> Option<u64> {
 pub struct State {
     /// The current epoch. Records of flushed ones are invisible and deleted in small steps.
     pub epoch: u32,
-    /// The records of the epoch that were counted here, as earlier versions did; the others are in
+    /// The key count that earlier versions kept here. The total is this plus the count in
     /// [`encoding::tally`](super::encoding::tally).
     pub keys: u64,
     /// The records of the epoch that have an expiry, including expired ones still stored.
     pub expiring: u64,
-    /// Whether a client's entry was ever applied: a node without is blank.
+    /// Whether a client's entry was ever applied. Until then the node is blank.
     pub used: bool,
 }
 
@@ -352,7 +352,7 @@ impl State {
         })
     }
 
-    /// Reads that of database 0; an empty engine has the default.
+    /// Reads the state of database 0; the default for an empty engine.
     ///
     /// # Errors
     ///

@@ -1,10 +1,10 @@
-//! What a view or a collection reads from.
+//! The data source of a view or collection.
 
 use super::collection::Edit;
 use super::txn::ChangedPages;
 use crate::storage::{Flow, KeyCount, Memtable, Range, Read, Result, ShortKey, Stack};
 
-/// A base with a transaction's changes over it, or with none.
+/// A base, optionally overlaid with a transaction's changes.
 ///
 /// [`Read`] omits the transaction's changed pages, so a reader of pages asks
 /// [`Self::changed_page`] first.

@@ -101,7 +101,7 @@ impl Sweeper {
         (self.generation, self.discarded) = (databases.generation(), databases.discarded);
     }
 
-    /// Takes some of `rows` with the pages that they name. Returns whether no row is left.
+    /// Adds some of `rows` and their pages to the step. Returns whether `rows` is exhausted.
     fn find_pages(
         &mut self,
         engine: &dyn Read,
@@ -156,12 +156,11 @@ fn forward(range: &KeyRange) -> Range<'_> {
     }
 }
 
-/// One step of removal.
+/// The deletions of one sweep step.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Leftovers {
     ranges: Vec<(Bytes, Bytes)>,
-    /// The number of entries that the step removes; less than was asked for when none is left
-    /// after it.
+    /// The number of entries that the step deletes. Fewer than requested means that none remain.
     pub entries: usize,
 }
 
@@ -184,7 +183,7 @@ impl Leftovers {
             }
         })?;
         if let Some(first) = first {
-            // The least key after the last one.
+            // The smallest key after the last one.
             last.push(0);
             self.ranges.push((first, last.clone().into()));
             range.start = last;
@@ -197,7 +196,7 @@ impl Leftovers {
         self.ranges.last().map(|(_, to)| &to[..])
     }
 
-    /// The step as a batch, to be written with the mark that the engine has.
+    /// The step as a batch, to be written with the engine's current mark.
     pub fn ops(&self) -> Vec<Op<'_>> {
         self.ranges
             .iter()

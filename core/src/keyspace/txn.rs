@@ -29,15 +29,15 @@ pub enum Expire {
     Keep,
     /// The key has none.
     Clear,
-    /// The key expires at this time, in milliseconds since the Unix epoch. One that is due already
+    /// The key expires at this time, in milliseconds since the Unix epoch. A time that has passed
     /// removes the key.
     At(u64),
 }
 
-/// The changes of a group of entries over a base, which reads see at once.
+/// The changes of consecutive log entries over a base. Its own reads see them at once.
 ///
-/// It serves one entry after the other ([`Self::begin_entry`]), each at its own index, time and
-/// seed, and ends as one batch ([`Self::finish`]). After an `Engine` failure it must be dropped.
+/// It applies entries in order ([`Self::begin_entry`]), each with its own index, time and seed, and
+/// ends as one batch ([`Self::finish`]). After an `Engine` failure it must be dropped.
 pub struct Txn<'a> {
     base: &'a dyn Read,
     layer: Memtable,
@@ -46,7 +46,7 @@ pub struct Txn<'a> {
     /// The undo log of `layer`.
     undo: Vec<Undo>,
     databases: Databases,
-    /// The table that `base` holds.
+    /// The table of databases as `base` stores it.
     stored: Databases,
     /// See [`Finished::base_index`].
     base_index: u64,
@@ -76,7 +76,7 @@ struct Undo {
     old: Option<Option<Bytes>>,
 }
 
-/// Where a [`Txn`] can roll back to, within one entry.
+/// A position that a [`Txn`] can roll back to, within one entry.
 #[derive(Debug, Clone, Copy)]
 pub struct Savepoint {
     undo: usize,
@@ -105,7 +105,8 @@ pub struct Finished {
     pub events: Vec<Event>,
     /// A flush was executed, even if it changed nothing.
     pub flushed: bool,
-    /// The last entry before the transaction. A record that is not newer was only stored differently.
+    /// The index of the last entry before the transaction. A rewritten record whose version is not
+    /// newer has changed only its encoding.
     base_index: u64,
 }
 
@@ -182,8 +183,8 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// Advances to the next entry. A stamp below the one before counts as that one. Savepoints of
-    /// the entry before are void.
+    /// Advances to the next entry, and invalidates all savepoints. A stamp below the previous one
+    /// is raised to it.
     pub fn begin_entry(&mut self, index: u64, replicated_ms: u64, seed: u64) {
         assert!(index >= self.version.index, "entries are applied in order");
         if index > self.version.index {
@@ -226,7 +227,7 @@ impl<'a> Txn<'a> {
         }
     }
 
-    /// From here on writes obey these limits.
+    /// Sets the size limits for later writes.
     #[doc(hidden)]
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
@@ -296,12 +297,12 @@ impl<'a> Txn<'a> {
         self.replica_ms.unwrap_or(self.replicated_ms)
     }
 
-    /// The random number of the entry, the same on every node.
+    /// The entry's random seed, the same on every node.
     pub fn seed(&self) -> u64 {
         self.seed
     }
 
-    /// The limits that writes obey.
+    /// The size limits for writes.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
@@ -311,7 +312,7 @@ impl<'a> Txn<'a> {
         &self.space().state
     }
 
-    /// The keys and values of all changes so far, in bytes.
+    /// The size of all changed keys and values, in bytes.
     pub fn bytes(&self) -> usize {
         self.layer.bytes() + self.pages.bytes()
     }
@@ -370,7 +371,7 @@ impl<'a> Txn<'a> {
         );
     }
 
-    /// Where [`Self::rollback`] can go back to, until the next entry.
+    /// A savepoint for [`Self::rollback`], valid until the next entry.
     pub fn savepoint(&self) -> Savepoint {
         Savepoint {
             undo: self.undo.len(),
@@ -409,7 +410,7 @@ impl<'a> Txn<'a> {
         History::new(&self.databases).append(&self.databases, &[], &mut self.layer);
     }
 
-    /// From here on removals are collected for [`Self::record_removals`].
+    /// Starts collecting removals for [`Self::record_removals`].
     #[doc(hidden)]
     pub fn collect_removals(&mut self) {
         self.removed.get_or_insert_default();
@@ -437,7 +438,7 @@ impl<'a> Txn<'a> {
         self.pages.release_savepoints();
     }
 
-    /// All changes, as one.
+    /// Ends the transaction and returns its changes.
     #[doc(hidden)]
     pub fn end(mut self) -> Finished {
         self.pages.drain_into(&mut self.layer);
@@ -502,7 +503,7 @@ pub struct Changes {
 }
 
 impl Changes {
-    /// The keys and values, in bytes.
+    /// The size of the changed keys and values, in bytes.
     pub fn bytes(&self) -> usize {
         self.layer.bytes()
     }

@@ -23,19 +23,19 @@ pub(super) const ABSENT: u64 = 1 << 63;
 /// Combined with the epoch for a slot that has had no removal in it.
 const NEVER: u64 = 1 << 62;
 
-/// Lookups of single keys.
+/// Hit and miss counts of single-key lookups.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Lookups {
-    /// Those that found the key.
+    /// Lookups that found the key.
     pub hits: u64,
-    /// Those that did not.
+    /// Lookups that did not.
     pub misses: u64,
 }
 
-/// One database as it is at one state and one replicated time.
+/// A read of one database at one state and one replicated time.
 ///
-/// A key exists when its expiry is later than the replicated time. Callbacks get slices that live
-/// only during the call, and never call back into the view.
+/// A key exists while its expiry is later than replicated time. Callbacks get slices that are valid
+/// only during the call, and must not call back into the view.
 pub struct View<'a> {
     source: Source<'a>,
     /// The table of databases, if it is known without a read.
@@ -154,18 +154,18 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The time by which TTLs are computed, in milliseconds since the Unix epoch.
+    /// The time from which TTLs are computed, in milliseconds since the Unix epoch.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// The time by which existence is judged, in milliseconds since the Unix epoch.
+    /// The time that decides whether a key has expired, in milliseconds since the Unix epoch.
     pub fn replicated_ms(&self) -> u64 {
         self.replicated_ms
     }
 
-    /// Whether a key was met that is due by `now_ms` and not yet by replicated time: the read must
-    /// then wait for a tick and run again.
+    /// Whether the view read a key that has expired by `now_ms` but not by replicated time. The
+    /// read must then wait for a tick and run again.
     pub fn met_due(&self) -> bool {
         self.met_due.get()
     }
@@ -198,7 +198,7 @@ impl<'a> View<'a> {
         &self.state
     }
 
-    /// Hands the string at `key` to `out`, once, and returns `true`; or returns `false`.
+    /// Calls `out` once with the string at `key`, if it exists, and returns whether it does.
     ///
     /// # Errors
     ///
@@ -297,7 +297,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// The last change of `key`, the default when it is absent.
+    /// The version of the last write to `key`; the default if it is absent.
     ///
     /// # Errors
     ///
@@ -326,10 +326,10 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Some key, by `seed`; `None` only when there is none.
+    /// A random key, chosen by `seed`; `None` only if the database is empty.
     ///
-    /// A random slot is sought first and a random hash within the next slot that holds keys, so
-    /// that keys under one hash tag are all found.
+    /// It picks a random slot, then a random hash in the next non-empty slot, so every key can be
+    /// chosen even if all share a hash tag.
     ///
     /// # Errors
     ///
@@ -356,7 +356,8 @@ impl<'a> View<'a> {
         Ok(Some(within.map_or(fallback, |(_, key)| key)))
     }
 
-    /// The number of keys. Looks up each unflushed key once.
+    /// The number of keys, from the count that apply maintains. Within a transaction, it also looks
+    /// up each key that the transaction has changed.
     ///
     /// # Errors
     ///
@@ -365,7 +366,7 @@ impl<'a> View<'a> {
         Ok(self.records_len()?.saturating_sub(self.due()?))
     }
 
-    /// The same with the records that have expired but are still stored.
+    /// The number of records, including expired ones that are still stored.
     ///
     /// # Errors
     ///
@@ -374,7 +375,7 @@ impl<'a> View<'a> {
         self.records_len_while(&mut || true)
     }
 
-    /// The same, but falls back to a recent count once `goes_on` returns `false`.
+    /// The same, but omits a transaction's own changes if `goes_on` returns `false`.
     ///
     /// # Errors
     ///
@@ -420,7 +421,7 @@ impl<'a> View<'a> {
         Ok(keys)
     }
 
-    /// The keys of a slot in stored order, as long as `more` says so.
+    /// The keys of a slot in stored order, while `more` returns `true`.
     ///
     /// # Errors
     ///

@@ -21,13 +21,13 @@ use super::{Databases, Db, Failure, KEY_BYTES_MAX, Txn, View, encoding};
 use crate::level::OPERATIONS_LEVEL;
 use crate::storage::{Flow, Memtable, Op};
 
-/// A watch on an absent key that is older than so many removals may abort needlessly.
+/// A watch on an absent key may abort spuriously after this many removals.
 const REMOVALS_KEPT: u64 = 1 << 16;
 
 /// Places in one block of the ring.
 const BLOCK_PLACES: u64 = 64;
 
-/// A flush reads at most so many bytes of values to list the keys that it removes.
+/// A flush reads at most this many bytes of values to list the keys that it removes.
 const FLUSH_BYTES_MAX: usize = 16 << 20;
 
 /// Stands for all the keys of a flush that was too large to list.
@@ -173,7 +173,7 @@ impl View<'_> {
     }
 }
 
-/// The removals that flushing the keyspace amounts to.
+/// The places of the keys that a flush removes.
 pub(super) fn flushed_places(view: &View<'_>) -> Result<Vec<Place>, Failure> {
     let (mut places, mut bytes) = (Vec::new(), 0);
     view.records(Place::first_of(0), None, &mut |place, key, _, value, _| {
@@ -234,7 +234,7 @@ impl History {
         }
     }
 
-    /// The history of a keyspace that must have one.
+    /// Reads the history, which must exist.
     pub(super) fn expect(view: &View<'_>) -> Result<Self, Failure> {
         Self::read(view)?.ok_or_else(damaged)
     }
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_watch_older_than_the_history_in_a_busy_slot_fails_needlessly() {
+    fn a_watch_fails_spuriously_only_in_a_busy_slot_beyond_the_history() {
         let engine = MemoryEngine::new();
         let mut txn = with_history(&engine);
         set_and_delete(&mut txn, "{a}lock", 70);

@@ -5,9 +5,9 @@
 //! for [`TURN_ENTRIES`] or [`TURN_BYTES`], the flusher for one batch.
 //!
 //! ```text
-//! the snapshot of the table            newest
-//! what the engine had before           from here on as it was when the reader came
-//! the engine, which changes            oldest
+//! the table's snapshot       newest
+//! the before-images          with the engine: its state when the read began
+//! the engine, which changes  oldest
 //! ```
 
 use std::cell::{Cell, RefCell};
@@ -18,13 +18,13 @@ use bytes::Bytes;
 
 use super::{Engine, Flow, Memtable, MemtableKey, Op, Range, Read, Result, Stack};
 
-/// A reader lets the engine change after this many entries of a scan.
+/// A scan's turn ends after this many entries, which lets the flusher write.
 pub(super) const TURN_ENTRIES: usize = 1024;
 
-/// Or after this many bytes; one entry may be larger.
+/// It also ends after this many bytes; one entry may exceed the limit.
 pub(super) const TURN_BYTES: usize = 1 << 20;
 
-/// This many point reads make a read a long one, as more entries than those of one turn do.
+/// A read becomes long after this many point reads, or when a scan exceeds one turn.
 pub(super) const SHORT_GETS: usize = 1024;
 
 /// The memory limit of all before-images. Beyond it, the reader with the most fails if it is
@@ -40,7 +40,7 @@ pub(super) struct BeforeImages {
     /// The old values. Read-locked during a reader's turn.
     kept: RwLock<Memtable>,
     bytes: AtomicUsize,
-    /// Nothing more is kept.
+    /// Capturing has stopped.
     full: AtomicBool,
 }
 
@@ -50,7 +50,7 @@ impl BeforeImages {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Nothing more is kept for these readers: those that may not fail are waited for.
+    /// Whether capturing has stopped. Flushes then wait for the readers that are not retryable.
     pub(super) fn is_full(&self) -> bool {
         self.full.load(Ordering::Relaxed)
     }
@@ -65,7 +65,7 @@ impl BeforeImages {
         }
     }
 
-    /// While it is locked the engine stays as it is.
+    /// Takes the read lock, which keeps the flusher from writing to the engine.
     fn locked(&self) -> RwLockReadGuard<'_, Memtable> {
         self.kept.read().expect("no panic while held")
     }
@@ -76,7 +76,7 @@ impl BeforeImages {
 
     /// The old values of the keys in `batch` that are not saved yet.
     fn look_up(&self, engine: &dyn Engine, batch: &[Op<'_>]) -> Result<Vec<Kept>> {
-        // Only one thread stores, so nothing is added in between.
+        // Only the flusher adds before-images, so none is added before the write lock is taken.
         let kept = self.locked();
         let mut found = Vec::new();
         for op in batch {
@@ -118,7 +118,7 @@ impl BeforeImages {
     }
 }
 
-/// A key, and what it had.
+/// A key and its old value, `None` if it was absent.
 type Kept = (MemtableKey, Option<Bytes>);
 
 /// Saves the readers' before-images, then runs `write` between their turns.
@@ -134,7 +134,7 @@ pub(super) fn write_under<T>(
     for ((before, kept), found) in readers.iter().zip(&mut locked).zip(found) {
         before.keep(kept, found);
     }
-    // Under the locks: a reader sees a key either here and there as it was, or kept and changed.
+    // Writing under the locks makes the before-images and the batch visible together.
     write()
 }
 
@@ -142,7 +142,7 @@ pub(super) fn write_under<T>(
 pub(super) struct Turn<'a> {
     engine: &'a dyn Engine,
     kept: RwLockReadGuard<'a, Memtable>,
-    /// Of the engine's entries and bytes, and of those that were shown.
+    /// Entries and bytes read from the engine; `shown` counts those passed to the reader.
     had: Cell<(usize, usize)>,
     shown: Cell<(usize, usize)>,
     /// The last key of a scan whose turn has ended.
@@ -150,7 +150,7 @@ pub(super) struct Turn<'a> {
 }
 
 impl<'a> Turn<'a> {
-    /// Begins a turn: the engine stays as it is until the turn goes.
+    /// Begins a turn. The engine is not written until the turn is dropped.
     pub(super) fn begin(engine: &'a dyn Engine, before: &'a BeforeImages) -> Self {
         Turn {
             engine,
@@ -166,7 +166,7 @@ impl<'a> Turn<'a> {
         self.edge.into_inner()
     }
 
-    /// Shows an entry of a scan, unless the turn has ended before it.
+    /// Passes a scanned entry to `out`, unless it lies beyond the end of the turn.
     pub(super) fn show(
         &self,
         is_reverse: bool,
@@ -221,7 +221,7 @@ impl Read for Turn<'_> {
     }
 }
 
-/// The engine itself in a turn: what it has is counted, whether or not it is shown.
+/// Counts every engine entry that a turn scans, including hidden ones.
 struct Counted<'a>(&'a Turn<'a>);
 
 impl Read for Counted<'_> {

@@ -7,10 +7,10 @@ use std::cell::Cell;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Of this many reads of one kind by one thread the first is timed.
+/// Each thread times the first of every this many reads of one kind.
 pub const READS_PER_SAMPLE: u64 = 64;
 
-/// Threads beyond this many share lines of memory.
+/// Further threads share counter shards.
 const SHARDS: usize = 16;
 
 /// The kind of an engine call.
@@ -18,15 +18,15 @@ const SHARDS: usize = 16;
 pub enum Call {
     /// A point read, of the engine or of a view.
     Get,
-    /// A scan, of the engine or of a view, with what the host does with each entry.
+    /// A scan of the engine or a view, including the host's callback.
     Scan,
-    /// The opening of a view.
+    /// Opening a view.
     View,
-    /// A batch.
+    /// Writing a batch.
     Write,
     /// A sync.
     Sync,
-    /// A replacement of all contents, with the reading of the feed.
+    /// Replacing all contents, including the time to read the feed.
     Replace,
     /// A compaction.
     Compact,
@@ -57,7 +57,7 @@ impl Call {
         }
     }
 
-    /// One of how many is timed.
+    /// The sampling interval: one call in this many is timed.
     pub fn per_sample(self) -> u64 {
         match self {
             Call::Get | Call::Scan | Call::View => READS_PER_SAMPLE,
@@ -66,10 +66,10 @@ impl Call {
     }
 }
 
-/// A clock that never goes back; only differences of what it says mean anything.
+/// A monotonic clock with an arbitrary origin.
 pub type Stopwatch = fn() -> Duration;
 
-/// The calls of one engine so far.
+/// The call statistics of one engine.
 #[derive(Debug)]
 pub struct Costs {
     stopwatch: Stopwatch,
@@ -78,7 +78,7 @@ pub struct Costs {
     changes: AtomicU64,
 }
 
-/// The calls of some threads, one counter for each kind.
+/// One shard of call counters, with a counter per kind.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct Shard([AtomicU64; Call::ALL.len()]);
@@ -93,16 +93,16 @@ struct Times {
 /// The statistics of one kind of call.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Cost {
-    /// How many there were.
+    /// The number of calls.
     pub calls: u64,
-    /// How long they took together, in microseconds; an estimate where not all are timed.
+    /// Their total duration in microseconds, extrapolated if calls are sampled.
     pub us: f64,
-    /// The longest that was timed, in microseconds.
+    /// The longest timed call, in microseconds.
     pub us_max: f64,
 }
 
 impl Costs {
-    /// No calls yet; times are taken by `stopwatch`.
+    /// Empty statistics that time calls with `stopwatch`.
     pub fn new(stopwatch: Stopwatch) -> Self {
         Costs {
             stopwatch,
@@ -129,12 +129,12 @@ impl Costs {
         made
     }
 
-    /// Notes the length of a batch that was written.
+    /// Records the number of changes in a written batch.
     pub fn changed(&self, changes: usize) {
         self.changes.fetch_add(changes as u64, Relaxed);
     }
 
-    /// Changes that were written, of all batches together.
+    /// The total number of changes written.
     pub fn changes(&self) -> u64 {
         self.changes.load(Relaxed)
     }
@@ -153,7 +153,7 @@ impl Costs {
     }
 }
 
-/// Where this thread counts.
+/// This thread's shard index.
 fn shard() -> usize {
     const UNKNOWN: usize = usize::MAX;
     static NEXT: AtomicUsize = AtomicUsize::new(0);
@@ -214,7 +214,7 @@ mod tests {
         clippy::disallowed_methods,
         reason = "threads that count at the same time"
     )]
-    fn threads_count_together() {
+    fn counts_are_summed_across_threads() {
         let costs = std::sync::Arc::new(costs());
         let threads: Vec<_> = (0..SHARDS * 2)
             .map(|_| {

@@ -1,4 +1,4 @@
-//! The key count: an ordinary entry that the store updates with each batch.
+//! The key count: an ordinary entry that the store updates at apply.
 
 use bytes::Bytes;
 
@@ -7,6 +7,6 @@ use bytes::Bytes;
 pub struct KeyCount {
     /// The prefix of the counted keys.
     pub prefix: Bytes,
-    /// The key of their number, an `i64`, little-endian; none is 0.
+    /// The key that stores the count as a little-endian `i64`; absent means 0.
     pub number: Bytes,
 }

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use super::table::Table;
 use super::{Engine, Flow, Range, Result};
 
-/// A full filter takes about 4% of the absent keys for present.
+/// A full filter has a false-positive rate of about 4%.
 const KEYS_PER_WORD: usize = 8;
 
 const WORDS_MIN: usize = 1 << 10;
@@ -22,17 +22,17 @@ const GROWTH: usize = 4;
 /// Scanning this much costs less than one lookup.
 const SCAN_BYTES_PER_LOOKUP: i64 = 2 << 10;
 
-/// The least that a scanned entry counts.
+/// The minimum cost of a scanned entry, in bytes.
 const ENTRY_BYTES_MIN: usize = 128;
 
-/// The longest step, since flushes wait for it.
+/// The limit of one scan step, since flushes wait for it.
 const STEP_BYTES_MAX: i64 = 256 << 20;
 
 /// After a scan that overflowed the largest filter, lookups pay this many times its cost before the
 /// next.
 const OVERFLOW_PENALTY: i64 = 32;
 
-/// A Bloom filter whose bits for one key are all in one word.
+/// A register-blocked Bloom filter: all bits of a key are in one word.
 pub(super) struct KeyFilter {
     words: Box<[AtomicU64]>,
     keys: AtomicUsize,
@@ -82,7 +82,7 @@ impl KeyFilter {
 pub(super) struct Filters {
     complete: Option<Arc<KeyFilter>>,
     scan: Option<Scan>,
-    /// The engine's keys according to the last scan.
+    /// The number of engine keys that the last scan found.
     keys: usize,
     /// The bytes that may be scanned.
     credit: i64,
@@ -109,12 +109,13 @@ impl Filters {
         self.all().map(KeyFilter::memory).sum()
     }
 
-    /// Adds a key that the engine is about to get.
+    /// Adds a key before it is written to the engine.
     pub(super) fn insert(&self, hash: u64) {
         self.all().for_each(|filter| filter.insert(hash));
     }
 
-    /// Builds as far as `absent_lookups` more have paid for, a filter of at most `bytes_max`.
+    /// Adds scan credit for `absent_lookups`, and spends it on building a filter of at most
+    /// `bytes_max`.
     pub(super) fn advance(
         &mut self,
         engine: &dyn Engine,

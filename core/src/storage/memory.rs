@@ -1,4 +1,4 @@
-//! An engine in memory, for tests and simulations: its disk is the state of the last sync.
+//! An in-memory engine for tests and simulations. A simulated crash restores the last synced state.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -12,9 +12,9 @@ use super::{
 
 type Map = BTreeMap<Bytes, Bytes>;
 
-/// An engine in memory that loses on [`crash`](Self::crash) what was not synced.
+/// An in-memory engine that loses unsynced writes on [`crash`](Self::crash).
 ///
-/// A write while a view lives copies the map, so it suits small contents.
+/// A write copies the map while a view is open, so it suits only small data sets.
 pub struct MemoryEngine {
     caps: Caps,
     state: Mutex<State>,
@@ -41,8 +41,7 @@ impl MemoryEngine {
         Self::with_caps(Caps::DURABLE.with(Caps::VIEW).with(Caps::FAST_READ))
     }
 
-    /// An empty engine that behaves as `caps` says: without `DURABLE` a crash loses everything,
-    /// without `VIEW` there are no views.
+    /// An empty engine with these capabilities. Without `DURABLE` a crash loses everything.
     pub fn with_caps(caps: Caps) -> Self {
         MemoryEngine {
             caps,
@@ -55,7 +54,7 @@ impl MemoryEngine {
         }
     }
 
-    /// Goes back to the state of the last sync, as a power failure does.
+    /// Simulates a power failure: reverts to the state of the last sync.
     pub fn crash(&self) {
         let mut state = self.lock();
         let state = &mut *state;

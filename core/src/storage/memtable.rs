@@ -8,17 +8,17 @@ use bytes::Bytes;
 use super::memtable_key::{Key, MemtableKey, SearchKey};
 use super::{Engine, KeyCount, Mark, Op, Range, Read, Result, Stack};
 
-/// An ordered set of changes: a value or a removal for single keys, and ranges that are removed.
+/// An ordered set of puts, tombstones and range tombstones.
 ///
 /// A later change wins over an earlier one, as in a batch.
 #[derive(Debug, Clone, Default)]
 pub struct Memtable {
     /// The new value of each key; `None` is a deletion.
     points: Points,
-    /// Removed ranges, from inclusive to exclusive; they neither overlap nor touch. A point within
-    /// one is later than it.
+    /// Range tombstones, half-open, disjoint and not adjacent. A point entry within one is newer
+    /// than it.
     ranges: BTreeMap<MemtableKey, MemtableKey>,
-    /// The keys and values of `points`.
+    /// The size of the keys and values in `points`.
     bytes: usize,
     /// The key ranges that are counted, in ascending order.
     counts: Vec<KeyCount>,
@@ -31,7 +31,7 @@ impl AsRef<Memtable> for Memtable {
 }
 
 impl Memtable {
-    /// No changes.
+    /// An empty memtable.
     pub fn new() -> Self {
         Self::default()
     }
@@ -97,7 +97,7 @@ impl Memtable {
         self.take_points(from, to);
         let mut from: MemtableKey = from.into();
         let mut to: MemtableKey = to.into();
-        // The one range that begins before this one and reaches it, then those that begin in it.
+        // Merge with an earlier range that reaches this one, then with those that start in it.
         if let Some((start, end)) = self.ranges.range(..=from.clone()).next_back()
             && **end >= *from
         {
@@ -122,7 +122,7 @@ impl Memtable {
         if !later.counts.is_empty() {
             self.counts = later.counts;
         }
-        // A tree is joined with one of its own size in one pass, and takes a few keys one by one.
+        // Insert a few keys individually; merge trees of similar size in one pass.
         if later.points.len() < self.points.len() / 16 {
             for (key, value) in later.points {
                 self.set(key, value);
@@ -148,7 +148,7 @@ impl Memtable {
         &self.counts
     }
 
-    /// How many keys of `tally` it adds to those of `before`, which has all that is older.
+    /// The net change of the count `tally` relative to `before`, the state below this memtable.
     pub(super) fn added(&self, tally: &KeyCount, before: &dyn Read) -> Result<i64> {
         let mut added = 0;
         let points = between(&self.points, &tally.prefix, None);
@@ -167,7 +167,7 @@ impl Memtable {
         }
     }
 
-    /// The removed range that holds `key`.
+    /// The range tombstone that covers `key`.
     pub(super) fn covering(&self, key: &[u8]) -> Option<(&[u8], &[u8])> {
         if self.ranges.is_empty() {
             return None;
@@ -178,15 +178,14 @@ impl Memtable {
         (key < &**to).then_some((&**from, &**to))
     }
 
-    /// The single keys of the memtable in ascending order, with `None` for a removal; `rev` gives
-    /// them in descending order.
+    /// The point entries in ascending key order, with `None` for a tombstone.
     pub fn points(&self) -> impl DoubleEndedIterator<Item = (&[u8], Option<&Bytes>)> {
         self.points
             .iter()
             .map(|(key, value)| (&**key, value.as_ref()))
     }
 
-    /// The removed ranges in ascending order, from inclusive to exclusive.
+    /// The half-open range tombstones in ascending order.
     pub fn ranges(&self) -> impl DoubleEndedIterator<Item = (&[u8], &[u8])> {
         self.ranges.iter().map(|(from, to)| (&**from, &**to))
     }
@@ -202,7 +201,7 @@ impl Memtable {
         ops
     }
 
-    /// Gives `engine` all of it as one batch, together with `mark`.
+    /// Writes all changes to `engine` as one batch, with `mark`.
     ///
     /// # Errors
     ///
@@ -219,7 +218,7 @@ impl Memtable {
         engine.write(&batch, mark)
     }
 
-    /// Whether ranges are removed.
+    /// Whether it has range tombstones.
     pub(super) fn removes_ranges(&self) -> bool {
         !self.ranges.is_empty()
     }
@@ -229,12 +228,12 @@ impl Memtable {
         self.points.is_empty() && self.ranges.is_empty()
     }
 
-    /// The number of single keys and ranges.
+    /// The number of point entries and range tombstones.
     pub fn len(&self) -> usize {
         self.points.len() + self.ranges.len()
     }
 
-    /// The keys and values of single keys, in bytes.
+    /// The size of the point entries' keys and values, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

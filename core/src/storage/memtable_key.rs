@@ -5,8 +5,8 @@ use std::cmp::Ordering;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// The first 16 bytes of a key, as numbers that order as they do. The keyspace's keys differ within
-/// them, nearly always.
+/// The first 16 bytes of a key, as integers that sort like the bytes. The keyspace's keys nearly
+/// always differ within them.
 pub(super) type Head = [u64; 2];
 
 fn head_of(key: &[u8]) -> Head {
@@ -17,7 +17,7 @@ fn head_of(key: &[u8]) -> Head {
     [(number >> 64) as u64, number as u64]
 }
 
-/// Bytes that are shared, because an undo log keeps them too; ordered as they are.
+/// A key in bytewise order. Its bytes are reference-counted, because the undo log holds them too.
 #[derive(Debug, Clone)]
 pub(crate) struct MemtableKey {
     head: Head,
@@ -34,7 +34,7 @@ impl From<&[u8]> for MemtableKey {
 }
 
 impl MemtableKey {
-    /// How it stands to a key that is looked up.
+    /// Compares it with a search key.
     pub(super) fn cmp_to(&self, sought: &SearchKey<'_>) -> Ordering {
         compare(self.parts(), sought.parts())
     }
@@ -48,7 +48,7 @@ impl Deref for MemtableKey {
     }
 }
 
-/// A key that is looked up: a [`MemtableKey`] without a copy.
+/// A borrowed [`MemtableKey`], for lookups without a copy.
 pub(super) struct SearchKey<'a> {
     head: Head,
     bytes: &'a [u8],
@@ -76,7 +76,7 @@ impl<'a> From<&'a MemtableKey> for SearchKey<'a> {
     }
 }
 
-/// What both of them are to a tree.
+/// The common interface of owned and search keys, for tree lookups.
 pub(super) trait Key {
     fn parts(&self) -> (&Head, &[u8]);
 }
@@ -150,9 +150,9 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// Few different bytes, so that many keys begin alike.
+        /// A small alphabet makes common prefixes likely.
         #[test]
-        fn keys_are_ordered_as_their_bytes_are(
+        fn keys_sort_bytewise(
             a in prop::collection::vec(0_u8..2, 0..20),
             b in prop::collection::vec(0_u8..2, 0..20),
         ) {

@@ -38,16 +38,17 @@ pub(crate) type ShortKey = smallvec::SmallVec<[u8; 64]>;
 
 /// Reads of one ordered keyspace of byte strings.
 ///
-/// Callbacks get slices that live only during the call, and never call back into the same reader.
+/// Callbacks get slices that are valid only during the call, and must not call back into the same
+/// reader.
 pub trait Read {
-    /// Hands the value of `key` to `out`, once, and returns `true`; or returns `false`.
+    /// Calls `out` once with the value of `key`, if it exists, and returns whether it does.
     ///
     /// # Errors
     ///
     /// The engine's own failure.
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool>;
 
-    /// Visits the entries of `range` in its direction until the end or until `out` says stop.
+    /// Visits the entries of `range` in its direction, until `out` returns `Flow::Stop`.
     ///
     /// # Errors
     ///
@@ -62,7 +63,7 @@ pub trait Read {
     ///
     /// # Errors
     ///
-    /// The engine's own failure, or a number that is not readable.
+    /// An engine error, or a corrupt count.
     fn count(&self, tally: &KeyCount) -> Result<i64> {
         self.count_while(tally, &mut || true)
     }
@@ -96,18 +97,18 @@ pub trait Engine: Read + Send + Sync {
     /// The engine's optional capabilities.
     fn caps(&self) -> Caps;
 
-    /// The largest things it can store.
+    /// The engine's size limits.
     fn limits(&self) -> Limits;
 
-    /// The mark of the state as it is now.
+    /// The mark of the current state.
     ///
     /// # Errors
     ///
     /// The engine's own failure.
     fn mark(&self) -> Result<Mark>;
 
-    /// Applies all of `batch`, in order, together with `mark`, or nothing of it. Visible to reads
-    /// on return; may be lazy.
+    /// Atomically writes `batch`, in order, and `mark`. The write is visible on return, but need
+    /// not be durable before a sync.
     ///
     /// # Errors
     ///
@@ -122,14 +123,14 @@ pub trait Engine: Read + Send + Sync {
     /// The engine's own failure; never called again after one.
     fn sync(&self) -> Result<Mark>;
 
-    /// A read that stays as it is, whatever is written later.
+    /// A consistent view that later writes do not affect.
     ///
     /// # Errors
     ///
     /// `Unsupported` without [`Caps::VIEW`]; the engine's own failure.
     fn view(&self) -> Result<Box<dyn EngineView>>;
 
-    /// Replaces the whole contents by those of `feed`, which come in ascending key order.
+    /// Replaces all contents with the entries of `feed`, which are in ascending key order.
     ///
     /// # Errors
     ///
@@ -143,21 +144,21 @@ pub trait Engine: Read + Send + Sync {
     /// The names of the properties.
     fn properties(&self) -> Vec<String>;
 
-    /// Gives unused space back.
+    /// Reclaims unused space.
     ///
     /// # Errors
     ///
     /// `Unsupported` without [`Caps::COMPACT`]; the engine's own failure.
     fn compact(&self) -> Result<()>;
 
-    /// Reads everything and checks whatever the engine can check.
+    /// Reads all data and runs the engine's integrity checks.
     ///
     /// # Errors
     ///
     /// `Corruption`, or the engine's own failure.
     fn verify(&self) -> Result<()>;
 
-    /// Gives an option another value while the engine is open.
+    /// Changes an option while the engine is open.
     ///
     /// # Errors
     ///
@@ -184,8 +185,8 @@ pub trait Engine: Read + Send + Sync {
     }
 }
 
-/// A consistent read of an engine at one moment; outlives later writes.
+/// A consistent view of an engine, unaffected by later writes.
 pub trait EngineView: Read + Send + Sync {
-    /// The mark at that moment.
+    /// The mark of the view's state.
     fn mark(&self) -> &Mark;
 }

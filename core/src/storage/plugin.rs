@@ -16,22 +16,22 @@ pub struct PluginEngine {
     plugin: host::Plugin,
     costs: Arc<Costs>,
     calls: Arc<Calls>,
-    /// The options that were given, as they are now.
+    /// The explicitly set options, with their current values.
     options: Mutex<Vec<(String, String)>>,
 }
 
 /// An engine's origin and configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Origin {
-    /// The library.
+    /// The library file.
     pub file: String,
-    /// The interface that it was built for.
+    /// The plugin interface version that it was built for.
     pub interface: u32,
     /// The version of `kvd-plugin-api` that it was built with.
     pub plugin_api: String,
     /// It was built without optimisation.
     pub debug: bool,
-    /// The effective options, in the library's order: as they were given, or their defaults.
+    /// The effective options, including defaults, in the library's order.
     pub options: Vec<(String, String)>,
 }
 
@@ -41,7 +41,7 @@ impl PluginEngine {
     ///
     /// # Errors
     ///
-    /// The engine's own.
+    /// The engine's own failure.
     pub fn open(
         plugin: &host::Plugin,
         dir: &Path,
@@ -71,7 +71,7 @@ struct Now {
 }
 
 impl Calls {
-    /// Makes a call that can be seen from outside while it lasts.
+    /// Runs `make`, and records it as the call in progress.
     pub fn during<T>(&self, call: &'static str, make: impl FnOnce() -> T) -> T {
         struct End<'a>(&'a Calls);
         impl Drop for End<'_> {
@@ -84,7 +84,7 @@ impl Calls {
         make()
     }
 
-    /// The call that is under way, and a number that no other call has.
+    /// The name and serial number of the call in progress.
     pub fn now(&self) -> Option<(&'static str, u64)> {
         let now = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         now.call.map(|call| (call, now.serial))
@@ -191,7 +191,7 @@ impl Engine for PluginEngine {
     fn origin(&self) -> Option<Origin> {
         let given = self.options.lock().unwrap_or_else(PoisonError::into_inner);
         let in_force = |option: host::OptionInfo| {
-            // The last one counts where one is given twice.
+            // If an option is given twice, the last value wins.
             let given = given
                 .iter()
                 .rev()

@@ -12,7 +12,7 @@ use super::{Flow, KeyCount, Memtable, Range, Read, Result, ShortKey};
 /// How many entries of the base a range tombstone may hide in a row before the scan seeks past it.
 const HIDDEN_RUN_MAX: u32 = 16;
 
-/// A base with change memtables over it; a later memtable is newer. Reads as if all were applied.
+/// A base overlaid with memtables, oldest first. Reads see all of them applied.
 pub struct Stack<'a, L = Memtable> {
     base: &'a dyn Read,
     layers: &'a [L],
@@ -92,7 +92,7 @@ impl<L: AsRef<Memtable>> Read for Stack<'_, L> {
                 return Ok(());
             }
             let Some((from, to)) = seek else { break };
-            // A restart may not move an edge outwards: the tombstone can reach beyond the range.
+            // The tombstone can reach beyond the range, so a seek must only narrow the range.
             if range.reverse {
                 rest.to = Some(from);
             } else {
@@ -127,8 +127,8 @@ enum Lookup<'a> {
     Put(&'a Bytes),
 }
 
-/// The next change of one memtable. The greatest of them is the one that is visited first; of one key,
-/// the newest.
+/// The next entry of one memtable. The greatest is visited first; for equal keys, that is the
+/// newest.
 struct Next<'a> {
     key: &'a MemtableKey,
     value: Option<&'a Bytes>,
@@ -190,7 +190,7 @@ struct Merge<'a> {
     layers: Vec<&'a Memtable>,
     rest: Vec<Rest<'a>>,
     next: BinaryHeap<Next<'a>>,
-    /// Some memtable removes ranges.
+    /// Whether any memtable has range tombstones.
     covers: bool,
     reverse: bool,
 }
@@ -214,7 +214,7 @@ impl<'a> Merge<'a> {
         }
     }
 
-    /// Visits what the memtables put before `bound`, or all that is left.
+    /// Emits the memtables' puts before `bound`, or all remaining ones.
     fn emit_before(
         &mut self,
         bound: Option<&SearchKey<'_>>,

@@ -8,7 +8,7 @@ use super::{
     Result,
 };
 
-/// How a test writes a batch to the memory.
+/// A hook that writes a batch to the memory engine.
 type Write = dyn Fn(&MemoryEngine, &[Op<'_>], &Mark) -> Result<()> + Send + Sync;
 
 /// A [`MemoryEngine`] with a custom write hook.
@@ -16,11 +16,11 @@ pub struct TestEngine {
     pub memory: MemoryEngine,
     caps: Caps,
     write: Box<Write>,
-    /// Called when contents were replaced, before the call returns to the host.
+    /// Called after the contents are replaced, before `replace` returns.
     pub(crate) replaced: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// Called before a view is made.
     pub(crate) viewed: OnceLock<Box<dyn Fn() + Send + Sync>>,
-    /// The most entries that it had to show at once.
+    /// The most entries visited by one scan.
     pub(crate) longest_scan: Arc<AtomicUsize>,
     /// The point reads outside views.
     pub(crate) gets: AtomicUsize,

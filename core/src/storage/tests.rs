@@ -1,4 +1,5 @@
-//! Memtables against a model, the memory engine's disk, and both kinds of read views.
+//! Model tests of memtables and the store, with and without engine views, and the memory engine's
+//! simulated crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -46,7 +47,7 @@ impl Change {
     }
 }
 
-/// Short keys over few bytes: many changes meet the same key, and ranges hide long runs.
+/// Short keys over a small alphabet, so that changes often collide and ranges cover many keys.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(0_u8..7, 0..3)
 }
@@ -112,9 +113,9 @@ fn mark(index: u64) -> Mark {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..Default::default() })]
 
-    /// Reads through memtables are those of a map to which all changes were applied in order.
+    /// Reads through a stack of memtables match a map with all changes applied in order.
     #[test]
-    fn stack_reads_as_if_all_layers_were_applied(
+    fn stacked_memtables_match_the_model(
         base in prop::collection::vec(change(), 0..120),
         layers in prop::collection::vec(prop::collection::vec(change(), 0..30), 0..4),
         ranges in prop::collection::vec((key(), prop::option::of(key()), any::<bool>(), 1_usize..70), 8),
@@ -149,16 +150,16 @@ proptest! {
             let range = Range { from, to: to.as_deref(), reverse: *reverse };
             prop_assert_eq!(collect(&stack, range, *max), expected(&model, range, *max));
         }
-        // A memtable's batch does to an engine what the memtable does to reads.
+        // Writing a memtable's batch to an engine equals overlaying the memtable.
         for layer in &stored {
             engine.write(&layer.ops(), &mark(2)).unwrap();
         }
         prop_assert_eq!(collect(&engine, ALL, usize::MAX), expected(&model, ALL, usize::MAX));
     }
 
-    /// Several memtables are the same as one that is joined of them, and as one batch.
+    /// A stack of memtables equals their merge, and the merge's batch.
     #[test]
-    fn layers_are_joined_and_make_one_batch(
+    fn merged_memtables_and_their_batch_match_the_model(
         layers in prop::collection::vec(prop::collection::vec(change(), 0..20), 0..6),
         ranges_too in any::<bool>(),
     ) {
@@ -186,9 +187,9 @@ proptest! {
         prop_assert_eq!(collect(&engine, ALL, usize::MAX), all);
     }
 
-    /// What one `set` did is undone by what it returned.
+    /// `restore` undoes a `set`, given its return value.
     #[test]
-    fn restore_takes_back_a_set(changes in prop::collection::vec(change(), 0..40), later in prop::collection::vec((key(), prop::option::of(any::<u8>())), 1..20)) {
+    fn restore_undoes_set(changes in prop::collection::vec(change(), 0..40), later in prop::collection::vec((key(), prop::option::of(any::<u8>())), 1..20)) {
         let mut layer = Memtable::new();
         for change in &changes {
             layer.apply(change.op());
@@ -208,7 +209,7 @@ proptest! {
     }
 }
 
-/// A scan over a base of which a memtable hides most looks at a small part of it.
+/// A scan visits few of the base entries that a range tombstone covers.
 #[test]
 fn scan_seeks_past_a_removed_range() {
     struct Counting(MemoryEngine, std::cell::Cell<usize>);
@@ -247,7 +248,7 @@ fn scan_seeks_past_a_removed_range() {
 }
 
 #[test]
-fn crash_goes_back_to_the_last_sync() {
+fn crash_reverts_to_the_last_sync() {
     let engine = MemoryEngine::new();
     engine
         .write(&[Op::Put(b"a", b"1"), Op::Put(b"b", b"1")], &mark(1))
@@ -281,7 +282,7 @@ fn volatile_engine_is_empty_after_a_crash() {
 }
 
 #[test]
-fn view_outlives_later_writes() {
+fn view_is_isolated_from_later_writes() {
     let store = Store::new(Arc::new(MemoryEngine::new()));
     assert!(!store.views_block_stores());
     store
@@ -302,8 +303,7 @@ fn let_others_go_on() {
     }
 }
 
-/// A write that can be seen half done by concurrent readers; not for engines with views, which
-/// must not show that.
+/// A non-atomic write, which concurrent readers can see half done. Only for engines without views.
 fn in_halves(memory: &MemoryEngine, batch: &[Op<'_>], mark: &Mark) -> Result<()> {
     let before = memory.mark()?;
     for op in batch {
@@ -313,7 +313,7 @@ fn in_halves(memory: &MemoryEngine, batch: &[Op<'_>], mark: &Mark) -> Result<()>
     memory.write(&[], mark)
 }
 
-/// A write during which much can happen, before it is seen and after.
+/// An atomic write that yields to other threads before and after.
 fn at_leisure(memory: &MemoryEngine, batch: &[Op<'_>], mark: &Mark) -> Result<()> {
     let_others_go_on();
     memory.write(batch, mark)?;
@@ -329,11 +329,11 @@ fn layer(changes: &[Op<'_>]) -> Memtable {
     layer
 }
 
-/// Of little use, but it is there.
+/// Enables the read cache, so that the tests cover it.
 const CACHE_BYTES: usize = 1 << 20;
 
-/// While one thread applies and another stores, readers see, in one view, only what one apply left,
-/// and never go back.
+/// While one thread applies and another flushes, each view shows the state after one batch, and
+/// successive views never go back.
 fn reads_are_consistent_while_changes_are_stored(engine: TestEngine) {
     const APPLIED: u64 = 2000;
     let store = Store::new(Arc::new(engine)).with_cache(CACHE_BYTES);
@@ -350,7 +350,7 @@ fn reads_are_consistent_while_changes_are_stored(engine: TestEngine) {
                 assert_eq!(value(&view, b"a"), expected);
                 std::thread::yield_now();
                 assert_eq!(value(&view, b"b"), expected);
-                // One key of a kind is there at a time: a range goes, and the next key comes.
+                // Each batch deletes the `k` range and adds one key to it, so one is visible.
                 let kinds = collect(
                     &view,
                     Range {
@@ -413,7 +413,7 @@ fn reads_are_consistent_during_flushes_without_views() {
     reads_are_consistent_while_changes_are_stored(TestEngine::new(Caps::DURABLE, in_halves));
 }
 
-/// What happens to a store, in some order.
+/// One operation on the store in a model test.
 #[derive(Debug, Clone)]
 enum Step {
     Apply(Vec<Change>),
@@ -473,8 +473,8 @@ fn looks_like(read: &dyn Read, model: &Model) {
     }
 }
 
-/// Whatever is stored when, reads see all that was applied, and a view, perhaps a long one, what it
-/// saw at first.
+/// Regardless of when flushes happen, a new read sees everything applied, and an open view keeps
+/// its state.
 fn a_store_reads_as_if_nothing_waited(caps: Caps, at_length: bool, steps: &[Step]) {
     let memory = Arc::new(MemoryEngine::with_caps(caps));
     let store = Store::new(memory.clone()).with_cache(CACHE_BYTES);
@@ -485,7 +485,7 @@ fn a_store_reads_as_if_nothing_waited(caps: Caps, at_length: bool, steps: &[Step
         false => store.read().unwrap(),
     };
     for step in steps {
-        // The flusher would wait for ever for the views of this thread.
+        // These steps would deadlock on this thread's open views.
         let waits = match step {
             Step::Store | Step::StoreAll => !at_length,
             Step::Replace => true,
@@ -552,9 +552,9 @@ fn a_store_reads_as_if_nothing_waited(caps: Caps, at_length: bool, steps: &[Step
     }
 }
 
-/// The engine gets more between a reader's look at what waits and its view of the engine.
+/// A flush completes after the reader's snapshot of the table and before its engine view.
 #[test]
-fn a_reader_that_the_engine_overtakes_sees_one_state() {
+fn read_is_consistent_when_a_flush_overtakes_its_snapshot() {
     let caps = Caps::DURABLE.with(Caps::VIEW);
     let engine = Arc::new(TestEngine::new(caps, at_leisure));
     let store = Arc::new(Store::new(engine.clone()).with_cache(CACHE_BYTES));
@@ -585,8 +585,8 @@ fn a_reader_that_the_engine_overtakes_sees_one_state() {
     }
 }
 
-/// Between a replacement and the news of it, a reader has the new contents, whatever was read of
-/// the old ones, and what it reads is not taken for theirs.
+/// A read that starts after the engine's `replace` but before the table is reset sees only the new
+/// contents, despite cached old values. Older views keep the old contents.
 #[test]
 fn a_read_never_mixes_replaced_and_new_contents() {
     let caps = Caps::DURABLE.with(Caps::VIEW);
@@ -624,29 +624,29 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn a_store_with_views_reads_as_if_nothing_waited(steps in prop::collection::vec(step(), 1..80)) {
+    fn store_with_views_matches_the_model(steps in prop::collection::vec(step(), 1..80)) {
         a_store_reads_as_if_nothing_waited(Caps::DURABLE.with(Caps::VIEW), false, &steps);
     }
 
     #[test]
-    fn a_store_without_views_reads_as_if_nothing_waited(steps in prop::collection::vec(step(), 1..80)) {
+    fn store_without_views_matches_the_model(steps in prop::collection::vec(step(), 1..80)) {
         a_store_reads_as_if_nothing_waited(Caps::DURABLE, false, &steps);
     }
 
     #[test]
-    fn a_store_without_views_reads_at_length_as_if_nothing_waited(steps in prop::collection::vec(step(), 1..80)) {
+    fn long_reads_without_views_match_the_model(steps in prop::collection::vec(step(), 1..80)) {
         a_store_reads_as_if_nothing_waited(Caps::DURABLE, true, &steps);
     }
 
     #[test]
-    fn a_volatile_store_reads_as_if_nothing_waited(steps in prop::collection::vec(step(), 1..80)) {
+    fn volatile_store_matches_the_model(steps in prop::collection::vec(step(), 1..80)) {
         a_store_reads_as_if_nothing_waited(Caps::VIEW, false, &steps);
     }
 }
 
-/// The first entry has the index of no entry at all, and is not taken for stored.
+/// Log index 0 equals the index of an empty engine's mark. The entry must not count as flushed.
 #[test]
-fn a_reader_sees_the_mark_of_the_first_memtable() {
+fn unflushed_entry_at_index_zero_is_visible() {
     let store = Store::new(Arc::new(MemoryEngine::new()));
     store.apply(layer(&[Op::Put(b"a", b"1")]), mark(0)).unwrap();
     let view = store.read().unwrap();
@@ -680,10 +680,10 @@ fn many_small_batches_make_few_runs() {
     assert!(most < 40, "{most}");
 }
 
-/// Much that waits reaches the engine in bounded batches, each with its own mark, and a crash
-/// between two of them leaves a state that was.
+/// A large backlog is flushed in bounded batches, each with its own mark, so a crash between two
+/// leaves the state at one log index.
 #[test]
-fn batches_for_the_engine_are_bounded() {
+fn flush_batches_are_bounded() {
     let store = Store::new(Arc::new(MemoryEngine::new()));
     let large = vec![0; 12 << 20];
     for index in 1..=7_u64 {
@@ -742,7 +742,7 @@ fn replacement_out_of_order_is_refused() {
     assert_eq!(value(&store.read().unwrap(), b"b"), Some(b"v".to_vec()));
 }
 
-/// A memtable over the keys of one prefix that has them counted.
+/// A memtable of puts and deletes under `prefix`, with key counting enabled for that prefix.
 fn counted_layer(prefix: u8, changes: &[(u8, bool)]) -> (Memtable, KeyCount) {
     let tally = KeyCount {
         prefix: vec![prefix].into(),
@@ -761,9 +761,9 @@ fn counted_layer(prefix: u8, changes: &[(u8, bool)]) -> (Memtable, KeyCount) {
 }
 
 proptest! {
-    /// The number of keys is that of the state that is read, whatever of it the engine has.
+    /// The key count matches the state that is read, however much of it has been flushed.
     #[test]
-    fn keys_are_counted_wherever_they_are(
+    fn key_count_is_independent_of_flushes(
         steps in prop::collection::vec(
             (prop::collection::vec((0_u8..12, any::<bool>()), 1..6), 0_u8..6), 1..40
         ),
@@ -789,7 +789,7 @@ proptest! {
                 0 => store.store_all().unwrap(),
                 1 => drop(store.store_some(store.newest() / 2).unwrap()),
                 2 => store.tidy(),
-                // Nobody has asked for some of the numbers before.
+                // Skip the read, so that some states are never counted.
                 3 => continue,
                 _ => {}
             }

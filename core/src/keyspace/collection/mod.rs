@@ -32,7 +32,7 @@ use super::record::{FieldDeadlines, Header, Kind, Layout};
 use super::source::Source;
 use super::{Failure, View};
 
-/// No page, and no record of a collection, is longer.
+/// The maximum size of a page or of a collection's record.
 pub const ENGINE_VALUE_BYTES: u64 = 32 << 10;
 
 /// The most room to grow that a page gets when it is copied for a write.
@@ -139,7 +139,7 @@ impl<'a> View<'a> {
                 return Err(Failure::WrongType);
             }
             if let Some(FieldDeadlines { first_ms, .. }) = header.layout.fields {
-                // Later deadlines may hide behind one that is overdue.
+                // An overdue first deadline says nothing about later ones, which may be due too.
                 self.meet_deadline(first_ms.max(self.replicated_ms() + 1));
             }
             Collection::decode(self.source(), header, payload)

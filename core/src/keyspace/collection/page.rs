@@ -151,7 +151,7 @@ pub(super) fn cell_end(page: &[u8], start: usize) -> Result<usize, Failure> {
     }
 }
 
-/// The starts of the last cell but one, if any, and of the last cell.
+/// The offsets of the second-to-last cell, if any, and of the last cell.
 pub(super) fn last_cells(page: &[u8]) -> Result<(Option<usize>, usize), Failure> {
     let (mut previous, mut start) = (None, FIRST_CELL);
     loop {

@@ -194,7 +194,7 @@ impl<'a> Pager<'a> {
     }
 }
 
-/// Keeps damage from causing a cycle.
+/// Checks the child's height, so that a corrupt page cannot cause a cycle.
 fn check_height(parent: &[u8], child: &[u8]) -> Result<(), Failure> {
     (child[0] == parent[0] - 1)
         .then_some(())

@@ -72,7 +72,7 @@ impl<'k> Probe<'k> {
 }
 
 impl Pager<'_> {
-    /// How the key of the cell at `start` compares with `probe`, and the end of that cell.
+    /// Compares the key of the cell at `start` with `probe`, and also returns the cell's end.
     #[inline(always)]
     fn compare_cell(
         &self,

@@ -1,4 +1,4 @@
-//! Trees against a vector and a map, and the life cycle of their pages.
+//! Model tests of the trees, and the life cycle of their pages.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -29,7 +29,7 @@ impl ImportPhase {
     }
 }
 
-/// What the table of databases records of imports.
+/// The import state in the table of databases.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Imports {
     pub(crate) phase: ImportPhase,

@@ -28,9 +28,9 @@ const MAGIC: &[u8; 8] = b"KVDSNAP1";
 const FORMAT: u32 = 1;
 const BLOCK: u8 = 1;
 const TRAILER: u8 = 2;
-/// A block is closed once it is this long.
+/// A block is closed when it reaches this size.
 const BLOCK_BYTES: usize = 64 << 10;
-/// No block is longer: one entry with a value of the protocol's largest size, and room.
+/// The block size limit: one entry with the protocol's largest value, plus a margin.
 const BLOCK_BYTES_MAX: u32 = 600 << 20;
 /// The size limit of a mark's data.
 const MARK_BYTES_MAX: u32 = 64 << 10;
@@ -42,27 +42,27 @@ pub struct Header {
     pub mark: Mark,
     /// The number of engine entries.
     pub entries: u64,
-    /// The number of keys, with those that have expired but are still stored.
+    /// The number of keys, including expired ones that are still stored.
     pub keys: u64,
     /// The length of the stream.
     pub bytes: u64,
 }
 
-/// Why a stream was not written or not accepted.
+/// An error in writing or reading a stream.
 #[derive(Debug, thiserror::Error)]
 pub enum StreamError {
-    /// The stream's own file or socket failed.
+    /// I/O on the stream's file or socket failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The engine that is read failed.
+    /// The source engine failed.
     #[error(transparent)]
     Engine(#[from] storage::Error),
-    /// The stream is not one, has another format, or is damaged.
+    /// The input is not a snapshot stream, has an unknown format, or is corrupt.
     #[error("snapshot is refused at byte {offset}: {reason}")]
     Refused {
-        /// Where, in bytes from the start.
+        /// The byte offset of the error.
         offset: u64,
-        /// Why.
+        /// The cause.
         reason: &'static str,
     },
 }
@@ -79,12 +79,12 @@ impl From<StreamError> for storage::Error {
     }
 }
 
-/// Writes the keyspace in `read`, which must be one consistent read, with the mark it has. Flushes
-/// `out`, and leaves it to the caller to make a file durable.
+/// Writes the keyspace in `read`, which must be a consistent view at `mark`. Flushes `out`; the
+/// caller syncs the file.
 ///
 /// # Errors
 ///
-/// `Io` or `Engine`; what was written until then is no stream.
+/// `Io` or `Engine`; the partial output is not a valid stream.
 pub fn write(read: &dyn Read, mark: &Mark, out: &mut dyn io::Write) -> Result<Header, StreamError> {
     let databases = Databases::read(read).map_err(|failure| match failure {
         Failure::Engine(error) => error,
@@ -141,7 +141,7 @@ impl Writer<'_> {
         if self.block.len() as u64 + length > u64::from(BLOCK_BYTES_MAX) {
             return Err(too_long("an entry"));
         }
-        // Both fit: their sum is below the largest block.
+        // Both lengths fit a `u32`, since their sum is below the block size limit.
         self.block
             .extend_from_slice(&(key.len() as u32).to_le_bytes());
         self.block
@@ -195,8 +195,8 @@ fn too_long(what: &str) -> StreamError {
     StreamError::Engine(storage::Error::new(ErrorKind::TooLarge, message))
 }
 
-/// Reads a whole stream and checks everything: checksums, order, that each entry is of a known
-/// kind and of a live database, and that the counters are right.
+/// Reads a whole stream and verifies its checksums, key order and counters, and that each entry has
+/// a known kind and belongs to a live database.
 ///
 /// # Errors
 ///
@@ -229,8 +229,7 @@ pub fn verify(input: &mut dyn io::Read) -> Result<Header, StreamError> {
 
 /// The entries of a stream, for [`Engine::replace`](storage::Engine::replace).
 ///
-/// It checks the blocks' checksums again, but only [`verify`] checks everything before the first
-/// entry is out.
+/// It rechecks each block's checksum as it reads. Only [`verify`] checks the whole stream up front.
 pub struct Entries<R> {
     blocks: Blocks<io::BufReader<R>>,
     ended: bool,
@@ -274,7 +273,7 @@ struct Blocks<R> {
     hash: Sha256,
     offset: u64,
     mark: Mark,
-    /// The entries of the current block, and how far they are read.
+    /// The entries of the current block, and the read position in them.
     block: Vec<u8>,
     at: usize,
     block_offset: u64,
@@ -325,7 +324,7 @@ impl<R: io::Read> Blocks<R> {
         Ok(blocks)
     }
 
-    /// Goes to the next block; `false` after the trailer, which is checked with the end.
+    /// Reads the next block. Returns `false` after checking the trailer and the end of the input.
     fn next_block(&mut self) -> Result<bool, StreamError> {
         if self.ended {
             return Ok(false);
@@ -444,7 +443,7 @@ impl<R: io::Read> Blocks<R> {
     }
 }
 
-/// Feeds any bytes to the reader, which must neither panic nor take more memory than they justify.
+/// Fuzzes the reader, which must not panic or allocate out of proportion to the input.
 #[doc(hidden)]
 pub fn fuzz_stream(bytes: &[u8]) {
     let verified = verify(&mut &bytes[..]);

@@ -131,7 +131,7 @@ fn a_wave_of_early_rows_is_moved_before_it_is_due() {
     node.set_all(WAVE, 5000);
     assert_eq!(node.set_all(WAVE, 90_000), 0);
     node.apply(|txn| set_at(txn, b"due", 5000));
-    // As the leader ticks, if each takes 10 ms.
+    // Simulates the leader's ticks, at least 10 ms apart.
     while let Some(at_ms) = node.view().next_visit_ms().unwrap() {
         let time_ms = at_ms.max(node.time_ms + 10);
         assert!(time_ms < 5000);
@@ -186,7 +186,7 @@ fn members_agree_while_the_lookahead_catches_up_with_a_clock_step() {
 }
 
 #[test]
-fn the_lookahead_passes_more_rows_of_one_position_than_it_may_visit() {
+fn the_lookahead_exceeds_its_budget_to_finish_a_position() {
     let mut node = Node::new();
     node.apply(|txn| {
         for (db, n) in (0..16).flat_map(|db| (0..=255).map(move |n| (db, n))) {

@@ -16,10 +16,11 @@ use crate::storage::Flow;
 /// A record with a longer payload always has an exact row. Moving an early one rewrites the record.
 const EARLY_PAYLOAD_BYTES_MAX: usize = 4096;
 
-/// An entry visits so many rows more than it may remove, so that ticks alone keep the lead.
+/// An entry visits this many rows more than it may remove, so that ticks alone keep the lookahead
+/// ahead.
 const EXTRA_VISITS: usize = 1536;
 
-/// Each so many bytes of a key and its value count as a further visit.
+/// This many bytes of a key and its value count as one extra visit.
 const BYTES_PER_VISIT: usize = 8192;
 
 impl Txn<'_> {
@@ -77,13 +78,13 @@ impl Txn<'_> {
     ///
     /// # Errors
     ///
-    /// An engine error; an index that does not fit the records is one.
+    /// An engine error, including an index that does not match the records.
     pub fn remove_due(&mut self, from_ms: u64, max: usize) -> Result<(usize, u64), Failure> {
         if self.databases.imports.phase.is_running() {
             return Ok((0, 0));
         }
         self.look_ahead(max.saturating_add(EXTRA_VISITS))?;
-        // Nothing that is set later expires at a time that has passed.
+        // Later writes cannot store an expiry in the past.
         let mut end_ms = self.replicated_ms + 1;
         // After a step of the clock the lookahead may be behind.
         if let Some(lookahead) = self.databases.lookahead {

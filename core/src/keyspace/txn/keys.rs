@@ -11,7 +11,7 @@ use crate::keyspace::{Db, Failure, What};
 use crate::storage::{Flow, Range, Read};
 
 impl Txn<'_> {
-    /// Sets `key` to a string, whatever it was.
+    /// Sets `key` to a string, replacing a value of any type.
     ///
     /// # Errors
     ///
@@ -58,8 +58,8 @@ impl Txn<'_> {
         Ok(old.is_some_and(|old| !old.due(self.replicated_ms)))
     }
 
-    /// Changes when `key` expires, in milliseconds since the Unix epoch, `None` for never, and
-    /// returns whether the key existed. A time that is due already removes it.
+    /// Sets the expiry of `key`, in milliseconds since the Unix epoch, or clears it with `None`.
+    /// Returns whether the key existed. A time that has passed removes the key.
     ///
     /// # Errors
     ///
@@ -78,7 +78,7 @@ impl Txn<'_> {
         Ok(true)
     }
 
-    /// Gives `to` the value and expiry of `from`, whatever it was, and returns whether `from`
+    /// Copies the value and expiry of `from` to `to`, which is replaced, and returns whether `from`
     /// existed.
     ///
     /// # Errors
@@ -102,7 +102,7 @@ impl Txn<'_> {
     }
 
     /// Moves the value and expiry of `from` to `to`, which is replaced, and returns whether `from`
-    /// existed. From a key to itself nothing changes.
+    /// existed. Renaming a key to itself changes nothing.
     ///
     /// # Errors
     ///

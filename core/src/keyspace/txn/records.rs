@@ -125,8 +125,8 @@ impl Txn<'_> {
         Ok(result?)
     }
 
-    /// The record that a write of `key` replaces. The lookup is skipped where that record can need no
-    /// clean-up, since the store counts the keys. The `new` event always needs it.
+    /// The record that a write of `key` replaces. The lookup is skipped if that record cannot need
+    /// clean-up, since the store counts keys at apply. The `new` event always needs the lookup.
     pub(super) fn replaced(&self, place: Place, key: &[u8]) -> Result<Option<Header>, Failure> {
         match self.space().allows_blind_write(place) && self.events.is_none() {
             true => Ok(None),

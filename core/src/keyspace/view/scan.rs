@@ -6,12 +6,11 @@ use crate::keyspace::{Failure, RecordMeta};
 use crate::storage::Flow;
 
 impl View<'_> {
-    /// One step of an iteration over all keys: visits keys from `cursor` on, 0 at first, and
-    /// returns the cursor of the next step, 0 at the end.
+    /// One SCAN step: visits keys from `cursor` on, initially 0, and returns the next cursor, 0 at
+    /// the end.
     ///
-    /// `count` bounds the records that are looked at, expired ones too, except that keys of one
-    /// cursor are always visited in one step. A key that exists throughout the iteration is
-    /// visited.
+    /// `count` limits the records examined, including expired ones, but keys that share a cursor
+    /// are always visited in one step. A key that exists throughout the iteration is visited.
     ///
     /// # Errors
     ///

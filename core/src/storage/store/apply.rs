@@ -6,7 +6,7 @@ use crate::storage::snapshot::Snapshot;
 use crate::storage::table::Change;
 use crate::storage::{Flow, KeyCount, Mark, Memtable, Op, Range, Read, Result};
 
-/// The least trimming that a batch does, in versions.
+/// The minimum trimming effort per batch, in versions.
 const TRIM_EFFORT_MIN: usize = 1024;
 
 /// The size of the smallest version, by which a batch's bytes are turned into trimming effort.

@@ -13,7 +13,7 @@ use crate::storage::snapshot::Snapshot;
 use crate::storage::table::Version;
 use crate::storage::{Error, ErrorKind, Feed, Flow, Mark, Memtable, Op, Range, Result};
 
-/// The versions that the flusher handles before it lets the apply thread have the table.
+/// The number of versions that the flusher handles before it yields the table to the apply thread.
 const STEP_VERSIONS: usize = 2048;
 
 impl Store {
@@ -22,7 +22,7 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// The engine's own failure; nothing more may be stored after one.
+    /// The engine's own failure; no flush may follow one.
     pub fn store_some(&self, wanted: u64) -> Result<usize> {
         self.tend()?;
         let Some((snapshot, runs, keys)) = self.take_oldest(wanted) else {
@@ -46,7 +46,7 @@ impl Store {
         let mut writer = self.shared.writer();
         writer.set_flushed();
         self.shared.publish(&writer);
-        // Without the ended leases, fewer versions are retained below.
+        // Release ended leases first, so that fewer versions are retained below.
         writer.trim(0);
         drop(writer);
         crash_point!("store_dropped");
@@ -147,7 +147,7 @@ impl Store {
         let written = self.engine.write(batch, mark);
         crash_point!("engine_write_after");
         written.map_err(|error| match error.kind() {
-            // Its limits were checked on open, and keys and values before they were accepted.
+            // The engine's limits were checked on open, and key and value sizes before the write.
             ErrorKind::TooLarge => refused(batch, &error),
             _ => error,
         })
@@ -173,7 +173,7 @@ impl Store {
     /// As for [`store_some`](Self::store_some).
     pub fn store_unseen(&self, batch: &[Op<'_>]) -> Result<bool> {
         let mark = self.engine.mark()?;
-        // Long readers may be of a state before.
+        // Long readers may hold an older state, in which these keys are visible.
         let readers = {
             let state = self.shared.lock();
             let mut all = state.readers.values();
@@ -248,7 +248,7 @@ impl Store {
     ///
     /// # Errors
     ///
-    /// The feed's error or the engine's own; nothing more may be stored after one.
+    /// The feed's error or the engine's own; no flush may follow one.
     pub fn replace(&self, feed: &mut dyn Feed, mark: &Mark) -> Result<()> {
         if self.views_block_stores() {
             let mut state = self.shared.lock();

@@ -24,11 +24,11 @@ use super::snapshot::Snapshot;
 use super::table::CacheCounts;
 use super::{Caps, Engine, Mark, Result};
 
-/// An engine with changes over it, for many readers.
+/// An engine with its write-back table, shared by many readers.
 pub struct Store {
     engine: Arc<dyn Engine>,
     shared: Arc<Shared>,
-    /// The flusher's.
+    /// Used only by the flusher.
     filters: Mutex<Filters>,
     /// The memory limit of before-images.
     kept_bytes_max: usize,
@@ -38,17 +38,18 @@ struct Shared {
     /// Held while the table changes. Lock it before `state`; readers only try it.
     writer: Mutex<Writer>,
     state: Mutex<State>,
-    /// Readers of an engine without views have gone.
+    /// Signalled when readers of an engine without views stop blocking flushes, or a replacement
+    /// ends.
     changed: Condvar,
-    /// Engine reads that found nothing, since the key filter was last built on.
+    /// Engine lookups that found nothing since the key filter's last build step.
     absent_lookups: AtomicU64,
 }
 
-/// What the writer has published, and the readers of an engine without views.
+/// The writer's published state, and the readers of an engine without views.
 struct State {
     current: Arc<Snapshot>,
     counters: Counters,
-    /// By the batch that they read. Later batches may be flushed only with before-images.
+    /// Keyed by the batch that they read. Later batches may be flushed only with before-images.
     readers: BTreeMap<u64, Readers>,
     /// The engine's contents are being replaced: an engine without views has no readers meanwhile.
     replacing: bool,
@@ -68,7 +69,7 @@ pub struct Counters {
     /// How many changes were ever applied, and how many of them have been flushed.
     pub changes: u64,
     pub flushed_changes: u64,
-    /// Everything that the table and the key filter hold.
+    /// The memory of the table and the key filter.
     pub memory: usize,
 }
 
@@ -85,7 +86,7 @@ impl Shared {
         self.writer.lock().expect("no panic while held")
     }
 
-    /// Shows the writer's snapshot and counters to readers.
+    /// Publishes the writer's snapshot and counters to readers.
     fn publish(&self, writer: &Writer) {
         let (current, counters) = (writer.current.clone(), writer.counters());
         let mut state = self.lock();
@@ -97,7 +98,7 @@ impl Shared {
 }
 
 impl Store {
-    /// Takes an opened engine.
+    /// Wraps an open engine.
     pub fn new(engine: Arc<dyn Engine>) -> Self {
         Self::with_seed(engine, 0)
     }
@@ -205,7 +206,7 @@ impl Store {
         Ok(self.marked(&self.shared.lock())?.marked().clone())
     }
 
-    /// The number of the newest memtable; they are counted as they are applied.
+    /// The sequence number of the last applied memtable.
     pub fn newest(&self) -> u64 {
         self.shared.lock().current.sequence()
     }
@@ -214,7 +215,8 @@ impl Store {
         self.shared.lock().current.clone()
     }
 
-    /// The current snapshot, with its mark set. Nothing was applied or flushed while it has none.
+    /// The current snapshot, with its mark set. An unset mark means that nothing was applied or
+    /// flushed yet, so the engine's mark is current.
     fn marked(&self, state: &State) -> Result<Arc<Snapshot>> {
         if state.current.mark.get().is_none() {
             let mark = self.engine.mark()?;

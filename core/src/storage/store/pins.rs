@@ -7,7 +7,7 @@ use super::{Shared, State};
 use crate::storage::before_images::{BeforeImages, KEPT_BYTES_MAX, Turn};
 use crate::storage::{Engine, Error, ErrorKind, Result};
 
-/// Readers that know the same state.
+/// The readers of one snapshot.
 #[derive(Default)]
 pub(super) struct Readers {
     /// Short reads, which a flush waits for.
@@ -111,7 +111,7 @@ impl Pin {
         self.shared.changed.notify_all();
     }
 
-    /// Begins a turn, in which `engine` is read as it was when the reader came.
+    /// Begins a turn, which reads `engine` in the reader's pinned state.
     pub(super) fn turn<'a>(&'a self, engine: &'a dyn Engine) -> Result<Turn<'a>> {
         let turn = Turn::begin(engine, &self.before);
         if self.optional && self.before.is_full() {

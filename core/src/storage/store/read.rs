@@ -25,7 +25,7 @@ impl Store {
         if self.views_block_stores() {
             return self.read_pinned(Kind::Short);
         }
-        // The snapshot first: the view is then of a state between its two batches, or newer.
+        // Take the snapshot first, so that the view is at or after the snapshot's flushed batch.
         let snapshot = self.marked(&self.shared.lock())?;
         let view = self.engine.view()?;
         let is_newer = match snapshot.lease.flushed == snapshot.sequence() {
@@ -81,7 +81,7 @@ impl Store {
         })
     }
 
-    /// The newest state, for the thread that applies. It stays consistent until the next
+    /// The newest state, for the apply thread. It stays consistent until the next
     /// [`apply`](Self::apply), since no flush can pass it.
     pub fn latest(&self) -> Latest<'_> {
         Latest {
@@ -92,7 +92,7 @@ impl Store {
 }
 
 impl Shared {
-    /// Reads from the engine, and lets a miss pay for the key filter.
+    /// Reads from the engine, and counts a miss as credit for building the key filter.
     pub(super) fn get(
         &self,
         engine: &dyn Read,
@@ -133,7 +133,7 @@ impl Shared {
     }
 }
 
-/// The newest state as the thread that applies reads it.
+/// The apply thread's read of the newest state.
 pub struct Latest<'a> {
     store: &'a Store,
     snapshot: Arc<Snapshot>,
@@ -244,7 +244,7 @@ impl Read for ReadView {
                 return Ok(());
             };
             if !range.reverse {
-                // The first key after it.
+                // The smallest key after `last`.
                 last.push(0);
             }
             edge = Some(last);

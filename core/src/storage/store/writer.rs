@@ -36,9 +36,9 @@ const FILTER_PART: usize = 16;
 /// The size of the unflushed changes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Amount {
-    /// Memory, about.
+    /// The approximate memory used.
     pub bytes: usize,
-    /// Changes of single keys and ranges.
+    /// The number of changes.
     pub changes: usize,
     /// The number of sorted runs that a scan merges.
     pub layers: usize,
@@ -47,9 +47,9 @@ pub struct Amount {
 /// The memory that a store may use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Budget {
-    /// For everything together.
+    /// The limit of all memory together.
     pub total: usize,
-    /// For cached values; they get what the rest leaves of the total.
+    /// The limit for cached values, which also get no more than the rest of `total`.
     pub cache: usize,
     pub unflushed: usize,
 }

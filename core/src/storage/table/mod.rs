@@ -22,7 +22,7 @@ pub(super) use self::prefetch::PREFETCH_KEYS;
 pub(super) use self::retention::{Lease, Retention};
 pub(super) use self::version::Version;
 
-/// Many shards keep the growth of one short.
+/// With many shards, resizing one causes only a short pause.
 const SHARDS: usize = 256;
 
 /// A larger entry stays only while it is dirty: the system's page cache serves it nearly as fast.
@@ -35,11 +35,11 @@ const ADMITTED_OF: u64 = 8;
 /// The read cache's statistics.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CacheCounts {
-    /// Memory that is in use.
+    /// The memory in use.
     pub bytes: usize,
-    /// Reads that it answered.
+    /// Reads served from the cache.
     pub hits: u64,
-    /// Reads that the engine had to answer.
+    /// Reads that went to the engine.
     pub misses: u64,
 }
 
@@ -165,7 +165,7 @@ impl Table {
         if self.is_full.load(Relaxed) && !shard.misses.is_multiple_of(ADMITTED_OF) {
             return false;
         }
-        // After a later flush, a newer version may have come and been evicted.
+        // After a later flush, a newer version may have been written and evicted.
         if self.flushed.load(SeqCst) == flushed {
             self.resizing(&mut shard.newest, |newest| {
                 if let Entry::Vacant(vacant) = entry(newest, hash, key) {
@@ -202,7 +202,7 @@ impl Table {
                     Entry::Vacant(_) => (false, change.is_new),
                 };
                 if is_fresh && change.value.is_none() {
-                    // The engine need not hear of a key that came and went.
+                    // A key created and deleted within one generation needs no tombstone.
                     return match entry {
                         Entry::Occupied(old) => Some(old.remove().0),
                         Entry::Vacant(_) => None,

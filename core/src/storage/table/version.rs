@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-/// The counters in front of an `Arc`'s contents.
+/// The size of an `Arc`'s reference counts.
 const ARC_BYTES: usize = 16;
 
 const FLAG_BITS: u32 = 8;

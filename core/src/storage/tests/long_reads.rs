@@ -5,7 +5,7 @@ use std::sync::mpsc;
 use super::*;
 use crate::storage::before_images::{SHORT_GETS, TURN_BYTES, TURN_ENTRIES};
 
-/// Entries that take several turns.
+/// Enough entries for a scan to need several turns.
 const ENTRIES: u64 = 5 * TURN_ENTRIES as u64;
 
 fn key_of(n: u64) -> Vec<u8> {
@@ -25,7 +25,7 @@ fn without_views() -> MemoryEngine {
     MemoryEngine::with_caps(Caps::DURABLE)
 }
 
-/// Changes of every kind, some in front of a scan and some after it.
+/// Applies a put, a delete, a range delete and an insert at scattered keys.
 fn change_much(store: &Store, index: u64) {
     let (changed, removed, new) = (
         key_of(index * 7 % ENTRIES),
@@ -49,7 +49,7 @@ fn old_entries() -> Vec<(Vec<u8>, Vec<u8>)> {
     (0..ENTRIES).map(|n| (key_of(n), b"old".to_vec())).collect()
 }
 
-/// On one thread, so a flush that waited for the view would never end.
+/// Runs on one thread, so a flush that waited for the view would deadlock.
 #[test]
 fn a_long_read_keeps_its_state_while_the_engine_changes() {
     let store = filled(without_views());
@@ -114,8 +114,8 @@ fn the_sweep_waits_while_before_images_are_at_their_limit() {
     assert!(store.store_unseen(&sweep).unwrap());
 }
 
-/// A turn that ends at an entry which the reader does not see shows what the reader's own memtables have
-/// before it.
+/// If a turn ends at an engine entry that the reader cannot see, the reader's unflushed entries up
+/// to that key are still emitted.
 #[test]
 fn a_scan_turn_may_end_at_a_deleted_key() {
     for is_reverse in [false, true] {
@@ -124,7 +124,7 @@ fn a_scan_turn_may_end_at_a_deleted_key() {
         let keys: Vec<Vec<u8>> = (0..last).map(key_of).collect();
         let puts: Vec<Op<'_>> = keys.iter().map(|key| Op::Put(key, b"old")).collect();
         store.write(layer(&puts), &mark(1)).unwrap();
-        // On the far side of all others.
+        // The last key in scan order.
         let new: &[u8] = if is_reverse { b"a" } else { b"z" };
         store
             .apply(layer(&[Op::Put(new, b"new")]), mark(2))
@@ -143,8 +143,8 @@ fn a_scan_turn_may_end_at_a_deleted_key() {
     }
 }
 
-/// While one thread reads, again and again in one view, another stores: it waits for one turn at
-/// most, which is bounded by [`TURN_ENTRIES`], and not for the view.
+/// One thread scans a view repeatedly while another flushes. Each flush waits for at most one turn
+/// of [`TURN_ENTRIES`], not for the view to close.
 #[test]
 fn the_flusher_waits_for_at_most_one_turn_of_a_long_read() {
     const STORES: u64 = 50;
@@ -163,7 +163,7 @@ fn the_flusher_waits_for_at_most_one_turn_of_a_long_read() {
             done.store(true, Ordering::Relaxed);
         });
         let mut scans = 0;
-        // The view lives longer than this takes, however long that is.
+        // The view stays open until all flushes are done.
         while !done.load(Ordering::Relaxed) {
             assert_eq!(collect(&view, ALL, usize::MAX), old_entries());
             scans += 1;
@@ -173,7 +173,7 @@ fn the_flusher_waits_for_at_most_one_turn_of_a_long_read() {
     assert_eq!(view.mark(), &mark(1));
     assert_eq!(store.engine().mark().unwrap(), mark(1 + STORES));
     drop(view);
-    // New keys that the view does not show are counted too.
+    // The limit includes newer keys that are hidden from the view.
     let longest = longest_scan.load(Ordering::Relaxed);
     assert!(longest <= TURN_ENTRIES, "{longest} entries at once");
 }
@@ -218,8 +218,8 @@ fn a_long_scan_releases_the_engine_after_a_limited_number_of_bytes() {
     );
 }
 
-/// Where too much would have to be kept, a read that may fail fails, and nobody waits for it; one
-/// that may not is waited for.
+/// When before-images exceed their limit, a retryable read fails and flushes continue. Any other
+/// read keeps its state and blocks flushes.
 #[test]
 fn before_images_are_bounded() {
     const BOUND: usize = 100_000;
@@ -238,7 +238,7 @@ fn before_images_are_bounded() {
                 .apply(layer(&[Op::Put(&key_of(n), b"new")]), mark(index))
                 .unwrap();
             if n % 64 == 0 {
-                // In this thread: it would wait for ever for the views.
+                // This would deadlock if the flush waited for this thread's views.
                 store.store_all().unwrap();
                 assert!(store.kept_bytes() < 2 * BOUND);
             }
@@ -253,7 +253,7 @@ fn before_images_are_bounded() {
     assert_eq!(store.kept_bytes(), 0);
     drop((idle, reading));
 
-    // The same for one that may not fail.
+    // A read that is not retryable blocks the flusher instead.
     let view = store.read().unwrap();
     assert_eq!(collect(&view, ALL, usize::MAX).len() as u64, ENTRIES);
     let store = &store;
@@ -267,7 +267,7 @@ fn before_images_are_bounded() {
                     .unwrap();
                 if n % 64 == 0 {
                     if store.kept_bytes() >= BOUND {
-                        // A reader that stops receiving counts as gone.
+                        // The reader needs only the first signal.
                         let _ = told.send(());
                     }
                     store.store_all().unwrap();

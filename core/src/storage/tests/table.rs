@@ -1,4 +1,4 @@
-//! What the write-back table holds, and which engine calls it saves.
+//! Tests of the write-back table's memory use and of the engine calls that it saves.
 
 use std::sync::Mutex;
 
@@ -112,7 +112,7 @@ fn counting_a_full_table_reads_no_engine_key() {
 }
 
 #[test]
-fn keys_that_come_and_go_between_flushes_never_reach_the_engine() {
+fn keys_created_and_deleted_between_flushes_never_reach_the_engine() {
     let bench = Bench::with_views(64 << 20);
     bench.write(0..1000, Some(&VALUE));
     let between = bench.store.read().unwrap();
@@ -168,7 +168,7 @@ fn the_key_filter_grows_and_spares_the_lookups_of_new_keys() {
         bench.store.store_all().unwrap();
     }
     assert!(reads < 6000, "{reads} of 60,000");
-    // Without the cache, the filter alone stands before the engine.
+    // With no budget left for the cache, lookups depend on the filter alone.
     let filtered = bench.store.counters().memory - bench.store.cache_counts().bytes;
     bench.set_budget(filtered);
     bench.store.tend().unwrap();
@@ -187,7 +187,7 @@ fn swept_keys_leave_the_cache() {
     assert!(bench.store.cache_counts().bytes < 100);
 }
 
-/// Readers cache while the flusher and eviction take their keys away.
+/// Readers fill the cache concurrently with flushes and eviction.
 #[test]
 fn concurrent_readers_see_one_state_under_a_small_budget() {
     const KEYS: u32 = 100;
