@@ -117,7 +117,7 @@ fn the_sweep_waits_while_before_images_are_at_their_limit() {
 /// If a turn ends at an engine entry that the reader cannot see, the reader's unflushed entries up
 /// to that key are still emitted.
 #[test]
-fn a_scan_turn_may_end_at_a_deleted_key() {
+fn a_scan_shows_an_unflushed_key_at_the_end_of_a_turn() {
     for is_reverse in [false, true] {
         let last = TURN_ENTRIES as u64 - 1;
         let store = Store::new(Arc::new(without_views()));
