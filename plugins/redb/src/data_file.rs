@@ -10,7 +10,7 @@ use kvd_plugin_api::{Error, ErrorKind, Result};
 use redb::backends::FileBackend;
 use redb::{BackendError, StorageBackend};
 
-use crate::error::from_redb;
+use crate::error::{from_redb, note_failure};
 use crate::pacer::Pacer;
 use crate::write_behind::{Backlog, WriteBehind};
 
@@ -73,24 +73,26 @@ type Locked<T> = std::result::Result<T, BackendError>;
 
 impl StorageBackend for DataFile {
     fn len(&self) -> io::Result<u64> {
-        self.inner.len()
+        self.inner.len().inspect_err(note_failure)
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.inner.read(offset, out)
+        self.inner.read(offset, out).inspect_err(note_failure)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.inner.set_len(len)
+        self.inner.set_len(len).inspect_err(note_failure)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.pacer.write_out(&self.file, self.behind.rest())?;
-        self.inner.sync_data()
+        let written = self.pacer.write_out(&self.file, self.behind.rest());
+        written
+            .and_then(|()| self.inner.sync_data())
+            .inspect_err(note_failure)
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.inner.write(offset, data)?;
+        self.inner.write(offset, data).inspect_err(note_failure)?;
         self.behind.written(offset, data.len());
         Ok(())
     }

@@ -1,9 +1,23 @@
 //! redb's errors, mapped to the host's error kinds.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind as IoErrorKind};
+use std::sync::{Mutex, PoisonError};
 
 use kvd_plugin_api::{Error, ErrorKind};
 use redb::Error as Redb;
+
+/// The system errors that redb's files have had in this process.
+///
+/// After one, redb fails every call without naming it, and a reader may report that before the
+/// thread that got the error does.
+static FAILURES: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
+
+/// Records the error of a file operation, before redb sees it.
+pub(crate) fn note_failure(error: &io::Error) {
+    let mut failures = FAILURES.lock().unwrap_or_else(PoisonError::into_inner);
+    failures.extend(error.raw_os_error());
+}
 
 /// Converts a redb error.
 pub(crate) fn from_redb(error: impl Into<Redb>) -> Error {
@@ -43,13 +57,29 @@ fn io_error(error: &io::Error) -> Error {
 }
 
 fn text(error: &Redb) -> String {
-    let text = error.to_string();
+    let mut text = error.to_string();
+    if let Redb::PreviousIo = error {
+        "an earlier file operation failed".clone_into(&mut text);
+        for code in FAILURES
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .iter()
+        {
+            text = format!("{text}: {}", io::Error::from_raw_os_error(*code));
+        }
+    }
     format!("redb: {}", text.trim_end_matches('.'))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use redb::StorageBackend as _;
+
     use super::*;
+    use crate::data_file::DataFile;
+    use crate::pacer::Pacer;
 
     #[test]
     fn full_disk_is_distinguished_from_other_io_errors() {
@@ -59,6 +89,15 @@ mod tests {
         assert_eq!(from_redb(full).kind(), ErrorKind::NoSpace);
         let other = redb::StorageError::Io(io::ErrorKind::PermissionDenied.into());
         assert_eq!(from_redb(other).kind(), ErrorKind::Io);
+    }
+
+    #[test]
+    fn a_call_after_a_failed_file_operation_names_that_failure() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = DataFile::create(&dir.path().join("data"), &Arc::new(Pacer::new())).unwrap();
+        let cause = file.write(i64::MAX as u64, b"beyond any file").unwrap_err();
+        let later = from_redb(Redb::PreviousIo).to_string();
+        assert!(later.contains(&cause.to_string()), "{later}");
     }
 
     #[test]
