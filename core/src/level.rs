@@ -4,7 +4,7 @@
 //! behaviour below it. A level is frozen once a build that offers it has landed.
 
 /// The newest feature level that this version supports.
-pub const FEATURE_LEVEL: u16 = 6;
+pub const FEATURE_LEVEL: u16 = 7;
 
 /// The Redis version whose behaviour clients may expect.
 pub const REDIS_VERSION: &str = "7.0.15";
@@ -33,3 +33,6 @@ pub(crate) const EARLY_ROWS_LEVEL: u16 = 6;
 
 /// The leader understands the command that only caches a script.
 pub const CACHING_LEVEL: u16 = 6;
+
+/// Redis 7.4's behaviour where it differs from 7.0's, and Redis 8's commands.
+pub const REDIS_8_LEVEL: u16 = 7;
