@@ -35,9 +35,12 @@ fn the_defaults_are_stable_and_fail_over_at_a_round_trip_of_150_ms() {
     keeps_its_leader(&wired, 24);
     let first = leader(&wired.nodes);
     wired.nodes[first].kill();
-    let mut client = wired.nodes[(first + 1) % 3].client();
+    // At this distance about every second vote is split. After a few of those the node counts as
+    // cut off and closes its connections, so each attempt opens its own.
+    let survivor = &wired.nodes[(first + 1) % 3];
     until("the next leader serves", || {
-        client.call(&["GET", "n"]) == Reply::bulk("3")
+        let reply = survivor.client().try_call(&["GET", "n"]);
+        reply.is_ok_and(|reply| reply == Reply::bulk("3"))
     });
 }
 
