@@ -110,6 +110,15 @@ pub fn lookup(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
     table::find_subcommand(spec, args[1]).ok_or_else(|| args::unknown_subcommand(spec, args[1]))
 }
 
+/// As [`lookup`], among the commands of the Sentinel port.
+pub fn lookup_for_sentinel(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
+    match lookup(args) {
+        Ok(spec) if spec.inherits(Flags::SENTINEL) => Ok(spec),
+        Err(error) if find(args[0]).is_some_and(|spec| spec.has(Flags::SENTINEL)) => Err(error),
+        _ => Err(args::unknown_command(args)),
+    }
+}
+
 /// Runs the stateless checks of a request: arity, the argument types that Redis checks before it
 /// reads keys, and, for writes, key and value sizes. A request that fails here has no effect.
 pub fn validate(spec: &Spec, args: &[&[u8]], limits: &Limits) -> Result<(), Reply> {

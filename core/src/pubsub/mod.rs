@@ -1,6 +1,6 @@
 //! Pub/Sub messages and the kinds of subscriptions.
 
-pub(crate) mod sentinel_events;
+pub mod sentinel_events;
 
 use bytes::Bytes;
 

@@ -15,7 +15,8 @@ const EVENTS: &str = "cmd-link-reconnection config-update-from convert-to-slave 
     set slave slave-reconf-done slave-reconf-inprog slave-reconf-sent slave-reconf-sent-be \
     slave-reconf-sent-timeout switch-master tilt try-failover vote-for-leader";
 
-pub(super) fn is_sentinel_channel(channel: &[u8]) -> bool {
+/// Whether a channel has the name of such an event.
+pub fn is_sentinel_channel(channel: &[u8]) -> bool {
     let [b'+' | b'-', name @ ..] = channel else {
         return false;
     };

@@ -22,8 +22,8 @@ pub(crate) struct Login {
     /// It was granted by users that may have been outdated, so newer ones can revoke it. Otherwise, as
     /// in Redis, a login outlives its password.
     pub(crate) provisional: bool,
-    /// Granted by `--acl-recovery`, which ignores the stored users.
-    recovery: bool,
+    /// The stored users do not apply, as with `--acl-recovery` and on the Sentinel port.
+    is_local: bool,
 }
 
 impl Default for Login {
@@ -36,7 +36,7 @@ impl Default for Login {
             in_doubt: false,
             password: None,
             provisional: false,
-            recovery: false,
+            is_local: false,
         }
     }
 }
@@ -69,15 +69,10 @@ impl Login {
     }
 
     /// Like [`Self::attempt`], as if the cluster had no users.
-    pub(crate) fn recover(requirepass: &str, name: &[u8], password: &[u8]) -> Login {
+    pub(crate) fn local(requirepass: Option<&str>, name: &[u8], password: Option<&[u8]>) -> Login {
         Login {
-            recovery: true,
-            ..Login::attempt(
-                &Directory::default(),
-                Some(requirepass),
-                name,
-                Some(password),
-            )
+            is_local: true,
+            ..Login::attempt(&Directory::default(), requirepass, name, password)
         }
     }
 
@@ -90,12 +85,12 @@ impl Login {
     /// users do not apply.
     pub(crate) fn grant(&self) -> Option<u64> {
         let user = self.user.as_ref();
-        (!self.recovery).then(|| user.map_or(Users::LOCAL_DEFAULT, |user| user.fingerprint))
+        (!self.is_local).then(|| user.map_or(Users::LOCAL_DEFAULT, |user| user.fingerprint))
     }
 
     /// Follows a change, and returns whether the user is affected.
     pub(crate) fn update(&mut self, directory: &Directory) -> bool {
-        if self.recovery || self.deleted {
+        if self.is_local || self.deleted {
             return false;
         }
         let user = directory.user(&self.name);

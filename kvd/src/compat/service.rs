@@ -203,6 +203,14 @@ macro_rules! forward {
                 }
             }
 
+            fn sentinel_addr(&self, id: NodeId, member: &Member) -> Option<String> {
+                self.0.as_node()?.sentinel_addr(id, member)
+            }
+
+            async fn absent_members(&self) -> Option<Vec<NodeId>> {
+                self.0.as_node()?.absent_members().await
+            }
+
             async fn await_quorum(&self) {
                 if let Some(node) = self.0.as_node() {
                     node.await_quorum().await;

@@ -27,6 +27,7 @@ mod policy;
 #[cfg(test)]
 mod reference;
 mod resolved;
+mod sentinel;
 mod setting;
 mod sources;
 mod subcommands;

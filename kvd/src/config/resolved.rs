@@ -107,6 +107,7 @@ impl NodeConfig {
         if values.announce_addr.is_empty() {
             values.announce_addr = reachable(&values.addr, &values.announce_raft_addr);
         }
+        values.resolve_sentinel(&given, &mut warnings)?;
         scale_timeouts(&mut values, &given)?;
         resolve_password(&mut values, &mut warnings)?;
         values.check_http()?;
@@ -118,6 +119,7 @@ impl NodeConfig {
             clock_step_max: values.max_clock_step,
             bootstrap_peers: start.bootstrap_peers,
             announce_tls_addr: values.announce_tls_addr.clone(),
+            announce_sentinel_addr: values.announce_sentinel_addr.clone(),
             auto_compact: values.auto_compact,
             tcp_keepalive: values.tcp_keepalive,
             tcp_backlog: values.tcp_backlog,

@@ -189,12 +189,26 @@ settings! {
             Integer(0..=I64_MAX), Live;
         /// Appear to clients as a Redis Cluster with one shard instead of a standalone server
         cluster_enabled: bool = true, Bool;
-        /// Master name that Sentinel clients ask for. Use the same on every member
-        sentinel_name: String = "mymaster".to_owned(), Text("NAME", members::parse_name);
         /// Allow the DEBUG command; local allows it on loopback connections only
         enable_debug_command: DebugCommand = DebugCommand::Local, DEBUG_ACCESS;
         /// Keyspace notifications to publish, as Redis's class letters, for example KEA
         notify_keyspace_events: Events = Events::default(), Text("LETTERS", events), Live;
+    }
+    "Sentinel" {
+        /// Master name that Sentinel clients ask for. Use the same on every member
+        sentinel_name: String = "mymaster".to_owned(), Text("NAME", members::parse_name);
+        /// Address to listen on as a Sentinel and nothing else. It gives no access to data
+        sentinel_addr: Option<String> = None, OffAt("", ADDRESS), Defaults("off");
+        /// Sentinel address that the other members advertise for this one
+        announce_sentinel_addr: Option<String> = None, OffAt("", ADDRESS),
+            Defaults("the host of --announce-addr with the port of --sentinel-addr");
+        /// Password of --sentinel-addr, where users and --requirepass do not apply
+        sentinel_password: Option<String> = None, OffAt("", Text("PASSWORD", non_empty)), Live,
+            Secret;
+        /// File with the value of --sentinel-password, read at startup
+        sentinel_password_file: Option<PathBuf> = None, Optional(Path("FILE"));
+        /// Serve --sentinel-addr with the TLS settings of --tls-addr, and name TLS addresses there
+        sentinel_tls: bool = false, Bool, Switch, Defaults("yes if the node has only a TLS port");
     }
     "TLS" {
         /// Address to listen on for TLS clients

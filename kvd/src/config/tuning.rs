@@ -21,6 +21,8 @@ pub struct Tuning {
     pub bootstrap_peers: Vec<String>,
     /// The address advertised to TLS clients, if the node has a TLS port.
     pub(crate) announce_tls_addr: Option<String>,
+    /// The address advertised to Sentinel clients, if the node has a Sentinel port.
+    pub(crate) announce_sentinel_addr: Option<String>,
     /// Whether the engine is compacted when most of its space is dead.
     pub auto_compact: bool,
     /// The idle time before TCP keepalive probes are sent to a client; `None` turns them off.
@@ -57,6 +59,7 @@ impl Default for Tuning {
             clock_step_max: None,
             bootstrap_peers: Vec::new(),
             announce_tls_addr: None,
+            announce_sentinel_addr: None,
             auto_compact: true,
             tracked_keys_max: 1_000_000,
             tcp_keepalive: Some(Duration::from_secs(300)),

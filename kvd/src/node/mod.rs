@@ -165,7 +165,8 @@ struct Shared {
     lacking: Mutex<Option<(u64, Instant)>>,
     /// Announced addresses that the membership does not have yet.
     moved: Arc<Moved>,
-    tls_addrs: peer::client_addrs::TlsAddrs,
+    tls_addrs: peer::client_addrs::PeerAddrs,
+    sentinel_addrs: peer::client_addrs::PeerAddrs,
     /// This node's subscribers and tracking clients.
     audience: Arc<Audience>,
     scripts: Arc<Scripts>,
@@ -268,6 +269,7 @@ impl Node {
             lacking: Mutex::default(),
             moved: Arc::default(),
             tls_addrs: Default::default(),
+            sentinel_addrs: Default::default(),
             audience,
             publishing: Arc::default(),
             exporting: Default::default(),
@@ -514,8 +516,14 @@ impl Node {
             .topology(hold)
             .await
             .ok_or_else(outcome::cluster_down)?;
-        self.learn_tls_addrs(&core, &status).await;
+        self.learn_addrs(&core, &status).await;
         Ok(status)
+    }
+
+    /// The members that the leader cannot reach; `None` if it does not answer.
+    pub(crate) async fn absent_members(&self) -> Option<Vec<NodeId>> {
+        let core = self.core().ok()?;
+        core.leaders_absent(&core.status()).await
     }
 
     /// Reports a failed engine read, which may stop the node.

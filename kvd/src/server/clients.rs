@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::cut_off::Reliance;
+use super::listener::Port;
 use super::logins::SharedLogin;
 use crate::push::Inbox;
 
@@ -21,6 +22,8 @@ pub(super) struct ClientEntry {
     pub(super) id: u64,
     pub(super) addr: String,
     pub(super) local_addr: String,
+    /// It came through the Sentinel port.
+    pub(super) is_sentinel: bool,
     pub(super) since: Instant,
     info: Mutex<ClientInfo>,
     pub(super) buffers: Buffers,
@@ -80,13 +83,14 @@ pub(super) struct TrackingInfo {
 }
 
 impl ClientEntry {
-    pub(super) fn new(id: u64, addr: String, local_addr: &str) -> Self {
+    pub(super) fn new(id: u64, addr: String, port: &Port) -> Self {
         let now = Instant::now();
         let waker = Arc::new(AtomicWaker::new());
         ClientEntry {
             id,
             addr,
-            local_addr: local_addr.to_owned(),
+            local_addr: port.addr.clone(),
+            is_sentinel: port.is_sentinel,
             since: now,
             info: Mutex::new(ClientInfo {
                 name: String::new(),

@@ -128,6 +128,10 @@ pub trait Host: Clone + Send + Sync + 'static {
     fn client_addr(&self, id: NodeId, member: &Member, tls: bool) -> Option<String>;
     /// The same for the leader, when that is known to be another node.
     fn redirect_addr(&self, tls: bool) -> Option<String>;
+    /// Where a member serves as a Sentinel; `None` if it has no such port.
+    fn sentinel_addr(&self, id: NodeId, member: &Member) -> Option<String>;
+    /// The members that the leader cannot reach; `None` if it does not answer.
+    fn absent_members(&self) -> impl Future<Output = Option<Vec<NodeId>>> + Send;
     /// The most clients that leave the node enough file descriptors.
     fn client_capacity(&self) -> usize;
 }
@@ -179,6 +183,14 @@ impl Host for Node {
 
     fn redirect_addr(&self, tls: bool) -> Option<String> {
         Node::redirect_addr(self, tls)
+    }
+
+    fn sentinel_addr(&self, id: NodeId, member: &Member) -> Option<String> {
+        Node::sentinel_addr(self, id, member)
+    }
+
+    async fn absent_members(&self) -> Option<Vec<NodeId>> {
+        Node::absent_members(self).await
     }
 
     fn tuning(&self) -> Tuning {

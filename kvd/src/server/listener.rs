@@ -35,7 +35,29 @@ accepting connections from the outside.\r\n";
 impl<S: Host> RespServer<S> {
     /// Serves clients of one listener until the server stops; returns when no more are accepted.
     pub async fn serve(self, listener: Box<dyn Listener>, tls: Option<Arc<Tls>>) {
-        accept_clients(self, listener, tls).await;
+        accept_clients(self, listener, tls, false).await;
+    }
+
+    /// The same for a listener that is only a Sentinel.
+    pub async fn serve_sentinel(self, listener: Box<dyn Listener>, tls: Option<Arc<Tls>>) {
+        accept_clients(self, listener, tls, true).await;
+    }
+}
+
+/// The listener that accepted a client.
+#[derive(Clone)]
+pub(super) struct Port {
+    pub(super) addr: String,
+    pub(super) is_sentinel: bool,
+}
+
+#[cfg(test)]
+impl Port {
+    pub(super) fn for_clients(addr: &str) -> Self {
+        Port {
+            addr: addr.to_owned(),
+            is_sentinel: false,
+        }
     }
 }
 
@@ -43,9 +65,13 @@ async fn accept_clients<S: Host>(
     server: RespServer<S>,
     mut listener: Box<dyn Listener>,
     tls: Option<Arc<Tls>>,
+    is_sentinel: bool,
 ) {
     let mut stopping = server.shared.stopping.subscribe();
-    let local_addr = listener.local_addr();
+    let port = Port {
+        addr: listener.local_addr(),
+        is_sentinel,
+    };
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -54,8 +80,8 @@ async fn accept_clients<S: Host>(
         match accepted {
             Ok((stream, addr)) => {
                 if let Some(tls) = &tls {
-                    server.start_handshake(tls.clone(), stream, addr, local_addr.clone());
-                } else if let Some(rejected) = begin(&server, stream, addr, &local_addr) {
+                    server.start_handshake(tls.clone(), stream, addr, port.clone());
+                } else if let Some(rejected) = begin(&server, stream, addr, &port) {
                     // Awaited here, so that rejected clients hold one descriptor at a time. The
                     // short error fits into the buffer of a new socket.
                     rejected.close().await;
@@ -81,7 +107,7 @@ pub(super) fn begin<S: Host>(
     server: &RespServer<S>,
     stream: Stream,
     addr: String,
-    local_addr: &str,
+    port: &Port,
 ) -> Option<Rejected> {
     let shared = &server.shared;
     let settings = shared.settings();
@@ -89,7 +115,7 @@ pub(super) fn begin<S: Host>(
     let error = if clients.len() >= settings.clients_max {
         Some(&b"-ERR max number of clients reached\r\n"[..])
     } else {
-        (settings.protected_mode && !is_loopback(&addr) && shared.is_open()).then_some(DENIED)
+        (!port.is_sentinel && shared.is_protected_from(&addr)).then_some(DENIED)
     };
     if let Some(error) = error {
         shared.metrics.rejected.fetch_add(1, Relaxed);
@@ -97,7 +123,7 @@ pub(super) fn begin<S: Host>(
     }
     shared.metrics.connections.fetch_add(1, Relaxed);
     let id = shared.next_id.fetch_add(1, Relaxed);
-    let entry = Arc::new(ClientEntry::new(id, addr, local_addr));
+    let entry = Arc::new(ClientEntry::new(id, addr, port));
     clients.insert(id, entry.clone());
     drop(clients);
     if let Some(idle) = shared.settings().values.tcp_keepalive

@@ -4,9 +4,11 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use kvd_core::command::lookup;
 use kvd_core::command::replicated::acl::{DEFAULT_USER, User};
 
 use super::clients::ClientEntry;
+use super::listener::is_loopback;
 use super::{Host, RespServer, Shared};
 use crate::access::{Access, Directory, Login, Observer};
 use crate::push::KeyFilter;
@@ -59,6 +61,32 @@ impl<S: Host> Shared<S> {
     /// Whether a new connection needs no password.
     pub(super) fn is_open(&self) -> bool {
         self.attempt_login(DEFAULT_USER, None).authenticated
+    }
+
+    /// Whether a new connection may run this command without a password.
+    pub(super) fn default_may_run(&self, args: &[&[u8]]) -> bool {
+        let allows = |user: &User| lookup(args).is_ok_and(|spec| user.check(spec, args).is_ok());
+        self.user(DEFAULT_USER)
+            .is_some_and(|user| user.is_open() && allows(&user))
+    }
+
+    /// Whether protected mode refuses a client from this address.
+    pub(super) fn is_protected_from(&self, client: &str) -> bool {
+        self.settings().protected_mode && !is_loopback(client) && self.is_open()
+    }
+
+    /// Gives a client the login of a new connection, and returns the connection's copy.
+    pub(super) fn reset_login(&self, entry: &ClientEntry) -> Login {
+        let login = match entry.is_sentinel {
+            true => self.sentinel_login(DEFAULT_USER, None),
+            false => self.attempt_login(DEFAULT_USER, None),
+        };
+        self.set_login(entry, login)
+    }
+
+    pub(super) fn sentinel_login(&self, name: &[u8], password: Option<&[u8]>) -> Login {
+        let settings = self.settings();
+        Login::local(settings.values.sentinel_password.as_deref(), name, password)
     }
 
     pub(super) fn attempt_login(&self, name: &[u8], password: Option<&[u8]>) -> Login {

@@ -16,6 +16,7 @@ mod listener;
 mod logins;
 mod pause;
 mod request;
+mod sentinel;
 mod settings;
 mod slow_log;
 #[cfg(test)]
@@ -36,6 +37,7 @@ use self::clients::ClientEntry;
 use self::connection::LastClient;
 pub(crate) use self::host::Host;
 use self::pause::Pause;
+use self::sentinel::Sentinel;
 use self::settings::LiveSettings;
 pub use self::settings::ServerSettings;
 use self::slow_log::{SlowLog, Spikes};
@@ -86,6 +88,7 @@ struct Shared<S> {
     tls: OnceLock<Arc<Tls>>,
     handshakes: Handshakes,
     pause: Pause,
+    sentinel: Sentinel,
     blocked: Mutex<BlockedClients>,
     worker_reads: WorkerReads,
     last_client: LastClient,
@@ -156,6 +159,7 @@ impl<S: Host> RespServer<S> {
                 tls: OnceLock::new(),
                 handshakes: Handshakes::default(),
                 pause: Pause::default(),
+                sentinel: Sentinel::default(),
                 blocked: Mutex::default(),
                 worker_reads: WorkerReads::default(),
                 last_client: LastClient::default(),
@@ -176,7 +180,8 @@ impl<S: Host> RespServer<S> {
     pub async fn start_background_tasks(&self) {
         self.shared.find_last_backup().await;
         crate::env::spawn(self.shared.clone().schedule_backups());
-        crate::env::spawn(self.shared.clone().announce_leaders());
+        crate::env::spawn(self.shared.clone().watch_leader());
+        crate::env::spawn(self.shared.clone().watch_members());
         crate::env::spawn(self.shared.clone().watch_quorum());
     }
 

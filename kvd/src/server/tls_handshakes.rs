@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use super::listener::begin;
+use super::listener::{Port, begin};
 use super::{Host, RespServer};
 use crate::config::address;
 use crate::env::{self, Stream};
@@ -57,20 +57,14 @@ impl Handshakes {
 
 impl<S: Host> RespServer<S> {
     /// Starts a handshake, after which the client is served like any other.
-    pub(super) fn start_handshake(
-        &self,
-        tls: Arc<Tls>,
-        stream: Stream,
-        addr: String,
-        local_addr: String,
-    ) {
+    pub(super) fn start_handshake(&self, tls: Arc<Tls>, stream: Stream, addr: String, port: Port) {
         let (server, handshakes) = (self.clone(), &self.shared.handshakes);
         let id = handshakes.next.fetch_add(1, Relaxed);
         // Locked first, so that the task cannot remove its entry before it exists.
         let mut tasks = handshakes.tasks();
         let task = env::spawn(async move {
             if let Some(stream) = server.handshake(&tls, stream, &addr).await
-                && let Some(rejected) = begin(&server, stream, addr, &local_addr)
+                && let Some(rejected) = begin(&server, stream, addr, &port)
             {
                 rejected.close().await;
             }

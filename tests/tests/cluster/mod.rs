@@ -14,3 +14,4 @@ pub(crate) mod leave;
 pub(crate) mod raft_suite;
 pub(crate) mod replicas;
 pub(crate) mod sentinel;
+pub(crate) mod sentinel_port;

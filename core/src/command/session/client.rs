@@ -30,9 +30,11 @@ pub(crate) const ROWS: &[Spec] = &[Spec::session("client", -2, container::missin
 
 const CLIENT: &[Spec] = &[
     Spec::session("client|id", 2, client_id)
+        .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
         .docs(Group::Connection, "5.0.0", "", "Returns the client id"),
     Spec::session("client|info", 2, client_info)
+        .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
         .docs(Group::Connection, "6.2.0", "", "Describes this connection"),
     Spec::session("client|list", -2, client_list)
@@ -45,6 +47,7 @@ const CLIENT: &[Spec] = &[
             "Lists the connections",
         ),
     Spec::session("client|setname", 3, client_setname)
+        .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
         .docs(
             Group::Connection,
@@ -53,6 +56,7 @@ const CLIENT: &[Spec] = &[
             "Names this connection",
         ),
     Spec::session("client|getname", 2, client_getname)
+        .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
         .docs(
             Group::Connection,
@@ -61,6 +65,7 @@ const CLIENT: &[Spec] = &[
             "Returns this connection's name",
         ),
     Spec::session("client|setinfo", 4, client_setinfo)
+        .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
         .docs(
             Group::Connection,
@@ -80,6 +85,7 @@ const CLIENT: &[Spec] = &[
             "Closes connections",
         ),
     Spec::session("client|reply", 3, client_reply)
+        .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT).with(Flags::NO_MULTI))
         .docs(
             Group::Connection,
@@ -88,6 +94,7 @@ const CLIENT: &[Spec] = &[
             "Turns replies on or off, or skips the next one",
         ),
     Spec::session("client|no-evict", 3, client_no)
+        .flags(Flags::SENTINEL)
         .flags(ADMIN)
         .docs(
             Group::Connection,
@@ -96,6 +103,7 @@ const CLIENT: &[Spec] = &[
             "Changes nothing: clients are not evicted",
         ),
     Spec::session("client|no-touch", 3, client_no)
+        .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
         .docs(
             Group::Connection,
@@ -104,6 +112,7 @@ const CLIENT: &[Spec] = &[
             "Changes nothing: access times are not recorded",
         ),
     Spec::session("client|tracking", -3, tracking)
+        .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT).with(Flags::TRACKING_CONTROL))
         .complexity("O(1), and O(N) with N keys for each invalidation")
         .docs(

@@ -20,6 +20,7 @@ const HANDSHAKE: Flags = ALWAYS
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::session("ping", -1, ping)
+        .flags(Flags::SENTINEL)
         .role(Role::Ping)
         .flags(FAST.with(Flags::WHILE_SUBSCRIBED))
         .docs(
@@ -32,6 +33,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(ALWAYS.with(FAST))
         .docs(Group::Connection, "1.0.0", "message", "Returns the message"),
     Spec::session("hello", -1, hello)
+        .flags(Flags::SENTINEL)
         .flags(HANDSHAKE.with(Flags::CREDENTIALS))
         .docs(
             Group::Connection,
@@ -40,6 +42,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Negotiates the protocol, and optionally authenticates and names the connection",
         ),
     Spec::session("auth", -2, auth)
+        .flags(Flags::SENTINEL)
         .flags(HANDSHAKE.with(Flags::CREDENTIALS))
         .docs(
             Group::Connection,
@@ -48,10 +51,12 @@ pub(crate) const ROWS: &[Spec] = &[
             "Authenticates the connection",
         ),
     Spec::session("quit", -1, quit)
+        .flags(Flags::SENTINEL)
         .flags(Flags::IMMEDIATE.with(Flags::WHILE_SUBSCRIBED))
         .flags(HANDSHAKE)
         .docs(Group::Connection, "1.0.0", "", "Closes the connection"),
     Spec::session("reset", 1, reset)
+        .flags(Flags::SENTINEL)
         .flags(Flags::IMMEDIATE.with(Flags::WHILE_SUBSCRIBED))
         .flags(HANDSHAKE)
         .docs(

@@ -18,6 +18,7 @@ const SUBSCRIPTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::PUBSUB);
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::session("subscribe", -2, subscribe)
+        .flags(Flags::SENTINEL)
         .channels(Channels::All)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N channels")
@@ -28,6 +29,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Subscribes to channels, for messages published on any node",
         ),
     Spec::session("unsubscribe", -1, unsubscribe)
+        .flags(Flags::SENTINEL)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N channels")
         .docs(
@@ -37,6 +39,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Unsubscribes from the given channels, or from all",
         ),
     Spec::session("psubscribe", -2, psubscribe)
+        .flags(Flags::SENTINEL)
         .channels(Channels::Patterns)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N patterns")
@@ -47,6 +50,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Subscribes to channel patterns",
         ),
     Spec::session("punsubscribe", -1, punsubscribe)
+        .flags(Flags::SENTINEL)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N patterns")
         .docs(

@@ -12,6 +12,7 @@ use crate::resp::Reply;
 const SINCE: &str = "2.8.4";
 
 pub(crate) const ROWS: &[Spec] = &[Spec::session("sentinel", -2, container::missing_subcommand)
+    .flags(Flags::SENTINEL)
     .flags(Flags::NODE_LOCAL)
     .subcommands(SUBCOMMANDS)
     .complexity("Depends on the subcommand")

@@ -10,6 +10,7 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::session("info", -1, info)
+        .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(Flags::DANGEROUS))
         .docs(
             Group::Server,
@@ -57,6 +58,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Draws a picture and shows the version",
         ),
     Spec::session("role", 1, role)
+        .flags(Flags::SENTINEL)
         .categories(Categories::ADMIN, Categories::NONE)
         .flags(ALWAYS.with(NOSCRIPT).with(FAST).with(Flags::DANGEROUS))
         .docs(

@@ -10,6 +10,7 @@ use crate::command::{Flags, Group, Keys, Spec};
 use crate::resp::{Reply, glob};
 
 pub(crate) const ROWS: &[Spec] = &[Spec::session("command", -1, command)
+    .flags(Flags::SENTINEL)
     .flags(ALWAYS)
     .complexity("O(N) with N commands")
     .docs(Group::Connection, "2.8.13", "", "Describes all commands")

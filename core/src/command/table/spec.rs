@@ -211,6 +211,9 @@ impl Flags {
     /// Its version is that of Valkey.
     pub(crate) const FROM_VALKEY: Flags = Flags::of(1 << 44);
 
+    /// Served on the Sentinel port, so it must reveal and change nothing of the data or its clients.
+    pub(crate) const SENTINEL: Flags = Flags::of(1 << 50);
+
     /// The flags that clients see, with Redis's names and in Redis's order.
     pub const SHOWN: &'static [(Flags, &'static str)] = &[
         (Flags::WRITE, "write"),

@@ -115,6 +115,7 @@ async fn serve(
         backend_file = %plugin.path().display(),
         addr = %node_config.plain_addr().unwrap_or("off"),
         tls_addr = node_config.tls_addr().map(tracing::field::display),
+        sentinel_addr = node_config.sentinel_addr().map(tracing::field::display),
         raft_addr = %config.raft_addr,
         directory = %config.directory.display(),
         "kvd starts"
@@ -237,6 +238,8 @@ async fn wait_for_stop(node: &Node, mut stop: StopSignals, mut hangup: Signal, t
 struct ClientPorts {
     plain: Vec<Box<dyn Listener>>,
     tls: Vec<Box<dyn Listener>>,
+    sentinel: Vec<Box<dyn Listener>>,
+    sentinel_uses_tls: bool,
 }
 
 impl ClientPorts {
@@ -247,6 +250,8 @@ impl ClientPorts {
         Ok(ClientPorts {
             plain: bind(config.plain_addr(), "--addr or --port")?,
             tls: bind(config.tls_addr(), "--tls-addr or --tls-port")?,
+            sentinel: bind(config.sentinel_addr(), "--sentinel-addr")?,
+            sentinel_uses_tls: config.sentinel_uses_tls(),
         })
     }
 
@@ -257,6 +262,10 @@ impl ClientPorts {
             for listener in self.tls {
                 kvd::env::spawn(server.clone().serve(listener, Some(tls.clone())));
             }
+        }
+        for listener in self.sentinel {
+            let tls = tls.filter(|_| self.sentinel_uses_tls).cloned();
+            kvd::env::spawn(server.clone().serve_sentinel(listener, tls));
         }
         for listener in self.plain {
             kvd::env::spawn(server.clone().serve(listener, None));

@@ -1,8 +1,8 @@
-//! The members' client addresses, for plain and for TLS connections.
+//! The members' client addresses, for plain, TLS and Sentinel connections.
 //!
 //! The membership has one client address per member: the plain one, or the TLS one if there is no
-//! other. Members tell each other their TLS addresses in the peer handshake, which needs no feature
-//! level. A follower has always shaken hands with its leader.
+//! other. Members tell each other their TLS and Sentinel addresses in the peer handshake, which
+//! needs no feature level. A follower has always shaken hands with its leader.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -15,11 +15,11 @@ use crate::node::core::Core;
 use crate::node::{Node, Status};
 use crate::raft::{Member, NodeId};
 
-/// The TLS address, if any, that each peer gave in its latest handshake.
+/// The address of one optional port, if any, that each peer gave in its latest handshake.
 #[derive(Default)]
-pub(in crate::node) struct TlsAddrs(Mutex<BTreeMap<NodeId, Option<String>>>);
+pub(in crate::node) struct PeerAddrs(Mutex<BTreeMap<NodeId, Option<String>>>);
 
-impl TlsAddrs {
+impl PeerAddrs {
     pub(in crate::node) fn record(&self, peer: NodeId, addr: Option<String>) {
         self.lock().insert(peer, addr);
     }
@@ -33,11 +33,8 @@ impl Node {
     /// Where a member serves TLS clients, or else plain ones; `None` if it has no such port.
     pub(crate) fn client_addr(&self, id: NodeId, member: &Member, tls: bool) -> Option<String> {
         let shared = &self.shared;
-        let tls_addr = match shared.core().is_none_or(|core| core.id == id) {
-            true => shared.tuning.announce_tls_addr.clone(),
-            false => shared.tls_addrs.lock().get(&id).cloned().flatten(),
-        };
-        let tls_addr = tls_addr.map(|addr| reachable(&addr, &member.raft_addr));
+        let own = shared.tuning.announce_tls_addr.as_ref();
+        let tls_addr = self.optional_addr(id, member, own, &shared.tls_addrs);
         match tls {
             true => tls_addr,
             false => {
@@ -52,10 +49,31 @@ impl Node {
         self.client_addr(id, &member, tls)
     }
 
+    /// Where a member serves as a Sentinel; `None` if it has no such port.
+    pub(crate) fn sentinel_addr(&self, id: NodeId, member: &Member) -> Option<String> {
+        let own = self.shared.tuning.announce_sentinel_addr.as_ref();
+        self.optional_addr(id, member, own, &self.shared.sentinel_addrs)
+    }
+
+    fn optional_addr(
+        &self,
+        id: NodeId,
+        member: &Member,
+        own: Option<&String>,
+        peers: &PeerAddrs,
+    ) -> Option<String> {
+        let addr = match self.shared.core().is_none_or(|core| core.id == id) {
+            true => own.cloned(),
+            false => peers.lock().get(&id).cloned().flatten(),
+        };
+        addr.map(|addr| reachable(&addr, &member.raft_addr))
+    }
+
     /// Shakes hands with the live members that this node has not met yet, such as a new one.
-    pub(in crate::node) async fn learn_tls_addrs(&self, core: &Core, status: &Status) {
+    pub(in crate::node) async fn learn_addrs(&self, core: &Core, status: &Status) {
         let shared = &self.shared;
-        if shared.tuning.announce_tls_addr.is_none() {
+        let tuning = &shared.tuning;
+        if tuning.announce_tls_addr.is_none() && tuning.announce_sentinel_addr.is_none() {
             return;
         }
         let unmet = status.members.iter().filter(|peer| {

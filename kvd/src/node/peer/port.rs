@@ -136,6 +136,14 @@ impl transport::Gate for PeerPort {
         self.node.shared.tls_addrs.record(peer, addr);
     }
 
+    fn sentinel_addr(&self) -> Option<&str> {
+        self.node.shared.tuning.announce_sentinel_addr.as_deref()
+    }
+
+    fn learn_sentinel_addr(&self, peer: NodeId, addr: Option<String>) {
+        self.node.shared.sentinel_addrs.record(peer, addr);
+    }
+
     fn has_room(&self, bytes: usize) -> bool {
         self.node.shared.disk.spend_as_follower(bytes)
     }

@@ -123,7 +123,11 @@ impl Core {
         let deadline = Instant::now() + hold;
         loop {
             let mut status = self.status();
-            self.ask_for_absent(&mut status).await;
+            if let Some(absent) = self.leaders_absent(&status).await {
+                for member in &mut status.members {
+                    member.is_down = absent.contains(&member.id);
+                }
+            }
             // A leader without a quorum may still be heard occasionally.
             let voters = status.members.iter().filter(|member| member.voter);
             let there = voters.clone().filter(|member| !member.is_down).count();
@@ -137,18 +141,17 @@ impl Core {
         }
     }
 
-    /// Records in `status` which members the leader cannot reach, if another node leads.
-    async fn ask_for_absent(&self, status: &mut Status) {
-        let leader = status.members.iter().find(|member| member.leader);
-        let Some(leader) = leader.filter(|leader| leader.id != self.id) else {
-            return;
-        };
+    /// The members that the leader cannot reach; `None` if there is no leader or it does not answer.
+    pub(in crate::node) async fn leaders_absent(&self, status: &Status) -> Option<Vec<NodeId>> {
+        let leader = status.members.iter().find(|member| member.leader)?;
+        if leader.id == self.id {
+            return Some(self.absent());
+        }
         let patience = Instant::now() + self.tuning.election_timeout;
         let asked = self.ask(leader.id, &leader.member, &Request::Absent, patience);
-        if let Ok(Response::Absent(absent)) = asked.await {
-            for member in &mut status.members {
-                member.is_down = absent.contains(&member.id);
-            }
+        match asked.await {
+            Ok(Response::Absent(absent)) => Some(absent),
+            _ => None,
         }
     }
 

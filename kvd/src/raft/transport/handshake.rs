@@ -10,7 +10,7 @@
 //! ```
 //!
 //! `nonce` and `proof` are blobs of the [`Auth`](super::Auth) and empty without one. HELLO and WELCOME end with
-//! the sender's TLS client address, if it has one.
+//! the sender's TLS client address and its Sentinel address, if it has them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -205,6 +205,16 @@ pub trait Gate: Send + Sync {
 
     /// Called after each handshake, with the address where the peer serves TLS clients.
     fn learn_tls_addr(&self, _peer: NodeId, _addr: Option<String>) {}
+
+    /// Where this node serves as a Sentinel.
+    #[doc(hidden)]
+    fn sentinel_addr(&self) -> Option<&str> {
+        None
+    }
+
+    /// Called after each handshake, with the address where the peer serves as a Sentinel.
+    #[doc(hidden)]
+    fn learn_sentinel_addr(&self, _peer: NodeId, _addr: Option<String>) {}
 }
 
 fn same_cluster(own: u128, other: u128) -> Result<(), Refusal> {
@@ -256,7 +266,7 @@ pub(super) async fn dial(
         target,
         nonce: ctx.auth.nonce().into(),
     };
-    let said_hello = encode_hello(&hello, ctx.gate.tls_addr());
+    let said_hello = encode_hello(&hello, &*ctx.gate);
     send(&mut writer, &ctx.limits, HELLO, &said_hello).await?;
 
     let challenge = receive(&mut reader, CHALLENGE).await?;
@@ -290,7 +300,7 @@ pub(super) async fn dial(
     let welcome = read_identity(&mut r)?;
     // Trailing fields of a later version are ignored.
     ctx.gate.confirm(&hello, &welcome)?;
-    ctx.gate.learn_tls_addr(welcome.node, read_tls_addr(&mut r));
+    Ports::read(&mut r).report(welcome.node, &*ctx.gate);
     reader.set_limit(frame_limit(&ctx.limits, kind));
     Ok((
         Conn {
@@ -362,7 +372,7 @@ async fn greet(
     writer: &mut WriteHalf<Stream>,
 ) -> Result<Hello> {
     let said_hello = receive(reader, HELLO).await?;
-    let (hello, tls_addr) = decode_hello(said_hello.clone())?;
+    let (hello, ports) = decode_hello(said_hello.clone())?;
 
     let mut challenge = Vec::new();
     challenge.extend_from_slice(MAGIC);
@@ -385,10 +395,10 @@ async fn greet(
     }
 
     let welcome = ctx.gate.admit(&hello)?;
-    ctx.gate.learn_tls_addr(hello.sender.node, tls_addr);
+    ports.report(hello.sender.node, &*ctx.gate);
     let mut said = Vec::new();
     put_identity(&mut said, &welcome);
-    put_tls_addr(&mut said, ctx.gate.tls_addr());
+    Ports::put(&mut said, &*ctx.gate);
     send(writer, &ctx.limits, WELCOME, &said).await?;
     Ok(hello)
 }
@@ -454,7 +464,7 @@ fn transcript(role: &[u8], said_hello: &[u8], challenge: &[u8]) -> Vec<u8> {
     out
 }
 
-fn encode_hello(hello: &Hello, tls_addr: Option<&str>) -> Bytes {
+fn encode_hello(hello: &Hello, gate: &dyn Gate) -> Bytes {
     let mut out = Vec::new();
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&PROTOCOL_VERSION.to_le_bytes());
@@ -463,11 +473,11 @@ fn encode_hello(hello: &Hello, tls_addr: Option<&str>) -> Bytes {
     out.extend_from_slice(&hello.target.to_le_bytes());
     put_identity(&mut out, &hello.sender);
     put_blob(&mut out, &hello.nonce);
-    put_tls_addr(&mut out, tls_addr);
+    Ports::put(&mut out, gate);
     out.into()
 }
 
-pub(super) fn decode_hello(body: Bytes) -> Result<(Hello, Option<String>)> {
+pub(super) fn decode_hello(body: Bytes) -> Result<(Hello, Ports)> {
     let mut r = Reader::new(body);
     read_magic(&mut r)?;
     let kind = r.u8("connection kind")?;
@@ -482,17 +492,39 @@ pub(super) fn decode_hello(body: Bytes) -> Result<(Hello, Option<String>)> {
         target,
         nonce: blob(&mut r)?,
     };
-    Ok((hello, read_tls_addr(&mut r)))
+    Ok((hello, Ports::read(&mut r)))
 }
 
-fn put_tls_addr(out: &mut Vec<u8>, addr: Option<&str>) {
-    if let Some(addr) = addr {
-        put_text(out, cut(addr));
+/// The optional addresses at the end of HELLO and WELCOME.
+pub(super) struct Ports {
+    tls: Option<String>,
+    sentinel: Option<String>,
+}
+
+impl Ports {
+    fn put(out: &mut Vec<u8>, gate: &dyn Gate) {
+        let addrs = [gate.tls_addr(), gate.sentinel_addr()];
+        let count = addrs
+            .iter()
+            .rposition(Option::is_some)
+            .map_or(0, |last| last + 1);
+        for addr in &addrs[..count] {
+            put_text(out, cut(addr.unwrap_or_default()));
+        }
     }
-}
 
-fn read_tls_addr(r: &mut Reader) -> Option<String> {
-    r.text("TLS address").ok().filter(|addr| !addr.is_empty())
+    fn read(r: &mut Reader) -> Self {
+        let mut next = || r.text("address").ok().filter(|addr| !addr.is_empty());
+        Ports {
+            tls: next(),
+            sentinel: next(),
+        }
+    }
+
+    fn report(self, peer: NodeId, gate: &dyn Gate) {
+        gate.learn_tls_addr(peer, self.tls);
+        gate.learn_sentinel_addr(peer, self.sentinel);
+    }
 }
 
 fn read_magic(r: &mut Reader) -> Result<()> {

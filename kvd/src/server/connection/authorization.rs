@@ -79,7 +79,10 @@ impl<S: Host> Connection<S> {
 impl<S: Host> Session<S> {
     /// Returns the row and the required feature level.
     fn check(&mut self, args: &[&[u8]]) -> Result<(&'static Spec, u16), Reply> {
-        let spec = command::lookup(args)?;
+        let spec = match self.entry.is_sentinel {
+            true => command::lookup_for_sentinel(args)?,
+            false => command::lookup(args)?,
+        };
         let Err(reply) = self.allow(spec, args) else {
             return Ok((spec, command::required_level(spec, args)));
         };
@@ -135,7 +138,7 @@ impl<S: Host> Session<S> {
     /// for writes that are already queued or come from other nodes.
     fn check_busy(&self, spec: &Spec) -> Result<(), Reply> {
         let running = &self.shared.scripts.running;
-        if !running.any() {
+        if !running.any() || self.entry.is_sentinel {
             return Ok(());
         }
         let writes = |request: &Request| request.spec.is_write();
@@ -164,7 +167,7 @@ impl<S: Host> Session<S> {
         self.login.authenticated
             || match &self.login.user {
                 Some(user) => user.is_open(),
-                None => self.settings.password.is_none(),
+                None => self.port_password(&self.settings).is_none(),
             }
     }
 }

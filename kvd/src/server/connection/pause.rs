@@ -17,7 +17,10 @@ impl<S: Host> Connection<S> {
     pub(super) async fn wait_for_pause(&mut self, request: &Request) -> Result<bool, Disconnected> {
         let (shared, spec) = (self.session.shared.clone(), request.spec);
         // CLIENT is exempt, so that a pause can be ended.
-        if !shared.pause.holds(true) || spec.inherits(Flags::CLIENT_CONTROL) {
+        if !shared.pause.holds(true)
+            || spec.inherits(Flags::CLIENT_CONTROL)
+            || self.session.entry.is_sentinel
+        {
             return Ok(true);
         }
         let requests = match &self.session.transaction {

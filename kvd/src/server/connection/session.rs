@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kvd_core::command::replicated::acl::DEFAULT_USER;
 use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::keyspace::Db;
 use kvd_core::level::FIRST_LEVEL;
@@ -56,7 +55,7 @@ impl<S: Host> Session<S> {
         shared.access().notice_pause();
         Session {
             settings: shared.settings(),
-            login: shared.set_login(&entry, shared.attempt_login(DEFAULT_USER, None)),
+            login: shared.reset_login(&entry),
             shared,
             entry,
             is_tls,
@@ -76,6 +75,25 @@ impl<S: Host> Session<S> {
             db: Db::FIRST,
             level: FIRST_LEVEL,
             closing: false,
+        }
+    }
+
+    /// The password of the node's own `default` user on this client's port.
+    pub(in crate::server) fn port_password<'a>(
+        &self,
+        settings: &'a LiveSettings,
+    ) -> Option<&'a str> {
+        match self.entry.is_sentinel {
+            true => settings.values.sentinel_password.as_deref(),
+            false => settings.password.as_deref(),
+        }
+    }
+
+    /// The mode that INFO and HELLO report.
+    pub(in crate::server) fn mode(&self) -> &'static str {
+        match self.entry.is_sentinel {
+            true => "sentinel",
+            false => self.settings.mode(),
         }
     }
 

@@ -44,15 +44,18 @@ impl<S: Host> Connection<S> {
         drop(info);
         let leads = self.session.shown_status().role == Role::Leader;
         let text = |text: &'static str| Reply::bulk(text);
-        Reply::Map(vec![
+        let mut fields = vec![
             (text("server"), text("redis")),
             (text("version"), text(REDIS_VERSION)),
             (text("proto"), Reply::Int(self.session.protocol.version())),
             (text("id"), Reply::Int(self.session.entry.id as i64)),
-            (text("mode"), text(self.session.settings.mode())),
-            (text("role"), text(if leads { "master" } else { "replica" })),
-            (text("modules"), Reply::Array(Vec::new())),
-        ])
+            (text("mode"), text(self.session.mode())),
+        ];
+        if !self.session.entry.is_sentinel {
+            fields.push((text("role"), text(if leads { "master" } else { "replica" })));
+        }
+        fields.push((text("modules"), Reply::Array(Vec::new())));
+        Reply::Map(fields)
     }
 
     pub(super) fn reset(&mut self) -> Reply {
@@ -72,8 +75,7 @@ impl<S: Host> Connection<S> {
         self.session.select(Db::FIRST);
         self.session.protocol = Protocol::Resp2;
         self.session.reply_mode = ReplyMode::On;
-        let login = self.session.shared.attempt_login(DEFAULT_USER, None);
-        self.session.login = self.session.shared.set_login(&self.session.entry, login);
+        self.session.login = self.session.shared.reset_login(&self.session.entry);
         let mut info = self.session.entry.info();
         (info.name, info.protocol, info.readonly) = (String::new(), 2, false);
         Reply::simple("RESET")
@@ -84,16 +86,14 @@ impl<S: Host> Session<S> {
     /// `command` is the name for ACL LOG.
     pub(super) async fn auth(&mut self, command: &str, credentials: &Credentials) -> Reply {
         let name = credentials.username.as_deref().unwrap_or(DEFAULT_USER);
-        let login = match self.recovery_login(name, &credentials.password) {
+        let login = match self.local_login(name, &credentials.password) {
             Some(login) => login,
             None => self.shared.authenticate(name, &credentials.password).await,
         };
-        let nopass = login
-            .user
-            .as_ref()
-            .map_or(self.shared.settings().password.is_none(), |user| {
-                user.nopass
-            });
+        let nopass = login.user.as_ref().map_or(
+            self.port_password(&self.shared.settings()).is_none(),
+            |user| user.nopass,
+        );
         if credentials.username.is_none() && nopass {
             return Reply::error(
                 "ERR AUTH <password> called without any password configured for the default \
@@ -117,11 +117,19 @@ impl<S: Host> Session<S> {
         Reply::error("WRONGPASS invalid username-password pair or user is disabled.")
     }
 
-    fn recovery_login(&self, name: &[u8], password: &[u8]) -> Option<Login> {
+    /// The login, if the stored users do not decide it.
+    fn local_login(&self, name: &[u8], password: &[u8]) -> Option<Login> {
+        if self.entry.is_sentinel {
+            return Some(self.shared.sentinel_login(name, Some(password)));
+        }
         if !self.settings.values.acl_recovery || !is_loopback(&self.entry.addr) {
             return None;
         }
-        let login = Login::recover(self.settings.password.as_deref()?, name, password);
+        let login = Login::local(
+            Some(self.settings.password.as_deref()?),
+            name,
+            Some(password),
+        );
         login.authenticated.then_some(login)
     }
 }

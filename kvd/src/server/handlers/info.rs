@@ -17,6 +17,9 @@ impl<S: Host> Session<S> {
         let wanted = |name: &str| all || named(name) || default && !ON_REQUEST.contains(&name);
         let (_, port) = cluster::host_port(&self.entry.local_addr);
         let info = Info::new(&self.shared, self.shown_status(), port);
-        Reply::text(info.render(wanted).await)
+        Reply::text(match self.entry.is_sentinel {
+            true => info.render_sentinel(wanted, self.sentinel_view(None).info()),
+            false => info.render(wanted).await,
+        })
     }
 }

@@ -109,10 +109,13 @@ impl<S: Host> Connection<S> {
                 Reply::Ok
             }
             Effect::Client(client) => self.session.client(client),
+            // As in a real Sentinel it succeeds, for clients that always ask. Nothing is tracked.
+            Effect::Caching(_) if self.session.entry.is_sentinel => Reply::Ok,
             Effect::Caching(what) => self.session.client_tracking(what).await,
             Effect::Config(config) => self.session.config(config),
             Effect::Info { sections } => self.session.info(&sections).await,
             Effect::Time => time_reply(self.session.shared.env.clock.wall_us()),
+            Effect::Role if self.session.entry.is_sentinel => self.session.sentinel_role(),
             Effect::Role => cluster::role(&self.session.shown_status()),
             Effect::LastSave => Reply::Int(self.session.shared.backups().last_save() as i64),
             Effect::SlowLog(what) => self.session.slow_log(what),

@@ -6,11 +6,12 @@ use bytes::Bytes;
 use kvd_core::command::replicated::acl::User;
 use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::command::{Flags, Role, Spec};
+use kvd_core::pubsub::sentinel_events::is_sentinel_channel;
 use kvd_core::pubsub::{Family, Message};
 use kvd_core::resp;
 use kvd_core::resp::{Protocol, Reply};
 
-use crate::push::{Overflow, Push};
+use crate::push::{Overflow, Push, Topics};
 use crate::server::Host;
 use crate::server::connection::{Connection, Session};
 use crate::server::request::Request;
@@ -131,6 +132,10 @@ impl<S: Host> Session<S> {
 
     /// Returns one confirmation per name.
     pub(crate) fn subscribe(&mut self, family: Family, names: Vec<Bytes>) -> Vec<Reply> {
+        if family == Family::Pattern || names.iter().any(|name| is_sentinel_channel(name)) {
+            // A new subscriber must not hear of changes that happened before.
+            self.shared.announce_changes(None);
+        }
         let mut replies = Vec::with_capacity(names.len());
         for name in names {
             let bytes = NAME_BYTES + name.len();
@@ -144,8 +149,8 @@ impl<S: Host> Session<S> {
                 self.subscriptions.bytes += bytes;
                 self.subscriptions.of(family).insert(name.clone());
                 let inbox = self.entry.inbox.clone();
-                let topics = &self.shared.host.audience().topics;
-                topics.subscribe(family, name.clone(), self.entry.id, inbox);
+                self.topics()
+                    .subscribe(family, name.clone(), self.entry.id, inbox);
             }
             let count = Reply::Int(self.subscriptions.count(family));
             let word = Reply::bulk(word(family, true));
@@ -174,8 +179,7 @@ impl<S: Host> Session<S> {
         for name in names {
             if self.subscriptions.of(family).remove(&name) {
                 self.subscriptions.bytes -= NAME_BYTES + name.len();
-                let topics = &self.shared.host.audience().topics;
-                topics.unsubscribe(family, &name, self.entry.id);
+                self.topics().unsubscribe(family, &name, self.entry.id);
             }
             replies.push(answer(Reply::Bulk(name), self.subscriptions.count(family)));
         }
@@ -203,6 +207,14 @@ impl<S: Host> Session<S> {
             Reply::bulk("pong"),
             Reply::bulk_from(message),
         ]))
+    }
+
+    /// The Sentinel port has its own, so that no message of the applications reaches it.
+    fn topics(&self) -> &Topics {
+        match self.entry.is_sentinel {
+            true => &self.shared.sentinel.topics,
+            false => &self.shared.host.audience().topics,
+        }
     }
 
     fn update_subscription_counts(&self) {

@@ -24,6 +24,7 @@ pub(super) struct Info<'a, S> {
     shared: &'a Shared<S>,
     status: Status,
     port: i64,
+    mode: &'static str,
     usage: LazyLock<Usage>,
     /// `None` while the data cannot be read.
     cached_scripts: Option<u64>,
@@ -37,6 +38,7 @@ impl<'a, S: Host> Info<'a, S> {
             shared,
             status,
             port,
+            mode: shared.settings().mode(),
             usage: LazyLock::new(Usage::now),
             cached_scripts: None,
             out: String::new(),
@@ -76,18 +78,37 @@ impl<'a, S: Host> Info<'a, S> {
                 info.fields(info.shared.host.backend_info())
             }),
         ];
-        for (title, section) in sections {
-            if wanted(&title.to_ascii_lowercase()) {
-                self.heading(title);
-                section(&mut self);
-            }
-        }
+        self.sections(sections, &wanted);
         if wanted("keyspace") {
             self.heading("Keyspace");
             let databases = self.shared.read_locally(|view| keyspace(view).ok()).await;
             self.fields(databases.unwrap_or_default());
         }
         self.out
+    }
+
+    /// The same for the Sentinel port, which says nothing about the data.
+    pub(super) fn render_sentinel(
+        mut self,
+        wanted: impl Fn(&str) -> bool,
+        fields: Vec<(&str, String)>,
+    ) -> String {
+        self.mode = "sentinel";
+        self.sections(&[("Server", Self::server), ("CPU", Self::cpu)], &wanted);
+        if wanted("sentinel") {
+            self.heading("Sentinel");
+            self.fields(fields);
+        }
+        self.out
+    }
+
+    fn sections(&mut self, sections: &[(&str, fn(&mut Self))], wanted: impl Fn(&str) -> bool) {
+        for (title, section) in sections {
+            if wanted(&title.to_ascii_lowercase()) {
+                self.heading(title);
+                section(self);
+            }
+        }
     }
 
     fn heading(&mut self, title: &str) {
@@ -109,7 +130,7 @@ impl<'a, S: Host> Info<'a, S> {
         let shared = self.shared;
         self.field("redis_version", REDIS_VERSION);
         self.field("kvd_version", env!("CARGO_PKG_VERSION"));
-        self.field("redis_mode", shared.settings().mode());
+        self.field("redis_mode", self.mode);
         self.field("os", std::env::consts::OS);
         self.field("arch_bits", usize::BITS);
         self.field("process_id", std::process::id());

@@ -33,7 +33,12 @@ impl Sides {
         let addr = self.listener.local_addr();
         let (client, accepted) = tokio::join!(TcpStream::connect(&addr), self.listener.accept());
         let (stream, peer) = accepted.unwrap();
-        listener::begin(&self.world.server, stream, peer, &addr);
+        listener::begin(
+            &self.world.server,
+            stream,
+            peer,
+            &listener::Port::for_clients(&addr),
+        );
         Client(client.unwrap())
     }
 

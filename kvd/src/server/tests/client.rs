@@ -156,7 +156,12 @@ async fn client_sockets_get_the_configured_keepalive() {
         let (socket, addr) = listener.accept().unwrap();
         socket.set_nonblocking(true).unwrap();
         let stream = tokio::net::TcpStream::from_std(socket.try_clone().unwrap()).unwrap();
-        listener::begin(&world.server, Box::new(stream), addr.to_string(), "");
+        listener::begin(
+            &world.server,
+            Box::new(stream),
+            addr.to_string(),
+            &listener::Port::for_clients(""),
+        );
         let enabled = sockopt::socket_keepalive(&socket).unwrap();
         let idle = sockopt::tcp_keepidle(&socket).unwrap();
         assert_eq!(enabled.then_some(idle), tcp_keepalive);

@@ -75,7 +75,12 @@ impl World {
     fn client_from(&self, addr: &str) -> Client {
         let (client, stream) = tokio::io::duplex(4096);
         let stream = Box::new(stream);
-        let rejected = listener::begin(&self.server, stream, addr.to_owned(), "127.0.0.1:6379");
+        let rejected = listener::begin(
+            &self.server,
+            stream,
+            addr.to_owned(),
+            &listener::Port::for_clients("127.0.0.1:6379"),
+        );
         if let Some(rejected) = rejected {
             crate::env::spawn(rejected.close());
         }
