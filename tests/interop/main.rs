@@ -9,6 +9,7 @@
 mod acl;
 mod applications;
 mod benchmark;
+mod certificates;
 mod compare;
 mod defaults;
 mod export;

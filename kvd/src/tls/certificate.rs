@@ -4,15 +4,26 @@ use std::time::Duration;
 
 use rustls::CertificateError;
 use rustls::pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
-use x509_cert::der::oid::ObjectIdentifier;
-use x509_cert::der::oid::db::rfc5280::{ANY_EXTENDED_KEY_USAGE, ID_KP_SERVER_AUTH};
+use x509_cert::der::asn1::UintRef;
+use x509_cert::der::oid::db::rfc5280::{
+    ANY_EXTENDED_KEY_USAGE, ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH,
+};
+use x509_cert::der::oid::db::{DB, rfc4519, rfc5912};
+use x509_cert::der::oid::{AssociatedOid as _, ObjectIdentifier};
 use x509_cert::der::{DateTime, Decode as _, Encode as _, EncodeValue};
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{
     BasicConstraints, ExtendedKeyUsage, KeyUsage, NameConstraints, SubjectAltName,
 };
 
-const SERVER_USAGES: [ObjectIdentifier; 2] = [ID_KP_SERVER_AUTH, ANY_EXTENDED_KEY_USAGE];
+use super::provider::algorithms;
+
+/// The side of a connection that a certificate is to authenticate.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Purpose {
+    Server,
+    Client,
+}
 
 /// A parsed certificate, not necessarily a trusted one.
 #[derive(Debug)]
@@ -61,16 +72,22 @@ impl Certificate {
         let mut constraints = fields.filter::<BasicConstraints>().peekable();
         let is_marked = match constraints.peek() {
             Some(_) => constraints.all(|found| found.is_ok_and(|(_, it)| it.ca)),
-            None => fields.issuer == fields.subject && self.allows_servers().is_none(),
+            None => fields.issuer == fields.subject && self.allows(Purpose::Server).is_none(),
         };
         let mut usages = fields.filter::<KeyUsage>();
         is_marked && usages.all(|found| found.is_ok_and(|(_, it)| it.key_cert_sign()))
     }
 
-    /// Whether its extendedKeyUsage includes server authentication; `None` if it has none.
-    pub(super) fn allows_servers(&self) -> Option<bool> {
+    /// Whether its extendedKeyUsage includes the purpose; `None` if it has none.
+    pub(super) fn allows(&self, purpose: Purpose) -> Option<bool> {
+        let wanted = match purpose {
+            Purpose::Server => ID_KP_SERVER_AUTH,
+            Purpose::Client => ID_KP_CLIENT_AUTH,
+        };
         let allows = |(_, ExtendedKeyUsage(usages))| {
-            SERVER_USAGES.iter().any(|usage| usages.contains(usage))
+            [wanted, ANY_EXTENDED_KEY_USAGE]
+                .iter()
+                .any(|usage| usages.contains(usage))
         };
         let extensions = self.0.tbs_certificate.filter();
         extensions
@@ -88,22 +105,105 @@ impl Certificate {
         fields.version == x509_cert::Version::V1 && fields.extensions.is_none()
     }
 
+    /// Whether it is version 1 or marked as a CA. OpenSSL's commands issue both by default, and
+    /// rustls takes neither as a leaf.
+    pub(super) fn is_irregular_leaf(&self) -> bool {
+        let mut constraints = self.0.tbs_certificate.filter::<BasicConstraints>();
+        self.is_v1() || constraints.any(|found| found.is_ok_and(|(_, it)| it.ca))
+    }
+
+    pub(super) fn has_unknown_critical_extension(&self) -> bool {
+        let known = [
+            BasicConstraints::OID,
+            KeyUsage::OID,
+            ExtendedKeyUsage::OID,
+            SubjectAltName::OID,
+        ];
+        let mut extensions = self.0.tbs_certificate.extensions.iter().flatten();
+        extensions.any(|extension| extension.critical && !known.contains(&extension.extn_id))
+    }
+
+    /// The last common name of its subject.
+    pub(super) fn common_name(&self) -> Option<&str> {
+        let parts = self
+            .0
+            .tbs_certificate
+            .subject
+            .0
+            .iter()
+            .flat_map(|part| part.0.iter());
+        let name = parts.filter(|part| part.oid == rfc4519::CN).last()?;
+        str::from_utf8(name.value.value()).ok()
+    }
+
+    pub(super) fn names_as_issuer(&self, other: &Self) -> bool {
+        self.0.tbs_certificate.issuer == other.0.tbs_certificate.subject
+    }
+
+    /// The size of its key, if that is an RSA key.
+    pub(super) fn rsa_bits(&self) -> Option<usize> {
+        let key = &self.0.tbs_certificate.subject_public_key_info;
+        let numbers = Vec::<UintRef<'_>>::from_der(key.subject_public_key.raw_bytes()).ok()?;
+        let modulus = numbers.first()?.as_bytes();
+        Some(modulus.len() * 8 - modulus.first()?.leading_zeros() as usize)
+    }
+
+    /// The kind of its key, if no signature of that key can be verified.
+    pub(super) fn unsupported_key(&self) -> Option<String> {
+        let key = &self.0.tbs_certificate.subject_public_key_info.algorithm;
+        if algorithms()
+            .all
+            .iter()
+            .any(|known| encodes_as(key, &known.public_key_alg_id()))
+        {
+            let bits = self
+                .rsa_bits()
+                .filter(|bits| !(2048..=8192).contains(bits))?;
+            return Some(format!("RSA of {bits} bits"));
+        }
+        let curve = key
+            .parameters
+            .as_ref()
+            .and_then(|curve| curve.decode_as().ok());
+        Some(match curve {
+            Some(curve) => format!("the curve {}", oid_name(&curve)),
+            None if key.oid == rfc5912::ID_EC_PUBLIC_KEY => {
+                "a curve with explicit parameters".to_owned()
+            }
+            None => oid_name(&key.oid),
+        })
+    }
+
+    /// The algorithm that signed it, if that cannot be verified.
+    pub(super) fn unsupported_signature(&self) -> Option<String> {
+        let used = &self.0.signature_algorithm;
+        if algorithms()
+            .all
+            .iter()
+            .any(|known| encodes_as(used, &known.signature_alg_id()))
+        {
+            return None;
+        }
+        Some(match used.oid {
+            rfc5912::ID_RSASSA_PSS => {
+                "RSA-PSS, other than with SHA-2 and a salt as long as the hash".to_owned()
+            }
+            oid => oid_name(&oid),
+        })
+    }
+
     pub(super) fn constrains_names(&self) -> bool {
         !matches!(self.0.tbs_certificate.get::<NameConstraints>(), Ok(None))
     }
 
     /// Whether `other` names this certificate as its issuer and has its signature.
-    pub(super) fn issued(
-        &self,
-        other: &Self,
-        algorithms: &[&dyn SignatureVerificationAlgorithm],
-    ) -> bool {
+    pub(super) fn issued(&self, other: &Self) -> bool {
         let fields = &other.0.tbs_certificate;
         let (Ok(message), Some(signature)) = (fields.to_der(), other.0.signature.as_bytes()) else {
             return false;
         };
-        fields.issuer == self.0.tbs_certificate.subject
-            && algorithms.iter().any(|algorithm| {
+        other.names_as_issuer(self)
+            && algorithms().all.iter().any(|algorithm| {
                 encodes_as(&fields.signature, &algorithm.signature_alg_id())
                     && self.signed(&message, signature, *algorithm)
             })
@@ -121,6 +221,20 @@ impl Certificate {
         encodes_as(&key.algorithm, &algorithm.public_key_alg_id())
             && algorithm.verify_signature(bits, message, signature).is_ok()
     }
+}
+
+fn oid_name(oid: &ObjectIdentifier) -> String {
+    let dotted = oid.to_string();
+    let name = match &*dotted {
+        "1.2.840.10045.4.1" => "ECDSA with SHA-1",
+        "1.2.840.113549.1.1.5" => "RSA with SHA-1",
+        "1.2.840.113549.1.1.10" => "RSA-PSS",
+        "1.3.101.113" => "Ed448",
+        "1.3.132.0.10" => "secp256k1",
+        _ if dotted.starts_with("1.3.36.3.3.2.8.1.1.") => "Brainpool",
+        _ => DB.by_oid(oid).unwrap_or(&dotted),
+    };
+    name.to_owned()
 }
 
 fn encodes_as(value: &impl EncodeValue, expected: &[u8]) -> bool {

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
-use rustls::crypto::{verify_tls12_signature, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::PROVIDER;
-use super::certificate::Certificate;
-use super::trust::{CaFile, Trust, algorithms};
+use super::certificate::{Certificate, Purpose};
+use super::provider::algorithms;
+use super::trust::{CaFile, Trust, check_key, verify_tls12, verify_tls13};
 
 /// The kind of party that connects to a port.
 #[derive(Debug)]
@@ -56,15 +56,6 @@ impl Verifier {
     }
 }
 
-/// `openssl x509 -req` before 3.2 issues version 1 certificates, which rustls does not parse.
-/// They have no extensions to check. Only those signed directly by a trusted CA are accepted.
-fn is_trusted_v1(leaf: &Certificate, file: &CaFile) -> bool {
-    let is_issuer = |ca: &Certificate| {
-        ca.is_ca() && !ca.constrains_names() && ca.issued(leaf, algorithms().all)
-    };
-    leaf.is_v1() && file.certificates().any(is_issuer)
-}
-
 impl ClientCertVerifier for Verifier {
     fn client_auth_mandatory(&self) -> bool {
         match self.caller {
@@ -88,12 +79,18 @@ impl ClientCertVerifier for Verifier {
         let fields = Certificate::parse(leaf)?;
         match &self.caller {
             Caller::Member(trust) => trust.verify_server(leaf, intermediates, None, now)?,
-            Caller::Client { file, .. } if file.contains(leaf) || is_trusted_v1(&fields, file) => {
-                fields.check_validity(now)?;
-            }
-            Caller::Client { webpki, .. } => {
-                let webpki = webpki.as_ref().ok_or(CertificateError::UnknownIssuer)?;
-                webpki.verify_client_cert(leaf, intermediates, now)?;
+            Caller::Client { file, webpki, .. } => {
+                check_key(&fields)?;
+                if file.contains(leaf) {
+                    fields.check_validity(now)?;
+                } else {
+                    file.verify_issuer(&fields, intermediates, Purpose::Client, now, || {
+                        let webpki = webpki.as_ref().ok_or(CertificateError::UnknownIssuer)?;
+                        webpki
+                            .verify_client_cert(leaf, intermediates, now)
+                            .map(drop)
+                    })?;
+                }
             }
         }
         Ok(ClientCertVerified::assertion())
@@ -105,17 +102,7 @@ impl ClientCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let fields = Certificate::parse(leaf)?;
-        if !fields.is_v1() {
-            return verify_tls12_signature(message, leaf, signature, algorithms());
-        }
-        let schemes = algorithms().mapping.iter();
-        schemes
-            .filter(|(scheme, _)| *scheme == signature.scheme)
-            .flat_map(|(_, algorithms)| *algorithms)
-            .any(|algorithm| fields.signed(message, signature.signature(), *algorithm))
-            .then(HandshakeSignatureValid::assertion)
-            .ok_or(CertificateError::BadSignature.into())
+        verify_tls12(message, leaf, signature)
     }
 
     fn verify_tls13_signature(
@@ -124,8 +111,7 @@ impl ClientCertVerifier for Verifier {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let key = Certificate::parse(leaf)?.public_key();
-        verify_tls13_signature_with_raw_key(message, &key, signature, algorithms())
+        verify_tls13(message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use rustls::sign::{CertifiedKey, SigningKey, SingleCertAndKey};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
-use super::PROVIDER;
 use super::certificate::Certificate;
 use super::explain::certificate_problem;
+use super::provider::signing_key;
 use crate::config::{ConfigError, TextFile};
 
 /// A currently valid certificate, with its chain and its private key.
@@ -27,6 +27,8 @@ impl Identity {
         let key = private_key(key_file).map_err(|reason| file_error("key", key_file, reason))?;
         let parsed = chain.iter().map(|der| Certificate::parse(der));
         let parsed: Vec<_> = parsed.collect::<Result<_, _>>().map_err(unusable)?;
+        let key = signing_key(&key)
+            .ok_or_else(|| file_error("key", key_file, unsupported(&parsed[0])))?;
         let leaf = parsed
             .iter()
             .position(|certificate| key.public_key() == Some(certificate.public_key()))
@@ -61,15 +63,25 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     sections(&read_pem(path)?, "CERTIFICATE")
 }
 
-fn private_key(path: &Path) -> Result<Arc<dyn SigningKey>, String> {
+fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
     let text = read_pem(path)?;
     if text.contains("BEGIN ENCRYPTED") || text.contains("Proc-Type: 4,ENCRYPTED") {
         return Err("it is encrypted; remove the passphrase with `openssl pkey`".to_owned());
     }
-    let key = sections::<PrivateKeyDer<'_>>(&text, "PRIVATE KEY")?.swap_remove(0);
-    PROVIDER.key_provider.load_private_key(key).map_err(|_| {
-        "not a supported key: RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519".to_owned()
-    })
+    Ok(sections(&text, "PRIVATE KEY")?.swap_remove(0))
+}
+
+/// The certificate usually tells what kind of key was refused.
+fn unsupported(certificate: &Certificate) -> String {
+    let too_large = certificate.rsa_bits().filter(|bits| *bits > 4096);
+    let kind = too_large
+        .map(|bits| format!("RSA of {bits} bits"))
+        .or_else(|| certificate.unsupported_key());
+    format!(
+        "{} is not a supported key; use RSA of 2048, 3072 or 4096 bits with the exponent 65537, \
+         ECDSA P-256, P-384 or P-521, or Ed25519",
+        kind.as_deref().unwrap_or("it")
+    )
 }
 
 /// Undoes what pasting and concatenating do to PEM: indentation, byte order marks, joined lines.

@@ -8,14 +8,15 @@ use std::path::Path;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{verify_tls12_signature, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-use super::PROVIDER;
-use super::certificate::Certificate;
+use super::certificate::{Certificate, Purpose};
+use super::diagnosis::{Cause, refine};
 use super::explain::certificate_problem;
 use super::files::{certificates, file_error};
+use super::provider::algorithms;
 use crate::config::ConfigError;
 
 /// What a certificate in a CA file says about its own use by a server.
@@ -29,7 +30,7 @@ enum ServerUse {
 
 impl ServerUse {
     fn of(certificate: &Certificate) -> Self {
-        match certificate.allows_servers() {
+        match certificate.allows(Purpose::Server) {
             Some(false) => ServerUse::Forbidden,
             None if !certificate.is_ca() && !certificate.names_a_host() => ServerUse::Unstated,
             _ => ServerUse::Allowed,
@@ -37,15 +38,20 @@ impl ServerUse {
     }
 }
 
-/// The certificates of a CA file that are valid or will be.
-#[derive(Debug)]
-pub(super) struct CaFile(Vec<(CertificateDer<'static>, Certificate)>);
+/// The certificates of a CA file.
+#[derive(Debug, Default)]
+pub(super) struct CaFile {
+    /// Those that are valid or will be.
+    trusted: Vec<(CertificateDer<'static>, Certificate)>,
+    /// Kept only to explain a refusal.
+    pub(super) expired: Vec<Certificate>,
+}
 
 impl CaFile {
     /// Expired certificates are left out, since rustls does not check a root's dates.
     pub(super) fn read(path: &Path) -> Result<Self, ConfigError> {
         let invalid = |reason: String| file_error("CA certificate", path, reason);
-        let (mut file, mut problem) = (CaFile(Vec::new()), CertificateError::BadEncoding);
+        let (mut file, mut problem) = (CaFile::default(), CertificateError::BadEncoding);
         for der in certificates(path).map_err(invalid)? {
             let Ok(fields) = Certificate::parse(&der) else {
                 continue;
@@ -53,9 +59,12 @@ impl CaFile {
             match fields.check_validity(UnixTime::now()) {
                 // A new CA may be distributed ahead of its use.
                 Ok(()) | Err(CertificateError::NotValidYetContext { .. }) => {
-                    file.0.push((der, fields))
+                    file.trusted.push((der, fields))
                 }
-                Err(error) => problem = error,
+                Err(error) => {
+                    problem = error;
+                    file.expired.push(fields);
+                }
             }
         }
         if file.roots(|_| true).is_empty() {
@@ -65,16 +74,73 @@ impl CaFile {
     }
 
     pub(super) fn contains(&self, leaf: &CertificateDer<'_>) -> bool {
-        self.0.iter().any(|(der, _)| der == leaf)
+        self.trusted.iter().any(|(der, _)| der == leaf)
     }
 
     pub(super) fn certificates(&self) -> impl Iterator<Item = &Certificate> {
-        self.0.iter().map(|(_, fields)| fields)
+        self.trusted.iter().map(|(_, fields)| fields)
+    }
+
+    /// Checks that a CA of this file vouches for `leaf`. `by_rustls` does so for a regular leaf. An
+    /// irregular one must be signed directly, by a CA without constraints.
+    pub(super) fn verify_issuer(
+        &self,
+        leaf: &Certificate,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+        by_rustls: impl FnOnce() -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        leaf.check_validity(now)?;
+        let verified = match leaf.is_irregular_leaf() {
+            true => self.verify_directly(leaf, purpose),
+            false => by_rustls(),
+        };
+        verified.map_err(|error| refine(error, leaf, intermediates, self, now))
+    }
+
+    fn verify_directly(&self, leaf: &Certificate, purpose: Purpose) -> Result<(), Error> {
+        let refuse = |cause: &str| Err(Cause(cause.to_owned()).into());
+        let is_issuer = |ca: &&Certificate| ca.is_ca() && ca.issued(leaf);
+        let form = if leaf.is_v1() {
+            "is X.509 version 1"
+        } else {
+            "is marked CA:TRUE"
+        };
+        match self.certificates().find(is_issuer) {
+            None if leaf.names_as_issuer(leaf) => {
+                refuse("is self-signed, and not among the trusted CAs")
+            }
+            None => refuse(&format!(
+                "is not signed by a trusted CA; it {form}, so its direct issuer must be in the CA file"
+            )),
+            Some(ca) if ca.constrains_names() => {
+                refuse(&format!("{form}, and its CA has name constraints"))
+            }
+            Some(ca)
+                if [leaf, ca]
+                    .iter()
+                    .any(|it| it.allows(purpose) == Some(false)) =>
+            {
+                refuse(match purpose {
+                    Purpose::Server => {
+                        "or its CA does not allow server authentication in extendedKeyUsage"
+                    }
+                    Purpose::Client => {
+                        "or its CA does not allow client authentication in extendedKeyUsage"
+                    }
+                })
+            }
+            Some(_) if leaf.has_unknown_critical_extension() => {
+                Err(CertificateError::UnhandledCriticalExtension.into())
+            }
+            Some(_) => Ok(()),
+        }
     }
 
     /// The `wanted` certificates as roots. rustls lets any root sign, whatever its extensions.
     pub(super) fn roots(&self, wanted: impl Fn(&Certificate) -> bool) -> RootCertStore {
-        let chosen = self.0.iter().filter(|(_, fields)| wanted(fields));
+        let chosen = self.trusted.iter().filter(|(_, fields)| wanted(fields));
         root_store(chosen.map(|(der, _)| der.clone()))
     }
 }
@@ -86,6 +152,8 @@ pub(super) struct Trust {
     pub(super) file: CaFile,
     /// The certificates of unstated use that count as a server's.
     presumed_servers: Vec<CertificateDer<'static>>,
+    /// The name that the user expects in place of the host. Only this may match a common name.
+    pub(super) expected_name: Option<String>,
 }
 
 impl Trust {
@@ -98,12 +166,13 @@ impl Trust {
     ) -> Self {
         let admits_servers = |fields: &Certificate| ServerUse::of(fields) == ServerUse::Allowed;
         let has_other_purpose = verifies_clients || file.certificates().any(admits_servers);
-        let listed = file.0.iter().map(|(der, _)| der);
+        let listed = file.trusted.iter().map(|(der, _)| der);
         let presumed = listed.filter(|der| !has_other_purpose || own == Some(*der));
         Trust {
             roots: file.roots(|fields| fields.is_ca() && admits_servers(fields)),
             presumed_servers: presumed.cloned().collect(),
             file,
+            expected_name: None,
         }
     }
 
@@ -111,7 +180,8 @@ impl Trust {
     pub(super) fn system() -> Self {
         Trust {
             roots: root_store(rustls_native_certs::load_native_certs().certs),
-            file: CaFile(Vec::new()),
+            file: CaFile::default(),
+            expected_name: None,
             presumed_servers: Vec::new(),
         }
     }
@@ -125,6 +195,7 @@ impl Trust {
         now: UnixTime,
     ) -> Result<(), Error> {
         let fields = Certificate::parse(leaf)?;
+        check_key(&fields)?;
         if self.file.contains(leaf) {
             match ServerUse::of(&fields) {
                 ServerUse::Forbidden => return Err(CertificateError::InvalidPurpose.into()),
@@ -133,27 +204,90 @@ impl Trust {
                 }
                 _ => fields.check_validity(now)?,
             }
-        } else if fields.names_a_host() {
-            let (leaf, all) = (leaf.try_into()?, algorithms().all);
-            verify_server_cert_signed_by_trust_anchor(&leaf, &self.roots, intermediates, now, all)?;
+        } else if fields.names_a_host() || self.expected_name.is_some() {
+            self.file
+                .verify_issuer(&fields, intermediates, Purpose::Server, now, || {
+                    let (leaf, all) = (leaf.try_into()?, algorithms().all);
+                    verify_server_cert_signed_by_trust_anchor(
+                        &leaf,
+                        &self.roots,
+                        intermediates,
+                        now,
+                        all,
+                    )
+                })?;
         } else {
             return Err(CertificateError::NotValidForName.into());
         }
-        match name {
-            Some(name) if fields.names_a_host() => verify_server_name(&leaf.try_into()?, name),
-            _ => Ok(()),
+        match (&self.expected_name, name) {
+            (Some(expected), _) => check_expected_name(leaf, &fields, expected),
+            (None, Some(name)) if fields.names_a_host() => {
+                verify_server_name(&leaf.try_into()?, name)
+            }
+            (None, _) => Ok(()),
         }
     }
+}
+
+/// As in OpenSSL, the common name counts only if subjectAltName has no host.
+fn check_expected_name(
+    leaf: &CertificateDer<'_>,
+    fields: &Certificate,
+    expected: &str,
+) -> Result<(), Error> {
+    if fields.names_a_host() {
+        let absent = |_| Cause(format!("does not have {expected:?} in subjectAltName"));
+        return verify_server_name(&leaf.try_into()?, &expected.try_into().map_err(absent)?);
+    }
+    match fields.common_name().unwrap_or_default() {
+        name if name.eq_ignore_ascii_case(expected) => Ok(()),
+        name => Err(Cause(format!(
+            "has no host in subjectAltName, and its common name is {name:?}, not {expected:?}"
+        ))
+        .into()),
+    }
+}
+
+/// Otherwise the handshake would fail later, with a bad signature as the only clue.
+pub(super) fn check_key(leaf: &Certificate) -> Result<(), Error> {
+    match leaf.unsupported_key() {
+        Some(key) => Err(Cause(format!("has an unsupported key: {key}")).into()),
+        None => Ok(()),
+    }
+}
+
+/// Checks a handshake's signature, also with a version 1 certificate, which rustls does not parse.
+pub(super) fn verify_tls12(
+    message: &[u8],
+    leaf: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let fields = Certificate::parse(leaf)?;
+    if !fields.is_v1() {
+        return verify_tls12_signature(message, leaf, signature, algorithms());
+    }
+    let schemes = algorithms().mapping.iter();
+    schemes
+        .filter(|(scheme, _)| *scheme == signature.scheme)
+        .flat_map(|(_, algorithms)| *algorithms)
+        .any(|algorithm| fields.signed(message, signature.signature(), *algorithm))
+        .then(HandshakeSignatureValid::assertion)
+        .ok_or(CertificateError::BadSignature.into())
+}
+
+pub(super) fn verify_tls13(
+    message: &[u8],
+    leaf: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let key = Certificate::parse(leaf)?.public_key();
+    verify_tls13_signature_with_raw_key(message, &key, signature, algorithms())
 }
 
 fn root_store(certificates: impl IntoIterator<Item = CertificateDer<'static>>) -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(certificates);
     roots
-}
-
-pub(super) fn algorithms() -> &'static WebPkiSupportedAlgorithms {
-    &PROVIDER.signature_verification_algorithms
 }
 
 impl ServerCertVerifier for Trust {
@@ -175,7 +309,7 @@ impl ServerCertVerifier for Trust {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, leaf, signature, algorithms())
+        verify_tls12(message, leaf, signature)
     }
 
     fn verify_tls13_signature(
@@ -184,7 +318,7 @@ impl ServerCertVerifier for Trust {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, leaf, signature, algorithms())
+        verify_tls13(message, leaf, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

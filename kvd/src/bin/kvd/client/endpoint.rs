@@ -1,16 +1,14 @@
 //! A server's address, with the credentials and TLS settings for it.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 
 use kvd::config::ConfigError;
-use kvd::tls;
+use kvd::tls::Dialer;
 use kvd_core::address;
 use kvd_core::resp::Reply;
 use percent_encoding::percent_decode_str;
-use rustls::ClientConfig;
 
 use super::{Client, Stream};
 
@@ -29,7 +27,7 @@ enum Security {
     Plain,
     /// TLS with the system's CAs, which are not loaded until they are needed.
     SystemCas,
-    Tls(Arc<ClientConfig>),
+    Tls(Dialer),
 }
 
 impl Endpoint {
@@ -85,14 +83,16 @@ impl Endpoint {
         }
     }
 
-    /// Turns TLS on. `ca` replaces the system's CAs, and `key` defaults to the file `cert`.
+    /// Turns TLS on. `ca` replaces the system's CAs, and `key` defaults to the file `cert`. `name`
+    /// replaces the host as the name that the server's certificate must have.
     pub(crate) fn with_tls(
         self,
         ca: Option<&Path>,
         cert: Option<&Path>,
         key: Option<&Path>,
+        name: Option<&str>,
     ) -> Result<Self, ConfigError> {
-        let security = Security::Tls(tls::client_config(ca, cert, key)?);
+        let security = Security::Tls(Dialer::new(ca, cert, key, name)?);
         Ok(Endpoint { security, ..self })
     }
 
@@ -125,7 +125,7 @@ impl Endpoint {
         let tls = match &self.security {
             Security::Plain => None,
             Security::SystemCas => {
-                Some(tls::client_config(None, None, None).map_err(io::Error::other)?)
+                Some(Dialer::new(None, None, None, None).map_err(io::Error::other)?)
             }
             Security::Tls(config) => Some(config.clone()),
         };

@@ -48,6 +48,9 @@ pub(crate) struct ConnectFlags {
     /// Private key of the client certificate [env: KVD_TLS_KEY_FILE]
     #[arg(long, alias = "key", value_name = "FILE", help_heading = HEADING)]
     pub(crate) tls_key_file: Option<PathBuf>,
+    /// Name that the node's certificate must have, as behind a tunnel [default: the host]
+    #[arg(long, alias = "sni", value_name = "NAME", help_heading = HEADING)]
+    pub(crate) tls_server_name: Option<String>,
 }
 
 impl ConnectFlags {
@@ -58,7 +61,8 @@ impl ConnectFlags {
             &self.tls_cert_file,
             &self.tls_key_file,
         ];
-        let tls = self.tls || files.iter().any(|file| file.is_some());
+        let tls =
+            self.tls || self.tls_server_name.is_some() || files.iter().any(|file| file.is_some());
         let (endpoint, tls) = match &self.addr {
             Some(url) if url.contains("://") => (Endpoint::from_url(url)?, tls),
             Some(addr) => (Endpoint::new(addr), tls),
@@ -72,7 +76,12 @@ impl ConnectFlags {
         let ca = ca.or_else(|| path_variable("KVD_TLS_CA_CERT_FILE"));
         let cert = cert.or_else(|| path_variable("KVD_TLS_CERT_FILE"));
         let key = key.or_else(|| path_variable("KVD_TLS_KEY_FILE"));
-        endpoint.with_tls(ca.as_deref(), cert.as_deref(), key.as_deref())
+        endpoint.with_tls(
+            ca.as_deref(),
+            cert.as_deref(),
+            key.as_deref(),
+            self.tls_server_name.as_deref(),
+        )
     }
 
     fn password(&self) -> Result<Option<String>, ConfigError> {

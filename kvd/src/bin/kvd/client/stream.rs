@@ -2,12 +2,11 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use kvd::tls;
-use rustls::{ClientConfig, ClientConnection};
+use kvd::tls::{self, Dialer};
+use rustls::ClientConnection;
 
 /// The longest wait for a server to accept a connection, or to continue a TLS handshake.
 const CONNECT_TIME: Duration = Duration::from_secs(5);
@@ -20,17 +19,13 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    pub(super) fn connect(
-        addr: &str,
-        tls: Option<Arc<ClientConfig>>,
-        timeout: Duration,
-    ) -> io::Result<Self> {
+    pub(super) fn connect(addr: &str, tls: Option<Dialer>, timeout: Duration) -> io::Result<Self> {
         let connect_time = timeout.min(CONNECT_TIME);
         let mut socket = connect_any(addr, connect_time)?;
         socket.set_nodelay(true)?;
         socket.set_write_timeout(Some(timeout))?;
         socket.set_read_timeout(Some(connect_time))?;
-        let session = tls.map(|config| handshake(&mut socket, addr, config));
+        let session = tls.map(|dialer| handshake(&mut socket, addr, &dialer));
         let session = session.transpose()?.map(Box::new);
         socket.set_read_timeout(Some(timeout))?;
         Ok(Stream {
@@ -100,19 +95,18 @@ fn connect_any(addr: &str, timeout: Duration) -> io::Result<TcpStream> {
     Err(last)
 }
 
-fn handshake(
-    socket: &mut TcpStream,
-    addr: &str,
-    config: Arc<ClientConfig>,
-) -> io::Result<ClientConnection> {
-    let name = tls::server_name(addr)?;
-    let mut session = ClientConnection::new(config, name).map_err(io::Error::other)?;
+fn handshake(socket: &mut TcpStream, addr: &str, dialer: &Dialer) -> io::Result<ClientConnection> {
+    let mut session = dialer.session(addr)?;
     while session.is_handshaking() {
         session.complete_io(socket).map_err(|error| {
             let text = "no reply to the TLS handshake; is this the TLS port?";
             match error.kind() {
                 ErrorKind::WouldBlock => io::Error::new(ErrorKind::TimedOut, text),
                 ErrorKind::UnexpectedEof => io::Error::new(error.kind(), text),
+                kind if tls::is_name_mismatch(&error) => {
+                    let remedy = "give its name with --tls-server-name, or --source-tls-server-name for the source of an import";
+                    io::Error::new(kind, format!("{}; {remedy}", tls::explain(error)))
+                }
                 _ => tls::explain(error),
             }
         })?;

@@ -55,6 +55,9 @@ pub(crate) struct ImportFlags {
     /// Private key of that certificate
     #[arg(long, value_name = "FILE", help_heading = SERVER)]
     source_tls_key_file: Option<PathBuf>,
+    /// Name that the source's certificate must have, as behind a tunnel [default: the host]
+    #[arg(long, alias = "source-sni", value_name = "NAME", help_heading = SERVER)]
+    source_tls_server_name: Option<String>,
     /// Directory that buffers the source's snapshot and writes
     // Not /tmp, which is often in memory.
     #[arg(long, value_name = "DIRECTORY", env = "TMPDIR", default_value = "/var/tmp", help_heading = SERVER)]
@@ -151,6 +154,7 @@ impl ImportFlags {
                 "an import copies all databases; remove the number from the URL",
             ));
         }
+        let name = self.source_tls_server_name.as_deref();
         match [
             &self.source_tls_ca_cert_file,
             &self.source_tls_cert_file,
@@ -158,8 +162,8 @@ impl ImportFlags {
         ]
         .map(Option::as_deref)
         {
-            [None, None, None] => Ok(server),
-            [ca, cert, key] => server.with_tls(ca, cert, key).map_err(usage),
+            [None, None, None] if name.is_none() => Ok(server),
+            [ca, cert, key] => server.with_tls(ca, cert, key, name).map_err(usage),
         }
     }
 }
