@@ -58,6 +58,10 @@ pub struct FileReader<R> {
     limits: Limits,
     version: u16,
     db: u64,
+    /// Commands may follow the file, and are left unread.
+    pub is_preamble: bool,
+    /// The sizes of slots have been read, which only a node of a Redis Cluster writes.
+    pub has_slot_info: bool,
 }
 
 /// Counts and checksums the bytes read.
@@ -94,6 +98,8 @@ impl<R: Read> FileReader<R> {
             limits,
             version: version(&signature)?,
             db: 0,
+            is_preamble: false,
+            has_slot_info: false,
         })
     }
 
@@ -122,7 +128,10 @@ impl<R: Read> FileReader<R> {
                 FREQUENCY => _ = input.array::<1>()?,
                 IDLE_TIME => _ = input.length()?,
                 RESIZE_DB => _ = (input.length()?, input.length()?),
-                SLOT_INFO => _ = (input.length()?, input.length()?, input.length()?),
+                SLOT_INFO => {
+                    _ = (input.length()?, input.length()?, input.length()?);
+                    self.has_slot_info = true;
+                }
                 AUX => return Ok(Record::Field(input.node()?, input.node()?)),
                 LIBRARY => return Ok(Record::Library(input.node()?)),
                 MODULE_DATA => return Ok(Record::ModuleData(skip_module(&mut input)?)),
@@ -164,6 +173,9 @@ impl<R: Read> FileReader<R> {
         if has_checksum && stored != computed.to_le_bytes() {
             return refuse("the checksum is wrong: the file is corrupt");
         }
+        if self.is_preamble {
+            return Ok(Record::End { has_checksum });
+        }
         let mut rest = Vec::new();
         self.source
             .inner
@@ -174,7 +186,7 @@ impl<R: Read> FileReader<R> {
         let is_marker = rest.len() == MARKER_BYTES && rest.iter().all(u8::is_ascii_hexdigit);
         if !rest.is_empty() && !is_marker {
             return refuse(
-                "data follows the end of the file; an append-only file cannot be imported",
+                "data follows the end of the file; if it is an append-only file, name it *.aof",
             );
         }
         Ok(Record::End { has_checksum })
@@ -197,7 +209,6 @@ fn version(signature: &[u8]) -> Result<u16> {
         )),
         _ => refuse(match signature {
             [] => "not an RDB file: it is empty",
-            [0x1f, 0x8b, ..] => "not an RDB file: decompress it with gunzip first",
             _ if signature.starts_with(b"KVDSNAP") => {
                 "not an RDB file but a backup for `kvd snapshot restore`"
             }

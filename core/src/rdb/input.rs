@@ -3,8 +3,10 @@
 //! Lengths are big-endian, other numbers little-endian. A string is length-prefixed, an integer or
 //! LZF-compressed.
 
+use std::cell::Cell;
 use std::io;
 use std::io::Read;
+use std::rc::Rc;
 
 use super::{Error, Result, ensure, lzf};
 use crate::keyspace::{Failure, Limits, What};
@@ -34,8 +36,8 @@ pub(crate) struct Input<'r> {
     total_bytes: u64,
     /// See [`Self::importing`].
     pub(super) is_import: bool,
-    /// A string was too long, and was read as empty.
-    pub(super) has_skipped: bool,
+    /// A string was too long, and was read as empty. The visitor of the items shares this.
+    pub(super) has_skipped: Rc<Cell<bool>>,
 }
 
 enum Prefix {
@@ -77,7 +79,7 @@ impl<'r> Input<'r> {
             bounds,
             total_bytes: 0,
             is_import: false,
-            has_skipped: false,
+            has_skipped: Rc::default(),
         }
     }
 
@@ -92,7 +94,7 @@ impl<'r> Input<'r> {
     pub(crate) fn string(&mut self) -> Result<Vec<u8>> {
         if self.is_import {
             let string = self.string_within(self.bounds.string_bytes_max)?;
-            self.has_skipped |= string.is_none();
+            self.has_skipped.update(|has| has || string.is_none());
             return Ok(string.unwrap_or_default());
         }
         self.checked_string(Bounds::check_string)

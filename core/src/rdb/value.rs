@@ -40,6 +40,7 @@ impl<'r> Value<'r> {
         let (input, mut misfit) = (&mut self.input, None);
         let (bounds, limit) = (input.bounds, input.bounds.string_bytes_max);
         let too_long = |what| format!("{what} is longer than {limit} bytes (--max-entry-bytes)");
+        let has_skipped = input.has_skipped.clone();
         match self.number {
             MODULE => {
                 let module = skip_module(input)?;
@@ -50,7 +51,7 @@ impl<'r> Value<'r> {
                 let encoding = Encoding::of(number, self.version)?;
                 decode::items(input, encoding, &mut |item| {
                     match (check_name(&item), stored_bytes(&item, &bounds)) {
-                        _ if misfit.is_some() => {}
+                        _ if misfit.is_some() || has_skipped.get() => {}
                         (Err(error), _) => misfit = Some(error.to_string()),
                         (_, Ok(bytes)) if bytes as u64 <= limit + ITEM_ROOM_BYTES => {
                             visit(encoding.kind, item)?
@@ -61,7 +62,7 @@ impl<'r> Value<'r> {
                 })?;
             }
         }
-        Ok(misfit.or(input.has_skipped.then(|| too_long("a value"))))
+        Ok(misfit.or(has_skipped.get().then(|| too_long("a value"))))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Applies the records of one step. Any failure fails the whole step.
 
-use super::records::{Change, Head, Reader};
+use super::records::{Change, Head, Reader, command_named};
 use super::{IMPORT, replica};
 use crate::command::replicated::eval::{Catalog, Library};
 use crate::command::{Failure, contained};
@@ -11,22 +11,24 @@ use crate::resp::Reply;
 
 /// Stores keys in the hidden spaces.
 pub(super) fn keys(records: &[u8], txn: &mut Txn<'_>) -> Result<(), Failure> {
+    txn.in_staging(|txn| store_all(records, txn))?
+}
+
+pub(super) fn store_all(records: &[u8], txn: &mut Txn<'_>) -> Result<(), Failure> {
     let mut reader = Reader::new(records);
-    txn.in_staging(|txn| {
-        contained(&IMPORT, || {
-            while let Some(head) = reader.key()? {
-                store(&head, &mut reader, txn).map_err(|error| {
-                    let offset = head.offset.map(|offset| format!("offset {offset}, "));
-                    let (offset, key) = (offset.unwrap_or_default(), quoted(head.name));
-                    located(
-                        error.into(),
-                        &format!("{offset}key {key} in database {}", head.db),
-                    )
-                })?;
-            }
-            Ok(())
-        })
-    })?
+    contained(&IMPORT, || {
+        while let Some(head) = reader.key()? {
+            store(&head, &mut reader, txn).map_err(|error| {
+                let offset = head.offset.map(|offset| format!("offset {offset}, "));
+                let (offset, key) = (offset.unwrap_or_default(), quoted(head.name));
+                located(
+                    error.into(),
+                    &format!("{offset}key {key} in database {}", head.db),
+                )
+            })?;
+        }
+        Ok(())
+    })
 }
 
 /// A new value overwrites an earlier one, since SCAN may return a key twice.
@@ -67,14 +69,8 @@ pub(super) fn changes(records: &[u8], mut seed: u64, txn: &mut Txn<'_>) -> Resul
             Change::Libraries(libraries) => replace_libraries(&libraries, seed, txn)?,
             Change::Command(db, now_ms, args) => txn.as_replica(now_ms, |txn| {
                 txn.select(db);
-                contained(&IMPORT, || replica::execute(&args, txn)).map_err(|failure| {
-                    let start =
-                        Vec::from_iter(args.iter().take(2).map(|arg| quoted(arg))).join(" ");
-                    located(
-                        failure,
-                        &format!("the source's command {start} in database {db}"),
-                    )
-                })
+                contained(&IMPORT, || replica::execute(&args, txn))
+                    .map_err(|failure| located(failure, &command_named(db.number().into(), &args)))
             })?,
         }
         txn.compact_undo(&mut savepoint);

@@ -10,9 +10,11 @@
 mod apply;
 pub mod digest;
 mod fuzz;
+pub mod keys;
 pub mod records;
 mod replica;
 mod replica_streams;
+pub mod scratch;
 mod session;
 #[cfg(test)]
 mod tests;

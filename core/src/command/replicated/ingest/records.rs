@@ -9,7 +9,7 @@ use crate::keyspace::collection::{put_sized, put_varint, sized, varint};
 use crate::keyspace::types::stream::{Consumer, Group, History, Id, Pending};
 use crate::keyspace::{Db, Kind};
 use crate::rdb::file::Key;
-use crate::rdb::{Error, Item, Result, Visitor, ensure, non_negative};
+use crate::rdb::{Error, Item, Result, Visitor, ensure, non_negative, quoted};
 
 const KEY: u8 = 1;
 const COMMAND: u8 = 2;
@@ -39,6 +39,16 @@ impl Writer {
             &[key.db, kind.code().into(), continues.into(), expiry, offset],
             &[&key.name],
         );
+    }
+
+    /// Removes a key that earlier steps have begun: it becomes a string that expired at time 0.
+    pub fn retract(&mut self, key: &Key) {
+        let expired = Key {
+            expires_at_ms: Some(0),
+            ..key.clone()
+        };
+        self.key(&expired, Kind::String, false);
+        self.item(&Item::Element(b""));
     }
 
     pub fn item(&mut self, item: &Item<'_>) {
@@ -119,6 +129,12 @@ impl Writer {
     }
 }
 
+/// How the error of a step names the command that has failed.
+pub fn command_named(db: u64, args: &[&[u8]]) -> String {
+    let start = Vec::from_iter(args.iter().take(2).map(|arg| quoted(arg))).join(" ");
+    format!("the source's command {start} in database {db}")
+}
+
 fn optional(number: Option<u64>) -> u64 {
     number.map_or(0, |number| number + 1)
 }
@@ -133,20 +149,20 @@ pub(super) struct Head<'a> {
     pub(super) name: &'a [u8],
 }
 
-pub(super) enum Change<'a> {
+pub enum Change<'a> {
     /// The database, the time and at least one argument.
     Command(Db, u64, Vec<&'a [u8]>),
     Libraries(Vec<(Library, &'a [u8])>),
 }
 
 /// Decodes records from a client, so it checks whatever the RDB decoder guarantees.
-pub(super) struct Reader<'a> {
+pub struct Reader<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
 impl<'a> Reader<'a> {
-    pub(super) fn new(bytes: &'a [u8]) -> Self {
+    pub fn new(bytes: &'a [u8]) -> Self {
         Reader { bytes, at: 0 }
     }
 
@@ -182,7 +198,7 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    pub(super) fn change(&mut self) -> Result<Option<Change<'a>>> {
+    pub fn change(&mut self) -> Result<Option<Change<'a>>> {
         Ok(match self.tag(0) {
             None => None,
             Some(COMMAND) => Some(Change::Command(self.db()?, self.signed()?, self.strings()?)),

@@ -6,6 +6,7 @@ use super::{Answer, refusal};
 use crate::command::Failure;
 use crate::keyspace::collection::{put_sized, put_varint, sized, varint};
 use crate::keyspace::{self, ImportPhase, Txn, View};
+use crate::level::REDIS_8_LEVEL;
 use crate::resp::Reply;
 
 const KEY: &str = "import";
@@ -48,7 +49,12 @@ impl Session {
         }
         put_varint(&mut bytes, self.sequence);
         put_varint(&mut bytes, self.wants_cutover.into());
-        if bytes.len() > BYTES_MAX {
+        // The position in a Redis Cluster grows with its shards.
+        let bytes_max = match txn.level() >= REDIS_8_LEVEL {
+            true => BYTES_MAX.max(txn.limits().value_bytes_max as usize),
+            false => BYTES_MAX,
+        };
+        if bytes.len() > bytes_max {
             return refusal("the token, source or position is too long");
         }
         txn.set_system(KEY, Some(&bytes));

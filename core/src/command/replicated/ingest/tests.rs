@@ -3,7 +3,7 @@
 use super::records::Writer;
 use crate::command::test_client::TestClient;
 use crate::keyspace::{Db, Kind};
-use crate::level::OPERATIONS_LEVEL;
+use crate::level::{OPERATIONS_LEVEL, REDIS_8_LEVEL};
 use crate::rdb::Item;
 use crate::rdb::file::Key;
 use crate::resp::Reply;
@@ -130,4 +130,32 @@ fn a_failing_command_undoes_its_step() {
         assert_eq!(client.strings("KEYS *"), ["old"]);
         assert_eq!(client.run("DEL old").error_prefix(), Some("READONLY"));
     }
+}
+
+#[test]
+fn a_retracted_collection_leaves_no_key() {
+    let mut client = importing();
+    let mut retraction = Writer::default();
+    retraction.retract(&Key {
+        name: "k".into(),
+        ..Key::default()
+    });
+    for (step, records) in [
+        ("IMPORT LOAD t 2", elements(Kind::List, false, "a b")),
+        ("IMPORT LOAD t 3", retraction),
+        ("IMPORT PUBLISH t 4 p", Writer::default()),
+    ] {
+        assert_eq!(send(&mut client, step, &records), Reply::Ok);
+    }
+    assert_eq!(client.run("DBSIZE"), Reply::Int(0));
+}
+
+#[test]
+fn the_position_of_many_shards_needs_level_7() {
+    let mut client = importing();
+    let step = format!("IMPORT PUBLISH t 2 {}", "p".repeat(5000));
+    client.level = REDIS_8_LEVEL - 1;
+    assert!(client.run(&step).is_error());
+    client.level = REDIS_8_LEVEL;
+    assert_eq!(client.run(&step), Reply::Ok);
 }
