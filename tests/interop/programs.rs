@@ -42,6 +42,11 @@ impl Redis {
 
     /// The same for any server that takes Redis's flags.
     pub(crate) fn start_program(program: &str, dir: &Path) -> Self {
+        Self::start_with(program, dir, &[])
+    }
+
+    /// The same with further flags.
+    pub(crate) fn start_with(program: &str, dir: &Path, flags: &[&str]) -> Self {
         let port = free_port();
         // Redis 6 always has DEBUG, and refuses the setting.
         let debug = (program != "redis-server-6").then_some(["--enable-debug-command", "yes"]);
@@ -49,6 +54,7 @@ impl Redis {
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
             .args(["--save", ""])
             .args(debug.into_iter().flatten())
+            .args(flags)
             .current_dir(dir)
             .stdout(Stdio::null())
             .spawn()

@@ -49,6 +49,13 @@ impl Importer {
         assert!(self.output().contains(part), "{part}: {}", self.output());
     }
 
+    /// Waits until it has printed `part` this often.
+    pub fn repeats(&mut self, part: &str, count: usize) {
+        let is_done = |importer: &Self| importer.output().matches(part).count() >= count;
+        until(part, || self.has_ended() || is_done(self));
+        assert!(is_done(self), "{part}: {}", self.output());
+    }
+
     /// Sends SIGINT.
     pub fn interrupt(&self) {
         kill_process(Pid::from_child(&self.process), Signal::INT).expect("it runs");

@@ -1,5 +1,9 @@
 //! `kvd import` from real servers.
 
+mod aof;
+mod shards;
+mod skip;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::mpsc::{self, TryRecvError};

@@ -13,25 +13,25 @@ use kvd_tests::{
 
 use crate::dialogue::{Dialogue as _, shown};
 
-fn length(len: usize) -> Vec<u8> {
+pub(crate) fn length(len: usize) -> Vec<u8> {
     [&[0x80][..], &(len as u32).to_be_bytes()].concat()
 }
 
-fn sized(text: &str) -> Vec<u8> {
+pub(crate) fn sized(text: &str) -> Vec<u8> {
     [&length(text.len()), text.as_bytes()].concat()
 }
 
-fn string(key: &str, value: &str) -> Vec<u8> {
+pub(crate) fn string(key: &str, value: &str) -> Vec<u8> {
     [vec![0], sized(key), sized(value)].concat()
 }
 
 /// A list of `count` numbers of 1,000 digits.
-fn list(key: &str, count: usize) -> Vec<u8> {
+pub(crate) fn list(key: &str, count: usize) -> Vec<u8> {
     let elements = Vec::from_iter((0..count).map(|n| sized(&format!("{n:01000}"))));
     [vec![1], sized(key), length(count), elements.concat()].concat()
 }
 
-fn rdb(records: &[&[u8]]) -> Vec<u8> {
+pub(crate) fn rdb(records: &[&[u8]]) -> Vec<u8> {
     let body = [b"REDIS0010", &records.concat()[..], b"\xff"].concat();
     let mut writer = ChecksumWriter::new(std::io::sink());
     writer.write_all(&body).unwrap();
@@ -40,7 +40,7 @@ fn rdb(records: &[&[u8]]) -> Vec<u8> {
 
 /// Imports `file`, and expects an exit code and these parts of the output.
 #[track_caller]
-fn import(node: &Node, file: &[u8], flags: &[&str], code: i32, parts: &[&str]) {
+pub(crate) fn import(node: &Node, file: &[u8], flags: &[&str], code: i32, parts: &[&str]) {
     let path = node.dir.with_extension("rdb");
     std::fs::write(&path, file).unwrap();
     let output = Importer::start(node, &[&[text(&path)], flags].concat()).ends(code);

@@ -5,6 +5,7 @@ pub(crate) mod backups;
 pub(crate) mod export;
 pub(crate) mod http;
 pub(crate) mod import;
+pub(crate) mod import_files;
 pub(crate) mod info;
 pub(crate) mod installed;
 pub(crate) mod logging;

@@ -1,7 +1,7 @@
 //! `kvd import`: its flags, and the requests from signals and the terminal.
 
 use std::io::{self, IsTerminal as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -19,9 +19,10 @@ const SERVER: &str = "Source server";
 pub(crate) struct ImportFlags {
     #[arg(
         required_unless_present_any = ["abort", "cutover"],
-        help = "RDB file to load, or server to follow: redis[s]://[[USER]:PASSWORD@]HOST[:PORT]"
+        help = "RDB file, AOF or appendonlydir to load, gzipped or not, and one for each shard of a Redis \
+                Cluster; or server to follow, with all shards: redis[s]://[[USER]:PASSWORD@]HOST[:PORT]"
     )]
-    source: Option<PathBuf>,
+    source: Vec<PathBuf>,
     /// List what would not fit, and change nothing
     #[arg(long, requires = "source", conflicts_with_all = ["verify", "cutover"])]
     dry_run: bool,
@@ -31,6 +32,9 @@ pub(crate) struct ImportFlags {
     /// Compare both sides after the import; a cluster that already has data is only compared
     #[arg(long, requires = "source")]
     verify: bool,
+    /// List and leave out what does not fit, such as module values, instead of failing
+    #[arg(long, requires = "source", conflicts_with = "abort")]
+    skip_incompatible: bool,
     /// Accept the base of an append-only file, which lacks every write since its rewrite
     #[arg(long, requires = "source", conflicts_with_all = ["abort", "cutover", "scan"])]
     allow_aof_base: bool,
@@ -43,6 +47,9 @@ pub(crate) struct ImportFlags {
     /// Copy once with SCAN and DUMP, where PSYNC is forbidden; not a point-in-time copy
     #[arg(long, requires = "source", conflicts_with = "cutover", help_heading = SERVER)]
     scan: bool,
+    /// Import only the named node of a Redis Cluster
+    #[arg(long, requires = "source", help_heading = SERVER)]
+    single_node: bool,
     /// File with the source's password, which keeps it out of the process list
     #[arg(long, value_name = "FILE", help_heading = SERVER)]
     source_password_file: Option<PathBuf>,
@@ -58,10 +65,10 @@ pub(crate) struct ImportFlags {
     /// Name that the source's certificate must have, as behind a tunnel [default: the host]
     #[arg(long, alias = "source-sni", value_name = "NAME", help_heading = SERVER)]
     source_tls_server_name: Option<String>,
-    /// Directory that buffers the source's snapshot and writes
-    // Not /tmp, which is often in memory.
-    #[arg(long, value_name = "DIRECTORY", env = "TMPDIR", default_value = "/var/tmp", help_heading = SERVER)]
-    spool_dir: PathBuf,
+    /// Directory for a server's snapshot and writes, and for replaying an AOF [default: the first writable
+    /// of $TMPDIR, /var/tmp, /tmp, $KVD_DIR and the working directory]
+    #[arg(long, value_name = "DIRECTORY")]
+    spool_dir: Option<PathBuf>,
     #[command(flatten)]
     connect: ConnectFlags,
 }
@@ -78,7 +85,7 @@ fn usage(message: impl std::fmt::Display) -> Failed {
 
 pub(crate) fn run(flags: &ImportFlags) -> Result<(), Failed> {
     let target = flags.connect.endpoint().map_err(usage)?;
-    let (Some(source), false) = (&flags.source, flags.abort) else {
+    if flags.source.is_empty() || flags.abort {
         let request = if flags.abort {
             import::abort
         } else {
@@ -86,13 +93,15 @@ pub(crate) fn run(flags: &ImportFlags) -> Result<(), Failed> {
         };
         say!("{}", request(&target)?);
         return Ok(());
-    };
+    }
     let import = Import {
-        source: flags.source(source)?,
+        source: flags.source()?,
         target,
         replace: flags.replace,
         verify: flags.verify,
         allow_aof_base: flags.allow_aof_base,
+        skip_incompatible: flags.skip_incompatible,
+        single_node: flags.single_node,
         spool_dir: flags.spool_dir.clone(),
         requests: Arc::new(Requests {
             cutover: flags.cutover.into(),
@@ -115,11 +124,19 @@ pub(crate) fn run(flags: &ImportFlags) -> Result<(), Failed> {
 }
 
 impl ImportFlags {
-    fn source(&self, path: &Path) -> Result<Source, Failed> {
-        let word = path.to_string_lossy();
+    fn source(&self) -> Result<Source, Failed> {
         // A mistyped URL must not be echoed as a file name, with its password.
-        if !path.exists() && (word.contains("://") || word.contains('@')) {
-            let server = self.server(&word)?;
+        let is_url = |path: &&PathBuf| {
+            let word = path.to_string_lossy();
+            !path.exists() && (word.contains("://") || word.contains('@'))
+        };
+        if let Some(url) = self.source.iter().find(is_url) {
+            if self.source.len() > 1 {
+                return Err(usage(
+                    "a URL must be the only source; one node of a Redis Cluster stands for all shards",
+                ));
+            }
+            let server = self.server(&url.to_string_lossy())?;
             return Ok(if self.scan {
                 Source::Scanned(server)
             } else {
@@ -131,12 +148,13 @@ impl ImportFlags {
                 "--scan and --cutover need a redis:// URL, not a file",
             ));
         }
-        if self.verify && path.exists() && !path.is_file() {
+        let is_pipe = |path: &PathBuf| path.exists() && !path.is_file() && !path.is_dir();
+        if self.verify && self.source.iter().any(is_pipe) {
             return Err(usage(
                 "--verify reads the source again, so it needs a regular file",
             ));
         }
-        Ok(Source::File(path.to_owned()))
+        Ok(Source::Files(self.source.clone()))
     }
 
     fn server(&self, url: &str) -> Result<Endpoint, Failed> {

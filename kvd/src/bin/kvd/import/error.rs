@@ -64,6 +64,14 @@ impl Error {
         }
     }
 
+    /// Says where it happened.
+    pub(super) fn at(self, place: impl fmt::Display) -> Self {
+        Error {
+            message: Error::new(self.code, format_args!("{place}: {self}")).message,
+            ..self
+        }
+    }
+
     /// Adds to the hint.
     pub(super) fn hint(self, more: &str) -> Self {
         let hint = self

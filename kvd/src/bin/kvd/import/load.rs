@@ -1,4 +1,4 @@
-//! Loads a dataset into the cluster's hidden databases, and publishes them.
+//! Loads a dataset into the cluster's hidden databases, or into the scratch keyspace of an AOF.
 
 use std::mem;
 
@@ -8,76 +8,104 @@ use kvd_core::command::replicated::ingest::records::Writer;
 use kvd_core::keyspace::Limits;
 use kvd_core::rdb;
 use kvd_core::rdb::file::Key;
-use kvd_core::rdb::{ITEM_ROOM_BYTES, Value, quoted};
+use kvd_core::rdb::{ITEM_ROOM_BYTES, Value};
 
-use super::dataset::{Sink, expires_by, misfit};
+use super::Result;
+use super::dataset::{Sink, discard, expires_by};
 use super::redis::text;
-use super::session::{Batch, Session};
+use super::session::Batch;
+use super::skip::{Misfit, key_misfit};
 use super::summary::Summary;
-use super::{Error, Result};
 
-pub(super) struct Loader<'s> {
-    session: &'s mut Session,
+/// Where keys go.
+pub(super) trait Destination {
+    fn load(&mut self, keys: Batch) -> Result<()>;
+    fn limits(&self) -> Limits;
+    fn now_ms(&self) -> u64;
+}
+
+pub(super) struct Loader<'a> {
+    destination: &'a mut dyn Destination,
     /// Keys that have expired by this time are left out.
     expired_ms: u64,
+    skip: &'a mut dyn FnMut(Misfit) -> Result<()>,
     batch: Batch,
     libraries: Libraries,
     summary: Summary,
 }
 
-impl<'s> Loader<'s> {
-    pub(super) fn new(expired_ms: u64, session: &'s mut Session) -> Result<Self> {
-        session.stage()?;
-        Ok(Loader {
-            session,
+impl<'a> Loader<'a> {
+    /// `skip` gets what does not fit, and may stop the import.
+    pub(super) fn new(
+        destination: &'a mut dyn Destination,
+        expired_ms: u64,
+        skip: &'a mut dyn FnMut(Misfit) -> Result<()>,
+    ) -> Self {
+        Loader {
+            destination,
             expired_ms,
+            skip,
             batch: Batch::default(),
             libraries: Libraries::default(),
             summary: Summary::default(),
-        })
+        }
     }
 
-    pub(super) fn publish(self, position: &str) -> Result<Summary> {
-        self.session.load(self.batch)?;
+    /// Loads the last keys, and returns the records of the libraries.
+    pub(super) fn finish(self) -> Result<(Batch, Summary)> {
+        self.destination.load(self.batch)?;
         let mut libraries = Batch::default();
         self.libraries.write(&mut libraries.records);
-        self.session.publish(position, libraries)?;
-        Ok(self.summary)
+        Ok((libraries, self.summary))
     }
 }
 
 impl Sink for Loader<'_> {
-    fn key(&mut self, key: &Key, value: Value<'_>) -> rdb::Result<()> {
+    fn key(&mut self, key: &Key, value: Value<'_>) -> rdb::Result<Option<String>> {
         if expires_by(key, self.expired_ms) {
             self.summary.expired += 1;
-            return value.read(|_, _| Ok(())).map(drop);
+            return discard(value).map(|()| None);
         }
-        let refuse = |misfit: Option<String>| {
-            misfit.map_or(Ok(()), |reason| Err(rdb::Error::Unsupported(reason)))
-        };
-        refuse(misfit(key, self.session.target.limits))?;
-        let mut continues = false;
-        refuse(value.read(|kind, item| {
-            if !continues {
-                self.summary.count(key, kind);
-            }
+        if let Some(reason) = key_misfit(key.db, &key.name, self.destination.limits()) {
+            return discard(value).map(|()| Some(reason));
+        }
+        // Where the key starts in the batch, until a part of it is sent.
+        let mut start = Some((self.batch.records.bytes.len(), self.batch.weight));
+        let mut found = None;
+        let outcome = value.read(|kind, item| {
+            let continues = found.replace(kind).is_some();
             if !continues || self.batch.weight == 0 {
-                self.batch
-                    .records
-                    .key(key, kind, mem::replace(&mut continues, true));
+                self.batch.records.key(key, kind, continues);
             }
             self.batch.records.item(&item);
             self.batch.weight += 1;
             if self.batch.is_full() {
-                self.session.load(mem::take(&mut self.batch))?;
+                start = None;
+                self.destination.load(mem::take(&mut self.batch))?;
             }
             Ok(())
-        })?)
+        });
+        if let Ok(None) = outcome {
+            found.inspect(|kind| self.summary.count(key, *kind));
+        } else if let Some((len, weight)) = start {
+            self.batch.records.bytes.truncate(len);
+            self.batch.weight = weight;
+        } else {
+            self.batch = Batch::default();
+            self.batch.records.retract(key);
+        }
+        outcome
     }
 
-    fn library(&mut self, code: Vec<u8>) -> Result<()> {
-        self.summary.libraries += 1;
-        self.libraries.add(code, self.session.target.limits)
+    fn library(&mut self, code: &[u8]) -> Option<String> {
+        let misfit = self.libraries.add(code, self.destination.limits());
+        self.summary.libraries += usize::from(misfit.is_none());
+        misfit
+    }
+
+    fn misfit(&mut self, misfit: Misfit) -> Result<()> {
+        self.summary.skipped += 1;
+        (self.skip)(misfit)
     }
 
     fn note(&mut self, text: String) {
@@ -85,7 +113,7 @@ impl Sink for Loader<'_> {
     }
 
     fn now_ms(&self) -> u64 {
-        self.session.target.clock.now_ms()
+        self.destination.now_ms()
     }
 }
 
@@ -98,28 +126,23 @@ pub(super) struct Libraries {
 }
 
 impl Libraries {
-    pub(super) fn add(&mut self, code: Vec<u8>, limits: Limits) -> Result<()> {
-        let refused = |reason: &str| Error::refused(format!("{}: {reason}", library_named(&code)));
+    /// Returns the reason if the library does not fit.
+    pub(super) fn add(&mut self, code: &[u8], limits: Limits) -> Option<String> {
         let (bytes, limit) = (code.len() as u64, limits.value_bytes_max);
         if bytes > limit || self.bytes + bytes > limit + ITEM_ROOM_BYTES {
-            return Err(refused(&format!(
+            return Some(format!(
                 "the libraries are longer than {limit} bytes (--max-entry-bytes)"
-            )));
+            ));
         }
-        let library = inspect_library(&code).map_err(|error| refused(&text(&error)))?;
+        match inspect_library(code) {
+            Ok(library) => self.inspected.push((library, code.to_vec())),
+            Err(error) => return Some(text(&error)),
+        }
         self.bytes += bytes;
-        self.inspected.push((library, code));
-        Ok(())
+        None
     }
 
     pub(super) fn write(&self, records: &mut Writer) {
         records.libraries(&self.inspected);
     }
-}
-
-pub(super) fn library_named(code: &[u8]) -> String {
-    format!(
-        "library {}",
-        quoted(code.split(|byte| *byte == b'\n').next().unwrap_or_default())
-    )
 }

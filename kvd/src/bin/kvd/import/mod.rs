@@ -1,19 +1,27 @@
-//! `kvd import`: loads a running cluster from an RDB file or from a Redis server.
+//! `kvd import`: loads a running cluster from Redis's files or from Redis servers.
 //!
 //! A file, a replication snapshot and a scan all feed a `Sink`, which loads, checks or verifies their
-//! keys. `session` sends the steps that the `ingest` commands applies.
+//! keys. An append-only file is first replayed into an RDB file, and `merge` joins the shards of a Redis
+//! Cluster. `session` sends the steps that the `ingest` commands applies.
 
 mod cli;
+mod cluster;
 mod control;
 mod dataset;
 mod dry_run;
 mod error;
+mod file;
 mod live;
 mod load;
+mod merge;
 mod redis;
+mod rewrite;
 mod session;
+mod skip;
+mod spool_dir;
 mod summary;
 mod target;
+mod translate;
 mod verify;
 
 use std::fmt;
@@ -30,6 +38,7 @@ use self::dataset::Dataset;
 pub(crate) use self::error::Error;
 use self::load::Loader;
 use self::session::Session;
+use self::skip::Skipped;
 use self::target::Target;
 use crate::client::Endpoint;
 
@@ -37,18 +46,21 @@ type Result<T> = std::result::Result<T, Error>;
 
 /// Where the data comes from. It displays without credentials.
 pub(crate) enum Source {
-    /// An RDB file.
-    File(PathBuf),
-    /// A server to follow as its replica.
+    /// RDB files, append-only files or directories of those: one for each shard.
+    Files(Vec<PathBuf>),
+    /// A server, or the Redis Cluster that it belongs to, to follow as a replica.
     Primary(Endpoint),
-    /// A server to copy with SCAN and DUMP.
+    /// The same, to copy with SCAN and DUMP.
     Scanned(Endpoint),
 }
 
 impl fmt::Display for Source {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Source::File(path) => path.display().fmt(f),
+            Source::Files(paths) => {
+                let names = Vec::from_iter(paths.iter().map(|path| path.to_string_lossy()));
+                f.write_str(&names.join(", "))
+            }
             Source::Primary(server) if server.is_tls() => write!(f, "rediss://{server}"),
             Source::Primary(server) => write!(f, "redis://{server}"),
             Source::Scanned(server) => write!(f, "{server} (by SCAN)"),
@@ -86,8 +98,12 @@ pub(crate) struct Import {
     pub(crate) verify: bool,
     /// A file may be the base of an append-only file, which lacks the later writes.
     pub(crate) allow_aof_base: bool,
-    /// Where the replication stream is buffered.
-    pub(crate) spool_dir: PathBuf,
+    /// List and leave out what does not fit, instead of failing.
+    pub(crate) skip_incompatible: bool,
+    /// Ignore the other shards of a server's Redis Cluster.
+    pub(crate) single_node: bool,
+    /// Where temporary files go, if the user has chosen.
+    pub(crate) spool_dir: Option<PathBuf>,
     /// Set by other threads.
     pub(crate) requests: Arc<Requests>,
     /// Prints a line.
@@ -97,7 +113,7 @@ pub(crate) struct Import {
 impl Import {
     /// Imports the source. With `verify`, a cluster that would be refused is only compared.
     pub(crate) fn run(&self) -> Result<()> {
-        let dataset = Dataset::open(self)?;
+        let mut dataset = Dataset::open(self)?;
         let mut target = Target::connect(&self.target, self.requests.clone())?;
         let status = target.status()?;
         let writes =
@@ -109,42 +125,58 @@ impl Import {
                 }
                 false => "only comparing, because the cluster has data",
             });
-            return verify::run(self, &target.member(), dataset, &mut || Ok(()));
+            return self.compare(&target, &mut dataset);
         }
         let mut session = Session::begin(self, target, &status)?;
-        let result = match &self.source {
-            Source::Primary(primary) => live::follow(self, primary, &mut session),
-            Source::File(_) | Source::Scanned(_) => self.copy(dataset, &mut session),
-        };
-        result.map_err(|error| session.fail(error))?;
-        if self.verify && !matches!(self.source, Source::Primary(_)) {
-            verify::run(
-                self,
-                &session.target.member(),
-                Dataset::open(self)?,
-                &mut || Ok(()),
-            )?;
+        if let (Source::Primary(_), Dataset::Servers(topology)) = (&self.source, &dataset) {
+            return live::follow(self, topology, &mut session).map_err(|error| session.fail(error));
         }
-        Ok(())
+        self.copy(&mut dataset, &mut session)
+            .map_err(|error| session.fail(error))?;
+        match self.verify {
+            true => self.compare(&session.target, &mut dataset),
+            false => Ok(()),
+        }
     }
 
-    fn copy(&self, mut dataset: Dataset, session: &mut Session) -> Result<()> {
+    fn compare(&self, target: &Target, dataset: &mut Dataset) -> Result<()> {
+        let (member, skipped) = (target.member(), Skipped::default());
+        verify::run(self, &member, dataset, &skipped, &mut || Ok(()))
+    }
+
+    fn copy(&self, dataset: &mut Dataset, session: &mut Session) -> Result<()> {
         if let Source::Scanned(_) = self.source {
             (self.say)(
                 "warning: this is not a point-in-time copy; writes to the source meanwhile may be missing",
             );
         }
         let (began, limits) = (stopwatch(), session.target.limits);
-        let mut loader = Loader::new(session.target.clock.now_ms(), session)?;
+        session.stage()?;
+        let (now_ms, skip) = (session.target.clock.now_ms(), &mut |misfit| {
+            self.skip(&misfit)
+        });
+        let mut loader = Loader::new(session, now_ms, skip);
         dataset.read(self, "importing", limits, &mut loader)?;
-        let summary = loader.publish("")?;
+        let (libraries, summary) = loader.finish()?;
+        session.publish("", libraries)?;
         session.finish()?;
         let time = stopwatch() - began;
         (self.say)(&format!(
             "imported {} into {} in {time:.1?}\n{summary}",
             self.source, self.target
         ));
+        self.mention_cluster_mode(dataset.seems_standalone(), session.target.is_cluster);
         Ok(())
+    }
+
+    fn mention_cluster_mode(&self, is_source_standalone: bool, is_target_cluster: bool) {
+        if is_source_standalone && is_target_cluster {
+            (self.say)(
+                "note: unlike a standalone Redis, kvd presents itself as a cluster. Some applications, \
+                 such as JuiceFS, then change their key names or refuse to start; for them, run kvd \
+                 with --cluster-enabled no. See \"Cluster mode or standalone\" in docs/develop/clients.md",
+            );
+        }
     }
 }
 

@@ -9,8 +9,10 @@ use kvd_core::rdb::Value;
 use kvd_core::rdb::file::Key;
 use kvd_core::resp::Reply;
 
-use super::dataset::{Sink, named};
-use super::{Error, Requests, Result};
+use super::dataset::{Sink, add_library};
+use super::merge::Merge;
+use super::skip::{Misfit, named};
+use super::{Error, Import, Result};
 use crate::client::{Client, Endpoint};
 use kvd::progress;
 
@@ -19,9 +21,6 @@ pub(super) const REPLY_TIME: Duration = Duration::from_secs(60);
 
 /// The source may buffer this many payloads at once.
 const KEYS_PER_SCAN: &str = "256";
-
-pub(super) const ONE_SHARD: &str =
-    "the source is a node of a Redis Cluster, and has only the keys of its own slots";
 
 /// Where a server gets its writes from.
 pub(super) enum Upstream {
@@ -43,8 +42,13 @@ pub(super) struct Redis {
 
 impl Redis {
     pub(super) fn connect(endpoint: &Endpoint) -> Result<Self> {
+        Self::connect_within(endpoint, REPLY_TIME)
+    }
+
+    /// `timeout` also limits each reply.
+    pub(super) fn connect_within(endpoint: &Endpoint, timeout: Duration) -> Result<Self> {
         let client = endpoint
-            .connect(REPLY_TIME)
+            .connect(timeout)
             .map_err(|error| Error::io(endpoint, error))?;
         let mut redis = Redis {
             name: endpoint.to_string(),
@@ -59,7 +63,10 @@ impl Redis {
                     .refused(&reply)
                     .hint("give the source's password in its URL or with --source-password-file"));
             }
-            prefix => redis.has_exact_expiry = matches!(prefix, None | Some("MOVED")),
+            prefix => {
+                redis.has_exact_expiry =
+                    matches!(prefix, None | Some("MOVED" | "ASK" | "CLUSTERDOWN"))
+            }
         }
         Ok(redis)
     }
@@ -75,8 +82,17 @@ impl Redis {
     }
 
     pub(super) fn is_sharded(&mut self) -> Result<bool> {
-        let fields = self.info("cluster")?.unwrap_or_default();
-        Ok(field(&fields, "cluster_enabled") == Some("1"))
+        if let Some(fields) = self.info("cluster")? {
+            return Ok(field(&fields, "cluster_enabled") == Some("1"));
+        }
+        // No ACL can forbid HELLO.
+        let hello = self.try_call(&["HELLO", "2"])?;
+        let mut pairs = items(&hello).chunks_exact(2);
+        Ok(pairs.any(|pair| text(&pair[0]) == "mode" && text(&pair[1]) == "cluster"))
+    }
+
+    pub(super) fn cluster_nodes(&mut self) -> Result<String> {
+        self.call(&["CLUSTER", "NODES"]).map(|reply| text(&reply))
     }
 
     pub(super) fn upstream(&mut self) -> Result<Upstream> {
@@ -111,20 +127,19 @@ impl Redis {
     /// Reads every key that exists throughout, some perhaps twice. A replica must have its link.
     pub(super) fn scan(
         &mut self,
-        requests: &Requests,
+        import: &Import,
         label: &str,
         limits: Limits,
-        sink: &mut dyn Sink,
+        sink: &mut Merge<'_>,
     ) -> Result<()> {
         self.check_upstream()?;
-        if self.is_sharded()? {
-            sink.note(ONE_SHARD.into());
-        }
         if self.try_call(&["SELECT", &self.db.to_string()])?.is_error() {
             sink.note("the source refuses SELECT, so only database 0 is read".into());
         }
         match self.libraries()? {
-            Some(codes) => codes.into_iter().try_for_each(|code| sink.library(code))?,
+            Some(codes) => codes
+                .iter()
+                .try_for_each(|code| add_library(sink, self.name.clone(), code))?,
             None if self.has_exact_expiry => {
                 sink.note("the source refuses FUNCTION DUMP, so functions are left out".into())
             }
@@ -134,9 +149,10 @@ impl Redis {
         let bar = progress::items(label, Some(databases.iter().map(|(_, keys)| keys).sum()));
         for (db, _) in databases {
             self.for_each_name(db, |redis, names| {
-                requests.check_stop()?;
+                import.requests.check_stop()?;
                 bar.inc(names.len() as u64);
-                redis.dump(names, limits, sink)
+                let names = Vec::from_iter(names.iter().copied().filter(|name| sink.admits(name)));
+                redis.dump(&names, limits, sink)
             })?;
         }
         self.check_upstream()
@@ -244,9 +260,17 @@ impl Redis {
                     expires_at_ms,
                     offset: None,
                 };
-                read_payload(&key, &payload, limits, sink).map_err(|error| {
-                    Error::decoding(format_args!("{}: {}", self.name, named(&key)), error)
-                })?;
+                match read_payload(&key, &payload, limits, sink) {
+                    Ok(None) => {}
+                    // Unlike a file, a scan can go on after a value of an unknown type.
+                    Ok(Some(reason)) | Err(rdb::Error::Unsupported(reason)) => {
+                        sink.misfit(Misfit::of_key(&self.name, &key, reason))?
+                    }
+                    Err(error) => {
+                        let place = format_args!("{}: {}", self.name, named(key.db, name));
+                        return Err(Error::decoding(place, error));
+                    }
+                }
             }
         }
         Ok(())
@@ -293,10 +317,17 @@ impl Redis {
     }
 }
 
-fn read_payload(key: &Key, payload: &[u8], limits: Limits, sink: &mut dyn Sink) -> rdb::Result<()> {
+fn read_payload(
+    key: &Key,
+    payload: &[u8],
+    limits: Limits,
+    sink: &mut dyn Sink,
+) -> rdb::Result<Option<String>> {
     let (mut body, version) = rdb::unseal(payload).map_err(|_| rdb::Error::Malformed)?;
-    sink.key(key, Value::dumped(&mut body, version, limits)?)?;
-    body.is_empty().then_some(()).ok_or(rdb::Error::Malformed)
+    let misfit = sink.key(key, Value::dumped(&mut body, version, limits)?)?;
+    body.is_empty()
+        .then_some(misfit)
+        .ok_or(rdb::Error::Malformed)
 }
 
 /// The value of one of INFO's fields.

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use kvd::env::{Random, stopwatch};
 use kvd_core::command::replicated::ingest::records::Writer;
+use kvd_core::keyspace::{Db, Limits};
 
+use super::load::Destination;
 use super::target::{Status, Target};
 use super::{Error, Import, Requests, Result, Source};
 
@@ -13,7 +15,10 @@ use super::{Error, Import, Requests, Result, Source};
 const BATCH_BYTES: usize = 512 << 10;
 
 /// A batch is full at this many items or arguments, each of which may change a page of its own.
-pub(super) const BATCH_WEIGHT: usize = 8192;
+const BATCH_WEIGHT: usize = 8192;
+
+/// The weight of a command whose result may be much larger than its arguments.
+const DERIVING_WEIGHT: usize = BATCH_WEIGHT / 16;
 
 /// The batches that may be unanswered while the next one is decoded.
 const BATCHES_IN_FLIGHT: usize = 2;
@@ -31,6 +36,22 @@ pub(super) struct Batch {
 impl Batch {
     pub(super) fn is_full(&self) -> bool {
         self.records.bytes.len() >= BATCH_BYTES || self.weight >= BATCH_WEIGHT
+    }
+
+    pub(super) fn command(&mut self, db: Db, now_ms: u64, args: &[&[u8]]) {
+        let name = &args[0].to_ascii_uppercase()[..];
+        let derives = matches!(name, b"BITOP" | b"COPY" | b"SORT") || name.ends_with(b"STORE");
+        self.weight += match derives {
+            true => DERIVING_WEIGHT,
+            false => args.len().div_ceil(3),
+        };
+        self.records.command(db, now_ms, args);
+    }
+
+    /// Moves the records of `other` to the end.
+    pub(super) fn append(&mut self, other: &mut Batch) {
+        self.records.bytes.append(&mut other.records.bytes);
+        self.weight += std::mem::take(&mut other.weight);
     }
 }
 
@@ -67,8 +88,11 @@ impl Session {
             false if status.is_vacant => None,
             false => {
                 let message = format!("the cluster at {} has data", import.target);
-                return Err(Error::refused(message)
-                    .hint("--replace replaces all of its keys and functions"));
+                return Err(Error::refused(message).hint(
+                    "an import cannot add to it, and --replace erases all of its keys and functions, \
+                     also those of an earlier import; the shards of a Redis Cluster go in one \
+                     command: `kvd import a.rdb b.rdb c.rdb`, or the URL of any node",
+                ));
             }
         };
         let number = status.number + 1;
@@ -89,11 +113,7 @@ impl Session {
     }
 
     pub(super) fn stage(&mut self) -> Result<()> {
-        self.step("STAGE", None, Batch::default())
-    }
-
-    pub(super) fn load(&mut self, keys: Batch) -> Result<()> {
-        self.step("LOAD", None, keys)
+        self.step("STAGE", None, &Batch::default())
     }
 
     /// Makes the loaded keys visible.
@@ -101,16 +121,18 @@ impl Session {
         self.target.settle(0)?;
         self.requests.check_stop()?;
         self.may_have_published = true;
-        self.step("PUBLISH", Some(position), libraries)
+        self.step("PUBLISH", Some(position), &libraries)
     }
 
-    pub(super) fn apply(&mut self, position: &str, commands: Batch) -> Result<()> {
+    /// A step that the cluster has refused has no effect, and another can take its place.
+    pub(super) fn apply(&mut self, position: &str, commands: &Batch) -> Result<()> {
         self.step("APPLY", Some(position), commands)
+            .inspect_err(|_| self.sequence -= 1)
     }
 
     pub(super) fn heartbeat(&mut self) -> Result<()> {
         if stopwatch() >= self.last_step + HEARTBEAT {
-            self.apply(&self.position.clone(), Batch::default())?;
+            self.apply(&self.position.clone(), &Batch::default())?;
         }
         Ok(())
     }
@@ -174,7 +196,7 @@ impl Session {
     }
 
     /// A step with a position is committed when this returns. Others are pipelined.
-    fn step(&mut self, name: &str, position: Option<&str>, batch: Batch) -> Result<()> {
+    fn step(&mut self, name: &str, position: Option<&str>, batch: &Batch) -> Result<()> {
         self.sequence += 1;
         self.last_step = stopwatch();
         let sequence = self.sequence.to_string();
@@ -195,6 +217,21 @@ impl Session {
         self.target.settle(0)?;
         position.clone_into(&mut self.position);
         Ok(())
+    }
+}
+
+/// The hidden databases, after [`Session::stage`].
+impl Destination for Session {
+    fn load(&mut self, keys: Batch) -> Result<()> {
+        self.step("LOAD", None, &keys)
+    }
+
+    fn limits(&self) -> Limits {
+        self.target.limits
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.target.clock.now_ms()
     }
 }
 

@@ -15,8 +15,10 @@ pub(super) struct Summary {
     databases: BTreeSet<u64>,
     expiring: u64,
     pub(super) expired: u64,
+    /// The keys, libraries and commands that do not fit.
+    pub(super) skipped: u64,
     pub(super) libraries: usize,
-    notes: BTreeSet<String>,
+    pub(super) notes: BTreeSet<String>,
 }
 
 impl Summary {
@@ -46,6 +48,9 @@ impl fmt::Display for Summary {
         }
         if self.expired > 0 {
             writeln!(f, "  expired keys left out: {}", self.expired)?;
+        }
+        if self.skipped > 0 {
+            writeln!(f, "  skipped because they do not fit: {}", self.skipped)?;
         }
         write!(
             f,

@@ -38,6 +38,8 @@ pub(super) struct Target {
     endpoint: Endpoint,
     pub(super) limits: Limits,
     pub(super) clock: Clock,
+    /// It presents itself as a Redis Cluster.
+    pub(super) is_cluster: bool,
     /// Applies to later connections.
     pub(super) reply_time: Duration,
     requests: Arc<Requests>,
@@ -105,8 +107,8 @@ impl Target {
         };
         let clock = Clock::starting_at(seconds.saturating_mul(1000).saturating_add(micros / 1000));
         // This makes the node redirect the connection, which is therefore not used again.
-        let mut members =
-            ask(&["CLUSTER", "SLOTS"]).map_or(VecDeque::new(), |slots| members(&slots));
+        let slots = ask(&["CLUSTER", "SLOTS"]);
+        let mut members = slots.as_ref().map_or(VecDeque::new(), members);
         members.push_front(endpoint.addr().to_owned());
         Ok(Target {
             endpoint: endpoint.clone(),
@@ -115,6 +117,7 @@ impl Target {
                 value_bytes_max: limit,
             },
             clock,
+            is_cluster: slots.is_ok(),
             reply_time: REPLY_TIME,
             requests,
             members,

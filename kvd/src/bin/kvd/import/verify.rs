@@ -1,8 +1,8 @@
 //! `--verify`: compares the keys, expiries and libraries of the source and the cluster.
 
 use std::collections::BTreeSet;
-use std::mem;
 use std::time::Duration;
+use std::{fmt, mem};
 
 use kvd_core::command::replicated::ingest::digest::Digest;
 use kvd_core::keyspace::DATABASES;
@@ -10,9 +10,11 @@ use kvd_core::rdb;
 use kvd_core::rdb::Value;
 use kvd_core::rdb::file::Key;
 
-use super::dataset::{Dataset, Sink, expires_by, misfit, named};
-use super::load::library_named;
+use super::cluster::Slots;
+use super::dataset::{Dataset, Sink, discard, expires_by};
+use super::load::Libraries;
 use super::redis::{Redis, integer, items, text};
+use super::skip::{Misfit, Skipped, key_misfit, library_named, named};
 use super::target::Target;
 use super::{Error, Import, Result};
 use crate::client::Endpoint;
@@ -36,6 +38,8 @@ struct Verifier<'a> {
     import: &'a Import,
     target: Target,
     heartbeat: &'a mut dyn FnMut() -> Result<()>,
+    /// The keys that a live import has left out, although they may fit by now.
+    skipped: &'a Skipped,
     tolerance_ms: u64,
     /// Keys of one database of the source, digested up to `horizon_ms`.
     batch: Vec<Digested>,
@@ -45,22 +49,30 @@ struct Verifier<'a> {
     /// How many of the source's keys each database of the cluster has, or may have.
     shared: [u64; DATABASES],
     differences: u64,
+    left_out: u64,
 }
 
 /// `member` is a node that is up. `heartbeat` is called often.
 pub(super) fn run(
     import: &Import,
     member: &Endpoint,
-    mut source: Dataset,
+    source: &mut Dataset,
+    skipped: &Skipped,
     heartbeat: &mut dyn FnMut() -> Result<()>,
 ) -> Result<()> {
     let mut target = Target::connect(member, import.requests.clone())?;
     target.reply_time = DIGEST_TIME;
-    let is_relative = matches!(&source, Dataset::Server(server) if !server.has_exact_expiry);
+    let is_relative = match source {
+        Dataset::Servers(topology) => {
+            !Redis::connect(&topology.shards[0].endpoint)?.has_exact_expiry
+        }
+        Dataset::Files(_) => false,
+    };
     let mut verifier = Verifier {
         import,
         target,
         heartbeat,
+        skipped,
         tolerance_ms: if is_relative {
             RELATIVE_TOLERANCE_MS
         } else {
@@ -72,13 +84,15 @@ pub(super) fn run(
         compared: 0,
         shared: [0; DATABASES],
         differences: 0,
+        left_out: 0,
     };
     source.read(import, "verifying", verifier.target.limits, &mut verifier)?;
     verifier.compare_batch()?;
-    verifier.find_surplus(&mut source)?;
+    verifier.find_surplus(source)?;
     let Verifier {
         compared,
         differences,
+        left_out,
         ..
     } = verifier;
     if differences > 0 {
@@ -86,17 +100,21 @@ pub(super) fn run(
             "keys compared: {compared}, differences: {differences}"
         )));
     }
+    let skipped = match left_out {
+        0 => String::new(),
+        count => format!("; skipped: {count}"),
+    };
     (import.say)(&format!(
-        "verified: no differences; keys compared: {compared}"
+        "verified: no differences; keys compared: {compared}{skipped}"
     ));
     Ok(())
 }
 
 impl Verifier<'_> {
-    fn differs(&mut self, subject: &str, how: &str) {
+    fn differs(&mut self, how: impl fmt::Display) {
         self.differences += 1;
         if self.differences <= DIFFERENCES_SHOWN {
-            (self.import.say)(&format!("{subject}: {how}"));
+            (self.import.say)(&how.to_string());
         }
     }
 
@@ -127,7 +145,7 @@ impl Verifier<'_> {
             }
             _ => return,
         };
-        self.differs(&named(key), how);
+        self.differs(format_args!("{}: {how}", named(key.db, &key.name)));
     }
 
     /// These keys as the cluster has them.
@@ -161,13 +179,17 @@ impl Verifier<'_> {
 
     /// Finds the keys that only the cluster has. A file cannot be queried by key, so for a file
     /// they are only counted.
-    fn find_surplus(&mut self, source: &mut Dataset) -> Result<()> {
+    fn find_surplus(&mut self, source: &Dataset) -> Result<()> {
         let mut cluster = Redis::connect(&self.target.member())?;
-        // An older server has no functions to hide.
-        let is_hidden = match source {
-            Dataset::Server(server) => server.has_exact_expiry && server.libraries()?.is_none(),
-            Dataset::File(_) => false,
-        };
+        let (mut shards, mut is_hidden) = (Vec::new(), false);
+        if let Dataset::Servers(topology) = source {
+            for shard in &topology.shards {
+                let mut server = Redis::connect(&shard.endpoint)?;
+                // An older server has no functions to hide.
+                is_hidden |= server.has_exact_expiry && server.libraries()?.is_none();
+                shards.push((&shard.slots, server));
+            }
+        }
         match cluster.libraries()? {
             Some(stored) if !is_hidden => self.compare_libraries(&BTreeSet::from_iter(stored)),
             _ => (self.import.say)(
@@ -176,15 +198,12 @@ impl Verifier<'_> {
         }
         for (db, keys) in cluster.databases()? {
             match source {
-                Dataset::Server(server) => cluster.for_each_name(db, |_, names| {
-                    self.report_surplus(db, &server.absent(db, names)?)
+                Dataset::Servers(_) => cluster.for_each_name(db, |_, names| {
+                    self.report_surplus(db, &absent(&mut shards, db, names)?)
                 })?,
-                Dataset::File(_) => {
+                Dataset::Files(_) => {
                     if let surplus @ 1.. = keys.saturating_sub(self.shared[db as usize]) {
-                        self.differs(
-                            &format!("database {db}"),
-                            &format!("keys only in kvd: {surplus}"),
-                        );
+                        self.differs(format_args!("database {db}: keys only in kvd: {surplus}"));
                     }
                 }
             }
@@ -194,14 +213,15 @@ impl Verifier<'_> {
 
     fn compare_libraries(&mut self, stored: &BTreeSet<Vec<u8>>) {
         for code in mem::take(&mut self.libraries).symmetric_difference(stored) {
-            self.differs(
-                &library_named(code),
-                if stored.contains(code) {
-                    "this code is only in kvd"
-                } else {
-                    "this code is missing in kvd"
-                },
-            );
+            let how = if stored.contains(code) {
+                "only"
+            } else {
+                "missing"
+            };
+            self.differs(format_args!(
+                "{}: this code is {how} in kvd",
+                library_named(code)
+            ));
         }
     }
 
@@ -215,8 +235,26 @@ impl Verifier<'_> {
     }
 }
 
+/// Those of these keys that the shard of their slot does not have.
+fn absent<'k>(
+    shards: &mut [(&Slots, Redis)],
+    db: u64,
+    names: &[&'k [u8]],
+) -> Result<Vec<&'k [u8]>> {
+    let (mut absent, mut rest) = (Vec::new(), names.to_vec());
+    for (slots, server) in shards {
+        let own = Vec::from_iter(rest.extract_if(.., |name| slots.has_key(name)));
+        absent.extend(server.absent(db, &own)?);
+    }
+    Ok([absent, rest].concat())
+}
+
 impl Sink for Verifier<'_> {
-    fn key(&mut self, key: &Key, value: Value<'_>) -> rdb::Result<()> {
+    fn key(&mut self, key: &Key, value: Value<'_>) -> rdb::Result<Option<String>> {
+        if self.skipped.contains(key.db, &key.name) {
+            self.left_out += 1;
+            return discard(value).map(|()| None);
+        }
         let is_stale = self.now_ms() + HORIZON_MS / 2 > self.horizon_ms;
         if is_stale
             || self.batch.len() == KEYS_PER_REQUEST
@@ -230,17 +268,27 @@ impl Sink for Verifier<'_> {
             digest.add(kind, item);
             Ok(())
         })?;
-        self.compared += 1;
-        match misfit(key, self.target.limits).or(of_value) {
-            Some(_) if expires_by(key, self.horizon_ms) => {}
-            Some(reason) => self.differs(&named(key), &reason),
-            None => self.batch.push((key.clone(), digest.finish())),
+        let misfit = key_misfit(key.db, &key.name, self.target.limits).or(of_value);
+        if misfit.is_none() {
+            self.compared += 1;
+            self.batch.push((key.clone(), digest.finish()));
         }
-        Ok(())
+        Ok(misfit.filter(|_| !expires_by(key, self.horizon_ms)))
     }
 
-    fn library(&mut self, code: Vec<u8>) -> Result<()> {
-        self.libraries.insert(code);
+    fn library(&mut self, code: &[u8]) -> Option<String> {
+        let misfit = Libraries::default().add(code, self.target.limits);
+        if misfit.is_none() {
+            self.libraries.insert(code.to_vec());
+        }
+        misfit
+    }
+
+    fn misfit(&mut self, misfit: Misfit) -> Result<()> {
+        match self.import.skip_incompatible {
+            true => self.left_out += 1,
+            false => self.differs(misfit),
+        }
         Ok(())
     }
 

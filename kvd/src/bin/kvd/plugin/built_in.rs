@@ -15,7 +15,7 @@ pub(super) const NAME: &str = <RedbBackend as Backend>::NAME;
 /// Stands in for the library's path in the log and in INFO. Real paths are absolute.
 pub(super) const PATH: &str = "built-in";
 
-pub(super) fn plugin() -> Plugin {
+pub(crate) fn plugin() -> Plugin {
     Plugin::linked::<RedbBackend>(Path::new(PATH))
 }
 

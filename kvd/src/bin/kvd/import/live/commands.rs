@@ -1,22 +1,21 @@
-//! Turns the replication stream into batches that end between transactions.
+//! Turns a replication stream into batches that end between transactions.
 
 use std::mem;
 
-use kvd_core::command::replicated::eval::decode_libraries;
-use kvd_core::keyspace::{DATABASES, Db, Limits};
+use kvd_core::command::replicated::ingest::keys::keys_of;
+use kvd_core::keyspace::Limits;
 use kvd_core::rdb::{ITEM_ROOM_BYTES, quoted};
 use kvd_core::resp;
-use kvd_core::resp::{Parsed, RequestParser, number};
+use kvd_core::resp::{Parsed, RequestParser};
 
-use super::feed::Position;
-use super::rewrite::rewrite;
-use crate::import::load::Libraries;
+use super::Stop;
+use super::position::Position;
+use crate::import::Error;
+use crate::import::cluster::Slots;
 use crate::import::redis::text;
-use crate::import::session::{BATCH_WEIGHT, Batch};
-use crate::import::{Error, Result};
-
-/// The weight of a command whose result may be much larger than its arguments.
-const DERIVING_WEIGHT: usize = BATCH_WEIGHT / 16;
+use crate::import::session::Batch;
+use crate::import::skip::Skipped;
+use crate::import::translate::Translator;
 
 pub(super) struct Commands {
     parser: RequestParser,
@@ -24,24 +23,23 @@ pub(super) struct Commands {
     /// The bytes of `buffer` that are parsed.
     parsed: usize,
     unit: Unit,
-    pub(super) batch: Batch,
-    /// The position after `batch`.
+    /// The position after the last command that has gone into a batch.
     pub(super) position: Position,
 }
 
 /// One command, or the commands of a transaction so far.
 struct Unit {
-    limits: Limits,
+    translator: Translator,
+    /// The slots of a Redis Cluster's shard.
+    slots: Option<Slots>,
     batch: Batch,
-    db: u64,
     /// Its length in the stream.
     bytes: u64,
     is_open: bool,
-    now_ms: u64,
 }
 
 impl Commands {
-    pub(super) fn new(position: Position, limits: Limits) -> Self {
+    pub(super) fn new(position: Position, slots: Option<Slots>, limits: Limits) -> Self {
         Commands {
             parser: RequestParser::new(resp::Limits {
                 args_max: i32::MAX as usize,
@@ -50,14 +48,16 @@ impl Commands {
             buffer: Vec::new(),
             parsed: 0,
             unit: Unit {
-                limits,
+                translator: Translator {
+                    limits,
+                    db: position.db,
+                    now_ms: 0,
+                },
+                slots,
                 batch: Batch::default(),
-                db: position.db,
                 bytes: 0,
                 is_open: false,
-                now_ms: 0,
             },
-            batch: Batch::default(),
             position,
         }
     }
@@ -66,42 +66,32 @@ impl Commands {
     pub(super) fn feed(&mut self, bytes: &[u8], now_ms: u64) {
         self.buffer.drain(..mem::take(&mut self.parsed));
         self.buffer.extend_from_slice(bytes);
-        self.unit.now_ms = now_ms;
+        self.unit.translator.now_ms = now_ms;
     }
 
     /// When the newest bytes arrived.
     pub(super) fn fed_ms(&self) -> u64 {
-        self.unit.now_ms
+        self.unit.translator.now_ms
     }
 
     /// Moves commands into the batch. Returns whether that is full; otherwise more bytes are needed.
-    pub(super) fn fill(&mut self) -> Result<bool> {
-        while !self.batch.is_full() {
+    pub(super) fn fill(&mut self, batch: &mut Batch, skipped: &mut Skipped) -> Result<bool, Stop> {
+        while !batch.is_full() {
             let consumed = match self.parser.parse(&self.buffer[self.parsed..]) {
-                Parsed::Command { args, consumed } => self
-                    .unit
-                    .add(&Vec::from_iter(args.iter()))
-                    .map(|()| consumed),
-                Parsed::Nothing { consumed } => Ok(consumed),
+                Parsed::Command { args, consumed } => {
+                    self.unit.add(&Vec::from_iter(args.iter()), skipped)?;
+                    consumed
+                }
+                Parsed::Nothing { consumed } => consumed,
                 Parsed::Incomplete { .. } => return Ok(false),
-                Parsed::Error(error) => Err(Error::refused(text(&error.to_reply()))),
-            }
-            .map_err(|error| {
-                Error::refused(format!(
-                    "replication offset {}: {error}",
-                    self.position.offset
-                ))
-            })?;
+                Parsed::Error(error) => return Err(Error::refused(text(&error.to_reply())).into()),
+            };
             self.parsed += consumed;
             self.unit.bytes += consumed as u64;
             if !self.unit.is_open {
-                self.batch
-                    .records
-                    .bytes
-                    .append(&mut self.unit.batch.records.bytes);
-                self.batch.weight += mem::take(&mut self.unit.batch.weight);
+                batch.append(&mut self.unit.batch);
                 self.position.offset += mem::take(&mut self.unit.bytes);
-                self.position.db = self.unit.db;
+                self.position.db = self.unit.translator.db;
             }
         }
         Ok(true)
@@ -109,69 +99,57 @@ impl Commands {
 }
 
 impl Unit {
-    fn add(&mut self, args: &[&[u8]]) -> Result<()> {
+    fn add(&mut self, args: &[&[u8]], skipped: &mut Skipped) -> Result<(), Stop> {
         let name = args[0].to_ascii_uppercase();
-        match (&name[..], &args[1..]) {
+        match (&name[..], &self.slots) {
             (b"MULTI" | b"EXEC", _) => self.is_open = name == b"MULTI",
-            (b"SELECT", [db]) => self.db = number::parse_int(db).unwrap_or(-1) as u64,
-            (b"FUNCTION", [verb, .., code]) if verb.eq_ignore_ascii_case(b"LOAD") => {
-                self.libraries(vec![code.to_vec()])?
-            }
-            (b"FUNCTION", [verb, payload, policy @ ..])
-                if verb.eq_ignore_ascii_case(b"RESTORE") =>
-            {
-                if policy
-                    .iter()
-                    .any(|word| word.eq_ignore_ascii_case(b"FLUSH"))
-                {
-                    self.add(&[b"FUNCTION", b"FLUSH"])?;
+            (_, None) => self.translator.add(args, skipped, &mut self.batch)?,
+            (_, Some(slots)) => {
+                if let Some(args) = within(slots, &name, args)? {
+                    self.translator.add(&args, skipped, &mut self.batch)?;
                 }
-                let codes = decode_libraries(payload, self.limits.value_bytes_max);
-                self.libraries(codes.map_err(|error| Error::refused(text(&error)))?)?;
             }
-            (b"EVAL" | b"EVALSHA", _) => {
-                return Err(Error::refused(
-                    "the source replicates scripts instead of their effects; it needs lua-replicate-commands yes",
-                ));
-            }
-            _ => rewrite(&name, args)
-                .iter()
-                .try_for_each(|args| self.command(&name, args))?,
         }
-        let limit = self.limits.value_bytes_max;
+        let limit = self.translator.limits.value_bytes_max;
         if self.batch.records.bytes.len() as u64 > limit + ITEM_ROOM_BYTES {
-            return Err(Error::refused(format!(
+            return Err(Stop::Failed(Error::refused(format!(
                 "{} or its transaction is longer than {limit} bytes (--max-entry-bytes)",
                 quoted(&name)
-            )));
+            ))));
         }
         Ok(())
     }
+}
 
-    fn command(&mut self, name: &[u8], args: &[&[u8]]) -> Result<()> {
-        let db = Db::new(self.db).ok_or_else(|| {
-            Error::refused(format!(
-                "{} in database {}: kvd has only {DATABASES} databases",
-                quoted(name),
-                self.db
-            ))
-        })?;
-        let derives = matches!(name, b"BITOP" | b"COPY" | b"SORT") || name.ends_with(b"STORE");
-        self.batch.weight += if derives {
-            DERIVING_WEIGHT
-        } else {
-            args.len().div_ceil(3)
-        };
-        self.batch.records.command(db, self.now_ms, args);
-        Ok(())
+/// The part of a shard's command that concerns its own slots. The rest belongs to a migration.
+///
+/// What removes keys or libraries without naming keys would also hit those of the other shards. New
+/// snapshots show its effect instead.
+fn within<'a>(
+    slots: &Slots,
+    name: &[u8],
+    args: &[&'a [u8]],
+) -> Result<Option<Vec<&'a [u8]>>, Stop> {
+    let is = |word: &&[u8], wanted: &[u8]| word.eq_ignore_ascii_case(wanted);
+    let removes = match (name, Slots::cleared_by(args)) {
+        (_, Some(cleared)) if !cleared.overlaps(slots) => return Ok(None),
+        (_, Some(_)) | (b"FLUSHALL" | b"FLUSHDB" | b"SWAPDB", _) => true,
+        (b"FUNCTION", _) => args
+            .iter()
+            .any(|word| is(word, b"DELETE") || is(word, b"FLUSH")),
+        _ => false,
+    };
+    if removes {
+        return Err(Stop::Reload(format!("the shard has run {}", quoted(name))));
     }
-
-    fn libraries(&mut self, codes: Vec<Vec<u8>>) -> Result<()> {
-        let mut libraries = Libraries::default();
-        codes
-            .into_iter()
-            .try_for_each(|code| libraries.add(code, self.limits))?;
-        libraries.write(&mut self.batch.records);
-        Ok(())
+    if matches!(name, b"DEL" | b"UNLINK") {
+        let mut own = args.to_vec();
+        own.extract_if(1.., |key| !slots.has_key(key))
+            .for_each(drop);
+        return Ok((own.len() > 1).then_some(own));
     }
+    let first = keys_of(args).and_then(|keys| Some(keys.first()?.name));
+    Ok(first
+        .is_none_or(|key| slots.has_key(key))
+        .then(|| args.to_vec()))
 }

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use kvd::env::stopwatch;
 
-use super::feed::{Feed, Position};
+use super::feed::Feed;
+use super::position::Position;
 use crate::client::Endpoint;
 use crate::import::Result;
 use crate::import::redis::{Redis, Upstream, field};
@@ -15,8 +16,8 @@ const SILENCE: Duration = Duration::from_secs(2);
 /// The size of the PING that an idle source replicates.
 const PING_BYTES: u64 = 14;
 
-pub(super) struct Cutover<'a> {
-    source: &'a Endpoint,
+#[derive(Default)]
+pub(super) struct Cutover {
     requested: Option<Duration>,
     goal: Option<Goal>,
 }
@@ -38,21 +39,14 @@ pub(super) enum Progress {
     Reached,
 }
 
-impl<'a> Cutover<'a> {
-    pub(super) fn new(source: &'a Endpoint) -> Self {
-        Cutover {
-            source,
-            requested: None,
-            goal: None,
-        }
-    }
-
-    pub(super) fn withdraw(&mut self) {
-        *self = Cutover::new(self.source);
-    }
-
+impl Cutover {
     /// `committed` is `None` until a snapshot is loaded.
-    pub(super) fn progress(&mut self, committed: Option<&Position>, feed: &Feed) -> Progress {
+    pub(super) fn progress(
+        &mut self,
+        source: &Endpoint,
+        committed: Option<&Position>,
+        feed: &Feed,
+    ) -> Progress {
         let requested = *self.requested.get_or_insert_with(stopwatch);
         if feed.state().lacks_primary {
             return Progress::Refused;
@@ -66,7 +60,7 @@ impl<'a> Cutover<'a> {
             .take_if(|goal| matches!(goal, Goal::Offset(id, _) if *id != committed.id));
         if self.goal.is_none() {
             let waited = stopwatch() - requested;
-            let Ok(mut source) = Redis::connect(self.source) else {
+            let Ok(mut source) = Redis::connect(source) else {
                 return Progress::CatchingUp;
             };
             match source.upstream() {
@@ -98,17 +92,17 @@ impl<'a> Cutover<'a> {
             None => false,
         }
     }
+}
 
-    /// How far the source has moved on, unless PINGs explain it.
-    pub(super) fn written_after(&self, position: &Position) -> Option<u64> {
-        // One every ten seconds, for a verification of an hour.
-        const PINGS_MAX: u64 = 360;
-        let Ok(Goal::Offset(_, offset)) = ask(&mut Redis::connect(self.source).ok()?) else {
-            return None;
-        };
-        let bytes = offset.saturating_sub(position.offset);
-        (!bytes.is_multiple_of(PING_BYTES) || bytes > PINGS_MAX * PING_BYTES).then_some(bytes)
-    }
+/// How far the source has moved on, unless PINGs explain it.
+pub(super) fn written_after(source: &Endpoint, position: &Position) -> Option<u64> {
+    // One every ten seconds, for a verification of an hour.
+    const PINGS_MAX: u64 = 360;
+    let Ok(Goal::Offset(_, offset)) = ask(&mut Redis::connect(source).ok()?) else {
+        return None;
+    };
+    let bytes = offset.saturating_sub(position.offset);
+    (!bytes.is_multiple_of(PING_BYTES) || bytes > PINGS_MAX * PING_BYTES).then_some(bytes)
 }
 
 fn ask(source: &mut Redis) -> Result<Goal> {

@@ -4,39 +4,14 @@ use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
-use std::{fmt, io};
 
 use bytes::{Buf as _, Bytes};
 
+use super::position::Position;
 use super::spool::Spool;
+use crate::client::Endpoint;
+use crate::import::spool_dir::spool_failed;
 use crate::import::{Error, Result};
-
-/// A place in a server's replication stream, between two transactions.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub(super) struct Position {
-    /// The replication id.
-    pub(super) id: String,
-    pub(super) offset: u64,
-    /// The database that the stream has selected.
-    pub(super) db: u64,
-}
-
-impl Position {
-    pub(super) fn parse(text: &str) -> Option<Self> {
-        let mut words = text.split(' ');
-        Some(Position {
-            id: words.next()?.into(),
-            offset: words.next()?.parse().ok()?,
-            db: words.next()?.parse().ok()?,
-        })
-    }
-}
-
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} {}", self.id, self.offset, self.db)
-    }
-}
 
 pub(super) enum Frame {
     /// An RDB file of this size follows. It supersedes everything before it, even an unfinished one.
@@ -60,6 +35,8 @@ pub(super) struct State {
     pub(super) heard: Option<Duration>,
     /// The source has refused the last PSYNC because it has no link to its own primary.
     pub(super) lacks_primary: bool,
+    /// Where the link must continue, after a failover in a Redis Cluster.
+    pub(super) new_primary: Option<Endpoint>,
     /// Lines for the user.
     pub(super) messages: Vec<String>,
     pub(super) failure: Option<Error>,
@@ -105,9 +82,4 @@ impl Feed {
             None => self.state().failure.take().map_or(Ok(None), Err),
         }
     }
-}
-
-fn spool_failed(error: io::Error) -> Error {
-    Error::io("cannot spool the source's data", error)
-        .hint("choose another directory with --spool-dir")
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use kvd::env::stopwatch;
 use kvd_core::rdb::file::MARKER_BYTES;
 
-use super::feed::{Feed, Frame, Position};
+use super::feed::{Feed, Frame};
+use super::position::Position;
 use crate::client::{Endpoint, Stream};
 use crate::import::redis::REPLY_TIME;
 use crate::import::target::Clock;
@@ -85,7 +86,18 @@ impl Link {
         Arc::strong_count(&self.feed) > 1
     }
 
+    /// Ends a connection that is of no more use.
+    fn check_current(&self) -> Result<(), Broken> {
+        match self.is_wanted() && self.feed.state().new_primary.is_none() {
+            true => Ok(()),
+            false => Err(Broken::NotReady("it is no longer the primary".into())),
+        }
+    }
+
     fn replicate(&mut self) -> Result<(), Broken> {
+        if let Some(primary) = self.feed.state().new_primary.take() {
+            self.source = primary;
+        }
         let mut connection = self.request()?;
         let answer = read_line(&mut connection)?;
         let lacks_primary = NO_PRIMARY.iter().any(|prefix| answer.starts_with(prefix));
@@ -165,6 +177,7 @@ impl Link {
         self.feed.push_mark(Frame::Snapshot(position, size))?;
         let mut held = Vec::new();
         while body.limit() > 0 && marker.is_none_or(|marker| marker.as_bytes() != held) {
+            self.check_current()?;
             let piece = fill(&mut body)?;
             held.extend_from_slice(piece);
             let (len, certain) = (
@@ -180,7 +193,8 @@ impl Link {
     fn receive_stream(&self, connection: &mut Connection) -> Result<(), Broken> {
         connection.get_ref().set_read_timeout(Some(ACK_INTERVAL))?;
         let (mut heard, mut next_ack) = (stopwatch(), Duration::ZERO);
-        while self.is_wanted() {
+        loop {
+            self.check_current()?;
             self.feed.state().heard = Some(heard);
             if stopwatch() >= next_ack {
                 next_ack = stopwatch() + ACK_INTERVAL;
@@ -203,7 +217,6 @@ impl Link {
             self.feed.state().received += len as u64;
             heard = stopwatch();
         }
-        Ok(())
     }
 
     /// Acknowledges only what the cluster has committed.
