@@ -12,7 +12,7 @@ use super::command_rules::check_name;
 use super::denial::RuleError;
 use super::quoted;
 use super::secrets::without_password;
-use super::selector::{inner_rules, is_separator};
+use super::selector::{edit_rules, inner_rules, is_separator};
 use super::user::{DEFAULT_USER, PasswordHash, User};
 use super::users::{Records, USERS_KEY, decode_user, encode_user};
 use crate::command::args::{error, is_word, syntax_error};
@@ -26,7 +26,7 @@ use crate::resp::Reply;
 const USER_BYTES_MAX: usize = 64 << 10;
 
 /// The limit on all users, since every change rewrites them.
-const USERS_BYTES_MAX: u64 = 4 << 20;
+pub(super) const USERS_BYTES_MAX: u64 = 4 << 20;
 
 pub(super) static LOGGED_SETUSER: Spec = Spec::write("acl|setuser", -4, set_user)
     .flags(Flags::ADMIN)
@@ -45,11 +45,20 @@ pub enum Change {
 
 impl Change {
     pub(super) fn set(name: &[u8], args: &[&[u8]]) -> Result<Self, Reply> {
+        Ok(Change::Set {
+            name: name.to_vec(),
+            rules: Self::checked_rules(name, args)?,
+        })
+    }
+
+    /// The rules as they are logged: passwords are hashed, and selectors are single rules.
+    pub(super) fn checked_rules(name: &[u8], args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Reply> {
         if name.iter().any(is_separator) {
             return error("ERR Usernames can't contain spaces or null characters");
         }
         check_size(name.len() + args.iter().map(|arg| arg.len() + 1).sum::<usize>())?;
-        let rules: Vec<_> = join_selectors(args)?.into_iter().map(hashed).collect();
+        let rules = edit_rules(join_selectors(args)?, &mut remove_database_rules)?;
+        let rules: Vec<_> = rules.into_iter().map(hashed).collect();
         // An invalid rule may be a mistyped password, so it must not get as far as the log.
         let mut trial = User::default();
         for rule in &rules {
@@ -62,10 +71,7 @@ impl Change {
                 Err(error) => return Err(error.reply(rule)),
             }
         }
-        Ok(Change::Set {
-            name: name.to_vec(),
-            rules,
-        })
+        Ok(rules)
     }
 
     pub(super) fn delete(names: &[&[u8]]) -> Result<Self, Reply> {
@@ -79,7 +85,7 @@ impl Change {
 
     /// The command for the log. With `all_channels`, new users and selectors start with `&*`.
     pub fn logged(self, requirepass: Option<&str>, all_channels: bool) -> Vec<Vec<u8>> {
-        let (name, rules) = match self {
+        let (name, mut rules) = match self {
             Change::Delete(names) => return [vec!["ACL".into(), "DELUSER".into()], names].concat(),
             Change::Set { name, rules } => (name, rules),
         };
@@ -89,21 +95,42 @@ impl Change {
         };
         if all_channels {
             initial.apply(b"&*").expect("the rule is valid");
+            rules = with_all_channels(rules);
         }
-        let mut args = vec!["ACL".into(), "SETUSER".into(), name, encode_user(&initial)];
-        for rule in rules {
-            match &rule[..] {
-                [b'(', rest @ ..] if all_channels => args.push([b"(&* ", rest].concat()),
-                word if all_channels && is_word(word, "reset") => args.extend([rule, "&*".into()]),
-                _ => args.push(rule),
-            }
-        }
-        args
+        let args = vec!["ACL".into(), "SETUSER".into(), name, encode_user(&initial)];
+        [args, rules].concat()
     }
 }
 
+/// Adds `&*` wherever a selector or the user starts afresh.
+pub(super) fn with_all_channels(rules: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+    let mut changed = Vec::new();
+    for rule in rules {
+        match &rule[..] {
+            [b'(', rest @ ..] => changed.push([b"(&* ", rest].concat()),
+            word if is_word(word, "reset") => changed.extend([rule, "&*".into()]),
+            _ => changed.push(rule),
+        }
+    }
+    changed
+}
+
+/// Removes Valkey's rules about databases, if they end by allowing all. They never reach the log, so
+/// that members of any version can apply the rest.
+fn remove_database_rules(rules: &mut Vec<Vec<u8>>) -> Result<(), Reply> {
+    let restricts = |rule: &[u8]| {
+        is_word(rule, "resetdbs") || rule.get(..3).is_some_and(|start| is_word(start, "db="))
+    };
+    let lifts = |rule: &[u8]| is_word(rule, "alldbs") || is_word(rule, "reset");
+    match rules.iter().rfind(|rule| restricts(rule) || lifts(rule)) {
+        Some(last) if restricts(last) => return Err(RuleError::Databases.reply(last)),
+        _ => rules.retain(|rule| !restricts(rule) && !is_word(rule, "alldbs")),
+    }
+    Ok(())
+}
+
 /// Makes one rule of each selector that spans several arguments.
-fn join_selectors(mut args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Reply> {
+pub(super) fn join_selectors(mut args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Reply> {
     let mut rules = Vec::new();
     while let Some(first) = args.first() {
         let ends_rule = |arg: &&[u8]| !first.starts_with(b"(") || arg.ends_with(b")");
@@ -127,7 +154,7 @@ fn hashed(rule: Vec<u8>) -> Vec<u8> {
     }
 }
 
-fn check_size(bytes: usize) -> Result<(), Reply> {
+pub(super) fn check_size(bytes: usize) -> Result<(), Reply> {
     match bytes {
         ..=USER_BYTES_MAX => Ok(()),
         _ => error(format!(

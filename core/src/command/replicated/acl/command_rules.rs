@@ -8,12 +8,21 @@ use super::denial::RuleError;
 use crate::command::table::{find, find_subcommand};
 use crate::command::{self, Flags, Spec};
 
-/// Commands of Redis 7.0 that kvd lacks. Rules may name them, so that a user can be copied from Redis.
-const ABSENT: &str = "cluster|addslots cluster|addslotsrange cluster|bumpepoch \
-    cluster|count-failure-reports cluster|delslots cluster|delslotsrange cluster|flushslots \
-    cluster|forget cluster|meet cluster|replicate cluster|reset cluster|saveconfig \
-    cluster|set-config-epoch cluster|setslot latency|graph memory|malloc-stats module \
-    module|help module|list module|load module|loadex module|unload";
+/// Commands and categories of Redis and Valkey that kvd lacks. Rules may name them, so that a user can
+/// be copied from there.
+const ABSENT: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeseries @topk \
+    @vectorset arcount ardel ardelrange arget argetrange argrep arinfo arinsert arlastitems arlen \
+    armget armset arnext arop arring arscan arseek arset client|import-source clusterscan \
+    cluster|addslots cluster|addslotsrange cluster|bumpepoch cluster|cancelslotmigrations \
+    cluster|count-failure-reports cluster|delslots cluster|delslotsrange cluster|flushslot \
+    cluster|flushslots cluster|forget cluster|getslotmigrations cluster|meet cluster|migrateslots \
+    cluster|migration cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch \
+    cluster|setslot cluster|slot-stats cluster|syncslots commandlog commandlog|get commandlog|help \
+    commandlog|len commandlog|reset host: hotkeys hotkeys|get hotkeys|help hotkeys|reset \
+    hotkeys|start hotkeys|stop increx latency|graph memory|malloc-stats module module|help \
+    module|list module|load module|loadex module|unload post script|show stralgo trimslots vadd \
+    vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xcfgset \
+    xidmprecord xnack";
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct CommandRules {

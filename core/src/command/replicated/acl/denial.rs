@@ -92,6 +92,11 @@ pub(super) enum RuleError {
          characters"
     )]
     InvalidHash,
+    #[error(
+        "kvd cannot restrict a user to some databases. Restrict its keys instead, or grant all \
+         databases with 'alldbs'"
+    )]
+    Databases,
 }
 
 impl RuleError {

@@ -6,6 +6,7 @@
 mod category;
 mod change;
 mod command_rules;
+mod declared;
 mod denial;
 mod secrets;
 mod selector;
@@ -18,6 +19,7 @@ use bytes::Bytes;
 
 pub(crate) use self::category::Categories;
 pub use self::change::Change;
+pub use self::declared::{Declared, Reading};
 pub use self::denial::Denial;
 pub use self::secrets::redacted;
 pub use self::user::{DEFAULT_USER, PasswordHash, User};

@@ -37,6 +37,26 @@ pub(super) fn inner_rules(rule: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
     )
 }
 
+/// Lets `edit` change the rules of each selector among `rules`, and then `rules` themselves.
+pub(super) fn edit_rules(
+    mut rules: Vec<Vec<u8>>,
+    edit: &mut dyn FnMut(&mut Vec<Vec<u8>>) -> Result<(), Reply>,
+) -> Result<Vec<Vec<u8>>, Reply> {
+    for rule in &mut rules {
+        let Some(inner) = inner_rules(rule) else {
+            continue;
+        };
+        let mut inner: Vec<_> = inner.map(<[u8]>::to_vec).collect();
+        let count = inner.len();
+        edit(&mut inner)?;
+        if inner.len() != count {
+            *rule = [b"(", &inner.join(&b' ')[..], b")"].concat();
+        }
+    }
+    edit(&mut rules)?;
+    Ok(rules)
+}
+
 impl Selector {
     pub(super) fn apply(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         match &*rule.to_ascii_lowercase() {

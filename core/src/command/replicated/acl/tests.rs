@@ -77,3 +77,43 @@ proptest! {
         }
     }
 }
+
+fn declared(rules: &str, is_from_server: bool) -> Result<Declared, String> {
+    let reading = Reading {
+        all_channels: false,
+        is_from_server,
+    };
+    Declared::parse(b"u", &words(rules), reading)
+}
+
+#[test]
+fn database_rules_pass_only_if_they_allow_all_and_are_never_logged() {
+    for rules in ["alldbs", "db=1 ALLDBS", "resetdbs reset", "(+get alldbs)"] {
+        let logged = Change::set(b"u", &words(rules))
+            .unwrap()
+            .logged(None, false);
+        assert!(
+            !printable(&logged.concat()).to_lowercase().contains("db"),
+            "{rules}"
+        );
+    }
+    for rules in ["db=0", "alldbs resetdbs", "(+get db=1) alldbs"] {
+        assert!(Change::set(b"u", &words(rules)).is_err(), "{rules}");
+        assert!(declared(rules, true).unwrap_err().contains("databases"));
+    }
+}
+
+#[test]
+fn a_declaration_loses_only_rules_for_foreign_commands() {
+    let user = declared(
+        "on ~* -vadd -@json +json.get +get (~a +ft.search +set)",
+        false,
+    )
+    .unwrap();
+    assert!(user.warning().unwrap().ends_with("+ft.search +json.get"));
+    assert!(user.rules().contains(&b"-vadd".to_vec()));
+    assert_eq!(dry_run(&user.user, &words("SET a 1")), Reply::Ok);
+    assert!(declared("+@all -flushal", false).is_err());
+    assert!(declared("+@all -future", true).unwrap().warning().is_some());
+    assert!(declared("on <absent", false).is_err());
+}
