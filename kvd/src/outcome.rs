@@ -80,13 +80,16 @@ pub(crate) fn loading() -> Reply {
 /// A local read would exceed the staleness limit. The text is Redis's for a replica without a
 /// primary.
 pub(crate) fn stale() -> Reply {
-    Reply::error("MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.")
+    Reply::error(
+        "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'. (max-staleness)",
+    )
 }
 
 /// The leader's disk is nearly full.
 pub(crate) fn disk_full() -> Reply {
     Reply::error(
-        "MISCONF The leader's disk is nearly full: commands that may grow the data are refused",
+        "MISCONF The leader's disk is nearly full: commands that may grow the data are refused \
+         (min-free-bytes)",
     )
 }
 

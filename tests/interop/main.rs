@@ -27,4 +27,5 @@ mod push;
 mod readme;
 mod scripts;
 mod sequences;
+mod starting;
 mod tls;

@@ -98,6 +98,21 @@ fn too_large(what: What, limit: u64) -> Reply {
     }
 }
 
+/// Adds the name of the setting to an error about a size that `max-entry-bytes` has limited.
+pub fn name_size_setting(reply: Reply, limits: &Limits) -> Reply {
+    let is_limited = |text: &str| {
+        let starts = ["ERR value", "ERR key", "ERR all users together"];
+        starts.iter().any(|start| text.starts_with(start))
+            && text.ends_with(&format!(" longer than {} bytes", limits.value_bytes_max))
+    };
+    match reply {
+        Reply::Error(text) if is_limited(&text) => {
+            Reply::error(format!("{text} (max-entry-bytes)"))
+        }
+        other => other,
+    }
+}
+
 /// Finds the row of a request's command or subcommand, or returns Redis's error. `args` holds at
 /// least the name.
 pub fn lookup(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
@@ -236,7 +251,10 @@ pub fn run_write(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Repl
         Ok(reply) => Ok(reply),
         Err(Failure::Answer(reply)) => {
             txn.rollback(savepoint);
-            Ok(reply)
+            Ok(match txn.level() >= crate::level::REDIS_8_LEVEL {
+                true => name_size_setting(reply, txn.limits()),
+                false => reply,
+            })
         }
         Err(Failure::Engine(error)) => Err(error),
     }

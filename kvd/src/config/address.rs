@@ -53,8 +53,25 @@ pub(super) fn is_off(addr: &str) -> bool {
     split(addr).1 == "0"
 }
 
-/// Checks a host without a port, as Redis's `bind` spells it.
-pub(super) fn parse_host(text: &str) -> Result<String, Invalid> {
+/// Checks the hosts of Redis's `bind`, and puts the first one that is not optional in front.
+pub(super) fn parse_hosts(text: &str) -> Result<String, Invalid> {
+    let mut hosts = Vec::new();
+    for word in text.split_whitespace() {
+        hosts.push(match word.strip_prefix('-') {
+            Some(optional) => format!("-{}", parse_host(optional)?),
+            None => parse_host(word)?,
+        });
+    }
+    if let Some(first) = hosts.iter().position(|host| !host.starts_with('-')) {
+        hosts[..=first].rotate_right(1);
+    }
+    match hosts.join(" ").trim_start_matches('-') {
+        "" => Err(Invalid::Form),
+        hosts => Ok(hosts.to_owned()),
+    }
+}
+
+fn parse_host(text: &str) -> Result<String, Invalid> {
     let invalid = |reason: &str| Err(Invalid::Other(reason.to_owned()));
     let host = bare(text.trim());
     let without_zone = host.split('%').next().unwrap_or(host);
@@ -62,9 +79,7 @@ pub(super) fn parse_host(text: &str) -> Result<String, Invalid> {
         "" => Err(Invalid::Form),
         "*" => Ok("0.0.0.0".to_owned()),
         "::*" => Ok("::".to_owned()),
-        _ if host.contains([' ', ',']) => invalid(
-            "give one host; localhost covers both loopback addresses, 0.0.0.0 or :: all interfaces",
-        ),
+        _ if host.contains(',') => invalid("separate the hosts with spaces"),
         _ if host.contains(':') && without_zone.parse::<Ipv6Addr>().is_err() => {
             invalid("give a host without a port, or use addr for HOST:PORT")
         }

@@ -8,39 +8,25 @@ use toml::de::{DeTable, DeValue};
 
 use super::setting::Attribute;
 use super::sources::Assignment;
-use super::syntax::Form;
-use super::{ConfigError, Setting, TextFile};
+use super::syntax::{Form, OCTAL};
+use super::{ConfigError, Setting, redis};
 
-/// Common redis.conf directives that kvd has no setting for.
-const REDIS_ONLY: &[&str] = &[
-    "appendfilename",
-    "appendfsync",
-    "appendonly",
-    "cluster-config-file",
-    "cluster-node-timeout",
-    "daemonize",
-    "databases",
-    "dbfilename",
-    "include",
-    "logfile",
-    "masterauth",
-    "maxmemory-policy",
-    "pidfile",
-    "replicaof",
-    "save",
-    "slaveof",
-    "supervised",
-    "unixsocket",
-];
+/// Whether the first line with content has the form `name value`. A `.toml` file never counts.
+pub(super) fn is_redis_conf(path: &Path, text: &str) -> bool {
+    let mut lines = text.lines().map(str::trim);
+    let first = lines.find(|line| !line.is_empty() && !line.starts_with('#'));
+    first.is_some_and(is_directive) && path.extension().is_none_or(|end| end != "toml")
+}
 
-pub(super) fn read(path: &Path) -> Result<Vec<Assignment>, ConfigError> {
-    let failed = |reason: String| ConfigError(format!("config {}: {reason}", path.display()));
-    let file = TextFile::read(path).map_err(|error| failed(error.to_string()))?;
-    // Another encoding is harmless as long as it only affects comments.
-    let (mut text, is_lossy) = (file.text_lossy(), file.text().is_none());
-    if text.contains('\0') {
-        return Err(failed("not a text file; save it as UTF-8".to_owned()));
-    }
+fn is_directive(line: &str) -> bool {
+    let mut words = line.split_whitespace();
+    let is_name = |word: &str| is_key(word) && !word.starts_with('-');
+    words.next().is_some_and(is_name) && words.next().is_none_or(|word| !word.starts_with('='))
+}
+
+/// Parses the TOML file at `path`, whose contents are `text`.
+pub(super) fn parse(path: &Path, text: &str) -> Result<Vec<Assignment>, ConfigError> {
+    let (mut text, is_lossy) = (text.to_owned(), text.contains(char::REPLACEMENT_CHARACTER));
     if DeTable::parse(&text).is_err() {
         let quoted = |line: &str| quote_bare_value(line).unwrap_or_else(|| line.to_owned()) + "\n";
         text = text.lines().map(quoted).collect();
@@ -105,6 +91,9 @@ fn items(setting: &Setting, value: &DeValue<'_>) -> Option<Vec<OsString>> {
                 Some(format!("{}={}", key.get_ref(), scalar(item.get_ref())?).into())
             })
             .collect(),
+        (Form::Text(OCTAL), DeValue::Integer(n)) if matches!(n.radix(), 8 | 10) => {
+            Some(vec![n.as_str().into()])
+        }
         (Form::Text(_) | Form::Path(_) | Form::List(_), _) => None,
         _ => Some(vec![scalar(value)?.into()]),
     }
@@ -142,9 +131,8 @@ fn is_key(word: &str) -> bool {
 
 /// Names the likely cause of a syntax error. The line's value may be a password, so it is not shown.
 fn explain(line: &str, parser_message: &str) -> String {
-    let mut words = line.split_whitespace();
-    let (first, second) = (words.next().unwrap_or_default(), words.next());
-    let format = if is_key(first) && second.is_some_and(|word| !word.starts_with('=')) {
+    let first = line.split_whitespace().next().unwrap_or_default();
+    let format = if is_directive(line) {
         "a redis.conf directive"
     } else if first.ends_with(':') || first.starts_with('{') || first == "---" {
         "YAML or JSON"
@@ -159,7 +147,7 @@ fn explain(line: &str, parser_message: &str) -> String {
         return parser_message.to_owned();
     };
     format!(
-        "this looks like {format}, but kvd reads TOML: write `name = \"value\"`, with the names \
+        "this looks like {format}, but the file is read as TOML: write `name = \"value\"`, with the names \
          that `kvd --help` lists"
     )
 }
@@ -167,8 +155,8 @@ fn explain(line: &str, parser_message: &str) -> String {
 fn unknown(key: &str, value: &DeValue<'_>) -> String {
     let hint = if value.is_table() {
         "settings go at the top level, without a section header".to_owned()
-    } else if REDIS_ONLY.contains(&key.to_ascii_lowercase().as_str()) {
-        "this redis.conf directive does not apply to kvd, so remove it".to_owned()
+    } else if redis::is_directive(key) {
+        "only a redis.conf may have this directive, so remove it".to_owned()
     } else if let Some(similar) = Setting::similar(key) {
         format!("did you mean `{}`?", similar.name)
     } else {

@@ -16,7 +16,7 @@ pub fn node_flags() -> Vec<Arg> {
         .long("config")
         .value_name("FILE")
         .value_parser(clap::value_parser!(PathBuf))
-        .help("TOML file with settings");
+        .help("TOML file or redis.conf with settings; the flag may be left out");
     Setting::all().iter().map(flag).chain([config]).collect()
 }
 
@@ -39,6 +39,7 @@ fn flag(setting: &'static Setting) -> Arg {
     }
     let arg = arg
         .long(&setting.name)
+        .short((setting.name == "port").then_some('p'))
         .help_heading(setting.section)
         .action(ArgAction::Append);
     match setting.is(&Attribute::Switch) {

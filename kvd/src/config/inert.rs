@@ -34,7 +34,7 @@ const ALIASES: &[&str] = &[
 ];
 
 /// The current values, in the order of [`PARAMETERS`].
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 pub(crate) struct InertParameters(Vec<String>);
 
 impl Default for InertParameters {
@@ -49,10 +49,15 @@ impl Default for InertParameters {
 }
 
 impl InertParameters {
+    /// Every name and alias.
+    pub(super) fn names() -> impl Iterator<Item = &'static str> {
+        let names = PARAMETERS.iter().map(|(name, _)| name);
+        names.chain(ALIASES).copied()
+    }
+
     /// Every name and alias with its value.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, String)> {
-        let names = PARAMETERS.iter().map(|(name, _)| name).chain(ALIASES);
-        names.filter_map(|name| Some((*name, self.0[position(name)?].clone())))
+        Self::names().filter_map(|name| Some((name, self.0[position(name)?].clone())))
     }
 
     /// Returns whether `name` is one of them. The error is the reason in Redis's words.

@@ -1,4 +1,4 @@
-//! Settings from flags, the environment and a TOML file, in that order of precedence.
+//! Settings from flags, the environment and a TOML file or redis.conf, in that order of precedence.
 //!
 //! Each setting is one row in `table.rs`. The row defines the flag `--some-name`, the variable
 //! `KVD_SOME_NAME`, the file key and CONFIG parameter `some-name`, and the entry in
@@ -17,6 +17,7 @@
 
 #[doc(hidden)]
 pub mod address;
+mod client;
 mod file;
 mod flags;
 mod http;
@@ -24,6 +25,7 @@ mod inert;
 mod members;
 mod memory;
 mod policy;
+mod redis;
 #[cfg(test)]
 mod reference;
 mod resolved;
@@ -39,14 +41,19 @@ mod text_file;
 mod tls;
 mod tuning;
 mod units;
+mod users;
 
 pub use self::address::{is_loopback, is_wildcard, reachable};
+#[doc(hidden)]
+pub use self::client::NodeAccess;
 pub use self::flags::{node_flags, rewrite_arguments};
 pub(crate) use self::inert::InertParameters;
 pub(crate) use self::memory::MemoryPlan;
 pub use self::policy::{
     ConfigLimits, DebugCommand, LogFormat, LogLevel, ReadLevel, RedirectMode, entry_bytes_within,
 };
+#[doc(hidden)]
+pub use self::redis::RedisFiles;
 pub use self::resolved::{Config, NodeConfig, default_name};
 pub(crate) use self::setting::Setting;
 pub use self::sources::Sources;
@@ -64,6 +71,8 @@ pub use self::text_file::read_password;
 pub(crate) use self::tls::{ClientAuth, RaftTls, TlsFiles};
 pub use self::tuning::Tuning;
 pub use self::units::parse_bool;
+#[doc(hidden)]
+pub use self::users::{users_in_file, users_in_list};
 #[doc(hidden)]
 pub use crate::compat::config::{
     Cli, Command, DataCommand, DevFlags, FollowerWritesFlag, PluginCommand, ReadLevelFlag,

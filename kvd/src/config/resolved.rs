@@ -3,11 +3,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kvd_core::command::replicated::acl::Declared;
+
+use super::address::{is_off, join, split};
 use super::sources::Merged;
 use super::text_file::read_password;
 use super::{
     ConfigError, ConfigLimits, DebugCommand, LogFormat, LogLevel, RaftTls, ReadLevel, RedirectMode,
-    Sources, Tuning, Values, engine_option, members, reachable, tls,
+    RedisFiles, Sources, Tuning, Values, engine_option, is_loopback, members, reachable, tls,
+    users,
 };
 use crate::push::Events;
 
@@ -21,6 +25,10 @@ pub struct NodeConfig {
     pub warnings: Vec<String>,
     pub(crate) values: Values,
     given: Vec<&'static str>,
+    file: Option<PathBuf>,
+    /// The users to create if the cluster has none.
+    pub(crate) users: Vec<Declared>,
+    redis_files: RedisFiles,
 }
 
 /// The basic settings of a node, complete and checked.
@@ -95,7 +103,16 @@ impl NodeConfig {
             mut values,
             given,
             mut warnings,
+            file,
+            mut redis,
+            as_redis,
         } = sources.merge()?;
+        values.inert = redis.check()?;
+        redis.complete(&mut values, &given, as_redis);
+        warnings.extend(redis.notice());
+        let has_directory = given.contains(&"dir")
+            || given.contains(&"directory")
+            || values.directory != Path::new(super::DIRECTORY);
         if values.name.is_empty() {
             values.name = default_name(&values.directory);
         }
@@ -105,11 +122,13 @@ impl NodeConfig {
         }
         tls::resolve(&mut values, &given, &mut warnings)?;
         if values.announce_addr.is_empty() {
-            values.announce_addr = reachable(&values.addr, &values.announce_raft_addr);
+            values.announce_addr = values.advertised(&values.addr);
         }
         values.resolve_sentinel(&given, &mut warnings)?;
         scale_timeouts(&mut values, &given)?;
         resolve_password(&mut values, &mut warnings)?;
+        let users = users::initial(&values, &redis.users)?;
+        warnings.extend(users.iter().filter_map(Declared::warning));
         values.check_http()?;
         size_read_cache(&mut values, &given);
         let tuning = Tuning {
@@ -140,6 +159,9 @@ impl NodeConfig {
             warnings,
             values,
             given,
+            file,
+            users,
+            redis_files: redis.files(as_redis, has_directory),
         })
     }
 
@@ -156,7 +178,48 @@ impl NodeConfig {
     /// The address to listen on for clients without TLS, unless that port is off.
     #[doc(hidden)]
     pub fn plain_addr(&self) -> Option<&str> {
-        (!self.values.is_tls_only()).then_some(&self.values.addr)
+        let Values {
+            addr, unixsocket, ..
+        } = &self.values;
+        let is_off = self.values.is_tls_only() || unixsocket.is_some() && is_off(addr);
+        (!is_off).then_some(addr)
+    }
+
+    /// The further addresses that `bind` adds to a client address, each with whether it is optional.
+    #[doc(hidden)]
+    pub fn other_addrs(&self, addr: &str) -> Vec<(String, bool)> {
+        self.values.other_addrs(addr)
+    }
+
+    /// The unix socket to listen on, and its permissions unless the umask decides.
+    #[doc(hidden)]
+    pub fn unixsocket(&self) -> Option<(&Path, Option<u32>)> {
+        let permissions = Some(self.values.unixsocketperm).filter(|bits| *bits != 0);
+        Some((self.values.unixsocket.as_deref()?, permissions))
+    }
+
+    /// The file to log to.
+    #[doc(hidden)]
+    pub fn logfile(&self) -> Option<&Path> {
+        self.values.logfile.as_deref()
+    }
+
+    /// The file for the process id.
+    #[doc(hidden)]
+    pub fn pidfile(&self) -> Option<&Path> {
+        self.values.pidfile.as_deref()
+    }
+
+    /// The configuration file.
+    #[doc(hidden)]
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
+    /// Where a Redis with this configuration keeps its data.
+    #[doc(hidden)]
+    pub fn redis_files(&self) -> &RedisFiles {
+        &self.redis_files
     }
 
     /// The address to listen on for TLS clients.
@@ -195,6 +258,35 @@ impl NodeConfig {
 }
 
 impl Values {
+    fn other_addrs(&self, addr: &str) -> Vec<(String, bool)> {
+        let (host, port) = split(addr);
+        let hosts = self
+            .other_hosts
+            .iter()
+            .filter(|_| host == split(&self.addr).0);
+        let addr = |host: &String| {
+            (
+                join(host.trim_start_matches('-'), port),
+                host.starts_with('-'),
+            )
+        };
+        hosts.map(addr).collect()
+    }
+
+    /// The address to advertise for a client port. Of several hosts, one that other machines can reach
+    /// is best.
+    pub(super) fn advertised(&self, addr: &str) -> String {
+        let mut addrs = vec![(addr.to_owned(), false)];
+        addrs.extend(self.other_addrs(addr));
+        let remote = addrs
+            .iter()
+            .find(|(addr, optional)| !optional && !is_loopback(addr));
+        reachable(
+            remote.map_or(addr, |(addr, _)| addr),
+            &self.announce_raft_addr,
+        )
+    }
+
     pub(super) fn sizes_only_engine_cache(&self) -> bool {
         let mut options = self.backend_opt.iter().flat_map(|pair| engine_option(pair));
         self.maxmemory.is_none() && options.any(|(name, _)| name.starts_with("cache"))

@@ -1,16 +1,23 @@
 //! Collects settings from flags, the environment and the file, and merges them by precedence.
 
 use std::ffi::{OsStr, OsString};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use super::redis::{self, Directive, Translation};
 use super::syntax::Form;
-use super::{ConfigError, Setting, Values, file};
+use super::{ConfigError, Setting, TextFile, Values, file};
 
 /// Unparsed settings, to be passed to [`NodeConfig::load`](super::NodeConfig::load).
 #[derive(Debug, Default)]
 pub struct Sources {
     flags: Vec<Assignment>,
+    /// The flags that only Redis has.
+    pub(super) directives: Vec<Directive>,
     environment: Vec<Assignment>,
+    /// From the `KVD_DEFAULT_*` variables, which every other source overrides.
+    defaults: Vec<Assignment>,
+    /// Redis's defaults apply even without a redis.conf.
+    pub(super) as_redis: bool,
     file: Option<PathBuf>,
     warnings: Vec<String>,
 }
@@ -31,6 +38,11 @@ pub(super) struct Merged {
     /// The names of the settings that some source gave.
     pub(super) given: Vec<&'static str>,
     pub(super) warnings: Vec<String>,
+    pub(super) file: Option<PathBuf>,
+    /// The rest of Redis's directives, which are not checked yet.
+    pub(super) redis: Translation,
+    /// Whether Redis's defaults apply.
+    pub(super) as_redis: bool,
 }
 
 impl Sources {
@@ -65,7 +77,7 @@ impl Sources {
         Ok(())
     }
 
-    /// Names the TOML file to read.
+    /// Names the TOML file or redis.conf to read.
     pub fn set_file(&mut self, path: impl Into<PathBuf>) {
         self.file = Some(path.into());
     }
@@ -87,7 +99,8 @@ impl Sources {
                 }
                 continue;
             }
-            let Some(setting) = Setting::all().iter().find(|row| row.variable() == variable) else {
+            let plain = variable.replacen("KVD_DEFAULT_", "KVD_", 1);
+            let Some(setting) = Setting::all().iter().find(|row| row.variable() == plain) else {
                 let hint =
                     Setting::similar(name).map(|row| format!("; did you mean {}?", row.variable()));
                 let hint = hint.unwrap_or_default();
@@ -102,7 +115,11 @@ impl Sources {
                 || !matches!(setting.form, Form::List(_) | Form::Path(_) | Form::Text(_));
             if !(value.is_empty() && is_optional) {
                 let (items, origin) = (setting.items_of(value), format!("{variable}: "));
-                self.environment.push(Assignment {
+                let source = match plain == variable {
+                    true => &mut self.environment,
+                    false => &mut self.defaults,
+                };
+                source.push(Assignment {
                     setting,
                     items,
                     origin,
@@ -111,23 +128,38 @@ impl Sources {
         }
     }
 
-    /// Where a node with these settings serves a client, and whether with TLS.
-    #[doc(hidden)]
-    pub fn client_addr(self, wants_tls: bool) -> Result<(String, bool), ConfigError> {
-        let mut values = self.merge()?.values;
-        values.resolve_tls_addr();
-        let tls = wants_tls || values.is_tls_only();
-        Ok((values.tls_addr.filter(|_| tls).unwrap_or(values.addr), tls))
+    pub(super) fn merge(mut self) -> Result<Merged, ConfigError> {
+        let Some(path) = self.file.take() else {
+            return self.merge_with(None);
+        };
+        let text = TextFile::read_config(&path)
+            .map_err(|reason| ConfigError(format!("config {}: {reason}", path.display())))?;
+        let mut merged = self.merge_with(Some((&path, &text)))?;
+        merged.file = Some(path);
+        Ok(merged)
     }
 
-    pub(super) fn merge(self) -> Result<Merged, ConfigError> {
+    /// Merges the sources with a configuration file, given as its path and contents.
+    pub(super) fn merge_with(self, file: Option<(&Path, &str)>) -> Result<Merged, ConfigError> {
         let Sources {
             flags,
+            directives,
             mut environment,
-            file,
+            defaults,
+            mut as_redis,
             mut warnings,
+            ..
         } = self;
-        let mut file = file.as_deref().map_or(Ok(Vec::new()), file::read)?;
+        let (mut file, lines) = match file {
+            Some((path, text)) if file::is_redis_conf(path, text) => {
+                as_redis = true;
+                (Vec::new(), redis::parse(path, text)?)
+            }
+            Some((path, text)) => (file::parse(path, text)?, Vec::new()),
+            None => Default::default(),
+        };
+        let mut redis = Translation::new(lines, directives)?;
+        file.append(&mut redis.assignments);
         // An overridden value is not parsed, so a flag can correct an invalid variable.
         environment.retain(|low| !low.is_overridden_by(&flags));
         // Version 0.1.0 ignored KVD_DIR and its like. A start script that uses such a name for its own
@@ -147,13 +179,22 @@ impl Sources {
                 shadowed.is_none()
             },
         );
-        file.retain(|low| !low.is_overridden_by(&flags) && !low.is_overridden_by(&environment));
+        let redis_defaults = as_redis.then(redis::defaults).unwrap_or_default();
+        let mut layers = [redis_defaults, defaults, file, environment, flags].into_iter();
         let mut merged = Merged {
             warnings,
+            redis,
+            as_redis,
             ..Merged::default()
         };
-        for source in [file, environment, flags] {
-            merged.apply(&source)?;
+        for is_default in [true, true, false, false, false] {
+            let mut layer = layers.next().expect("one for each source");
+            let higher = layers.as_slice();
+            layer.retain(|low| !higher.iter().any(|high| low.is_overridden_by(high)));
+            merged.apply(&layer)?;
+            if is_default {
+                merged.given.clear();
+            }
         }
         Ok(merged)
     }

@@ -200,6 +200,49 @@ impl Syntax<PathBuf> for Path {
     }
 }
 
+/// A path that the empty text turns off.
+pub(super) struct OptionalPath(pub &'static str);
+
+impl Syntax<Option<PathBuf>> for OptionalPath {
+    fn form(&self) -> Form {
+        Form::Path(self.0)
+    }
+
+    fn parse(&self, text: &str) -> Result<Option<PathBuf>, Invalid> {
+        self.parse_items(&[text.into()])
+    }
+
+    fn show(&self, value: &Option<PathBuf>) -> String {
+        Optional(Path(self.0)).show(value)
+    }
+
+    fn parse_items(&self, items: &[OsString]) -> Result<Option<PathBuf>, Invalid> {
+        Ok(Path(self.0).parse_items(items).ok())
+    }
+}
+
+/// The placeholder of [`Permissions`].
+pub(super) const OCTAL: &str = "OCTAL";
+
+/// A file's permission bits.
+pub(super) struct Permissions;
+
+impl Syntax<u32> for Permissions {
+    fn form(&self) -> Form {
+        Form::Text(OCTAL)
+    }
+
+    fn parse(&self, text: &str) -> Result<u32, Invalid> {
+        let bits = u32::from_str_radix(text.trim(), 8).ok();
+        bits.filter(|bits| *bits <= 0o777)
+            .ok_or_else(|| Invalid::Other("must be an octal number from 0 to 777".to_owned()))
+    }
+
+    fn show(&self, value: &u32) -> String {
+        format!("{value:o}")
+    }
+}
+
 /// A list of [`Text`] items. Empty items, as after a trailing comma, are skipped.
 pub(super) struct List(pub &'static str, pub fn(&str) -> Result<String, Invalid>);
 

@@ -9,12 +9,13 @@ use super::setting::Attribute::{
 };
 use super::setting::Setting;
 use super::syntax::{
-    Bool, Choice, Form, Integer, Invalid, List, OffAt, Optional, Path, Size, Syntax, Text, Time,
+    Bool, Choice, Form, Integer, Invalid, List, OffAt, Optional, OptionalPath, Path, Permissions,
+    Size, Syntax, Text, Time,
 };
 use super::units::{MICROSECOND, MILLISECOND, SECOND};
 use super::{
-    ADDR, BACKEND, ClientAuth, DIRECTORY, DebugCommand, LOG_BYTES, LogLevel, RAFT_ADDR, RaftTls,
-    ReadLevel, RedirectMode, Tuning, address, engine_option, members,
+    ADDR, BACKEND, ClientAuth, DIRECTORY, DebugCommand, InertParameters, LOG_BYTES, LogLevel,
+    RAFT_ADDR, RaftTls, ReadLevel, RedirectMode, Tuning, address, engine_option, members,
 };
 use crate::push::Events;
 
@@ -33,11 +34,18 @@ macro_rules! settings {
         #[derive(Debug, Clone)]
         pub(crate) struct Values {
             $($(pub(crate) $field: $type,)+)+
+            /// The hosts that `bind` lists besides that of `addr`. A leading `-` makes one optional.
+            pub(crate) other_hosts: Vec<String>,
+            pub(crate) inert: InertParameters,
         }
 
         impl Default for Values {
             fn default() -> Self {
-                Values { $($($field: $default,)+)+ }
+                Values {
+                    $($($field: $default,)+)+
+                    other_hosts: Vec::new(),
+                    inert: InertParameters::default(),
+                }
             }
         }
 
@@ -59,8 +67,13 @@ macro_rules! settings {
 
 settings! {
     "Addresses" {
-        /// Address to listen on for clients without TLS; off leaves only --tls-addr
+        /// Address to listen on for clients without TLS; off leaves only --tls-addr and
+        /// --unixsocket
         addr: String = ADDR.to_owned(), CLIENT_ADDRESS;
+        /// Unix socket to listen on for clients
+        unixsocket: Option<PathBuf> = None, OptionalPath("PATH");
+        /// Permissions of --unixsocket, such as 770; 0 leaves them to the umask
+        unixsocketperm: u32 = 0, Permissions;
         /// Address to listen on for other nodes
         raft_addr: String = RAFT_ADDR.to_owned(), ADDRESS;
         /// Client address to advertise in redirects and CLUSTER replies
@@ -80,8 +93,7 @@ settings! {
         backend_opt: Vec<String> = Vec::new(), List("KEY=VALUE", key_value), Live;
         /// Maximum size of a value; a whole command may be 1 MiB larger. Use the same on every
         /// member
-        max_entry_bytes: usize = 64 << 20,
-            Size(*ENTRY_BYTES.start() as i128..=*ENTRY_BYTES.end() as i128);
+        max_entry_bytes: usize = 64 << 20, ENTRY_SIZE;
         /// Memory budget for cached values, unflushed changes and the engine's cache; 0 means the
         /// default. It does not limit the data: no key is evicted or refused
         maxmemory: Option<usize> = None, OffAt("0", Size(0..=U64_MAX)), Live,
@@ -164,12 +176,14 @@ settings! {
         requirepass: Option<String> = None, OffAt("", Text("PASSWORD", non_empty)), Live, Secret;
         /// File with the value of --requirepass, read at startup
         requirepass_file: Option<PathBuf> = None, Optional(Path("FILE"));
+        /// Redis ACL file with the users to create if the cluster has none
+        aclfile: Option<PathBuf> = None, OptionalPath("FILE");
         /// Give full access to loopback clients that send --requirepass, whatever the ACLs say
         acl_recovery: bool = false, Bool, Switch;
         /// Initial channel permissions of the users that are created through this node
         acl_pubsub_default: bool = false, ALL_CHANNELS, Live;
         /// Maximum number of ACL LOG entries
-        acllog_max_len: usize = 128, Integer(0..=100_000), Live;
+        acllog_max_len: usize = 128, Integer(0..=100_000), Live, Saturating;
         /// Refuse non-loopback clients while the default user needs no password
         protected_mode: bool = true, Bool, Live;
         /// Maximum number of client connections, lowered to fit the open file limit
@@ -260,28 +274,32 @@ settings! {
         insecure_http: bool = false, Bool, Switch;
     }
     "Diagnostics" {
-        /// Minimum severity of the lines logged to standard error
+        /// Minimum severity of the logged lines
         log_level: LogLevel = LogLevel::Info, LOG_LEVELS, Live;
         /// Format of the log; json is one object per line
         log_format: LogFormat = LogFormat::Text, LOG_FORMATS;
+        /// File to append the log to, instead of standard error. It may be rotated at any time
+        logfile: Option<PathBuf> = None, OptionalPath("FILE");
+        /// File that holds the process id while the node runs
+        pidfile: Option<PathBuf> = None, OptionalPath("FILE");
         /// Record commands slower than this in SLOWLOG; -1 disables it
         slowlog_log_slower_than: Option<Duration> = Some(Duration::from_millis(10)),
             OffAt("-1", Time(MICROSECOND, -1..=I64_MAX)), Live;
         /// Maximum number of SLOWLOG entries
-        slowlog_max_len: usize = 128, Integer(0..=100_000), Live;
+        slowlog_max_len: usize = 128, Integer(0..=100_000), Live, Saturating;
         /// Record commands at least this slow for LATENCY; 0 disables it
         latency_monitor_threshold: Duration = Duration::ZERO, Time(MILLISECOND, 0..=I64_MAX), Live;
     }
 }
 
 /// Redis's names for parts of other settings. They have no field of their own.
-fn shorthands() -> [Setting; 6] {
+fn shorthands() -> [Setting; 7] {
     const SECTION: &str = "Redis shorthands";
     [
         Setting {
             name: "port".to_owned(),
             section: SECTION,
-            help: "Port of --addr; 0 leaves only the TLS port",
+            help: "Port of --addr; 0 leaves only the TLS port and the unix socket",
             form: Form::Integer,
             attributes: &[ShorthandFor("addr")],
             get: |values| address::split(&values.addr).1.to_owned(),
@@ -327,13 +345,19 @@ fn shorthands() -> [Setting; 6] {
         Setting {
             name: "bind".to_owned(),
             section: SECTION,
-            help: "Host of --addr: one name or IP address",
+            help: "Hosts of --addr, separated by spaces; one with a leading - may be unavailable",
             form: Form::Text("HOST"),
             attributes: &[ShorthandFor("addr")],
-            get: |values| address::split(&values.addr).0.to_owned(),
+            get: |values| {
+                let first = address::split(&values.addr).0.to_owned();
+                [&[first], &values.other_hosts[..]].concat().join(" ")
+            },
             set: |values, items| {
-                let host = Text("HOST", address::parse_host).parse_items(items)?;
-                values.addr = address::join(&host, address::split(&values.addr).1);
+                let hosts = Text("HOST", address::parse_hosts).parse_items(items)?;
+                let mut hosts = hosts.split(' ');
+                let first = hosts.next().unwrap_or_default();
+                values.addr = address::join(first, address::split(&values.addr).1);
+                values.other_hosts = hosts.map(str::to_owned).collect();
                 Ok(())
             },
         },
@@ -351,6 +375,18 @@ fn shorthands() -> [Setting; 6] {
             },
         },
         Setting {
+            name: "proto-max-bulk-len".to_owned(),
+            section: SECTION,
+            help: "Redis's name of --max-entry-bytes",
+            form: Form::Size,
+            attributes: &[ShorthandFor("max-entry-bytes"), Saturating],
+            get: |values| values.max_entry_bytes.to_string(),
+            set: |values, items| {
+                values.max_entry_bytes = ENTRY_SIZE.parse_items(items)?;
+                Ok(())
+            },
+        },
+        Setting {
             name: "dir".to_owned(),
             section: SECTION,
             help: "Data directory",
@@ -364,6 +400,8 @@ fn shorthands() -> [Setting; 6] {
         },
     ]
 }
+
+const ENTRY_SIZE: Size = Size(*ENTRY_BYTES.start() as i128..=*ENTRY_BYTES.end() as i128);
 
 const ADDRESS: Text<String> = Text("HOST:PORT", address::parse);
 
@@ -401,15 +439,17 @@ const DEBUG_ACCESS: Choice<DebugCommand> = Choice(&[
 ]);
 
 const LOG_LEVELS: Choice<LogLevel> = Choice(&[
-    (LogLevel::Error, &["error"]),
+    (LogLevel::Error, &["error", "nothing"]),
     (LogLevel::Warn, &["warn", "warning"]),
     (LogLevel::Info, &["info", "notice", "verbose"]),
     (LogLevel::Debug, &["debug"]),
     (LogLevel::Trace, &["trace"]),
 ]);
 
-const LOG_FORMATS: Choice<LogFormat> =
-    Choice(&[(LogFormat::Text, &["text"]), (LogFormat::Json, &["json"])]);
+const LOG_FORMATS: Choice<LogFormat> = Choice(&[
+    (LogFormat::Text, &["text", "legacy", "logfmt"]),
+    (LogFormat::Json, &["json"]),
+]);
 
 fn non_empty(text: &str) -> Result<String, Invalid> {
     (!text.is_empty())

@@ -313,10 +313,9 @@ fn files_load_as_editors_save_them() {
 fn file_errors_name_the_cause() {
     for (file, cause) in [
         (
-            "# Redis\nbind 127.0.0.1 -::1\n",
+            "port = 1\nbind 127.0.0.1 -::1\n",
             "line 2: this looks like a redis.conf",
         ),
-        ("save \"\"", "redis.conf"),
         ("appendonly = yes", "redis.conf"),
         ("port: 1", "YAML"),
         ("[kvd]\nport = 1", "top level"),

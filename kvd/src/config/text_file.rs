@@ -29,6 +29,18 @@ impl TextFile {
         Ok(TextFile(bytes))
     }
 
+    /// The text of a configuration file. Another encoding is harmless as long as it only affects
+    /// comments, so invalid sequences become U+FFFD.
+    pub(super) fn read_config(path: &Path) -> Result<String, String> {
+        let text = Self::read(path)
+            .map_err(|error| error.to_string())?
+            .text_lossy();
+        match text.contains('\0') {
+            true => Err("not a text file; save it as UTF-8".to_owned()),
+            false => Ok(text),
+        }
+    }
+
     /// The bytes as they are on disk.
     pub fn raw(&self) -> &[u8] {
         &self.0

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use super::address::{OFF, is_off, join, split};
-use super::{ConfigError, Values, reachable};
+use super::{ConfigError, Values};
 
 /// Whether TLS clients must present a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +45,7 @@ impl Values {
         let ca = (self.tls_auth_clients != ClientAuth::No).then(|| {
             needed(
                 &self.tls_ca_cert_file,
-                "tls-auth-clients needs tls-ca-cert-file",
+                "tls-auth-clients needs tls-ca-cert-file, unless it is set to no",
             )
         });
         Ok(Some(TlsFiles {
@@ -136,9 +136,10 @@ pub(super) fn resolve(
     let Some(addr) = &values.tls_addr else {
         values.announce_tls_addr = None;
         // Without TLS, `--addr HOST:0` asks for any free port.
-        if values.addr == OFF || is_off(&values.addr) && given.contains(&"port") {
+        let is_off = values.addr == OFF || is_off(&values.addr) && given.contains(&"port");
+        if is_off && values.unixsocket.is_none() {
             return Err(ConfigError(
-                "port 0 or addr off leaves no client port; set tls-addr".to_owned(),
+                "port 0 or addr off leaves no client port; set tls-addr or unixsocket".to_owned(),
             ));
         }
         return Ok(());
@@ -153,7 +154,7 @@ pub(super) fn resolve(
             .announce_tls_addr
             .take()
             .unwrap_or_else(|| match &*values.announce_addr {
-                "" => reachable(addr, &values.announce_raft_addr),
+                "" => values.advertised(addr),
                 plain => join(split(plain).0, split(addr).1),
             });
     if values.is_tls_only() {

@@ -8,6 +8,7 @@ mod descriptors;
 mod memory;
 mod net;
 mod tasks;
+mod unix;
 mod watch;
 mod workers;
 
@@ -27,6 +28,8 @@ pub(crate) use self::memory::MemoryLimits;
 pub use self::net::Tcp;
 pub(crate) use self::tasks::scoped_rng;
 pub use self::tasks::{NodeScope, in_scope, spawn, spawn_on};
+#[doc(hidden)]
+pub use self::unix::SocketFile;
 pub(crate) use self::watch::Watched;
 pub use self::workers::{Queue, Threads, Worker};
 
@@ -43,6 +46,12 @@ pub trait Io: AsyncRead + AsyncWrite + Send + Sync + Unpin {
 
     /// Whether the connection is encrypted.
     fn is_tls(&self) -> bool {
+        false
+    }
+
+    /// Whether the connection is over a unix socket.
+    #[doc(hidden)]
+    fn is_unix(&self) -> bool {
         false
     }
 

@@ -33,11 +33,24 @@ impl Tcp {
     ///
     /// The address is in use or cannot be bound.
     pub fn listen(addr: SocketAddr, backlog: u32) -> io::Result<Box<dyn Listener>> {
+        Self::listen_with(addr, backlog, false)
+    }
+
+    /// Like [`listen`](Self::listen). With `ipv6_only`, `::` does not also stand for `0.0.0.0`.
+    #[doc(hidden)]
+    pub fn listen_with(
+        addr: SocketAddr,
+        backlog: u32,
+        ipv6_only: bool,
+    ) -> io::Result<Box<dyn Listener>> {
         let socket = match addr {
             SocketAddr::V4(_) => TcpSocket::new_v4(),
             SocketAddr::V6(_) => TcpSocket::new_v6(),
         }?;
         socket.set_reuseaddr(true)?;
+        if ipv6_only && addr.is_ipv6() {
+            sockopt::set_ipv6_v6only(&socket, true)?;
+        }
         socket.bind(addr)?;
         let listener = socket.listen(backlog)?;
         let local = listener.local_addr()?.to_string();

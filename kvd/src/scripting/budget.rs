@@ -60,8 +60,13 @@ impl Budget {
 
     pub(super) fn check(&self) -> Result<(), Aborted> {
         if self.elapsed() > self.time_limit {
+            // Loading a library has a fixed limit.
+            let setting = match self.subject {
+                "script" => " (script-time-limit)",
+                _ => "",
+            };
             self.abort(Reply::error(format!(
-                "ERR {} timeout: it exceeded the time limit of {} ms; nothing was written",
+                "ERR {} timeout: it exceeded the time limit of {} ms; nothing was written{setting}",
                 self.subject,
                 self.time_limit.as_millis()
             )));

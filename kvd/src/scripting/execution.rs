@@ -168,7 +168,7 @@ impl<'e, 'a> Execution<'e, 'a> {
         let limit = self.allowance.bytes;
         match self.effects.bytes() + reply_bytes > limit {
             true => Err(Reply::error(format!(
-                "ERR script's writes and reply exceed the size limit of {limit} bytes; nothing was written"
+                "ERR script's writes and reply exceed the size limit of {limit} bytes; nothing was written (max-entry-bytes)"
             ))),
             false => Ok(()),
         }

@@ -84,7 +84,8 @@ impl Execution<'_, '_> {
         let (Data::Txn(txn, _), false) = (&mut self.data, self.read_only) else {
             return Err(read_only());
         };
-        command::validate(spec, call.args, txn.limits())?;
+        command::validate(spec, call.args, txn.limits())
+            .map_err(|reply| command::name_size_setting(reply, txn.limits()))?;
         let required = command::required_level(spec, call.args);
         if required > txn.level() {
             return Err(command::needs_level(required).into());

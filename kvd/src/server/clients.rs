@@ -1,5 +1,6 @@
 //! The state of a client that other connections can see, for CLIENT LIST, KILL and UNBLOCK.
 
+use std::borrow::Cow;
 use std::os::fd::RawFd;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -24,6 +25,7 @@ pub(super) struct ClientEntry {
     pub(super) local_addr: String,
     /// It came through the Sentinel port.
     pub(super) is_sentinel: bool,
+    pub(super) is_unix: bool,
     pub(super) since: Instant,
     info: Mutex<ClientInfo>,
     pub(super) buffers: Buffers,
@@ -83,7 +85,7 @@ pub(super) struct TrackingInfo {
 }
 
 impl ClientEntry {
-    pub(super) fn new(id: u64, addr: String, port: &Port) -> Self {
+    pub(super) fn new(id: u64, addr: String, port: &Port, is_unix: bool) -> Self {
         let now = Instant::now();
         let waker = Arc::new(AtomicWaker::new());
         ClientEntry {
@@ -91,6 +93,7 @@ impl ClientEntry {
             addr,
             local_addr: port.addr.clone(),
             is_sentinel: port.is_sentinel,
+            is_unix,
             since: now,
             info: Mutex::new(ClientInfo {
                 name: String::new(),
@@ -117,6 +120,14 @@ impl ClientEntry {
             reliance: Reliance::default(),
             inbox: Arc::new(Inbox::new(waker.clone())),
             waker,
+        }
+    }
+
+    /// The client as MONITOR names it.
+    pub(super) fn origin(&self) -> Cow<'_, str> {
+        match self.addr.strip_suffix(":0").filter(|_| self.is_unix) {
+            Some(path) => format!("unix:{path}").into(),
+            None => Cow::Borrowed(&self.addr),
         }
     }
 
@@ -216,6 +227,7 @@ impl ClientEntry {
             (self.is_blocked(), 'b'),
             (tracking.is_some(), 't'),
             (tracking.is_some_and(|tracking| tracking.broadcast), 'B'),
+            (self.is_unix, 'U'),
             (info.readonly, 'r'),
         ];
         let mut flags: String = { flags.iter().filter(|(is, _)| *is) }

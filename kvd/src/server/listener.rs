@@ -96,7 +96,7 @@ async fn accept_clients<S: Host>(
     }
 }
 
-/// Whether `host:port` is a loopback address. A non-IP address, as in a simulation, counts as one.
+/// Whether `host:port` is a loopback address. A non-IP address, such as a unix socket, counts as one.
 pub(super) fn is_loopback(addr: &str) -> bool {
     addr.parse::<std::net::SocketAddr>()
         .map_or(true, |addr| addr.ip().to_canonical().is_loopback())
@@ -113,6 +113,13 @@ pub(super) fn begin<S: Host>(
     let settings = shared.settings();
     let mut clients = shared.clients();
     let error = if clients.len() >= settings.clients_max {
+        // Clients compare the whole text of this error, so only the log can name the setting.
+        if shared.full_warnings.pass(String::new()).is_some() {
+            tracing::warn!(
+                limit = settings.clients_max,
+                "refusing clients; raise maxclients"
+            );
+        }
         Some(&b"-ERR max number of clients reached\r\n"[..])
     } else {
         (!port.is_sentinel && shared.is_protected_from(&addr)).then_some(DENIED)
@@ -123,7 +130,7 @@ pub(super) fn begin<S: Host>(
     }
     shared.metrics.connections.fetch_add(1, Relaxed);
     let id = shared.next_id.fetch_add(1, Relaxed);
-    let entry = Arc::new(ClientEntry::new(id, addr, port));
+    let entry = Arc::new(ClientEntry::new(id, addr, port, stream.is_unix()));
     clients.insert(id, entry.clone());
     drop(clients);
     if let Some(idle) = shared.settings().values.tcp_keepalive

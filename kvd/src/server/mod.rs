@@ -9,6 +9,7 @@ mod clients;
 mod cluster;
 mod connection;
 mod cut_off;
+mod first_users;
 mod handlers;
 mod host;
 mod info;
@@ -48,6 +49,7 @@ pub use crate::compat::server::{Server, serve};
 pub use crate::compat::service::Service;
 use crate::config::{LogLevel, NodeConfig, Values};
 use crate::env::{DescriptorBudget, Env, Stream};
+use crate::log_throttle::Throttle;
 use crate::metrics::Metrics;
 use crate::scripting::{ScriptContext, Scripts};
 use crate::tls::Tls;
@@ -87,6 +89,8 @@ struct Shared<S> {
     is_cut_off: AtomicBool,
     tls: OnceLock<Arc<Tls>>,
     handshakes: Handshakes,
+    /// Limits the warnings about `maxclients`.
+    full_warnings: Throttle,
     pause: Pause,
     sentinel: Sentinel,
     blocked: Mutex<BlockedClients>,
@@ -158,6 +162,7 @@ impl<S: Host> RespServer<S> {
                 is_cut_off: AtomicBool::new(false),
                 tls: OnceLock::new(),
                 handshakes: Handshakes::default(),
+                full_warnings: Throttle::new(1),
                 pause: Pause::default(),
                 sentinel: Sentinel::default(),
                 blocked: Mutex::default(),

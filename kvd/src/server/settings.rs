@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::config::{DebugCommand, InertParameters, ReadLevel, RedirectMode, Values};
+use crate::config::{DebugCommand, ReadLevel, RedirectMode, Values};
 use crate::push::{Audience, Events};
 use crate::scripting::Scripts;
 
@@ -63,7 +63,6 @@ impl Default for ServerSettings {
 pub(super) struct LiveSettings {
     server: ServerSettings,
     pub(super) values: Values,
-    pub(super) inert: InertParameters,
 }
 
 impl LiveSettings {
@@ -83,7 +82,6 @@ impl From<Values> for LiveSettings {
         LiveSettings {
             server: ServerSettings::from_values(&values),
             values,
-            inert: InertParameters::default(),
         }
     }
 }

@@ -23,8 +23,34 @@ impl Process {
         command
             .env("KVD_ADDR", &addr)
             .env("KVD_RAFT_ADDR", format!("127.0.0.1:{}", free_port()));
+        Self::run(command, &addr)
+    }
+
+    /// Runs `command`, which has its own addresses.
+    pub(crate) fn run(command: &mut Command, addr: &str) -> Self {
         let child = command.stdin(Stdio::null()).spawn().unwrap();
+        let addr = addr.to_owned();
         Process { child, addr }
+    }
+
+    /// Like `run`, and waits until the node replies at `addr`.
+    pub(crate) fn serving(command: &mut Command, addr: &str) -> Self {
+        let mut process = Self::run(command, addr);
+        until("the node replies", || {
+            assert_eq!(process.child.try_wait().unwrap(), None, "{command:?}");
+            Client::connect(addr)
+                .and_then(|mut client| client.try_call(&["PING"]))
+                .is_ok()
+        });
+        process
+    }
+
+    pub(crate) fn client(&self) -> Client {
+        Client::connect(&self.addr).unwrap()
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
     }
 
     /// Like `spawn`, and waits until the node accepts a write.
@@ -105,9 +131,10 @@ fn stray_words_do_not_become_data_directories() {
         ("snapshots", "kvd snapshot"),
         ("--backend sled dev", "kvd dev"),
         ("--insecure-raft flase", "--switch=no"),
-        ("--bind 127.0.0.1 ::1", "one value"),
+        ("--join a:1 b:2", "one value"),
         ("--read-cache-bytes 64 mb", "64mb"),
-        ("etc/redis.conf", "--config"),
+        ("etc/redis.conf", "config etc/redis.conf: No such file"),
+        ("etc/kvd.yaml", "--config"),
         ("--max-client 5", "--maxclients"),
     ] {
         assert_eq!(

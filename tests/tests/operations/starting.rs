@@ -1,5 +1,6 @@
 //! Startup, shutdown and startup errors.
 
+use std::fs::File;
 use std::path::Path;
 
 use kvd::exit;
@@ -8,6 +9,8 @@ use kvd_tests::{
     Client, Node, assert_equal_replicas, built, cluster, done, free_port, kvd, refused, request,
     shared, text, until,
 };
+
+use crate::operations::settings::{Process, kvd_in};
 
 /// Flags with unused addresses.
 fn elsewhere() -> [String; 2] {
@@ -267,4 +270,31 @@ fn sigint_stops_a_node_right_after_its_first_reply() {
     let pid = rustix::process::Pid::from_child(&node);
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
     until("it stops", || node.try_wait().unwrap().is_some());
+}
+
+#[test]
+fn dev_prints_a_command_that_restarts_a_killed_node() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let (dir, port) = (temp.path(), free_port());
+    let (addr, out) = (format!("127.0.0.1:{port}"), dir.join("out"));
+    let args = format!("dev --nodes=1 -p {port} --raft-port={} it's", free_port());
+    let mut command = kvd_in(dir, &args);
+    command
+        .env("KVD_REQUIREPASS", "unused")
+        .stdout(File::create(&out).unwrap());
+    let dev = Process::serving(&mut command, &addr);
+    let printed = || std::fs::read_to_string(&out).unwrap();
+    until("the cluster serves", || printed().contains("Ctrl-C"));
+    assert_eq!(dev.call("SET a 1"), Reply::Ok);
+    let pid = rustix::process::Pid::from_raw(dev.info("process_id").parse().unwrap());
+    rustix::process::kill_process(pid.unwrap(), rustix::process::Signal::KILL).unwrap();
+    assert_eq!(dev.exit_code(), Some(exit::OK));
+    let printed = printed();
+    let line = printed
+        .lines()
+        .find_map(|line| line.split_once("restart node0 with: "));
+    let mut command = std::process::Command::new("sh");
+    command.args(["-c", &format!("exec {} 2>/dev/null", line.unwrap().1)]);
+    let node = Process::serving(command.env("KVD_REQUIREPASS", "unused"), &addr);
+    assert_eq!(node.call("GET a"), Reply::bulk("1"));
 }

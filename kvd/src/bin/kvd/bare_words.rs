@@ -25,7 +25,7 @@ const GUESSES: &[(&str, &str)] = &[
         "down exit kill quit reload restart shutdown stop",
         "SIGTERM or `redis-cli SHUTDOWN` stops a node",
     ),
-    ("cluster health info nodes stats", "use `kvd status`"),
+    ("cluster info nodes stats", "use `kvd status`"),
     (
         "cli client connect del get keys monitor ping put set shell",
         "send commands with redis-cli",
@@ -51,16 +51,30 @@ const GUESSES: &[(&str, &str)] = &[
 
 const SWITCH_HINT: &str = "give a switch its value as --switch=yes or --switch=no";
 
-/// Commands that release 0.1.0 took for directories, so that data may exist under these names.
+/// Commands that an earlier release took for directories, so that data may exist under these names.
 const FORMER_DIRECTORIES: &[&str] = &[
+    "acl",
     "completions",
     "export",
+    "health",
     "import",
     "man",
     "member",
     "status",
     "version",
 ];
+
+/// Rewrites `kvd kvd status` as `kvd status`: the command of a container often starts with the name of
+/// its program. Elsewhere the word is a data directory, unless another word follows.
+pub(crate) fn remove_program_name(args: &mut Vec<OsString>) {
+    let is_in_image = std::env::var_os("KVD_DEFAULT_DIRECTORY").is_some();
+    let is_word = |arg: &OsString| !arg.as_encoded_bytes().starts_with(b"-");
+    if args.get(1).is_some_and(|first| first == "kvd")
+        && (args.get(2).is_some_and(is_word) || is_in_image && !DataDir::exists(Path::new("kvd")))
+    {
+        args.remove(1);
+    }
+}
 
 /// Rewrites `kvd version` as `kvd ./version` if that is a data directory.
 pub(crate) fn prefer_data_directory(args: &mut [OsString]) {
@@ -107,7 +121,7 @@ pub(crate) fn check_directory(path: &Path) -> Result<(), Failed> {
             .any(|end| lower.ends_with(end))
     {
         let message = format!("'{word}' looks like a configuration file, not a data directory");
-        let hint = "use --config FILE; the file must be TOML, not in redis.conf format";
+        let hint = "use --config FILE, with a TOML file or a redis.conf";
         return Err(Failed::new(exit::USAGE, message).with_hint(Some(hint)));
     }
     if word.contains('/') || DataDir::exists(path) {

@@ -9,12 +9,14 @@ use clap_complete::Shell;
 use kvd::config::{
     self, BackendCommand, EngineFlags, LogCommand, NodeConfig, RecoverFlags, Sources,
 };
+use kvd::data_dir::DataDir;
 use kvd::exit;
 
 use crate::dev::DevFlags;
 use crate::export::ExportFlags;
+use crate::health::HealthFlags;
 use crate::import::ImportFlags;
-use crate::maintenance::{MemberFlags, SaveFlags};
+use crate::maintenance::{AclCommand, MemberFlags, SaveFlags};
 use crate::plugin::PluginCommand;
 use crate::status::StatusFlags;
 use crate::{Failed, bare_words, output};
@@ -23,6 +25,8 @@ const AFTER_HELP: &str = "\
 Without a command, kvd runs a node. Each of its flags --some-name is also the environment variable \
 KVD_SOME_NAME and the key some-name in the --config file. A flag overrides the environment, which \
 overrides the file.
+
+It also takes a redis.conf and Redis's own flags, as in `kvd redis.conf --port 7000 --save \"\"`.
 
 Sizes and durations take units: 64mb, 1GiB, 250ms, 5s, 2h.";
 
@@ -38,6 +42,11 @@ pub(crate) enum Command {
     Dev(DevFlags),
     /// Show the health of a cluster and its members; exits with 1 without a quorum
     Status(StatusFlags),
+    /// Ask a node over HTTP whether it is ready, without a login; exits with 1 if not
+    Health(HealthFlags),
+    /// Copy users from Redis
+    #[command(subcommand)]
+    Acl(AclCommand),
     /// Install, inspect, test and create storage plugins
     #[command(subcommand)]
     Plugin(PluginCommand),
@@ -80,7 +89,7 @@ pub(crate) enum Command {
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
     /// Back up a running cluster or a stopped node to a file
-    Save(SaveFlags),
+    Save(Box<SaveFlags>),
     /// Restore a backup as the only member of a new cluster
     Restore {
         /// Backup file
@@ -129,9 +138,18 @@ pub(crate) fn definition() -> clap::Command {
 
 /// Parses the process's arguments and, for a node, its environment and configuration file.
 pub(crate) fn parse() -> Result<Invocation, Failed> {
-    let mut args = config::rewrite_arguments(std::env::args_os());
-    let definition = definition();
+    let usage = |error| Failed::new(exit::USAGE, error);
+    let (definition, mut sources) = (definition(), Sources::default());
+    let mut args = Vec::from_iter(std::env::args_os());
+    bare_words::remove_program_name(&mut args);
     bare_words::prefer_data_directory(&mut args);
+    let is_command = |word: &OsString| word == "help" || definition.find_subcommand(word).is_some();
+    if !args.get(1).is_some_and(is_command) {
+        args = sources
+            .take_redis_arguments(args, DataDir::exists)
+            .map_err(usage)?;
+    }
+    let mut args = config::rewrite_arguments(args);
     let also_directory = bare_words::attach_switch_values(&mut args, &definition);
     let matches = definition
         .try_get_matches_from(&args)
@@ -141,8 +159,6 @@ pub(crate) fn parse() -> Result<Invocation, Failed> {
             Command::from_arg_matches(&matches).map_err(|error| rejected(&error, &args))?;
         return Ok(Invocation::Command(Box::new(command)));
     }
-    let usage = |error| Failed::new(exit::USAGE, error);
-    let mut sources = Sources::default();
     sources.read_flags(&matches).map_err(usage)?;
     sources.read_environment(std::env::vars_os());
     let mut warning = None;

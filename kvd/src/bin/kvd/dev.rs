@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, TcpListener};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::client::Endpoint;
 use crate::line_queue::LineQueue;
+use crate::output::shell_word;
 use crate::signals::StopSignals;
 use crate::{Failed, bare_words, logging};
 
@@ -30,7 +31,8 @@ const ANSWER_TIME: Duration = Duration::from_secs(90);
 const HTTP_PORT_OFFSET: u16 = 2000;
 
 /// Variables that describe a single node, or that would keep the nodes from forming a cluster.
-const NOT_INHERITED: [&str; 12] = [
+const NOT_INHERITED: [&str; 16] = [
+    "KVD_ACLFILE",
     "KVD_ACL_RECOVERY",
     "KVD_ANNOUNCE_ADDR",
     "KVD_ANNOUNCE_RAFT_ADDR",
@@ -39,10 +41,13 @@ const NOT_INHERITED: [&str; 12] = [
     "KVD_FORCE_BOOTSTRAP",
     "KVD_INITIAL_MEMBERS",
     "KVD_JOIN",
+    "KVD_LOGFILE",
     "KVD_NAME",
     "KVD_NO_BOOTSTRAP",
+    "KVD_PIDFILE",
     "KVD_REQUIREPASS",
     "KVD_REQUIREPASS_FILE",
+    "KVD_UNIXSOCKET",
 ];
 
 /// Queues a line for standard output.
@@ -58,7 +63,7 @@ pub(crate) struct DevFlags {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
     /// Client port of the first node; the others use the following ports
-    #[arg(long, default_value_t = 6379)]
+    #[arg(long, short, default_value_t = 6379)]
     port: u16,
     /// Raft port of the first node; the others use the following ports
     #[arg(long, default_value_t = 19000)]
@@ -106,9 +111,11 @@ pub(crate) fn run(flags: &DevFlags) -> Result<(), Failed> {
 async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     let nodes = nodes_of(flags)?;
     let mut stop_signals = StopSignals::new()?;
-    let mut children = BTreeMap::new();
+    let (mut children, mut restarts) = (BTreeMap::new(), BTreeMap::new());
     for node in &nodes {
-        children.insert(node.name.clone(), start(node, flags, out.clone())?);
+        let command = command_of(node, flags)?;
+        restarts.insert(node.name.clone(), shell_line(&command));
+        children.insert(node.name.clone(), start(node, command, out.clone())?);
     }
     let pids = { nodes.iter() }
         .map(|node| children[&node.name].id())
@@ -158,7 +165,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     }
     print_line!(
         out,
-        "dev   | Ctrl-C stops it; a node that is killed can be started again by hand"
+        "dev   | Ctrl-C stops it; if a node is killed, the command that restarts it appears here"
     );
     let mut look = tokio::time::interval(Duration::from_millis(500));
     loop {
@@ -168,6 +175,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
                 children.retain(|name, child| match child.try_wait() {
                     Ok(Some(status)) => {
                         print_line!(out, "{name} | ended with {status}; the others keep running");
+                        print_line!(out, "dev   | restart {name} with: {}", restarts[name]);
                         false
                     }
                     _ => true,
@@ -225,20 +233,54 @@ fn default_http_port(flags: &DevFlags, client_port: u16) -> Result<u16, Failed> 
     }
 }
 
-fn start(node: &Node, flags: &DevFlags, out: Arc<LineQueue>) -> Result<Child, Failed> {
+fn command_of(node: &Node, flags: &DevFlags) -> Result<Command, Failed> {
     let exe = std::env::current_exe()
         .map_err(|error| Failed::new(exit::PANIC, format!("own executable: {error}")))?;
-    let directory = flags.dir.as_ref().unwrap_or(&flags.directory);
+    // The command must also work from another working directory.
+    let absolute =
+        |path: &Path| std::path::absolute(path).map_err(|error| Failed::io(path, &error));
+    let directory = absolute(
+        &flags
+            .dir
+            .as_ref()
+            .unwrap_or(&flags.directory)
+            .join(&node.name),
+    )?;
     let mut command = Command::new(exe);
     for setting in NOT_INHERITED {
         command.env_remove(setting);
     }
-    let mut child = command
+    command
         .args(["--addr", &format!("localhost:{}", node.port)])
         .args(["--raft-addr", &format!("localhost:{}", node.raft_port)])
         .args(["--http-addr", &node.http_addr, "--http-tls=no"])
-        .args(flags.backend.iter().flat_map(|name| ["--backend", name]))
-        .arg(directory.join(&node.name))
+        .arg(directory);
+    match flags.backend.as_deref() {
+        Some(path) if path.contains('/') && Path::new(path).exists() => {
+            command.arg("--backend").arg(absolute(Path::new(path))?)
+        }
+        name => command.args(name.into_iter().flat_map(|name| ["--backend", name])),
+    };
+    Ok(command)
+}
+
+/// `command` as a shell takes it, without the variables that it removes from this environment.
+fn shell_line(command: &Command) -> String {
+    let removed = command.get_envs().map(|(name, _)| name);
+    let removed = removed.filter(|name| std::env::var_os(name).is_some());
+    let mut words: Vec<_> = removed
+        .map(|name| format!("-u {}", shell_word(name)))
+        .collect();
+    if !words.is_empty() {
+        words.insert(0, "env".to_owned());
+    }
+    words.push(shell_word(command.get_program()));
+    words.extend(command.get_args().map(shell_word));
+    words.join(" ")
+}
+
+fn start(node: &Node, mut command: Command, out: Arc<LineQueue>) -> Result<Child, Failed> {
+    let mut child = command
         .stdin(Stdio::null())
         .stderr(Stdio::piped())
         .spawn()

@@ -1,9 +1,12 @@
-//! A node's log on standard error, and the process's exit path. Neither waits for a reader.
+//! A node's log on standard error or in a file, and the process's exit path. Neither waits for a reader.
 //!
 //! Pipes, sockets and terminals are written through a [`LineQueue`]. A regular file has no reader
 //! to wait for and is written directly, so its last lines survive `kill -9` or a crashing plugin.
 
+use std::fs::File;
 use std::io::{self, IsTerminal as _, Write};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, ThreadId};
 
@@ -29,11 +32,16 @@ static FORMAT: OnceLock<LogFormat> = OnceLock::new();
 
 static QUEUE: OnceLock<Arc<LineQueue>> = OnceLock::new();
 
+static LOGFILE: OnceLock<PathBuf> = OnceLock::new();
+
+/// Until the node serves, and when it fails, standard error gets a copy of the file's lines.
+static COPIES_TO_STDERR: AtomicBool = AtomicBool::new(true);
+
 /// The thread that is ending the process. Only it may still log.
 static EXITING: OnceLock<ThreadId> = OnceLock::new();
 
 /// Installs the log subscriber and the panic hook.
-pub(crate) fn start(level: LogLevel, format: LogFormat) -> io::Result<()> {
+pub(crate) fn start(level: LogLevel, format: LogFormat, file: Option<&Path>) -> io::Result<()> {
     FORMAT.get_or_init(|| format);
     detach_stderr()?;
     let (filter, handle) = reload::Layer::new(targets(level));
@@ -47,14 +55,47 @@ pub(crate) fn start(level: LogLevel, format: LogFormat) -> io::Result<()> {
             .flatten_event(true)
             .with_span_list(false)
             .boxed(),
-        false => lines.with_ansi(io::stderr().is_terminal()).boxed(),
+        false => lines
+            .with_ansi(file.is_none() && io::stderr().is_terminal())
+            .boxed(),
     };
     tracing_subscriber::registry()
         .with(filter)
         .with(lines)
         .init();
     exit_on_panic();
+    if let Some(path) = file {
+        use_file(path);
+    }
     Ok(())
+}
+
+fn use_file(path: &Path) {
+    // Names such as /dev/stdout are streams, which need the queue.
+    let is_stream = path
+        .metadata()
+        .is_ok_and(|file| !file.is_file() && !file.is_dir());
+    if is_stream && path != Path::new("/dev/null") {
+        return;
+    }
+    if let Err(error) = append(path, b"") {
+        tracing::warn!(logfile = %path.display(), %error, "logging to standard error while the file cannot be opened");
+    }
+    LOGFILE.get_or_init(|| path.to_owned());
+}
+
+/// Opens the file for each line, as Redis does, so that its rotation needs no signal.
+fn append(path: &Path, lines: &[u8]) -> io::Result<()> {
+    File::options()
+        .create(true)
+        .append(true)
+        .open(path)?
+        .write_all(lines)
+}
+
+/// From now on, a node with a log file logs only there.
+pub(crate) fn end_of_start() {
+    COPIES_TO_STDERR.store(false, Relaxed);
 }
 
 /// Changes the log level. A plugin library never logs more than at the level it was opened with.
@@ -77,12 +118,18 @@ pub(crate) fn detach_stderr() -> io::Result<()> {
     Ok(())
 }
 
-/// Writes complete lines to standard error.
+/// Writes complete lines to the log file or standard error.
 pub(crate) fn print(lines: impl AsRef<[u8]>) {
     if EXITING
         .get()
         .is_some_and(|id| *id != thread::current().id())
     {
+        return;
+    }
+    let is_in_file = LOGFILE
+        .get()
+        .is_some_and(|path| append(path, lines.as_ref()).is_ok());
+    if is_in_file && !COPIES_TO_STDERR.load(Relaxed) {
         return;
     }
     if let Some(queue) = QUEUE.get() {
@@ -111,6 +158,7 @@ pub(crate) fn exit_with(code: i32, report: impl FnOnce()) -> ! {
     while *EXITING.get_or_init(|| this) != this {
         thread::park();
     }
+    COPIES_TO_STDERR.store(true, Relaxed);
     report();
     if let Some(queue) = QUEUE.get() {
         queue.flush();

@@ -6,13 +6,17 @@ mod cli;
 mod client;
 mod dev;
 mod export;
+mod health;
 mod import;
 mod line_queue;
 mod logging;
 mod maintenance;
 mod output;
 mod partial_file;
+mod pid_file;
 mod plugin;
+mod ports;
+mod redis_data;
 mod run;
 mod secret;
 mod signals;
@@ -80,6 +84,8 @@ fn execute(command: Command) -> Result<(), Failed> {
     match command {
         Command::Dev(flags) => dev::run(&flags)?,
         Command::Status(flags) => status::run(&flags)?,
+        Command::Health(flags) => health::run(&flags)?,
+        Command::Acl(command) => maintenance::acl(&command)?,
         Command::Plugin(command) => plugin::command(command)?,
         Command::Member(flags) => maintenance::member(&flags)?,
         Command::Backend(command) => maintenance::backend(command)?,

@@ -1,5 +1,6 @@
 //! Standard output of subcommands. A closed pipe ends the process quietly, as SIGPIPE would.
 
+use std::ffi::OsStr;
 use std::fmt::Arguments;
 use std::io::{self, ErrorKind, Write as _};
 
@@ -31,6 +32,16 @@ pub(crate) fn write(text: Arguments<'_>) {
 /// Replaces control characters, which a terminal would interpret.
 pub(crate) fn printable(text: &str) -> String {
     text.replace(char::is_control, "\u{fffd}")
+}
+
+/// Quotes a word of a command that is printed for the user to run.
+pub(crate) fn shell_word(word: impl AsRef<OsStr>) -> String {
+    let word = printable(&word.as_ref().to_string_lossy());
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,+@%".contains(c);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word,
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
 }
 
 /// Aligns rows under their headings. There is no final newline.

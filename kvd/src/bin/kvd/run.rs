@@ -1,13 +1,11 @@
 //! Starts a node and its server, and shuts them down on a signal or SHUTDOWN.
 
-use std::io;
-use std::net::ToSocketAddrs as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvd::config::NodeConfig;
 use kvd::data_dir::{Birth, DataDir, DataDirError};
-use kvd::env::{Env, Listener, NodeScope, Random, SystemClock, Tcp, Threads};
+use kvd::env::{Env, NodeScope, Random, SystemClock, Threads};
 use kvd::exit;
 use kvd::node::{Node, Parts, Settings, StartError};
 use kvd::raft::log::LogStore;
@@ -18,8 +16,10 @@ use kvd_core::storage::Calls;
 use tokio::signal::unix::{Signal, SignalKind};
 use tokio::time::Instant;
 
+use crate::pid_file::PidFile;
+use crate::ports::{ClientPorts, bind};
 use crate::signals::{StopSignals, listen};
-use crate::{Failed, logging, plugin, secret, supervisor};
+use crate::{Failed, logging, plugin, redis_data, secret, supervisor};
 
 /// The time that clients get to read their last replies at shutdown.
 const DRAIN_TIME: Duration = Duration::from_secs(5);
@@ -33,10 +33,16 @@ const RAFT_BACKLOG: u32 = 511;
 /// Runs a node.
 pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
     let config = node_config.config();
-    logging::start(config.log_level, node_config.log_format()).map_err(Failed::no_thread)?;
+    logging::start(
+        config.log_level,
+        node_config.log_format(),
+        node_config.logfile(),
+    )
+    .map_err(Failed::no_thread)?;
     for warning in &node_config.warnings {
         tracing::warn!("{warning}");
     }
+    redis_data::check(&node_config)?;
     kvd::env::raise_descriptor_limit();
     let auth = secret::peer_auth(&node_config)?;
     let io_runtime = tokio::runtime::Builder::new_multi_thread()
@@ -89,13 +95,15 @@ async fn serve(
     };
     // Bind first, so that a second process reports the port conflict rather than the lock.
     let backlog = node_config.tuning().tcp_backlog;
-    let clients = ClientPorts::bind(&node_config, backlog)?;
+    let mut clients = ClientPorts::bind(&node_config, backlog)?;
     let mut peers = bind(&config.raft_addr, "--raft-addr", RAFT_BACKLOG)?;
     let http = node_config
         .http_addr()
         .map(|addr| bind(addr, "--http-addr", backlog))
         .transpose()?;
     let dir = DataDir::open(&config.directory, &birth, &env.random).map_err(data_dir_failed)?;
+    let _socket_file = clients.bind_socket(&node_config).await?;
+    let _pid_file = node_config.pidfile().and_then(PidFile::write);
     let name = dir.identity().name.clone();
     if node_config.is_set("name") && name != config.name {
         tracing::warn!(
@@ -116,6 +124,7 @@ async fn serve(
         addr = %node_config.plain_addr().unwrap_or("off"),
         tls_addr = node_config.tls_addr().map(tracing::field::display),
         sentinel_addr = node_config.sentinel_addr().map(tracing::field::display),
+        unixsocket = node_config.unixsocket().map(|(path, _)| tracing::field::display(path.display())),
         raft_addr = %config.raft_addr,
         directory = %config.directory.display(),
         "kvd starts"
@@ -162,7 +171,6 @@ async fn serve(
     server.start_background_tasks().await;
     // Handle signals before the first client gets a reply.
     let (stop, hangup) = (StopSignals::new()?, listen(SignalKind::hangup())?);
-    clients.serve(&server, tls.as_ref());
     if let Some(listeners) = http {
         kvd::env::spawn(kvd::http::serve(
             node.clone(),
@@ -172,9 +180,22 @@ async fn serve(
             listeners,
         ));
     }
-    tracing::info!("Ready to accept connections");
+    let accept = async {
+        server.create_first_users(&node_config).await?;
+        clients.serve(&server, tls.as_ref());
+        tracing::info!("Ready to accept connections");
+        logging::end_of_start();
+        std::future::pending::<Result<(), String>>().await
+    };
+    // The ports are bound, so clients that come before the users exist wait in their queues.
     supervisor::ready();
-    wait_for_stop(&node, stop, hangup, tls.as_deref()).await;
+    let result = tokio::select! {
+        biased;
+        failed = accept => failed.map_err(|reason| {
+            Failed::new(exit::CONFIG, format!("cannot create the configured users: {reason}"))
+        }),
+        () = wait_for_stop(&node, stop, hangup, tls.as_deref()) => Ok(()),
+    };
     // Transfer leadership while peers are still connected, so that requests in flight reach the new
     // leader.
     kvd::crash_point!("stop_begun");
@@ -198,7 +219,7 @@ async fn serve(
     tracing::info!("bye");
     // Clients that sent SHUTDOWN must stay connected until the process exits.
     std::mem::forget(server);
-    Ok(())
+    result
 }
 
 /// Signals this close together count as one: Ctrl-C reaches both a node and its supervisor, which
@@ -232,78 +253,6 @@ async fn wait_for_stop(node: &Node, mut stop: StopSignals, mut hangup: Signal, t
             }
         }
     });
-}
-
-/// The listeners for clients.
-struct ClientPorts {
-    plain: Vec<Box<dyn Listener>>,
-    tls: Vec<Box<dyn Listener>>,
-    sentinel: Vec<Box<dyn Listener>>,
-    sentinel_uses_tls: bool,
-}
-
-impl ClientPorts {
-    fn bind(config: &NodeConfig, backlog: u32) -> Result<Self, Failed> {
-        let bind = |addr: Option<&str>, flag| {
-            addr.map_or(Ok(Vec::new()), |addr| bind(addr, flag, backlog))
-        };
-        Ok(ClientPorts {
-            plain: bind(config.plain_addr(), "--addr or --port")?,
-            tls: bind(config.tls_addr(), "--tls-addr or --tls-port")?,
-            sentinel: bind(config.sentinel_addr(), "--sentinel-addr")?,
-            sentinel_uses_tls: config.sentinel_uses_tls(),
-        })
-    }
-
-    fn serve(self, server: &RespServer<Node>, tls: Option<&Arc<Tls>>) {
-        if let Some(tls) = tls {
-            server.attach_tls(tls.clone());
-            kvd::env::spawn(tls.clone().watch(Arc::new(Threads)));
-            for listener in self.tls {
-                kvd::env::spawn(server.clone().serve(listener, Some(tls.clone())));
-            }
-        }
-        for listener in self.sentinel {
-            let tls = tls.filter(|_| self.sentinel_uses_tls).cloned();
-            kvd::env::spawn(server.clone().serve_sentinel(listener, tls));
-        }
-        for listener in self.plain {
-            kvd::env::spawn(server.clone().serve(listener, None));
-        }
-    }
-}
-
-/// Binds every address of `addr`; a name may have several, and one is enough.
-fn bind(addr: &str, flag: &str, backlog: u32) -> Result<Vec<Box<dyn Listener>>, Failed> {
-    let hint = format!("{flag} sets this address");
-    let failed = |error: &dyn std::fmt::Display| {
-        Failed::new(exit::ADDRESS, format!("{addr}: {error}")).with_hint(Some(&hint))
-    };
-    let mut addresses: Vec<_> = addr
-        .to_socket_addrs()
-        .map_err(|error| failed(&error))?
-        .collect();
-    addresses.sort_by_key(|address| address.is_ipv6());
-    addresses.dedup();
-    let (mut bound, mut last) = (Vec::new(), None);
-    for (n, address) in addresses.iter().enumerate() {
-        match Tcp::listen(*address, backlog) {
-            Ok(listener) => bound.push(listener),
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                return Err(failed(&format!("{address} is in use by another process")));
-            }
-            // A machine without IPv6 still resolves `localhost` to its address.
-            Err(error) if n > 0 && !bound.is_empty() => {
-                tracing::debug!(%address, %error, "address not bound");
-            }
-            Err(error) => last = Some(error),
-        }
-    }
-    match (bound.is_empty(), last) {
-        (false, _) => Ok(bound),
-        (true, Some(error)) => Err(failed(&error)),
-        (true, None) => Err(failed(&"the name has no address")),
-    }
 }
 
 /// A dedicated thread for Raft, so that no other work delays it. Nothing on it may block.

@@ -214,7 +214,7 @@ impl Proposer {
                 }
                 answer_unlogged(
                     std::mem::take(jobs),
-                    &Reply::error("ERR transaction is too large"),
+                    &Reply::error("ERR transaction is too large (max-entry-bytes)"),
                 );
                 return None;
             }

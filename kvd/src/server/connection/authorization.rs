@@ -122,7 +122,8 @@ impl<S: Host> Session<S> {
             Some(_) => command::validate_queued,
             None => command::validate,
         };
-        validate(spec, args, &limits)?;
+        validate(spec, args, &limits)
+            .map_err(|reply| command::name_size_setting(reply, &limits))?;
         if self.transaction.is_some() && spec.has(Flags::NO_MULTI) {
             return Err(Reply::error("ERR Command not allowed inside a transaction"));
         }

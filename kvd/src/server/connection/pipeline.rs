@@ -111,7 +111,7 @@ impl<S: Host> Connection<S> {
         let bytes = request.bytes();
         let bytes_max = self.session.shared.host.limits().group_bytes_max;
         if bytes > bytes_max {
-            let text = format!("ERR request is longer than {bytes_max} bytes");
+            let text = format!("ERR request is longer than {bytes_max} bytes (max-entry-bytes)");
             self.reject(Reply::error(text));
         } else if let Some(transaction) = &mut self.session.transaction
             && Transaction::queues(spec)

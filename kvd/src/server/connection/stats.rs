@@ -99,7 +99,7 @@ impl<S: Host> Session<S> {
             monitors.show(
                 at_us,
                 db,
-                &self.entry.addr,
+                &self.entry.origin(),
                 &command::replicated::acl::redacted(&args),
             );
         }

@@ -47,7 +47,7 @@ impl Transaction {
         if self.bytes > bytes_max {
             self.fail();
             self.requests.clear();
-            return Reply::error("ERR transaction is too large");
+            return Reply::error("ERR transaction is too large (max-entry-bytes)");
         }
         let args = request.args.detached();
         self.db = command::selected(request.spec, &args.slices()).unwrap_or(self.db);
@@ -221,7 +221,9 @@ impl<S: Host> Session<S> {
         let bytes = watched_bytes(self.watched.keys().map(|(_, key)| key).chain(&keys));
         if bytes > limits.group_bytes_max {
             let max = limits.group_bytes_max;
-            return Reply::error(format!("ERR watched keys are longer than {max} bytes"));
+            return Reply::error(format!(
+                "ERR watched keys are longer than {max} bytes (max-entry-bytes)"
+            ));
         }
         for attempt in 0.. {
             let read = host.read(ReadLevel::Linearizable, self.last_write).await;

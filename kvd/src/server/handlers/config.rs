@@ -60,11 +60,11 @@ impl<S: Host> Session<S> {
             names.push(name);
         }
         let tls_name = names.iter().copied().find(|name| name.starts_with("tls-"));
-        let mut inert = before.inert.clone();
         let (mut values, mut options) = (before.values.clone(), Vec::new());
         for (name, (given, value)) in names.into_iter().zip(pairs) {
             let value = String::from_utf8_lossy(value);
-            if inert
+            if values
+                .inert
                 .set(name, &value)
                 .map_err(|reason| set_failed(given, reason))?
             {
@@ -106,9 +106,7 @@ impl<S: Host> Session<S> {
         if let Some((tls, credentials)) = self.shared.tls.get().zip(credentials) {
             tls.install(credentials);
         }
-        let mut changed = LiveSettings::from(values);
-        changed.inert = inert;
-        self.shared.change_settings(changed);
+        self.shared.change_settings(values.into());
         Ok(())
     }
 }
@@ -145,7 +143,7 @@ fn parameters(settings: &LiveSettings) -> BTreeMap<&'static str, String> {
     Setting::all()
         .iter()
         .map(|setting| (setting.name.as_str(), setting.show(&settings.values)))
-        .chain(settings.inert.all())
+        .chain(settings.values.inert.all())
         .chain(fixed.map(|(name, value)| (name, value.to_owned())))
         .collect()
 }

@@ -15,7 +15,10 @@ impl<S: Host> Session<S> {
         let all = named("all") || named("everything");
         let default = sections.is_empty() || named("default");
         let wanted = |name: &str| all || named(name) || default && !ON_REQUEST.contains(&name);
-        let (_, port) = cluster::host_port(&self.entry.local_addr);
+        let (_, port) = cluster::host_port(match self.entry.is_unix {
+            true => &self.settings.values.addr,
+            false => &self.entry.local_addr,
+        });
         let info = Info::new(&self.shared, self.shown_status(), port);
         Reply::text(match self.entry.is_sentinel {
             true => info.render_sentinel(wanted, self.sentinel_view(None).info()),

@@ -121,14 +121,14 @@ async fn watched_keys_count_against_the_transaction_limit() {
         client.says(&one, "+OK\r\n").await;
     }
     let one = format!("WATCH{}\r\n", keys(17..18));
-    let refused = "-ERR watched keys are longer than 1048576 bytes\r\n";
+    let refused = "-ERR watched keys are longer than 1048576 bytes (max-entry-bytes)\r\n";
     client.says(&one, refused).await;
     client
         .says("MULTI\r\nSET a 1\r\n", "+OK\r\n+QUEUED\r\n")
         .await;
     let long = format!("SET b {}\r\n", "x".repeat(50_000));
     client
-        .says(&long, "-ERR transaction is too large\r\n")
+        .says(&long, "-ERR transaction is too large (max-entry-bytes)\r\n")
         .await;
     client.says("DISCARD\r\n", "+OK\r\n").await;
     // A key above the size limit can never exist, so it does not count.

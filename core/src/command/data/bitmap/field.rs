@@ -241,7 +241,13 @@ fn execute(txn: &mut Txn<'_>, key: &[u8], operations: &[Operation]) -> Result<Ve
     let writes = operations.iter().filter(|op| op.write.is_some());
     let len = writes.map(|op| op.field.bits.end_byte()).max().unwrap_or(0);
     if len as u64 > txn.limits().value_bytes_max {
-        return Err(invalid_offset().into());
+        return Err(match invalid_offset() {
+            Reply::Error(text) if txn.level() >= crate::level::REDIS_8_LEVEL => {
+                Reply::error(format!("{text} (max-entry-bytes)"))
+            }
+            reply => reply,
+        }
+        .into());
     }
     let (words, replies) = evaluate(&txn.view(), key, operations)?;
     if words.write(txn, key, len)? {

@@ -31,7 +31,8 @@ enum Security {
 }
 
 impl Endpoint {
-    /// A plain connection to `HOST:PORT`, without credentials.
+    /// A plain connection to `HOST:PORT` or to the absolute path of a unix socket, without
+    /// credentials.
     pub(crate) fn new(addr: &str) -> Self {
         Endpoint {
             addr: addr.to_owned(),
@@ -107,6 +108,11 @@ impl Endpoint {
     /// `HOST:PORT`.
     pub(crate) fn addr(&self) -> &str {
         &self.addr
+    }
+
+    /// The user to log in as, unless it is `default`.
+    pub(crate) fn user(&self) -> Option<&[u8]> {
+        self.user.as_deref()
     }
 
     /// The database that the URL named. [`connect`](Self::connect) does not select it.

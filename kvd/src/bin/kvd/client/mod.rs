@@ -5,6 +5,7 @@
 
 mod endpoint;
 mod flags;
+mod source;
 mod stream;
 
 use std::io::{self, Read as _, Write as _};
@@ -12,7 +13,8 @@ use std::io::{self, Read as _, Write as _};
 use kvd_core::resp::{Reply, ReplyDecoder};
 
 pub(crate) use self::endpoint::Endpoint;
-pub(crate) use self::flags::{ConnectFlags, read_password};
+pub(crate) use self::flags::{ConnectFlags, node_access, path_variable};
+pub(crate) use self::source::{SourceFlags, is_url};
 pub(crate) use self::stream::Stream;
 
 /// The size of one read, and the amount of queued commands that triggers a write.

@@ -2,10 +2,13 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs as _};
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use kvd::tls::{self, Dialer};
+use rustix::net::sockopt::{Timeout, set_socket_timeout};
 use rustls::ClientConnection;
 
 /// The longest wait for a server to accept a connection, or to continue a TLS handshake.
@@ -13,7 +16,7 @@ const CONNECT_TIME: Duration = Duration::from_secs(5);
 
 /// A connection to a server. A timeout is reported as [`ErrorKind::TimedOut`].
 pub(crate) struct Stream {
-    socket: TcpStream,
+    socket: Box<dyn Socket>,
     session: Option<Box<ClientConnection>>,
     unread: Bytes,
 }
@@ -22,12 +25,11 @@ impl Stream {
     pub(super) fn connect(addr: &str, tls: Option<Dialer>, timeout: Duration) -> io::Result<Self> {
         let connect_time = timeout.min(CONNECT_TIME);
         let mut socket = connect_any(addr, connect_time)?;
-        socket.set_nodelay(true)?;
-        socket.set_write_timeout(Some(timeout))?;
-        socket.set_read_timeout(Some(connect_time))?;
+        set_socket_timeout(&socket, Timeout::Send, Some(timeout))?;
+        set_socket_timeout(&socket, Timeout::Recv, Some(connect_time))?;
         let session = tls.map(|dialer| handshake(&mut socket, addr, &dialer));
         let session = session.transpose()?.map(Box::new);
-        socket.set_read_timeout(Some(timeout))?;
+        set_socket_timeout(&socket, Timeout::Recv, Some(timeout))?;
         Ok(Stream {
             socket,
             session,
@@ -37,7 +39,7 @@ impl Stream {
 
     /// Limits each later read; `None` means no limit. A read that timed out can be repeated.
     pub(crate) fn set_read_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
-        self.socket.set_read_timeout(timeout)
+        Ok(set_socket_timeout(&self.socket, Timeout::Recv, timeout)?)
     }
 
     /// Makes `bytes` the next ones to be read.
@@ -60,6 +62,11 @@ impl Stream {
 trait Duplex: Read + Write {}
 
 impl<T: Read + Write> Duplex for T {}
+
+/// A TCP connection or a unix socket.
+trait Socket: Duplex + AsFd + Send + Sync {}
+
+impl<T: Duplex + AsFd + Send + Sync> Socket for T {}
 
 impl Read for Stream {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
@@ -84,18 +91,28 @@ impl Write for Stream {
     }
 }
 
-fn connect_any(addr: &str, timeout: Duration) -> io::Result<TcpStream> {
+fn connect_any(addr: &str, timeout: Duration) -> io::Result<Box<dyn Socket>> {
+    if addr.starts_with('/') {
+        return Ok(Box::new(UnixStream::connect(addr)?));
+    }
     let mut last = ErrorKind::AddrNotAvailable.into();
     for address in addr.to_socket_addrs()? {
         match TcpStream::connect_timeout(&address, timeout) {
-            Ok(socket) => return Ok(socket),
+            Ok(socket) => {
+                socket.set_nodelay(true)?;
+                return Ok(Box::new(socket));
+            }
             Err(error) => last = error,
         }
     }
     Err(last)
 }
 
-fn handshake(socket: &mut TcpStream, addr: &str, dialer: &Dialer) -> io::Result<ClientConnection> {
+fn handshake(
+    socket: &mut Box<dyn Socket>,
+    addr: &str,
+    dialer: &Dialer,
+) -> io::Result<ClientConnection> {
     let mut session = dialer.session(addr)?;
     while session.is_handshaking() {
         session.complete_io(socket).map_err(|error| {

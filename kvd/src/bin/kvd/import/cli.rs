@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use kvd::exit;
 
 use crate::Failed;
-use crate::client::{ConnectFlags, Endpoint, read_password};
+use crate::client::{ConnectFlags, Endpoint, SourceFlags, is_url};
 use crate::import::{self, Import, Requests, Source};
 use crate::output::say;
 use crate::signals::StopSignals;
@@ -50,21 +50,8 @@ pub(crate) struct ImportFlags {
     /// Import only the named node of a Redis Cluster
     #[arg(long, requires = "source", help_heading = SERVER)]
     single_node: bool,
-    /// File with the source's password, which keeps it out of the process list
-    #[arg(long, value_name = "FILE", help_heading = SERVER)]
-    source_password_file: Option<PathBuf>,
-    /// CAs that verify the source [default: the system's]
-    #[arg(long, value_name = "FILE", help_heading = SERVER)]
-    source_tls_ca_cert_file: Option<PathBuf>,
-    /// Client certificate for the source
-    #[arg(long, value_name = "FILE", help_heading = SERVER)]
-    source_tls_cert_file: Option<PathBuf>,
-    /// Private key of that certificate
-    #[arg(long, value_name = "FILE", help_heading = SERVER)]
-    source_tls_key_file: Option<PathBuf>,
-    /// Name that the source's certificate must have, as behind a tunnel [default: the host]
-    #[arg(long, alias = "source-sni", value_name = "NAME", help_heading = SERVER)]
-    source_tls_server_name: Option<String>,
+    #[command(flatten)]
+    login: SourceFlags,
     /// Directory for a server's snapshot and writes, and for replaying an AOF [default: the first writable
     /// of $TMPDIR, /var/tmp, /tmp, $KVD_DIR and the working directory]
     #[arg(long, value_name = "DIRECTORY")]
@@ -125,12 +112,7 @@ pub(crate) fn run(flags: &ImportFlags) -> Result<(), Failed> {
 
 impl ImportFlags {
     fn source(&self) -> Result<Source, Failed> {
-        // A mistyped URL must not be echoed as a file name, with its password.
-        let is_url = |path: &&PathBuf| {
-            let word = path.to_string_lossy();
-            !path.exists() && (word.contains("://") || word.contains('@'))
-        };
-        if let Some(url) = self.source.iter().find(is_url) {
+        if let Some(url) = self.source.iter().find(|path| is_url(path)) {
             if self.source.len() > 1 {
                 return Err(usage(
                     "a URL must be the only source; one node of a Redis Cluster stands for all shards",
@@ -158,31 +140,13 @@ impl ImportFlags {
     }
 
     fn server(&self, url: &str) -> Result<Endpoint, Failed> {
-        let password = self
-            .source_password_file
-            .as_deref()
-            .map(read_password)
-            .transpose()
-            .map_err(usage)?;
-        let server = Endpoint::from_url(url)
-            .map_err(usage)?
-            .or_login(None, password.as_deref());
+        let server = self.login.endpoint(url).map_err(usage)?;
         if server.database().is_some_and(|db| db > 0) {
             return Err(usage(
                 "an import copies all databases; remove the number from the URL",
             ));
         }
-        let name = self.source_tls_server_name.as_deref();
-        match [
-            &self.source_tls_ca_cert_file,
-            &self.source_tls_cert_file,
-            &self.source_tls_key_file,
-        ]
-        .map(Option::as_deref)
-        {
-            [None, None, None] if name.is_none() => Ok(server),
-            [ca, cert, key] => server.with_tls(ca, cert, key, name).map_err(usage),
-        }
+        Ok(server)
     }
 }
 

@@ -1,5 +1,6 @@
-//! The maintenance subcommands: `member`, `snapshot`, `recover`, `backend`, `log` and `data`.
+//! The maintenance subcommands: `acl`, `member`, `snapshot`, `recover`, `backend`, `log` and `data`.
 
+mod acl;
 mod backend;
 mod log;
 mod member;
@@ -17,6 +18,7 @@ use kvd::offline::{self, Error, Reborn};
 use kvd::raft::snapshot;
 use kvd_core::keyspace::Limits;
 
+pub(crate) use self::acl::{AclCommand, acl};
 pub(crate) use self::backend::backend;
 pub(crate) use self::log::log;
 pub(crate) use self::member::{MemberFlags, member};

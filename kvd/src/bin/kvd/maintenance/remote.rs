@@ -23,6 +23,11 @@ impl Remote {
         let endpoint = flags
             .endpoint()
             .map_err(|error| Failed::new(exit::USAGE, error))?;
+        Self::open(endpoint, timeout)
+    }
+
+    /// The same for any server.
+    pub(super) fn open(endpoint: Endpoint, timeout: Duration) -> Result<Self, Failed> {
         let client = endpoint
             .connect(GREETING_TIME)
             .and_then(|mut probe| probe.call(&["HELLO"]))
@@ -32,7 +37,7 @@ impl Remote {
     }
 
     /// Sends a command. The reply may be an error.
-    pub(super) fn call(&mut self, args: &[&str]) -> Result<Reply, Failed> {
+    pub(super) fn call(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Reply, Failed> {
         self.client
             .call(args)
             .map_err(|error| connection_failed(&self.endpoint, &error))

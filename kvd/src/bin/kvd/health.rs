@@ -1,0 +1,73 @@
+//! `kvd health`: a node's readiness probe, for containers without an HTTP client. It needs no login.
+
+use std::io::{self, Read as _, Write as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use kvd::exit;
+
+use crate::Failed;
+use crate::client::{Endpoint, node_access, path_variable};
+use crate::output::{printable, say};
+
+/// Longer than a node takes to find that it has no quorum.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+const RESPONSE_BYTES_MAX: u64 = 16 << 10;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct HealthFlags {
+    /// HTTP address of the node [env: KVD_HTTP_ADDR]
+    #[arg(long, value_name = "HOST:PORT")]
+    http_addr: Option<String>,
+    /// The node's TOML file or redis.conf, for its HTTP address and TLS [env: KVD_CONFIG]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+}
+
+pub(crate) fn run(flags: &HealthFlags) -> Result<(), Failed> {
+    let usage = |error| Failed::new(exit::USAGE, error);
+    let node = node_access(flags.config.as_deref(), flags.http_addr.is_none()).map_err(usage)?;
+    let (addr, tls) = node.http.unzip();
+    let addr = flags.http_addr.clone().or(addr).ok_or_else(|| {
+        Failed::new(exit::USAGE, "no HTTP address to ask")
+            .with_hint(Some("give the node --http-addr, and this command too"))
+    })?;
+    let mut endpoint = Endpoint::new(&addr);
+    if tls == Some(true) {
+        let variables = ["KVD_TLS_CA_CERT_FILE", "KVD_TLS_CERT_FILE"].map(path_variable);
+        let ca = variables
+            .into_iter()
+            .flatten()
+            .next()
+            .or(node.tls_ca_cert_file);
+        endpoint = endpoint
+            .with_tls(ca.as_deref(), None, None, None)
+            .map_err(usage)?;
+    }
+    // Docker takes 1 for unhealthy, and reserves other codes.
+    let unhealthy =
+        |reason: &str| Failed::new(exit::NO_QUORUM, printable(&format!("{addr}: {reason}")));
+    let response = ask(&endpoint).map_err(|error| unhealthy(&error.to_string()))?;
+    let body = response.split_once("\r\n\r\n").map(|(_, body)| body.trim());
+    match (response.split(' ').nth(1), body) {
+        (Some("200"), Some(_)) => {
+            say!("ready");
+            Ok(())
+        }
+        (Some("503"), Some(reason)) => Err(unhealthy(reason)),
+        _ => Err(unhealthy("this is not a node's HTTP port")),
+    }
+}
+
+fn ask(endpoint: &Endpoint) -> io::Result<String> {
+    let mut stream = endpoint.connect(TIMEOUT)?.into_stream();
+    write!(
+        stream,
+        "GET /readyz HTTP/1.1\r\nHost: {endpoint}\r\nConnection: close\r\n\r\n"
+    )?;
+    stream.flush()?;
+    let mut response = Vec::new();
+    stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response)?;
+    Ok(String::from_utf8_lossy(&response).into_owned())
+}

@@ -1,0 +1,139 @@
+//! `kvd acl import`: copies users from Redis's files or from a running server.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use kvd::config::{users_in_file, users_in_list};
+use kvd::exit;
+use kvd_core::command::replicated::acl::{self, DEFAULT_USER, Declared, Reading, User};
+use kvd_core::resp::Reply;
+
+use super::remote::Remote;
+use crate::Failed;
+use crate::client::{ConnectFlags, SourceFlags, is_url};
+use crate::output::{printable, say};
+
+/// Longer than a node waits for a leader and a majority.
+const REPLY_TIME: Duration = Duration::from_secs(60);
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum AclCommand {
+    /// Copy users into a running cluster. Users of the same names are replaced, and others stay
+    Import(ImportFlags),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ImportFlags {
+    #[arg(
+        help = "ACL file, redis.conf, - for the output of ACL LIST on standard input, or server: \
+                  redis[s]://[[USER]:PASSWORD@]HOST[:PORT]"
+    )]
+    source: PathBuf,
+    /// Check and list the users, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Give all channels to users whose rules name none, as Redis 6 does
+    #[arg(long)]
+    all_channels: bool,
+    #[command(flatten)]
+    server: SourceFlags,
+    #[command(flatten)]
+    connect: ConnectFlags,
+}
+
+/// `kvd acl`.
+pub(crate) fn acl(AclCommand::Import(flags): &AclCommand) -> Result<(), Failed> {
+    let mut users = read(flags)?;
+    if users.is_empty() {
+        return Err(Failed::new(exit::CONFIG, "the source declares no users"));
+    }
+    for warning in users.iter().filter_map(Declared::warning) {
+        say!("{warning}");
+    }
+    // Every Redis has this user until it is changed. Copying it could only open the cluster.
+    let is_stock =
+        |one: &mut Declared| one.name == DEFAULT_USER && one.is_like(&User::local_default(None));
+    if users.extract_if(.., is_stock).next().is_some() {
+        say!("user 'default' stays as it is: the source's needs no password and may do everything");
+    }
+    if flags.dry_run {
+        for user in &users {
+            say!("user '{}' would be imported", acl::quoted(&user.name));
+        }
+        return Ok(());
+    }
+    let mut node = Remote::connect(&flags.connect, REPLY_TIME)?;
+    // This command's own user goes last, since it may lose the permission to change the others.
+    let own = node.endpoint.user().unwrap_or(DEFAULT_USER).to_vec();
+    users.sort_by_key(|user| user.name == own);
+    if users.iter().any(|user| user.name == own) && !users.iter().any(may_change_users) {
+        say!(
+            "warning: no imported user may change users; if no other may, that needs --acl-recovery"
+        );
+    }
+    for user in &users {
+        set_user(&mut node, user)?;
+        say!("user '{}' imported", acl::quoted(&user.name));
+    }
+    Ok(())
+}
+
+fn may_change_users(Declared { user, .. }: &Declared) -> bool {
+    user.enabled && acl::dry_run(user, &[b"ACL", b"SETUSER", b"name"]) == Reply::Ok
+}
+
+fn set_user(node: &mut Remote, user: &Declared) -> Result<(), Failed> {
+    let start = vec![b"ACL".to_vec(), b"SETUSER".to_vec(), user.name.clone()];
+    match node.call(&[start, user.rules()].concat())? {
+        Reply::Ok => Ok(()),
+        reply => {
+            let mut failed = node.refused(&reply);
+            failed.message = format!("user '{}': {}", acl::quoted(&user.name), failed.message);
+            failed
+                .hint
+                .get_or_insert("remove the cause, and repeat the command".to_owned());
+            Err(failed)
+        }
+    }
+}
+
+/// All users of the source, checked.
+fn read(flags: &ImportFlags) -> Result<Vec<Declared>, Failed> {
+    let invalid = |error| Failed::new(exit::CONFIG, error).with_hint(Some("no user was changed"));
+    if !is_url(&flags.source) {
+        let is_stdin = flags.source == Path::new("-");
+        let path = if is_stdin {
+            Path::new("/dev/stdin")
+        } else {
+            &flags.source
+        };
+        return users_in_file(path, flags.all_channels).map_err(invalid);
+    }
+    let server = flags.server.endpoint(&flags.source.to_string_lossy());
+    let server = server.map_err(|error| Failed::new(exit::USAGE, error))?;
+    let mut source = Remote::open(server, REPLY_TIME)?;
+    let mut text = String::new();
+    match source.call(&["ACL", "LIST"])? {
+        Reply::Array(lines) => {
+            for line in lines {
+                let Reply::Bulk(line) = line else {
+                    return Err(source.refused(&line));
+                };
+                text.extend([&*String::from_utf8_lossy(&line), "\n"]);
+            }
+        }
+        reply => {
+            let hint = "the URL must log in as a user who may run ACL LIST";
+            return Err(source.refused(&reply).with_hint(Some(hint)));
+        }
+    }
+    let reading = Reading {
+        all_channels: flags.all_channels,
+        is_from_server: true,
+    };
+    let name = printable(&format!("ACL LIST of {}", source.endpoint));
+    users_in_list(&name, &text, reading).map_err(|error| {
+        let hint = "no user was changed; save the output of ACL LIST, edit it, and import the file";
+        invalid(error).with_hint(Some(hint))
+    })
+}

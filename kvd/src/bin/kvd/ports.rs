@@ -1,0 +1,152 @@
+//! Binds a node's addresses.
+
+use std::io;
+use std::net::{SocketAddr, ToSocketAddrs as _};
+use std::sync::Arc;
+
+use kvd::config::NodeConfig;
+use kvd::env::{Listener, SocketFile, Tcp, Threads};
+use kvd::exit;
+use kvd::node::Node;
+use kvd::server::RespServer;
+use kvd::tls::Tls;
+
+use crate::Failed;
+
+type Listeners = Vec<Box<dyn Listener>>;
+
+/// The listeners for clients.
+pub(crate) struct ClientPorts {
+    plain: Listeners,
+    tls: Listeners,
+    sentinel: Listeners,
+    sentinel_uses_tls: bool,
+}
+
+impl ClientPorts {
+    pub(crate) fn bind(config: &NodeConfig, backlog: u32) -> Result<Self, Failed> {
+        let bind = |addr: Option<&str>, flag| {
+            addr.map_or(Ok(Vec::new()), |addr| {
+                bind_all(addr, &config.other_addrs(addr), flag, backlog)
+            })
+        };
+        Ok(ClientPorts {
+            plain: bind(config.plain_addr(), "--addr or --port")?,
+            tls: bind(config.tls_addr(), "--tls-addr or --tls-port")?,
+            sentinel: bind(config.sentinel_addr(), "--sentinel-addr")?,
+            sentinel_uses_tls: config.sentinel_uses_tls(),
+        })
+    }
+
+    /// Adds the unix socket, if there is one. It may lie in the data directory, which must exist.
+    pub(crate) async fn bind_socket(
+        &mut self,
+        config: &NodeConfig,
+    ) -> Result<Option<SocketFile>, Failed> {
+        let Some((path, permissions)) = config.unixsocket() else {
+            return Ok(None);
+        };
+        let bound = SocketFile::listen(path, permissions, config.tuning().tcp_backlog).await;
+        let (file, listener) = bound.map_err(|error| {
+            Failed::new(exit::ADDRESS, format!("{}: {error}", path.display()))
+                .with_hint(Some("--unixsocket sets this path"))
+        })?;
+        self.plain.push(listener);
+        Ok(Some(file))
+    }
+
+    pub(crate) fn serve(self, server: &RespServer<Node>, tls: Option<&Arc<Tls>>) {
+        if let Some(tls) = tls {
+            server.attach_tls(tls.clone());
+            kvd::env::spawn(tls.clone().watch(Arc::new(Threads)));
+            for listener in self.tls {
+                kvd::env::spawn(server.clone().serve(listener, Some(tls.clone())));
+            }
+        }
+        for listener in self.sentinel {
+            let tls = tls.filter(|_| self.sentinel_uses_tls).cloned();
+            kvd::env::spawn(server.clone().serve_sentinel(listener, tls));
+        }
+        for listener in self.plain {
+            kvd::env::spawn(server.clone().serve(listener, None));
+        }
+    }
+}
+
+/// Binds every address of `addr`; a name may have several, and one is enough.
+pub(crate) fn bind(addr: &str, flag: &str, backlog: u32) -> Result<Listeners, Failed> {
+    bind_all(addr, &[], flag, backlog)
+}
+
+/// Binds `addr` and `others`, each of which comes with whether this machine may lack it.
+fn bind_all(
+    addr: &str,
+    others: &[(String, bool)],
+    flag: &str,
+    backlog: u32,
+) -> Result<Listeners, Failed> {
+    let mut binder = Binder {
+        backlog,
+        has_several: !others.is_empty(),
+        bound: Vec::new(),
+    };
+    let others = others.iter().map(|(addr, optional)| (&**addr, *optional));
+    for (addr, is_optional) in [(addr, false)].into_iter().chain(others) {
+        match binder.add(addr) {
+            Ok(()) => {}
+            Err(error) if is_optional && error.kind() != io::ErrorKind::AddrInUse => {
+                tracing::debug!(%addr, %error, "optional address not bound");
+            }
+            Err(error) => {
+                let failed = Failed::new(exit::ADDRESS, format!("{addr}: {error}"));
+                return Err(failed.with_hint(Some(&format!("{flag} sets this address"))));
+            }
+        }
+    }
+    Ok(binder
+        .bound
+        .into_iter()
+        .map(|(_, listener)| listener)
+        .collect())
+}
+
+struct Binder {
+    backlog: u32,
+    /// `::` must then leave IPv4 to the other hosts.
+    has_several: bool,
+    bound: Vec<(SocketAddr, Box<dyn Listener>)>,
+}
+
+impl Binder {
+    fn add(&mut self, addr: &str) -> io::Result<()> {
+        let mut addresses: Vec<_> = addr.to_socket_addrs()?.collect();
+        addresses.sort_by_key(|address| address.is_ipv6());
+        let mut result = Err(io::Error::other("the name has no address"));
+        for address in addresses {
+            match self.listen(address) {
+                Ok(()) => result = Ok(()),
+                Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+                    let text = format!("{address} is in use by another process");
+                    return Err(io::Error::new(error.kind(), text));
+                }
+                // A machine without IPv6 still resolves `localhost` to its address.
+                Err(error) if result.is_ok() => {
+                    tracing::debug!(%address, %error, "address not bound");
+                }
+                Err(error) => result = Err(error),
+            }
+        }
+        result
+    }
+
+    fn listen(&mut self, address: SocketAddr) -> io::Result<()> {
+        let covers = |(known, _): &(SocketAddr, _)| {
+            *known == address || known.ip().is_unspecified() && known.is_ipv4() == address.is_ipv4()
+        };
+        if !self.bound.iter().any(covers) {
+            let listener = Tcp::listen_with(address, self.backlog, self.has_several)?;
+            self.bound.push((address, listener));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,167 @@
+//! Takes what is Redis's out of a node's command line, and leaves the rest to clap.
+//!
+//! Redis reads all words up to the next flag as a directive's values. In kvd a data directory may
+//! follow, so a flag takes only the words that can belong to it.
+
+use std::collections::VecDeque;
+use std::ffi::{OsStr, OsString};
+use std::net::IpAddr;
+use std::path::Path;
+
+use super::directives::{is_directive, similar, takes_several};
+use super::{Directive, split_line};
+use crate::config::setting::Attribute;
+use crate::config::{ConfigError, Setting, Sources};
+
+/// Under these names, kvd starts with Redis's defaults.
+const SERVERS: [&str; 2] = ["redis-server", "valkey-server"];
+
+impl Sources {
+    /// Takes a configuration file and Redis's own flags from a node's arguments, of which the first
+    /// is the program, and returns the others. `is_data_directory` recognizes an existing one.
+    #[doc(hidden)]
+    pub fn take_redis_arguments(
+        &mut self,
+        args: Vec<OsString>,
+        is_data_directory: fn(&Path) -> bool,
+    ) -> Result<Vec<OsString>, ConfigError> {
+        let mut args = VecDeque::from(args);
+        let mut kept = Vec::from_iter(args.pop_front());
+        // The command of a container may start with the program's name.
+        let is_program = |word: &mut OsString| is_server(word) && !is_data_directory(word.as_ref());
+        self.as_redis =
+            kept.iter().any(|name| is_server(name)) | args.pop_front_if(is_program).is_some();
+        while let Some(arg) = args.pop_front() {
+            if arg == "--" {
+                kept.push(arg);
+                kept.extend(args);
+                break;
+            }
+            if let Some(flag) = arg.to_str().and_then(flag_text) {
+                self.take_flag(flag, &arg, &mut args, &mut kept)?;
+            } else if arg == "-" && !is_data_directory(arg.as_ref()) {
+                kept.push("--config=/dev/stdin".into());
+            } else if is_configuration(arg.as_ref()) {
+                kept.push(attached("config", &arg));
+            } else {
+                kept.push(arg);
+            }
+        }
+        Ok(kept)
+    }
+
+    /// `flag` is `arg` without its dashes.
+    fn take_flag(
+        &mut self,
+        flag: &str,
+        arg: &OsStr,
+        rest: &mut VecDeque<OsString>,
+        kept: &mut Vec<OsString>,
+    ) -> Result<(), ConfigError> {
+        let (given, tail) = flag.split_at(flag.find(['=', ' ']).unwrap_or(flag.len()));
+        let name = given.to_ascii_lowercase().replace('_', "-");
+        let mut values = match tail.strip_prefix('=') {
+            Some(value) => vec![value.into()],
+            // Redis also takes a flag and its values as one argument.
+            None => split_line(tail).map_err(|why| ConfigError(format!("--{name}: {why}")))?,
+        };
+        let setting = Setting::find(&name);
+        let is_switch = setting.is_some_and(|setting| setting.is(&Attribute::Switch));
+        let is_directive = is_directive(&name);
+        if setting.is_none() && !is_directive && name != "config" {
+            if let Some(similar) = similar(&name).filter(|similar| self::is_directive(similar)) {
+                return Err(ConfigError(format!(
+                    "unexpected argument '--{name}'; did you mean --{similar}?"
+                )));
+            }
+            kept.push(arg.to_owned());
+            return Ok(());
+        }
+        if tail.is_empty() && !is_switch {
+            // A password or an optional address may start with a dash.
+            let may_dash = is_directive || matches!(&*name, "requirepass" | "bind");
+            let is_value = |word: &mut OsString| match name == "save" {
+                true => is_numbers(word),
+                false => {
+                    !is_long_flag(word) && (may_dash || word.to_str().and_then(flag_text).is_none())
+                }
+            };
+            values.extend(rest.pop_front_if(is_value));
+            while let Some(word) = rest.pop_front_if(|word| continues(&name, word)) {
+                values.push(word);
+            }
+        }
+        if is_directive {
+            self.directives.push(Directive {
+                name,
+                args: values,
+                origin: "--".to_owned(),
+            });
+        } else if values.is_empty() {
+            kept.push(arg.to_owned());
+        } else {
+            kept.push(attached(&name, &values.join(" ".as_ref())));
+        }
+        Ok(())
+    }
+}
+
+fn is_server(program: &OsStr) -> bool {
+    let name = Path::new(program).file_name();
+    name.is_some_and(|name| SERVERS.iter().any(|server| name == *server))
+}
+
+/// A long flag without its one or two dashes.
+fn flag_text(arg: &str) -> Option<&str> {
+    let flag = arg.strip_prefix("--").or_else(|| arg.strip_prefix('-'))?;
+    let mut letters = flag.chars();
+    (letters.next()?.is_alphabetic() && letters.next()?.is_alphabetic()).then_some(flag)
+}
+
+fn is_long_flag(word: &OsStr) -> bool {
+    word.as_encoded_bytes().starts_with(b"--")
+}
+
+fn attached(name: &str, value: &OsStr) -> OsString {
+    OsString::from_iter([format!("--{name}=").as_ref(), value])
+}
+
+/// Whether a word without a flag names a configuration file rather than a data directory.
+fn is_configuration(path: &Path) -> bool {
+    let has_extension = path
+        .extension()
+        .is_some_and(|end| end.eq_ignore_ascii_case("conf") || end.eq_ignore_ascii_case("toml"));
+    match path.metadata() {
+        Ok(file) if file.is_file() => has_extension || file.len() > 0,
+        // A pipe, as from a shell's `<(...)`.
+        Ok(other) => std::os::unix::fs::FileTypeExt::is_fifo(&other.file_type()),
+        Err(_) => has_extension,
+    }
+}
+
+/// Whether `word` is a further value of the flag `name`.
+fn continues(name: &str, word: &OsStr) -> bool {
+    let text = word.to_string_lossy();
+    match name {
+        "bind" | "rdma-bind" => {
+            let host = text
+                .trim_start_matches('-')
+                .split('%')
+                .next()
+                .unwrap_or_default();
+            matches!(host, "*" | "::*" | "localhost") || host.parse::<IpAddr>().is_ok()
+        }
+        "save" | "oom-score-adj-values" | "latency-tracking-info-percentiles" => is_numbers(word),
+        // A path is the data directory.
+        _ => takes_several(name) && !is_long_flag(word) && !text.starts_with(['/', '.']),
+    }
+}
+
+/// Also true of `""`, with or without the quotes.
+fn is_numbers(word: &OsStr) -> bool {
+    let text = word.to_string_lossy();
+    text == "\"\""
+        || text
+            .split_whitespace()
+            .all(|number| number.parse::<f64>().is_ok())
+}

@@ -1,0 +1,274 @@
+use std::ffi::OsString;
+use std::fs;
+use std::path::Path;
+
+use crate::config::{NodeConfig, Setting, Sources, node_flags, rewrite_arguments};
+
+/// Loads a command line and `NAME=value` variables as the binary does.
+fn start(args: &[&str], variables: &str) -> Result<NodeConfig, String> {
+    let mut sources = Sources::default();
+    let args = ["kvd"].iter().chain(args).map(OsString::from).collect();
+    let args = sources
+        .take_redis_arguments(args, |_| false)
+        .map_err(|error| error.0)?;
+    let command = clap::Command::new("kvd").args(node_flags());
+    let matches = command.try_get_matches_from(rewrite_arguments(args));
+    sources
+        .read_flags(&matches.map_err(|error| error.to_string())?)
+        .unwrap();
+    let variables = variables.split(' ').filter_map(|pair| pair.split_once('='));
+    sources.read_environment(variables.map(|(name, value)| (name.into(), value.into())));
+    NodeConfig::load(sources).map_err(|error| error.0)
+}
+
+fn load_with(
+    text: impl AsRef<[u8]>,
+    flags: &[&str],
+    variables: &str,
+) -> Result<NodeConfig, String> {
+    let temp = tempfile::tempdir().unwrap();
+    let path = temp.path().join("redis.conf");
+    fs::write(&path, text).unwrap();
+    start(&[&[path.to_str().unwrap()], flags].concat(), variables)
+}
+
+fn load(text: impl AsRef<[u8]>) -> Result<NodeConfig, String> {
+    load_with(text, &[], "")
+}
+
+fn shown(node: &NodeConfig, name: &str) -> String {
+    Setting::find(name).unwrap().show(&node.values)
+}
+
+#[test]
+fn lines_have_the_syntax_of_redis() {
+    for (text, name, value) in [
+        (r#"requirepass "a b\"\x41\t#""#, "requirepass", "a b\"A\t#"),
+        (r"requirepass 'it\'s\n'", "requirepass", r"it's\n"),
+        ("requirepass a#b=c", "requirepass", "a#b=c"),
+        ("requirepass x\nrequirepass \"\"", "requirepass", ""),
+        ("\u{feff}# it's\r\n\r\n \tPORT\t7000 \r\n", "port", "7000"),
+        ("port junk\nport 7000", "port", "7000"),
+        ("maxmemory 100m", "maxmemory", "100000000"),
+        ("maxmemory 100MB", "maxmemory", "104857600"),
+        (
+            "busy-reply-threshold 1\nlua-time-limit 2",
+            "busy-reply-threshold",
+            "2",
+        ),
+        ("proto-max-bulk-len 1gb", "max-entry-bytes", "536870912"),
+        ("slowlog-max-len 1000000", "slowlog-max-len", "100000"),
+        (
+            "bind -::1 127.0.0.1 localhost",
+            "bind",
+            "127.0.0.1 -::1 localhost",
+        ),
+        ("bind 127.0.0.1 10.0.0.1", "announce-addr", "10.0.0.1:6379"),
+        ("join a:1 b:2\njoin c:3", "join", "a:1,b:2,c:3"),
+        ("logfile a.log\ndir /x", "logfile", "/x/a.log"),
+        ("dir /x\nlogfile \"\"", "logfile", ""),
+        ("tls-cert-file \"\"", "tls-cert-file", ""),
+        ("unixsocketperm 0770", "unixsocketperm", "770"),
+    ] {
+        assert_eq!(shown(&load(text).unwrap(), name), value, "{text}");
+    }
+    assert!(load(b"# caf\xe9\nport 1").is_ok());
+}
+
+#[test]
+fn a_redis_conf_brings_the_defaults_of_redis() {
+    let values = |node: NodeConfig| {
+        ["cluster-enabled", "bind", "tls-auth-clients", "raft-addr"].map(|name| shown(&node, name))
+    };
+    let redis = ["no", "0.0.0.0 -::", "yes", "localhost:17000"];
+    assert_eq!(values(load("port 7000").unwrap()), redis);
+    assert_eq!(
+        values(start(&["redis-server", "--port", "7000"], "").unwrap()),
+        redis
+    );
+    let kvd = ["yes", "localhost", "no", "localhost:19000"];
+    assert_eq!(values(load("port = 7000").unwrap()), kvd);
+    assert_eq!(values(start(&["--appendonly", "yes"], "").unwrap()), kvd);
+    let narrowed = load_with("bind * -::*", &["--addr", "127.0.0.1:1"], "").unwrap();
+    assert_eq!(shown(&narrowed, "bind"), "127.0.0.1");
+}
+
+#[test]
+fn default_variables_yield_to_every_other_source() {
+    let image = "KVD_DEFAULT_ADDR=0.0.0.0:6379 KVD_DEFAULT_DIRECTORY=/data";
+    for (text, flags, addr, directory) in [
+        ("hz 1", &[][..], "0.0.0.0:6379", "/data"),
+        ("port 1\ndir /x", &[], "0.0.0.0:1", "/x"),
+        (
+            "bind 127.0.0.1",
+            &["--port", "2", "/y"],
+            "127.0.0.1:2",
+            "/y",
+        ),
+    ] {
+        let node = load_with(text, flags, image).unwrap();
+        assert_eq!(node.config.addr, addr);
+        assert_eq!(node.config.directory, Path::new(directory));
+        assert_eq!(node.other_addrs(addr), []);
+    }
+}
+
+#[test]
+fn tls_replication_protects_the_members_once_they_are_remote() {
+    let text = "tls-replication yes\ntls-cert-file c\ntls-ca-cert-file ca\n";
+    assert_eq!(shown(&load(text).unwrap(), "tls-raft"), "off");
+    let remote = load(format!("{text}raft-addr 10.0.0.1:1")).unwrap();
+    assert_eq!(shown(&remote, "tls-raft"), "require");
+}
+
+#[test]
+fn moot_directives_share_one_notice() {
+    let text = "save 900 1\nsave \"\"\nappendonly yes\nmasterauth secret\ndaemonize yes\n\
+                maxmemory 1gb\nmaxmemory-policy NoEviction\nserver_cpulist 0\nreplicaof no one";
+    let warnings = load_with(text, &["--hz", "5"], "").unwrap().warnings;
+    let [notice] = &warnings[..] else {
+        panic!("{warnings:?}");
+    };
+    for part in ["appendonly", "hz", "save", "foreground", "memory budget"] {
+        assert!(notice.contains(part), "{notice}");
+    }
+    assert!(!notice.contains("secret"));
+    assert_eq!(load("port 1").unwrap().warnings, [""; 0]);
+}
+
+#[test]
+fn a_refusal_has_the_line_and_the_remedy_but_no_secret() {
+    for (line, remedy) in [
+        ("replicaof 10.0.0.1 6379", "kvd import redis://"),
+        ("SLAVEOF a 1", "`join`"),
+        ("rename-command CONFIG secret", "ACL rule"),
+        ("loadmodule /x.so", "modules"),
+        ("maxmemory-policy allkeys-lru", "noeviction"),
+        ("databases 32", "16 databases"),
+        ("min-replicas-to-write 1", "three members"),
+        ("tls-protocols TLSv1.3", "TLSv1.2"),
+        ("tls-key-file-pass secret", "openssl"),
+        ("sentinel monitor m 127.0.0.1 6379 2", "sentinel-addr"),
+        ("apendonly yes", "did you mean `appendonly`?"),
+        ("requirepas secret", "did you mean `requirepass`?"),
+        ("requirepass \"secret", "unbalanced quotes"),
+        ("requirepass top secret", "takes one value"),
+        ("port", "needs a value"),
+        ("port 70000", "maximum"),
+        ("appendonly maybe", "yes or no"),
+        ("save 60", "pairs"),
+        ("unixsocketperm 999", "octal"),
+        ("hash-max-ziplist-entries many", "integer"),
+        ("user a on >secret +flushal", "'+flushal'"),
+        ("user a on >secret db=0", "databases"),
+    ] {
+        let error = load(format!("# one\nhz 10\n{line}\n")).unwrap_err();
+        assert!(error.contains("redis.conf line 3: "), "{error}");
+        assert!(
+            error.contains(remedy) && !error.contains("secret"),
+            "{error}"
+        );
+    }
+    let error = load("loadmodule a\nreplicaof a 1").unwrap_err();
+    assert!(error.contains("line 1: loadmodule") && error.contains("line 2: replicaof"));
+}
+
+#[test]
+fn a_flag_overrides_a_directive_that_would_be_refused() {
+    let flags = [
+        "--maxmemory-policy",
+        "noeviction",
+        "--replicaof",
+        "no",
+        "one",
+    ];
+    load_with("maxmemory-policy allkeys-lru\nreplicaof a 1", &flags, "").unwrap();
+}
+
+#[test]
+fn includes_are_read_in_place_and_in_order() {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path().display();
+    fs::create_dir(temp.path().join("conf.d")).unwrap();
+    for (name, text) in [
+        ("conf.d/20.conf", "port 20".to_owned()),
+        (
+            "conf.d/10.conf",
+            "port 10\ntimeout 10\nmaxclients 10".to_owned(),
+        ),
+        ("conf.d/.30.conf", "junk".to_owned()),
+        ("a", format!("include {dir}/b")),
+        ("b", format!("hz 1\ninclude {dir}/conf.d/../a")),
+    ] {
+        fs::write(temp.path().join(name), text).unwrap();
+    }
+    let text = format!("port 1\ndir {dir}\ninclude c*/*.conf\ninclude none/*\ntimeout 2");
+    let node = load(text).unwrap();
+    let values = ["port", "timeout", "maxclients"].map(|name| shown(&node, name));
+    assert_eq!(values, ["20", "2", "10"]);
+    let error = load(format!("include {dir}/a")).unwrap_err();
+    assert!(
+        error.contains("/b line 2: ") && error.contains("cycle"),
+        "{error}"
+    );
+    assert!(
+        load(format!("include {dir}/c"))
+            .unwrap_err()
+            .contains("No such file")
+    );
+}
+
+#[test]
+fn flags_take_their_words_and_leave_the_directory() {
+    for flags in [
+        &["--save", "60", "1", "300", "10"][..],
+        &["--save", ""],
+        &["--save", "60 1"],
+        &["--save"],
+        &["--appendonly yes", "--APPENDFSYNC=always"],
+        &["--bind", "127.0.0.1", "-::1"],
+        &["--requirepass", "-dash"],
+        &["--oom-score-adj-values", "0", "-200", "800", "-p", "1"],
+        &[
+            "--client-output-buffer-limit",
+            "normal",
+            "0",
+            "0",
+            "0",
+            "--hz",
+            "1",
+        ],
+    ] {
+        let node = start(&[flags, &["data"]].concat(), "").unwrap();
+        assert_eq!(node.config.directory, Path::new("data"), "{flags:?}");
+    }
+    let node = start(
+        &["--user", "a", "on", ">b", "+@all", "-flushall", "--port 1"],
+        "",
+    )
+    .unwrap();
+    assert!(node.users[0].rules().contains(&b"-flushall".to_vec()));
+    assert_eq!(node.config.addr, "localhost:1");
+    let error = |flags| start(flags, "").unwrap_err();
+    assert!(error(&["--apendonly", "yes"]).contains("did you mean --appendonly?"));
+    assert!(error(&["--replicaof", "a", "1"]).starts_with("--replicaof is refused"));
+}
+
+#[test]
+fn the_default_user_must_agree_with_requirepass() {
+    let hash = "2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db02258717921a4881";
+    let rewritten = format!("requirepass x\nuser default on sanitize-payload #{hash} ~* &* +@all");
+    assert!(load(rewritten).unwrap().users.is_empty());
+    assert_eq!(
+        load("user default on >x ~* &* +@all").unwrap().users.len(),
+        1
+    );
+    let open = "requirepass x\nuser default on nopass ~* &* +@all";
+    assert!(load(open).unwrap_err().contains("contradicts"));
+    assert!(
+        load("user a on\naclfile x")
+            .unwrap_err()
+            .contains("contradicts")
+    );
+    assert!(load("user a on\nuser a off").unwrap_err().contains("twice"));
+}

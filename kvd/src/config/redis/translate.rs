@@ -1,0 +1,278 @@
+//! Turns directives into settings and users, one notice about the moot ones, and refusals.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::directives::{Treatment, similar, takes_several, treatment};
+use super::{Directive, reader};
+use crate::config::address::{is_off, join, split};
+use crate::config::sources::Assignment;
+use crate::config::syntax::Form;
+use crate::config::{
+    ConfigError, InertParameters, RAFT_ADDR, RaftTls, Setting, Values, is_loopback, parse_bool,
+};
+
+/// The distance of the default Raft port from the client port, which is that of Redis's cluster bus.
+const RAFT_PORT_OFFSET: u16 = 10_000;
+
+/// The most refusals that one message lists.
+const REFUSALS_MAX: usize = 5;
+
+/// What a list of directives amounts to. As in Redis, the last one of a name counts.
+#[derive(Default)]
+pub(in crate::config) struct Translation {
+    pub(in crate::config) assignments: Vec<Assignment>,
+    pub(in crate::config) users: Vec<Directive>,
+    /// The directives that are no settings, by name, with their positions.
+    others: BTreeMap<String, (usize, Directive)>,
+    refusals: Vec<(usize, String)>,
+    /// What the notice says about settings that mean something else in kvd.
+    remarks: BTreeMap<&'static str, &'static str>,
+}
+
+/// Where a Redis with the same configuration keeps its data, relative to its directory.
+#[doc(hidden)]
+#[derive(Debug, Clone)]
+pub struct RedisFiles {
+    /// The names of its files, beginning with the one that it would load.
+    pub names: [PathBuf; 3],
+    /// No directory is configured, so that Redis would use the working directory.
+    pub in_working_directory: bool,
+}
+
+/// Redis's defaults where they differ from kvd's, so that its file gives clients what they had.
+pub(in crate::config) fn defaults() -> Vec<Assignment> {
+    let assignment = |(name, value): (&str, &str)| Assignment {
+        setting: Setting::find(name).expect("the setting exists"),
+        items: vec![value.into()],
+        origin: String::new(),
+    };
+    let defaults = [
+        ("bind", "* -::*"),
+        ("cluster-enabled", "no"),
+        ("enable-debug-command", "no"),
+        ("tls-auth-clients", "yes"),
+    ];
+    defaults.map(assignment).into()
+}
+
+impl Translation {
+    /// Translates a file's directives, followed by those of the command line.
+    pub(in crate::config) fn new(
+        file: Vec<Directive>,
+        flags: Vec<Directive>,
+    ) -> Result<Self, ConfigError> {
+        let mut translation = Translation::default();
+        for (at, directive) in file.into_iter().chain(reader::expand(flags)?).enumerate() {
+            let origin = directive.origin.clone();
+            if let Err(reason) = translation.add(at, directive) {
+                translation.refusals.push((at, origin + &reason));
+            }
+        }
+        translation.resolve_paths();
+        Ok(translation)
+    }
+
+    fn add(&mut self, at: usize, directive: Directive) -> Result<(), String> {
+        let name = &directive.name;
+        let treatment = treatment(name).ok_or_else(|| unknown(name))?;
+        let is_list =
+            matches!(treatment, Treatment::Setting(row) if matches!(row.form, Form::List(_)));
+        match directive.args.len() {
+            0 if !matches!(&**name, "save" | "sentinel") => {
+                return Err(format!("{name} needs a value"));
+            }
+            2.. if !is_list && !takes_several(name) => {
+                return Err(format!(
+                    "{name} takes one value; quote a value with spaces, and put a comment on a \
+                     line of its own"
+                ));
+            }
+            _ => {}
+        }
+        match treatment {
+            Treatment::Setting(setting) => self.assign(setting, directive),
+            Treatment::User => self.users.push(directive),
+            _ => drop(self.others.insert(name.replace('_', "-"), (at, directive))),
+        }
+        Ok(())
+    }
+
+    fn assign(&mut self, setting: &'static Setting, directive: Directive) {
+        let value = directive.value();
+        let name = &*setting.name;
+        self.remarks.remove(name);
+        self.remarks.extend(match name {
+            "maxmemory" if value != "0" => {
+                Some((name, "is kvd's memory budget, and limits no data"))
+            }
+            "cluster-enabled" if parse_bool(&value) == Some(true) => Some((
+                name,
+                "makes this node a whole cluster with all slots, not one shard",
+            )),
+            _ => None,
+        });
+        let Directive { args, origin, .. } = directive;
+        let is_same = |old: &mut Assignment| old.setting.name == name;
+        let old = self.assignments.extract_if(.., is_same).next();
+        let items = match setting.form {
+            Form::List(_) => {
+                let new = args.into_iter().flat_map(|arg| setting.items_of(arg));
+                old.into_iter()
+                    .flat_map(|old| old.items)
+                    .chain(new)
+                    .collect()
+            }
+            // CONFIG REWRITE and templates write an unset file as "".
+            Form::Path(_) if value.is_empty() && name.starts_with("tls-") => return,
+            _ => vec![args.join(" ".as_ref())],
+        };
+        // The message of a flag starts with its name already.
+        let origin = origin.trim_start_matches("--").to_owned();
+        self.assignments.push(Assignment {
+            setting,
+            items,
+            origin,
+        });
+    }
+
+    /// Redis makes `dir` its working directory, so the file's other paths start there.
+    fn resolve_paths(&mut self) {
+        let is_dir = |one: &Assignment| matches!(&*one.setting.name, "dir" | "directory");
+        let dir = self
+            .assignments
+            .iter()
+            .find(|one| one.setting.name == "dir");
+        let Some(dir) = dir.map(|dir| PathBuf::from(&dir.items[0])) else {
+            return;
+        };
+        for one in &mut self.assignments {
+            if matches!(one.setting.form, Form::Path(_)) && !is_dir(one) && !one.items[0].is_empty()
+            {
+                one.items[0] = dir.join(&one.items[0]).into();
+            }
+        }
+    }
+
+    /// Fails if any directive is unknown, invalid or cannot be honoured. Otherwise returns the
+    /// parameters that CONFIG reports without using them.
+    pub(in crate::config) fn check(&self) -> Result<InertParameters, ConfigError> {
+        let (mut refusals, mut inert) = (self.refusals.clone(), InertParameters::default());
+        for (name, (at, directive)) in &self.others {
+            let (origin, value) = (&directive.origin, directive.value());
+            let refusal = match treatment(name) {
+                // Other values are left out, since they may be secret.
+                Some(Treatment::MootIf(accepts, text)) if !accepts(&value) => match &**name {
+                    "maxmemory-policy" | "databases" => Some(format!(
+                        "{name} {:.64} {text}",
+                        value.escape_debug().to_string()
+                    )),
+                    _ => Some(format!("{name} {text}")),
+                },
+                _ => inert
+                    .set(name, &value)
+                    .err()
+                    .map(|why| format!("{name}: {why}")),
+            };
+            refusals.extend(refusal.map(|text| (*at, format!("{origin}{text}"))));
+        }
+        refusals.sort();
+        let shown = refusals.iter().take(REFUSALS_MAX).map(|(_, text)| &**text);
+        match shown.collect::<Vec<_>>().join(". Also, ") {
+            message if message.is_empty() => Ok(inert),
+            message => Err(ConfigError(message)),
+        }
+    }
+
+    /// Fills in what follows from the directives once all settings are known. `as_redis` is whether
+    /// Redis's defaults apply.
+    pub(in crate::config) fn complete(
+        &mut self,
+        values: &mut Values,
+        given: &[&str],
+        as_redis: bool,
+    ) {
+        // Several Redis servers on one machine differ only in their ports.
+        if as_redis && !given.contains(&"raft-addr") && values.raft_addr == RAFT_ADDR {
+            let addrs = [Some(&values.addr), values.tls_addr.as_ref()];
+            let addr = addrs.into_iter().flatten().find(|addr| !is_off(addr));
+            let port = addr.and_then(|addr| split(addr).1.parse::<u16>().ok());
+            if let Some(port) = port.and_then(|port| port.checked_add(RAFT_PORT_OFFSET)) {
+                values.raft_addr = join(split(RAFT_ADDR).0, port);
+            }
+        }
+        // What Redis would have sent to replicas goes to the other members.
+        if self.is_on("tls-replication") == Some(true)
+            && !given.contains(&"tls-raft")
+            && !is_loopback(&values.raft_addr)
+        {
+            values.tls_raft = RaftTls::Require;
+            self.others.remove("tls-replication");
+        }
+    }
+
+    /// The one message about everything that was accepted without its usual effect.
+    pub(in crate::config) fn notice(&self) -> Option<String> {
+        let mut parts = Vec::new();
+        if !self.others.is_empty() {
+            let names: Vec<_> = self.others.keys().map(String::as_str).collect();
+            parts.push(format!(
+                "these Redis directives have no effect, since kvd syncs every write to its Raft log \
+                 and manages its own memory and files: {}",
+                names.join(", ")
+            ));
+        }
+        if self.is_on("daemonize") == Some(true) {
+            parts.push("kvd stays in the foreground".to_owned());
+        }
+        if self.is_on("syslog-enabled") == Some(true) {
+            parts.push("kvd does not log to syslog".to_owned());
+        }
+        parts.extend(
+            self.remarks
+                .iter()
+                .map(|(name, text)| format!("{name} {text}")),
+        );
+        (!parts.is_empty()).then(|| parts.join("; "))
+    }
+
+    /// `has_directory` is whether any source names the data directory.
+    pub(in crate::config) fn files(&self, as_redis: bool, has_directory: bool) -> RedisFiles {
+        let name = |directive: &str, default: &str| {
+            let given = self.others.get(directive).map(|(_, given)| &*given.args[0]);
+            PathBuf::from(given.unwrap_or(Path::new(default).as_os_str()))
+        };
+        let mut names = [
+            name("appenddirname", "appendonlydir"),
+            name("appendfilename", "appendonly.aof"),
+            name("dbfilename", "dump.rdb"),
+        ];
+        // Without a configuration to go by, an append-only file is likely to be the newer one.
+        if !self.is_on("appendonly").unwrap_or(!as_redis) {
+            names.rotate_right(1);
+        }
+        RedisFiles {
+            names,
+            in_working_directory: !has_directory && (as_redis || !self.others.is_empty()),
+        }
+    }
+
+    fn is_on(&self, name: &str) -> Option<bool> {
+        parse_bool(&self.others.get(name)?.1.value())
+    }
+}
+
+fn unknown(name: &str) -> String {
+    let is_of_module = ["search-", "bf-", "cf-", "ts-"]
+        .iter()
+        .any(|prefix| name.starts_with(prefix));
+    let hint = match similar(name) {
+        Some(similar) => format!("did you mean `{similar}`?"),
+        None if is_of_module || name.contains('.') => {
+            "kvd loads no Redis modules, so remove their settings".to_owned()
+        }
+        None => "neither Redis nor kvd has it, so remove it".to_owned(),
+    };
+    let name = name.escape_debug().to_string();
+    format!("unknown directive `{name:.64}`; {hint}")
+}

@@ -1,0 +1,101 @@
+//! Creates the users of a node's configuration in a cluster that has none.
+//!
+//! From then on the cluster's users count, so that a restart undoes no ACL SETUSER or DELUSER.
+
+use std::time::Duration;
+
+use kvd_core::command::replicated::acl::{self, DEFAULT_USER, Declared};
+use kvd_core::level::OPERATIONS_LEVEL;
+use kvd_core::resp::Reply;
+
+use super::{Host, RespServer, Shared};
+use crate::config::NodeConfig;
+use crate::raft::entry::{GroupBuilder, Rule};
+
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+impl<S: Host> RespServer<S> {
+    /// Returns once the cluster has users in place of the configured ones, which may need a quorum.
+    /// Until then the node is less protected than configured, and must not serve clients.
+    ///
+    /// # Errors
+    ///
+    /// The cluster cannot store the users.
+    #[doc(hidden)]
+    pub async fn create_first_users(&self, config: &NodeConfig) -> Result<(), String> {
+        let (shared, mut said) = (&self.shared, None);
+        while !shared.missing(&config.users).is_empty() {
+            match shared.create(&config.users).await {
+                Ok(Some(Reply::Error(text))) => return Err(text.into_owned()),
+                Ok(_) => {}
+                Err(reply) => {
+                    if let Reply::Error(reason) = &reply
+                        && said.as_ref() != Some(&reply)
+                    {
+                        tracing::warn!(%reason, "serving no clients until the configured users exist");
+                    }
+                    said = Some(reply);
+                    tokio::time::sleep(RETRY_AFTER).await;
+                }
+            }
+        }
+        let directory = shared.access().directory();
+        let differs = |one: &&Declared| {
+            let stored = directory.user(&one.name);
+            stored.is_none_or(|stored| !one.is_like(&stored))
+        };
+        let names = config
+            .users
+            .iter()
+            .filter(differs)
+            .map(|one| acl::quoted(&one.name));
+        let names = names.collect::<Vec<_>>().join(" ");
+        if !names.is_empty() {
+            tracing::warn!(
+                users = %names,
+                "the cluster's users differ from the configured ones, and stay as they are; `kvd acl \
+                 import FILE` applies the file"
+            );
+        }
+        Ok(())
+    }
+}
+
+impl<S: Host> Shared<S> {
+    /// The users to create, as far as this node knows. A configured `default` must not be left open
+    /// just because the cluster has other users. It cannot be deleted, so this too happens only once.
+    fn missing<'a>(&self, users: &'a [Declared]) -> Vec<&'a Declared> {
+        let directory = self.access().directory();
+        let absent = users
+            .iter()
+            .filter(|one| directory.user(&one.name).is_none());
+        let absent: Vec<_> = absent.collect();
+        match directory.users.version == 0 || absent.iter().any(|one| one.name == DEFAULT_USER) {
+            true => absent,
+            false => Vec::new(),
+        }
+    }
+
+    /// One attempt, which creates all missing users or none. Returns the refusal of a user, if any.
+    async fn create(&self, users: &[Declared]) -> Result<Option<Reply>, Reply> {
+        self.host.confirm_users().await?;
+        self.host
+            .require_level("acl|setuser", OPERATIONS_LEVEL)
+            .await?;
+        let mut batch = GroupBuilder::new(Rule::All);
+        for user in self.missing(users) {
+            batch.command(&user.logged());
+        }
+        let count = batch.len();
+        if count == 0 {
+            return Ok(None);
+        }
+        let written = self.host.propose(batch.finish(), None).await?;
+        let refusal = written.replies.into_iter().find(Reply::is_error);
+        if refusal.is_none() {
+            self.host.spread_users(written.index).await;
+            tracing::info!(count, "created the configured users");
+        }
+        Ok(refusal)
+    }
+}
