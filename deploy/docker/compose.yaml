@@ -14,10 +14,11 @@ x-node: &node
     KVD_REQUIREPASS_FILE: /run/secrets/password
   secrets: [cluster-secret, password]
   healthcheck:
-    # Takes the address and the password from the environment, and fails without a quorum.
-    test: [CMD, kvd, status]
+    # Asks /readyz at KVD_HTTP_ADDR, which needs no login and fails without a quorum.
+    test: [CMD, kvd, health]
     interval: 5s
     start_period: 1m
+  # `kvd import` spools in the volume /var/tmp.
   read_only: true
   cap_drop: [ALL]
   restart: unless-stopped
@@ -28,17 +29,17 @@ services:
     <<: *node
     command: [--name=kvd-0, /data]
     ports: ["127.0.0.1:6379:6379", "127.0.0.1:8379:8379"]
-    volumes: ["data-0:/data"]
+    volumes: ["data-0:/data", /var/tmp]
   kvd-1:
     <<: *node
     command: [--name=kvd-1, /data]
     ports: ["127.0.0.1:6380:6379", "127.0.0.1:8380:8379"]
-    volumes: ["data-1:/data"]
+    volumes: ["data-1:/data", /var/tmp]
   kvd-2:
     <<: *node
     command: [--name=kvd-2, /data]
     ports: ["127.0.0.1:6381:6379", "127.0.0.1:8381:8379"]
-    volumes: ["data-2:/data"]
+    volumes: ["data-2:/data", /var/tmp]
 
 volumes:
   data-0:

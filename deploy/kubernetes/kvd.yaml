@@ -95,6 +95,9 @@ spec:
             # As a variable, it also serves subcommands under `kubectl exec`.
             - name: KVD_REQUIREPASS_FILE
               value: /etc/kvd/password
+            # Where `kvd import` spools, since the root is read-only.
+            - name: TMPDIR
+              value: /var/tmp
           ports:
             - { name: client, containerPort: 6379 }
             - { name: http, containerPort: 8379 }
@@ -120,8 +123,11 @@ spec:
             capabilities: { drop: [ALL] }
           volumeMounts:
             - { name: data, mountPath: /data }
+            - { name: spool, mountPath: /var/tmp }
             - { name: secrets, mountPath: /etc/kvd, readOnly: true }
       volumes:
+        - name: spool
+          emptyDir: {}
         - name: secrets
           secret: { secretName: kvd }
   volumeClaimTemplates:
