@@ -297,6 +297,17 @@ fn what_does_not_fit_is_skipped_whole_and_listed() {
 }
 
 #[test]
+fn a_long_key_that_an_aof_deletes_again_needs_no_flag() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = &cluster(temp.path(), &["redb"])[0];
+    let file =
+        |end| aof(&format!("SET a 1; RPUSH @ 1; RPUSH @ 2{end}").replace('@', &"k".repeat(70_000)));
+    import(node, &file(""), &[], 78, &["the key is longer", SKIP]);
+    import(node, &file("; DEL @"), &[], 0, &["keys: 1 "]);
+}
+
+#[test]
 fn several_files_arrive_in_one_import() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use super::apply;
 use crate::command::Failure;
-use crate::keyspace::{DATABASES, Db, Limits, Txn, View};
+use crate::keyspace::{DATABASES, Db, KEY_BYTES_MAX, Limits, Txn, View};
 use crate::rdb::export;
 use crate::storage::{Engine, Mark, Store};
 
-/// Redis's own limits.
+/// Values may be as long as in Redis. No keyspace can look up a longer key.
 pub const LIMITS: Limits = Limits {
-    key_bytes_max: 512 << 20,
+    key_bytes_max: KEY_BYTES_MAX as u64,
     value_bytes_max: 512 << 20,
 };
 
