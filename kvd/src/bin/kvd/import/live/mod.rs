@@ -92,9 +92,7 @@ pub(super) fn follow(import: &Import, topology: &Topology, session: &mut Session
         offsets.join(", ")
     ));
     if let keys @ 1.. = skipped.len() {
-        (import.say)(&format!(
-            "warning: skipped keys that the source still has: {keys}"
-        ));
+        (import.say)(&format!("warning: keys that remain skipped: {keys}"));
     }
     let shards = watch.topology.shards.iter().zip(&positions);
     let later = shards.filter_map(|(shard, position)| written_after(&shard.endpoint, position));

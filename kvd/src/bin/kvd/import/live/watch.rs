@@ -8,7 +8,7 @@ use kvd::env::stopwatch;
 use super::Stop;
 use super::stream::Stream;
 use crate::import::cluster::Topology;
-use crate::import::session::Session;
+use crate::import::session::{HEARTBEAT, Session};
 use crate::import::{Error, Import, pause};
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -70,7 +70,12 @@ impl<'a> Watch<'a> {
         let mut last = None;
         while self.topology.is_cluster() {
             self.import.requests.check_stop()?;
-            session.heartbeat()?;
+            // This notices an abort. While a problem persists, there is no progress to wait for.
+            session.wants_cutover()?;
+            let since = self.problem.as_ref().map(|(_, since)| *since);
+            if since.is_none_or(|since| stopwatch() < since + HEARTBEAT) {
+                session.heartbeat()?;
+            }
             let seen = self.try_survey("waiting for the Redis Cluster")?;
             let stamp = seen.as_ref().map(Topology::stamp);
             if let Some(seen) = seen {
