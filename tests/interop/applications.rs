@@ -14,10 +14,11 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::programs::client_script;
 
 /// The scripts in `clients/apps`. They mostly wait for their libraries' timers, so they run at once.
-const SCRIPTS: [&str; 7] = [
+const SCRIPTS: [&str; 8] = [
     "bullmq_jobs.js",
     "celery_jobs.py",
     "django_cache.py",
+    "faststream_claim.py",
     "rate_limiter.js",
     "redis_py_lock.py",
     "rq_jobs.py",

@@ -13,21 +13,26 @@ use crate::programs::Redis;
 
 #[test]
 fn data_types_reply_as_in_redis_7() {
-    compare_with("redis");
+    compare_with("redis-server", "redis");
 }
 
 #[test]
 fn newer_commands_reply_as_in_valkey_9() {
-    compare_with("valkey");
+    compare_with("valkey-server", "valkey");
 }
 
-fn compare_with(server: &str) {
+#[test]
+fn commands_of_redis_8_reply_as_in_redis_8() {
+    compare_with("redis-server-8", "redis-8");
+}
+
+fn compare_with(program: &str, folder: &str) {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let reference = Redis::start_program(&format!("{server}-server"), temp.path());
+    let reference = Redis::start_program(program, temp.path());
     let nodes = cluster(temp.path(), &["redb"]);
     let (mut grammars, mut failures) = (0, Vec::new());
-    for file in fs::read_dir(repository().join("tests/interop/sequences").join(server)).unwrap() {
+    for file in fs::read_dir(repository().join("tests/interop/sequences").join(folder)).unwrap() {
         let path = file.unwrap().path();
         let text = fs::read_to_string(&path).unwrap();
         let seed = env_number("KVD_SEED").unwrap_or(1);

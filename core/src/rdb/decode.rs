@@ -4,7 +4,10 @@ use super::format::Layout;
 use super::input::{non_negative, optional, take_signed, take_unsigned};
 use super::listpack::Listpack;
 use super::ziplist::Ziplist;
-use super::{Elements, Encoding, Error, Input, Item, Packed, Result, Visitor, ensure, stream};
+use super::{
+    Elements, Encoding, Error, Input, Item, Packed, Result, Visitor, ensure, stream, template,
+    zipmap,
+};
 use crate::keyspace::Kind;
 use crate::resp::number;
 
@@ -20,6 +23,10 @@ pub(super) fn items(
 ) -> Result<()> {
     match layout {
         Layout::Plain => counted(input, |input| plain(input, kind, visit)),
+        Layout::TextScores => counted(input, |input| {
+            visit(Item::Scored(&input.string()?, text_score(input)?))
+        }),
+        Layout::Zipmap => zipmap::decode(&input.node()?, visit),
         Layout::Intset => intset(&input.node()?, visit),
         Layout::Ziplist => packed(Ziplist::open(&input.node()?)?, kind, visit),
         Layout::Listpack => packed(Listpack::open(&input.node()?)?, kind, visit),
@@ -31,12 +38,24 @@ pub(super) fn items(
             LISTPACK => packed(Listpack::open(&input.node()?)?, kind, visit),
             _ => Err(Error::Malformed),
         }),
-        Layout::RelativeDeadlines => relative_deadlines(input, visit),
+        Layout::RelativeDeadlines => {
+            let earliest_ms = input.fixed()?;
+            relative_deadlines(input, earliest_ms, visit)
+        }
+        Layout::DraftDeadlines => relative_deadlines(input, 1, visit),
         Layout::AbsoluteDeadlines => counted(input, |input| {
             let (name, value) = (input.string()?, input.string()?);
             visit(Item::Field(&name, &value, optional(input.fixed()?)?))
         }),
-        Layout::ListpackDeadlines => listpack_deadlines(input, visit),
+        Layout::ListpackDeadlines => {
+            let _earliest_ms = input.fixed()?;
+            listpack_deadlines(&input.node()?, visit)
+        }
+        Layout::DraftListpackDeadlines => listpack_deadlines(&input.node()?, visit),
+        Layout::Template {
+            is_shared,
+            is_packed,
+        } => template::decode(input, is_shared, is_packed, visit),
         Layout::Stream(revision) => stream::decode(input, revision, visit),
     }
 }
@@ -87,8 +106,23 @@ fn intset(mut node: &[u8], visit: &mut Visitor<'_>) -> Result<()> {
     })
 }
 
-fn relative_deadlines(input: &mut Input<'_>, visit: &mut Visitor<'_>) -> Result<()> {
-    let earliest_ms = input.fixed()?;
+/// A score before Redis 4.0: a length byte and the digits, or a byte that stands for an infinity.
+fn text_score(input: &mut Input<'_>) -> Result<f64> {
+    match input.array()? {
+        [255] => Ok(f64::NEG_INFINITY),
+        [254] => Ok(f64::INFINITY),
+        // NaN, which Redis refuses too.
+        [253] => Err(Error::Malformed),
+        [len] => number::parse_double(&input.bytes(len.into())?).ok_or(Error::Malformed),
+    }
+}
+
+/// An offset of 1 stands for `earliest_ms`, and 0 for no deadline.
+fn relative_deadlines(
+    input: &mut Input<'_>,
+    earliest_ms: u64,
+    visit: &mut Visitor<'_>,
+) -> Result<()> {
     counted(input, |input| {
         let deadline = match input.length()? {
             0 => None,
@@ -98,9 +132,8 @@ fn relative_deadlines(input: &mut Input<'_>, visit: &mut Visitor<'_>) -> Result<
     })
 }
 
-fn listpack_deadlines(input: &mut Input<'_>, visit: &mut Visitor<'_>) -> Result<()> {
-    let (_earliest_ms, node) = (input.fixed()?, input.node()?);
-    let mut node = Listpack::open(&node)?;
+fn listpack_deadlines(node: &[u8], visit: &mut Visitor<'_>) -> Result<()> {
+    let mut node = Listpack::open(node)?;
     while let Some(name) = node.advance()? {
         let (value, at_ms) = (node.required()?, non_negative(node.integer()? as u64)?);
         visit(Item::Field(

@@ -1,6 +1,6 @@
 //! Serializes stored values. The plain encodings need no buffer, and Redis packs them as it loads.
 
-use super::format::{FIELD_EXPIRY_VERSION, VALKEY_VERSION, VERSION};
+use super::format::{FIELD_EXPIRY_VERSION, Revision, VALKEY_VERSION, VERSION};
 use super::{Output, Result, format, stream};
 use crate::keyspace::collection::{Collection, Tree, damaged};
 use crate::keyspace::types::hash::Hash;
@@ -58,7 +58,10 @@ impl Encoder<'_, '_> {
             Some(Kind::Set) => self.set(&view.collection(key, Kind::Set)?)?,
             Some(Kind::SortedSet) => self.sorted_set(&SortedSet::open(view, key)?)?,
             Some(Kind::Stream) => {
-                self.begin(format::STREAM)?;
+                self.begin(match self.out.revision {
+                    Revision::Producers => format::STREAM_WITH_PRODUCERS,
+                    _ => format::STREAM,
+                })?;
                 stream::encode(&Stream::open(view, key)?, self.out)?;
             }
         }

@@ -12,7 +12,7 @@ use crc::{Digest, Table};
 
 pub use super::encode::Dialect;
 use super::encode::Encoder;
-use super::format::{CRC, FIELD_EXPIRY_VERSION, VALKEY_VERSION, VERSION};
+use super::format::{CRC, FIELD_EXPIRY_VERSION, Revision, VALKEY_VERSION, VERSION};
 use super::libraries::LIBRARY;
 use super::{Output, Result};
 use crate::keyspace::View;
@@ -122,9 +122,24 @@ impl<W: Write> Write for ChecksumWriter<W> {
 
 /// Writes all databases and functions of `view`, in the oldest RDB version that can hold them.
 pub fn write(view: &View<'_>, options: Options, file: &mut dyn Write) -> io::Result<Summary> {
+    write_with(view, options, Revision::Counters, file)
+}
+
+/// As [`write()`], for the importer alone: streams keep their producers and their consumers' active times.
+pub(crate) fn write_lossless(view: &View<'_>, file: &mut dyn Write) -> io::Result<()> {
+    write_with(view, Options::default(), Revision::Producers, file).map(drop)
+}
+
+fn write_with(
+    view: &View<'_>,
+    options: Options,
+    revision: Revision,
+    file: &mut dyn Write,
+) -> io::Result<Summary> {
     let mut file = BufWriter::with_capacity(BUFFER_BYTES, ChecksumWriter::new(file));
-    let summary = contents(view, options, &mut Output::new(&mut file, usize::MAX))
-        .map_err(io::Error::other)?;
+    let mut out = Output::new(&mut file, usize::MAX);
+    out.revision = revision;
+    let summary = contents(view, options, &mut out).map_err(io::Error::other)?;
     let mut file = file.into_inner()?;
     file.write_all(&file.checksum())?;
     Ok(summary)

@@ -5,13 +5,15 @@ use std::io::{self, Read};
 use crc::{Digest, Table};
 
 use super::export::{AUX, END, EXPIRES_MS, RESIZE_DB, SELECT_DB};
-use super::format::{CRC, VALKEY_VERSION};
+use super::format::{CRC, NEWEST_VERSION, VALKEY_VERSION};
 use super::libraries::LIBRARY;
+use super::template::Templates;
 use super::value::{Value, skip_module};
 use super::{Error, Input, Result};
 use crate::keyspace::Limits;
 
 // The opcodes that kvd never writes. Everything below the first is the type of a value.
+const TEMPLATE: u8 = 242;
 const EXTENSION: u8 = 243;
 const SLOT_INFO: u8 = 244;
 const DRAFT_LIBRARY: u8 = 246;
@@ -19,9 +21,6 @@ const MODULE_DATA: u8 = 247;
 const IDLE_TIME: u8 = 248;
 const FREQUENCY: u8 = 249;
 const EXPIRES_SECONDS: u8 = 253;
-
-/// The version of Redis 8.8.
-const NEWEST_VERSION: u16 = 14;
 
 /// Older files end without a checksum.
 const CHECKSUM_VERSION: u16 = 5;
@@ -55,6 +54,7 @@ pub enum Record<'r> {
 
 pub struct FileReader<R> {
     source: Source<R>,
+    templates: Templates,
     limits: Limits,
     version: u16,
     db: u64,
@@ -95,6 +95,7 @@ impl<R: Read> FileReader<R> {
         source.by_ref().take(9).read_to_end(&mut signature)?;
         Ok(FileReader {
             source,
+            templates: Templates::default(),
             limits,
             version: version(&signature)?,
             db: 0,
@@ -119,6 +120,7 @@ impl<R: Read> FileReader<R> {
             let offset = self.source.offset;
             let mut input = Input::importing(&mut self.source, self.limits);
             match input.array::<1>()?[0] {
+                TEMPLATE if self.version < VALKEY_VERSION => self.templates.add(&mut input)?,
                 number @ ..EXTENSION => break (number, Some(offset)),
                 EXPIRES_MS => expires_at_ms = deadline(input.fixed()? as i64),
                 EXPIRES_SECONDS => {
@@ -148,6 +150,7 @@ impl<R: Read> FileReader<R> {
             }
         };
         let mut input = Input::importing(&mut self.source, self.limits);
+        input.templates = Some(&self.templates);
         let key = Key {
             db: self.db,
             name: input.node()?,

@@ -3,13 +3,15 @@
 //! Lengths are big-endian, other numbers little-endian. A string is length-prefixed, an integer or
 //! LZF-compressed.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::io;
 use std::io::Read;
 use std::rc::Rc;
 
+use super::template::Templates;
 use super::{Error, Result, ensure, lzf};
 use crate::keyspace::{Failure, Limits, What};
+use crate::level::{FEATURE_LEVEL, FIRST_LEVEL};
 use crate::resp::number;
 
 /// By how much a node of an imported collection may exceed the limit on values. It is held in memory.
@@ -33,9 +35,14 @@ pub(crate) struct Bounds {
 pub(crate) struct Input<'r> {
     reader: &'r mut dyn Read,
     pub(super) bounds: Bounds,
+    /// The feature level that decides what is accepted.
+    pub(crate) level: u16,
+    pub(super) templates: Option<&'r Templates>,
+    /// Receives the description of a flaw that was corrected.
+    pub(super) warning: Option<Rc<OnceCell<String>>>,
     total_bytes: u64,
     /// See [`Self::importing`].
-    pub(super) is_import: bool,
+    is_import: bool,
     /// A string was too long, and was read as empty. The visitor of the items shares this.
     pub(super) has_skipped: Rc<Cell<bool>>,
 }
@@ -77,6 +84,9 @@ impl<'r> Input<'r> {
         Input {
             reader,
             bounds,
+            level: FIRST_LEVEL,
+            templates: None,
+            warning: None,
             total_bytes: 0,
             is_import: false,
             has_skipped: Rc::default(),
@@ -86,6 +96,7 @@ impl<'r> Input<'r> {
     /// An input that skips strings beyond the limit, so that a dry run can continue after them.
     pub(super) fn importing(reader: &'r mut dyn Read, limits: Limits) -> Self {
         Input {
+            level: FEATURE_LEVEL,
             is_import: true,
             ..Input::new(reader, Bounds::importing(limits))
         }
@@ -166,7 +177,7 @@ impl<'r> Input<'r> {
         }))
     }
 
-    fn bytes(&mut self, len: u64) -> Result<Vec<u8>> {
+    pub(super) fn bytes(&mut self, len: u64) -> Result<Vec<u8>> {
         if len <= SHORT_BYTES {
             let mut bytes = vec![0; len as usize];
             self.reader.read_exact(&mut bytes)?;

@@ -2,12 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::{Bounds, Encoding, Error, Input, Item, Result, decode, ensure};
+use super::{Bounds, Encoding, Error, Input, Item, RELEASED, Result, decode, ensure};
 use crate::keyspace::collection::{Collection, Edit, Tree};
 use crate::keyspace::types::hash::Hash;
 use crate::keyspace::types::sorted_set::SortedSet;
-use crate::keyspace::types::stream::{Id, NAME_BYTES_MAX, Stream};
+use crate::keyspace::types::stream::{Deduplication, Id, NAME_BYTES_MAX, Stream};
 use crate::keyspace::{Kind, View};
+use crate::level::REDIS_8_LEVEL;
 use crate::result_limit::ResultSize;
 
 /// Reads a collection to save at `key`, which must be absent. A hash whose fields have all expired
@@ -18,7 +19,7 @@ pub(crate) fn load(
     encoding: Encoding,
     input: &mut Input<'_>,
 ) -> Result<(Edit, ResultSize)> {
-    let mut builder = Builder::new(view, view.collection(key, encoding.kind)?)?;
+    let mut builder = Builder::new(view, view.collection(key, encoding.kind)?, input.level)?;
     let (bounds, mut size, mut is_empty) = (input.bounds, ResultSize::default(), true);
     decode::items(input, encoding, &mut |item| {
         is_empty = false;
@@ -37,7 +38,8 @@ pub(crate) fn stored_bytes(item: &Item<'_>, bounds: &Bounds) -> Result<usize> {
         Item::Element(name) | Item::Scored(name, _) | Item::Group { name, .. } => &[name],
         Item::Field(name, value, _) => &[name, value],
         Item::Entry(_, fields) => fields,
-        Item::History(_) => &[],
+        Item::History(_) | Item::Deduplication(_) => &[],
+        Item::Token(token, _) => &[token.producer, token.name],
         Item::Consumer { group, name, .. } => &[group, name],
         // A pending entry is in two trees.
         Item::Pending { group, pending } => &[group, &pending.consumer, group, &pending.consumer],
@@ -70,12 +72,13 @@ pub(crate) enum Builder<'a> {
         /// Expired fields are not stored, but a repeat of one is still a duplicate.
         expired: BTreeSet<Vec<u8>>,
     },
-    Stream(Stream<'a>),
+    /// With the feature level.
+    Stream(Stream<'a>, u16),
 }
 
 impl<'a> Builder<'a> {
     /// Appends to a collection of `view`.
-    pub(crate) fn new(view: &View<'a>, collection: Collection<'a>) -> Result<Self> {
+    pub(crate) fn new(view: &View<'a>, collection: Collection<'a>, level: u16) -> Result<Self> {
         Ok(match collection.kind() {
             Kind::List => Builder::List(collection),
             Kind::Set => Builder::Set(collection),
@@ -84,7 +87,7 @@ impl<'a> Builder<'a> {
                 hash: Hash::new(view, collection),
                 expired: BTreeSet::new(),
             },
-            Kind::Stream => Builder::Stream(Stream::new(collection)?),
+            Kind::Stream => Builder::Stream(Stream::new(collection)?, level),
             Kind::String => unreachable!("a string has no items"),
         })
     }
@@ -108,7 +111,7 @@ impl<'a> Builder<'a> {
                 }
                 Ok(())
             }
-            (Builder::Stream(stream), item) => add_to_stream(stream, item),
+            (Builder::Stream(stream, level), item) => add_to_stream(stream, item, *level),
             _ => Err(Error::Malformed),
         }
     }
@@ -118,14 +121,25 @@ impl<'a> Builder<'a> {
             Builder::List(collection) | Builder::Set(collection) => collection.finish(),
             Builder::SortedSet(set) => set.finish(),
             Builder::Hash { hash, .. } => hash.finish()?,
-            Builder::Stream(stream) => stream.finish(),
+            Builder::Stream(stream, _) => stream.finish(),
         })
     }
 }
 
-fn add_to_stream(stream: &mut Stream<'_>, item: Item<'_>) -> Result<()> {
+fn add_to_stream(stream: &mut Stream<'_>, item: Item<'_>, level: u16) -> Result<()> {
     check_name(&item)?;
+    ensure(item.level() <= level)?;
+    let releases = level >= REDIS_8_LEVEL;
     match item {
+        Item::Consumer {
+            name: [], consumer, ..
+        } if releases && consumer.seen_ms == RELEASED.seen_ms => {}
+        Item::Pending { group, pending }
+            if releases && pending.consumer.is_empty() && pending.delivered_ms == 0 =>
+        {
+            ensure(pending.id != Id::ZERO && stream.group(group)?.is_some())?;
+            stream.release(group, pending.id, pending.deliveries)?;
+        }
         Item::Entry(id, fields) => {
             ensure(id > stream.history.last_id)?;
             stream.append(id, fields)?;
@@ -158,6 +172,12 @@ fn add_to_stream(stream: &mut Stream<'_>, item: Item<'_>) -> Result<()> {
         Item::Pending { group, pending } => {
             ensure(pending.id != Id::ZERO && stream.consumer(group, &pending.consumer)?.is_some())?;
             stream.put_pending(group, &pending)?;
+        }
+        Item::Token(token, id) => stream.put_token(token, id)?,
+        Item::Deduplication(settings) => {
+            ensure(Deduplication::DURATIONS.contains(&settings.duration_seconds))?;
+            ensure(Deduplication::CAPACITIES.contains(&settings.capacity))?;
+            stream.put_deduplication(settings)?;
         }
         Item::Element(_) | Item::Scored(..) | Item::Field(..) => return Err(Error::Malformed),
     }

@@ -18,27 +18,31 @@ mod load;
 mod lzf;
 mod output;
 mod stream;
+mod template;
 #[cfg(test)]
 mod tests;
 mod value;
 mod ziplist;
+mod zipmap;
 
 use std::borrow::Cow;
 use std::io;
 
 pub(crate) use self::encode::encode;
 pub use self::format::unseal;
-pub(crate) use self::format::{Encoding, STRING, seal};
+pub(crate) use self::format::{Encoding, STRING, seal, unseal_at};
 pub(crate) use self::input::{Bounds, Input, non_negative};
 pub(crate) use self::load::{Builder, load, stored_bytes};
 pub(crate) use self::output::Output;
 pub use self::value::{ITEM_ROOM_BYTES, Value};
 use crate::keyspace;
-use crate::keyspace::types::stream::{Consumer, Group, History, Id, Pending};
+use crate::keyspace::types::stream::{Consumer, Deduplication, Group, History, Id, Pending, Token};
+use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL};
 use crate::resp::number;
 
-/// XNACK of Redis 8.8 leaves pending entries without an owner. An import gives them to this consumer,
-/// under the empty name, which is how Redis's XPENDING shows them. Anyone can claim them at once.
+/// XNACK of Redis 8.8 leaves pending entries without an owner. In items and in older formats they
+/// belong to this consumer, under the empty name, and were delivered at time 0. Below
+/// [`REDIS_8_LEVEL`] they are also stored that way.
 pub(crate) const RELEASED: Consumer = Consumer {
     seen_ms: 0,
     active_ms: None,
@@ -88,6 +92,20 @@ pub enum Item<'a> {
     },
     /// Follows its consumer.
     Pending { group: &'a [u8], pending: Pending },
+    /// Of an idempotent producer, with the id of its entry.
+    Token(Token<'a>, Id),
+    /// Follows the tokens.
+    Deduplication(Deduplication),
+}
+
+impl Item<'_> {
+    /// The feature level from which a cluster can store it.
+    pub fn level(&self) -> u16 {
+        match self {
+            Item::Token(..) | Item::Deduplication(_) => REDIS_8_LEVEL,
+            _ => FIRST_LEVEL,
+        }
+    }
 }
 
 pub(crate) type Visitor<'v> = dyn FnMut(Item<'_>) -> Result<()> + 'v;

@@ -2,6 +2,7 @@
 
 use std::io::Write;
 
+use super::format::Revision;
 use super::listpack::Backlens;
 use super::{Error, Result};
 use crate::resp::number;
@@ -11,6 +12,8 @@ pub(crate) struct Output<'w> {
     writer: &'w mut dyn Write,
     room: usize,
     pub(super) backlens: Backlens,
+    /// [`Revision::Counters`], or [`Revision::Producers`] to lose nothing of a stream.
+    pub(super) revision: Revision,
 }
 
 impl<'w> Output<'w> {
@@ -19,6 +22,7 @@ impl<'w> Output<'w> {
             writer,
             room,
             backlens: Backlens::default(),
+            revision: Revision::Counters,
         }
     }
 

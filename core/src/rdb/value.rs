@@ -1,12 +1,13 @@
 //! Reads a value of any size for an import, and skips one that kvd cannot store.
 
+use std::cell::OnceCell;
 use std::io::Read;
+use std::rc::Rc;
 
+use super::format::{ARRAY, MODULE, OPAQUE_MODULE, VALKEY_VERSION};
 use super::load::{check_name, stored_bytes};
 use super::{Encoding, Error, Input, Item, Result, STRING, decode};
 use crate::keyspace::{Kind, Limits};
-
-const MODULE: u8 = 7;
 
 /// By how much one item or transaction of an import may exceed the limit on values. The rest of the
 /// room in a log entry is for the batch around it.
@@ -31,6 +32,11 @@ impl<'r> Value<'r> {
         })
     }
 
+    /// After [`Self::read`], the result describes a flaw of the value that was corrected.
+    pub fn warning(&mut self) -> Rc<OnceCell<String>> {
+        self.input.warning.insert(Rc::default()).clone()
+    }
+
     /// Visits the items; a string is one [`Item::Element`]. If the value does not fit into kvd, it is
     /// still read to its end, and the reason is returned.
     pub fn read(
@@ -46,9 +52,19 @@ impl<'r> Value<'r> {
                 let module = skip_module(input)?;
                 return Ok(Some(format!("the module type {module} is not supported")));
             }
+            OPAQUE_MODULE => {
+                let module = module_name(input.length()?);
+                return Err(Error::Unsupported(format!(
+                    "the module type {module} is not supported, and its old format cannot be skipped"
+                )));
+            }
+            ARRAY if self.version < VALKEY_VERSION => {
+                skip_array(input)?;
+                return Ok(Some("the array type is not supported".into()));
+            }
             STRING => visit(Kind::String, Item::Element(&input.string()?))?,
             number => {
-                let encoding = Encoding::of(number, self.version)?;
+                let encoding = Encoding::of(number, self.version, input.level)?;
                 decode::items(input, encoding, &mut |item| {
                     match (check_name(&item), stored_bytes(&item, &bounds)) {
                         _ if misfit.is_some() || has_skipped.get() => {}
@@ -68,13 +84,10 @@ impl<'r> Value<'r> {
 
 /// Skips the tagged fields that a module has saved, and returns the name of its type.
 pub(super) fn skip_module(input: &mut Input<'_>) -> Result<String> {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    // Nine characters of six bits, then a version.
-    let id = input.length()?;
-    let name = (1..=9).map(|nth| char::from(ALPHABET[(id >> (64 - 6 * nth)) as usize % 64]));
+    let name = module_name(input.length()?);
     loop {
         match input.length()? {
-            0 => return Ok(name.collect()),
+            0 => return Ok(name),
             1 | 2 => _ = input.length()?,
             3 => _ = input.array::<4>()?,
             4 => _ = input.array::<8>()?,
@@ -82,4 +95,23 @@ pub(super) fn skip_module(input: &mut Input<'_>) -> Result<String> {
             _ => return Err(Error::Malformed),
         }
     }
+}
+
+/// A module's id is nine characters of six bits, then a version.
+fn module_name(id: u64) -> String {
+    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+    String::from_iter((1..=9).map(|nth| char::from(ALPHABET[(id >> (64 - 6 * nth)) as usize % 64])))
+}
+
+/// An array of Redis 8.8 is `count | 0, or 1 and a cursor | (index | tag | element)...`.
+fn skip_array(input: &mut Input<'_>) -> Result<()> {
+    let count = input.length()?;
+    if input.length()? == 1 {
+        input.length()?;
+    }
+    (0..count).try_for_each(|_| match (input.length()?, input.length()?) {
+        (_, 0 | 3) => input.string().map(drop),
+        (_, 1 | 2) => input.fixed().map(drop),
+        _ => Err(Error::Malformed),
+    })
 }

@@ -78,9 +78,17 @@ fn contents(client: &mut Client) -> BTreeMap<(u8, String), (Vec<String>, bool)> 
                     let without_idle = pending
                         .chunks(4)
                         .map(|row| format!("{:?} {}", &row[..2], row[3]));
+                    // Redis 8 shows the settings of producers for every stream.
+                    let info = read(if key.ends_with("once") {
+                        "XINFO STREAM @"
+                    } else {
+                        "PING"
+                    });
+                    let producers = info.into_iter().skip_while(|name| name != "idmp-duration");
                     read("XRANGE @ - +")
                         .into_iter()
                         .chain(without_idle)
+                        .chain(producers.take(8))
                         .collect()
                 }
             };
@@ -167,6 +175,24 @@ fn redis_7_0_is_imported() {
 #[test]
 fn redis_8_is_imported() {
     imports_by_file_scan_and_replication("redis-server-8");
+}
+
+#[test]
+fn redis_8_is_followed_below_the_level_of_its_commands() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut node = Node::new(temp.path(), "node0", "redb").with(&["--max-feature-level", "6"]);
+    node.start();
+    let (_redis, mut source, url) = source("redis-server-8", temp.path());
+    let mut importer = Importer::start(&node, &[&url, "--verify"]);
+    importer.says("loaded the snapshot");
+    write_all_forms(&mut source, "new");
+    assert_eq!(node.client().call(&["IMPORT", "CUTOVER"]), Reply::Ok);
+    assert!(importer.ends(0).contains("no differences"));
+    for line in ["DELEX newa", "XTRIM news MAXLEN 0 ACKED"] {
+        let refusal = format!("{:?}", run(&mut node.client(), line));
+        assert!(refusal.contains("needs feature level 7"), "{refusal}");
+    }
 }
 
 #[test]

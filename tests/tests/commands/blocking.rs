@@ -305,3 +305,59 @@ fn an_element_that_arrives_in_a_snapshot_wakes_a_waiter() {
     waiter.hears("[q x]");
     assert!(nodes[2].info_number("raft_snapshots_installed") > installed);
 }
+
+/// The ids in the reply of an XREADGROUP.
+fn delivered(waiter: &mut Client) -> String {
+    let reply = shown(&waiter.receive().unwrap());
+    let words = reply.split(['[', ' ']);
+    Vec::from_iter(words.filter(|word| word.ends_with("-0"))).join(" ")
+}
+
+#[test]
+fn a_claim_waits_until_an_entry_is_idle_or_released() {
+    with_cluster(3, |nodes| {
+        let mut client = nodes[0].client();
+        let claim = |node: &Node, idle_ms: u64| {
+            let options = format!("COUNT 1 BLOCK 0 CLAIM {idle_ms} NOACK");
+            blocked(
+                node,
+                &format!("XREADGROUP GROUP g d {options} STREAMS t s > >"),
+            )
+        };
+        client.asks(
+            "XGROUP CREATE s g 0 MKSTREAM; XGROUP CREATE t g 0 MKSTREAM",
+            "OK; OK",
+        );
+        client.asks(
+            "XADD s 1 f v; XADD s 2 f v; XGROUP SETID s g $",
+            "1-0; 2-0; OK",
+        );
+        let mut patient = claim(&nodes[1], 7_200_000);
+        let mut waiters = [claim(&nodes[1], 3_600_000), claim(&nodes[2], 3_600_000)];
+        // No write follows this one, so only time can serve the waiters.
+        client.asks("XCLAIM s g c 0 1 2 IDLE 3599700 FORCE JUSTID", "[1-0 2-0]");
+        let mut ids = waiters.each_mut().map(delivered);
+        ids.sort();
+        assert_eq!(ids, ["1-0", "2-0"]);
+        client.asks("XNACK s g FAIL IDS 1 2", "1");
+        assert_eq!(delivered(&mut patient), "2-0");
+
+        client.asks("XCLAIM s g c 0 1 JUSTID", "[1-0]");
+        let mut late = nodes[2].client();
+        late.say("XACK s g 2; XREADGROUP GROUP g d BLOCK 0 CLAIM 500 STREAMS s >");
+        late.hears("1");
+        assert_eq!(delivered(&mut late), "1-0");
+    });
+}
+
+#[test]
+fn a_claim_of_a_deleted_entry_waits_without_writing() {
+    with_cluster(1, |nodes| {
+        let (node, mut client) = (&nodes[0], nodes[0].client());
+        client.asks("XADD s 1 f v; XGROUP CREATE s g $", "1-0; OK");
+        client.asks("XCLAIM s g c 0 1 FORCE JUSTID; XDEL s 1", "[1-0]; 1");
+        let before = log_length(node);
+        client.asks("XREADGROUP GROUP g c BLOCK 300 CLAIM 0 STREAMS s >", "*nil");
+        assert!(log_length(node) <= before + 2);
+    });
+}

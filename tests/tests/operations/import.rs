@@ -66,6 +66,25 @@ fn await_step(node: &Node, step: u64) {
 }
 
 #[test]
+fn old_encodings_are_read_and_a_wrong_stream_length_is_corrected() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = &cluster(temp.path(), &["redb"])[0];
+    // A sorted set with text scores, and an empty stream that claims three entries.
+    let file = rdb(&[
+        b"\x03\x01z\x02\x01a\x031.5\x01b\xff",
+        b"\x0f\x01s\0\x03\x05\0\0",
+    ]);
+    let warning =
+        "warning: key \"s\" in database 0: the stream has 0 entries, but its stored length is 3";
+    import(node, &file, &["--verify"], 0, &[warning, "no differences"]);
+    node.client().asks(
+        "ZRANGE z 0 -1 WITHSCORES; XLEN s; TYPE s",
+        "[b -inf a 1.5]; 0; stream",
+    );
+}
+
+#[test]
 fn bad_input_is_located_and_leaves_the_target_as_it_was() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();

@@ -30,6 +30,8 @@ pub struct Blocking {
     args: Vec<Bytes>,
     /// The positions of the awaited keys.
     keys: Range<usize>,
+    /// The argument of XREADGROUP's CLAIM.
+    claim_idle_ms: Option<u64>,
     pub timeout: Option<Duration>,
 }
 
@@ -58,7 +60,11 @@ pub enum Step {
 
 /// What older waiters have left for each queue in one view.
 #[derive(Default)]
-pub struct Supplies(BTreeMap<Queue, u64>);
+pub struct Supplies {
+    left: BTreeMap<Queue, u64>,
+    /// The queues that will get more without a write, and after what time.
+    pub due: Vec<(Queue, Duration)>,
+}
 
 /// The form of a request that may wait, the position of its timeout, and the timeout.
 fn parse(spec: &Spec, args: &[&[u8]]) -> Option<(Form, usize, Option<Duration>)> {
@@ -112,6 +118,9 @@ impl Blocking {
             once,
             args,
             keys: first..first + 1 + further,
+            claim_idle_ms: matches!(form, Form::GroupRead(_))
+                .then(|| stream::claim_request(inner))
+                .flatten(),
             timeout,
         })
     }
@@ -143,7 +152,10 @@ impl Blocking {
     fn queue(&self, db: Db, at: usize) -> Queue {
         let interest = match self.form {
             Form::Read => Interest::Entries(stream::awaited_id(&self.args[at + self.keys.len()])),
-            Form::GroupRead(name) => Interest::Group(self.args[name].clone()),
+            Form::GroupRead(name) => match self.claim_idle_ms {
+                Some(idle_ms) => Interest::Claim(self.args[name].clone(), idle_ms),
+                None => Interest::Group(self.args[name].clone()),
+            },
             _ if self.kind() == Kind::List => Interest::List,
             _ => Interest::SortedSet,
         };
@@ -154,6 +166,11 @@ impl Blocking {
     /// The list that it pushes to.
     pub fn destination(&self) -> Option<&Bytes> {
         (self.form == Form::Move).then(|| &self.args[2])
+    }
+
+    /// Whether the passing of time may serve it. See [`Supplies::due`].
+    pub fn waits_for_time(&self) -> bool {
+        self.claim_idle_ms.is_some()
     }
 
     pub fn is_once(&self) -> bool {
@@ -254,9 +271,18 @@ impl Blocking {
         view: &View<'_>,
         supplies: &'s mut Supplies,
     ) -> Result<&'s mut u64, Failure> {
-        Ok(match supplies.0.entry(self.queue(view.db(), at)) {
+        Ok(match supplies.left.entry(self.queue(view.db(), at)) {
             Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(unknown) => unknown.insert(self.supply(at, view)?),
+            Entry::Vacant(unknown) => {
+                let (supply, queue) = (self.supply(at, view)?, unknown.key());
+                if let Interest::Claim(group, idle_ms) = &queue.interest
+                    && let Some(time) =
+                        stream::time_to_next_claim(view, [&queue.key, group], *idle_ms)?
+                {
+                    supplies.due.push((queue.clone(), time));
+                }
+                unknown.insert(supply)
+            }
         })
     }
 

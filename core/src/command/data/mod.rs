@@ -8,6 +8,8 @@ pub(super) mod hyperloglog;
 pub(super) mod key;
 pub(super) mod list;
 pub mod random;
+#[cfg(test)]
+mod redis_8_tests;
 pub(super) mod set;
 pub(super) mod sort;
 pub(super) mod sorted_set;

@@ -14,6 +14,8 @@ pub enum Interest {
     Entries(Id),
     /// Stream entries that were not yet delivered to this consumer group.
     Group(Bytes),
+    /// The same, or its pending entries that have been idle for this many milliseconds.
+    Claim(Bytes, u64),
     /// A reply that ONCE stores. The key is the name of its system key, in the first database.
     StoredReply,
 }

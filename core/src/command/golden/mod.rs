@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! !kvd-only              the script is not for redis-server
+//! !redis-8               the script is for Redis 8.8, since 7.0 lacks its commands
 //! !offline               the script runs only on the command functions, with a manual clock
 //! !live                  the script needs a connection: the functions alone cannot run it
 //! # a comment
@@ -31,6 +32,9 @@ pub struct Script {
     pub name: String,
     /// Whether redis-server replies differently, for a reason that the script states.
     pub kvd_only: bool,
+    /// Whether it needs Redis 8.8 instead of 7.0.
+    #[doc(hidden)]
+    pub redis_8: bool,
     /// Whether it runs only against the command functions, with a manual clock.
     pub offline: bool,
     /// Whether it needs a real server with connections.
@@ -91,6 +95,7 @@ impl Script {
         let mut script = Script {
             name: name.to_owned(),
             kvd_only: false,
+            redis_8: false,
             offline: false,
             live: false,
             lines: Vec::new(),
@@ -113,6 +118,7 @@ impl Script {
                 Some('!') => {
                     match line {
                         "!kvd-only" => script.kvd_only = true,
+                        "!redis-8" => script.redis_8 = true,
                         "!offline" => script.offline = true,
                         "!live" => script.live = true,
                         _ => panic!("{}: no such flag", place()),

@@ -6,6 +6,7 @@ pub(super) mod connection;
 pub(super) mod diagnostics;
 pub mod effect;
 pub(super) mod membership;
+pub(crate) mod module;
 pub(super) mod node;
 pub(super) mod pubsub;
 pub mod sentinel;

@@ -75,6 +75,13 @@ impl KeyFlags {
     pub(crate) const TRIM: KeyFlags = KeyFlags(RW | DELETE);
     /// Removes elements and returns them.
     pub(crate) const POP: KeyFlags = KeyFlags(RW | ACCESS | DELETE);
+    /// Removes elements and changes others, without returning them.
+    pub(crate) const UPDATE_AND_TRIM: KeyFlags = KeyFlags(RW | UPDATE | DELETE);
+
+    /// The same flags, marked as depending on the arguments.
+    pub(crate) const fn variable(self) -> KeyFlags {
+        KeyFlags(self.0 | VARIABLE)
+    }
 
     /// Whether the value is returned or copied. Its type, size and existence do not count.
     pub(crate) fn reads(self) -> bool {
@@ -107,7 +114,7 @@ impl Spec {
     /// The same row with flags that depend on the arguments.
     pub(crate) const fn access_by(mut self, function: fn(&[&[u8]]) -> KeyFlags) -> Spec {
         self.flags.traits.access.by_args = Some(Hook(function));
-        self.access(KeyFlags(KeyFlags::MODIFY.0 | VARIABLE))
+        self.access(KeyFlags::MODIFY.variable())
     }
 
     /// The same row with further keys that only permissions concern.

@@ -71,6 +71,11 @@ impl Txn<'_> {
         result
     }
 
+    /// Whether this runs inside [`Self::as_replica`].
+    pub(crate) fn is_replica(&self) -> bool {
+        self.replica_ms.is_some()
+    }
+
     fn staged(&self) -> Result<Databases, Failure> {
         Databases::read_staged(&self.source())?
             .ok_or_else(|| Failure::corrupt("the table of hidden spaces is missing"))

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::{read_id, write_id};
 use crate::keyspace::types::stream::{Consumer, Group, Id, Pending, Stream};
+use crate::level::REDIS_8_LEVEL;
 use crate::rdb::decode::counted;
 use crate::rdb::format::Revision;
 use crate::rdb::input::{non_negative, optional};
@@ -50,7 +51,7 @@ pub(super) fn decode(
     })?;
     if revision >= Revision::ReleasedEntries {
         counted(input, |input| {
-            if !input.is_import {
+            if input.level < REDIS_8_LEVEL {
                 let reason =
                     "pending entries released by XNACK are not supported; claim them first";
                 return Err(Error::Unsupported(reason.into()));
@@ -107,6 +108,7 @@ fn assign(input: &mut Input<'_>, consumer: &Bytes, unowned: &mut Unowned) -> Res
         consumer: consumer.clone(),
         delivered_ms,
         deliveries,
+        release: None,
     })
 }
 
@@ -120,18 +122,29 @@ pub(super) fn encode(
     write_id(position.last_delivered_id, out)?;
     out.length(position.entries_read.unwrap_or(u64::MAX))?;
     out.length(stream.pending_count(group, None, ..)?)?;
+    let mut released = Vec::new();
     for pending in stream.pending_range(group, None, .., false)? {
         let pending = pending?;
+        released.extend(pending.release.map(|number| (number, pending.id)));
         out.raw(&pending.id.encode())?;
         out.fixed(pending.delivered_ms)?;
         out.length(pending.deliveries)?;
     }
-    out.length(stream.consumer_count(group)?)?;
-    for consumer in stream.consumers(group)? {
+    released.sort_unstable();
+    let needs_holder = !released.is_empty() && stream.consumer(group, b"")?.is_none();
+    let holder = needs_holder.then_some(Ok((Bytes::new(), RELEASED)));
+    out.length(stream.consumer_count(group)? + u64::from(needs_holder))?;
+    for consumer in holder.into_iter().chain(stream.consumers(group)?) {
         let (name, consumer) = consumer?;
+        // The empty name comes first.
+        let held = std::mem::take(&mut released);
         out.string(&name)?;
         out.fixed(consumer.seen_ms)?;
-        out.length(stream.pending_count(group, Some(&name), ..)?)?;
+        if out.revision >= Revision::ActiveTimes {
+            out.fixed(consumer.active_ms.unwrap_or(u64::MAX))?;
+        }
+        out.length(held.len() as u64 + stream.pending_count(group, Some(&name), ..)?)?;
+        held.iter().try_for_each(|(_, id)| out.raw(&id.encode()))?;
         for pending in stream.pending_range(group, Some(&name), .., false)? {
             out.raw(&pending?.id.encode())?;
         }

@@ -6,7 +6,7 @@
 //! consumer  name | seen ms | [pending id]
 //! ```
 //!
-//! That is [`Revision::Counters`], which kvd writes. Base and pending ids are 16 big-endian bytes,
+//! That is [`Revision::Counters`], which kvd writes for other servers. Base and pending ids are 16 big-endian bytes,
 //! and other ids are two lengths.
 
 mod group;
@@ -16,7 +16,8 @@ use super::decode::counted;
 use super::format::Revision;
 use super::input::non_negative;
 use super::{Error, Input, Item, Output, Result, Visitor, ensure};
-use crate::keyspace::types::stream::{History, Id, Stream, StreamEntry};
+use crate::keyspace::types::stream::{Deduplication, History, Id, Stream, StreamEntry, Token};
+use crate::level::REDIS_8_LEVEL;
 
 /// A node ends once its entries reach about this size, which is Redis's default.
 const NODE_BYTES: usize = 4096;
@@ -32,7 +33,15 @@ pub(super) fn decode(
         len += node::decode(base, &input.node()?, &input.bounds, visit)?;
         Ok(())
     })?;
-    ensure(input.length()? == len)?;
+    let stored_len = input.length()?;
+    if stored_len != len {
+        ensure(input.level >= REDIS_8_LEVEL)?;
+        if let Some(warning) = &input.warning {
+            warning.get_or_init(|| {
+                format!("the stream has {len} entries, but its stored length is {stored_len}; the length is corrected")
+            });
+        }
+    }
     let mut history = History {
         last_id: read_id(input)?,
         max_deleted_id: Id::ZERO,
@@ -43,25 +52,47 @@ pub(super) fn decode(
         history.max_deleted_id = read_id(input)?;
         history.entries_added = non_negative(input.length()?)?;
     }
+    if stored_len != len {
+        // Redis 7.0 began that counter at the length.
+        history.entries_added = history.entries_added.max(len);
+    }
     visit(Item::History(history))?;
     counted(input, |input| group::decode(input, revision, visit))?;
     if revision >= Revision::Producers {
-        skip_producers(input)?;
+        producers(input, visit)?;
     }
     Ok(())
 }
 
-/// Skips the state of XADD IDMP, an option that kvd does not have.
-fn skip_producers(input: &mut Input<'_>) -> Result<()> {
-    let (_duration, _capacity) = (input.length()?, input.length()?);
+/// The state of XADD IDMP is `duration | capacity | [producer | [token | id]] | added | duplicates`.
+fn producers(input: &mut Input<'_>, visit: &mut Visitor<'_>) -> Result<()> {
+    let level = input.level;
+    let mut visit = |item: Item<'_>| {
+        if item.level() <= level {
+            visit(item)
+        } else {
+            Ok(())
+        }
+    };
+    let (duration_seconds, capacity) = (input.length()?, input.length()?);
     counted(input, |input| {
-        let _producer = input.string()?;
+        let producer = &input.string()?;
         counted(input, |input| {
-            let _token = input.string()?;
-            read_id(input).map(drop)
+            let name = &input.string()?;
+            visit(Item::Token(Token { producer, name }, read_id(input)?))
         })
     })?;
-    let (_added, _duplicates) = (input.length()?, input.length()?);
+    let mut counter = || input.length().map(|count| count.min(i64::MAX as u64));
+    let settings = Deduplication {
+        duration_seconds,
+        capacity,
+        added: counter()?,
+        duplicates: counter()?,
+    };
+    // Redis stores the defaults for every stream.
+    if settings != Deduplication::default() {
+        visit(Item::Deduplication(settings))?;
+    }
     Ok(())
 }
 
@@ -86,7 +117,32 @@ pub(super) fn encode(stream: &Stream<'_>, out: &mut Output<'_>) -> Result<()> {
     stream.groups().try_for_each(|row| {
         let (name, position) = row?;
         group::encode(stream, &name, position, out)
-    })
+    })?;
+    if out.revision >= Revision::Producers {
+        encode_producers(stream, out)?;
+    }
+    Ok(())
+}
+
+fn encode_producers(stream: &Stream<'_>, out: &mut Output<'_>) -> Result<()> {
+    let (settings, producers) = (
+        stream.deduplication()?.unwrap_or_default(),
+        stream.producers()?,
+    );
+    out.length(settings.duration_seconds)?;
+    out.length(settings.capacity)?;
+    out.length(producers.len() as u64)?;
+    for producer in producers {
+        let tokens = stream.tokens(&producer)?;
+        out.string(&producer)?;
+        out.length(tokens.len() as u64)?;
+        for (name, id) in tokens {
+            out.string(&name)?;
+            write_id(id, out)?;
+        }
+    }
+    out.length(settings.added)?;
+    out.length(settings.duplicates)
 }
 
 /// Packs the entries into nodes, and visits each with its base id.

@@ -1,5 +1,6 @@
 //! Tests the codec through DUMP and RESTORE.
 
+mod encodings;
 mod refusals;
 mod strings;
 

@@ -8,13 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kvd_core::command::data::blocking::Step;
+use kvd_core::command::data::blocking::{Step, Supplies};
 use kvd_core::command::data::wait_queue::Queue;
 use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep_until};
 
 use super::Waiter;
 use super::plan::Heads;
+use super::timers::Timers;
 use crate::env;
 use crate::node::{ReadLevel, Reading};
 use crate::push::Queued;
@@ -32,10 +33,15 @@ type Turn = (Arc<Waiter>, Result<Group, Reply>);
 
 pub(super) async fn run<S: Host>(shared: Arc<Shared<S>>) {
     let mut probe_at = Instant::now() + PROBE_INTERVAL;
+    let mut timers = Timers::default();
     loop {
         tokio::select! {
             biased;
-            () = sleep_until(probe_at) => {
+            () = sleep_until(timers.next(probe_at)) => {
+                timers.fire(shared.awaited());
+                if Instant::now() < probe_at {
+                    continue;
+                }
                 if retire(&shared) {
                     return;
                 }
@@ -45,7 +51,7 @@ pub(super) async fn run<S: Host>(shared: Arc<Shared<S>>) {
             () = shared.awaited().wake.notified() => {
                 let _yielding = std::mem::take(&mut shared.blocked().yielding);
                 for _ in 0..CHAIN_ROUNDS_MAX {
-                    if !round(&shared).await {
+                    if !round(&shared, &mut timers).await {
                         break;
                     }
                 }
@@ -77,7 +83,7 @@ async fn read_or_release<S: Host>(shared: &Shared<S>) -> Option<Reading> {
 }
 
 /// Returns whether it has left something for other waiters.
-async fn round<S: Host>(shared: &Arc<Shared<S>>) -> bool {
+async fn round<S: Host>(shared: &Arc<Shared<S>>, timers: &mut Timers) -> bool {
     let (signalled, mut heads) = (shared.awaited().take_signalled(), Heads::default());
     // A client that blocks from here on is left out, and signals again the changes that it has missed.
     shared.blocked().round += 1;
@@ -93,11 +99,15 @@ async fn round<S: Host>(shared: &Arc<Shared<S>>) -> bool {
         return false;
     };
     let planner = shared.clone();
-    let turns = env::blocking(&*shared.env.workers, move || {
+    let (turns, supplies) = env::blocking(&*shared.env.workers, move || {
         plan(&planner, &reading, heads)
     })
-    .await;
-    let turns = turns.into_iter().flatten().map(|turn| serve(shared, turn));
+    .await
+    .unwrap_or_default();
+    for (queue, after) in supplies.due {
+        timers.set(queue, after);
+    }
+    let turns = turns.into_iter().map(|turn| serve(shared, turn));
     join_all(turns).await.contains(&true)
 }
 
@@ -120,16 +130,17 @@ fn next_in<S: Host>(
     }
 }
 
-fn plan<S: Host>(shared: &Shared<S>, reading: &Reading, heads: Heads) -> Vec<Turn> {
-    let mut turns = Vec::new();
-    for (waiter, step) in heads.plan(reading, |queue, after| next_in(shared, queue, after)) {
+fn plan<S: Host>(shared: &Shared<S>, reading: &Reading, heads: Heads) -> (Vec<Turn>, Supplies) {
+    let (mut turns, mut supplies) = (Vec::new(), Supplies::default());
+    let next = |queue: &Queue, after| next_in(shared, queue, after);
+    for (waiter, step) in heads.plan(reading, &mut supplies, next) {
         match step.unwrap_or_else(|failure| shared.failed_step(failure)) {
             Step::Wait => {}
             Step::Reply(reply) => turns.push((waiter.clone(), Err(reply))),
             Step::Attempt(args) => turns.push((waiter.clone(), Ok(waiter.batch(&args)))),
         }
     }
-    turns
+    (turns, supplies)
 }
 
 /// Returns whether it has left something for other waiters.

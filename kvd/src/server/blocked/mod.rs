@@ -6,6 +6,7 @@
 
 mod dispatcher;
 mod plan;
+mod timers;
 mod waiter;
 
 use std::collections::BTreeMap;
@@ -91,6 +92,10 @@ impl<S: Host> Ticket<S> {
         drop(blocked);
         let awaited = self.shared.awaited();
         awaited.enqueue(self.number, waiter.queues(), self.registered_at);
+        if waiter.command.waits_for_time() {
+            // Only a round sets timers.
+            awaited.signal_queues(waiter.queues(), u64::MAX);
+        }
     }
 }
 

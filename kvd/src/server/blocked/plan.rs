@@ -34,16 +34,17 @@ impl Heads {
     pub(super) fn plan(
         mut self,
         reading: &Reading,
+        supplies: &mut Supplies,
         mut next_in: impl FnMut(&Queue, u64) -> Option<(Queued, Arc<Waiter>)>,
     ) -> Vec<(Arc<Waiter>, Result<Step, Failure>)> {
-        let (mut supplies, mut steps, mut planned) = (Supplies::default(), Vec::new(), None);
+        let (mut steps, mut planned) = (Vec::new(), None);
         while let Some(((ticket, queue), (position, waiter))) = self.0.pop_first() {
             if planned != Some(ticket) {
                 let step = match reading.database(waiter.db) {
-                    Ok(view) if waiter.command.finds_nothing(position, &view, &mut supplies) => {
+                    Ok(view) if waiter.command.finds_nothing(position, &view, supplies) => {
                         continue;
                     }
-                    Ok(view) => waiter.command.next_step(&view, &mut supplies),
+                    Ok(view) => waiter.command.next_step(&view, supplies),
                     Err(failure) => Err(failure.into()),
                 };
                 steps.push((waiter, step));
@@ -108,7 +109,11 @@ mod tests {
             let head = next_in(&queue, 0);
             heads.push(queue, head);
         }
-        let steps = heads.plan(&Reading::new(store.read().unwrap(), 1, 1), next_in);
+        let steps = heads.plan(
+            &Reading::new(store.read().unwrap(), 1, 1),
+            &mut Supplies::default(),
+            next_in,
+        );
         let number = |(waiter, step): (Arc<Waiter>, Result<Step, Failure>)| {
             assert!(!matches!(step, Ok(Step::Wait)));
             waiters.iter().position(|w| Arc::ptr_eq(w, &waiter))

@@ -13,6 +13,7 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("hgetex", -5, hgetex)
+        .level_by(|args| field_list::level(args, 1, |args| parse_hgetex(args).map(drop)))
         .keys(1, 1, 1)
         .flags(FAST)
         .check(|args| parse_hgetex(args).map(drop))
@@ -25,6 +26,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per field"),
     Spec::write("hsetex", -6, hsetex)
+        .level_by(|args| field_list::level(args, 2, |args| parse_hsetex(args).map(drop)))
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
@@ -121,7 +123,7 @@ fn choose<T: Copy + PartialEq>(slot: &mut Option<T>, choice: T) -> Result<(), Re
 }
 
 fn parse_hgetex<'a>(args: &'a [&'a [u8]]) -> Result<Request<'a>, Reply> {
-    field_list::after_options(&args[2..], 1, |args| Options::parse(args, &["PERSIST"]))
+    field_list::with_options(&args[2..], 1, |args| Options::parse(args, &["PERSIST"]))
 }
 
 fn hgetex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
@@ -150,7 +152,7 @@ fn hgetex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 
 fn parse_hsetex<'a>(args: &'a [&'a [u8]]) -> Result<Request<'a>, Reply> {
     let words = ["NX", "XX", "FNX", "FXX", "KEEPTTL"];
-    field_list::after_options(&args[2..], 2, |args| Options::parse(args, &words))
+    field_list::with_options(&args[2..], 2, |args| Options::parse(args, &words))
 }
 
 fn hsetex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {

@@ -16,6 +16,7 @@ use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("hexpire", -6, |call, txn| expire(call, txn, Unit::Ex))
+        .level_by(level)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
@@ -28,6 +29,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per field"),
     Spec::write("hpexpire", -6, |call, txn| expire(call, txn, Unit::Px))
+        .level_by(level)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
@@ -40,6 +42,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per field"),
     Spec::write("hexpireat", -6, |call, txn| expire(call, txn, Unit::ExAt))
+        .level_by(level)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
@@ -52,6 +55,7 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N) per field"),
     Spec::write("hpexpireat", -6, |call, txn| expire(call, txn, Unit::PxAt))
+        .level_by(level)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(FAST)
@@ -148,12 +152,16 @@ struct Request<'a> {
 }
 
 fn parse<'a>(args: &'a [&'a [u8]], unit: Unit, now_ms: u64) -> Result<Request<'a>, Reply> {
-    let (condition, names) = field_list::after_options(&args[3..], 1, ExpiryCondition::parse)?;
+    let (condition, names) = field_list::with_options(&args[3..], 1, ExpiryCondition::parse)?;
     Ok(Request {
         at_ms: deadline_ms(args, args[2], unit, now_ms)?,
         condition,
         names,
     })
+}
+
+fn level(args: &[&[u8]]) -> u16 {
+    field_list::level(args, 1, |args| parse(args, Unit::PxAt, 0).map(drop))
 }
 
 /// As [`per_field`], for short replies. Each visit loads the field's value, so the reply limit would

@@ -134,7 +134,7 @@ enum Value {
 
 impl Value {
     fn decode(txn: &mut Txn<'_>, key: &[u8], payload: &[u8]) -> Result<Self, Failure> {
-        let (body, version) = rdb::unseal(payload)?;
+        let (body, version) = rdb::unseal_at(payload, txn.level())?;
         let (&number, mut rest) = body.split_first().ok_or(rdb::Error::Malformed)?;
         let (is_string, has_types) = (number == rdb::STRING, txn.level() >= DATA_TYPES_LEVEL);
         let bounds = Bounds {
@@ -147,6 +147,7 @@ impl Value {
             buffered_items_max: RESULT_ELEMENTS_MAX,
         };
         let mut input = Input::new(&mut rest, bounds);
+        input.level = txn.level();
         if is_string {
             // Strings are the same in every version.
             let string = input.string()?;
@@ -158,7 +159,12 @@ impl Value {
         if !has_types {
             return Err(rdb::Error::Unsupported("only strings can be restored".into()).into());
         }
-        let (edit, size) = rdb::load(&txn.view(), key, Encoding::of(number, version)?, &mut input)?;
+        let (edit, size) = rdb::load(
+            &txn.view(),
+            key,
+            Encoding::of(number, version, txn.level())?,
+            &mut input,
+        )?;
         // Ignoring bytes that are left over could lose elements.
         if !rest.is_empty() {
             return Err(rdb::Error::Malformed.into());

@@ -17,6 +17,7 @@ use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree, damaged};
 use crate::keyspace::types::sorted_set::{Scored, decode_score, ordered_bits};
 use crate::keyspace::{Kind, Txn, View};
+use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
@@ -24,6 +25,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::read("zunion", -3, |call, view| {
         list(call, view, Operation::Union)
     })
+    .level_by(|args| level(args, 1))
     .movable_keys(MovableKeys::Counted(1))
     .shape(Shape::FlatPairs)
     .flags(COSTLY)
@@ -32,12 +34,13 @@ pub(crate) const ROWS: &[Spec] = &[
         Family::SortedSet,
         "6.2.0",
         "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE (SUM | MIN | \
-             MAX)] [WITHSCORES]",
+             MAX | COUNT)] [WITHSCORES]",
         "Returns the members that any input has",
     ),
     Spec::read("zinter", -3, |call, view| {
         list(call, view, Operation::Intersection)
     })
+    .level_by(|args| level(args, 1))
     .movable_keys(MovableKeys::Counted(1))
     .shape(Shape::FlatPairs)
     .flags(COSTLY)
@@ -46,7 +49,7 @@ pub(crate) const ROWS: &[Spec] = &[
         Family::SortedSet,
         "6.2.0",
         "numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE (SUM | MIN | \
-             MAX)] [WITHSCORES]",
+             MAX | COUNT)] [WITHSCORES]",
         "Returns the members that every input has",
     ),
     Spec::read("zdiff", -3, |call, view| {
@@ -65,6 +68,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("zunionstore", -4, |call, txn| {
         store(call, txn, Operation::Union)
     })
+    .level_by(|args| level(args, 2))
     .access_apart(KeyFlags::OVERWRITE, KeyFlags::READ)
     .keys(1, 1, 1)
     .movable_keys(MovableKeys::Counted(2))
@@ -75,12 +79,13 @@ pub(crate) const ROWS: &[Spec] = &[
         Family::SortedSet,
         "2.0.0",
         "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE (SUM \
-             | MIN | MAX)]",
+             | MIN | MAX | COUNT)]",
         "Stores the members that any input has",
     ),
     Spec::write("zinterstore", -4, |call, txn| {
         store(call, txn, Operation::Intersection)
     })
+    .level_by(|args| level(args, 2))
     .access_apart(KeyFlags::OVERWRITE, KeyFlags::READ)
     .keys(1, 1, 1)
     .movable_keys(MovableKeys::Counted(2))
@@ -91,7 +96,7 @@ pub(crate) const ROWS: &[Spec] = &[
         Family::SortedSet,
         "2.0.0",
         "destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE (SUM \
-             | MIN | MAX)]",
+             | MIN | MAX | COUNT)]",
         "Stores the members that every input has",
     ),
     Spec::write("zdiffstore", -4, |call, txn| {
@@ -135,6 +140,8 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// A sum in which every score counts as 1.
+    Count,
 }
 
 struct Input<'a> {
@@ -200,6 +207,15 @@ fn split_keys(args: Args<'_>, count_at: usize) -> Result<(Args<'_>, Args<'_>), R
         count => args[count_at + 1..]
             .split_at_checked(count as usize)
             .ok_or_else(syntax_error),
+    }
+}
+
+/// Older members do not know AGGREGATE COUNT.
+fn level(args: &[&[u8]], count_at: usize) -> u16 {
+    let counts = |pair: &[&[u8]]| is_word(pair[0], "AGGREGATE") && is_word(pair[1], "COUNT");
+    match (args.len() > count_at).then(|| split_keys(args, count_at)) {
+        Some(Ok((_, options))) if options.windows(2).any(counts) => REDIS_8_LEVEL,
+        _ => FIRST_LEVEL,
     }
 }
 
@@ -282,7 +298,7 @@ impl<'a> Query<'a> {
             let set = self.sources.open(input.key)?;
             for entry in set.members(0..input.len) {
                 let entry = entry?;
-                let score = nan_as_zero(input.weighted(&set, &entry.value)?);
+                let score = nan_as_zero(self.score(input, &set, &entry.value)?);
                 match scores.entry(entry.key) {
                     Entry::Occupied(total) => self.aggregate.add(total.into_mut(), score),
                     Entry::Vacant(slot) => {
@@ -310,7 +326,7 @@ impl<'a> Query<'a> {
             let set = self.sources.open(input.key)?;
             for total in &mut result {
                 let stored = set.member(&total.member)?.ok_or_else(damaged)?;
-                let score = input.weighted(&set, &stored)?;
+                let score = self.score(input, &set, &stored)?;
                 match at {
                     0 => total.score = nan_as_zero(score),
                     _ => self.aggregate.add(&mut total.score, score),
@@ -330,29 +346,37 @@ impl<'a> Query<'a> {
             .fold((0, 0), |sum, read| (sum.0 + read.0, sum.1 + read.1));
         ResultSize::new(members, bytes).map(drop)
     }
-}
 
-impl Input<'_> {
     /// The weighted score for a value of the member index. Zero times infinity is NaN.
-    fn weighted(&self, set: &Collection<'_>, stored: &[u8]) -> Result<f64, Failure> {
-        match set.kind() {
-            Kind::Set => Ok(self.weight),
-            _ => Ok(self.weight * decode_score(stored)?),
+    fn score(
+        &self,
+        input: &Input<'_>,
+        set: &Collection<'_>,
+        stored: &[u8],
+    ) -> Result<f64, Failure> {
+        match (set.kind(), self.aggregate) {
+            (Kind::Set, _) | (_, Aggregate::Count) => Ok(input.weight),
+            _ => Ok(input.weight * decode_score(stored)?),
         }
     }
 }
 
 impl Aggregate {
     fn parse([arg]: [&[u8]; 1]) -> Result<Self, Reply> {
-        [("SUM", Self::Sum), ("MIN", Self::Min), ("MAX", Self::Max)]
-            .into_iter()
-            .find_map(|(word, aggregate)| is_word(arg, word).then_some(aggregate))
-            .ok_or_else(syntax_error)
+        [
+            ("SUM", Self::Sum),
+            ("MIN", Self::Min),
+            ("MAX", Self::Max),
+            ("COUNT", Self::Count),
+        ]
+        .into_iter()
+        .find_map(|(word, aggregate)| is_word(arg, word).then_some(aggregate))
+        .ok_or_else(syntax_error)
     }
 
     fn add(self, total: &mut f64, score: f64) {
         *total = match self {
-            Aggregate::Sum => nan_as_zero(*total + score),
+            Aggregate::Sum | Aggregate::Count => nan_as_zero(*total + score),
             Aggregate::Min if score < *total => score,
             Aggregate::Max if score > *total => score,
             Aggregate::Min | Aggregate::Max => *total,

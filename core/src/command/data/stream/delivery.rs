@@ -61,6 +61,22 @@ impl<'a> Delivery<'a> {
         ResultSize::new(count, count.saturating_mul(2 * names))
     }
 
+    /// The first `count` entries that were released, or delivered before `before_ms`.
+    pub(super) fn idle_entries(
+        &mut self,
+        before_ms: u64,
+        count: u64,
+    ) -> Result<Vec<Pending>, Failure> {
+        let group = self.group_name;
+        if !self.stream.has_idle_index(group)? {
+            let rows = self.stream.pending_count(group, None, ..)?;
+            ResultSize::new(rows, rows * group.len() as u64)?;
+            self.stream.build_idle_index(group)?;
+        }
+        self.check_size(self.stream.idle_count(group, before_ms)?.min(count))?;
+        Ok(self.stream.idle_entries(group, before_ms, count)?)
+    }
+
     /// Makes an entry pending for the consumer.
     pub(super) fn assign(
         &mut self,
@@ -75,6 +91,7 @@ impl<'a> Delivery<'a> {
             consumer: self.consumer_name.clone(),
             delivered_ms,
             deliveries,
+            release: None,
         };
         Ok(self.stream.put_pending(self.group_name, &pending)?)
     }

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::idempotence::Producer;
 use super::ids::NewId;
 use super::trim::Trim;
 use super::{Answer, clamped, ids, number, open_existing, option_pairs};
@@ -11,25 +12,34 @@ use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS, ONE_EDIT};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
-use crate::keyspace::types::stream::{Id, Stream};
+use crate::keyspace::types::stream::{Id, Stream, Token, increment};
 use crate::keyspace::{Txn, View};
+use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::write("xadd", -5, xadd)
+        .level_by(xadd_level)
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
-        .check(|args| Add::parse(args).map(drop))
+        .check(|args| Add::parse(args, false).map(drop))
         .complexity("O(log N + M) with N entries and M trimmed")
         .about(
             Family::Stream,
             "5.0.0",
-            "key [NOMKSTREAM] [(MAXLEN | MINID) [= | ~] threshold [LIMIT count]] \
+            "key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO producer | \
+             IDMP producer idempotent-id] [(MAXLEN | MINID) [= | ~] threshold [LIMIT count]] \
              id field value [field value ...]",
             "Appends an entry to a stream; the id * is generated",
         ),
     Spec::write("xtrim", -4, xtrim)
+        .level_by(|args| {
+            match args.len() > 4 && parse_xtrim(args).is_ok_and(|trim| trim.policy.is_some()) {
+                true => REDIS_8_LEVEL,
+                false => FIRST_LEVEL,
+            }
+        })
         .access(KeyFlags::TRIM)
         .keys(1, 1, 1)
         .check(|args| parse_xtrim(args).map(drop))
@@ -37,7 +47,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .about(
             Family::Stream,
             "5.0.0",
-            "key (MAXLEN | MINID) [= | ~] threshold [LIMIT count]",
+            "key (MAXLEN | MINID) [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]",
             "Removes the oldest entries of a stream",
         ),
     Spec::write("xdel", -3, xdel)
@@ -101,15 +111,22 @@ pub(crate) const ROWS: &[Spec] = &[
 struct Add<'a> {
     creates: bool,
     trim: Trim,
+    producer: Option<Producer<'a>>,
     id: NewId,
     fields: &'a [&'a [u8]],
 }
 
 impl<'a> Add<'a> {
-    fn parse(args: &'a [&'a [u8]]) -> Result<Self, Reply> {
+    /// Only the source of an import may give a producer's entry an id.
+    fn parse(args: &'a [&'a [u8]], is_replicated: bool) -> Result<Self, Reply> {
         let (mut trim, mut creates, mut rest) = (Trim::default(), true, &args[2..]);
+        let mut producer = None;
         let (id, fields) = loop {
-            match trim.parse(rest)? {
+            rest = trim.parse(rest)?;
+            if Producer::parse(&mut rest, &mut producer)? {
+                continue;
+            }
+            match rest {
                 [option, tail @ ..] if is_word(option, "NOMKSTREAM") => {
                     (creates, rest) = (false, tail)
                 }
@@ -117,6 +134,11 @@ impl<'a> Add<'a> {
                 nothing => break (NewId::Automatic, nothing),
             }
         };
+        if producer.is_some() && id != NewId::Automatic && !is_replicated {
+            return error(
+                "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+            );
+        }
         trim.check(false)?;
         if fields.is_empty() || !fields.len().is_multiple_of(2) {
             return error("ERR wrong number of arguments for 'xadd' command");
@@ -127,22 +149,66 @@ impl<'a> Add<'a> {
         Ok(Add {
             creates,
             trim,
+            producer,
             id,
             fields,
         })
     }
+
+    /// The id of the entry that this one repeats.
+    fn original(
+        &self,
+        token: Token<'_>,
+        stream: &Stream<'_>,
+        txn: &Txn<'_>,
+    ) -> Result<Option<Id>, Failure> {
+        if !txn.is_replica() {
+            return Ok(stream.added_with(token, txn.now_ms())?);
+        }
+        // The source has decided: it replicates a duplicate without a new id.
+        let last_id = stream.history.last_id;
+        Ok((!matches!(self.id, NewId::Exact(id) if id > last_id)).then_some(last_id))
+    }
+}
+
+/// Older members know neither policies nor producers.
+fn xadd_level(args: &[&[u8]]) -> u16 {
+    // Either needs an argument beyond the key, the id and one field.
+    let is_new = |add: Add<'_>| add.trim.policy.is_some() || add.producer.is_some();
+    match args.len() > 5 && args[2] != b"*" && Add::parse(args, true).is_ok_and(is_new) {
+        true => REDIS_8_LEVEL,
+        false => FIRST_LEVEL,
+    }
 }
 
 fn xadd(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    let (key, add) = (call.args[1], Add::parse(call.args)?);
+    let (key, add) = (call.args[1], Add::parse(call.args, txn.is_replica())?);
     let mut stream = Stream::open(&txn.view(), key)?;
     if !stream.exists() && !add.creates {
         return Ok(Reply::Null);
+    }
+    let token = add
+        .producer
+        .map(|producer| (producer.name, producer.token(add.fields)));
+    let token = token
+        .as_ref()
+        .map(|(producer, name)| Token { producer, name });
+    if let Some(token) = token
+        && let Some(id) = add.original(token, &stream, txn)?
+    {
+        let mut counters = stream.deduplication()?.unwrap_or_default();
+        counters.duplicates = increment(counters.duplicates);
+        stream.put_deduplication(counters)?;
+        txn.save(key, stream.finish(), &[])?;
+        return Ok(id.into());
     }
     let id = add
         .id
         .resolve(stream.history.last_id, txn.replicated_ms())?;
     stream.append(id, add.fields)?;
+    if let Some(token) = token {
+        stream.remember(token, id, txn.now_ms())?;
+    }
     let events: &[_] = match add.trim.apply(&mut stream)? {
         0 => &["xadd"],
         _ => &["xadd", "xtrim"],

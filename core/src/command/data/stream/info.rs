@@ -129,6 +129,18 @@ fn stream(call: &Call<'_>, view: &View<'_>) -> Answer {
         ("entries-added", number(stream.history.entries_added)),
         ("recorded-first-entry-id", stream.first_entry_id()?.into()),
     ];
+    // Some clients fail on unknown fields, so Redis 8's appear only where its commands were used.
+    if let Some(settings) = stream.deduplication()? {
+        let (producers, tokens) = stream.token_counts(view.now_ms())?;
+        fields.extend([
+            ("idmp-duration", number(settings.duration_seconds)),
+            ("idmp-maxsize", number(settings.capacity)),
+            ("pids-tracked", number(producers)),
+            ("iids-tracked", number(tokens)),
+            ("iids-added", number(settings.added)),
+            ("iids-duplicates", number(settings.duplicates)),
+        ]);
+    }
     if let Some(count) = full_count(call.args)? {
         fields.extend(Full { stream, count }.contents(call)?);
     } else {
@@ -176,7 +188,11 @@ impl Full<'_> {
             let (name, group) = group?;
             let mut fields = vec![("name", name.clone().into())];
             fields.extend(position(&self.stream, &group)?);
-            fields.extend(self.pending(&name, None, groups.nested())?);
+            let [count, pending] = self.pending(&name, None, groups.nested())?;
+            let released = self.stream.released_count(&name)?;
+            fields.push(count);
+            fields.extend((released > 0).then(|| ("nacked-count", number(released))));
+            fields.push(pending);
             fields.push(("consumers", self.consumers(&name, groups.nested())?));
             groups.add(map(fields))?;
         }

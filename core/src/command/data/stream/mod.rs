@@ -1,18 +1,23 @@
 //! Stream commands, and the replies and errors that they share.
 
 pub(crate) mod claim;
+pub(crate) mod delete;
 mod delivery;
 pub(crate) mod entries;
 pub(crate) mod group;
+pub(crate) mod idempotence;
 pub(crate) mod ids;
 pub(crate) mod info;
 pub(crate) mod pending;
 pub(crate) mod read;
+pub(crate) mod release;
 #[cfg(test)]
 mod tests;
 mod trim;
 
-pub(crate) use self::read::{awaited_id, block_request, deliverable, resolve_ids};
+pub(crate) use self::read::{
+    awaited_id, block_request, claim_request, deliverable, resolve_ids, time_to_next_claim,
+};
 use crate::command::Failure;
 use crate::command::args::{integer, printable, syntax_error};
 use crate::command::reply::bounded_array::BoundedArray;

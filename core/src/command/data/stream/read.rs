@@ -13,8 +13,10 @@ use crate::command::table::columns::{Family, MovableKeys, Shape};
 use crate::command::table::flag_sets::COSTLY;
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
-use crate::keyspace::types::stream::{Id, Stream, increment};
+use crate::keyspace::collection::damaged;
+use crate::keyspace::types::stream::{Id, Stream, StreamEntry, increment};
 use crate::keyspace::{Txn, View};
+use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL};
 use crate::resp::{Reply, number};
 
 pub(crate) const ROWS: &[Spec] = &[
@@ -32,6 +34,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns the entries after an id from each stream, or waits for some",
         ),
     Spec::write("xreadgroup", -7, xreadgroup)
+        .level_by(|args| claim_request(args).map_or(FIRST_LEVEL, |_| REDIS_8_LEVEL))
         .blocks(Form::Read)
         .access(KeyFlags::READ)
         .movable_keys(MovableKeys::Streams)
@@ -41,9 +44,9 @@ pub(crate) const ROWS: &[Spec] = &[
         .about(
             Family::Stream,
             "5.0.0",
-            "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] \
-             STREAMS key [key ...] id [id ...]",
-            "Delivers new or pending entries to a consumer, or waits for new ones",
+            "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] \
+             [NOACK] STREAMS key [key ...] id [id ...]",
+            "Delivers new, pending or idle entries to a consumer, or waits for some",
         ),
 ];
 
@@ -52,6 +55,31 @@ pub(crate) const ROWS: &[Spec] = &[
 pub(crate) fn block_request(args: &[&[u8]]) -> Option<Option<Duration>> {
     let ms = Request::parse(args).ok()?.block_ms?;
     Some((ms > 0).then(|| Duration::from_millis(ms)))
+}
+
+/// The least idle time, in milliseconds, of a valid XREADGROUP with CLAIM.
+pub(crate) fn claim_request(args: &[&[u8]]) -> Option<u64> {
+    Request::parse(args).ok()?.claim_idle_ms
+}
+
+/// The time until a further pending entry of a group has been idle for `idle_ms`.
+pub(crate) fn time_to_next_claim(
+    view: &View<'_>,
+    [key, group]: [&[u8]; 2],
+    idle_ms: u64,
+) -> Result<Option<Duration>, Failure> {
+    let now_ms = view.now_ms();
+    let next = Stream::open(view, key)?.next_delivery_ms(group, idle_before(now_ms, idle_ms))?;
+    Ok(next.map(|delivered_ms| Duration::from_millis(delivered_ms + idle_ms - now_ms)))
+}
+
+/// An entry that was delivered before this time has been idle for `idle_ms`.
+fn idle_before(now_ms: u64, idle_ms: u64) -> u64 {
+    match idle_ms {
+        // An imported delivery may lie in the future.
+        0 => i64::MAX as u64,
+        _ => (now_ms + 1).saturating_sub(idle_ms),
+    }
 }
 
 /// The arguments of an XREAD with concrete ids for `$`, and for `+` of an empty stream, so that
@@ -78,8 +106,9 @@ pub(crate) fn awaited_id(arg: &[u8]) -> Id {
     ids::exact(arg).unwrap_or(Id::ZERO)
 }
 
-/// How many consecutive attempts of an XREADGROUP would deliver, fail or create the consumer:
-/// `u64::MAX` if all would. At 0 the client can keep waiting without a log entry.
+/// How many consecutive attempts of an XREADGROUP would deliver, fail, or create the consumer or
+/// the index of CLAIM: `u64::MAX` if all would. At 0 the client can keep waiting without a log
+/// entry.
 pub(crate) fn deliverable(args: &[&[u8]], view: &View<'_>) -> Result<u64, Failure> {
     match useful_attempts(args, view) {
         Err(Failure::Answer(_)) => Ok(u64::MAX),
@@ -94,10 +123,13 @@ fn useful_attempts(args: &[&[u8]], view: &View<'_>) -> Result<u64, Failure> {
         if reread_after(id)?.is_some() {
             return Ok(u64::MAX);
         }
-        let unread = delivery
-            .stream
-            .count(ids::after(delivery.group.last_delivered_id))?;
-        attempts = unread
+        let (stream, group) = (&delivery.stream, delivery.group_name);
+        let idle = match request.claim_idle_ms {
+            None => 0,
+            Some(_) if !stream.has_idle_index(group)? => 1,
+            Some(idle_ms) => stream.idle_count(group, idle_before(delivery.now_ms, idle_ms))?,
+        };
+        attempts = (idle + stream.count(ids::after(delivery.group.last_delivered_id))?)
             .div_ceil(request.count())
             .max(delivery.consumer()?.is_none().into())
             .max(attempts);
@@ -112,6 +144,7 @@ struct Request<'a> {
     names: Option<[&'a [u8]; 2]>,
     count: u64,
     block_ms: Option<u64>,
+    claim_idle_ms: Option<u64>,
     no_ack: bool,
     keys: &'a [&'a [u8]],
     ids: &'a [&'a [u8]],
@@ -132,6 +165,10 @@ impl<'a> Request<'a> {
                 [option, group, consumer, tail @ ..] if is_word(option, "GROUP") => {
                     require_xreadgroup(args[0], "GROUP")?;
                     (request.names, rest) = (Some([*group, *consumer]), tail);
+                }
+                [option, value, tail @ ..] if is_word(option, "CLAIM") => {
+                    require_xreadgroup(args[0], "CLAIM")?;
+                    (request.claim_idle_ms, rest) = (Some(idle_ms(value)?), tail);
                 }
                 [option, tail @ ..] if is_word(option, "NOACK") => {
                     require_xreadgroup(args[0], "NOACK")?;
@@ -186,6 +223,14 @@ fn timeout_ms(arg: &[u8]) -> Result<u64, Reply> {
     match number::parse_int(arg) {
         None => error("ERR timeout is not an integer or out of range"),
         Some(..0) => error("ERR timeout is negative"),
+        Some(ms) => Ok(ms as u64),
+    }
+}
+
+fn idle_ms(arg: &[u8]) -> Result<u64, Reply> {
+    match number::parse_int(arg) {
+        None => error("ERR min-idle-time is not an integer or out of range"),
+        Some(..0) => error("ERR min-idle-time must be a positive integer"),
         Some(ms) => Ok(ms as u64),
     }
 }
@@ -264,14 +309,22 @@ fn xreadgroup(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     })
 }
 
+/// With CLAIM, idle entries come first.
 fn deliver_new(
     delivery: &mut Delivery<'_>,
     request: &Request<'_>,
     mut array: BoundedArray,
 ) -> Result<Option<Reply>, Failure> {
+    let claimed = match request.claim_idle_ms {
+        Some(idle_ms) => claim_idle(delivery, idle_ms, request.count(), &mut array)?,
+        None => 0,
+    };
     let unread = ids::after(delivery.group.last_delivered_id);
-    let count = delivery.stream.count(unread)?.min(request.count());
-    if count == 0 {
+    let count = delivery
+        .stream
+        .count(unread)?
+        .min(request.count() - claimed);
+    if claimed + count == 0 {
         return Ok(None);
     }
     delivery.check_size(count)?;
@@ -279,7 +332,10 @@ fn deliver_new(
     for entry in delivery.stream.range(unread, false)?.take(count as usize) {
         let entry = entry?;
         delivered.push(entry.id);
-        array.add(entry)?;
+        array.add(match request.claim_idle_ms {
+            Some(_) => with_history(entry, 0, 0),
+            None => entry.into(),
+        })?;
     }
     let extent = delivery.stream.extent()?;
     for id in delivered {
@@ -289,6 +345,36 @@ fn deliver_new(
         }
     }
     array.finish().map(Some)
+}
+
+/// Returns the number of entries claimed. They stay pending even with NOACK.
+fn claim_idle(
+    delivery: &mut Delivery<'_>,
+    idle_ms: u64,
+    count: u64,
+    array: &mut BoundedArray,
+) -> Result<u64, Failure> {
+    let now_ms = delivery.now_ms;
+    let idle = delivery.idle_entries(idle_before(now_ms, idle_ms), count)?;
+    for pending in &idle {
+        let entry = delivery.stream.get(pending.id)?.ok_or_else(damaged)?;
+        let idle_ms = now_ms.saturating_sub(pending.delivered_ms);
+        array.add(with_history(entry, idle_ms, pending.deliveries))?;
+        delivery.assign(pending.id, now_ms, increment(pending.deliveries))?;
+    }
+    Ok(idle.len() as u64)
+}
+
+/// An entry as CLAIM shows it, with its idle time and its earlier deliveries.
+fn with_history(entry: StreamEntry, idle_ms: u64, deliveries: u64) -> Reply {
+    let fields = entry.fields.into_iter().map(Reply::Bulk).collect();
+    let [idle, deliveries] = [idle_ms, deliveries].map(super::number);
+    Reply::Array(vec![
+        entry.id.into(),
+        Reply::Array(fields),
+        idle,
+        deliveries,
+    ])
 }
 
 /// Delivers the consumer's pending entries again. A deleted entry has null for its fields.

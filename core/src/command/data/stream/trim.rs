@@ -1,5 +1,6 @@
 //! The trimming options of XADD and XTRIM.
 
+use super::delete::Policy;
 use super::ids;
 use crate::command::Failure;
 use crate::command::args::{error, integer, is_word};
@@ -16,6 +17,7 @@ pub(super) struct Trim {
     approximate: bool,
     /// Zero means no limit.
     limit: Option<u64>,
+    pub(super) policy: Option<Policy>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -40,6 +42,13 @@ impl Trim {
                 }
                 [option, value, rest @ ..] if is_strategy(option) => {
                     self.set_threshold(option, value)?;
+                    rest
+                }
+                [option, rest @ ..] if self.policy.is_none() => {
+                    self.policy = Policy::from_option(option);
+                    if self.policy.is_none() {
+                        return Ok(args);
+                    }
                     rest
                 }
                 _ => return Ok(args),
@@ -84,7 +93,15 @@ impl Trim {
             limit @ 1.. if self.approximate => excess.min(limit),
             _ => excess,
         };
-        stream.trim(count)?;
+        match (self.policy.unwrap_or_default(), self.threshold) {
+            (Policy::KeepReferences, _) => stream.trim(count)?,
+            (Policy::DeleteReferences, _) => stream.trim_with_references(count)?,
+            // Later entries go in the place of those that must stay.
+            (Policy::OnlyAcknowledged, Some(Threshold::MaxLen(_))) => {
+                return Ok(stream.trim_unreferenced(count, u64::MAX)?);
+            }
+            (Policy::OnlyAcknowledged, _) => return Ok(stream.trim_unreferenced(count, excess)?),
+        }
         Ok(count)
     }
 }

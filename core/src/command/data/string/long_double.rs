@@ -7,7 +7,7 @@ use rustc_apfloat::Float as _;
 use rustc_apfloat::ieee::X87DoubleExtended;
 
 /// A number with 64 significant bits, infinity or NaN.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, Copy, PartialEq, PartialOrd)]
 pub(crate) struct LongDouble(X87DoubleExtended);
 
 /// Redis's limit on the length of a number's text.
@@ -25,6 +25,12 @@ const SHOWN_DIGITS: usize = 17;
 
 impl LongDouble {
     pub(crate) const ZERO: LongDouble = LongDouble(X87DoubleExtended::ZERO);
+
+    /// The least and the greatest finite number.
+    pub(crate) fn range() -> [LongDouble; 2] {
+        let greatest = LongDouble(X87DoubleExtended::largest());
+        [greatest.negated(), greatest]
+    }
 
     /// Parses a number as `strtold` does: decimal or hexadecimal digits with an optional sign,
     /// point and exponent, or `inf`. Whitespace, NaN, overflow and underflow are refused.
@@ -44,6 +50,10 @@ impl LongDouble {
 
     pub(crate) fn is_finite(self) -> bool {
         self.0.is_finite()
+    }
+
+    pub(crate) fn negated(self) -> LongDouble {
+        LongDouble(-self.0)
     }
 
     /// The sum, rounded to nearest, ties to even.

@@ -1,5 +1,7 @@
 //! String commands that read or replace whole values: GET, SET and their variants.
 
+pub(crate) mod bounded_counter;
+pub(crate) mod compare;
 pub(crate) mod counter;
 pub(crate) mod lcs;
 pub(crate) mod long_double;
@@ -8,6 +10,7 @@ pub(crate) mod range;
 #[cfg(test)]
 mod tests;
 
+use self::compare::Comparison;
 use self::options::{Condition, SetOptions, expiry_option};
 use crate::command::args::{Unit, deadline, error, integer, is_word, pairs, syntax_error};
 use crate::command::data::key::expire;
@@ -34,8 +37,9 @@ pub(crate) const ROWS: &[Spec] = &[
         .docs(
             Group::String,
             "1.0.0",
-            "key value [NX | XX | IFEQ expected] [GET] [EX seconds | PX milliseconds | \
-             EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
+            "key value [NX | XX | IFEQ expected | IFNE other | IFDEQ digest | IFDNE other-digest] \
+             [GET] [EX seconds | PX milliseconds | EXAT unix-time-seconds | \
+             PXAT unix-time-milliseconds | KEEPTTL]",
             "Sets the value of a key, with an optional condition and expiry",
         ),
     Spec::write("setnx", 3, setnx)
@@ -146,16 +150,6 @@ pub(crate) const ROWS: &[Spec] = &[
             "numkeys key value [key value ...] [NX | XX] [EX seconds | PX milliseconds | \
              EXAT unix-time-seconds | PXAT unix-time-milliseconds | KEEPTTL]",
             "Sets the values of several keys at once, with an optional condition and expiry",
-        ),
-    Spec::write("delifeq", 3, delifeq)
-        .access(KeyFlags::POP)
-        .keys(1, 1, 1)
-        .flags(FAST.with(Flags::FROM_VALKEY))
-        .about(
-            Family::Released(Group::String),
-            "9.0.0",
-            "key expected",
-            "Deletes a key if it has the expected value",
         ),
 ];
 
@@ -275,16 +269,6 @@ fn getdel(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     Ok(old)
 }
 
-fn delifeq(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    let key = call.args[1];
-    let matches = Condition::Equal(call.args[2]).holds(txn, key)?;
-    if matches {
-        txn.delete(key)?;
-        txn.tell("del", key);
-    }
-    Ok(Reply::Int(matches.into()))
-}
-
 /// The option of GETEX. The expiry stays unparsed, because Redis looks up the key first.
 enum GetexOption<'a> {
     None,
@@ -388,8 +372,10 @@ fn set_pairs(
 
 fn set_access(args: &[&[u8]]) -> KeyFlags {
     let reads = |arg: &&[u8]| is_word(arg, "GET") || is_word(arg, "IFEQ");
-    match args.iter().skip(3).any(reads) {
-        true => KeyFlags::MODIFY,
-        false => KeyFlags::OVERWRITE,
+    let compares = |arg: &&[u8]| Comparison::from_option(arg).is_some();
+    match args.get(3..).unwrap_or_default() {
+        options if options.iter().any(reads) => KeyFlags::MODIFY,
+        options if options.iter().any(compares) => KeyFlags::UPDATE,
+        _ => KeyFlags::OVERWRITE,
     }
 }

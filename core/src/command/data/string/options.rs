@@ -1,9 +1,10 @@
 //! The conditions and expiry options of SET and MSETEX.
 
+use super::compare::Comparison;
 use crate::command::Failure;
 use crate::command::args::{Deadline, Unit, deadline, is_word, syntax_error};
 use crate::keyspace::{Expire, Txn};
-use crate::level::{DATA_TYPES_LEVEL, FIRST_LEVEL};
+use crate::level::{DATA_TYPES_LEVEL, FIRST_LEVEL, REDIS_8_LEVEL};
 use crate::resp::Reply;
 
 #[derive(Debug, Default)]
@@ -23,11 +24,11 @@ pub(super) enum Condition<'a> {
     Any,
     Absent,
     Present,
-    Equal(&'a [u8]),
+    Compared(Comparison, &'a [u8]),
 }
 
 impl<'a> SetOptions<'a> {
-    /// Parses the arguments after the values. Only SET takes GET and IFEQ.
+    /// Parses the arguments after the values. Only SET takes GET and comparisons.
     pub(super) fn parse(args: &[&'a [u8]], command: &'static str) -> Result<Self, Reply> {
         let mut options = SetOptions {
             command,
@@ -39,8 +40,11 @@ impl<'a> SetOptions<'a> {
                 options.require(Condition::Absent)?;
             } else if is_word(option, "XX") {
                 options.require(Condition::Present)?;
-            } else if is_word(option, "IFEQ") && command == "set" {
-                options.require(Condition::Equal(rest.next().ok_or_else(syntax_error)?))?;
+            } else if let Some(comparison) = Comparison::from_option(option)
+                && command == "set"
+            {
+                let other = rest.next().ok_or_else(syntax_error)?;
+                options.require(Condition::Compared(comparison, other))?;
             } else if is_word(option, "GET") && command == "set" {
                 options.get = true;
             } else if is_word(option, "KEEPTTL") {
@@ -83,23 +87,20 @@ impl Condition<'_> {
             Condition::Any => true,
             Condition::Absent => !txn.view().exists(key)?,
             Condition::Present => txn.view().exists(key)?,
-            Condition::Equal(expected) => {
-                let value = txn.view().substring(key, |_| 0..expected.len() + 1)?;
-                value.as_deref() == Some(expected)
-            }
+            Condition::Compared(comparison, other) => comparison.holds(&txn.view(), key, other)?,
         })
     }
 }
 
-/// Older members do not know a valid SET with IFEQ.
+/// Older members do not know a valid SET with a comparison.
 pub(super) fn set_level(args: &[&[u8]]) -> u16 {
-    let has_ifeq = args.len() > 4
-        && SetOptions::parse(&args[3..], "set")
-            .is_ok_and(|options| matches!(options.condition, Condition::Equal(_)));
-    if has_ifeq {
-        DATA_TYPES_LEVEL
-    } else {
-        FIRST_LEVEL
+    if args.len() <= 4 {
+        return FIRST_LEVEL;
+    }
+    match SetOptions::parse(&args[3..], "set").map(|options| options.condition) {
+        Ok(Condition::Compared(Comparison::Equal, _)) => DATA_TYPES_LEVEL,
+        Ok(Condition::Compared(..)) => REDIS_8_LEVEL,
+        _ => FIRST_LEVEL,
     }
 }
 

@@ -19,10 +19,9 @@ const ABSENT: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeser
     cluster|migration cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch \
     cluster|setslot cluster|slot-stats cluster|syncslots commandlog commandlog|get commandlog|help \
     commandlog|len commandlog|reset host: hotkeys hotkeys|get hotkeys|help hotkeys|reset \
-    hotkeys|start hotkeys|stop increx latency|graph memory|malloc-stats module module|help \
-    module|list module|load module|loadex module|unload post script|show stralgo trimslots vadd \
-    vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim xcfgset \
-    xidmprecord xnack";
+    hotkeys|start hotkeys|stop latency|graph memory|malloc-stats post script|show stralgo \
+    trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem \
+    vsetattr vsim";
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct CommandRules {

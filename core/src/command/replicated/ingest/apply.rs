@@ -47,7 +47,7 @@ fn store(head: &Head<'_>, reader: &mut Reader<'_>, txn: &mut Txn<'_>) -> rdb::Re
         false => view.new_collection(head.kind),
     };
     let is_new = !collection.exists();
-    let mut builder = Builder::new(&view, collection)?;
+    let mut builder = Builder::new(&view, collection, txn.level())?;
     reader.items(&mut |item| {
         rdb::stored_bytes(&item, &bounds)?;
         builder.add(item)

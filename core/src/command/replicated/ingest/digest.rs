@@ -1,7 +1,8 @@
 //! A digest of one value that is equal for its serialized and its stored form.
 //!
 //! It leaves out what a Redis replica may have otherwise than its primary: the times and counters of
-//! streams, consumers without pending entries, and the encoding of a HyperLogLog.
+//! streams, consumers without pending entries, the tokens of producers, and the encoding of a
+//! HyperLogLog.
 
 use sha2::{Digest as _, Sha256};
 
@@ -58,7 +59,7 @@ impl Digest {
             Item::Group { name, group, .. } => {
                 self.hash("group", &[name, &group.last_delivered_id.encode()])
             }
-            Item::Consumer { .. } => {}
+            Item::Consumer { .. } | Item::Token(..) | Item::Deduplication(_) => {}
             Item::Pending { group, pending } => {
                 self.hash("pending", &[group, &pending.id.encode(), &pending.consumer])
             }

@@ -11,17 +11,7 @@ pub struct KeyUse<'a> {
 
 /// The keys among `args`, in order; `None` if no member can apply such a command.
 pub fn keys_of<'a>(args: &[&'a [u8]]) -> Option<Vec<KeyUse<'a>>> {
-    let Ok(spec) = command::lookup(args) else {
-        // Only a source can send it, so it has no row.
-        let name = *args.get(1).filter(|_| {
-            matches!(
-                &*args[0].to_ascii_uppercase(),
-                b"XNACK" | b"XDELEX" | b"XACKDEL"
-            )
-        })?;
-        let is_written = true;
-        return Some(vec![KeyUse { name, is_written }]);
-    };
+    let spec = command::lookup(args).ok()?;
     let keys = spec
         .accepts(args.len())
         .then(|| spec.keys_with_flags(args))?;

@@ -13,7 +13,7 @@ mod fuzz;
 pub mod keys;
 pub mod records;
 mod replica;
-mod replica_streams;
+mod replica_level_4;
 pub mod scratch;
 mod session;
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use crate::command::args::owned;
 use crate::command::replicated::eval::{Library, parse_name};
 use crate::keyspace::collection::{put_sized, put_varint, sized, varint};
-use crate::keyspace::types::stream::{Consumer, Group, History, Id, Pending};
+use crate::keyspace::types::stream::{Consumer, Deduplication, Group, History, Id, Pending, Token};
 use crate::keyspace::{Db, Kind};
 use crate::rdb::file::Key;
 use crate::rdb::{Error, Item, Result, Visitor, ensure, non_negative, quoted};
@@ -24,6 +24,8 @@ const HISTORY: u8 = 20;
 const GROUP: u8 = 21;
 const CONSUMER: u8 = 22;
 const PENDING: u8 = 23;
+const TOKEN: u8 = 24;
+const DEDUPLICATION: u8 = 25;
 
 #[derive(Default)]
 pub struct Writer {
@@ -95,6 +97,13 @@ impl Writer {
                 let id = pending.id;
                 let numbers = [id.ms, id.sequence, pending.delivered_ms, pending.deliveries];
                 self.put(PENDING, &numbers, &[&pending.consumer, group]);
+            }
+            Item::Token(token, id) => {
+                self.put(TOKEN, &[id.ms, id.sequence], &[token.producer, token.name])
+            }
+            Item::Deduplication(it) => {
+                let numbers = [it.duration_seconds, it.capacity, it.added, it.duplicates];
+                self.put(DEDUPLICATION, &numbers, &[]);
             }
         }
     }
@@ -249,9 +258,20 @@ impl<'a> Reader<'a> {
                     delivered_ms: self.signed()?,
                     deliveries: self.signed()?,
                     consumer: owned(self.string()?),
+                    release: None,
                 },
                 group: self.string()?,
             },
+            TOKEN => {
+                let (id, producer, name) = (self.id()?, self.string()?, self.string()?);
+                Item::Token(Token { producer, name }, id)
+            }
+            DEDUPLICATION => Item::Deduplication(Deduplication {
+                duration_seconds: self.number()?,
+                capacity: self.number()?,
+                added: self.signed()?,
+                duplicates: self.signed()?,
+            }),
             _ => return Err(Error::Malformed),
         })
     }

@@ -1,54 +1,46 @@
 //! Executes a command that the source has replicated.
 //!
 //! The importer rewrites what it can into kvd's commands. The forms here remain because their effect
-//! depends on stored data. Clients cannot send them, so they have no replies.
+//! depends on stored data.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
-
-use super::{Answer, Args, changes_data, refusal, replica_streams as streams};
+use super::{Answer, Args, changes_data, refusal, replica_level_4};
 use crate::command;
-use crate::command::args::{count, double, is_word};
+use crate::command::args::is_word;
+use crate::command::data::stream::ids;
 use crate::command::{Call, Failure};
-use crate::keyspace::types::sorted_set::SortedSet;
-use crate::keyspace::{Expire, Kind, Txn};
+use crate::keyspace::types::stream::Stream;
+use crate::keyspace::{Expire, Txn};
+use crate::level::REDIS_8_LEVEL;
 use crate::resp::Reply;
-use crate::result_limit::ResultSize;
+
+/// An import may use Redis 8's forms of these at any level.
+const EARLY: [&str; 4] = ["BITOP", "XACKDEL", "XDELEX", "XTRIM"];
 
 pub(super) fn execute(args: Args<'_>, txn: &mut Txn<'_>) -> Result<(), Failure> {
-    match (&*args[0].to_ascii_uppercase(), &args[1..]) {
-        (b"PFCOUNT", [key]) => cache_cardinality(key, txn),
-        (b"BITOP", [operator, destination, first, others @ ..]) => match newer_operator(operator) {
-            Some(combine) => bitop(combine, destination, first, others, txn),
-            None => run(args, txn).map(drop),
-        },
-        (name @ (b"ZUNIONSTORE" | b"ZINTERSTORE"), [destination, rest @ ..]) => {
-            match counted_inputs(rest) {
-                Some(inputs) => store_counts(destination, &inputs, name == b"ZINTERSTORE", txn),
-                None => run(args, txn).map(drop),
-            }
-        }
-        (b"XCLAIM", [key, group, .., b"LASTID", id]) => {
-            streams::advance_group(key, group, id, txn)?;
-            run(args, txn).map(drop)
-        }
-        (b"XDELEX", [key, rest @ ..]) => streams::delete(key, None, rest, txn),
-        (b"XACKDEL", [key, group, rest @ ..]) => streams::delete(key, Some(group), rest, txn),
-        (b"XNACK", [key, group, mode, rest @ ..]) => streams::release(key, group, mode, rest, txn),
-        (b"XTRIM", [key, strategy, b"=", threshold, policy]) => {
-            streams::trim(key, [strategy, threshold], policy, txn)
-        }
-        _ => run(args, txn).map(drop),
+    let name = args[0].to_ascii_uppercase();
+    if txn.level() < REDIS_8_LEVEL
+        && let Some(result) = replica_level_4::execute(&name, &args[1..], txn)
+    {
+        return result;
     }
+    match (&*name, &args[1..]) {
+        (b"PFCOUNT", [key]) => return cache_cardinality(key, txn),
+        (b"XCLAIM", [key, group, .., b"LASTID", id]) => advance_group(key, group, id, txn)?,
+        _ => {}
+    }
+    run(args, txn).map(drop)
 }
 
 /// Runs one of kvd's own commands. The source has replaced all that need a seed.
 fn run(args: Args<'_>, txn: &mut Txn<'_>) -> Answer {
+    let level = match EARLY.iter().any(|name| is_word(args[0], name)) {
+        true => txn.level().max(REDIS_8_LEVEL),
+        false => txn.level(),
+    };
     let is_known = |spec: &&'static command::Spec| {
         (changes_data(spec)
             || spec.has(command::Flags::MAY_REPLICATE) && spec.logged_row().is_some())
-            && command::required_level(spec, args) <= txn.level()
+            && command::required_level(spec, args) <= level
     };
     let Some(spec) = command::lookup(args).ok().filter(is_known) else {
         return refusal("kvd does not support this command");
@@ -71,100 +63,17 @@ fn cache_cardinality(key: &[u8], txn: &mut Txn<'_>) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Combines the bits of the first source with those set in any, and in several, of the others.
-type Operator = fn(u8, u8, u8) -> u8;
-
-/// The operators of Redis 8.2.
-fn newer_operator(name: &[u8]) -> Option<Operator> {
-    Some(match &*name.to_ascii_uppercase() {
-        b"DIFF" => |first, any, _| first & !any,
-        b"DIFF1" => |first, any, _| !first & any,
-        b"ANDOR" => |first, any, _| first & any,
-        b"ONE" => |first, any, several| (first ^ any) & !several,
-        _ => return None,
-    })
-}
-
-fn bitop(
-    combine: Operator,
-    destination: &[u8],
-    first: &[u8],
-    others: Args<'_>,
-    txn: &mut Txn<'_>,
-) -> Result<(), Failure> {
-    let mut result = Vec::from(txn.view().get_string(first)?.unwrap_or_default());
-    let mut seen = vec![(0, 0); result.len()];
-    for key in others {
-        let source = txn.view().get_string(key)?.unwrap_or_default();
-        seen.resize(seen.len().max(source.len()), (0, 0));
-        for ((any, several), byte) in seen.iter_mut().zip(source) {
-            (*any, *several) = (*any | byte, *several | (*any & byte));
-        }
+/// Counts an entry as read. Redis 7.0 and older replicate XREADGROUP only as XCLAIM, which would leave
+/// the group's lag wrong.
+fn advance_group(key: &[u8], name: &[u8], id: &[u8], txn: &mut Txn<'_>) -> Result<(), Failure> {
+    let (id, mut stream) = (ids::exact(id)?, Stream::open(&txn.view(), key)?);
+    if let Some(mut group) = stream
+        .group(name)?
+        .filter(|group| id > group.last_delivered_id)
+    {
+        stream.extent()?.advance(&mut group, id);
+        stream.put_group(name, group)?;
+        txn.save(key, stream.finish(), &[])?;
     }
-    result.resize(seen.len(), 0);
-    for (byte, (any, several)) in result.iter_mut().zip(seen) {
-        *byte = combine(*byte, any, several);
-    }
-    ResultSize::new(1, result.len() as u64)?.charge(txn)?;
-    match result.is_empty() {
-        true => run(&[b"DEL", destination], txn).map(drop),
-        false => run(&[b"SET", destination, &result], txn).map(drop),
-    }
-}
-
-/// The keys and weights of a union or intersection, if it has Redis 8.8's AGGREGATE COUNT.
-fn counted_inputs(args: Args<'_>) -> Option<Vec<(&[u8], &[u8])>> {
-    let (number, rest) = args.split_first()?;
-    let (keys, options) = rest.split_at_checked(count(number).ok()? as usize)?;
-    let after = |word| Some(&options[options.iter().rposition(|arg| is_word(arg, word))? + 1..]);
-    after("AGGREGATE")?
-        .first()
-        .filter(|name| is_word(name, "COUNT"))?;
-    let weights = after("WEIGHTS").unwrap_or_default().iter().copied();
-    Some(
-        keys.iter()
-            .copied()
-            .zip(weights.chain(std::iter::repeat(&b"1"[..])))
-            .collect(),
-    )
-}
-
-/// Scores each member with the weights of the inputs that have it.
-fn store_counts(
-    destination: &[u8],
-    inputs: &[(&[u8], &[u8])],
-    intersects: bool,
-    txn: &mut Txn<'_>,
-) -> Result<(), Failure> {
-    let (mut members, mut size) = (
-        BTreeMap::<Bytes, (usize, f64)>::new(),
-        ResultSize::default(),
-    );
-    for (key, weight) in inputs {
-        let weight = double(weight)?;
-        for entry in txn
-            .view()
-            .collection_of(key, &[Kind::SortedSet, Kind::Set])?
-            .members(0..u64::MAX)
-        {
-            let member = entry?.key;
-            size.add(member.len())?;
-            let (found, score) = members.entry(member).or_default();
-            let sum = *score + weight;
-            (*found, *score) = (*found + 1, if sum.is_nan() { 0.0 } else { sum });
-        }
-    }
-    size.charge(txn)?;
-    let mut result = SortedSet::new(txn.view().new_collection(Kind::SortedSet));
-    for (member, (found, score)) in members {
-        if !intersects || found == inputs.len() {
-            result.set(&member, score)?;
-        }
-    }
-    let event = if intersects {
-        "zinterstore"
-    } else {
-        "zunionstore"
-    };
-    Ok(txn.save(destination, result.finish(), &[event])?)
+    Ok(())
 }

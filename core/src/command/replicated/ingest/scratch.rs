@@ -67,7 +67,7 @@ impl Scratch {
     pub fn export(&self, file: &mut dyn Write) -> io::Result<()> {
         let base = self.store.read().map_err(io::Error::other)?;
         let view = View::new(&base, 0, 0).map_err(io::Error::other)?;
-        export::write(&view, export::Options::default(), file).map(drop)
+        export::write_lossless(&view, file)
     }
 
     fn transact(

@@ -4,12 +4,15 @@ use std::ops::{Range, RangeBounds};
 
 use bytes::Bytes;
 
-use super::{CONSUMERS, GROUPS, Id, PENDING, PENDING_BY_CONSUMER, Stream};
+use super::{CONSUMERS, GROUPS, Id, PENDING, PENDING_BY_CONSUMER, PENDING_BY_TIME, Stream};
 use crate::keyspace::Failure;
 use crate::keyspace::collection::{Entry, Tree, damaged, put_sized, put_varint, varint};
 
 /// The longest name that callers may give a group or consumer. Each pending entry repeats both.
 pub(crate) const NAME_BYTES_MAX: usize = 4096;
+
+/// In the place of a delivery time, this bit marks the number of a release.
+pub(super) const RELEASE_BIT: u64 = 1 << 63;
 
 /// The position of a consumer group.
 #[derive(Debug, Clone, Copy)]
@@ -36,6 +39,8 @@ pub struct Pending {
     /// The last delivery, in milliseconds since the Unix epoch.
     pub(crate) delivered_ms: u64,
     pub(crate) deliveries: u64,
+    /// Orders the entries that XNACK has released. Their consumer is empty, and their time is 0.
+    pub(crate) release: Option<u64>,
 }
 
 impl Stream<'_> {
@@ -65,7 +70,7 @@ impl Stream<'_> {
 
     /// Removes a group with its consumers and pending entries, and returns whether it existed.
     pub(crate) fn remove_group(&mut self, name: &[u8]) -> Result<bool, Failure> {
-        for tree in [CONSUMERS, PENDING, PENDING_BY_CONSUMER] {
+        for tree in [CONSUMERS, PENDING, PENDING_BY_CONSUMER, PENDING_BY_TIME] {
             self.trees
                 .remove_range(tree, self.ranks_under(tree, &[name])?)?;
         }
@@ -113,7 +118,8 @@ impl Stream<'_> {
         let Range { start, end } = self.ranks_under(PENDING_BY_CONSUMER, &[group, name])?;
         for rank in start..end {
             let id = Id::split_last(&self.trees.key(PENDING_BY_CONSUMER, rank)?)?.1;
-            self.trees.remove(PENDING, &key(&[group], &id.encode()))?;
+            let old = self.trees.remove(PENDING, &key(&[group], &id.encode()))?;
+            self.unindex(group, &Pending::decode(id, &old.ok_or_else(damaged)?)?)?;
         }
         self.trees.remove_range(PENDING_BY_CONSUMER, start..end)?;
         self.trees.remove(CONSUMERS, &key(&[group], name))?;
@@ -161,23 +167,23 @@ impl Stream<'_> {
     pub(crate) fn put_pending(&mut self, group: &[u8], pending: &Pending) -> Result<(), Failure> {
         let id = pending.id.encode();
         let value = numbers_then(
-            &[Some(pending.delivered_ms), Some(pending.deliveries)],
+            &[Some(pending.stored_time()), Some(pending.deliveries)],
             &pending.consumer,
         );
+        let mut owner = pending.owner();
         if let Some(old) = self.trees.put(PENDING, &key(&[group], &id), &value)? {
             let old = Pending::decode(pending.id, &old)?;
-            if old.consumer == pending.consumer {
-                return Ok(());
+            self.unindex(group, &old)?;
+            match old.owner() == owner {
+                true => owner = None,
+                false => self.unassign(group, &old)?,
             }
-            self.unassign(group, &old)?;
         }
-        self.trees
-            .put(
-                PENDING_BY_CONSUMER,
-                &key(&[group, &pending.consumer], &id),
-                &[],
-            )
-            .map(drop)
+        if let Some(owner) = owner {
+            self.trees
+                .put(PENDING_BY_CONSUMER, &key(&[group, owner], &id), &[])?;
+        }
+        self.index(group, pending)
     }
 
     /// Acknowledges an entry, and returns whether it was pending.
@@ -185,21 +191,42 @@ impl Stream<'_> {
         let Some(old) = self.trees.remove(PENDING, &key(&[group], &id.encode()))? else {
             return Ok(false);
         };
-        self.unassign(group, &Pending::decode(id, &old)?)?;
+        let old = Pending::decode(id, &old)?;
+        self.unassign(group, &old)?;
+        self.unindex(group, &old)?;
         Ok(true)
     }
 
+    /// The number of pending entries that no consumer owns.
+    pub(crate) fn released_count(&self, group: &[u8]) -> Result<u64, Failure> {
+        let owned = self.ranks_under(PENDING_BY_CONSUMER, &[group])?;
+        Ok(self.pending_count(group, None, ..)? - (owned.end - owned.start))
+    }
+
     fn unassign(&mut self, group: &[u8], pending: &Pending) -> Result<(), Failure> {
-        let key = key(&[group, &pending.consumer], &pending.id.encode());
+        let Some(owner) = pending.owner() else {
+            return Ok(());
+        };
         self.trees
-            .remove(PENDING_BY_CONSUMER, &key)?
+            .remove(
+                PENDING_BY_CONSUMER,
+                &key(&[group, owner], &pending.id.encode()),
+            )?
             .map(drop)
             .ok_or_else(damaged)
     }
 
     /// The ranks of the keys that begin with these names.
-    fn ranks_under(&self, tree: Tree, names: &[&[u8]]) -> Result<Range<u64>, Failure> {
-        let mut prefix = key(names, &[]);
+    pub(super) fn ranks_under(&self, tree: Tree, names: &[&[u8]]) -> Result<Range<u64>, Failure> {
+        self.ranks_with_prefix(tree, key(names, &[]))
+    }
+
+    /// `prefix` must contain a varint.
+    pub(super) fn ranks_with_prefix(
+        &self,
+        tree: Tree,
+        mut prefix: Vec<u8>,
+    ) -> Result<Range<u64>, Failure> {
         let start = self.trees.rank(tree, &prefix)?;
         let last = prefix
             .iter()
@@ -231,18 +258,33 @@ impl Consumer {
 }
 
 impl Pending {
-    /// The time since the last delivery.
+    /// The time since the last delivery. A released entry has `u64::MAX`, which replies show as -1.
     pub(crate) fn idle_ms(&self, now_ms: u64) -> u64 {
-        now_ms.saturating_sub(self.delivered_ms)
+        match self.release {
+            Some(_) => u64::MAX,
+            None => now_ms.saturating_sub(self.delivered_ms),
+        }
+    }
+
+    fn owner(&self) -> Option<&[u8]> {
+        self.release.is_none().then_some(&self.consumer)
+    }
+
+    pub(super) fn stored_time(&self) -> u64 {
+        self.release
+            .map_or(self.delivered_ms, |number| RELEASE_BIT | number)
     }
 
     fn decode(id: Id, value: &Bytes) -> Result<Self, Failure> {
         let mut at = 0;
+        let time = varint(value, &mut at).ok_or_else(damaged)?;
+        let release = time.checked_sub(RELEASE_BIT);
         Ok(Pending {
             id,
-            delivered_ms: varint(value, &mut at).ok_or_else(damaged)?,
+            delivered_ms: release.map_or(time, |_| 0),
             deliveries: varint(value, &mut at).ok_or_else(damaged)?,
             consumer: value.slice(at..),
+            release,
         })
     }
 }
@@ -255,7 +297,7 @@ fn pending_list(group: &[u8], consumer: Option<&[u8]>) -> (Tree, Vec<u8>) {
     }
 }
 
-fn key(names: &[&[u8]], tail: &[u8]) -> Vec<u8> {
+pub(super) fn key(names: &[&[u8]], tail: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(64);
     for name in names {
         put_sized(&mut key, name);

@@ -1,4 +1,4 @@
-//! Redis streams: a log of entries and its consumer groups, in five sorted trees.
+//! Redis streams: a log of entries and its consumer groups, in seven sorted trees.
 //!
 //! ```text
 //! attributes           entries added | greatest deleted id | last id
@@ -7,15 +7,21 @@
 //! consumers            [group] | consumer         -> seen ms | active ms?
 //! pending              [group] | id               -> delivered ms | deliveries | consumer
 //! pending by consumer  [group] | [consumer] | id  -> nothing
+//! pending by time      see `idle_index`
+//! producers            see `producers`
 //! ```
 //!
 //! An id is 16 big-endian bytes and a number is a varint. `[x]` follows its varint length, and `x?`
 //! is left out when there is none. Every count is a difference of ranks, so equal streams have
-//! equal rows and digests, whatever their history.
+//! equal rows and digests, whatever their history. Only the last two trees, which need feature
+//! level 7, depend on it.
 
 mod groups;
 mod id;
+mod idle_index;
 mod lag;
+mod producers;
+mod references;
 
 use std::ops::{Bound, Range, RangeBounds};
 
@@ -24,6 +30,7 @@ use smallvec::SmallVec;
 
 pub(crate) use self::groups::{Consumer, Group, NAME_BYTES_MAX, Pending};
 pub(crate) use self::id::Id;
+pub(crate) use self::producers::{Deduplication, Token};
 use crate::keyspace::collection::{
     Collection, Edit, Entry, Tree, damaged, put_sized, put_varint, sized, varint,
 };
@@ -34,6 +41,8 @@ const GROUPS: Tree = Tree(1);
 const CONSUMERS: Tree = Tree(2);
 const PENDING: Tree = Tree(3);
 const PENDING_BY_CONSUMER: Tree = Tree(4);
+const PENDING_BY_TIME: Tree = Tree(5);
+const PRODUCERS: Tree = Tree(6);
 
 /// A trim of at least this many entries considers copying the survivors instead.
 const BULK_TRIM_ENTRIES: u64 = 1024;

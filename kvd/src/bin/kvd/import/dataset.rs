@@ -9,7 +9,7 @@ use super::cluster::Topology;
 use super::file::FileSource;
 use super::merge::Merge;
 use super::redis::Redis;
-use super::skip::Misfit;
+use super::skip::{Misfit, named};
 use super::{Error, Import, Result, Source};
 
 pub(super) trait Sink {
@@ -95,6 +95,20 @@ impl Dataset {
             Dataset::Servers(topology) => topology.is_standalone(),
         }
     }
+}
+
+/// Calls [`Sink::key`], and reports a flaw of the value that was corrected.
+pub(super) fn offer_key(
+    sink: &mut dyn Sink,
+    key: &Key,
+    mut value: Value<'_>,
+) -> rdb::Result<Option<String>> {
+    let warning = value.warning();
+    let misfit = sink.key(key, value)?;
+    if let Some(text) = warning.get() {
+        sink.note(format!("{}: {text}", named(key.db, &key.name)));
+    }
+    Ok(misfit)
 }
 
 /// Offers a library to the sink, and reports it if it does not fit.

@@ -21,6 +21,8 @@ use super::summary::Summary;
 pub(super) trait Destination {
     fn load(&mut self, keys: Batch) -> Result<()>;
     fn limits(&self) -> Limits;
+    /// Its feature level.
+    fn level(&self) -> u16;
     fn now_ms(&self) -> u64;
 }
 
@@ -73,6 +75,9 @@ impl Sink for Loader<'_> {
         let mut start = Some((self.batch.records.bytes.len(), self.batch.weight));
         let mut found = None;
         let outcome = value.read(|kind, item| {
+            if item.level() > self.destination.level() {
+                return Ok(());
+            }
             let continues = found.replace(kind).is_some();
             if !continues || self.batch.weight == 0 {
                 self.batch.records.key(key, kind, continues);

@@ -9,7 +9,7 @@ use kvd_core::rdb::Value;
 use kvd_core::rdb::file::Key;
 use kvd_core::resp::Reply;
 
-use super::dataset::{Sink, add_library};
+use super::dataset::{Sink, add_library, offer_key};
 use super::merge::Merge;
 use super::skip::{Misfit, named};
 use super::{Error, Import, Result};
@@ -324,7 +324,7 @@ fn read_payload(
     sink: &mut dyn Sink,
 ) -> rdb::Result<Option<String>> {
     let (mut body, version) = rdb::unseal(payload).map_err(|_| rdb::Error::Malformed)?;
-    let misfit = sink.key(key, Value::dumped(&mut body, version, limits)?)?;
+    let misfit = offer_key(sink, key, Value::dumped(&mut body, version, limits)?)?;
     body.is_empty()
         .then_some(misfit)
         .ok_or(rdb::Error::Malformed)

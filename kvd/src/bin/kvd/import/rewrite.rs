@@ -1,21 +1,23 @@
 //! Rewrites the forms of replicated commands that kvd does not accept. A server replicates a command only
 //! if it took effect, so its conditions can be dropped. See also `command::replicated::ingest::replica`.
 
+use kvd_core::level::REDIS_8_LEVEL;
 use kvd_core::resp::number;
 
 type Args<'a> = Vec<&'a [u8]>;
 
-/// The commands with the same effect on keys. `name` is in upper case.
-pub(super) fn rewrite<'a>(name: &[u8], args: &[&'a [u8]]) -> Vec<Args<'a>> {
+/// The commands with the same effect on keys, for a cluster at this feature level. `name` is in upper
+/// case.
+pub(super) fn rewrite<'a>(name: &[u8], args: &[&'a [u8]], level: u16) -> Vec<Args<'a>> {
+    let has_producers = level >= REDIS_8_LEVEL;
     let rewritten = match (name, &args[1..]) {
         (b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT", _) => Some(Vec::new()),
-        // They maintain the state of XADD IDMP, which kvd does not have.
-        (b"XCFGSET" | b"XIDMPRECORD", _) => Some(Vec::new()),
+        (b"XCFGSET" | b"XIDMPRECORD", _) if !has_producers => Some(Vec::new()),
         (b"DELEX", [key, ..]) => Some(vec![vec![&b"DEL"[..], key]]),
         (b"SET", [_, _, _, ..]) => Some(vec![without_comparison(args)]),
         (b"HPEXPIREAT", _) => fields_last(args, 1).map(|args| vec![args]),
         (b"HSETEX", _) => fields_last(args, 2).map(|args| vec![args]),
-        (b"XADD" | b"XTRIM", [key, rest @ ..]) => Some(add_and_trim(key, rest)),
+        (b"XADD" | b"XTRIM", [key, rest @ ..]) => Some(add_and_trim(key, rest, has_producers)),
         _ => None,
     };
     rewritten.unwrap_or_else(|| vec![args.to_vec()])
@@ -41,8 +43,8 @@ fn fields_last<'a>(args: &[&'a [u8]], width: usize) -> Option<Args<'a>> {
 }
 
 /// The source has made the threshold exact, and leaves a LIMIT that replicas ignore.
-fn add_and_trim<'a>(key: &'a [u8], mut rest: &[&'a [u8]]) -> Vec<Args<'a>> {
-    let (mut threshold, mut policy) = (Vec::new(), None);
+fn add_and_trim<'a>(key: &'a [u8], mut rest: &[&'a [u8]], has_producers: bool) -> Vec<Args<'a>> {
+    let (mut threshold, mut policy, mut producer) = (Vec::new(), None, &rest[..0]);
     while let [option, after @ ..] = rest {
         rest = match (&*option.to_ascii_uppercase(), after) {
             (b"MAXLEN" | b"MINID", [b"=" | b"~", value, after @ ..] | [value, after @ ..]) => {
@@ -53,11 +55,30 @@ fn add_and_trim<'a>(key: &'a [u8], mut rest: &[&'a [u8]]) -> Vec<Args<'a>> {
                 policy = Some(*option);
                 after
             }
-            (b"KEEPREF" | b"NOMKSTREAM", after)
-            | (b"LIMIT" | b"IDMPAUTO", [_, after @ ..])
-            | (b"IDMP", [_, _, after @ ..]) => after,
+            (b"IDMPAUTO", [_, after @ ..]) | (b"IDMP", [_, _, after @ ..]) => {
+                producer = &rest[..rest.len() - after.len()];
+                after
+            }
+            (b"KEEPREF" | b"NOMKSTREAM", after) | (b"LIMIT", [_, after @ ..]) => after,
             _ => break,
         };
+    }
+    // A producer's duplicate is replicated too, without a new id. It neither adds nor trims.
+    match (producer, rest) {
+        ([_, ..], _) if has_producers => {
+            return vec![
+                [
+                    &[&b"XADD"[..], key],
+                    producer,
+                    policy.as_slice(),
+                    &threshold,
+                    rest,
+                ]
+                .concat(),
+            ];
+        }
+        ([_, ..], [b"*", ..]) => return Vec::new(),
+        _ => {}
     }
     let add = (!rest.is_empty()).then(|| [&[&b"XADD"[..], key], rest].concat());
     let trim = (!threshold.is_empty())

@@ -230,6 +230,10 @@ impl Destination for Session {
         self.target.limits
     }
 
+    fn level(&self) -> u16 {
+        self.target.level
+    }
+
     fn now_ms(&self) -> u64 {
         self.target.clock.now_ms()
     }

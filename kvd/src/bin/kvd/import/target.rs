@@ -9,6 +9,7 @@ use std::time::Duration;
 use kvd::env::stopwatch;
 use kvd_core::address;
 use kvd_core::keyspace::{KEY_BYTES_MAX, Limits};
+use kvd_core::level::FEATURE_LEVEL;
 use kvd_core::resp::Reply;
 
 use super::redis::{integer, items, text};
@@ -37,6 +38,8 @@ const TRANSIENT: [&str; 8] = [
 pub(super) struct Target {
     endpoint: Endpoint,
     pub(super) limits: Limits,
+    /// The cluster's feature level.
+    pub(super) level: u16,
     pub(super) clock: Clock,
     /// It presents itself as a Redis Cluster.
     pub(super) is_cluster: bool,
@@ -86,7 +89,7 @@ impl Status {
 }
 
 impl Target {
-    /// Learns the cluster's limits, time and members. A node that is unreachable now is not retried.
+    /// Learns the cluster's limits, level, time and members. A node that is unreachable now is not retried.
     pub(super) fn connect(endpoint: &Endpoint, requests: Arc<Requests>) -> Result<Self> {
         let failed =
             |error| Error::io(endpoint, error).hint("--addr names a node of the kvd cluster");
@@ -106,6 +109,10 @@ impl Target {
             );
         };
         let clock = Clock::starting_at(seconds.saturating_mul(1000).saturating_add(micros / 1000));
+        // A user who may not run INFO gets an error only if the source has data of a later level.
+        let level = ask(&["INFO", "raft"])
+            .ok()
+            .and_then(|info| feature_level(&info));
         // This makes the node redirect the connection, which is therefore not used again.
         let slots = ask(&["CLUSTER", "SLOTS"]);
         let mut members = slots.as_ref().map_or(VecDeque::new(), members);
@@ -116,6 +123,7 @@ impl Target {
                 key_bytes_max: limit.min(KEY_BYTES_MAX as u64),
                 value_bytes_max: limit,
             },
+            level: level.unwrap_or(FEATURE_LEVEL),
             clock,
             is_cluster: slots.is_ok(),
             reply_time: REPLY_TIME,
@@ -244,6 +252,12 @@ impl Target {
 }
 
 /// The addresses in a reply of CLUSTER SLOTS.
+fn feature_level(info: &Reply) -> Option<u16> {
+    let info = text(info);
+    let (_, rest) = info.split_once("raft_feature_level:")?;
+    rest.lines().next()?.parse().ok()
+}
+
 fn members(slots: &Reply) -> VecDeque<String> {
     let address = |node| match items(node) {
         [host, port, ..] => Some(address::join(&text(host), integer(port)?)),

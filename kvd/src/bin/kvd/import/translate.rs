@@ -14,6 +14,8 @@ use super::{Error, Result};
 
 pub(super) struct Translator {
     pub(super) limits: Limits,
+    /// The feature level at which the commands are applied.
+    pub(super) level: u16,
     /// The selected database.
     pub(super) db: u64,
     /// When relative times start.
@@ -60,7 +62,7 @@ impl Translator {
                 ));
             }
             _ => {
-                for args in rewrite(&name, args) {
+                for args in rewrite(&name, args, self.level) {
                     skipped.filter((self.db, self.now_ms, &args), self.limits, batch);
                 }
             }

@@ -7,7 +7,7 @@ use kvd_core::rdb;
 use kvd_core::rdb::file::{FileReader, Record};
 use kvd_core::resp::number;
 
-use crate::import::dataset::{Sink, add_library};
+use crate::import::dataset::{Sink, add_library, offer_key};
 use crate::import::skip::{Misfit, named};
 use crate::import::{Error, Requests, Result};
 
@@ -56,7 +56,7 @@ pub(in crate::import) fn read_rdb(
             Ok(Record::Key(key, value)) => {
                 let key = last_key.insert(key);
                 key.offset.take_if(|_| form == Form::Replayed);
-                match sink.key(key, value) {
+                match offer_key(sink, key, value) {
                     Ok(None) => {}
                     Ok(Some(reason)) => sink.misfit(Misfit::of_key(name, key, reason))?,
                     Err(error) => break (error, ""),

@@ -10,6 +10,7 @@ use kvd::env::stopwatch;
 use kvd_core::command::Failure;
 use kvd_core::command::replicated::ingest::scratch::{LIMITS, Scratch};
 use kvd_core::keyspace::Limits;
+use kvd_core::level::FEATURE_LEVEL;
 use kvd_core::storage::PluginEngine;
 
 use super::aof::{AofReader, Command, Stop};
@@ -160,6 +161,7 @@ impl<'a> Replay<'a> {
     ) -> Result<(Stop, Option<u64>)> {
         let mut translator = Translator {
             limits: LIMITS,
+            level: FEATURE_LEVEL,
             db: 0,
             now_ms: self.keyspace.now_ms,
         };
@@ -240,6 +242,10 @@ impl Destination for Keyspace {
 
     fn limits(&self) -> Limits {
         LIMITS
+    }
+
+    fn level(&self) -> u16 {
+        FEATURE_LEVEL
     }
 
     fn now_ms(&self) -> u64 {

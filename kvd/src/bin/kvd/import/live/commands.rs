@@ -39,7 +39,12 @@ struct Unit {
 }
 
 impl Commands {
-    pub(super) fn new(position: Position, slots: Option<Slots>, limits: Limits) -> Self {
+    pub(super) fn new(
+        position: Position,
+        slots: Option<Slots>,
+        limits: Limits,
+        level: u16,
+    ) -> Self {
         Commands {
             parser: RequestParser::new(resp::Limits {
                 args_max: i32::MAX as usize,
@@ -50,6 +55,7 @@ impl Commands {
             unit: Unit {
                 translator: Translator {
                     limits,
+                    level,
                     db: position.db,
                     now_ms: 0,
                 },

@@ -375,5 +375,5 @@ fn commands(topology: &Topology, shard: usize, position: Position, target: &Targ
     let slots = topology
         .is_cluster()
         .then(|| topology.shards[shard].slots.clone());
-    Commands::new(position, slots, target.limits)
+    Commands::new(position, slots, target.limits, target.level)
 }
