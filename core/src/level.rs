@@ -6,9 +6,6 @@
 /// The newest feature level that this version supports.
 pub const FEATURE_LEVEL: u16 = 7;
 
-/// The Redis version whose behaviour clients may expect.
-pub const REDIS_VERSION: &str = "7.0.15";
-
 /// The feature level of version 0.1.0, which every member supports.
 pub const FIRST_LEVEL: u16 = 1;
 
@@ -36,3 +33,33 @@ pub const CACHING_LEVEL: u16 = 6;
 
 /// Redis 7.4's behaviour where it differs from 7.0's, and Redis 8's commands.
 pub const REDIS_8_LEVEL: u16 = 7;
+
+/// A release of Redis whose behaviour kvd follows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Redis {
+    /// Below [`REDIS_8_LEVEL`].
+    V7_0,
+    /// From that level on.
+    V7_4,
+}
+
+impl Redis {
+    /// The release of the newest feature level.
+    pub const NEWEST: Redis = Redis::at(FEATURE_LEVEL);
+
+    /// The release that a cluster follows at this feature level.
+    pub const fn at(level: u16) -> Self {
+        match level >= REDIS_8_LEVEL {
+            true => Redis::V7_4,
+            false => Redis::V7_0,
+        }
+    }
+
+    /// The number that clients see.
+    pub const fn version(self) -> &'static str {
+        match self {
+            Redis::V7_0 => "7.0.15",
+            Redis::V7_4 => "7.4.7",
+        }
+    }
+}

@@ -14,12 +14,14 @@ use rustix::process::{Pid, Signal, kill_process_group};
 use crate::programs::client_script;
 
 /// The scripts in `clients/apps`. They mostly wait for their libraries' timers, so they run at once.
-const SCRIPTS: [&str; 8] = [
+const SCRIPTS: [&str; 10] = [
     "bullmq_jobs.js",
     "celery_jobs.py",
     "django_cache.py",
     "faststream_claim.py",
     "rate_limiter.js",
+    "redis_om_expiry.py",
+    "redis_py_cache.py",
     "redis_py_lock.py",
     "rq_jobs.py",
     "sidekiq_jobs.rb",

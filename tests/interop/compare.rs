@@ -411,7 +411,7 @@ fn exec_alike(queued: &[String], ours: &Reply, theirs: &Reply) -> bool {
 fn random_requests_are_answered_as_redis_answers_them() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
-    let redis = Redis::start(temp.path());
+    let redis = Redis::control(temp.path());
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
     let seed = env_number("KVD_SEED").unwrap_or(7);
@@ -430,12 +430,16 @@ fn random_requests_are_answered_as_redis_answers_them() {
     for _ in 0..requests() {
         let request = generator.command();
         let name = request[0].to_lowercase();
-        // In a transaction Redis changes the protocol between two of EXEC's replies.
-        if queued.is_some() && name == "hello" {
+        // In a transaction Redis changes the protocol between two of EXEC's replies, and since
+        // 7.2 it leaves out the reply of a failed AUTH.
+        if queued.is_some() && ["hello", "auth"].contains(&name.as_str()) {
             continue;
         }
         recent.push(request.join(" "));
-        let (mine, yours) = (ours.call(&request), theirs.call(&request));
+        let [mine, yours] = [("kvd", &mut ours), ("Redis", &mut theirs)].map(|(server, client)| {
+            let reply = client.try_call(&request);
+            reply.unwrap_or_else(|error| panic!("{server}, after {recent:?}: {error}"))
+        });
         let same = match (&mut queued, name.as_str()) {
             (Some(names), "exec") => exec_alike(names, &mine, &yours),
             _ => alike(&name, &mine, &yours),
@@ -509,7 +513,7 @@ fn exchange(addr: &str, bytes: &[u8]) -> String {
 fn broken_requests_are_answered_as_redis_answers_them() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
-    let redis = Redis::start(temp.path());
+    let redis = Redis::control(temp.path());
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
     let mut rng = StdRng::seed_from_u64(11);

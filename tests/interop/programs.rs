@@ -31,13 +31,18 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// Starts one with a single database, on a free port.
+    /// Starts Redis 7.0, on a free port.
     ///
     /// # Panics
     ///
     /// It is not installed, or does not answer.
     pub(crate) fn start(dir: &Path) -> Self {
         Self::start_program("redis-server", dir)
+    }
+
+    /// The same for Redis 7.4, which the newest feature level follows.
+    pub(crate) fn control(dir: &Path) -> Self {
+        Self::start_program("redis-server-7", dir)
     }
 
     /// The same for any server that takes Redis's flags.

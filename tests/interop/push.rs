@@ -249,7 +249,7 @@ fn hear(addr: &str, talk: Talk) -> Vec<Vec<Reply>> {
 fn push_messages_match_redis() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
-    let redis = Redis::start(temp.path());
+    let redis = Redis::control(temp.path());
     let mut node = Node::new(temp.path(), "node0", "redb");
     node.start();
     for talk in TALKS {

@@ -4,7 +4,7 @@
 use std::fs;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, cluster, env_number, repetitions, repository, shared};
+use kvd_tests::{Client, Node, env_number, repetitions, repository, shared};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -12,25 +12,31 @@ use crate::grammar::{Comparison, Grammar};
 use crate::programs::Redis;
 
 #[test]
-fn data_types_reply_as_in_redis_7() {
-    compare_with("redis-server", "redis");
+fn data_types_reply_as_in_redis_7_4() {
+    compare_with("redis-server-7", "redis", &[]);
+}
+
+#[test]
+fn data_types_reply_as_in_redis_7_0_at_feature_level_6() {
+    compare_with("redis-server", "redis", &["--max-feature-level=6"]);
 }
 
 #[test]
 fn newer_commands_reply_as_in_valkey_9() {
-    compare_with("valkey-server", "valkey");
+    compare_with("valkey-server", "valkey", &[]);
 }
 
 #[test]
 fn commands_of_redis_8_reply_as_in_redis_8() {
-    compare_with("redis-server-8", "redis-8");
+    compare_with("redis-server-8", "redis-8", &[]);
 }
 
-fn compare_with(program: &str, folder: &str) {
+fn compare_with(program: &str, folder: &str, flags: &[&str]) {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
     let reference = Redis::start_program(program, temp.path());
-    let nodes = cluster(temp.path(), &["redb"]);
+    let mut node = Node::new(temp.path(), "node", "redb").with(flags);
+    node.start();
     let (mut grammars, mut failures) = (0, Vec::new());
     for file in fs::read_dir(repository().join("tests/interop/sequences").join(folder)).unwrap() {
         let path = file.unwrap().path();
@@ -38,7 +44,7 @@ fn compare_with(program: &str, folder: &str) {
         let seed = env_number("KVD_SEED").unwrap_or(1);
         let (grammar, mut random) = (Grammar::parse(&text), StdRng::seed_from_u64(seed));
         for (protocol, database) in [("2", "0"), ("3", "9")] {
-            let mut clients = [nodes[0].client(), Client::connect(&reference.addr).unwrap()];
+            let mut clients = [node.client(), Client::connect(&reference.addr).unwrap()];
             for client in &mut clients {
                 for command in [
                     ["HELLO", protocol],
@@ -107,6 +113,8 @@ fn canonical(reply: &Reply, comparison: Comparison) -> String {
             '%',
             pairs.iter().flat_map(|(key, value)| [key, value]).collect(),
         ),
+        // kvd keeps the text of Redis 7.0.
+        (Reply::Error(text), _) if text.starts_with("ERR Unbalanced") => return "-ERR".to_owned(),
         (Reply::Error(text), _) => return format!("-{text}"),
         (_, Comparison::Shape) => return format!("{:?}", std::mem::discriminant(reply)),
         (Reply::Bulk(text), _) => return shortest(text),

@@ -20,7 +20,10 @@ pub fn replay(addr: &str, skip: impl Fn(&Script) -> bool) -> (usize, Vec<String>
         client.call(&["HELLO", "3"]);
         assert_eq!(client.call(&["FLUSHALL"]), Reply::Ok);
         let replayed = script.replay(&mut |step| match step {
-            Step::Command(args) => client.call(args),
+            Step::Command(args) => client.try_call(args).unwrap_or_else(|error| {
+                let request = args.join(&b' ');
+                panic!("{}: {}: {error}", script.name, request.escape_ascii())
+            }),
             Step::Advance(time) => {
                 // The script needs real time to pass on the server.
                 let end = Instant::now() + time;

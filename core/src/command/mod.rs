@@ -276,6 +276,10 @@ pub enum Action {
     BackgroundSave,
     Sentinel(session::sentinel::Request),
     MemoryStats,
+    /// LOLWUT.
+    Art,
+    NoEvict(bool),
+    NoTouch(bool),
     ShardId,
     Compact,
     ResetTime,

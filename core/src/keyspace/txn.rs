@@ -280,6 +280,7 @@ impl<'a> Txn<'a> {
             self.replicated_ms,
             self.now_ms(),
         )
+        .at_level(self.level())
     }
 
     /// The log index of the entry.

@@ -15,6 +15,7 @@ use super::record::{Header, Kind, RecordMeta, State, Version};
 use super::source::Source;
 use super::types::string::{append_to, visit_chunks};
 use super::{Databases, Db, Failure, KEY_BYTES_MAX, corruption, encoding, record};
+use crate::level::{FEATURE_LEVEL, Redis};
 use crate::storage;
 use crate::storage::{Flow, Range, Read};
 
@@ -44,6 +45,7 @@ pub struct View<'a> {
     state: State,
     replicated_ms: u64,
     now_ms: u64,
+    level: u16,
     met_due: Cell<bool>,
     lookups: Cell<Lookups>,
 }
@@ -121,6 +123,7 @@ impl<'a> View<'a> {
         View {
             databases: self.databases,
             db,
+            level: self.level,
             ..Self::of(
                 self.source,
                 databases.state(db),
@@ -149,9 +152,23 @@ impl<'a> View<'a> {
             state,
             replicated_ms,
             now_ms: now_ms.max(replicated_ms),
+            level: FEATURE_LEVEL,
             met_due: Cell::new(false),
             lookups: Cell::default(),
         }
+    }
+
+    /// The same view, for commands that execute at this feature level instead of the newest.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn at_level(self, level: u16) -> Self {
+        View { level, ..self }
+    }
+
+    /// The release of Redis that commands on this view follow.
+    #[doc(hidden)]
+    pub fn redis(&self) -> Redis {
+        Redis::at(self.level)
     }
 
     /// The time from which TTLs are computed, in milliseconds since the Unix epoch.

@@ -17,7 +17,7 @@ use super::libraries::LIBRARY;
 use super::{Output, Result};
 use crate::keyspace::View;
 use crate::keyspace::libraries::library_codes;
-use crate::level::REDIS_VERSION;
+use crate::level::Redis;
 use crate::rdb::quoted;
 
 pub(super) const AUX: u8 = 250;
@@ -183,8 +183,13 @@ fn header(version: u16, now_ms: u64, out: &mut Output<'_>) -> Result<()> {
         _ => format!("REDIS{version:04}"),
     };
     out.raw(signature.as_bytes())?;
+    let oldest_reader = if version > 10 {
+        Redis::V7_4
+    } else {
+        Redis::V7_0
+    };
     for (name, value) in [
-        ("redis-ver", REDIS_VERSION),
+        ("redis-ver", oldest_reader.version()),
         ("kvd-ver", env!("CARGO_PKG_VERSION")),
         ("ctime", &(now_ms / 1000).to_string()),
     ] {

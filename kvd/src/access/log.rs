@@ -1,10 +1,11 @@
 //! ACL LOG: the latest denied commands and failed logins on this node.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvd_core::level::Redis;
 use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
@@ -32,11 +33,18 @@ pub(crate) struct DenialLog(Mutex<Entries>);
 struct Entries {
     newest_first: VecDeque<Entry>,
     len_max: usize,
+    next_id: i64,
+    /// The denials by reason, for INFO.
+    totals: BTreeMap<&'static str, u64>,
+    /// One moment on both clocks, so that an entry's timestamps never change.
+    origin: Option<(Instant, u64)>,
 }
 
 struct Entry {
     event: Event,
     count: i64,
+    id: i64,
+    created: Instant,
     at: Instant,
     client: Bytes,
 }
@@ -66,15 +74,26 @@ impl DenialLog {
         let Entries {
             newest_first,
             len_max,
+            next_id,
+            totals,
+            ..
         } = &mut *self.lock();
+        *totals.entry(reason).or_default() += 1;
         let mut recent = newest_first.iter().take(MERGE_ENTRIES);
         let earlier =
             recent.position(|entry| entry.event == event && entry.at.elapsed() <= MERGE_TIME);
         let earlier = earlier.and_then(|position| newest_first.remove(position));
+        let at = Instant::now();
+        let (id, created, count) = match earlier {
+            Some(entry) => (entry.id, entry.created, entry.count + 1),
+            None => (std::mem::replace(next_id, *next_id + 1), at, 1),
+        };
         newest_first.push_front(Entry {
             event,
-            count: earlier.map_or(1, |entry| entry.count + 1),
-            at: Instant::now(),
+            count,
+            id,
+            created,
+            at,
             client: kept(&caller.client),
         });
         newest_first.truncate(*len_max);
@@ -89,15 +108,20 @@ impl DenialLog {
         self.lock().newest_first.clear();
     }
 
-    pub(crate) fn latest(&self, count: usize) -> Reply {
-        Reply::Array(
-            self.lock()
-                .newest_first
-                .iter()
-                .take(count)
-                .map(Entry::reply)
-                .collect(),
-        )
+    pub(crate) fn latest(&self, count: usize, wall_ms: u64, redis: Redis) -> Reply {
+        let mut entries = self.lock();
+        let origin = *entries.origin.get_or_insert((Instant::now(), wall_ms));
+        let latest = entries.newest_first.iter().take(count);
+        Reply::Array(latest.map(|entry| entry.reply(origin, redis)).collect())
+    }
+
+    /// The number of denials for this reason since the start or [`Self::reset_totals`].
+    pub(crate) fn total(&self, reason: &str) -> u64 {
+        self.lock().totals.get(reason).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn reset_totals(&self) {
+        self.lock().totals.clear();
     }
 
     fn lock(&self) -> MutexGuard<'_, Entries> {
@@ -106,13 +130,13 @@ impl DenialLog {
 }
 
 impl Entry {
-    fn reply(&self) -> Reply {
+    fn reply(&self, (origin, origin_ms): (Instant, u64), redis: Redis) -> Reply {
         let context = match self.event.context {
             Context::TopLevel => "toplevel",
             Context::Transaction => "multi",
             Context::Script => "lua",
         };
-        let fields = [
+        let mut fields = vec![
             ("count", Reply::Int(self.count)),
             ("reason", Reply::bulk(self.event.reason)),
             ("context", Reply::bulk(context)),
@@ -124,10 +148,21 @@ impl Entry {
             ),
             ("client-info", Reply::Bulk(self.client.clone())),
         ];
+        if redis >= Redis::V7_4 {
+            let ms =
+                |from: Instant, to: Instant| to.saturating_duration_since(from).as_millis() as i64;
+            let wall = |at| Reply::Int(origin_ms as i64 + ms(origin, at) - ms(at, origin));
+            fields.extend([
+                ("entry-id", Reply::Int(self.id)),
+                ("timestamp-created", wall(self.created)),
+                ("timestamp-last-updated", wall(self.at)),
+            ]);
+        }
         Reply::Map(
             fields
+                .into_iter()
                 .map(|(name, value)| (Reply::bulk(name), value))
-                .into(),
+                .collect(),
         )
     }
 }

@@ -211,6 +211,10 @@ macro_rules! forward {
                 self.0.as_node()?.absent_members().await
             }
 
+            fn feature_level(&self) -> u16 {
+                self.0.as_node().map_or(kvd_core::level::FIRST_LEVEL, Node::feature_level)
+            }
+
             async fn await_quorum(&self) {
                 if let Some(node) = self.0.as_node() {
                     node.await_quorum().await;

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kvd_core::level::Redis;
+
 use super::policy::{ENTRY_BYTES, LogFormat};
 use super::setting::Attribute::{
     Defaults, Live, Positional, Saturating, Secret, ShorthandFor, Switch,
@@ -203,6 +205,9 @@ settings! {
             Integer(0..=I64_MAX), Live;
         /// Appear to clients as a Redis Cluster with one shard instead of a standalone server
         cluster_enabled: bool = true, Bool;
+        /// Highest redis_version to report; 7.0 is for programs that depend on that number.
+        /// Commands behave the same either way
+        redis_version: Redis = Redis::NEWEST, REDIS_VERSIONS, Live;
         /// Allow the DEBUG command; local allows it on loopback connections only
         enable_debug_command: DebugCommand = DebugCommand::Local, DEBUG_ACCESS;
         /// Keyspace notifications to publish, as Redis's class letters, for example KEA
@@ -417,6 +422,11 @@ const RAFT_TLS: Choice<RaftTls> = Choice(&[
     (RaftTls::Off, &["off", "no"]),
     (RaftTls::Prefer, &["prefer"]),
     (RaftTls::Require, &["require", "required", "yes"]),
+]);
+
+const REDIS_VERSIONS: Choice<Redis> = Choice(&[
+    (Redis::V7_0, &["7.0", Redis::V7_0.version()]),
+    (Redis::V7_4, &["7.4", Redis::V7_4.version()]),
 ]);
 
 const READ_LEVELS: Choice<ReadLevel> = Choice(&[

@@ -520,6 +520,13 @@ impl Node {
         Ok(status)
     }
 
+    /// The cluster's feature level, as far as this node has applied the log.
+    pub(crate) fn feature_level(&self) -> u16 {
+        self.shared
+            .core()
+            .map_or(kvd_core::level::FIRST_LEVEL, |core| core.feature_level())
+    }
+
     /// The members that the leader cannot reach; `None` if it does not answer.
     pub(crate) async fn absent_members(&self) -> Option<Vec<NodeId>> {
         let core = self.core().ok()?;

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use kvd_core::keyspace::{self, Databases, Db, State, View};
+use kvd_core::level::FEATURE_LEVEL;
 use kvd_core::resp::Reply;
 use kvd_core::storage::ReadView;
 
@@ -87,6 +88,8 @@ pub struct Reading {
     replicated_ms: u64,
     /// The time that TTLs are computed with.
     now_ms: u64,
+    /// The cluster's feature level.
+    level: u16,
 }
 
 struct Contents {
@@ -109,7 +112,12 @@ impl Reading {
             }),
             replicated_ms,
             now_ms,
+            level: FEATURE_LEVEL,
         }
+    }
+
+    pub(crate) fn at_level(self, level: u16) -> Self {
+        Reading { level, ..self }
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
@@ -141,13 +149,10 @@ impl Reading {
                 databases.get_or_init(|| read)
             }
         };
-        Ok(View::of_database(
-            view,
-            databases,
-            db,
-            self.replicated_ms,
-            self.now_ms,
-        ))
+        Ok(
+            View::of_database(view, databases, db, self.replicated_ms, self.now_ms)
+                .at_level(self.level),
+        )
     }
 
     /// Database 0.
@@ -164,12 +169,7 @@ impl Reading {
                 *state.get_or_init(|| read)
             }
         };
-        Ok(View::with_state(
-            view,
-            state,
-            self.replicated_ms,
-            self.now_ms,
-        ))
+        Ok(View::with_state(view, state, self.replicated_ms, self.now_ms).at_level(self.level))
     }
 }
 

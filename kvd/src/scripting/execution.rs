@@ -8,11 +8,12 @@ use kvd_core::command::replicated::eval::{Catalog, Library, Request, RestorePoli
 use kvd_core::command::replicated::ingest::check_writable;
 use kvd_core::command::{Failure, Spec};
 use kvd_core::keyspace::{Db, LongSavepoint, Txn, View};
+use kvd_core::level::Redis;
 use kvd_core::resp::Reply;
 use kvd_core::storage;
 
 use super::budget::Budget;
-use super::lua::{Interpreter, Program};
+use super::lua::{Dialect, Interpreter, Program};
 use super::{Allowance, Effects, ScriptContext, Scripts, sha1_hex, shebang};
 use crate::access::{Access, Caller};
 use crate::outcome;
@@ -25,6 +26,13 @@ pub(super) enum Data<'e, 'a> {
 }
 
 impl Data<'_, '_> {
+    pub(super) fn redis(&self) -> Redis {
+        match self {
+            Data::Txn(txn, _) => Redis::at(txn.level()),
+            Data::View(view, _) => view.redis(),
+        }
+    }
+
     pub(super) fn read<T>(
         &self,
         read: impl FnOnce(&View<'_>) -> Result<T, Failure>,
@@ -45,6 +53,7 @@ pub(super) struct Execution<'e, 'a> {
     pub(super) budget: Arc<Budget>,
     pub(super) data: Data<'e, 'a>,
     pub(super) seed: u64,
+    pub(super) dialect: Dialect,
     allowance: Allowance<'e>,
     pub(super) read_only: bool,
     pub(super) effects: Effects,
@@ -66,6 +75,7 @@ impl<'e, 'a> Execution<'e, 'a> {
         data: Data<'e, 'a>,
         seed: u64,
         allowance: Allowance<'e>,
+        dialect: Dialect,
     ) -> Self {
         // A user that was deleted meanwhile may do nothing.
         let user = |name| context.access.directory().user(name).unwrap_or_default();
@@ -77,6 +87,7 @@ impl<'e, 'a> Execution<'e, 'a> {
             budget,
             data,
             seed,
+            dialect,
             allowance,
             read_only: true,
             effects: Effects::default(),

@@ -2,7 +2,7 @@
 
 use kvd_core::command;
 use kvd_core::command::{Action, Call, Effect, Failure, Flags, Kind, Spec};
-use kvd_core::level::REDIS_VERSION;
+use kvd_core::level::Redis;
 use kvd_core::resp::{Protocol, Reply};
 
 use super::budget::{Aborted, MEMORY_BYTES_MAX};
@@ -37,7 +37,7 @@ impl Host for Execution<'_, '_> {
 
 impl Execution<'_, '_> {
     fn command(&mut self, args: &[&[u8]], protocol: Protocol) -> Result<Reply, Failure> {
-        let spec = allowed(args)?;
+        let spec = allowed(args, self.dialect.follows)?;
         self.check_permissions(spec, args)?;
         let call = Call {
             args,
@@ -75,7 +75,7 @@ impl Execution<'_, '_> {
             self.access
                 .log
                 .record(caller, Context::Script, denial.parts());
-            return Err(denial.error_in_script());
+            return Err(denial.error_in_script(&caller.user, self.dialect.follows));
         }
         user.check_sort(spec, args)
     }
@@ -131,14 +131,19 @@ impl Execution<'_, '_> {
             Action::Effect(Effect::Topics(query)) => super::pubsub_reply(query, audience),
             // Scripts ask for the version to detect features.
             Action::Effect(Effect::Info { .. }) => {
-                Reply::text(format!("# Server\r\nredis_version:{REDIS_VERSION}\r\n"))
+                let version = self.dialect.reports.version();
+                Reply::text(format!("# Server\r\nredis_version:{version}\r\n"))
             }
+            Action::Art => command::session::server::art(self.dialect.reports),
+            // A script never waits, and no member has its writes yet.
+            Action::Effect(Effect::Wait { .. }) => Reply::Int(0),
+            Action::WaitAof { .. } => Reply::Array(vec![Reply::Int(0), Reply::Int(0)]),
             _ => return Err(not_allowed().into()),
         })
     }
 }
 
-fn allowed(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
+fn allowed(args: &[&[u8]], redis: Redis) -> Result<&'static Spec, Reply> {
     let spec = command::lookup(args)
         .map_err(|_| Reply::error("ERR Unknown Redis command called from script"))?;
     if !spec.accepts(args.len()) {
@@ -147,6 +152,12 @@ fn allowed(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
         ));
     }
     if spec.has(Flags::NOSCRIPT) || spec.has(Flags::DEBUG) || spec.has(Flags::ABOUT_TOKENS) {
+        return Err(not_allowed());
+    }
+    if redis >= Redis::V7_4 {
+        return Ok(spec);
+    }
+    if spec.has(Flags::NOSCRIPT_IN_7_0) {
         return Err(not_allowed());
     }
     if command::has_block_option(spec, args) {

@@ -22,6 +22,7 @@ use kvd_core::command::replicated::eval::{
 };
 use kvd_core::command::{Call, Failure, Spec};
 use kvd_core::keyspace::{Txn, View};
+use kvd_core::level::Redis;
 use kvd_core::resp::Reply;
 use kvd_core::{command, storage};
 use sha1::{Digest as _, Sha1};
@@ -30,7 +31,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use self::budget::Budget;
 pub(crate) use self::effects::{Effects, ScriptEffect};
 use self::execution::{Data, Execution};
-use self::lua::Interpreter;
+use self::lua::{Dialect, Interpreter};
 pub use self::lua::{fuzz_json, fuzz_msgpack, fuzz_patterns, fuzz_structs};
 pub(crate) use self::pubsub::pubsub_reply;
 use self::running::Running;
@@ -53,6 +54,7 @@ pub struct Scripts {
     pub(crate) running: Running,
     /// The last reply of TIME, in microseconds.
     last_time_us: Mutex<u64>,
+    reported_max: Mutex<Redis>,
 }
 
 /// What a script may use of its node, beside the data.
@@ -85,7 +87,13 @@ impl Scripts {
             readers: Arc::new(Semaphore::new(READERS_MAX)),
             running: Running::default(),
             last_time_us: Mutex::new(0),
+            reported_max: Mutex::new(Redis::NEWEST),
         }
+    }
+
+    /// Limits the version that scripts see.
+    pub(crate) fn report_at_most(&self, redis: Redis) {
+        *self.reported_max.lock().expect("no panic while held") = redis;
     }
 
     /// Executes an interpreted command on a scratch transaction, which afterwards holds exactly the
@@ -155,11 +163,22 @@ impl Scripts {
             ) => Budget::new("FUNCTION LOAD", self.time_limit.min(LOAD_TIME_MAX)),
             _ => Budget::new("script", self.time_limit),
         };
+        let follows = data.redis();
+        let reports = follows.min(*self.reported_max.lock().expect("no panic while held"));
+        let dialect = Dialect { follows, reports };
         let idle = self.idle.lock().expect("no panic while held").pop();
-        let mut interpreter = idle.unwrap_or_else(Interpreter::new);
+        let idle = idle.filter(|interpreter| interpreter.dialect == dialect);
+        let mut interpreter = idle.unwrap_or_else(|| Interpreter::new(dialect));
         let budget = Arc::new(budget.cancelled_by(allowance.cancelled.cloned()));
-        let mut execution =
-            Execution::new(self, context, budget.clone(), data, call.seed, allowance);
+        let mut execution = Execution::new(
+            self,
+            context,
+            budget.clone(),
+            data,
+            call.seed,
+            allowance,
+            dialect,
+        );
         let result = command::contained(spec, || {
             interpreter.begin(budget, call.seed);
             let result = execution.run(&mut interpreter, spec, call.args);
@@ -220,7 +239,7 @@ pub(crate) fn declares_no_writes(
 /// Runs a library's code outside a node, to find its name and functions.
 pub fn inspect_library(body: &[u8]) -> Result<Library, Reply> {
     let (name, code) = shebang::of_library(body)?;
-    let mut lua = Interpreter::new();
+    let mut lua = Interpreter::new(Dialect::NEWEST);
     lua.begin(Arc::new(Budget::new("FUNCTION LOAD", LOAD_TIME_MAX)), 0);
     let functions = lua.load_library(&name, 0, code)?;
     Ok(Library { name, functions })

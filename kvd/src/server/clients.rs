@@ -72,6 +72,10 @@ pub(super) struct ClientInfo {
     pub(super) monitor: bool,
     pub(super) descriptor: Option<RawFd>,
     pub(super) readonly: bool,
+    pub(super) no_evict: bool,
+    pub(super) no_touch: bool,
+    /// The number of watched keys.
+    pub(super) watched: usize,
     /// The numbers of subscribed channels, patterns and shard channels.
     pub(super) subscriptions: [usize; 3],
     pub(super) tracking: Option<TrackingInfo>,
@@ -110,6 +114,9 @@ impl ClientEntry {
                 monitor: false,
                 descriptor: None,
                 readonly: false,
+                no_evict: false,
+                no_touch: false,
+                watched: 0,
                 subscriptions: [0; 3],
                 tracking: None,
             }),
@@ -229,6 +236,8 @@ impl ClientEntry {
             (tracking.is_some_and(|tracking| tracking.broadcast), 'B'),
             (self.is_unix, 'U'),
             (info.readonly, 'r'),
+            (info.no_evict, 'e'),
+            (info.no_touch, 'T'),
         ];
         let mut flags: String = { flags.iter().filter(|(is, _)| *is) }
             .map(|(_, flag)| flag)
@@ -238,8 +247,8 @@ impl ClientEntry {
         }
         format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={channels} \
-             psub={patterns} ssub={shards} multi={} {} cmd={} user={user} redir={} resp={} \
-             lib-name={} lib-ver={}",
+             psub={patterns} ssub={shards} multi={} watch={} {} cmd={} user={user} redir={} \
+             resp={} lib-name={} lib-ver={}",
             self.id,
             self.addr,
             self.local_addr,
@@ -249,6 +258,7 @@ impl ClientEntry {
             now.saturating_duration_since(info.last).as_secs(),
             info.db,
             info.queued.map_or(-1, |(count, _)| count as i64),
+            info.watched,
             self.buffer_fields(&info),
             info.command,
             tracking.map_or(-1, |tracking| tracking.redirection),

@@ -101,6 +101,8 @@ pub trait Host: Clone + Send + Sync + 'static {
         command: &str,
         level: u16,
     ) -> impl Future<Output = Result<(), Reply>> + Send;
+    /// The cluster's feature level, as far as this node has applied the log.
+    fn feature_level(&self) -> u16;
     /// The interpreters for read-only scripts. The server asks once.
     fn scripts(&self) -> Arc<Scripts>;
     /// The node's users. The server asks once.
@@ -191,6 +193,10 @@ impl Host for Node {
 
     async fn absent_members(&self) -> Option<Vec<NodeId>> {
         Node::absent_members(self).await
+    }
+
+    fn feature_level(&self) -> u16 {
+        Node::feature_level(self)
     }
 
     fn tuning(&self) -> Tuning {

@@ -30,6 +30,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+use kvd_core::level::Redis;
 use tokio::sync::watch;
 
 use self::backups::Backups;
@@ -237,6 +238,16 @@ impl<S: Host> Shared<S> {
             ));
         }
         Ok(())
+    }
+
+    /// The release of Redis that the cluster follows.
+    fn redis(&self) -> Redis {
+        Redis::at(self.host.feature_level())
+    }
+
+    /// The release that clients are told.
+    fn reported_redis(&self) -> Redis {
+        self.redis().min(self.settings().values.redis_version)
     }
 
     /// What a script may use of the node, before its caller is known.

@@ -70,6 +70,7 @@ impl LiveSettings {
         scripts
             .running
             .set_threshold(self.values.busy_reply_threshold);
+        scripts.report_at_most(self.values.redis_version);
         audience.topics.tell_events(self.events);
         audience
             .tracking

@@ -96,7 +96,7 @@ fn only_useful_attempts_enter_the_log() {
             .for_each(|waiter| waiter.say("BLPOP q 0"));
         until_blocked(node, 200);
         client.asks(
-            "BLPOP q 0.01; BLMOVE q r LEFT LEFT 0.001; XREADGROUP GROUP g c BLOCK 5 STREAMS s >",
+            "BLPOP q 0.01; BLMOVE q r LEFT LEFT 0.001; XREAD BLOCK 5 STREAMS s $",
             "*nil; *nil; *nil",
         );
         assert_eq!(log_length(node), before);
@@ -106,6 +106,10 @@ fn only_useful_attempts_enter_the_log() {
         client.asks(&format!("RPUSH q{}", " x".repeat(199)), "199");
         waiters.iter_mut().for_each(|waiter| waiter.hears("[q x]"));
         assert!(log_length(node) < before + 150, "attempts share entries");
+        // A consumer's arrival is recorded, at most once.
+        let before = log_length(node);
+        client.asks("XREADGROUP GROUP g c BLOCK 100 STREAMS s >", "*nil");
+        assert!(log_length(node) <= before + 1);
     });
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod limits;
 pub(crate) mod node_commands;
 pub(crate) mod notifications;
 pub(crate) mod push;
+pub(crate) mod redis_version;
 pub(crate) mod rewrites;
 pub(crate) mod script_readers;
 pub(crate) mod script_results;

@@ -194,7 +194,9 @@ impl Blocking {
                 }
                 return Ok(step);
             }
-            Form::GroupRead(_) => stream::deliverable(&args, view)? > 0,
+            Form::GroupRead(_) => {
+                stream::deliverable(&args, view)? > 0 || stream::is_unseen(&args, view)?
+            }
             Form::Pop(_) | Form::MultiPop(_) | Form::Move => {
                 let mut found = self.keys().iter().map(|key| view.exists(key));
                 found

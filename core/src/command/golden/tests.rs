@@ -25,7 +25,8 @@ fn prepared(args: &[&[u8]]) -> Result<&'static Spec, Reply> {
         None => Ok(spec),
         Some(Action::BackgroundSave) => Err(Reply::simple("background save")),
         Some(Action::Sentinel(request)) => Err(Reply::simple(format!("sentinel {request:?}"))),
-        Some(Action::ConfigureSync(_)) => Err(Reply::Ok),
+        Some(Action::ConfigureSync(_) | Action::NoEvict(_) | Action::NoTouch(_)) => Err(Reply::Ok),
+        Some(Action::Art) => Err(command::session::server::art(crate::level::Redis::NEWEST)),
         Some(Action::Sync) => Err(command::session::sync::refusal()),
         Some(action @ (Action::WaitAof { .. } | Action::Kill(..))) => {
             Err(Reply::simple(format!("{action:?}")))

@@ -94,6 +94,7 @@ const CLIENT: &[Spec] = &[
             "Turns replies on or off, or skips the next one",
         ),
     Spec::session("client|no-evict", 3, client_no)
+        .action(|args| Some(yes_or_no(args[2], "ON", "OFF").map(Action::NoEvict)))
         .flags(Flags::SENTINEL)
         .flags(ADMIN)
         .docs(
@@ -103,6 +104,7 @@ const CLIENT: &[Spec] = &[
             "Changes nothing: clients are not evicted",
         ),
     Spec::session("client|no-touch", 3, client_no)
+        .action(|args| Some(yes_or_no(args[2], "ON", "OFF").map(Action::NoTouch)))
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
         .docs(
@@ -327,7 +329,8 @@ fn yes_or_no(value: &[u8], yes: &str, no: &str) -> Result<bool, Reply> {
     }
 }
 
-/// NO-EVICT and NO-TOUCH are no-ops: kvd neither evicts clients nor records access times.
+/// NO-EVICT and NO-TOUCH only show in CLIENT LIST: kvd neither evicts clients nor records access
+/// times.
 fn client_no(args: &[&[u8]]) -> Answer {
     yes_or_no(args[2], "ON", "OFF")?;
     ok(Reply::Ok)

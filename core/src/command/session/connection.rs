@@ -82,15 +82,17 @@ pub(crate) const ROWS: &[Spec] = &[
             "index",
             "Selects one of the sixteen databases",
         ),
-    Spec::session("wait", 3, wait).flags(NOSCRIPT).docs(
-        Group::Connection,
-        "3.0.0",
-        "numreplicas timeout",
-        "Waits until other members hold the last write, and returns how many do",
-    ),
+    Spec::session("wait", 3, wait)
+        .flags(Flags::NOSCRIPT_IN_7_0)
+        .docs(
+            Group::Connection,
+            "3.0.0",
+            "numreplicas timeout",
+            "Waits until other members hold the last write, and returns how many do",
+        ),
     Spec::session("waitaof", 4, waitaof)
         .action(waitaof_action)
-        .flags(NOSCRIPT)
+        .flags(Flags::NOSCRIPT_IN_7_0)
         .docs(
             Group::Connection,
             "7.2.0",

@@ -10,7 +10,7 @@ pub(crate) mod module;
 pub(super) mod node;
 pub(super) mod pubsub;
 pub mod sentinel;
-pub(super) mod server;
+pub mod server;
 pub mod sync;
 pub(super) mod transaction;
 pub(super) mod unsupported;

@@ -6,6 +6,7 @@ use crate::command::session::effect::{Backup, Config, Effect, Shutdown, ok};
 use crate::command::table::container;
 use crate::command::table::flag_sets::{ADMIN, ALWAYS, FAST, NOSCRIPT};
 use crate::command::{Action, Flags, Group, Spec};
+use crate::level::Redis;
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
@@ -49,6 +50,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns the time of this node's last backup, or of its start if it has none",
         ),
     Spec::session("lolwut", -1, lolwut)
+        .action(lolwut_action)
         .categories(Categories::READ, Categories::NONE)
         .flags(FAST)
         .docs(
@@ -221,11 +223,20 @@ fn lolwut(args: &[&[u8]]) -> Answer {
         }
         _ => return Err(syntax_error()),
     }
-    let version = env!("CARGO_PKG_VERSION");
-    ok(Reply::text(format!(
+    ok(art(Redis::NEWEST))
+}
+
+fn lolwut_action(args: &[&[u8]]) -> Option<Result<Action, Reply>> {
+    Some(lolwut(args).map(|_| Action::Art))
+}
+
+/// The reply of LOLWUT.
+pub fn art(redis: Redis) -> Reply {
+    let (redis, version) = (redis.version(), env!("CARGO_PKG_VERSION"));
+    Reply::text(format!(
         "  [1]--[2]--[3]     one of them leads,\n   |    |    |      two of them agree,\n  \
-         ===  ===  ===     three of them remember.\n\nRedis ver. 7.0.15, kvd ver. {version}\n"
-    )))
+         ===  ===  ===     three of them remember.\n\nRedis ver. {redis}, kvd ver. {version}\n"
+    ))
 }
 
 fn role(_: &[&[u8]]) -> Answer {

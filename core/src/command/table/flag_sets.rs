@@ -10,3 +10,4 @@ pub(crate) const NOSCRIPT: Flags = Flags::NOSCRIPT;
 pub(crate) const ALWAYS: Flags = Flags::LOADING.with(Flags::STALE);
 pub(crate) const ADMIN: Flags = ALWAYS.with(NOSCRIPT).with(Flags::ADMIN);
 pub(crate) const ONE_EDIT: Flags = Flags::ONE_EDIT;
+pub(crate) const NOSCRIPT_IN_7_0: Flags = Flags::NOSCRIPT_IN_7_0;

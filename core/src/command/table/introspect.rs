@@ -50,22 +50,22 @@ const COMMAND: &[Spec] = &[
             "[FILTERBY MODULE module | ACLCAT category | PATTERN pattern]",
             "Returns the names of commands",
         ),
-    Spec::session("command|getkeys", -4, getkeys)
+    Spec::session("command|getkeys", -3, getkeys)
         .flags(ALWAYS)
         .complexity("O(N) with N arguments")
         .docs(
             Group::Connection,
             "2.8.13",
-            "command arg [arg ...]",
+            "command [arg ...]",
             "Returns the keys of a request",
         ),
-    Spec::session("command|getkeysandflags", -4, getkeysandflags)
+    Spec::session("command|getkeysandflags", -3, getkeysandflags)
         .flags(ALWAYS)
         .complexity("O(N) with N arguments")
         .docs(
             Group::Connection,
             "7.0.0",
-            "command [arg [arg ...]]",
+            "command [arg ...]",
             "Returns the keys of a request with their access flags",
         ),
     container::help("command|help", Group::Connection, "5.0.0"),

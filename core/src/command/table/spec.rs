@@ -214,6 +214,10 @@ impl Flags {
     /// Served on the Sentinel port, so it must reveal and change nothing of the data or its clients.
     pub(crate) const SENTINEL: Flags = Flags::of(1 << 50);
 
+    /// Not allowed in scripts while kvd follows Redis 7.0.
+    #[doc(hidden)]
+    pub const NOSCRIPT_IN_7_0: Flags = Flags::of(1 << 51);
+
     /// The flags that clients see, with Redis's names and in Redis's order.
     pub const SHOWN: &'static [(Flags, &'static str)] = &[
         (Flags::WRITE, "write"),

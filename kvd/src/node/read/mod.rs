@@ -397,7 +397,7 @@ impl Core {
         })?;
         let replicated_ms = Position::time_of(view.mark());
         let now_ms = now_ms.max(replicated_ms);
-        Ok(Reading::new(view, replicated_ms, now_ms))
+        Ok(Reading::new(view, replicated_ms, now_ms).at_level(self.feature_level()))
     }
 
     /// Handles a failed engine read. An I/O error or corruption would recur, so the node stops. The

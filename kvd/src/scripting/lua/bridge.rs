@@ -13,7 +13,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::ptr;
 
 use kvd_core::command;
-use kvd_core::resp::{Protocol, Reply};
+use kvd_core::level::Redis;
+use kvd_core::resp::{Protocol, Reply, number};
 use mlua::{Function, Lua, RegistryKey, Table, Value, ffi};
 use smallvec::SmallVec;
 
@@ -35,6 +36,7 @@ struct Bridge<'a> {
     lua: &'a Lua,
     host: &'a mut dyn Host,
     meter: Meter,
+    redis: Redis,
     /// The reply that is being pushed.
     reply: Reply,
     /// A panic must not unwind through Lua, so it continues after the script.
@@ -94,9 +96,11 @@ pub(super) fn invoke(
             BRIDGE.set(ptr::null_mut());
         }
     }
+    let redis = run(lua).redis;
     let mut bridge = Bridge {
         lua,
         host,
+        redis,
         meter: Meter::new(lua),
         reply: Reply::Null,
         panic: None,
@@ -211,7 +215,12 @@ impl Bridge<'_> {
         let arguments = (1..=unsafe { ffi::lua_gettop(state) }).map(|at| unsafe {
             match ffi::lua_type(state, at) {
                 ffi::LUA_TNUMBER => {
-                    let text = format_general(ffi::lua_tonumber(state, at), ARGUMENT_DIGITS);
+                    let number = ffi::lua_tonumber(state, at);
+                    let text = match self.redis {
+                        Redis::V7_0 => format_general(number, ARGUMENT_DIGITS),
+                        // Adding zero turns -0 into 0.
+                        Redis::V7_4 => number::format_double(number + 0.0),
+                    };
                     Some(Cow::Owned(text.into_bytes()))
                 }
                 _ => string_at(state, at).map(Cow::Borrowed),

@@ -29,7 +29,9 @@ pub(super) fn evaluate(body: &str, args: &[&[u8]], time_limit: Duration) -> Resu
     thread_local! {
         static IDLE: Cell<Option<Interpreter>> = const { Cell::new(None) };
     }
-    let mut interpreter = IDLE.take().unwrap_or_else(Interpreter::new);
+    let mut interpreter = IDLE
+        .take()
+        .unwrap_or_else(|| Interpreter::new(super::Dialect::NEWEST));
     let budget = Arc::new(Budget::new("script", time_limit));
     interpreter.begin(budget.clone(), 0);
     let reply = match interpreter.compile_script(&sha1_hex(body.as_bytes()), body.as_bytes()) {

@@ -26,6 +26,7 @@ use std::sync::Arc;
 
 use kvd_core::command::Spec;
 use kvd_core::command::replicated::eval::{FunctionInfo, ScriptFlags};
+use kvd_core::level::Redis;
 use kvd_core::resp::{Protocol, Reply};
 use mlua::{Function, HookTriggers, Lua, LuaOptions, RegistryKey, StdLib, Value, VmState};
 
@@ -51,6 +52,21 @@ pub(super) trait Host {
     fn call(&mut self, args: &[&[u8]], protocol: Protocol) -> Result<Reply, Aborted>;
 }
 
+/// The release of Redis that scripts find.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Dialect {
+    pub(super) follows: Redis,
+    /// The version that they are told, which a setting may lower.
+    pub(super) reports: Redis,
+}
+
+impl Dialect {
+    pub(super) const NEWEST: Dialect = Dialect {
+        follows: Redis::NEWEST,
+        reports: Redis::NEWEST,
+    };
+}
+
 /// A compiled script, or a function of a library.
 pub(super) struct Program {
     /// The script's SHA-1, or the function's name.
@@ -65,6 +81,7 @@ pub(super) struct Program {
 /// the result.
 pub(super) struct Interpreter {
     lua: Lua,
+    pub(super) dialect: Dialect,
     run_script: Function,
     run_function: Function,
     run_library: Function,
@@ -74,11 +91,11 @@ pub(super) struct Interpreter {
 }
 
 impl Interpreter {
-    pub(super) fn new() -> Self {
-        Self::build().expect("the sandbox is valid Lua, and no limit applies yet")
+    pub(super) fn new(dialect: Dialect) -> Self {
+        Self::build(dialect).expect("the sandbox is valid Lua, and no limit applies yet")
     }
 
-    fn build() -> mlua::Result<Self> {
+    fn build(dialect: Dialect) -> mlua::Result<Self> {
         let lua = Lua::new_with(
             StdLib::TABLE | StdLib::STRING | StdLib::MATH,
             LuaOptions::new(),
@@ -93,10 +110,13 @@ impl Interpreter {
             ("cjson", json::library(&lua, None)?),
             ("cmsgpack", msgpack::library(&lua)?),
             ("math", redis::math(&lua)?),
-            ("redis", redis::library(&lua)?),
+            ("redis", redis::library(&lua, dialect.reports)?),
             ("string", strings::library(&lua, &helpers)?),
             ("struct", structs::library(&lua)?),
         ])?;
+        if dialect.follows >= Redis::V7_4 {
+            libraries.raw_set("os", redis::os(&lua)?)?;
+        }
         // See `compile` for why the collector must not run in the parser.
         lua.gc_stop();
         let sandbox = lua
@@ -113,6 +133,7 @@ impl Interpreter {
         )?;
         Ok(Interpreter {
             lua,
+            dialect,
             run_script,
             run_function,
             run_library,
@@ -123,7 +144,8 @@ impl Interpreter {
 
     /// Starts the work for one command.
     pub(super) fn begin(&mut self, budget: Arc<Budget>, seed: u64) {
-        self.lua.set_app_data(Run::new(budget, seed));
+        self.lua
+            .set_app_data(Run::new(budget, seed, self.dialect.follows));
         // Only this limit keeps the lexer from CVE-2025-46819: it counts the `=` of a long bracket in
         // an `int`, which takes a token of 1 GiB or more to overflow.
         let limit = self.lua.used_memory() + MEMORY_BYTES_MAX;

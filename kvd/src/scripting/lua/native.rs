@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use kvd_core::command::replicated::eval::FunctionInfo;
+use kvd_core::level::Redis;
 use kvd_core::resp::Protocol;
 use mlua::{
     AppDataRefMut, BorrowedBytes, Error, Function, IntoLuaMulti, Lua, MultiValue, RegistryKey,
@@ -34,6 +35,7 @@ pub(super) const ABORTED: &str = "the script was aborted";
 pub(super) struct Run {
     pub(super) budget: Arc<Budget>,
     pub(super) protocol: Protocol,
+    pub(super) redis: Redis,
     pub(super) random: u64,
     pub(super) json: json::Settings,
     /// The functions registered so far by lower-case name, while a library loads.
@@ -47,10 +49,11 @@ pub(super) struct Run {
 }
 
 impl Run {
-    pub(super) fn new(budget: Arc<Budget>, seed: u64) -> Self {
+    pub(super) fn new(budget: Arc<Budget>, seed: u64, redis: Redis) -> Self {
         Run {
             budget,
             protocol: Protocol::Resp2,
+            redis,
             random: kvd_core::keyspace::hash48(&seed.to_le_bytes()),
             json: json::Settings::default(),
             registered: None,

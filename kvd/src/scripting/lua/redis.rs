@@ -1,6 +1,6 @@
 //! The `redis` table, and the random numbers that replace those of `math`.
 
-use kvd_core::level::REDIS_VERSION;
+use kvd_core::level::Redis;
 use kvd_core::resp::Protocol;
 use mlua::{Error, Lua, Result, Table, Value};
 
@@ -25,16 +25,17 @@ const CONSTANTS: [(&str, u8); 9] = [
 /// `redis.log` truncates a message to this length.
 const LOG_BYTES_MAX: usize = 4096;
 
-pub(super) fn library(lua: &Lua) -> Result<Table> {
+pub(super) fn library(lua: &Lua, redis: Redis) -> Result<Table> {
     let table = lua.create_table_from(CONSTANTS)?;
-    let parts = REDIS_VERSION
+    let parts = redis
+        .version()
         .split('.')
         .filter_map(|part| part.parse::<u32>().ok());
     table.raw_set(
         "REDIS_VERSION_NUM",
         parts.fold(0, |number, part| number << 8 | part),
     )?;
-    table.raw_set("REDIS_VERSION", REDIS_VERSION)?;
+    table.raw_set("REDIS_VERSION", redis.version())?;
     bridge::install(lua, &table)?;
     define(lua, &table, "log", log)?;
     define(lua, &table, "setresp", setresp)?;
@@ -90,6 +91,7 @@ fn log(args: &Args<'_>) -> Result<()> {
         0 | 1 => tracing::debug!(text, "script log"),
         2 => tracing::info!(text, "script log"),
         3 => tracing::warn!(text, "script log"),
+        _ if run(args.lua).redis >= Redis::V7_4 => return Err(api_error("Invalid log level.")),
         _ => return Err(api_error("Invalid debug level.")),
     }
     Ok(())
@@ -114,6 +116,15 @@ fn set_repl(args: &Args<'_>) -> Result<()> {
         )),
         _ => Err(api_error("redis.set_repl() requires two arguments.")),
     }
+}
+
+/// `os.clock` is the script's running time, which serves to measure a part of it.
+pub(super) fn os(lua: &Lua) -> Result<Table> {
+    let table = lua.create_table()?;
+    define(lua, &table, "clock", |args| {
+        Ok(run(args.lua).budget.elapsed().as_secs_f64())
+    })?;
+    Ok(table)
 }
 
 /// POSIX's rand48, so that a seed gives the same numbers as in Redis.

@@ -127,9 +127,12 @@ fn extreme_arguments_fail_at_once() {
 
 #[test]
 fn files_processes_and_bytecode_are_out_of_reach() {
-    for name in "os io debug package require module dofile loadfile newproxy print".split(' ') {
+    for name in "io debug package require module dofile loadfile newproxy print".split(' ') {
         assert_true(&format!("return rawget(_G, '{name}') == nil"));
     }
+    assert_true(
+        "for name in pairs(os) do if name ~= 'clock' then return false end end return true",
+    );
     assert_true("return loadstring(string.dump(function() end)) == nil");
     assert_true("return load(string.dump(function() end):gmatch('.')) == nil");
 }
@@ -183,7 +186,7 @@ fn a_script_cannot_change_what_the_next_one_sees() {
 
 #[test]
 fn generated_scripts_do_not_accumulate() {
-    let mut lua = Interpreter::new();
+    let mut lua = Interpreter::new(super::Dialect::NEWEST);
     lua.begin(Arc::new(Budget::new("script", AMPLE)), 0);
     lua.compile_script("hot", b"return 1").unwrap();
     let [early, late] = [0..1024, 1024..8192].map(|numbers| {

@@ -96,7 +96,9 @@ impl<S: Host> Session<S> {
         if let Err(denial) = user.check(spec, args) {
             // For a key or a channel, only the client's line in ACL LOG names the command.
             self.entry.info().command = spec.name;
-            return Err(self.logged(denial, self.context()).error());
+            return Err(self
+                .logged(denial, self.context())
+                .error(&self.login.name, self.shared.redis()));
         }
         match self.transaction {
             Some(_) => Ok(()),
@@ -116,6 +118,7 @@ impl<S: Host> Session<S> {
     /// The same for the dispatcher, which may serve a blocked client before its connection wakes.
     pub(super) fn recheck_later(&self, request: &Request) -> Recheck {
         let (entry, request) = (self.entry.clone(), request.clone());
+        let redis = self.shared.redis();
         Box::new(move || {
             let login = entry.login.lock();
             match &login.user {
@@ -125,7 +128,7 @@ impl<S: Host> Session<S> {
                     }
                     let args = request.args.slices();
                     user.check(request.spec, &args)
-                        .map_err(|denial| denial.error())
+                        .map_err(|denial| denial.error(&login.name, redis))
                 }
                 _ => Ok(()),
             }

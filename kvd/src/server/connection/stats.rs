@@ -86,6 +86,7 @@ impl<S: Host> Session<S> {
         let mut info = self.entry.info();
         info.command = command;
         info.queued = self.transaction.as_ref().map(Transaction::size);
+        info.watched = self.watched.len();
         info.monitor = self.monitor.is_some();
     }
 

@@ -35,14 +35,23 @@ impl<S: Host> Session<S> {
                 Reply::Array(self.users().await.into_keys().map(Reply::Bulk).collect())
             }
             AclRequest::WhoAmI => Reply::Bulk(self.login.name.clone()),
-            AclRequest::DryRun { user, args } => match self.users().await.get(&user) {
-                Some(user) => acl::dry_run(user, &Vec::from_iter(args.iter().map(|arg| &arg[..]))),
-                None => Reply::error(format!("ERR User '{}' not found", acl::quoted(&user))),
+            AclRequest::DryRun { user: name, args } => match self.users().await.get(&name) {
+                Some(user) => {
+                    let args = Vec::from_iter(args.iter().map(|arg| &arg[..]));
+                    acl::dry_run(&name, user, &args, self.shared.redis())
+                }
+                None => Reply::error(format!("ERR User '{}' not found", acl::quoted(&name))),
             },
             AclRequest::GeneratePassword { digits } => Reply::bulk_from(
                 &kvd_core::hex::text(&env::secret_bytes(digits.div_ceil(2)))[..digits],
             ),
-            AclRequest::Log { count } => self.shared.access().log.latest(count),
+            AclRequest::Log { count } => {
+                let wall_ms = self.shared.env.clock.wall_ms();
+                self.shared
+                    .access()
+                    .log
+                    .latest(count, wall_ms, self.shared.redis())
+            }
             AclRequest::ResetLog => {
                 self.shared.access().log.clear();
                 Reply::Ok

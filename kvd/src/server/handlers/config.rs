@@ -26,6 +26,7 @@ impl<S: Host> Session<S> {
             Config::ResetStat => {
                 let expired = self.shared.host.status().expired;
                 self.shared.metrics.reset(expired);
+                self.shared.access().log.reset_totals();
                 Reply::Ok
             }
             Config::Rewrite => Reply::error("ERR kvd never writes its configuration file"),

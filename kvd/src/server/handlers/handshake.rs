@@ -3,7 +3,6 @@
 use kvd_core::command::replicated::acl::DEFAULT_USER;
 use kvd_core::command::session::effect::{Credentials, Hello, ReplyMode};
 use kvd_core::keyspace::Db;
-use kvd_core::level::REDIS_VERSION;
 use kvd_core::resp::{Protocol, Reply};
 
 use crate::access::{Caller, Context, Login};
@@ -46,7 +45,10 @@ impl<S: Host> Connection<S> {
         let text = |text: &'static str| Reply::bulk(text);
         let mut fields = vec![
             (text("server"), text("redis")),
-            (text("version"), text(REDIS_VERSION)),
+            (
+                text("version"),
+                text(self.session.shared.reported_redis().version()),
+            ),
             (text("proto"), Reply::Int(self.session.protocol.version())),
             (text("id"), Reply::Int(self.session.entry.id as i64)),
             (text("mode"), text(self.session.mode())),
@@ -78,6 +80,7 @@ impl<S: Host> Connection<S> {
         self.session.login = self.session.shared.reset_login(&self.session.entry);
         let mut info = self.session.entry.info();
         (info.name, info.protocol, info.readonly) = (String::new(), 2, false);
+        (info.no_evict, info.no_touch) = (false, false);
         Reply::simple("RESET")
     }
 }

@@ -13,6 +13,7 @@ mod subscriptions;
 mod tracking;
 
 use kvd_core::command::session::effect::ReplyMode;
+use kvd_core::command::session::server::art;
 use kvd_core::command::{Action, Effect, time_reply};
 use kvd_core::resp::Reply;
 
@@ -59,6 +60,15 @@ impl<S: Host> Connection<S> {
             Action::KillScript { function } => return Some(host.kill_script(function).await),
             Action::Status => return Some(host.status_json().await),
             Action::MemoryStats => return Some(self.session.shared.memory_stats().await),
+            Action::Art => return Some(art(self.session.shared.reported_redis())),
+            Action::NoEvict(on) => {
+                self.session.entry.info().no_evict = on;
+                return Some(Reply::Ok);
+            }
+            Action::NoTouch(on) => {
+                self.session.entry.info().no_touch = on;
+                return Some(Reply::Ok);
+            }
             Action::ShardId => return Some(cluster::shard_id(&host.status())),
             Action::ResetTime => return Some(host.reset_time().await),
         };

@@ -9,11 +9,12 @@ use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
 use kvd_core::command::replicated::eval::cached_scripts;
+use kvd_core::command::session::effect::ClientKind;
 use kvd_core::keyspace::{Failure, View};
-use kvd_core::level::REDIS_VERSION;
 use kvd_core::pubsub::Family;
 
 use self::usage::{Usage, human};
+use super::clients::ClientEntry;
 use super::{Host, RespServer, Shared, cluster};
 use crate::env;
 use crate::metrics::{LOG_LINES_DROPPED, line};
@@ -128,7 +129,7 @@ impl<'a, S: Host> Info<'a, S> {
 
     fn server(&mut self) {
         let shared = self.shared;
-        self.field("redis_version", REDIS_VERSION);
+        self.field("redis_version", shared.reported_redis().version());
         self.field("kvd_version", env!("CARGO_PKG_VERSION"));
         self.field("redis_mode", self.mode);
         self.field("os", std::env::consts::OS);
@@ -147,16 +148,20 @@ impl<'a, S: Host> Info<'a, S> {
 
     fn clients(&mut self) {
         let shared = self.shared;
-        let (connected, blocked) = {
-            let clients = shared.clients();
-            let blocked = clients.values().filter(|entry| entry.is_blocked());
-            (clients.len(), blocked.count())
-        };
+        let clients = shared.clients();
+        let count =
+            |is: fn(&ClientEntry) -> bool| clients.values().filter(|entry| is(entry)).count();
+        let (connected, blocked) = (clients.len(), count(ClientEntry::is_blocked));
+        let subscribed = count(|entry| entry.kind() == ClientKind::PubSub);
+        let watching = count(|entry| entry.info().watched > 0);
+        drop(clients);
         let tracking = shared.host.audience().tracking.noted();
         self.field("connected_clients", connected);
         self.field("maxclients", shared.settings().clients_max);
         self.field("blocked_clients", blocked);
         self.field("tracking_clients", tracking.clients);
+        self.field("pubsub_clients", subscribed);
+        self.field("watching_clients", watching);
     }
 
     fn memory(&mut self) {
@@ -217,6 +222,15 @@ impl<'a, S: Host> Info<'a, S> {
         self.field("tracking_total_items", tracking.items);
         self.field("tracking_total_prefixes", tracking.prefixes);
         self.field("total_error_replies", metrics.error_total());
+        for (field, reason) in [
+            ("auth", "auth"),
+            ("cmd", "command"),
+            ("key", "key"),
+            ("channel", "channel"),
+        ] {
+            let denied = self.shared.access().log.total(reason);
+            self.field(&format!("acl_access_denied_{field}"), denied);
+        }
         self.field("log_lines_dropped", LOG_LINES_DROPPED.load(Relaxed));
     }
 

@@ -48,7 +48,7 @@ fn every_row_of_the_command_table_is_refused() {
     for spec in rows.filter(|spec| !["auth", "hello", "quit", "reset"].contains(&spec.name)) {
         let mut args = shortest(spec);
         let denied = format!(
-            "NOPERM this user has no permissions to run the '{}'",
+            "NOPERM User none has no permissions to run the '{}'",
             spec.name
         );
         refuses(&mut anonymous, &args, "NOAUTH");

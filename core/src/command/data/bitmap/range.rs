@@ -11,6 +11,7 @@ use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::COSTLY;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::View;
+use crate::level::Redis;
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
@@ -56,12 +57,15 @@ impl Span {
         unit_bits: 8,
     };
 
-    fn of_bitcount(args: &[&[u8]]) -> Result<Span, Reply> {
+    fn of_bitcount(args: &[&[u8]], redis: Redis) -> Result<Span, Reply> {
         let (start, end) = match args {
             [] => return Ok(Span::ALL),
             [start, end] | [start, end, _] => (integer(start)?, integer(end)?),
             _ => return Err(syntax_error()),
         };
+        if redis >= Redis::V7_4 {
+            unit_bits(args.get(2).copied())?;
+        }
         if is_reversed(start, end) {
             return Ok(Span::EMPTY);
         }
@@ -102,7 +106,7 @@ fn unit_bits(arg: Option<&[u8]>) -> Result<usize, Reply> {
 /// Visits a span in pieces, each with its bit offset. Bits of the first and last byte that are
 /// outside it come from `padding`. Returns the span's bits, or `None` if the key is absent.
 ///
-/// As in Redis 7.0, an invalid span is an error only if the string exists.
+/// In Redis 7.0, an invalid span is an error only if the string exists.
 fn scan(
     view: &View<'_>,
     key: &[u8],
@@ -110,6 +114,9 @@ fn scan(
     padding: u8,
     mut visit: impl FnMut(usize, &[u8]) -> ControlFlow<()>,
 ) -> Result<Option<Range<usize>>, Failure> {
+    if let (Err(error), Redis::V7_4) = (&span, view.redis()) {
+        return Err(error.clone().into());
+    }
     let unvisited = Cell::new(0..0);
     let byte_range = |len| {
         let bits = span.as_ref().map_or(0..0, |span| span.bits(len));
@@ -140,7 +147,7 @@ fn scan(
 }
 
 fn bitcount(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let (span, mut count) = (Span::of_bitcount(&call.args[2..]), 0);
+    let (span, mut count) = (Span::of_bitcount(&call.args[2..], view.redis()), 0);
     scan(view, call.args[1], span, 0, |_, piece| {
         let (words, tail) = piece.as_chunks();
         let words = words.iter().copied().map(u64::from_ne_bytes);

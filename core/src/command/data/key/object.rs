@@ -6,6 +6,7 @@ use crate::command::table::container;
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Group, Spec};
 use crate::keyspace::{Kind, RecordMeta, View};
+use crate::level::Redis;
 use crate::resp::{Reply, number};
 
 pub(crate) const ROWS: &[Spec] = &[Spec::session("object", -2, container::missing_subcommand)
@@ -61,20 +62,23 @@ const EMBEDDED_BYTES_MAX: usize = 44;
 /// Redis's shared integer objects.
 const SHARED_INTEGERS: Range<i64> = 0..10_000;
 
-/// For a string, the encoding that Redis 7 picks after a SET. A hash or sorted set counts as compact
-/// while it has no pages.
+/// For a string, the encoding that Redis 7 picks after a SET. A collection counts as compact while
+/// it has no pages, if Redis has a compact form of it.
 fn encoding(call: &Call<'_>, view: &View<'_>) -> Answer {
     let key = call.args[2];
     let Some(meta) = view.meta(key)? else {
         return Ok(Reply::Null);
     };
+    let has_listpack = match meta.kind {
+        Kind::Hash | Kind::SortedSet => true,
+        Kind::List | Kind::Set => view.redis() >= Redis::V7_4,
+        Kind::String | Kind::Stream => false,
+    };
     Ok(Reply::bulk(match meta.kind {
         Kind::String if integer_value(view, key, &meta)?.is_some() => "int",
         Kind::String if meta.payload_len <= EMBEDDED_BYTES_MAX => "embstr",
         Kind::String => "raw",
-        Kind::Hash | Kind::SortedSet if view.collection(key, meta.kind)?.page_bytes() == 0 => {
-            "listpack"
-        }
+        _ if has_listpack && view.collection(key, meta.kind)?.page_bytes() == 0 => "listpack",
         Kind::Hash | Kind::Set => "hashtable",
         Kind::SortedSet => "skiplist",
         Kind::List => "quicklist",

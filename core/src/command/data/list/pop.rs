@@ -8,7 +8,7 @@ use crate::command::args::{count, optional, timeout_seconds, wrong_arity_of};
 use crate::command::data::blocking::Form;
 use crate::command::reply::range_reply::RangeReply;
 use crate::command::table::columns::{Family, MovableKeys};
-use crate::command::table::flag_sets::{FAST, GROWS, NOSCRIPT, ONE_EDIT};
+use crate::command::table::flag_sets::{FAST, GROWS, NOSCRIPT_IN_7_0, ONE_EDIT};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree};
@@ -44,7 +44,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .blocks(Form::Pop(Kind::List))
         .access(KeyFlags::POP)
         .keys(1, -2, 1)
-        .flags(NOSCRIPT)
+        .flags(NOSCRIPT_IN_7_0)
         .check(last_timeout)
         .about(
             Family::List,
@@ -57,7 +57,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .blocks(Form::Pop(Kind::List))
         .access(KeyFlags::POP)
         .keys(1, -2, 1)
-        .flags(NOSCRIPT)
+        .flags(NOSCRIPT_IN_7_0)
         .check(last_timeout)
         .about(
             Family::List,
@@ -105,7 +105,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .blocks(Form::Move)
         .access_apart(KeyFlags::POP, KeyFlags::ADD)
         .keys(1, 2, 1)
-        .flags(GROWS.with(NOSCRIPT))
+        .flags(GROWS.with(NOSCRIPT_IN_7_0))
         .check(|args| ends(args).map(drop))
         .about(
             Family::List,
@@ -129,7 +129,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .blocks(Form::Move)
         .access_apart(KeyFlags::POP, KeyFlags::ADD)
         .keys(1, 2, 1)
-        .flags(GROWS.with(NOSCRIPT))
+        .flags(GROWS.with(NOSCRIPT_IN_7_0))
         .check(last_timeout)
         .about(
             Family::List,

@@ -11,6 +11,7 @@ use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, PAGE_BYTES, Tree};
 use crate::keyspace::{Kind, Txn, View};
+use crate::level::Redis;
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
@@ -110,7 +111,7 @@ fn linsert(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 
 fn lrem(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (key, element) = (call.args[1], call.args[3]);
-    let (from, limit) = directed(integer(call.args[2])?);
+    let (from, limit) = directed(check_negatable(integer(call.args[2])?, &txn.view())?);
     let mut list = txn.view().collection(key, Kind::List)?;
     let (mut removed, mut searched) = (0, 0);
     let rewritten = loop {
@@ -177,8 +178,20 @@ fn match_rank(arg: &[u8]) -> Result<i64, Reply> {
     }
 }
 
+/// Redis 7.4 refuses the one count whose direction it cannot reverse.
+fn check_negatable(count: i64, view: &View<'_>) -> Result<i64, Reply> {
+    if count == i64::MIN && view.redis() >= Redis::V7_4 {
+        return error(format!(
+            "ERR value is out of range, value must between -{0} and {0}",
+            i64::MAX
+        ));
+    }
+    Ok(count)
+}
+
 fn lpos(call: &Call<'_>, view: &View<'_>) -> Answer {
     let options = PositionOptions::parse(&call.args[3..])?;
+    check_negatable(options.rank, view)?;
     let list = view.collection(call.args[1], Kind::List)?;
     let (from, first) = directed(options.rank);
     let searched = 0..unlimited_if_zero(options.max_len);

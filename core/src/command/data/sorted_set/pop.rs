@@ -7,7 +7,7 @@ use crate::command::args::window::Window;
 use crate::command::args::{count, is_word, optional, syntax_error};
 use crate::command::data::blocking::Form;
 use crate::command::table::columns::{Family, MovableKeys, Shape};
-use crate::command::table::flag_sets::{FAST, NOSCRIPT};
+use crate::command::table::flag_sets::{FAST, NOSCRIPT_IN_7_0};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::types::sorted_set::SortedSet;
@@ -46,7 +46,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::POP)
         .keys(1, -2, 1)
         .check(last_timeout)
-        .flags(FAST.with(NOSCRIPT))
+        .flags(FAST.with(NOSCRIPT_IN_7_0))
         .complexity("O(log N)")
         .about(
             Family::SortedSet,
@@ -59,7 +59,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::POP)
         .keys(1, -2, 1)
         .check(last_timeout)
-        .flags(FAST.with(NOSCRIPT))
+        .flags(FAST.with(NOSCRIPT_IN_7_0))
         .complexity("O(log N)")
         .about(
             Family::SortedSet,

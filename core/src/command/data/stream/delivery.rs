@@ -9,6 +9,7 @@ use crate::command::args::owned;
 use crate::keyspace::collection::Edit;
 use crate::keyspace::types::stream::{Consumer, Group, Id, Pending, Stream};
 use crate::keyspace::{Txn, View};
+use crate::level::Redis;
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
@@ -20,6 +21,7 @@ pub(super) struct Delivery<'a> {
     pub(super) group: Group,
     pub(super) consumer_name: Bytes,
     pub(super) now_ms: u64,
+    pub(super) redis: Redis,
     /// The number of pending entries written.
     assigned: u64,
 }
@@ -46,6 +48,7 @@ impl<'a> Delivery<'a> {
             group,
             consumer_name: owned(checked_name(consumer_name)?),
             now_ms: view.now_ms(),
+            redis: view.redis(),
             assigned: 0,
         })
     }

@@ -14,7 +14,7 @@ use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::types::stream::{Id, Stream, Token, increment};
 use crate::keyspace::{Txn, View};
-use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL};
+use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL, Redis};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
@@ -327,8 +327,18 @@ fn too_small(what: &str, bound: &str) -> Reply {
 }
 
 fn xsetid(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    let (key, set) = (call.args[1], SetId::parse(call.args)?);
+    set_last_id(call.args, txn, Redis::at(txn.level()))
+}
+
+/// XSETID, with the checks of this release.
+pub(crate) fn set_last_id(args: &[&[u8]], txn: &mut Txn<'_>, redis: Redis) -> Answer {
+    let (key, set) = (args[1], SetId::parse(args)?);
     let mut stream = open_existing(&txn.view(), key)?;
+    // Otherwise XADD could use the id of a deleted entry again.
+    if set.last_id < stream.history.max_deleted_id && redis >= Redis::V7_4 {
+        let text = "ERR The ID specified in XSETID is smaller than current max_deleted_entry_id";
+        return Err(Reply::error(text).into());
+    }
     if set.last_id < stream.last_entry_id()? {
         return Err(too_small("ID", "target stream top item").into());
     }

@@ -9,6 +9,7 @@ use crate::command::table::flag_sets::COSTLY;
 use crate::command::{Call, Failure, Spec};
 use crate::keyspace::View;
 use crate::keyspace::types::stream::{Group, Stream};
+use crate::level::Redis;
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[Spec::session("xinfo", -2, container::missing_subcommand)
@@ -98,12 +99,16 @@ fn groups(call: &Call<'_>, view: &View<'_>) -> Answer {
             ("consumers", number(stream.consumer_count(&name)?)),
             ("pending", number(stream.pending_count(&name, None, ..)?)),
         ];
-        groups.add(map(counts.into_iter().chain(position(&stream, &group)?)))?;
+        groups.add(map(counts.into_iter().chain(position(
+            &stream,
+            &group,
+            view.redis(),
+        )?)))?;
     }
     groups.finish()
 }
 
-fn position(stream: &Stream<'_>, group: &Group) -> Result<[Field; 3], Failure> {
+fn position(stream: &Stream<'_>, group: &Group, redis: Redis) -> Result<[Field; 3], Failure> {
     Ok([
         ("last-delivered-id", group.last_delivered_id.into()),
         (
@@ -112,7 +117,11 @@ fn position(stream: &Stream<'_>, group: &Group) -> Result<[Field; 3], Failure> {
         ),
         (
             "lag",
-            stream.extent()?.lag(group).map_or(Reply::Null, Reply::Int),
+            stream
+                .extent()?
+                .as_in(redis)
+                .lag(group)
+                .map_or(Reply::Null, Reply::Int),
         ),
     ])
 }
@@ -142,7 +151,14 @@ fn stream(call: &Call<'_>, view: &View<'_>) -> Answer {
         ]);
     }
     if let Some(count) = full_count(call.args)? {
-        fields.extend(Full { stream, count }.contents(call)?);
+        fields.extend(
+            Full {
+                stream,
+                count,
+                redis: view.redis(),
+            }
+            .contents(call)?,
+        );
     } else {
         fields.push(("groups", number(stream.group_count())));
         for (name, reverse) in [("first-entry", false), ("last-entry", true)] {
@@ -173,6 +189,7 @@ struct Full<'a> {
     stream: Stream<'a>,
     /// The most entries in each list of entries.
     count: usize,
+    redis: Redis,
 }
 
 impl Full<'_> {
@@ -187,7 +204,7 @@ impl Full<'_> {
         for group in self.stream.groups() {
             let (name, group) = group?;
             let mut fields = vec![("name", name.clone().into())];
-            fields.extend(position(&self.stream, &group)?);
+            fields.extend(position(&self.stream, &group, self.redis)?);
             let [count, pending] = self.pending(&name, None, groups.nested())?;
             let released = self.stream.released_count(&name)?;
             fields.push(count);

@@ -16,7 +16,8 @@ mod tests;
 mod trim;
 
 pub(crate) use self::read::{
-    awaited_id, block_request, claim_request, deliverable, resolve_ids, time_to_next_claim,
+    awaited_id, block_request, claim_request, deliverable, is_unseen, resolve_ids,
+    time_to_next_claim,
 };
 use crate::command::Failure;
 use crate::command::args::{integer, printable, syntax_error};

@@ -16,7 +16,7 @@ use crate::command::{Call, Failure, Spec};
 use crate::keyspace::collection::damaged;
 use crate::keyspace::types::stream::{Id, Stream, StreamEntry, increment};
 use crate::keyspace::{Txn, View};
-use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL};
+use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL, Redis};
 use crate::resp::{Reply, number};
 
 pub(crate) const ROWS: &[Spec] = &[
@@ -135,6 +135,24 @@ fn useful_attempts(args: &[&[u8]], view: &View<'_>) -> Result<u64, Failure> {
             .max(attempts);
     }
     Ok(attempts)
+}
+
+/// Whether an XREADGROUP that finds nothing should still enter the log, to reset its consumer's
+/// idle time. The request must have been found [`deliverable`] without an error.
+pub(crate) fn is_unseen(args: &[&[u8]], view: &View<'_>) -> Result<bool, Failure> {
+    /// A busy consumer would otherwise write once more for each entry that it waits for.
+    const IDLE_PRECISION_MS: u64 = 20;
+    if view.redis() < Redis::V7_4 {
+        return Ok(false);
+    }
+    let request = Request::parse(args)?;
+    for key in request.keys {
+        let consumer = request.delivery(view, key)?.consumer()?;
+        if consumer.is_none_or(|it| it.seen_ms.saturating_add(IDLE_PRECISION_MS) <= view.now_ms()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The arguments of either command. Ids stay unparsed, because Redis looks up each key first.
@@ -337,7 +355,7 @@ fn deliver_new(
             None => entry.into(),
         })?;
     }
-    let extent = delivery.stream.extent()?;
+    let extent = delivery.stream.extent()?.as_in(delivery.redis);
     for id in delivered {
         extent.advance(&mut delivery.group, id);
         if !request.no_ack {

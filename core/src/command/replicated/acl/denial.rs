@@ -2,6 +2,7 @@
 
 use super::quoted;
 use super::secrets::without_password;
+use crate::level::Redis;
 use crate::resp::Reply;
 
 /// What a user lacks permission for. If all selectors deny a request, the greatest denial is
@@ -24,7 +25,10 @@ impl<'a> Denial<'a> {
         }
     }
 
-    pub fn error(self) -> Reply {
+    pub fn error(self, user: &[u8], redis: Redis) -> Reply {
+        if redis >= Redis::V7_4 {
+            return Reply::error(format!("NOPERM {}", self.summary(user)));
+        }
         let action = match self {
             Denial::Command(name) => format!("run the '{name}' command"),
             _ => format!("access one of the {}s used as arguments", self.parts().0),
@@ -45,7 +49,10 @@ impl<'a> Denial<'a> {
         ))
     }
 
-    pub fn error_in_script(self) -> Reply {
+    pub fn error_in_script(self, user: &[u8], redis: Redis) -> Reply {
+        if redis >= Redis::V7_4 {
+            return Reply::error(format!("ERR ACL failure in script: {}", self.summary(user)));
+        }
         let action = match self {
             Denial::Command(_) => "run this command or subcommand",
             Denial::Key(..) => "access at least one of the keys mentioned in the command arguments",
@@ -54,16 +61,40 @@ impl<'a> Denial<'a> {
         Reply::error(format!("ERR The user executing the script can't {action}"))
     }
 
+    /// Redis 7.4's text, which names no key or channel.
+    fn summary(self, user: &[u8]) -> String {
+        match self {
+            Denial::Command(name) => format!(
+                "User {} has no permissions to run the '{name}' command",
+                quoted(user)
+            ),
+            _ => format!("No permissions to access a {}", self.parts().0),
+        }
+    }
+
     /// The reply of ACL DRYRUN.
-    pub(super) fn explanation(self) -> Reply {
+    pub(super) fn explanation(self, user: &[u8], redis: Redis) -> Reply {
         let (reason, object) = self.parts();
         let verb = if matches!(self, Denial::Command(_)) {
             "run"
         } else {
             "access"
         };
-        let start = format!("This user has no permissions to {verb} the '");
-        Reply::bulk([start.as_bytes(), object, b"' ", reason.as_bytes()].concat())
+        let subject = match redis {
+            Redis::V7_0 => b"This user".to_vec(),
+            Redis::V7_4 => [b"User ", user].concat(),
+        };
+        let middle = format!(" has no permissions to {verb} the '");
+        Reply::bulk(
+            [
+                &subject,
+                middle.as_bytes(),
+                object,
+                b"' ",
+                reason.as_bytes(),
+            ]
+            .concat(),
+        )
     }
 }
 

@@ -32,6 +32,7 @@ use crate::command::table::container;
 use crate::command::table::flag_sets::{ADMIN, ALWAYS, NOSCRIPT};
 use crate::command::{Action, Effect, Flags, Group, Spec};
 use crate::level::OPERATIONS_LEVEL;
+use crate::level::Redis;
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[Spec::session("acl", -2, container::missing_subcommand)
@@ -191,13 +192,13 @@ fn parse_log(args: &[&[u8]]) -> Parsed {
 }
 
 /// The reply of ACL DRYRUN for an existing user.
-pub fn dry_run(user: &User, args: &[&[u8]]) -> Reply {
+pub fn dry_run(name: &[u8], user: &User, args: &[&[u8]], redis: Redis) -> Reply {
     match crate::command::lookup(args) {
         Err(_) => Reply::error(format!("ERR Command '{}' not found", quoted(args[0]))),
         Ok(spec) if !spec.accepts(args.len()) => wrong_arity(spec),
         Ok(spec) => user
             .check(spec, args)
-            .map_or_else(Denial::explanation, |()| Reply::Ok),
+            .map_or_else(|denial| denial.explanation(name, redis), |()| Reply::Ok),
     }
 }
 

@@ -72,8 +72,8 @@ proptest! {
         rules.iter().try_for_each(|rule| listed.apply(rule)).unwrap();
         for request in ["GET a", "GET b", "SET b 1", "SELECT 0", "CLIENT ID", "CLIENT LIST"] {
             let args = words(request);
-            prop_assert_eq!(dry_run(&stored, &args), dry_run(&user, &args));
-            prop_assert_eq!(dry_run(&listed, &args), dry_run(&user, &args));
+            prop_assert_eq!(dry_run(b"u", &stored, &args, Redis::NEWEST), dry_run(b"u", &user, &args, Redis::NEWEST));
+            prop_assert_eq!(dry_run(b"u", &listed, &args, Redis::NEWEST), dry_run(b"u", &user, &args, Redis::NEWEST));
         }
     }
 }

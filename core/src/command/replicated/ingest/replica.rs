@@ -6,11 +6,12 @@
 use super::{Answer, Args, changes_data, refusal, replica_level_4};
 use crate::command;
 use crate::command::args::is_word;
+use crate::command::data::stream::entries::set_last_id;
 use crate::command::data::stream::ids;
 use crate::command::{Call, Failure};
 use crate::keyspace::types::stream::Stream;
 use crate::keyspace::{Expire, Txn};
-use crate::level::REDIS_8_LEVEL;
+use crate::level::{REDIS_8_LEVEL, Redis};
 use crate::resp::Reply;
 
 /// An import may use Redis 8's forms of these at any level.
@@ -26,6 +27,11 @@ pub(super) fn execute(args: Args<'_>, txn: &mut Txn<'_>) -> Result<(), Failure> 
     match (&*name, &args[1..]) {
         (b"PFCOUNT", [key]) => return cache_cardinality(key, txn),
         (b"XCLAIM", [key, group, .., b"LASTID", id]) => advance_group(key, group, id, txn)?,
+        // Redis 7.0 replicates these, and 7.4 would refuse them.
+        (b"XSETID", [_, _, ..]) => return set_last_id(args, txn, Redis::V7_0).map(drop),
+        (b"LREM", [key, b"-9223372036854775808", element]) => {
+            return run(&[b"LREM", key, b"0", element], txn).map(drop);
+        }
         _ => {}
     }
     run(args, txn).map(drop)

@@ -6,6 +6,7 @@ use std::time::Duration;
 use kvd::config::{users_in_file, users_in_list};
 use kvd::exit;
 use kvd_core::command::replicated::acl::{self, DEFAULT_USER, Declared, Reading, User};
+use kvd_core::level::Redis;
 use kvd_core::resp::Reply;
 
 use super::remote::Remote;
@@ -78,8 +79,9 @@ pub(crate) fn acl(AclCommand::Import(flags): &AclCommand) -> Result<(), Failed> 
     Ok(())
 }
 
-fn may_change_users(Declared { user, .. }: &Declared) -> bool {
-    user.enabled && acl::dry_run(user, &[b"ACL", b"SETUSER", b"name"]) == Reply::Ok
+fn may_change_users(Declared { name, user, .. }: &Declared) -> bool {
+    let request: [&[u8]; 3] = [b"ACL", b"SETUSER", b"name"];
+    user.enabled && acl::dry_run(name, user, &request, Redis::NEWEST) == Reply::Ok
 }
 
 fn set_user(node: &mut Remote, user: &Declared) -> Result<(), Failed> {
