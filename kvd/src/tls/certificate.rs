@@ -132,7 +132,7 @@ impl Certificate {
             .0
             .iter()
             .flat_map(|part| part.0.iter());
-        let name = parts.filter(|part| part.oid == rfc4519::CN).last()?;
+        let name = parts.rev().find(|part| part.oid == rfc4519::CN)?;
         str::from_utf8(name.value.value()).ok()
     }
 

@@ -65,15 +65,19 @@ impl Sentinel {
 }
 
 impl<S: Host> Shared<S> {
-    /// Announces what this node learns by itself, above all a new leader.
+    /// Announces a new leader, or its loss, at once.
     pub(super) async fn watch_leader(self: Arc<Self>) {
+        let mut known = None;
         while !self.is_stopping() {
-            self.announce_changes(None);
+            let leader = self.host.status().leader;
+            if std::mem::replace(&mut known, leader) != leader || leader.is_none() {
+                self.announce_changes(None);
+            }
             sleep(POLL).await;
         }
     }
 
-    /// Announces the members that go down or return, which only the leader notices.
+    /// Announces the other changes. Only the leader notices members that go down or return.
     pub(super) async fn watch_members(self: Arc<Self>) {
         while !self.is_stopping() {
             if let Some(absent) = self.host.absent_members().await {

@@ -119,7 +119,7 @@ fn position(stream: &Stream<'_>, group: &Group, redis: Redis) -> Result<[Field; 
             "lag",
             stream
                 .extent()?
-                .as_in(redis)
+                .following(redis)
                 .lag(group)
                 .map_or(Reply::Null, Reply::Int),
         ),

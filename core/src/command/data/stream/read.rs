@@ -355,7 +355,7 @@ fn deliver_new(
             None => entry.into(),
         })?;
     }
-    let extent = delivery.stream.extent()?.as_in(delivery.redis);
+    let extent = delivery.stream.extent()?.following(delivery.redis);
     for id in delivered {
         extent.advance(&mut delivery.group, id);
         if !request.no_ack {

@@ -112,7 +112,10 @@ fn a_declaration_loses_only_rules_for_foreign_commands() {
     .unwrap();
     assert!(user.warning().unwrap().ends_with("+ft.search +json.get"));
     assert!(user.rules().contains(&b"-vadd".to_vec()));
-    assert_eq!(dry_run(&user.user, &words("SET a 1")), Reply::Ok);
+    assert_eq!(
+        dry_run(b"u", &user.user, &words("SET a 1"), Redis::NEWEST),
+        Reply::Ok
+    );
     assert!(declared("+@all -flushal", false).is_err());
     assert!(declared("+@all -future", true).unwrap().warning().is_some());
     assert!(declared("on <absent", false).is_err());

@@ -28,7 +28,9 @@ pub(super) fn execute(args: Args<'_>, txn: &mut Txn<'_>) -> Result<(), Failure> 
         (b"PFCOUNT", [key]) => return cache_cardinality(key, txn),
         (b"XCLAIM", [key, group, .., b"LASTID", id]) => advance_group(key, group, id, txn)?,
         // Redis 7.0 replicates these, and 7.4 would refuse them.
-        (b"XSETID", [_, _, ..]) => return set_last_id(args, txn, Redis::V7_0).map(drop),
+        (b"XSETID", [_, _, ..]) if txn.level() >= REDIS_8_LEVEL => {
+            return set_last_id(args, txn, Redis::V7_0).map(drop);
+        }
         (b"LREM", [key, b"-9223372036854775808", element]) => {
             return run(&[b"LREM", key, b"0", element], txn).map(drop);
         }

@@ -30,7 +30,7 @@ impl Stream<'_> {
 
 impl Extent {
     /// The same, with the rules of this release.
-    pub(crate) fn as_in(self, redis: Redis) -> Self {
+    pub(crate) fn following(self, redis: Redis) -> Self {
         Extent { redis, ..self }
     }
 
