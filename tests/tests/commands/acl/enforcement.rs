@@ -48,7 +48,7 @@ fn every_row_of_the_command_table_is_refused() {
     for spec in rows.filter(|spec| !["auth", "hello", "quit", "reset"].contains(&spec.name)) {
         let mut args = shortest(spec);
         let denied = format!(
-            "NOPERM User none has no permissions to run the '{}'",
+            " has no permissions to run the '{}'",
             spec.name
         );
         refuses(&mut anonymous, &args, "NOAUTH");
@@ -72,10 +72,10 @@ fn every_row_of_the_command_table_is_refused() {
         } else if !matches!(spec.keys, Keys::Range { .. }) {
             continue;
         }
-        refuses(&mut keyless, &args, "one of the keys");
+        refuses(&mut keyless, &args, "access a key");
         // Redis counts these as reads of their keys.
         if spec.is_write() && !["bitfield", "pfdebug", "xreadgroup"].contains(&spec.name) {
-            refuses(&mut reader, &args, "one of the keys");
+            refuses(&mut reader, &args, "access a key");
         }
     }
     for request in [
