@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use futures_util::task::AtomicWaker;
 use kvd_core::command::session::effect::{ClientKind, Unblocked};
 use kvd_core::keyspace::Db;
+use kvd_core::level::Redis;
 use kvd_core::resp::Reply;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -221,6 +222,16 @@ impl ClientEntry {
         )
     }
 
+    /// Its line in CLIENT LIST. Redis 7.4's field comes last, so that the others keep their places.
+    pub(super) fn listed(&self, redis: Redis) -> String {
+        let line = self.line();
+        let watched = self.info().watched;
+        match redis {
+            Redis::V7_0 => line + "\n",
+            Redis::V7_4 => format!("{line} watch={watched}\n"),
+        }
+    }
+
     pub(super) fn line(&self) -> String {
         let info = self.info().clone();
         let user = String::from_utf8_lossy(&self.login.lock().name).into_owned();
@@ -247,8 +258,8 @@ impl ClientEntry {
         }
         format!(
             "id={} addr={} laddr={} fd={} name={} age={} idle={} flags={flags} db={} sub={channels} \
-             psub={patterns} ssub={shards} multi={} watch={} {} cmd={} user={user} redir={} \
-             resp={} lib-name={} lib-ver={}",
+             psub={patterns} ssub={shards} multi={} {} cmd={} user={user} redir={} resp={} \
+             lib-name={} lib-ver={}",
             self.id,
             self.addr,
             self.local_addr,
@@ -258,7 +269,6 @@ impl ClientEntry {
             now.saturating_duration_since(info.last).as_secs(),
             info.db,
             info.queued.map_or(-1, |(count, _)| count as i64),
-            info.watched,
             self.buffer_fields(&info),
             info.command,
             tracking.map_or(-1, |tracking| tracking.redirection),

@@ -52,7 +52,7 @@ fn behaviour_and_version_change_with_the_feature_level() {
         "OK; 1",
     );
     client.asks(
-        "ACL SETUSER app on nopass +eval +set ~a; RPUSH list a",
+        "ACL SETUSER app on nopass +eval +set -get ~a; RPUSH list a",
         "OK; 1",
     );
     client.asks(
@@ -94,6 +94,7 @@ fn behaviour_and_version_change_with_the_feature_level() {
     let old = "NOPERM this user has no permissions to run the 'get' command";
     assert_eq!(denial(&node), Reply::error(old));
     assert!(!shown(&client.call(&["ACL", "LOG"])).contains("entry-id"));
+    assert!(!shown(&client.call(&["ACL", "LIST"])).contains("-get"));
     assert!(!polling_resets_idle_time(&mut client));
 
     // The start replays the old entries at their own level.
@@ -117,6 +118,7 @@ fn behaviour_and_version_change_with_the_feature_level() {
     assert_eq!(denial(&node), Reply::error(new));
     assert!(shown(&client.call(&["ACL", "LOG"])).contains("entry-id 0 timestamp-created 1"));
     assert_eq!(node.info_number("acl_access_denied_cmd"), 1);
+    assert!(shown(&client.call(&["ACL", "LIST"])).contains("-get"));
     assert!(polling_resets_idle_time(&mut client));
 }
 
@@ -148,7 +150,7 @@ fn client_list_and_info_show_the_state_of_7_4() {
     );
     let line = shown(&client.call(&["CLIENT", "INFO"]));
     assert!(
-        line.contains(" flags=eT ") && line.contains(" watch=2 "),
+        line.contains(" flags=eT ") && line.contains(" watch=2\n"),
         "{line}"
     );
     assert_eq!(
@@ -158,7 +160,7 @@ fn client_list_and_info_show_the_state_of_7_4() {
     client.asks("RESET", "RESET");
     let line = shown(&client.call(&["CLIENT", "INFO"]));
     assert!(
-        line.contains(" flags=N ") && line.contains(" watch=0 "),
+        line.contains(" flags=N ") && line.contains(" watch=0\n"),
         "{line}"
     );
 }

@@ -67,6 +67,12 @@ const MEMORY: &[Spec] = &[
         "",
         "Names the commands that show memory use",
     ),
+    Spec::session("memory|malloc-stats", 2, memory_malloc_stats).docs(
+        Group::Server,
+        "4.0.0",
+        "",
+        "Answers as a Redis whose allocator has no statistics",
+    ),
     Spec::session("memory|purge", 2, memory_purge).docs(
         Group::Server,
         "4.0.0",
@@ -188,6 +194,10 @@ fn memory_usage(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
     let key = call.args[2];
     let total = |value: u64| Reply::Int((RECORD_BYTES + key.len()) as i64 + value as i64);
     Ok(view.value_bytes(key)?.map_or(Reply::Null, total))
+}
+
+fn memory_malloc_stats(_: &[&[u8]]) -> Answer {
+    ok(Reply::bulk("Stats not supported for the current allocator"))
 }
 
 fn memory_doctor(_: &[&[u8]]) -> Answer {

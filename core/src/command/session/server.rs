@@ -216,12 +216,11 @@ fn lastsave(_: &[&[u8]]) -> Answer {
 }
 
 fn lolwut(args: &[&[u8]]) -> Answer {
-    match &args[1..] {
-        [] => {}
-        [option, version] if is_word(option, "VERSION") => {
-            integer(version)?;
-        }
-        _ => return Err(syntax_error()),
+    // Other arguments size the pictures of Redis 5 and 6.
+    if let [_, option, version, ..] = args
+        && is_word(option, "VERSION")
+    {
+        integer(version)?;
     }
     ok(art(Redis::NEWEST))
 }

@@ -17,16 +17,22 @@ use crate::server::{Host, blocked};
 
 impl<S: Host> Session<S> {
     pub(super) async fn acl(&mut self, request: AclRequest) -> Reply {
+        let redis = self.shared.redis();
         match request {
             AclRequest::Change(change) => self.change_users(change).await,
             AclRequest::GetUser(name) => self
                 .users()
                 .await
                 .get(&name)
-                .map_or(Reply::Null, |user| user.reply()),
+                .map_or(Reply::Null, |user| user.reply(redis)),
             AclRequest::List => {
                 let users = self.users().await;
-                let lines = move || users.iter().map(|(name, user)| user.line(name)).collect();
+                let lines = move || {
+                    users
+                        .iter()
+                        .map(|(name, user)| user.line(name, redis))
+                        .collect()
+                };
                 env::blocking(&*self.shared.env.workers, lines)
                     .await
                     .map_or_else(internal, Reply::Array)
@@ -38,7 +44,7 @@ impl<S: Host> Session<S> {
             AclRequest::DryRun { user: name, args } => match self.users().await.get(&name) {
                 Some(user) => {
                     let args = Vec::from_iter(args.iter().map(|arg| &arg[..]));
-                    acl::dry_run(&name, user, &args, self.shared.redis())
+                    acl::dry_run(&name, user, &args, redis)
                 }
                 None => Reply::error(format!("ERR User '{}' not found", acl::quoted(&name))),
             },
@@ -50,7 +56,7 @@ impl<S: Host> Session<S> {
                 self.shared
                     .access()
                     .log
-                    .latest(count, wall_ms, self.shared.redis())
+                    .latest(count, wall_ms, self.shared.reported_redis())
             }
             AclRequest::ResetLog => {
                 self.shared.access().log.clear();

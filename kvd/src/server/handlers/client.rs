@@ -59,16 +59,17 @@ impl<S: Host> Session<S> {
             }
             Client::Info => {
                 drop(info);
-                Reply::text(self.entry.line() + "\n")
+                Reply::text(self.entry.listed(self.shared.reported_redis()))
             }
             Client::List { ids, kind } => {
                 drop(info);
+                let redis = self.shared.reported_redis();
                 let clients = self.shared.clients();
                 let lines = clients.values().filter(|entry| {
                     kind.is_none_or(|kind| kind == entry.kind())
                         && ids.as_ref().is_none_or(|ids| ids.contains(&entry.id))
                 });
-                Reply::text(lines.map(|entry| entry.line() + "\n").collect::<String>())
+                Reply::text(lines.map(|entry| entry.listed(redis)).collect::<String>())
             }
         }
     }

@@ -47,10 +47,7 @@ fn every_row_of_the_command_table_is_refused() {
     let rows = command::all().filter(|spec| spec.subcommands.is_empty() || spec.accepts(1));
     for spec in rows.filter(|spec| !["auth", "hello", "quit", "reset"].contains(&spec.name)) {
         let mut args = shortest(spec);
-        let denied = format!(
-            " has no permissions to run the '{}'",
-            spec.name
-        );
+        let denied = format!(" has no permissions to run the '{}'", spec.name);
         refuses(&mut anonymous, &args, "NOAUTH");
         refuses(&mut none, &args, &denied);
         if spec.has(Flags::ADMIN) {

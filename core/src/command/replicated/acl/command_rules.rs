@@ -7,6 +7,7 @@ use super::category::Categories;
 use super::denial::RuleError;
 use crate::command::table::{find, find_subcommand};
 use crate::command::{self, Flags, Spec};
+use crate::level::Redis;
 
 /// Commands and categories of Redis and Valkey that kvd lacks. Rules may name them, so that a user can
 /// be copied from there.
@@ -19,7 +20,7 @@ const ABSENT: &str = "@array @bloom @cms @cuckoo @json @search @tdigest @timeser
     cluster|migration cluster|replicate cluster|reset cluster|saveconfig cluster|set-config-epoch \
     cluster|setslot cluster|slot-stats cluster|syncslots commandlog commandlog|get commandlog|help \
     commandlog|len commandlog|reset host: hotkeys hotkeys|get hotkeys|help hotkeys|reset \
-    hotkeys|start hotkeys|stop latency|graph memory|malloc-stats post script|show stralgo \
+    hotkeys|start hotkeys|stop latency|graph post script|show stralgo \
     trimslots vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem \
     vsetattr vsim";
 
@@ -70,8 +71,11 @@ impl CommandRules {
         last.map_or(self.all, |rule| rule.allows)
     }
 
-    /// The same permissions without the rules that change nothing in this version, for display.
-    pub(super) fn simplified(&self) -> Self {
+    /// The rules for display. Redis 7.0 leaves out those that change nothing in this version.
+    pub(super) fn shown(&self, redis: Redis) -> Self {
+        if redis >= Redis::V7_4 {
+            return self.clone();
+        }
         let mut rows: Vec<_> = command::all()
             .map(|spec| {
                 let subcommand = spec.name.split_once('|').map(|(_, name)| name.as_bytes());

@@ -4,6 +4,7 @@ use super::command_rules::CommandRules;
 use super::denial::{Denial, RuleError};
 use crate::command::table::behaviour::Channels;
 use crate::command::{Flags, Spec};
+use crate::level::Redis;
 use crate::resp::{Reply, glob};
 
 #[derive(Debug, Clone, Default)]
@@ -158,10 +159,10 @@ impl Selector {
     }
 
     /// Its fields in the reply of ACL GETUSER.
-    pub(super) fn fields(&self) -> Vec<(Reply, Reply)> {
+    pub(super) fn fields(&self, redis: Redis) -> Vec<(Reply, Reply)> {
         let field = |name, rules: Vec<Vec<u8>>| (Reply::bulk(name), Reply::bulk(rules.join(&b' ')));
         vec![
-            field("commands", self.commands.simplified().words()),
+            field("commands", self.commands.shown(redis).words()),
             field("keys", self.key_rules()),
             field("channels", self.channel_rules()),
         ]

@@ -62,7 +62,7 @@ proptest! {
         }
         let stored = decode_user(&encode_user(&user)).unwrap();
         prop_assert_eq!(stored.rules(), user.rules());
-        let Reply::Bulk(line) = user.line(b"u") else { unreachable!() };
+        let Reply::Bulk(line) = user.line(b"u", Redis::V7_0) else { unreachable!() };
         // As in Redis, a pattern that ends in a parenthesis ends a selector that spans arguments.
         let line = printable(&line).replace("~a)", "~z");
         let Ok(Change::Set { rules, .. }) = Change::set(b"u", &words(&line)[2..]) else {

@@ -9,6 +9,7 @@ use super::selector::{Selector, inner_rules};
 use crate::command;
 use crate::command::Spec;
 use crate::command::data::sort;
+use crate::level::Redis;
 use crate::resp::Reply;
 
 /// The user of a connection that has named no other.
@@ -196,18 +197,21 @@ impl User {
     }
 
     /// Its line in ACL LIST.
-    pub fn line(&self, name: &[u8]) -> Reply {
+    pub fn line(&self, name: &[u8], redis: Redis) -> Reply {
         let mut shown = self.clone();
         for selector in once(&mut shown.root).chain(&mut shown.selectors) {
-            selector.commands = selector.commands.simplified();
+            selector.commands = selector.commands.shown(redis);
         }
         Reply::bulk([b"user", name, &shown.rules().join(&b' ')].join(&b' '))
     }
 
     /// The reply of ACL GETUSER.
-    pub fn reply(&self) -> Reply {
+    pub fn reply(&self, redis: Redis) -> Reply {
         let hashes = self.passwords.iter().map(|hash| Reply::bulk_from(&hash.0));
-        let selectors = self.selectors.iter().map(Selector::fields).map(Reply::Map);
+        let selectors = self
+            .selectors
+            .iter()
+            .map(|selector| Reply::Map(selector.fields(redis)));
         let mut fields = vec![
             (
                 Reply::bulk("flags"),
@@ -215,7 +219,7 @@ impl User {
             ),
             (Reply::bulk("passwords"), Reply::Array(hashes.collect())),
         ];
-        fields.extend(self.root.fields());
+        fields.extend(self.root.fields(redis));
         fields.push((Reply::bulk("selectors"), Reply::Array(selectors.collect())));
         Reply::Map(fields)
     }
