@@ -317,6 +317,14 @@ pub fn required_level(spec: &Spec, args: &[&[u8]]) -> u16 {
     spec.feature_level().max(by_args)
 }
 
+/// The level below which a logged command gets [`needs_level`] instead of running.
+pub fn level_to_run(spec: &Spec, args: &[&[u8]]) -> u16 {
+    match unwrapped(spec, args).0 {
+        inner if inner.has(Flags::CHECKS_LEVEL) => inner.feature_level(),
+        _ => required_level(spec, args),
+    }
+}
+
 /// The reply of a command that executes below its [`required_level`].
 pub fn needs_level(required: u16) -> Reply {
     Reply::error(format!("ERR this command needs feature level {required}"))

@@ -218,6 +218,10 @@ impl Flags {
     #[doc(hidden)]
     pub const NOSCRIPT_IN_7_0: Flags = Flags::of(1 << 51);
 
+    /// Its newer forms passed the `check` of older members, so ONCE has stored their errors. Below
+    /// their level it still runs, and must fail as it did.
+    pub(crate) const CHECKS_LEVEL: Flags = Flags::of(1 << 55);
+
     /// The flags that clients see, with Redis's names and in Redis's order.
     pub const SHOWN: &'static [(Flags, &'static str)] = &[
         (Flags::WRITE, "write"),

@@ -224,7 +224,7 @@ pub(super) fn run_command(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, G
 
 fn run_row(spec: &Spec, call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
     // Older members fail such a command, so it fails here too, also when the log is replayed.
-    let required = command::required_level(spec, call.args);
+    let required = command::level_to_run(spec, call.args);
     if required > txn.level().max(kvd_core::level::FIRST_LEVEL) {
         return Ok(command::needs_level(required));
     }

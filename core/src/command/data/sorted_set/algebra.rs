@@ -13,11 +13,11 @@ use crate::command::data::set::algebra::Sources;
 use crate::command::table::columns::{Family, MovableKeys, Shape};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Call, Failure, Flags, Spec};
 use crate::keyspace::collection::{Collection, Tree, damaged};
 use crate::keyspace::types::sorted_set::{Scored, decode_score, ordered_bits};
 use crate::keyspace::{Kind, Txn, View};
-use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL};
+use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL, Redis};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
@@ -69,6 +69,7 @@ pub(crate) const ROWS: &[Spec] = &[
         store(call, txn, Operation::Union)
     })
     .level_by(|args| level(args, 2))
+    .flags(Flags::CHECKS_LEVEL)
     .access_apart(KeyFlags::OVERWRITE, KeyFlags::READ)
     .keys(1, 1, 1)
     .movable_keys(MovableKeys::Counted(2))
@@ -86,6 +87,7 @@ pub(crate) const ROWS: &[Spec] = &[
         store(call, txn, Operation::Intersection)
     })
     .level_by(|args| level(args, 2))
+    .flags(Flags::CHECKS_LEVEL)
     .access_apart(KeyFlags::OVERWRITE, KeyFlags::READ)
     .keys(1, 1, 1)
     .movable_keys(MovableKeys::Counted(2))
@@ -253,7 +255,9 @@ impl<'a> Query<'a> {
                         input.weight = double_or(weight, "ERR weight value is not a float")?;
                     }
                 }
-                b"AGGREGATE" if aggregates => aggregate = Aggregate::parse(take(&mut rest)?)?,
+                b"AGGREGATE" if aggregates => {
+                    aggregate = Aggregate::parse(take(&mut rest)?, view.redis())?
+                }
                 b"WITHSCORES" if !stores => with_scores = true,
                 _ => return Err(syntax_error().into()),
             }
@@ -362,7 +366,7 @@ impl<'a> Query<'a> {
 }
 
 impl Aggregate {
-    fn parse([arg]: [&[u8]; 1]) -> Result<Self, Reply> {
+    fn parse([arg]: [&[u8]; 1], redis: Redis) -> Result<Self, Reply> {
         [
             ("SUM", Self::Sum),
             ("MIN", Self::Min),
@@ -371,6 +375,7 @@ impl Aggregate {
         ]
         .into_iter()
         .find_map(|(word, aggregate)| is_word(arg, word).then_some(aggregate))
+        .filter(|aggregate| redis >= Redis::V7_4 || !matches!(aggregate, Self::Count))
         .ok_or_else(syntax_error)
     }
 

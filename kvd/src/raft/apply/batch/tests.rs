@@ -1,4 +1,4 @@
-//! A run of commands on an open collection must equal the same commands executed separately.
+//! The effects of an entry must not depend on runs of commands, or on the member's version.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -137,4 +137,43 @@ fn a_run_opens_its_collection_once() {
         base.1.get()
     };
     assert_eq!(lookups(100), lookups(2));
+}
+
+#[test]
+fn below_level_7_once_stores_the_errors_that_older_members_store() {
+    let store = Store::new(Arc::new(MemoryEngine::new()));
+    let base = store.latest();
+    let mut txn = Txn::new(&base, 1, 1000, 0, Limits::default()).unwrap();
+    txn.set_level(6);
+    let mut run = |line: String| {
+        let Ok(mut replies) = run_group(&group(Rule::Each, &[line]), &mut txn, 0, &mut false, None)
+        else {
+            panic!("the entry cannot be applied");
+        };
+        replies.remove(0)
+    };
+    let Reply::Bulk(token) = run("ONCE.TOKEN".into()) else {
+        panic!("no token");
+    };
+    let token = token.escape_ascii().to_string();
+    for (sequence, (line, retried)) in (1..).zip([
+        (
+            "ZUNIONSTORE r 1 z AGGREGATE COUNT",
+            Reply::error("ERR syntax error"),
+        ),
+        (
+            "ZINTERSTORE r 1 z AGGREGATE COUNT",
+            Reply::error("ERR syntax error"),
+        ),
+        ("BITOP ONE r k", Reply::Ok),
+        ("XADD s ACKED * f v", Reply::Ok),
+        ("DELEX k", Reply::Ok),
+    ]) {
+        assert!(run(format!("ONCE {token} {sequence} {line}")).is_error());
+        assert_eq!(
+            run(format!("ONCE {token} {sequence} SET k v")),
+            retried,
+            "{line}"
+        );
+    }
 }
