@@ -387,3 +387,35 @@ fn the_default_spool_directory_falls_back_and_a_chosen_one_does_not() {
     assert!(output.as_ref().unwrap().status.success(), "{output:?}");
     node.client().asks("GET a", "1");
 }
+
+#[test]
+fn a_directory_names_each_source_that_is_not_read() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let (node, dir) = (
+        &cluster(temp.path(), &["redb"])[0],
+        temp.path().join("redis"),
+    );
+    let manifest = appendonlydir(&dir, &rdb(&[]), [&aof("SET a 1"), b""]);
+    write(&dir, "dump-6380.rdb", &rdb(&[&string("b", "1")]));
+    write(&dir, "6381.aof", &aof("SET c 1"));
+    expect(
+        node,
+        &[&dir],
+        &[],
+        0,
+        &["keys: 1 ", "dump-6380.rdb", "6381.aof"],
+    );
+    let output = expect(node, &[manifest.parent().unwrap()], &["--replace"], 0, &[]);
+    assert!(!output.contains("is imported, not"), "{output}");
+}
+
+#[test]
+fn a_derived_result_that_fails_in_an_aof_costs_only_its_own_key() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = &cluster(temp.path(), &["redb"])[0];
+    let file = aof("SET a 1; SADD s 1; BITOP OR b a; BITOP OR c s; BITOP OR d a");
+    import(node, &file, &[SKIP], 0, &["key \"c\""]);
+    node.client().asks("MGET b c d", "[1 nil 1]");
+}

@@ -92,6 +92,10 @@ impl KeyFlags {
         self.0 & (UPDATE | INSERT | DELETE) != 0
     }
 
+    pub(crate) fn overwrites(self) -> bool {
+        self.0 & OW != 0
+    }
+
     pub(crate) fn reply(self) -> Reply {
         let set = NAMES.iter().filter(|(bit, _)| self.0 & bit != 0);
         Reply::Set(set.map(|(_, name)| Reply::simple(*name)).collect())

@@ -7,6 +7,8 @@ use crate::command;
 pub struct KeyUse<'a> {
     pub name: &'a [u8],
     pub is_written: bool,
+    /// Its new value does not depend on the old one.
+    pub is_overwritten: bool,
 }
 
 /// The keys among `args`, in order; `None` if no member can apply such a command.
@@ -18,5 +20,6 @@ pub fn keys_of<'a>(args: &[&'a [u8]]) -> Option<Vec<KeyUse<'a>>> {
     Some(Vec::from_iter(keys.map(|(position, flags)| KeyUse {
         name: args[position],
         is_written: flags.writes(),
+        is_overwritten: flags.overwrites(),
     })))
 }

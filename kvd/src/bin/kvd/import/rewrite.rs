@@ -12,6 +12,8 @@ pub(super) fn rewrite<'a>(name: &[u8], args: &[&'a [u8]], level: u16) -> Vec<Arg
     let has_producers = level >= REDIS_8_LEVEL;
     let rewritten = match (name, &args[1..]) {
         (b"PING" | b"REPLCONF" | b"PUBLISH" | b"SPUBLISH" | b"SCRIPT", _) => Some(Vec::new()),
+        // It changes only the encoding of a HyperLogLog.
+        (b"PFDEBUG", _) => Some(Vec::new()),
         (b"XCFGSET" | b"XIDMPRECORD", _) if !has_producers => Some(Vec::new()),
         (b"DELEX", [key, ..]) => Some(vec![vec![&b"DEL"[..], key]]),
         (b"SET", [_, _, _, ..]) => Some(vec![without_comparison(args)]),

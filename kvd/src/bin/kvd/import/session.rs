@@ -18,7 +18,7 @@ const BATCH_BYTES: usize = 512 << 10;
 const BATCH_WEIGHT: usize = 8192;
 
 /// The weight of a command whose result may be much larger than its arguments.
-const DERIVING_WEIGHT: usize = BATCH_WEIGHT / 16;
+pub(super) const DERIVING_WEIGHT: usize = BATCH_WEIGHT / 16;
 
 /// The batches that may be unanswered while the next one is decoded.
 const BATCHES_IN_FLIGHT: usize = 2;

@@ -46,6 +46,15 @@ pub(super) fn locate(dir: &Path) -> Result<PathBuf> {
     Err(Error::refused(format!("{} {problem}", dir.display())))
 }
 
+/// The dumps and AOFs in a directory, other than `chosen` and its parts.
+pub(super) fn others(dir: &Path, chosen: &Path) -> Vec<PathBuf> {
+    let mut paths = entries(dir).unwrap_or_default();
+    paths.retain(|path| {
+        (ends(path, ".rdb") || ends(path, ".aof")) && path != chosen && role(path).is_none()
+    });
+    paths
+}
+
 pub(super) fn is_manifest(path: &Path) -> bool {
     let mut start = [0; 5];
     ends(path, ".manifest")

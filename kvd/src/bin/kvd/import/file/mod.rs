@@ -28,8 +28,8 @@ pub(super) struct FileSource {
     path: PathBuf,
     /// All are opened at once, because a running Redis deletes them after a rewrite.
     parts: Vec<(PathBuf, File)>,
-    /// A dump in the directory that the user has named, which is not read.
-    ignored: Option<PathBuf>,
+    /// The other sources in the directory that the user has named, which are not read.
+    ignored: Vec<PathBuf>,
     /// An AOF is replayed only once.
     replayed: Option<Replayed>,
     /// Known after reading; see [`rdb::Facts`].
@@ -64,7 +64,7 @@ impl FileSource {
         };
         Ok(FileSource {
             parts: files.into_iter().map(open).collect::<Result<_>>()?,
-            ignored: Some(named.join("dump.rdb")).filter(|dump| dump.exists() && *dump != path),
+            ignored: manifest::others(named, &path),
             path,
             replayed: None,
             is_sharded: false,
@@ -80,10 +80,10 @@ impl FileSource {
         sink: &mut dyn Sink,
     ) -> Result<()> {
         let name = &self.to_string();
-        if let Some(dump) = &self.ignored {
+        for other in &self.ignored {
             sink.note(format!(
-                "{name} is imported, not {}; name that file if Redis ran with appendonly no",
-                dump.display()
+                "{name} is imported, not {}; name that file if it is another shard's, or Redis ran with appendonly no",
+                other.display()
             ));
         }
         if self.replayed.is_none() {

@@ -19,7 +19,7 @@ use super::rdb::{Form, read_rdb};
 use crate::import::cluster::Slots;
 use crate::import::load::{Destination, Loader};
 use crate::import::redis::text;
-use crate::import::session::Batch;
+use crate::import::session::{Batch, DERIVING_WEIGHT};
 use crate::import::skip::{Misfit, Skipped};
 use crate::import::spool_dir::spool_failed;
 use crate::import::translate::Translator;
@@ -210,7 +210,8 @@ impl<'a> Replay<'a> {
         (translator.add(&args, &mut self.skipped, &mut self.batch))
             .map_err(|error| error.at(place()))?;
         self.collect_misfits(place);
-        match self.batch.is_full() {
+        // Large results must not share a batch, whose limit would be blamed on one of their keys.
+        match self.batch.is_full() || self.batch.weight >= DERIVING_WEIGHT {
             true => self.flush(name),
             false => Ok(()),
         }

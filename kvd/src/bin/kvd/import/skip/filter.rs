@@ -20,6 +20,7 @@ struct Key<'a> {
     db: u64,
     name: &'a [u8],
     is_written: bool,
+    is_overwritten: bool,
 }
 
 /// Handles one command.
@@ -123,25 +124,43 @@ impl Filter<'_> {
             let key = absent.unwrap_or(&keys[0]);
             format!("it needs the skipped {}", named(key.db, key.name))
         });
-        let fits = too_long.is_none() && self.misfit(&keys[0]).is_none();
+        // No skipped value is needed, and the result can be stored.
+        let fits = too_long.is_none()
+            && keys.iter().all(|key| match key.is_overwritten {
+                true => self.misfit(key).is_none(),
+                false => !self.is_absent(key),
+            });
         match (&name[..], &args[1..]) {
             (b"DEL" | b"UNLINK", _) => keys.iter().for_each(|key| self.delete(key)),
             (b"MSET" | b"MSETNX", pairs) => pairs
                 .chunks_exact(2)
                 .for_each(|pair| self.command(db, &[b"SET", pair[0], pair[1]])),
-            (b"SET", [_, _, options @ ..]) if fits && !has(options, b"KEEPTTL") => {
-                self.skipped.remove(db, keys[0].name);
-                let options = options.iter().filter(|word| !has(&[word], b"XX"));
-                self.emit(
+            (b"MSETEX", [_, rest @ ..]) => {
+                let (pairs, options) = rest.split_at(2 * keys.len());
+                for pair in pairs.chunks_exact(2) {
+                    self.command(db, &[&[&b"SET"[..]], pair, options].concat());
+                }
+            }
+            (b"SET", [_, _, options @ ..]) if has(options, b"KEEPTTL") => {
+                self.give_up(db, args, &keys, &reason)
+            }
+            // The source has met the condition, and nobody needs the old value.
+            (b"SET", [_, _, options @ ..]) if options.iter().any(needs_old_value) => {
+                let options = options.iter().filter(|word| !needs_old_value(word));
+                self.command(
                     db,
                     &Vec::from_iter(args[..3].iter().chain(options).copied()),
                 );
             }
-            (b"RESTORE" | b"RESTORE-ASKING", _) if fits => {
-                self.skipped.remove(db, keys[0].name);
+            _ if fits => {
+                for key in &keys {
+                    self.skipped.remove(key.db, key.name);
+                }
                 self.emit(db, args);
             }
-            (b"RENAME" | b"RENAMENX" | b"MOVE", _) if keys.len() == 2 && keys[0] != keys[1] => {
+            (b"RENAME" | b"RENAMENX" | b"MOVE", _)
+                if keys.len() == 2 && (keys[0].db, keys[0].name) != (keys[1].db, keys[1].name) =>
+            {
                 self.give_up(db, args, &keys[1..], &reason);
                 self.delete(&keys[0]);
             }
@@ -201,11 +220,11 @@ impl Filter<'_> {
         }
         let is_search = name.starts_with(b"FT.") || name.starts_with(b"_FT.");
         if let Some(name) = args.get(1).filter(|_| !is_search) {
-            let is_written = true;
             let key = Key {
                 db,
                 name,
-                is_written,
+                is_written: true,
+                is_overwritten: false,
             };
             self.give_up(db, args, &[key], REASON);
         }
@@ -263,15 +282,16 @@ fn keys<'a>(db: u64, args: &[&'a [u8]]) -> Option<Vec<Key<'a>>> {
         db,
         name: key.name,
         is_written: key.is_written,
+        is_overwritten: key.is_overwritten,
     }));
     if let [verb, name, to] = args
         && has(&[verb], b"MOVE")
     {
-        let (db, is_written) = (database(to), true);
         keys.push(Key {
-            db,
+            db: database(to),
             name,
-            is_written,
+            is_written: true,
+            is_overwritten: true,
         });
     } else if has(&args[..1], b"COPY")
         && let Some(pair) = args[3..].windows(2).rfind(|pair| has(&pair[..1], b"DB"))
@@ -279,6 +299,10 @@ fn keys<'a>(db: u64, args: &[&'a [u8]]) -> Option<Vec<Key<'a>>> {
         keys[1].db = database(pair[1]);
     }
     Some(keys)
+}
+
+fn needs_old_value(option: &&[u8]) -> bool {
+    has(&[option], b"XX") || has(&[option], b"GET")
 }
 
 fn database(word: &[u8]) -> u64 {
@@ -331,8 +355,19 @@ mod tests {
             ("MSET a 1 b 01234567890", "SET a 1; DEL b", "0:b 0:s"),
             ("RENAME s a; INCR s", "DEL a; INCR s", "0:a"),
             ("RENAME a longer", "DEL a", "0:longer 0:s"),
-            ("SUNIONSTORE a b s", "DEL a", "0:a 0:s"),
-            ("SUNIONSTORE s a b", "", "0:s"),
+            ("SDIFFSTORE a b s", "DEL a", "0:a 0:s"),
+            ("SDIFFSTORE s a s", "", "0:s"),
+            ("SDIFFSTORE s a b", "SDIFFSTORE s a b", ""),
+            ("RENAME a s; INCR s", "RENAME a s; INCR s", ""),
+            ("RENAME s s", "", "0:s"),
+            ("SETEX s 9 1", "SETEX s 9 1", ""),
+            ("SET s 1 GET", "SET s 1", ""),
+            ("SET s 01234567890 XX", "", "0:s"),
+            (
+                "MSETEX 2 a 1 longer 2 PXAT 5",
+                "SET a 1 PXAT 5",
+                "0:longer 0:s",
+            ),
             (
                 "LMOVE a s LEFT RIGHT; SMOVE s b m",
                 "LPOP a; SADD b m",
