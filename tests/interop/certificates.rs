@@ -71,6 +71,7 @@ const CASES: &[(&str, Expected)] = &[
     ("ca P-256; SUBJECT=/CN=redis.internal sign leaf ca keyUsage=digitalSignature", Works),
     ("ca P-256; openssl genrsa -3 -out leaf.key 2048; sign leaf ca $SAN", UnusableKey("exponent 65537")),
     ("ca P-256; openssl genrsa -primes 4 -out leaf.key 4608; sign leaf ca $SAN", UnusableKey("RSA of 4608 bits")),
+    ("ca P-256; key leaf rsa:2560; sign leaf ca $SAN", UnusableKey("RSA of 2560 bits")),
     ("ca ed448; sign leaf ca $SAN", Unsupported("a CA with an unsupported key: Ed448")),
     ("ca secp256k1; sign leaf ca $SAN", Unsupported("the curve secp256k1")),
     ("ca P-256; sign leaf ca $SAN -sha224", Unsupported("ecdsa-with-SHA224")),
@@ -336,6 +337,23 @@ fn a_source_must_have_the_dialed_or_the_given_name() {
         Some("leaf"),
         Some("extendedKeyUsage"),
     );
+    // A common name must not get around a CA's name constraints.
+    let limit = "'nameConstraints=critical,permitted;DNS:other.example'";
+    let leaf = "SUBJECT=/CN=redis.internal sign leaf middle keyUsage=digitalSignature; \
+        cat middle.crt >>leaf.crt";
+    for (cas, cause) in [
+        ("sign middle ca $MIDDLE".to_owned(), None),
+        (
+            format!("sign middle ca $MIDDLE{limit}"),
+            Some("name constraints"),
+        ),
+        (
+            format!("ca P-256 -addext {limit}; sign middle ca $MIDDLE"),
+            Some("name constraints"),
+        ),
+    ] {
+        check(&format!("{cas}; {leaf}"), Some("redis.internal"), cause);
+    }
 }
 
 #[test]

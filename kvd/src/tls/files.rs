@@ -73,8 +73,9 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
 
 /// The certificate usually tells what kind of key was refused.
 fn unsupported(certificate: &Certificate) -> String {
-    let too_large = certificate.rsa_bits().filter(|bits| *bits > 4096);
-    let kind = too_large
+    let kind = certificate
+        .rsa_bits()
+        .filter(|bits| ![2048, 3072, 4096].contains(bits))
         .map(|bits| format!("RSA of {bits} bits"))
         .or_else(|| certificate.unsupported_key());
     format!(

@@ -207,14 +207,11 @@ impl Trust {
         } else if fields.names_a_host() || self.expected_name.is_some() {
             self.file
                 .verify_issuer(&fields, intermediates, Purpose::Server, now, || {
-                    let (leaf, all) = (leaf.try_into()?, algorithms().all);
-                    verify_server_cert_signed_by_trust_anchor(
-                        &leaf,
-                        &self.roots,
-                        intermediates,
-                        now,
-                        all,
-                    )
+                    verify_chain(leaf, intermediates, &self.roots, now)?;
+                    match fields.names_a_host() {
+                        true => Ok(()),
+                        false => self.verify_unconstrained(leaf, intermediates, now),
+                    }
                 })?;
         } else {
             return Err(CertificateError::NotValidForName.into());
@@ -227,6 +224,32 @@ impl Trust {
             (None, _) => Ok(()),
         }
     }
+
+    /// rustls does not apply name constraints to a common name, so that needs a chain without any.
+    fn verify_unconstrained(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let (mut roots, mut intermediates) = (self.roots.clone(), intermediates.to_vec());
+        roots.roots.retain(|root| root.name_constraints.is_none());
+        intermediates.retain(|der| Certificate::parse(der).is_ok_and(|ca| !ca.constrains_names()));
+        verify_chain(leaf, &intermediates, &roots, now).map_err(|_| {
+            Cause("has no host in subjectAltName, and its CA has name constraints".to_owned())
+                .into()
+        })
+    }
+}
+
+fn verify_chain(
+    leaf: &CertificateDer<'_>,
+    intermediates: &[CertificateDer<'_>],
+    roots: &RootCertStore,
+    now: UnixTime,
+) -> Result<(), Error> {
+    let (leaf, all) = (leaf.try_into()?, algorithms().all);
+    verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, now, all)
 }
 
 /// As in OpenSSL, the common name counts only if subjectAltName has no host.
