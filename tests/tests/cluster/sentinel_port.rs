@@ -111,6 +111,29 @@ fn both_ports_describe_and_announce_a_dead_member_and_its_return() {
 }
 
 #[test]
+fn a_dead_leader_is_not_announced_as_back_during_the_election() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let (mut nodes, _) = with_sentinels(temp.path(), 3, &[]);
+    join(&mut nodes);
+    let first = leader(&nodes);
+    let subscribers = [1, 2].map(|offset| {
+        let mut subscriber = nodes[(first + offset) % 3].client();
+        subscriber.asks("PSUBSCRIBE ?sdown", "[psubscribe ?sdown 1]");
+        subscriber
+    });
+    nodes[first].kill();
+    let dead = nodes[first].addr().replace(':', " ") + " @";
+    for mut subscriber in subscribers {
+        let events = std::iter::repeat_with(|| shown(&subscriber.receive().unwrap()));
+        let about_it = events.filter(|event| event.contains(&dead));
+        for event in about_it.take_while(|event| !event.contains("+sdown slave")) {
+            assert!(!event.contains("-sdown"), "{event}");
+        }
+    }
+}
+
+#[test]
 fn the_sentinel_port_has_its_own_password_and_no_access_to_data() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();

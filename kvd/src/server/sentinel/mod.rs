@@ -100,6 +100,9 @@ impl<S: Host> Shared<S> {
         if leaderless.is_some_and(|time| time < settings.values.election_timeout / 2) {
             return;
         }
+        if leaderless.is_some() {
+            self.sentinel.health().keep_down(&status, Instant::now());
+        }
         let values = &settings.values;
         for (audience, has_port) in [
             (Audience::Plain, !values.is_tls_only()),

@@ -49,6 +49,14 @@ impl Health {
         (self.last_leader, self.leaderless_since) = (Some(leader), None);
         None
     }
+
+    /// A status has a silent leader as down only until the election begins. This keeps it down until
+    /// the next report.
+    pub(super) fn keep_down(&mut self, status: &Status, now: Instant) {
+        for member in status.members.iter().filter(|member| member.is_down) {
+            self.down_since.entry(member.id).or_insert(now);
+        }
+    }
 }
 
 /// The cluster as one audience sees it.
