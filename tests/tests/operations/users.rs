@@ -120,3 +120,22 @@ fn an_import_from_a_redis_conf_does_not_open_a_protected_cluster() {
     node.client()
         .asks("PING; AUTH app x; PUBLISH c m", "-NOAUTH; OK; 0");
 }
+
+#[test]
+fn a_restricted_default_user_without_a_password_replaces_only_an_open_one() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let (dir, file) = (temp.path(), temp.path().join("users.acl"));
+    let addr = write_conf(dir, "requirepass pw");
+    let node = Process::serving(&mut kvd_in(dir, "redis.conf"), &addr);
+    fs::write(&file, "user default on nopass ~* &* +@all -flushall").unwrap();
+    let import = ["acl", "import", text(&file), "--addr", &addr];
+    let said = done(&[&import[..], &["-a", "pw"]].concat());
+    assert!(said.contains("'default' stays as it is"), "{said}");
+    let mut client = node.client();
+    client.asks(
+        "PING; AUTH pw; ACL SETUSER default nopass",
+        "-NOAUTH; OK; OK",
+    );
+    done(&import);
+    client.asks("FLUSHALL", "-NOPERM");
+}

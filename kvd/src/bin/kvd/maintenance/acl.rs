@@ -64,6 +64,16 @@ pub(crate) fn acl(AclCommand::Import(flags): &AclCommand) -> Result<(), Failed> 
         return Ok(());
     }
     let mut node = Remote::connect(&flags.connect, REPLY_TIME)?;
+    let needs_no_password = |one: &Declared| one.name == DEFAULT_USER && one.user.is_open();
+    if let Some(at) = users.iter().position(needs_no_password)
+        && !is_open(&mut node)?
+    {
+        users.remove(at);
+        say!(
+            "user 'default' stays as it is: the source's needs no password, and would open this \
+             cluster; ACL SETUSER changes it"
+        );
+    }
     // This command's own user goes last, since it may lose the permission to change the others.
     let own = node.endpoint.user().unwrap_or(DEFAULT_USER).to_vec();
     users.sort_by_key(|user| user.name == own);
@@ -77,6 +87,17 @@ pub(crate) fn acl(AclCommand::Import(flags): &AclCommand) -> Result<(), Failed> 
         say!("user '{}' imported", acl::quoted(&user.name));
     }
     Ok(())
+}
+
+/// Whether the node is known to admit clients without a password.
+fn is_open(node: &mut Remote) -> Result<bool, Failed> {
+    let Reply::Array(fields) = node.call(&["ACL", "GETUSER", "default"])? else {
+        return Ok(false);
+    };
+    let Some(Reply::Array(flags)) = fields.get(1) else {
+        return Ok(false);
+    };
+    Ok(flags.contains(&Reply::bulk("on")) && flags.contains(&Reply::bulk("nopass")))
 }
 
 fn may_change_users(Declared { name, user, .. }: &Declared) -> bool {
