@@ -41,6 +41,8 @@ impl Sources {
                 self.take_flag(flag, &arg, &mut args, &mut kept)?;
             } else if arg == "-" && !is_data_directory(arg.as_ref()) {
                 kept.push("--config=/dev/stdin".into());
+            } else if arg == "-v" && self.as_redis {
+                kept.push("--version".into());
             } else if is_configuration(arg.as_ref()) {
                 kept.push(attached("config", &arg));
             } else {

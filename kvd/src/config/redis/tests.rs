@@ -64,6 +64,7 @@ fn lines_have_the_syntax_of_redis() {
             "127.0.0.1 -::1 localhost",
         ),
         ("bind 127.0.0.1 10.0.0.1", "announce-addr", "10.0.0.1:6379"),
+        ("port 60000", "raft-addr", "localhost:50000"),
         ("join a:1 b:2\njoin c:3", "join", "a:1,b:2,c:3"),
         ("logfile a.log\ndir /x", "logfile", "/x/a.log"),
         ("dir /x\nlogfile \"\"", "logfile", ""),
@@ -252,6 +253,13 @@ fn flags_take_their_words_and_leave_the_directory() {
     let error = |flags| start(flags, "").unwrap_err();
     assert!(error(&["--apendonly", "yes"]).contains("did you mean --appendonly?"));
     assert!(error(&["--replicaof", "a", "1"]).starts_with("--replicaof is refused"));
+}
+
+#[test]
+fn redis_server_takes_the_short_version_flag_of_redis() {
+    let args = ["redis-server", "-v"].map(OsString::from).into();
+    let kept = Sources::default().take_redis_arguments(args, |_| false);
+    assert_eq!(kept.unwrap(), ["redis-server", "--version"]);
 }
 
 #[test]

@@ -197,7 +197,9 @@ impl Translation {
             let addrs = [Some(&values.addr), values.tls_addr.as_ref()];
             let addr = addrs.into_iter().flatten().find(|addr| !is_off(addr));
             let port = addr.and_then(|addr| split(addr).1.parse::<u16>().ok());
-            if let Some(port) = port.and_then(|port| port.checked_add(RAFT_PORT_OFFSET)) {
+            if let Some(port) = port {
+                let above = port.checked_add(RAFT_PORT_OFFSET);
+                let port = above.unwrap_or_else(|| port - RAFT_PORT_OFFSET);
                 values.raft_addr = join(split(RAFT_ADDR).0, port);
             }
         }
