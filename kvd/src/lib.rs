@@ -7,6 +7,8 @@ mod compat;
 pub mod config;
 mod core_api;
 pub mod data_dir;
+#[doc(hidden)]
+pub mod date;
 pub mod env;
 pub mod exit;
 mod exit_code;

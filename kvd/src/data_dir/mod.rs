@@ -11,6 +11,8 @@
 mod identity;
 pub(crate) mod ids;
 pub(crate) mod incarnation;
+mod owner;
+mod replace;
 #[cfg(test)]
 mod tests;
 
@@ -25,6 +27,11 @@ pub use self::identity::{Addresses, Birth, Identity, Stage, new_ids};
 use self::identity::{new_identity, read_identity};
 use self::ids::NodeId;
 use self::incarnation::{Incarnation, Incarnations};
+#[doc(hidden)]
+pub use self::owner::{KeepOwner, check_access};
+use self::replace::is_ready_for_restore;
+#[doc(hidden)]
+pub use self::replace::set_aside;
 use crate::env::Random;
 #[doc(hidden)]
 pub use crate::fs::{replace_file, sync_dir, unfinished};
@@ -97,6 +104,12 @@ impl DataDir {
     /// Whether `path` is a node's data directory.
     pub fn exists(path: &Path) -> bool {
         path.join("NODE").exists()
+    }
+
+    /// Whether `path` has a node's log or engine files.
+    #[doc(hidden)]
+    pub fn holds_data(path: &Path) -> bool {
+        path.join("groups").exists() && !is_bare(path)
     }
 
     /// The name of the engine that a data directory records, read without taking its lock.
@@ -195,7 +208,7 @@ impl DataDir {
         })
     }
 
-    /// Creates a directory, which must be absent or empty, for a node whose state comes from
+    /// Creates a directory, which must be absent or hold only backups, for a node whose state comes from
     /// elsewhere. The node cannot start until [`found`](Self::found) is called.
     ///
     /// # Errors
@@ -203,7 +216,7 @@ impl DataDir {
     /// See [`DataDirError`].
     pub fn create(path: &Path, birth: &Birth, random: &Random) -> Result<Self, DataDirError> {
         make_named(path)?;
-        let is_empty = is_unused(path).map_err(at(path))?;
+        let is_empty = is_ready_for_restore(path).map_err(at(path))?;
         // The remains of an attempt whose engine failed to open are accepted too.
         let file = path.join("NODE");
         let begun = || fs::read(&file).is_ok_and(|bytes| is_rebuilding(&file, &bytes));
@@ -283,6 +296,18 @@ impl DataDir {
             identity.peers.clear();
             (identity.addresses, identity.told) = (Some(addresses), None);
             identity.rebuilding = false;
+        })
+    }
+
+    /// Renames a node at its first start after a restore or recovery, when no peer knows its name
+    /// yet. Any other node keeps its name.
+    #[doc(hidden)]
+    pub fn offer_name(&mut self, name: &str) -> Result<(), DataDirError> {
+        self.update(|identity| {
+            let is_first_start = identity.incarnations.number() == 1;
+            if is_first_start && identity.stage == Stage::Founded && identity.peers.is_empty() {
+                name.clone_into(&mut identity.name);
+            }
         })
     }
 
@@ -441,6 +466,10 @@ impl DataDir {
 ///
 /// The directory cannot be read.
 pub fn is_unused(path: &Path) -> io::Result<bool> {
+    has_only(path, |_| false)
+}
+
+fn has_only(path: &Path, is_allowed: impl Fn(&Path) -> bool) -> io::Result<bool> {
     const VOLUME_ENTRIES: [&str; 7] = [
         "lost+found",
         ".snapshot",
@@ -453,7 +482,8 @@ pub fn is_unused(path: &Path) -> io::Result<bool> {
     let leftovers = [path.join("LOCK"), unfinished(&path.join("NODE"))];
     for entry in fs::read_dir(path)? {
         let entry = entry?.path();
-        if !leftovers.contains(&entry) && !VOLUME_ENTRIES.iter().any(|name| entry.ends_with(name)) {
+        let is_volumes = VOLUME_ENTRIES.iter().any(|name| entry.ends_with(name));
+        if !leftovers.contains(&entry) && !is_volumes && !is_allowed(&entry) {
             return Ok(false);
         }
     }

@@ -61,6 +61,7 @@ pub struct Metrics {
     /// One entry per row of the table, so counting needs no lock.
     per_command: HashMap<&'static str, CommandStat>,
     window: Mutex<Window>,
+    pub(crate) gauges: Mutex<status::Gauges>,
 }
 
 /// The sampling window for the rates of commands, input bytes and output bytes.
@@ -115,6 +116,7 @@ impl Default for Metrics {
             misses: AtomicU64::default(),
             expired_before: AtomicU64::default(),
             error_total: AtomicU64::default(),
+            gauges: Mutex::default(),
             errors: Mutex::default(),
             per_command: command::all()
                 .map(|spec| (spec.name, CommandStat::default()))

@@ -20,6 +20,9 @@ pub struct ClusterStatus {
     pub summary: String,
     /// Whether a majority has just confirmed a leader to this node.
     pub quorum: bool,
+    /// There is no quorum, but a majority of the voters is reachable and can elect a leader.
+    #[serde(default)]
+    pub electing: bool,
     pub leader: Option<String>,
     pub term: u64,
     pub commit_index: u64,
@@ -76,6 +79,19 @@ pub struct Details {
     pub applied_index: Option<u64>,
     pub disk: Option<Disk>,
     pub commands: Option<Commands>,
+    #[serde(flatten)]
+    pub gauges: Gauges,
+}
+
+/// Figures that are up to a second old.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub struct Gauges {
+    /// In all databases.
+    pub keys: Option<u64>,
+    /// The resident size of the process.
+    pub memory_bytes: Option<u64>,
+    /// When it last wrote a backup, since the Unix epoch.
+    pub last_backup_ms: Option<u64>,
 }
 
 /// A member's disk space.
@@ -117,14 +133,17 @@ impl Health {
     /// The verdict on a cluster, and its summary.
     pub(crate) fn assess(quorum: bool, members: &[Member]) -> (Health, String) {
         if !quorum {
-            let voters = members.iter().filter(|member| member.role != Role::Learner);
-            let all = voters.clone().count();
-            let (reached, needed) = (voters.filter(|voter| voter.reachable).count(), all / 2 + 1);
-            let cause = match reached < needed {
-                true => format!("this node reaches {reached} of {all} voters and needs {needed}"),
-                false => "this node has no confirmed leader".to_owned(),
+            let (reached, all, needed) = count_voters(members);
+            let summary = match reached < needed {
+                true => format!(
+                    "No quorum: this node reaches {reached} of {all} voters and needs {needed}. \
+                     Writes and linearizable reads fail."
+                ),
+                false => format!(
+                    "Election: {reached} of {all} voters are choosing a leader. Writes and \
+                     linearizable reads wait."
+                ),
             };
-            let summary = format!("No quorum: {cause}. Writes and linearizable reads fail.");
             return (Health::NoQuorum, summary);
         }
         let problems: Vec<String> = members.iter().filter_map(Member::problem).collect();
@@ -138,6 +157,23 @@ impl Health {
     }
 }
 
+/// Whether the reachable voters are enough to elect a leader.
+pub(crate) fn reaches_majority(members: &[Member]) -> bool {
+    let (reached, _, needed) = count_voters(members);
+    reached >= needed
+}
+
+/// The reachable voters, all voters, and a majority.
+fn count_voters(members: &[Member]) -> (usize, usize, usize) {
+    let voters = members.iter().filter(|member| member.role != Role::Learner);
+    let all = voters.clone().count();
+    (
+        voters.filter(|voter| voter.reachable).count(),
+        all,
+        all / 2 + 1,
+    )
+}
+
 impl Member {
     fn problem(&self) -> Option<String> {
         let name = &self.name;
@@ -149,5 +185,29 @@ impl Member {
             let lag = self.lag.filter(|lag| *lag > HEALTHY_LAG_MAX)?;
             Some(format!("{name} is {lag} entries behind"))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reachable_majority_without_a_leader_is_an_election() {
+        let summary = |reachable: [bool; 3]| {
+            let members = reachable.map(|reachable| Member {
+                name: String::new(),
+                id: String::new(),
+                role: Role::Follower,
+                reachable,
+                client_addr: String::new(),
+                raft_addr: String::new(),
+                lag: None,
+                details: Details::default(),
+            });
+            Health::assess(false, &members).1
+        };
+        assert!(summary([true, true, false]).starts_with("Election: 2 of 3"));
+        assert!(summary([true, false, false]).starts_with("No quorum"));
     }
 }

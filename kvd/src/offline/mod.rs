@@ -19,7 +19,7 @@ use kvd_core::storage::{self, Caps, Store};
 pub use self::compact::{Compacted, compact_data};
 pub use self::migrate::{Migrated, Place, migrate, migrate_with_progress};
 pub use self::new_cluster::{Reborn, force_new_cluster, restore_snapshot, restore_with_progress};
-pub use self::repair::{Repaired, drop_from, drop_tail};
+pub use self::repair::{Repaired, applied_index, drop_from, drop_tail};
 pub use self::verify::{DataReport, Saved, save_snapshot, verify_data, write_snapshot};
 use crate::data_dir::{DataDir, DataDirError, Stage};
 use crate::node::OpenEngine;

@@ -117,7 +117,8 @@ pub fn restore_with_progress(
     bars: Bars,
 ) -> Result<Reborn, Error> {
     let bytes = file.metadata().ok().map(|metadata| metadata.len());
-    let mark = snapshot::verify_through(file, |file| bars("verifying", bytes).wrap_read(file))?;
+    let mark =
+        snapshot::verify_through(file, |file| bars("verifying", bytes).wrap_read(file))?.mark;
     let dir = DataDir::create(path, birth, random)?;
     let mut state = State::open(&dir, open_engine)?;
     let bar = bars("restoring", bytes);

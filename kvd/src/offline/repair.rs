@@ -4,8 +4,10 @@ use std::fs;
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 
-use super::{Error, log_identity, scan_log};
+use super::{Error, State, log_identity, scan_log};
+use crate::data_dir::DataDir;
 use crate::data_dir::incarnation::Incarnations;
+use crate::node::OpenEngine;
 use crate::raft::log::{Change, Contents, End, JournalState};
 use crate::raft::{LogId, log};
 
@@ -62,6 +64,16 @@ pub fn drop_tail(path: &Path) -> Result<Repaired, Error> {
             })
         }
     }
+}
+
+/// The last entry that a stopped node's engine holds, which no change of the log can take back.
+#[doc(hidden)]
+pub fn applied_index(path: &Path, open_engine: &OpenEngine) -> Result<u64, Error> {
+    let dir = DataDir::open_stopped(path)?;
+    let state = State::open(&dir, open_engine)?;
+    let index = state.position().index();
+    state.close()?;
+    Ok(index)
 }
 
 /// Drops all entries from `index` on, and any damage after them. Acknowledged writes may be lost.

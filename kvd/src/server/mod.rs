@@ -189,6 +189,7 @@ impl<S: Host> RespServer<S> {
         crate::env::spawn(self.shared.clone().watch_leader());
         crate::env::spawn(self.shared.clone().watch_members());
         crate::env::spawn(self.shared.clone().watch_quorum());
+        crate::env::spawn(self.shared.clone().sample_gauges());
     }
 
     /// Lets CONFIG SET reload the node's certificates, and INFO report their expiry.

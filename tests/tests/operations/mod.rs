@@ -3,6 +3,7 @@
 pub(crate) mod backend_info;
 pub(crate) mod backups;
 pub(crate) mod containers;
+pub(crate) mod drills;
 pub(crate) mod export;
 pub(crate) mod http;
 pub(crate) mod import;

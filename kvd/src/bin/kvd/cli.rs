@@ -94,15 +94,19 @@ pub(crate) enum SnapshotCommand {
     Restore {
         /// Backup file
         file: PathBuf,
-        /// Data directory to create; must be absent or empty
+        /// Data directory to create; it may hold backups, but nothing else
         directory: PathBuf,
-        /// Name of the node [default: the last component of the data directory]
+        /// Move a stopped node that is in the directory to the folder replaced-1 there
+        #[arg(long)]
+        replace: bool,
+        /// Name of the node [default: its --name at the first start, or else the last component of
+        /// the data directory]
         #[arg(long, env = "KVD_NAME")]
         name: Option<String>,
         #[command(flatten)]
         engine: EngineFlags,
     },
-    /// Check the integrity of a backup file
+    /// Check the integrity of a backup file, and show its time and number of keys
     Verify {
         /// Backup file
         file: PathBuf,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvd::config::NodeConfig;
-use kvd::data_dir::{Birth, DataDir, DataDirError};
+use kvd::data_dir::{Birth, DataDir, DataDirError, check_access};
 use kvd::env::{Env, NodeScope, Random, SystemClock, Threads};
 use kvd::exit;
 use kvd::node::{Node, Parts, Settings, StartError};
@@ -101,7 +101,11 @@ async fn serve(
         .http_addr()
         .map(|addr| bind(addr, "--http-addr", backlog))
         .transpose()?;
-    let dir = DataDir::open(&config.directory, &birth, &env.random).map_err(data_dir_failed)?;
+    check_access(&config.directory).map_err(|error| Failed::new(exit::CONFIG, error))?;
+    let mut dir = DataDir::open(&config.directory, &birth, &env.random).map_err(data_dir_failed)?;
+    if node_config.is_set("name") {
+        dir.offer_name(&config.name).map_err(data_dir_failed)?;
+    }
     let _socket_file = clients.bind_socket(&node_config).await?;
     let _pid_file = node_config.pidfile().and_then(PidFile::write);
     let name = dir.identity().name.clone();

@@ -20,6 +20,7 @@ const COLUMNS = {
   Engine: ({ engine, engine_version }) => [engine ?? UNKNOWN, detail(engine_version ?? "")],
   Version: ({ version }) => [version ?? UNKNOWN],
   "Lag (entries)": ({ lag }) => [lag?.toLocaleString() ?? UNKNOWN],
+  Memory: ({ memory_bytes }) => [memory_bytes === null ? UNKNOWN : bytes(memory_bytes)],
   "Disk used": ({ disk }) => [disk ? bytes(disk.used_bytes) : UNKNOWN],
   "Disk free": ({ disk }) => [disk ? bytes(disk.free_bytes) : UNKNOWN, " ", disk?.low ? badge("low") : ""],
   Uptime: ({ uptime_ms }) => [uptime_ms === null ? UNKNOWN : seconds(Math.floor(uptime_ms / 1000))],
@@ -43,7 +44,7 @@ function electionItem({ time_ms, leader, term }) {
 }
 
 /**
- * @param {ClusterStatus["health"] | "unreachable"} state
+ * @param {ClusterStatus["health"] | "election" | "unreachable"} state
  * @param {string} text
  */
 function showBanner(state, text) {
@@ -55,13 +56,17 @@ function showBanner(state, text) {
 /** @param {ClusterStatus} status */
 function showStatus(status) {
   const voters = status.members.filter((member) => member.role !== "learner");
-  showBanner(status.health, status.summary);
+  showBanner(status.electing ? "election" : status.health, status.summary);
   byId("content").hidden = status.health === "no_cluster";
   update(byId("origin"), `cluster ${status.cluster_id.slice(0, 8)}, seen from ${status.node}`);
   update(byId("leader"), status.leader ?? "none");
   update(byId("voters"), `${voters.filter((voter) => voter.reachable).length} of ${voters.length}`);
   update(byId("term"), status.term.toLocaleString());
   update(byId("commit"), status.commit_index.toLocaleString());
+  const counted = status.members.find(({ name }) => name === (status.leader ?? status.node));
+  update(byId("keys"), counted?.keys?.toLocaleString() ?? UNKNOWN);
+  const backup = Math.max(0, ...status.members.map((member) => member.last_backup_ms ?? 0));
+  update(byId("backup"), backup ? `${seconds(Math.max(0, Math.floor((Date.now() - backup) / 1000)))} ago` : "none");
   update(byId("members"), ...status.members.map(memberRow));
   update(byId("elections"), ...status.elections.map(electionItem));
   addSample(status.members);

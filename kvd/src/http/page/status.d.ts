@@ -4,6 +4,7 @@ interface ClusterStatus {
   cluster_id: string;
   node: string;
   health: "healthy" | "degraded" | "no_quorum" | "no_cluster";
+  electing: boolean;
   summary: string;
   leader: string | null;
   term: number;
@@ -23,6 +24,9 @@ interface Member {
   engine: string | null;
   engine_version: string | null;
   uptime_ms: number | null;
+  keys: number | null;
+  memory_bytes: number | null;
+  last_backup_ms: number | null;
   disk: { used_bytes: number; free_bytes: number; low: boolean } | null;
   commands: Record<"read" | "write" | "other", number[]> | null;
 }

@@ -16,7 +16,7 @@ use crate::data_dir::Addresses;
 use crate::node::core::{Core, Leadership};
 use crate::node::membership::CHANGE_TIMEOUT;
 use crate::node::peer::{Request, Response};
-use crate::raft::NodeId;
+use crate::raft::{Member, NodeId};
 
 /// Announced addresses, each with the membership's address at that time. An override ends when the
 /// membership's address changes.
@@ -92,6 +92,33 @@ impl Core {
                     self.learn(answer.ok());
                 }
             }
+            sleep(AGAIN_AFTER).await;
+        }
+    }
+
+    /// Gives the only member of a cluster the name of its data directory, which a restored one takes
+    /// at its first start.
+    pub(in crate::node) async fn record_own_name(&self, name: &str) {
+        loop {
+            let one = self.change.lock().await;
+            let members = self.machine.position().membership;
+            let members: Vec<_> = members.nodes().collect();
+            let [(id, member)] = members[..] else { return };
+            if *id != self.id || member.name == name {
+                return;
+            }
+            let renamed = Member {
+                name: name.to_owned(),
+                ..member.clone()
+            };
+            let change = ChangeMembers::SetNodes(BTreeMap::from([(self.id, renamed)]));
+            self.proposer.wait_for_scripts().await;
+            if let Ok(Ok(_)) =
+                timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, true)).await
+            {
+                return;
+            }
+            drop(one);
             sleep(AGAIN_AFTER).await;
         }
     }

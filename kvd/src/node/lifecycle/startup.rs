@@ -273,12 +273,15 @@ impl Shared {
                         .await,
                 );
                 core.raise_feature_level().await;
+                core.record_own_name(&identity.name).await;
                 // Local reads must not see keys that expired during the downtime.
                 core.time.tick_if_needed(&core).await;
                 core.confirm_users().await;
             };
             if timeout(2 * core.peer_timeout(), leads).await.is_err() {
                 tracing::warn!("this node does not lead its cluster of one yet");
+                let (core, name) = (core.clone(), identity.name.clone());
+                tasks.push(self.spawn(async move { core.record_own_name(&name).await }));
             }
         }
         tasks.push(self.spawn(core.clone().run_feature_level()));

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::env::Watched as _;
 use crate::metrics::status::{
-    ClusterStatus, Commands, Details, Disk, Election, Health, Member, Role,
+    ClusterStatus, Commands, Details, Disk, Election, Health, Member, Role, reaches_majority,
 };
 use crate::metrics::timing::Histogram;
 use crate::node::core::{Core, Leadership};
@@ -71,6 +71,7 @@ impl Node {
             health: Health::NoCluster,
             summary: "No cluster: this node has not joined one, or has left it.".to_owned(),
             quorum: false,
+            electing: false,
             leader: None,
             term: 0,
             commit_index: 0,
@@ -165,6 +166,7 @@ impl Core {
             health,
             summary,
             quorum: leader.is_some(),
+            electing: leader.is_none() && reaches_majority(&members),
             term: leader.as_ref().map_or(status.term, |(term, ..)| *term),
             leader: leader.map(|(.., name)| name),
             commit_index,
@@ -216,6 +218,7 @@ impl Core {
                     low: status.disk_full,
                 }),
                 commands: Some(Commands { read, write, other }),
+                gauges: *clients.gauges.lock().expect("no panic while held"),
             },
             committed: status.committed.max(status.applied),
             matched: members

@@ -277,17 +277,25 @@ pub(crate) fn replace(file: impl io::Read, mark: &Mark, store: &Store) -> io::Re
 ///
 /// It is damaged, or could not be read.
 pub fn verify(path: &Path) -> io::Result<Mark> {
-    verify_through(path, |file| file)
+    Ok(verify_through(path, |file| file)?.mark)
+}
+
+/// As [`verify`], and returns the replicated time and the number of keys too.
+#[doc(hidden)]
+pub fn describe(path: &Path) -> io::Result<(Mark, u64, u64)> {
+    let header = verify_through(path, |file| file)?;
+    let time_ms = Position::time_of(&header.mark);
+    Ok((header.mark, time_ms, header.keys))
 }
 
 /// As [`verify`], reading through an adapter such as a progress bar.
 pub(crate) fn verify_through<R: io::Read>(
     path: &Path,
     adapter: impl FnOnce(File) -> R,
-) -> io::Result<Mark> {
+) -> io::Result<snapshot::Header> {
     let file = adapter(File::open(path).map_err(|error| named(path, &error))?);
     let verified = snapshot::verify(&mut BufReader::with_capacity(BUFFER, file));
-    verified.map(|header| header.mark).map_err(|error| {
+    verified.map_err(|error| {
         let error = io::Error::new(io::ErrorKind::InvalidData, error.to_string());
         named(path, &error)
     })

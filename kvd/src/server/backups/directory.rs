@@ -25,6 +25,15 @@ pub(super) struct BackupFile {
     pub(super) path: PathBuf,
 }
 
+impl BackupFile {
+    /// Whether it has no keys. Only a small file is read to find out.
+    pub(super) fn is_empty(&self) -> bool {
+        const EMPTY_BYTES_MAX: u64 = 16 << 20;
+        self.bytes <= EMPTY_BYTES_MAX
+            && snapshot::describe(&self.path).is_ok_and(|(.., keys)| keys == 0)
+    }
+}
+
 pub(super) struct BackupDir {
     pub(super) path: PathBuf,
     pub(super) node: NodeId,

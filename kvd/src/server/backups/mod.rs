@@ -28,6 +28,8 @@ pub(super) struct Backups {
     /// The id under which `last` was written. An empty node can get a new one when it joins.
     node: NodeId,
     last: Option<BackupFile>,
+    /// `last` has no keys, so the next backup is due as soon as there are some.
+    last_is_empty: bool,
     running_since: Option<Instant>,
     last_duration: Option<Duration>,
     /// When and why the last attempt failed, if it did.
@@ -52,19 +54,26 @@ impl Backups {
             / 1000
     }
 
-    fn is_due(&self, interval: Duration, now_ms: u64) -> bool {
+    /// When the last backup was taken, if there is one.
+    pub(super) fn last_time_ms(&self) -> Option<u64> {
+        self.last.as_ref().map(|last| last.time_ms)
+    }
+
+    fn is_due(&self, interval: Duration, now_ms: u64, has_keys: bool) -> bool {
         match (&self.failure, &self.last) {
             (Some((at, _)), _) => at.elapsed() >= interval.min(RETRY),
+            _ if self.last_is_empty && has_keys => true,
             // A backup dated far in the future must not suspend the schedule.
             (None, Some(last)) => Duration::from_millis(now_ms.abs_diff(last.time_ms)) >= interval,
             (None, None) => true,
         }
     }
 
-    fn finish(&mut self, outcome: io::Result<BackupFile>) {
+    fn finish(&mut self, outcome: io::Result<(BackupFile, bool)>) {
         self.last_duration = self.running_since.take().map(|since| since.elapsed());
         match outcome {
-            Ok(file) => {
+            Ok((file, is_empty)) => {
+                self.last_is_empty = is_empty;
                 let path = file.path.display().to_string();
                 tracing::info!(file = path.as_str(), bytes = file.bytes, "backup saved");
                 (self.last, self.failure) = (Some(file), None);
@@ -88,8 +97,10 @@ impl<S: Host> Shared<S> {
     pub(super) async fn find_last_backup(&self) {
         let dir = self.backup_dir();
         let (path, node) = (dir.path.clone(), dir.node);
-        let last = match env::blocking(&*self.env.workers, move || dir.list()).await {
-            Some(Ok(mut files)) => files.pop(),
+        let find =
+            move || Ok::<_, io::Error>(dir.list()?.pop().map(|last| (last.is_empty(), last)));
+        let last = match env::blocking(&*self.env.workers, find).await {
+            Some(Ok(last)) => last,
             Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => {
                 let directory = path.display().to_string();
                 tracing::warn!(directory, %error, "cannot read the backup directory");
@@ -98,7 +109,8 @@ impl<S: Host> Shared<S> {
             _ => None,
         };
         let mut backups = self.backups();
-        (backups.node, backups.last) = (node, last);
+        let (is_empty, last) = last.unzip();
+        (backups.node, backups.last, backups.last_is_empty) = (node, last, is_empty == Some(true));
     }
 
     /// Starts each backup that is due, until the server stops.
@@ -109,7 +121,11 @@ impl<S: Host> Shared<S> {
                 if self.backups().node != status.id {
                     self.find_last_backup().await;
                 }
-                let is_due = self.backups().is_due(interval, self.env.clock.wall_ms());
+                let was_empty = self.backups().last_is_empty;
+                let has_keys = was_empty && self.count_keys().await > Some(0);
+                let is_due = self
+                    .backups()
+                    .is_due(interval, self.env.clock.wall_ms(), has_keys);
                 // Waiting for the cluster to form is not a failure.
                 if is_due && status.leader.is_some() && !status.loading {
                     self.start_backup();
@@ -133,7 +149,8 @@ impl<S: Host> Shared<S> {
         Reply::simple("Background saving started")
     }
 
-    async fn write_backup(&self) -> io::Result<BackupFile> {
+    /// Also returns whether it has no keys.
+    async fn write_backup(&self) -> io::Result<(BackupFile, bool)> {
         let spooled = self.host.guarded_backup().await;
         let (index, spool) = spooled.map_err(|reply| match reply {
             Reply::Error(text) => io::Error::other(text),
@@ -149,7 +166,8 @@ impl<S: Host> Shared<S> {
                 let directory = dir.path.display().to_string();
                 tracing::warn!(directory, %error, "cannot delete an old backup");
             }
-            Ok(file)
+            let is_empty = file.is_empty();
+            Ok((file, is_empty))
         };
         let stored = env::blocking(&*self.env.workers, store).await;
         stored.ok_or(io::ErrorKind::Interrupted)?

@@ -5,8 +5,9 @@ mod memory_stats;
 mod usage;
 
 use std::fmt::Display;
-use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use kvd_core::command::replicated::eval::cached_scripts;
 use kvd_core::command::session::effect::ClientKind;
@@ -17,8 +18,11 @@ use self::usage::{Usage, human};
 use super::clients::ClientEntry;
 use super::{Host, RespServer, Shared, cluster};
 use crate::env;
+use crate::metrics::status::Gauges;
 use crate::metrics::{LOG_LINES_DROPPED, line};
 use crate::node::{ReadLevel, Status};
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The text of one INFO reply, while it is built.
 pub(super) struct Info<'a, S> {
@@ -257,6 +261,36 @@ impl<S: Host> RespServer<S> {
 }
 
 impl<S: Host> Shared<S> {
+    /// Keeps the figures current that the cluster's status shows of this node. The Raft thread
+    /// answers for it, and must not read the engine.
+    pub(super) async fn sample_gauges(self: Arc<Self>) {
+        let (mut counted_at, mut keys) = (None, None);
+        while !self.is_stopping() {
+            let applied = self.host.status().applied;
+            if counted_at.replace(applied) != Some(applied) || keys.is_none() {
+                keys = self.count_keys().await;
+            }
+            let gauges = Gauges {
+                keys,
+                memory_bytes: Some(Usage::now().resident_bytes),
+                last_backup_ms: self.backups().last_time_ms(),
+            };
+            *self.metrics.gauges.lock().expect("no panic while held") = gauges;
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+
+    /// The keys of all databases; `None` while the data cannot be read.
+    pub(super) async fn count_keys(&self) -> Option<u64> {
+        self.read_locally(|view| {
+            view.databases_in_use()
+                .ok()?
+                .map(|view| view.records_len().ok())
+                .sum()
+        })
+        .await
+    }
+
     /// Reads on a worker and without a barrier, so that INFO works without a leader.
     async fn read_locally<T: Send + 'static>(&self, read: fn(&View<'_>) -> Option<T>) -> Option<T> {
         let reading = self.host.read(ReadLevel::Local, 0).await.ok()?;

@@ -43,6 +43,11 @@ async function scenario(page) {
   const names = await page.locator("#members b").allTextContents();
   assert.deepEqual(names, members.map(({ name }) => name));
   await plotsWritesTo(other, page);
+  await shows(page, "#keys", /^1$/);
+  await shows(page, "#members [data-title=Memory]", /\d MiB$/);
+  await shows(page, "#backup", "none");
+  execSync(`redis-cli -p ${other.port} BGSAVE`);
+  await shows(page, "#backup", /^\d+ s ago$/);
 
   process.kill(leader.pid, "SIGKILL");
   await shows(page, "#banner", `Degraded: ${leader.name} is unreachable`);

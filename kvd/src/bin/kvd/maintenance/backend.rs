@@ -1,6 +1,7 @@
 //! `kvd backend migrate`: moves a stopped node to another engine.
 
 use kvd::config::{BackendCommand, MigrateFlags};
+use kvd::data_dir::KeepOwner;
 use kvd::offline::{self, Place};
 
 use super::{engine, engine_of, failed};
@@ -15,6 +16,10 @@ pub(crate) fn backend(command: BackendCommand) -> Result<(), Failed> {
 }
 
 fn migrate(flags: &MigrateFlags) -> Result<(), Failed> {
+    let _owners = [
+        KeepOwner::of(&flags.from),
+        KeepOwner::like(&flags.to, &flags.from),
+    ];
     // Check the new engine before anything is created or opened.
     let new = engine(&flags.new_engine(), None)?;
     let old = engine_of(&flags.old_engine(), "--from-backend", &flags.from)?;

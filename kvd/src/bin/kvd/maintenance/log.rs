@@ -1,15 +1,16 @@
 //! `kvd log`: prints a stopped node's log records as text or JSON, and repairs the log.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use kvd::config::LogCommand;
+use kvd::config::{EngineFlags, LogCommand};
+use kvd::data_dir::KeepOwner;
 use kvd::exit;
 use kvd::offline;
 use kvd::raft::LogId;
 use kvd::raft::entry;
 use kvd::raft::log::{Change, End, Record, Scan};
 
-use super::failed;
+use super::{engine_of, failed};
 use crate::Failed;
 use crate::output::say;
 
@@ -56,6 +57,10 @@ pub(crate) fn log(command: LogCommand) -> Result<(), Failed> {
             drop_from,
             ..
         } => {
+            let _owner = KeepOwner::of(&directory);
+            let caveat = drop_from
+                .map(|index| check_undo(&directory, index))
+                .transpose()?;
             let repaired = match drop_from {
                 Some(index) => offline::drop_from(&directory, index),
                 None => offline::drop_tail(&directory),
@@ -74,8 +79,39 @@ pub(crate) fn log(command: LogCommand) -> Result<(), Failed> {
             if let Some(kept) = repaired.kept {
                 say!("the original is kept in {}", kept.display());
             }
+            if let Some(caveat) = caveat.flatten() {
+                say!("{caveat}");
+            }
             Ok(())
         }
+    }
+}
+
+/// Refuses to drop entries that the engine has applied, unless the log needs the repair. Returns
+/// what the user must then know.
+fn check_undo(directory: &Path, index: u64) -> Result<Option<String>, Failed> {
+    const REMEDY: &str = "to undo a write, restore an earlier backup with `kvd snapshot restore`";
+    let engine = engine_of(&EngineFlags::default(), "--backend", directory).ok();
+    let applied = engine.and_then(|engine| offline::applied_index(directory, &engine.open).ok());
+    let Some(applied) = applied else {
+        return Ok(Some(format!(
+            "this undoes no write that the engine has applied; {REMEDY}"
+        )));
+    };
+    if applied < index {
+        return Ok(None);
+    }
+    let text = format!(
+        "the engine has applied the entries up to {applied}, and dropping them cannot undo them"
+    );
+    let (dir, scan) = offline::scan_log(directory, &mut |_| {}).map_err(failed)?;
+    let is_intact = scan.end == End::Whole && offline::check_log_alone(&dir, &scan).is_ok();
+    match is_intact && scan.state.last.is_some_and(|last| last.index >= applied) {
+        true => Err(
+            Failed::new(exit::CONFIG, format!("{text}; nothing was changed"))
+                .with_hint(Some(REMEDY)),
+        ),
+        false => Ok(Some(format!("{text}; {REMEDY}"))),
     }
 }
 

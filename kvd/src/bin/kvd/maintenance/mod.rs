@@ -10,7 +10,7 @@ mod save;
 use std::path::Path;
 
 use kvd::config::{Config, EngineFlags, RecoverFlags, default_name};
-use kvd::data_dir::{Birth, DataDir, DataDirError};
+use kvd::data_dir::{Birth, DataDir, DataDirError, KeepOwner, set_aside};
 use kvd::env::Random;
 use kvd::exit;
 use kvd::node::OpenEngine;
@@ -97,10 +97,13 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
         SnapshotCommand::Restore {
             file,
             directory,
+            replace,
             name,
             engine: flags,
         } => {
             let engine = engine(&flags, None)?;
+            let _owner = KeepOwner::of(&directory);
+            make_room(&directory, replace, || snapshot::verify(&file).map(drop))?;
             let birth = Birth {
                 name: name.unwrap_or_else(|| default_name(&directory)),
                 backend: engine.name.clone(),
@@ -120,19 +123,51 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
             Ok(())
         }
         SnapshotCommand::Verify { file } => {
-            let mark = snapshot::verify(&file).map_err(|error| failed(error.into()))?;
+            let (mark, time_ms, keys) =
+                snapshot::describe(&file).map_err(|error| failed(error.into()))?;
             say!(
                 "{} is valid and ends at entry {}",
                 file.display(),
                 mark.index
             );
+            say!("time        {}", kvd::date::iso(time_ms));
+            say!("keys        {keys}");
             Ok(())
         }
     }
 }
 
+/// Prepares a directory that may hold a node for a restore. That node is moved only once `check`
+/// has found the source of the restore valid.
+fn make_room(
+    directory: &Path,
+    replace: bool,
+    check: impl FnOnce() -> std::io::Result<()>,
+) -> Result<(), Failed> {
+    if replace {
+        check().map_err(|error| failed(error.into()))?;
+        if let Some(folder) = set_aside(directory).map_err(data_dir_failed)? {
+            say!(
+                "the old node is now in {}; delete that once the new one serves",
+                folder.display()
+            );
+        }
+    } else if DataDir::holds_data(directory) {
+        let text = format!(
+            "data directory {}: directory not empty: it holds a node",
+            directory.display()
+        );
+        return Err(Failed::new(exit::IO, text).with_hint(Some(
+            "do not delete it, since your backups may be inside. Stop the node and add --replace, \
+             which moves its files aside, or restore into another directory",
+        )));
+    }
+    Ok(())
+}
+
 /// `kvd recover`.
 pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Failed> {
+    let _owner = KeepOwner::of(&flags.directory);
     let engine = engine_of(&flags.engine, "--backend", &flags.directory)?;
     let random = Random::from_os();
     let reborn =
@@ -161,6 +196,7 @@ fn report_new_cluster(reborn: &Reborn, directory: &Path, backend: &str) {
 pub(crate) fn data(command: DataCommand) -> Result<(), Failed> {
     let (DataCommand::Compact { directory, engine } | DataCommand::Verify { directory, engine }) =
         &command;
+    let _owner = KeepOwner::of(directory);
     let engine = engine_of(engine, "--backend", directory)?;
     if matches!(command, DataCommand::Compact { .. }) {
         let done = offline::compact_data(directory, &engine.open).map_err(failed)?;

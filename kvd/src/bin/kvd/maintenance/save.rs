@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
 use kvd::config::EngineFlags;
+use kvd::data_dir::KeepOwner;
 use kvd::{exit, offline, progress};
 use kvd_core::keyspace::snapshot;
 use kvd_core::resp::Reply;
@@ -72,6 +73,7 @@ fn write(flags: &SaveFlags, out: &File, name: &Path) -> Result<String, Failed> {
     let Some(directory) = &flags.from else {
         return download(&flags.connect, out, name);
     };
+    let _owner = KeepOwner::of(directory);
     let engine = engine_of(&flags.engine, "--backend", directory)?;
     let mut out = progress::bytes("saving", None).wrap_write(out);
     let saved =
