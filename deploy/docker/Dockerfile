@@ -10,6 +10,8 @@ RUN packaging/build --no-deb --out /dist \
 
 # Plugins are loaded with dlopen, so the image needs glibc.
 FROM debian:bookworm-slim
+# The CAs that verify an S3 server.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 RUN useradd --uid 10001 --user-group --no-create-home --home-dir /data kvd \
     && install -d -o kvd -g kvd -m 700 /data
 COPY --from=build /stage /usr/local

@@ -98,6 +98,9 @@ spec:
             # Where `kvd import` spools, since the root is read-only.
             - name: TMPDIR
               value: /var/tmp
+          # KVD_ARCHIVE and the AWS_* variables, if the cluster has an archive.
+          envFrom:
+            - secretRef: { name: kvd-archive, optional: true }
           ports:
             - { name: client, containerPort: 6379 }
             - { name: http, containerPort: 8379 }

@@ -25,6 +25,24 @@ tests:
           - { labels: '{alertname="KvdNoQuorum"}', value: 1 }
           - { labels: '{alertname="KvdNodeDown"}', value: 2 }
 
+  - name: an archive that is down is behind, then failing, and then has a gap
+    interval: 1m
+    input_series:
+      - { series: 'kvd_archive_lag_seconds{instance="a"}', values: 0+60x20 4x10 }
+      - { series: 'kvd_archive_max_lag_seconds{instance="a"}', values: 10x31 }
+      - { series: 'kvd_archive_failures_total{instance="a"}', values: 0+60x20 1200x10 }
+      - { series: 'kvd_archive_gaps{instance="a"}', values: 1x20 2x10 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 19m
+        exp_samples:
+          - { labels: '{alertname="KvdArchiveBehind"}', value: 1 }
+          - { labels: '{alertname="KvdArchiveFailing"}', value: 1 }
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="KvdArchiveGap"}', value: 1 }
+
   - name: only a scheduled backup is overdue, and only a certificate near its end expires
     interval: 1m
     input_series:

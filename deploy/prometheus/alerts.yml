@@ -106,6 +106,30 @@ groups:
         annotations:
           summary: "A backup failed on {{ $labels.instance }}; INFO persistence has the error"
 
+      - alert: KvdArchiveBehind
+        expr: kvd_archive_lag_seconds > 3 * kvd_archive_max_lag_seconds
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive of {{ $labels.instance }} is behind; INFO persistence has the error"
+
+      - alert: KvdArchiveFailing
+        expr: increase(kvd_archive_failures_total[5m]) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to the archive; INFO persistence has the error"
+
+      - alert: KvdArchiveGap
+        expr: kvd_archive_gaps > min_over_time(kvd_archive_gaps[1h])
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The archive of {{ $labels.instance }} has a new gap; see kvd archive list"
+
       - alert: KvdCertificateExpiring
         expr: kvd_tls_cert_expiry_timestamp_seconds - time() < 14 * 86400
         for: 5m

@@ -2,6 +2,8 @@
 
 #[doc(hidden)]
 pub mod access;
+#[doc(hidden)]
+pub mod archive;
 mod codec;
 mod compat;
 pub mod config;

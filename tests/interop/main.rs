@@ -8,6 +8,7 @@
 
 mod acl;
 mod applications;
+mod archive;
 mod benchmark;
 mod certificates;
 mod compare;

@@ -385,6 +385,14 @@ impl<'a> Txn<'a> {
         }
     }
 
+    /// Whether anything was written since `savepoint`, which must still be valid.
+    #[doc(hidden)]
+    pub fn has_changed_since(&self, savepoint: Savepoint) -> bool {
+        self.undo.len() != savepoint.undo
+            || self.pages.savepoint() != savepoint.pages
+            || self.databases != savepoint.databases
+    }
+
     /// Undoes all changes since `savepoint`, which stays valid.
     pub fn rollback(&mut self, savepoint: Savepoint) {
         assert!(

@@ -40,6 +40,13 @@ use crate::keyspace::types::stream::{Consumer, Deduplication, Group, History, Id
 use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL};
 use crate::resp::number;
 
+/// The payload of DUMP, if the key exists. It fails above `bytes_max`.
+pub fn dump(view: &keyspace::View<'_>, key: &[u8], bytes_max: usize) -> Result<Option<Vec<u8>>> {
+    let mut body = Vec::new();
+    let version = encode(view, key, &mut Output::new(&mut body, bytes_max))?;
+    Ok(version.map(|version| seal(body, version)))
+}
+
 /// XNACK of Redis 8.8 leaves pending entries without an owner. In items and in older formats they
 /// belong to this consumer, under the empty name, and were delivered at time 0. Below
 /// [`REDIS_8_LEVEL`] they are also stored that way.

@@ -193,6 +193,10 @@ macro_rules! forward {
                 self.0.$name($($arg),*)
             })*
 
+            fn archive_info(&self) -> Vec<(&'static str, String)> {
+                self.0.as_node().map_or_else(Vec::new, Node::archive_info)
+            }
+
             fn access(&self) -> Arc<Access> {
                 self.0.as_node().map_or_else(Arc::default, Node::access)
             }

@@ -17,6 +17,7 @@
 
 #[doc(hidden)]
 pub mod address;
+mod archive;
 mod client;
 mod file;
 mod flags;
@@ -44,6 +45,7 @@ mod units;
 mod users;
 
 pub use self::address::{is_loopback, is_wildcard, reachable};
+pub(crate) use self::archive::ArchiveSettings;
 #[doc(hidden)]
 pub use self::client::NodeAccess;
 pub use self::flags::{node_flags, rewrite_arguments};
@@ -70,6 +72,7 @@ pub use self::text_file::invisible_part;
 pub use self::text_file::read_password;
 pub(crate) use self::tls::{ClientAuth, RaftTls, TlsFiles};
 pub use self::tuning::Tuning;
+pub(crate) use self::units::duration_with_unit;
 pub use self::units::parse_bool;
 #[doc(hidden)]
 pub use self::users::{users_in_file, users_in_list};

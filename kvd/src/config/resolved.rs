@@ -147,6 +147,7 @@ impl NodeConfig {
             tracked_keys_max: values.tracking_table_max_keys,
             maxmemory: values.maxmemory,
             memory: None,
+            archive: values.archive_settings(&mut warnings)?,
             recovery_target: values.recovery_target,
             log_size_is_set: given.contains(&"max-log-bytes"),
         };

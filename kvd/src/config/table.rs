@@ -17,7 +17,7 @@ use super::syntax::{
 use super::units::{MICROSECOND, MILLISECOND, SECOND};
 use super::{
     ADDR, BACKEND, ClientAuth, DIRECTORY, DebugCommand, InertParameters, LOG_BYTES, LogLevel,
-    RAFT_ADDR, RaftTls, ReadLevel, RedirectMode, Tuning, address, engine_option, members,
+    RAFT_ADDR, RaftTls, ReadLevel, RedirectMode, Tuning, address, archive, engine_option, members,
 };
 use crate::push::Events;
 
@@ -124,6 +124,20 @@ settings! {
         backup_interval: Option<Duration> = None, OffAt("0", Time(SECOND, 0..=I32_MAX)), Live;
         /// Number of this node's backups to keep; 0 keeps all
         backup_keep: Option<usize> = Some(7), OffAt("0", Integer(0..=I32_MAX)), Live;
+    }
+    "Archive" {
+        /// Directory or s3://BUCKET/PREFIX for base snapshots and the log. Use the same on every
+        /// member
+        archive: Option<String> = None, OffAt("", Text("LOCATION", archive::parse_location)),
+            Defaults("off");
+        /// How far the archive may be behind while it works
+        archive_max_lag: Duration = Duration::from_secs(10), Time(SECOND, 1..=I32_MAX);
+        /// How far back moments can be restored
+        archive_retention: Duration = Duration::from_secs(7 * 86_400), Time(SECOND, 1..=I32_MAX);
+        /// Time between base snapshots; a restore replays up to this much of the log
+        archive_base_interval: Duration = Duration::from_secs(86_400), Time(SECOND, 1..=I32_MAX);
+        /// The most log that a member keeps for an archive that is behind; beyond it comes a gap
+        archive_max_backlog: u64 = 1 << 30, Size(1 << 20..=U64_MAX);
     }
     "Cluster" {
         /// Name of a new node; an existing data directory keeps its name

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::MemoryPlan;
+use super::{ArchiveSettings, MemoryPlan};
 
 /// Timeouts, bootstrap and upgrade policy, and connection limits. Start from [`Tuning::default`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +43,7 @@ pub struct Tuning {
     pub recovery_target: Duration,
     /// The log's size was set, so it binds even if it equals the default.
     pub(crate) log_size_is_set: bool,
+    pub(crate) archive: Option<ArchiveSettings>,
 }
 
 impl Tuning {
@@ -70,6 +71,7 @@ impl Default for Tuning {
             memory: None,
             recovery_target: Duration::from_secs(10),
             log_size_is_set: false,
+            archive: None,
         }
     }
 }

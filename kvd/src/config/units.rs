@@ -58,6 +58,12 @@ pub(super) fn parse_duration(text: &str, bare_unit: i128) -> Option<i128> {
     }
 }
 
+/// As [`parse_duration`], but a bare number is refused.
+pub(crate) fn duration_with_unit(text: &str) -> Option<std::time::Duration> {
+    let micros = parse_duration(text, 0).filter(|_| text.contains(char::is_alphabetic))?;
+    Some(std::time::Duration::from_micros(micros.try_into().ok()?))
+}
+
 /// Multiplies a non-negative decimal by `unit`. Rounds up, since zero often means "off".
 fn scale(number: &str, unit: i128) -> Option<i128> {
     let number = number.trim();

@@ -31,9 +31,10 @@ impl KeepOwner {
         }
     }
 
-    /// For a directory that keeps its present owner.
+    /// For a directory that keeps its present owner. A new one gets that of its parent.
     pub fn of(path: &Path) -> Self {
-        Self::like(path, path)
+        let parent = path.parent().filter(|_| !path.exists());
+        Self::like(path, parent.unwrap_or(path))
     }
 
     fn hand_over(&self, owner: (Uid, Gid)) -> io::Result<()> {

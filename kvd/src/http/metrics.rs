@@ -46,6 +46,11 @@ const FIELDS: &[(&str, &str, &str)] = &[
     ("kvd_backup_bytes", "backup_last_bytes", "Size of the newest backup"),
     ("kvd_backup_interval_seconds", "backup_interval_seconds", "Backup schedule; 0 if none"),
     ("kvd_backup_failures_total", "backup_failures", "Failed backups"),
+    ("kvd_archive_index", "archive_index", "Last entry archived"),
+    ("kvd_archive_lag_seconds", "archive_lag_seconds", "Age of the oldest entry that is not archived"),
+    ("kvd_archive_max_lag_seconds", "archive_max_lag_seconds", "The setting archive-max-lag"),
+    ("kvd_archive_gaps", "archive_gaps", "Places in the archived log where entries are missing"),
+    ("kvd_archive_failures_total", "archive_failures", "Failed attempts to write the archive"),
     ("kvd_tls_cert_expiry_timestamp_seconds", "tls_cert_not_after", "End of the certificate's validity"),
     ("process_resident_memory_bytes", "used_memory_rss", "Resident memory"),
 ];

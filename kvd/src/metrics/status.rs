@@ -79,8 +79,27 @@ pub struct Details {
     pub applied_index: Option<u64>,
     pub disk: Option<Disk>,
     pub commands: Option<Commands>,
+    /// `None` without `--archive`.
+    pub archive: Option<ArchiveStatus>,
     #[serde(flatten)]
     pub gauges: Gauges,
+}
+
+/// The continuous archive. A follower repeats what the leader last told it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct ArchiveStatus {
+    /// The last archived entry.
+    pub index: u64,
+    /// How long the oldest entry that is not archived has been waiting.
+    pub lag_ms: u64,
+    /// The places in the kept log where entries are missing.
+    pub gaps: u64,
+    /// The time of the newest base snapshot, since the Unix epoch.
+    pub last_base_ms: Option<u64>,
+    /// This member's failed attempts.
+    pub failures: u64,
+    /// Why the last attempt failed, if it did.
+    pub error: Option<String>,
 }
 
 /// Figures that are up to a second old.

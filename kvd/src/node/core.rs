@@ -21,6 +21,7 @@ use super::peer::publish::Published;
 use super::peer::{Request, Response};
 use super::read::Barrier;
 use super::time::Timekeeper;
+use super::upkeep::archive::Archiver;
 use super::upkeep::compaction::Compaction;
 use super::upkeep::disk::DiskGuard;
 use super::write::Proposer;
@@ -106,6 +107,7 @@ pub(super) struct Core {
     pub(super) raft_state: ServerMetricsWatch,
     pub(super) disk: Arc<DiskGuard>,
     pub(super) compaction: Compaction,
+    pub(super) archiver: Archiver,
     /// Ends the process.
     pub(super) fatal: OnFatal,
     pub(super) offers: Offers,

@@ -3,6 +3,8 @@
 //! Each operation locks the data directory, so it fails while the node runs. None of them prints,
 //! except through the progress bars that its caller supplies.
 
+#[doc(hidden)]
+pub mod archive;
 mod compact;
 mod migrate;
 mod new_cluster;
@@ -15,6 +17,7 @@ use std::sync::Arc;
 
 use kvd_core::keyspace::Failure;
 use kvd_core::storage::{self, Caps, Store};
+use openraft::EntryPayload;
 
 pub use self::compact::{Compacted, compact_data};
 pub use self::migrate::{Migrated, Place, migrate, migrate_with_progress};
@@ -31,6 +34,9 @@ use crate::raft::{Entry, LogId, log};
 
 /// The number of entries applied in one batch.
 const ENTRIES_AT_ONCE: usize = 1024;
+
+/// The bytes of entries applied in one batch of a long replay.
+const BYTES_AT_ONCE: usize = 256 << 10;
 
 /// The failure of an offline operation.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +59,15 @@ pub enum Error {
     /// The directory's contents do not allow the operation.
     #[error("{0}")]
     Refused(String),
+}
+
+impl From<Stop> for Error {
+    fn from(stop: Stop) -> Self {
+        match stop {
+            Stop::Engine(error) => Error::Engine(error),
+            Stop::Entry { .. } => Error::Refused(stop.to_string()),
+        }
+    }
 }
 
 fn engine_failed(failure: Failure) -> Error {
@@ -117,12 +132,32 @@ impl State {
     }
 
     fn apply(&mut self, entries: &[Entry]) -> Result<(), Error> {
-        let applied = self.executor.apply(entries.iter());
-        applied.map_err(|stop| match stop {
-            Stop::Engine(error) => Error::Engine(error),
-            Stop::Entry { .. } => Error::Refused(stop.to_string()),
-        })?;
+        self.executor.apply(entries.iter())?;
         Ok(self.store.store_all()?)
+    }
+
+    /// Flushes only when the store's budget requires it.
+    fn apply_unflushed(&mut self, entries: &[Entry]) -> Result<(), Error> {
+        let mut rest = entries;
+        while !rest.is_empty() {
+            let mut bytes = 0;
+            let some = rest.iter().take_while(|entry| {
+                let fits = bytes < BYTES_AT_ONCE;
+                if let EntryPayload::Normal(proposal) = &entry.payload {
+                    bytes += proposal.bytes.len();
+                }
+                fits
+            });
+            rest = &rest[self.executor.apply(some)?.len()..];
+            self.store.tidy();
+            let counters = self.store.counters();
+            if counters.unflushed.bytes > counters.unflushed_bytes_max {
+                self.store.sync()?;
+            } else {
+                self.store.tend()?;
+            }
+        }
+        Ok(())
     }
 
     fn position(&self) -> &Position {

@@ -128,7 +128,7 @@ pub fn restore_with_progress(
 }
 
 /// A member with default addresses. Its first start announces the real ones.
-fn placeholder(name: &str) -> Member {
+pub(super) fn placeholder(name: &str) -> Member {
     Member {
         name: name.to_owned(),
         raft_addr: config::RAFT_ADDR.to_owned(),
@@ -137,7 +137,7 @@ fn placeholder(name: &str) -> Member {
 }
 
 /// Applies entries that make `member` the only member, and creates a log that starts after them.
-fn bootstrap(
+pub(super) fn bootstrap(
     mut dir: DataDir,
     mut state: State,
     member: Member,

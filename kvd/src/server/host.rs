@@ -83,6 +83,8 @@ pub trait Host: Clone + Send + Sync + 'static {
     fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration);
     /// The lines of INFO's `# Raft`.
     fn raft_info(&self) -> Vec<(String, String)>;
+    /// The archive's fields of INFO's `# Persistence`.
+    fn archive_info(&self) -> Vec<(&'static str, String)>;
     /// Begins a graceful stop.
     fn shutdown(&self);
     /// Sizes that are checked before a command enters the log.
@@ -313,6 +315,10 @@ impl Host for Node {
 
     fn raft_info(&self) -> Vec<(String, String)> {
         Node::raft_info(self)
+    }
+
+    fn archive_info(&self) -> Vec<(&'static str, String)> {
+        Node::archive_info(self)
     }
 
     fn shutdown(&self) {

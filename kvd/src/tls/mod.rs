@@ -28,7 +28,7 @@ pub use self::dialer::Dialer;
 pub use self::explain::{ERROR_PREFIX, explain, is_name_mismatch};
 use self::files::Identity;
 pub use self::members::member_net;
-use self::provider::PROVIDER;
+pub(crate) use self::provider::PROVIDER;
 pub use self::reload::Tls;
 use self::trust::Trust;
 use crate::config::address;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, alone, join, leader, until};
+use kvd_tests::{Client, Node, alone, done, join, leader, refused, text, until};
 
 use crate::preload::preload;
 
@@ -168,6 +168,40 @@ fn a_clock_step_above_the_cap_needs_resettime_on_a_sole_voter() {
     });
     assert_eq!(node.client().call(&["RAFT.RESETTIME"]), Reply::Ok);
     time_is(&node, GAP);
+}
+
+#[test]
+fn an_archived_time_is_ambiguous_after_a_reset() {
+    let _alone = alone();
+    let temp = tempfile::tempdir().unwrap();
+    let (archive, restored) = (temp.path().join("archive"), temp.path().join("restored"));
+    let mut node = node(temp.path(), 0).with(&["--archive", text(&archive)]);
+    set_clock(&node, -HOUR);
+    node.start();
+    let mut client = node.client();
+    assert_eq!(client.call(&["INCR", "n"]), Reply::Int(1));
+    for (off_ms, count) in [(0, 2), (-HOUR / 2, 3), (-HOUR / 4, 4)] {
+        set_clock(&node, off_ms);
+        assert_eq!(client.call(&["RAFT.RESETTIME"]), Reply::Ok);
+        assert_eq!(client.call(&["INCR", "n"]), Reply::Int(count));
+    }
+    node.terminate();
+    let restore = |time| {
+        [
+            "archive",
+            "restore",
+            text(&archive),
+            text(&restored),
+            "--time",
+            time,
+        ]
+    };
+    refused(
+        &restore("20m ago"),
+        kvd::exit::CONFIG,
+        "time was reset, so use --index",
+    );
+    done(&restore("50m ago"));
 }
 
 #[test]

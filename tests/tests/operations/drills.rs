@@ -134,6 +134,7 @@ fn offline_tools_keep_the_owner_of_a_directory() {
     for args in [
         &["recover", "--force-new-cluster", dir][..],
         &["data", "compact", dir],
+        &["snapshot", "restore", &backup, &format!("{dir}/new")],
         &[
             "backend",
             "migrate",

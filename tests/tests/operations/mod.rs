@@ -1,5 +1,6 @@
 //! Settings, monitoring, TLS and the tools that operators run.
 
+pub(crate) mod archive;
 pub(crate) mod backend_info;
 pub(crate) mod backups;
 pub(crate) mod containers;

@@ -54,6 +54,7 @@ const SWITCH_HINT: &str = "give a switch its value as --switch=yes or --switch=n
 /// Commands that an earlier release took for directories, so that data may exist under these names.
 const FORMER_DIRECTORIES: &[&str] = &[
     "acl",
+    "archive",
     "completions",
     "export",
     "health",

@@ -16,7 +16,7 @@ use crate::dev::DevFlags;
 use crate::export::ExportFlags;
 use crate::health::HealthFlags;
 use crate::import::ImportFlags;
-use crate::maintenance::{AclCommand, MemberFlags, SaveFlags};
+use crate::maintenance::{AclCommand, ArchiveCommand, LoadFlags, MemberFlags, SaveFlags};
 use crate::plugin::PluginCommand;
 use crate::status::StatusFlags;
 use crate::{Failed, bare_words, output};
@@ -58,6 +58,9 @@ pub(crate) enum Command {
     /// Save, verify and restore backups
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
+    /// List, search and restore the moments of a continuous archive
+    #[command(subcommand)]
+    Archive(ArchiveCommand),
     /// Load a running cluster from an RDB file or a live Redis
     Import(ImportFlags),
     /// Write a running cluster's data to an RDB file that Redis loads
@@ -105,6 +108,13 @@ pub(crate) enum SnapshotCommand {
         name: Option<String>,
         #[command(flatten)]
         engine: EngineFlags,
+    },
+    /// Copy keys from a backup into a running cluster
+    Load {
+        /// Backup file
+        file: PathBuf,
+        #[command(flatten)]
+        load: Box<LoadFlags>,
     },
     /// Check the integrity of a backup file, and show its time and number of keys
     Verify {

@@ -90,6 +90,7 @@ fn execute(command: Command) -> Result<(), Failed> {
         Command::Member(flags) => maintenance::member(&flags)?,
         Command::Backend(command) => maintenance::backend(command)?,
         Command::Snapshot(command) => maintenance::snapshot(command)?,
+        Command::Archive(command) => maintenance::archive(command)?,
         Command::Import(flags) => import::run(&flags)?,
         Command::Export(flags) => export::run(&flags)?,
         Command::Recover(flags) => maintenance::recover(&flags)?,

@@ -1,5 +1,6 @@
 //! Starts a node and its server, and shuts them down on a signal or SHUTDOWN.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -203,6 +204,7 @@ async fn serve(
     // Transfer leadership while peers are still connected, so that requests in flight reach the new
     // leader.
     kvd::crash_point!("stop_begun");
+    node.flush_archive().await;
     node.step_down().await;
     kvd::crash_point!("stop_stepped_down");
     server.stop();
@@ -218,6 +220,7 @@ async fn serve(
         );
     }
     kvd::crash_point!("stop_drained");
+    node.flush_archive().await;
     node.stop().await;
     kvd::crash_point!("stop_after");
     tracing::info!("bye");
@@ -296,6 +299,9 @@ pub(crate) fn data_dir_failed(error: DataDirError) -> Failed {
             "--backend {found}, another directory, or `kvd backend migrate`, which copies a \
              stopped node to another engine"
         )),
+        DataDirError::Io { source, .. } if source.kind() == ErrorKind::DirectoryNotEmpty => {
+            Some("delete nothing that may be a backup; use a new directory".to_owned())
+        }
         DataDirError::Locked(_)
         | DataDirError::Io { .. }
         | DataDirError::Foreign { .. }

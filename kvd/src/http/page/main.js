@@ -67,10 +67,21 @@ function showStatus(status) {
   update(byId("keys"), counted?.keys?.toLocaleString() ?? UNKNOWN);
   const backup = Math.max(0, ...status.members.map((member) => member.last_backup_ms ?? 0));
   update(byId("backup"), backup ? `${seconds(Math.max(0, Math.floor((Date.now() - backup) / 1000)))} ago` : "none");
+  update(byId("archive"), archiveText(counted));
   update(byId("members"), ...status.members.map(memberRow));
   update(byId("elections"), ...status.elections.map(electionItem));
   addSample(status.members);
   updated = new Date();
+}
+
+/** @param {Member | undefined} member */
+function archiveText(member) {
+  if (!member?.archive) return "off";
+  const { lag_ms, gaps, error } = member.archive;
+  const parts = [`${seconds(Math.floor(lag_ms / 1000))} behind`];
+  if (gaps > 0) parts.push(gaps === 1 ? "1 gap" : `${gaps} gaps`);
+  if (error) parts.push("failing");
+  return parts.join(", ");
 }
 
 /** @param {string} reason */

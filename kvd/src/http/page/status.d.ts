@@ -27,6 +27,7 @@ interface Member {
   keys: number | null;
   memory_bytes: number | null;
   last_backup_ms: number | null;
+  archive: { lag_ms: number; gaps: number; error: string | null } | null;
   disk: { used_bytes: number; free_bytes: number; low: boolean } | null;
   commands: Record<"read" | "write" | "other", number[]> | null;
 }

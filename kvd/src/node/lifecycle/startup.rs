@@ -220,6 +220,7 @@ impl Shared {
             raft_state: raft.server_metrics(),
             disk: self.disk.clone(),
             compaction: Default::default(),
+            archiver: Default::default(),
             fatal: self.fatal.clone(),
             offers: Mutex::default(),
             elections: Mutex::default(),
@@ -253,6 +254,11 @@ impl Shared {
         // Pub/Sub must not load the Raft thread.
         let publishing = core.clone().run_publishing();
         tasks.push(self.scope.spawn_on(&self.io, publishing).abort_handle());
+        if let Some(settings) = self.tuning.archive.clone() {
+            let shared = self.clone();
+            let archiving = Node { shared }.run_archive(core.clone(), settings);
+            tasks.push(self.scope.spawn_on(&self.io, archiving).abort_handle());
+        }
         tasks.push(self.spawn(self.clone().watch_raft(core.clone())));
         tasks.push(self.spawn(self.clone().announce(core.clone())));
         if !identity.member {

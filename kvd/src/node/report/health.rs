@@ -20,6 +20,7 @@ use crate::metrics::status::{
 use crate::metrics::timing::Histogram;
 use crate::node::core::{Core, Leadership};
 use crate::node::peer::{Request, Response};
+use crate::node::upkeep::archive;
 use crate::node::{MemberStatus, Node};
 use crate::raft::NodeId;
 
@@ -39,6 +40,7 @@ struct Report {
     /// From the leader: the last entry that each member holds.
     matched: BTreeMap<NodeId, u64>,
     elections: VecDeque<Election>,
+    archive_progress: Option<archive::Progress>,
 }
 
 impl Node {
@@ -180,8 +182,31 @@ impl Core {
         if member.id == self.id {
             return Some(self.report());
         }
+        self.ask_report(member.id, &member.member, deadline).await
+    }
+
+    /// The progress and the lag of the leader's archive, if it has one. `None` without an answer.
+    pub(in crate::node) async fn archive_of(
+        &self,
+        id: NodeId,
+        leader: &crate::raft::Member,
+    ) -> Option<Option<(archive::Progress, Duration)>> {
+        let report = self.ask_report(id, leader, self.health_deadline()).await?;
+        let lag = report
+            .details
+            .archive
+            .map(|status| Duration::from_millis(status.lag_ms));
+        Some(report.archive_progress.zip(lag))
+    }
+
+    async fn ask_report(
+        &self,
+        id: NodeId,
+        member: &crate::raft::Member,
+        deadline: Instant,
+    ) -> Option<Report> {
         match self
-            .ask(member.id, &member.member, &Request::Status, deadline)
+            .ask(id, member, &Request::Status, deadline)
             .await
             .ok()?
         {
@@ -218,6 +243,7 @@ impl Core {
                     low: status.disk_full,
                 }),
                 commands: Some(Commands { read, write, other }),
+                archive: self.archive_status(),
                 gauges: *clients.gauges.lock().expect("no panic while held"),
             },
             committed: status.committed.max(status.applied),
@@ -225,6 +251,11 @@ impl Core {
                 .filter_map(|member| Some((member.id, member.matched?)))
                 .collect(),
             elections: self.elections.lock().expect("no panic while held").clone(),
+            archive_progress: self
+                .tuning
+                .archive
+                .as_ref()
+                .map(|_| self.archiver.progress()),
         }
     }
 }

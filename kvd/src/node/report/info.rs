@@ -1,4 +1,4 @@
-//! The `# Raft` section of INFO.
+//! The `# Raft` section of INFO, and the archive's fields.
 
 use std::sync::atomic::Ordering;
 
@@ -116,6 +116,32 @@ impl Node {
             }
         }
         lines
+    }
+
+    /// The archive's fields of INFO's `# Persistence`.
+    pub(crate) fn archive_info(&self) -> Vec<(&'static str, String)> {
+        let status = self.core().ok().and_then(|core| core.archive_status());
+        let settings = self.tuning().archive.as_ref();
+        let mut fields = vec![("archive_enabled", u8::from(settings.is_some()).to_string())];
+        if let (Some(status), Some(settings)) = (status, settings) {
+            let seconds = |ms: u64| format!("{:.3}", ms as f64 / 1e3);
+            let base_time = status.last_base_ms.unwrap_or(0) / 1000;
+            let health = if status.error.is_some() { "err" } else { "ok" };
+            fields.extend([
+                ("archive_index", status.index.to_string()),
+                ("archive_lag_seconds", seconds(status.lag_ms)),
+                (
+                    "archive_max_lag_seconds",
+                    seconds(settings.lag_max.as_millis() as u64),
+                ),
+                ("archive_gaps", status.gaps.to_string()),
+                ("archive_last_base_time", base_time.to_string()),
+                ("archive_failures", status.failures.to_string()),
+                ("archive_last_status", health.to_owned()),
+                ("archive_last_error", status.error.unwrap_or_default()),
+            ]);
+        }
+        fields
     }
 }
 

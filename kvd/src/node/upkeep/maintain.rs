@@ -9,6 +9,7 @@ use kvd_core::storage::Caps;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
+use super::archive::Backlog;
 use super::budgets::Budgets;
 use crate::config::LOG_BYTES;
 use crate::env::{DescriptorBudget, Watched as _};
@@ -81,6 +82,8 @@ impl Maintenance {
         let (mut compactions, mut purge_again) = (0, false);
         // `held_back` is the log offset since which snapshot transfers have blocked purges.
         let (mut last_purge, mut held_back) = (0, None::<u64>);
+        // `archive_holds` means that the last purge left entries for the archive.
+        let (mut backlog, mut archive_holds) = (Backlog::new(&stats), false);
         loop {
             every.tick().await;
             let applied = self.core.machine.progress().current().index;
@@ -112,7 +115,9 @@ impl Maintenance {
             let completed = self.core.compaction.completed.load(Ordering::Relaxed);
             let compacted = std::mem::replace(&mut compactions, completed) != completed;
             let reclaim = std::mem::replace(&mut purge_again, compacted) || compacted;
-            let purge_due = short || hold_released || reclaim || log_bytes > bytes_max;
+            let purgeable = self.purgeable(&mut backlog);
+            let gives_way = archive_holds && disk.is_low() && purgeable >= last_purge;
+            let purge_due = short || hold_released || reclaim || gives_way || log_bytes > bytes_max;
             let idle = applied == applied_before.0;
             if !idle {
                 applied_before = (applied, Instant::now());
@@ -160,8 +165,10 @@ impl Maintenance {
                 } else {
                     last_purge
                 };
-                match self.purge_log(at_least).await {
-                    Some(cut) => last_purge = cut,
+                // The archive has gone on during the checkpoint.
+                let purgeable = self.purgeable(&mut backlog);
+                match self.purge_log(at_least, purgeable).await {
+                    Some(cut) => (last_purge, archive_holds) = (cut, purgeable < cut),
                     None => return,
                 }
                 (kept, purged_at) = (0, appended);
@@ -180,6 +187,24 @@ impl Maintenance {
                 tracing::warn!(%error, "received snapshot files could not be removed");
             }
         }
+    }
+
+    /// The last entry that the archive allows to be purged. Its backlog must leave room on the disk
+    /// and among the open files.
+    fn purgeable(&self, backlog: &mut Backlog) -> u64 {
+        let Some(archive) = &self.core.tuning.archive else {
+            return u64::MAX;
+        };
+        let (log, disk) = (self.core.log.stats(), &self.core.disk);
+        let room = match (disk.is_below(), disk.budget().is_low()) {
+            (true, _) => return u64::MAX,
+            (false, true) => disk.floor() / 8,
+            (false, false) => disk.free().saturating_add(log.bytes) / 4,
+        };
+        let files = log::open_files_max(LOG_BYTES) + DescriptorBudget::current().slack();
+        let room = room.min(log::bytes_of_files(files / 3));
+        let next = self.core.archiver.next();
+        backlog.purgeable(&log, next, archive.backlog_bytes_max.min(room))
     }
 
     fn durable_index(&self) -> u64 {
@@ -205,7 +230,7 @@ impl Maintenance {
     /// Purges the log up to the durable state. Entries after `last_purge` that a follower still
     /// needs are kept, so an absent member at most doubles the log before it needs a snapshot.
     /// Returns the durable index; `None` once Raft has stopped.
-    async fn purge_log(&self, last_purge: u64) -> Option<u64> {
+    async fn purge_log(&self, last_purge: u64, purgeable: u64) -> Option<u64> {
         let durable = self.durable_index();
         self.core.machine.offer_durable_as_snapshot();
         self.core.raft.trigger().snapshot().await.ok()?;
@@ -230,6 +255,7 @@ impl Maintenance {
             .and_then(|matched| matched.into_values().min());
         let upto = slowest.unwrap_or(durable).max(last_purge).min(durable);
         let upto = self.held_from().map_or(upto, |held| upto.min(held));
+        let upto = upto.min(purgeable);
         if upto > 0 {
             self.core.raft.trigger().purge_log(upto).await.ok()?;
         }

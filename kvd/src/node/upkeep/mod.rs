@@ -1,5 +1,6 @@
-//! Background work: checkpoints, log purges, compaction, disk space and exports.
+//! Background work: checkpoints, log purges, compaction, disk space, exports and the archive.
 
+pub(super) mod archive;
 pub(super) mod budgets;
 pub(super) mod compaction;
 pub(super) mod disk;

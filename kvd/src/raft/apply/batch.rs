@@ -217,7 +217,7 @@ pub(super) fn known_row(args: &[&[u8]]) -> Result<&'static Spec, GroupError> {
 
 pub(super) fn run_command(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
     if let [SCRIPT_EFFECTS, ..] = call.args {
-        return apply_effects(call.args, txn);
+        return apply_effects(call.args, txn, |txn, run| run(txn));
     }
     run_row(known_row(call.args)?, call, txn)
 }

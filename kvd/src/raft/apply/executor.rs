@@ -17,8 +17,8 @@ use kvd_core::{crash_point, storage};
 use openraft::EntryPayload;
 use tokio::time::Instant;
 
+use super::batch::{GroupError, prefetch, resets_time, run_group};
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
-use super::batch::{prefetch, resets_time, run_group};
 use super::checkpoints::replay_work;
 use super::notify::{Authored, Notifications};
 use super::position::Position;
@@ -300,7 +300,9 @@ impl Executor {
             txn.note_events();
         }
         for entry in entries {
-            let outcome = apply(entry, &mut txn, &mut progress)?;
+            let outcome = apply(entry, &mut txn, &mut progress, |group, txn, seed, asked| {
+                run_group(group, txn, seed, asked, None)
+            })?;
             progress.passed(entry);
             let asked = outcome.asked;
             outcomes.push(outcome);
@@ -309,6 +311,18 @@ impl Executor {
             }
         }
         Ok((txn.end(), progress))
+    }
+
+    /// Executes the next entry with `run` in place of [`run_group`], and discards its changes.
+    pub(super) fn try_out(
+        &mut self,
+        entry: &Entry,
+        run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<Vec<Reply>, GroupError>,
+    ) -> Result<(), Stop> {
+        let databases = self.databases()?;
+        let (base, position) = (self.store.latest(), self.position());
+        let mut txn = Txn::begin(&base, databases, position.index(), position.time_ms);
+        apply(entry, &mut txn, &mut self.progress.clone(), run).map(drop)
     }
 
     /// Gives what [`Self::execute`] would give for `entry`. A debug build checks that.
@@ -461,7 +475,12 @@ pub(super) fn group_seed(entry_seed: u64, ordinal: usize) -> u64 {
     entry_seed.wrapping_add((ordinal as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
-fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Outcome, Stop> {
+fn apply(
+    entry: &Entry,
+    txn: &mut Txn<'_>,
+    progress: &mut Progress,
+    mut run: impl FnMut(&Group, &mut Txn<'_>, u64, &mut bool) -> Result<Vec<Reply>, GroupError>,
+) -> Result<Outcome, Stop> {
     let index = entry.log_id.index;
     let mut outcome = Outcome::new();
     let proposal = match &entry.payload {
@@ -495,12 +514,11 @@ fn apply(entry: &Entry, txn: &mut Txn<'_>, progress: &mut Progress) -> Result<Ou
     prefetch(&groups, txn);
     for (ordinal, group) in groups.iter().enumerate() {
         let first_event = txn.event_count();
-        let replies = run_group(
+        let replies = run(
             group,
             txn,
             group_seed(stamp.seed, ordinal),
             &mut outcome.asked,
-            None,
         );
         let replies = replies.map_err(|error| error.at(index))?;
         outcome.add(group, replies, first_event..txn.event_count());

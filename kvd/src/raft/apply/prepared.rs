@@ -106,8 +106,15 @@ pub(super) fn within_once(
     }
 }
 
-/// Applies a `SCRIPT.EFFECTS` command.
-pub(super) fn apply_effects(args: &[&[u8]], txn: &mut Txn<'_>) -> Result<Reply, GroupError> {
+/// Executes one write of a script.
+pub(super) type Write<'a> = &'a mut dyn FnMut(&mut Txn<'_>) -> Result<Reply, GroupError>;
+
+/// Applies a `SCRIPT.EFFECTS` command. `execute` must run each write that it is given.
+pub(super) fn apply_effects(
+    args: &[&[u8]],
+    txn: &mut Txn<'_>,
+    mut execute: impl FnMut(&mut Txn<'_>, Write<'_>) -> Result<Reply, GroupError>,
+) -> Result<Reply, GroupError> {
     const MALFORMED: Malformed = Malformed("script effects");
     let [_, reply, effects, once @ ..] = args else {
         return Err(MALFORMED.into());
@@ -119,9 +126,10 @@ pub(super) fn apply_effects(args: &[&[u8]], txn: &mut Txn<'_>) -> Result<Reply, 
                 ScriptEffect::System { name, value } => txn.set_system(name, value),
                 ScriptEffect::Command { db, seed, args } => {
                     let (spec, call) = (known_row(&args)?, Call::new(&args, seed));
-                    let reply = txn
-                        .in_database(db, |txn| command::run_write(spec, &call, txn))
-                        .map_err(GroupError::Engine)?;
+                    let reply = execute(txn, &mut |txn| {
+                        txn.in_database(db, |txn| command::run_write(spec, &call, txn))
+                            .map_err(GroupError::Engine)
+                    })?;
                     debug_assert!(!reply.is_error(), "it succeeded on the leader: {reply:?}");
                 }
             }

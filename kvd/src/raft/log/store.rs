@@ -361,12 +361,7 @@ impl LogStore {
     }
 
     /// The entries with `from <= index < to`, as many as fit in `bytes_max`, but at least one.
-    pub(in crate::raft) fn read(
-        &self,
-        from: u64,
-        to: u64,
-        bytes_max: usize,
-    ) -> io::Result<Vec<Entry>> {
+    pub(crate) fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let (mut entries, mut bytes, mut damage) = (Vec::new(), 0, None);
         let journal = self.inner.journal.read().expect("no panic while held");
         journal.read(from, to, &mut |id, body| {

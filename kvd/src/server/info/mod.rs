@@ -192,6 +192,7 @@ impl<'a, S: Host> Info<'a, S> {
     fn persistence(&mut self) {
         self.field("loading", u8::from(self.status.loading));
         self.fields(self.shared.backup_info(self.status.applied));
+        self.fields(self.shared.host.archive_info());
         self.field("aof_enabled", 1);
         self.field("aof_rewrite_in_progress", 0);
         self.field("aof_last_bgrewrite_status", "ok");

@@ -8,7 +8,7 @@ use crate::keyspace::collection::Edit;
 use crate::keyspace::{Expire, Txn, View};
 use crate::level::DATA_TYPES_LEVEL;
 use crate::rdb;
-use crate::rdb::{Bounds, Encoding, Input, Output};
+use crate::rdb::{Bounds, Encoding, Input};
 use crate::resp::Reply;
 use crate::result_limit::{RESULT_BYTES_MAX, RESULT_ELEMENTS_MAX, ResultSize};
 
@@ -52,9 +52,7 @@ const fn restore_row(name: &'static str, since: &'static str, summary: &'static 
 type Answer = Result<Reply, Failure>;
 
 fn dump(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let mut body = Vec::new();
-    let version = rdb::encode(view, call.args[1], &mut Output::new(&mut body, call.room))?;
-    Ok(version.map_or(Reply::Null, |version| Reply::bulk(rdb::seal(body, version))))
+    Ok(rdb::dump(view, call.args[1], call.room)?.map_or(Reply::Null, Reply::bulk))
 }
 
 /// The options of RESTORE.

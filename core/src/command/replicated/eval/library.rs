@@ -14,7 +14,8 @@ use crate::keyspace::libraries::CODE;
 use crate::keyspace::{self, View, What};
 use crate::resp::Reply;
 
-const FUNCTIONS: &str = "lua:l:";
+/// Begins the name of the system value that describes a library.
+pub const LIBRARY_PREFIX: &str = "lua:l:";
 const OWNER: &str = "lua:f:";
 
 /// The flags of a script or function, as stored: one bit for each of [`Self::NAMES`].
@@ -149,7 +150,7 @@ pub fn function_flags(view: &View<'_>, name: &[u8]) -> Result<Option<ScriptFlags
         return Ok(None);
     };
     let stored = view
-        .system(&[FUNCTIONS, &library].concat())?
+        .system(&[LIBRARY_PREFIX, &library].concat())?
         .ok_or_else(damaged)?;
     let functions = Library::decode(&library, &stored)?.functions;
     let named = functions
@@ -165,10 +166,10 @@ pub fn library_code(view: &View<'_>, name: &str) -> Result<Bytes, Failure> {
 
 /// All libraries, by name.
 pub fn libraries(view: &View<'_>) -> Result<Vec<Library>, Failure> {
-    let stored = view.systems(FUNCTIONS)?;
+    let stored = view.systems(LIBRARY_PREFIX)?;
     stored
         .iter()
-        .map(|(key, value)| Library::decode(&key[FUNCTIONS.len()..], value))
+        .map(|(key, value)| Library::decode(&key[LIBRARY_PREFIX.len()..], value))
         .collect()
 }
 
@@ -198,14 +199,14 @@ impl Catalog<'_, '_> {
             }
             .into());
         }
-        self.set(&[FUNCTIONS, &library.name].concat(), Some(&functions));
+        self.set(&[LIBRARY_PREFIX, &library.name].concat(), Some(&functions));
         self.set(&[CODE, &library.name].concat(), Some(code));
         Ok(())
     }
 
     /// Returns whether the library existed.
     pub fn remove_library(&mut self, name: &str) -> Result<bool, Failure> {
-        let key = [FUNCTIONS, name].concat();
+        let key = [LIBRARY_PREFIX, name].concat();
         let Some(stored) = self.txn.view().system(&key)? else {
             return Ok(false);
         };

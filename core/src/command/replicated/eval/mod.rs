@@ -10,8 +10,8 @@ mod library;
 pub use self::cache::{cached_scripts, is_cached, script_body};
 pub use self::function::RestorePolicy;
 pub use self::library::{
-    FunctionInfo, Library, ScriptFlags, function_flags, function_owner, libraries, library_code,
-    parse_name,
+    FunctionInfo, LIBRARY_PREFIX, Library, ScriptFlags, function_flags, function_owner, libraries,
+    library_code, parse_name,
 };
 use crate::command::args::{error, integer, is_word};
 use crate::command::session::effect::ok;

@@ -11,7 +11,7 @@ use crate::Failed;
 use crate::client::{ConnectFlags, Endpoint, SourceFlags, is_url};
 use crate::import::{self, Import, Requests, Source};
 use crate::output::say;
-use crate::signals::StopSignals;
+use crate::signals;
 
 const SERVER: &str = "Source server";
 
@@ -158,16 +158,10 @@ fn print_line(line: &str) {
 
 /// The first signal lets the import clean up. The second ends the process.
 fn watch_signals(requests: Arc<Requests>) -> Result<(), Failed> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_io()
-        .build()
-        .map_err(Failed::no_thread)?;
-    let mut signals = runtime.block_on(async { StopSignals::new() })?;
-    spawn(move || {
-        runtime.block_on(signals.recv());
-        requests.stop.store(true, Ordering::Relaxed);
-        runtime.block_on(signals.recv());
-        std::process::exit(exit::INTERRUPTED);
+    signals::on_stop(move || {
+        if requests.stop.swap(true, Ordering::Relaxed) {
+            std::process::exit(exit::INTERRUPTED);
+        }
     })
 }
 

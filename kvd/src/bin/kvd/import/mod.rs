@@ -39,6 +39,7 @@ pub(crate) use self::error::Error;
 use self::load::Loader;
 use self::session::Session;
 use self::skip::Skipped;
+pub(crate) use self::spool_dir::spool_dir;
 use self::target::Target;
 use crate::client::Endpoint;
 

@@ -2,26 +2,31 @@
 
 use std::env;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::{Error, Import, Result};
 
 impl Import {
     /// A writable directory.
     pub(super) fn spool_dir(&self) -> Result<PathBuf> {
-        let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
-        let defaults = [
-            variable("TMPDIR"),
-            // Before /tmp, which is often in memory.
-            Some("/var/tmp".into()),
-            Some("/tmp".into()),
-            variable("KVD_DIR"),
-            Some(".".into()),
-        ];
-        match &self.spool_dir {
-            Some(chosen) => first_writable([chosen.clone()]),
-            None => first_writable(defaults.into_iter().flatten().map(PathBuf::from)),
-        }
+        spool_dir(self.spool_dir.as_deref())
+    }
+}
+
+/// The user's choice, or else the first usual place that is writable.
+pub(crate) fn spool_dir(chosen: Option<&Path>) -> Result<PathBuf> {
+    let variable = |name| env::var_os(name).filter(|value| !value.is_empty());
+    let defaults = [
+        variable("TMPDIR"),
+        // Before /tmp, which is often in memory.
+        Some("/var/tmp".into()),
+        Some("/tmp".into()),
+        variable("KVD_DIR"),
+        Some(".".into()),
+    ];
+    match chosen {
+        Some(chosen) => first_writable([chosen.to_owned()]),
+        None => first_writable(defaults.into_iter().flatten().map(PathBuf::from)),
     }
 }
 

@@ -90,7 +90,8 @@ pub(crate) fn log(command: LogCommand) -> Result<(), Failed> {
 /// Refuses to drop entries that the engine has applied, unless the log needs the repair. Returns
 /// what the user must then know.
 fn check_undo(directory: &Path, index: u64) -> Result<Option<String>, Failed> {
-    const REMEDY: &str = "to undo a write, restore an earlier backup with `kvd snapshot restore`";
+    const REMEDY: &str =
+        "to undo a write, use `kvd archive restore`, or `kvd snapshot restore` for a backup";
     let engine = engine_of(&EngineFlags::default(), "--backend", directory).ok();
     let applied = engine.and_then(|engine| offline::applied_index(directory, &engine.open).ok());
     let Some(applied) = applied else {

@@ -1,11 +1,15 @@
-//! The maintenance subcommands: `acl`, `member`, `snapshot`, `recover`, `backend`, `log` and `data`.
+//! The maintenance subcommands: `acl`, `member`, `snapshot`, `archive`, `recover`, `backend`, `log`
+//! and `data`.
 
 mod acl;
+mod archive;
 mod backend;
+mod load;
 mod log;
 mod member;
 mod remote;
 mod save;
+mod scratch;
 
 use std::path::Path;
 
@@ -19,7 +23,9 @@ use kvd::raft::snapshot;
 use kvd_core::keyspace::Limits;
 
 pub(crate) use self::acl::{AclCommand, acl};
+pub(crate) use self::archive::{ArchiveCommand, archive};
 pub(crate) use self::backend::backend;
+pub(crate) use self::load::LoadFlags;
 pub(crate) use self::log::log;
 pub(crate) use self::member::{MemberFlags, member};
 pub(crate) use self::save::SaveFlags;
@@ -37,6 +43,12 @@ fn failed(error: Error) -> Failed {
         Error::Engine(ref engine) => Failed::new(exit::of_engine(engine), error),
         Error::Log(ref log) => Failed::new(exit::of_log(log), error),
         error => Failed::new(exit::CONFIG, error),
+    }
+}
+
+impl From<Error> for Failed {
+    fn from(error: Error) -> Self {
+        failed(error)
     }
 }
 
@@ -103,7 +115,13 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
         } => {
             let engine = engine(&flags, None)?;
             let _owner = KeepOwner::of(&directory);
-            make_room(&directory, replace, || snapshot::verify(&file).map(drop))?;
+            make_room(&directory, replace, || match replace {
+                true => snapshot::verify(&file)
+                    .map(drop)
+                    .map_err(|error| failed(error.into())),
+                // The restore itself verifies before it writes.
+                false => Ok(()),
+            })?;
             let birth = Birth {
                 name: name.unwrap_or_else(|| default_name(&directory)),
                 backend: engine.name.clone(),
@@ -122,6 +140,11 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
             report_new_cluster(&reborn, &directory, &engine.spec);
             Ok(())
         }
+        SnapshotCommand::Load { file, load } => load.run(|source| {
+            source.load_backup(&file)?;
+            say!("{} ends at {}", file.display(), source.point());
+            Ok(())
+        }),
         SnapshotCommand::Verify { file } => {
             let (mark, time_ms, keys) =
                 snapshot::describe(&file).map_err(|error| failed(error.into()))?;
@@ -139,20 +162,12 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
 
 /// Prepares a directory that may hold a node for a restore. That node is moved only once `check`
 /// has found the source of the restore valid.
-fn make_room(
+fn make_room<T>(
     directory: &Path,
     replace: bool,
-    check: impl FnOnce() -> std::io::Result<()>,
-) -> Result<(), Failed> {
-    if replace {
-        check().map_err(|error| failed(error.into()))?;
-        if let Some(folder) = set_aside(directory).map_err(data_dir_failed)? {
-            say!(
-                "the old node is now in {}; delete that once the new one serves",
-                folder.display()
-            );
-        }
-    } else if DataDir::holds_data(directory) {
+    check: impl FnOnce() -> Result<T, Failed>,
+) -> Result<T, Failed> {
+    if !replace && DataDir::holds_data(directory) {
         let text = format!(
             "data directory {}: directory not empty: it holds a node",
             directory.display()
@@ -162,7 +177,14 @@ fn make_room(
              which moves its files aside, or restore into another directory",
         )));
     }
-    Ok(())
+    let checked = check()?;
+    if replace && let Some(folder) = set_aside(directory).map_err(data_dir_failed)? {
+        say!(
+            "the old node is now in {}; delete that once the new one serves",
+            folder.display()
+        );
+    }
+    Ok(checked)
 }
 
 /// `kvd recover`.

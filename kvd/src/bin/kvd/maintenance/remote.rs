@@ -43,6 +43,18 @@ impl Remote {
             .map_err(|error| connection_failed(&self.endpoint, &error))
     }
 
+    /// Queues a command of a pipeline.
+    pub(super) fn send(&mut self, args: &[impl AsRef<[u8]>]) -> Result<(), Failed> {
+        let sent = self.client.send(args);
+        sent.map_err(|error| connection_failed(&self.endpoint, &error))
+    }
+
+    /// The next reply of a pipeline.
+    pub(super) fn receive(&mut self) -> Result<Reply, Failed> {
+        let reply = self.client.receive();
+        reply.map_err(|error| connection_failed(&self.endpoint, &error))
+    }
+
     /// The failure for an error reply, or for a reply of the wrong type.
     pub(super) fn refused(&self, reply: &Reply) -> Failed {
         let text = match reply {

@@ -1,0 +1,182 @@
+//! From the moment that a user names to an entry of one timeline.
+
+use std::{fmt, str};
+
+use super::piece::{Kind, Piece};
+use super::{Archive, Error, Timeline};
+use crate::date::iso;
+use crate::raft::apply::inspect::time_after;
+
+/// The state after an entry.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Point {
+    pub index: u64,
+    /// Replicated time; 0 before a cluster's first timestamp.
+    pub time_ms: u64,
+}
+
+impl fmt::Display for Point {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.time_ms {
+            0 => write!(f, "entry {}", self.index),
+            time_ms => write!(f, "entry {} at {}", self.index, iso(time_ms)),
+        }
+    }
+}
+
+/// What a user asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Moment {
+    Latest,
+    /// The state that the cluster had at this time.
+    Time(u64),
+    Exact(Target),
+}
+
+/// The state after an entry, or after some of its batches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Target {
+    pub index: u64,
+    /// `None` means all.
+    pub batches: Option<usize>,
+}
+
+impl Target {
+    pub fn after(index: u64) -> Self {
+        Target {
+            index,
+            batches: None,
+        }
+    }
+}
+
+/// Parses `INDEX` or `INDEX.BATCH`, and gives the state just before it. Batches count from 1.
+impl str::FromStr for Target {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (index, batch) = text.trim().split_once('.').unwrap_or((text.trim(), "1"));
+        match (index.parse::<u64>(), batch.parse::<usize>()) {
+            (Ok(index @ 1..), Ok(1)) => Ok(Target::after(index - 1)),
+            (Ok(index @ 1..), Ok(batch @ 2..)) => Ok(Target {
+                index,
+                batches: Some(batch - 1),
+            }),
+            _ => Err("expected a position from `kvd archive find`, such as 1234.2"),
+        }
+    }
+}
+
+/// Pieces of one timeline during which time does not fall.
+struct Run<'a> {
+    timeline: &'a Timeline,
+    pieces: Vec<&'a Piece>,
+    from: Point,
+    to: Point,
+}
+
+impl fmt::Display for Run<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Run { from, to, .. } = self;
+        write!(
+            f,
+            "timeline {:032x} from {from} to {to}",
+            self.timeline.cluster
+        )
+    }
+}
+
+impl Timeline {
+    fn runs(&self) -> Vec<Run<'_>> {
+        let mut runs = Vec::<Run<'_>>::new();
+        for piece in self.pieces() {
+            match runs.last_mut() {
+                Some(run) if piece.first <= run.to.index || piece.begin_ms >= run.to.time_ms => {
+                    run.pieces.push(piece);
+                    run.to = run.to.max(piece.end());
+                    if run.from.time_ms == 0 {
+                        run.from.time_ms = piece.begin_ms;
+                    }
+                }
+                _ => runs.push(Run {
+                    timeline: self,
+                    pieces: vec![piece],
+                    from: piece.begin(),
+                    to: piece.end(),
+                }),
+            }
+        }
+        runs
+    }
+}
+
+impl Archive {
+    /// Finds the only timeline and entry that a moment can mean.
+    pub(super) fn locate(&self, moment: Moment) -> Result<(&Timeline, Target), Error> {
+        let all = Vec::from_iter(self.timelines.iter().flat_map(Timeline::runs));
+        let mut found = Vec::from_iter(all.iter().filter(|run| match moment {
+            Moment::Latest => Some(run.to) == run.timeline.end(),
+            Moment::Time(time_ms) => (run.from.time_ms..=run.to.time_ms).contains(&time_ms),
+            Moment::Exact(target) => (run.from.index..=run.to.index).contains(&target.index),
+        }));
+        let list = |runs: &mut dyn Iterator<Item = &Run<'_>>| {
+            Vec::from_iter(runs.map(Run::to_string)).join("; ")
+        };
+        let asked = match moment {
+            Moment::Latest => "the latest moment".to_owned(),
+            Moment::Time(time_ms) => iso(time_ms),
+            Moment::Exact(target) => format!("entry {}", target.index),
+        };
+        if let [first, _, ..] = found[..] {
+            let cluster = first.timeline.cluster;
+            let remedy = match found.iter().all(|run| run.timeline.cluster == cluster) {
+                true => "time was reset, so use --index",
+                false => "choose one with --timeline",
+            };
+            let places = list(&mut found.into_iter());
+            return Err(Error::Unreachable(format!(
+                "{asked} is ambiguous; {remedy}: {places}"
+            )));
+        }
+        let Some(run) = found.pop() else {
+            return Err(Error::Unreachable(format!(
+                "the archive does not reach {asked}; name no moment to get its end. It holds {}",
+                list(&mut all.iter())
+            )));
+        };
+        let target = match moment {
+            Moment::Latest => Target::after(run.to.index),
+            Moment::Time(time_ms) => Target::after(self.index_at(run, time_ms)?),
+            Moment::Exact(target) => target,
+        };
+        Ok((run.timeline, target))
+    }
+
+    /// The last entry that is not later than `time_ms`.
+    fn index_at(&self, run: &Run<'_>, time_ms: u64) -> Result<u64, Error> {
+        let begun = || run.pieces.iter().filter(|piece| piece.begin_ms <= time_ms);
+        let mut fault = None;
+        for piece in begun().filter(|piece| piece.end_ms > time_ms) {
+            match piece.entries(&self.store) {
+                Err(error) => fault = Some(run.timeline.unreadable(piece, error)),
+                Ok(entries) => {
+                    let earlier = entries[1..].iter().scan(piece.begin_ms, |now_ms, entry| {
+                        *now_ms = time_after(entry, *now_ms);
+                        (*now_ms <= time_ms).then_some(())
+                    });
+                    return Ok(piece.first + earlier.count() as u64);
+                }
+            }
+        }
+        let last = begun().map(|piece| piece.end()).max().unwrap_or(run.from);
+        let holds_next = |piece: &&Piece| match piece.kind {
+            Kind::Base => piece.first == last.index + 1,
+            _ => (piece.first..=piece.last).contains(&(last.index + 1)),
+        };
+        match fault {
+            Some(fault) => Err(fault),
+            None if last == run.to || run.pieces.iter().any(holds_next) => Ok(last.index),
+            None => Err(run.timeline.missing(last.index + 1)),
+        }
+    }
+}

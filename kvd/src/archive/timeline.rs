@@ -1,0 +1,158 @@
+//! What the names of one cluster's pieces say: the recoverable ranges, the holes, and what has expired.
+
+use std::io;
+
+use super::piece::{Kind, Piece};
+use super::{Point, Store};
+
+/// The pieces of one cluster id. Each list is in order; log pieces may overlap.
+#[derive(Debug, Default)]
+pub struct Timeline {
+    pub cluster: u128,
+    pub(crate) bases: Vec<Piece>,
+    pub(crate) logs: Vec<Piece>,
+    pub(crate) gaps: Vec<Piece>,
+}
+
+/// Entries to each of which the cluster can be restored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Range {
+    pub from: Point,
+    pub to: Point,
+}
+
+/// Entries that no log piece holds, although later ones are archived.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Hole {
+    pub first: u64,
+    pub last: u64,
+    /// The cluster recorded it as a gap. Otherwise a piece was lost.
+    pub is_recorded: bool,
+}
+
+impl Piece {
+    pub(super) fn begin(&self) -> Point {
+        Point {
+            index: self.first,
+            time_ms: self.begin_ms,
+        }
+    }
+
+    pub(super) fn end(&self) -> Point {
+        Point {
+            index: self.last,
+            time_ms: self.end_ms,
+        }
+    }
+}
+
+impl Timeline {
+    pub(crate) fn list(store: &Store, cluster: u128) -> io::Result<Self> {
+        Ok(Timeline {
+            cluster,
+            bases: Piece::list(store, cluster, Kind::Base, 0)?,
+            logs: Piece::list(store, cluster, Kind::Log, 0)?,
+            gaps: Piece::list(store, cluster, Kind::Gap, 0)?,
+        })
+    }
+
+    /// The bases and the log pieces, in order.
+    pub(super) fn pieces(&self) -> Vec<&Piece> {
+        let mut pieces = Vec::from_iter(self.bases.iter().chain(&self.logs));
+        pieces.sort();
+        pieces
+    }
+
+    /// The last archived entry.
+    pub fn end(&self) -> Option<Point> {
+        self.bases.iter().chain(&self.logs).map(Piece::end).max()
+    }
+
+    /// The number of bases, the number of log pieces, and the bytes of both.
+    pub fn size(&self) -> (usize, usize, u64) {
+        let bytes = self.bases.iter().chain(&self.logs).map(|piece| piece.bytes);
+        (self.bases.len(), self.logs.len(), bytes.sum())
+    }
+
+    /// A range starts at a base, or at the cluster's first entry, which needs none.
+    pub fn ranges(&self) -> Vec<Range> {
+        let mut ranges = Vec::<Range>::new();
+        // The last entry of the pieces so far, which may reach beyond the next base.
+        let mut reach = Point::default();
+        for piece in self.pieces() {
+            reach = reach.max(piece.end());
+            match ranges.last_mut() {
+                Some(range) if piece.first <= range.to.index + 1 => range.to = reach,
+                _ if piece.kind == Kind::Base || piece.first == 0 => ranges.push(Range {
+                    from: piece.begin(),
+                    to: reach,
+                }),
+                _ => {}
+            }
+        }
+        ranges
+    }
+
+    pub fn holes(&self) -> Vec<Hole> {
+        let (mut holes, mut next) = (Vec::new(), None);
+        for piece in self.pieces() {
+            // A base that is ahead of the log leaves no hole until later entries are archived.
+            if piece.kind == Kind::Base && next.is_some() {
+                continue;
+            }
+            if let Some(first) = next.filter(|next| *next < piece.first) {
+                let mut gaps = self.gaps.iter();
+                holes.push(Hole {
+                    first,
+                    last: piece.first - 1,
+                    is_recorded: gaps.any(|gap| (gap.first..=gap.last).contains(&first)),
+                });
+            }
+            next = next.max(Some(piece.last + 1));
+        }
+        // The entries after a new gap may not be archived yet.
+        if let (Some(first), Some(gap)) = (next, self.gaps.iter().max_by_key(|gap| gap.last))
+            && first <= gap.last
+        {
+            holes.push(Hole {
+                first,
+                last: gap.last,
+                is_recorded: true,
+            });
+        }
+        holes
+    }
+
+    /// Whether entry `index`, once it is archived, could not be restored without a new base.
+    pub(crate) fn lacks_base_for(&self, index: u64) -> bool {
+        let after_hole = self.holes().last().map(|hole| hole.last);
+        let log_start = self.logs.first().map_or(index, |log| log.first);
+        let start = after_hole.unwrap_or(log_start.saturating_sub(1));
+        self.bases.last().is_none_or(|base| base.last < start)
+    }
+
+    /// The pieces that no moment of the last `retention_ms` needs, in the order to delete them.
+    ///
+    /// Age counts back from the newest piece, so an archive that receives nothing loses nothing.
+    /// A piece must be old by replicated time and by the store's clock, since either can be wrong.
+    pub(crate) fn expired(&self, retention_ms: u64) -> Vec<&Piece> {
+        let pieces = self.pieces();
+        let newest_written = pieces.iter().map(|piece| piece.modified_ms).max();
+        let horizon = |now: Option<u64>| now.unwrap_or(0).saturating_sub(retention_ms);
+        let replicated = horizon(self.end().map(|end| end.time_ms));
+        let is_kept = |piece: &&&Piece| {
+            piece.end_ms >= replicated || piece.modified_ms >= horizon(newest_written)
+        };
+        let needs = pieces.iter().filter(is_kept).map(|piece| match piece.kind {
+            Kind::Base => piece.first,
+            _ => piece.first.saturating_sub(1),
+        });
+        let oldest = needs.min().unwrap_or(0);
+        let Some(anchor) = self.bases.iter().rfind(|base| base.last <= oldest) else {
+            return Vec::new();
+        };
+        let bases = self.bases.iter().filter(|base| base.last < anchor.last);
+        let others = self.logs.iter().chain(&self.gaps);
+        Vec::from_iter(bases.chain(others.filter(|piece| piece.last <= anchor.last)))
+    }
+}

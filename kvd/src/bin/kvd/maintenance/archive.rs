@@ -1,0 +1,277 @@
+//! `kvd archive`: lists, searches and restores a continuous archive.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::PathBuf;
+
+use indicatif::HumanBytes;
+use kvd::archive::{self, Archive, Location, Moment, Plan, Target, Timeline};
+use kvd::config::{EngineFlags, default_name};
+use kvd::data_dir::{Birth, KeepOwner};
+use kvd::env::{Clock as _, SystemClock};
+use kvd::offline::archive::{CommandName, Filter, Found, Rebuilt};
+use kvd::{date, exit, progress};
+
+use super::load::LoadFlags;
+use super::scratch::ScratchFlags;
+use super::{engine, make_room, report_new_cluster};
+use crate::output::{say, table};
+use crate::{Failed, logging};
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum ArchiveCommand {
+    /// Show the moments that can be restored
+    List(ArchiveFlags),
+    /// Locate commands by time, name and key, also inside scripts
+    Find(FindFlags),
+    /// Restore a moment as the only member of a new cluster
+    Restore {
+        #[command(flatten)]
+        archive: ArchiveFlags,
+        /// Data directory to create; it may hold backups, but nothing else
+        directory: PathBuf,
+        #[command(flatten)]
+        moment: MomentFlags,
+        /// Move a stopped node that is in the directory to the folder replaced-1 there
+        #[arg(long)]
+        replace: bool,
+        /// Name of the node [default: its --name at the first start, or else the last component of
+        /// the data directory]
+        #[arg(long, env = "KVD_NAME")]
+        name: Option<String>,
+        #[command(flatten)]
+        engine: EngineFlags,
+    },
+    /// Copy keys from a moment into a running cluster
+    Load {
+        #[command(flatten)]
+        archive: ArchiveFlags,
+        #[command(flatten)]
+        moment: MomentFlags,
+        #[command(flatten)]
+        load: Box<LoadFlags>,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ArchiveFlags {
+    /// Directory, or s3://BUCKET/PREFIX
+    archive: Location,
+    /// Only the cluster whose id begins with this
+    #[arg(long, value_name = "ID")]
+    timeline: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+#[group(multiple = false)]
+pub(crate) struct MomentFlags {
+    /// The state at this time: ISO 8601 with a zone, or '10m ago' [default: the archive's end]
+    #[arg(long, value_parser = time)]
+    time: Option<u64>,
+    /// The state after this log entry
+    #[arg(long)]
+    index: Option<u64>,
+    /// The state just before this position from `kvd archive find`
+    #[arg(long, value_name = "INDEX.BATCH")]
+    before: Option<Target>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct FindFlags {
+    #[command(flatten)]
+    archive: ArchiveFlags,
+    /// Not before this time: ISO 8601 with a zone, or '10m ago'
+    #[arg(long, value_name = "TIME", value_parser = time, alias = "from")]
+    since: Option<u64>,
+    /// Not after this time
+    #[arg(long, value_name = "TIME", value_parser = time, alias = "to")]
+    until: Option<u64>,
+    /// Command name; repeatable. EVAL stands for the writes of all scripts and functions
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    command: Vec<CommandName>,
+    /// Key or glob-style pattern; repeatable. FLUSHALL, FLUSHDB and SWAPDB match every key
+    #[arg(long, value_name = "PATTERN", alias = "match")]
+    key: Vec<OsString>,
+    /// The most commands to show of each timeline, oldest first
+    #[arg(long, default_value_t = 1000)]
+    limit: usize,
+    /// Skip the replay that marks commands without effect
+    #[arg(long)]
+    quick: bool,
+    #[command(flatten)]
+    scratch: ScratchFlags,
+}
+
+fn time(text: &str) -> Result<u64, &'static str> {
+    date::parse(text, SystemClock.wall_ms())
+}
+
+fn warn(text: &str) {
+    logging::print(format!("warning: {text}\n"));
+}
+
+impl From<archive::Error> for Failed {
+    fn from(error: archive::Error) -> Self {
+        match error {
+            archive::Error::Io(_) => Failed::new(exit::IO, error),
+            archive::Error::Unreachable(_) => Failed::new(exit::CONFIG, error),
+        }
+    }
+}
+
+impl ArchiveFlags {
+    fn open(&self) -> Result<Archive, Failed> {
+        let timeline = self.timeline.as_deref().unwrap_or_default();
+        Ok(Archive::open(&self.archive, timeline)?)
+    }
+}
+
+impl MomentFlags {
+    fn plan(&self, archive: &Archive) -> Result<Plan, Failed> {
+        let exact = self.before.or(self.index.map(Target::after));
+        let moment = exact.map(Moment::Exact).or(self.time.map(Moment::Time));
+        let plan = archive.plan(moment.unwrap_or(Moment::Latest), progress::bytes)?;
+        for warning in &plan.warnings {
+            warn(&format!("{warning}; other pieces take its place"));
+        }
+        Ok(plan)
+    }
+}
+
+fn replay(rebuilt: &mut Rebuilt, archive: &Archive, plan: &Plan) -> Result<(), Failed> {
+    rebuilt.replay(archive, plan)?;
+    let batches = plan.target.batches;
+    let part = batches.map(|count| format!(", before its batch {}", count + 1));
+    let (cluster, point) = (plan.cluster, rebuilt.point());
+    say!(
+        "timeline {cluster:032x}, up to {point}{}",
+        part.unwrap_or_default()
+    );
+    Ok(())
+}
+
+pub(crate) fn archive(command: ArchiveCommand) -> Result<(), Failed> {
+    match command {
+        ArchiveCommand::List(flags) => flags.open()?.timelines.iter().for_each(list),
+        ArchiveCommand::Find(flags) => find(&flags)?,
+        ArchiveCommand::Restore {
+            archive,
+            directory,
+            moment,
+            replace,
+            name,
+            engine: flags,
+        } => {
+            let engine = engine(&flags, None)?;
+            let _owner = KeepOwner::of(&directory);
+            let (archive, plan) = make_room(&directory, replace, || {
+                let archive = archive.open()?;
+                moment.plan(&archive).map(|plan| (archive, plan))
+            })?;
+            let birth = Birth {
+                name: name.unwrap_or_else(|| default_name(&directory)),
+                backend: engine.name.clone(),
+                found: true,
+            };
+            let mut rebuilt = Rebuilt::create(&directory, &birth, &engine.open, progress::bytes)?;
+            replay(&mut rebuilt, &archive, &plan)?;
+            report_new_cluster(&rebuilt.into_cluster()?, &directory, &engine.spec);
+        }
+        ArchiveCommand::Load {
+            archive,
+            moment,
+            load,
+        } => load.run(|rebuilt| {
+            let archive = archive.open()?;
+            replay(rebuilt, &archive, &moment.plan(&archive)?)
+        })?,
+    }
+    Ok(())
+}
+
+fn list(timeline: &Timeline) {
+    let (bases, logs, bytes) = timeline.size();
+    let (cluster, bytes) = (timeline.cluster, HumanBytes(bytes));
+    say!("timeline {cluster:032x}: bases {bases}, log pieces {logs}, {bytes}");
+    let ranges = timeline.ranges().into_iter().map(|range| {
+        let text = format!("recoverable from {} to {}", range.from, range.to);
+        (range.from.index, text)
+    });
+    let holes = timeline.holes().into_iter().map(|hole| {
+        let kind = if hole.is_recorded { "gap" } else { "missing" };
+        let text = format!("{kind}: entries {} to {}", hole.first, hole.last);
+        (hole.first, text)
+    });
+    let mut lines = Vec::from_iter(ranges.chain(holes));
+    lines.sort();
+    if lines.is_empty() {
+        say!("  nothing is recoverable: there is no base");
+    }
+    for (_, line) in lines {
+        say!("  {line}");
+    }
+}
+
+fn find(flags: &FindFlags) -> Result<(), Failed> {
+    let filter = Filter {
+        time_ms: flags.since.unwrap_or(0)..=flags.until.unwrap_or(u64::MAX),
+        commands: flags.command.clone(),
+        keys: flags.key.iter().cloned().map(OsString::into_vec).collect(),
+        limit: flags.limit,
+    };
+    if filter.time_ms.is_empty() {
+        return Err(Failed::new(exit::USAGE, "--since is later than --until"));
+    }
+    let archive = flags.archive.open()?;
+    let (mut folder, mut unread) = (None, 0);
+    for timeline in &archive.timelines {
+        let mut found = archive.find(timeline, &filter, progress::bytes, &mut |text| {
+            warn(&text);
+            unread += 1;
+        });
+        let has_more = found.len() > filter.limit;
+        found.truncate(filter.limit);
+        if !flags.quick {
+            archive.mark_effects(timeline, &mut found, || flags.scratch.create(&mut folder))?;
+        }
+        let end = timeline.end().unwrap_or_default();
+        say!("timeline {:032x}, archived up to {end}", timeline.cluster);
+        for hole in timeline.holes() {
+            say!("entries {} to {} are not archived", hole.first, hole.last);
+        }
+        match found.is_empty() {
+            true => say!("no command matches"),
+            false => {
+                let headings = ["POSITION", "TIME", "DB", "NOTE", "COMMAND"];
+                let rows = found.iter().map(|found| row(found, flags.quick));
+                say!("{}", table(headings, rows));
+            }
+        }
+        if has_more {
+            say!("more commands match; narrow the search, or raise --limit");
+        }
+    }
+    match unread {
+        0 => Ok(()),
+        _ => Err(Failed::new(
+            exit::CONFIG,
+            format!("pieces that were not searched: {unread}"),
+        )),
+    }
+}
+
+fn row(found: &Found, is_quick: bool) -> [String; 5] {
+    let effect = match found.had_effect {
+        Some(false) => Some("no effect"),
+        None if !is_quick => Some("effect unknown"),
+        _ => None,
+    };
+    let notes = [found.is_in_script.then_some("in a script"), effect];
+    [
+        format!("{}.{}", found.point.index, found.batch()),
+        date::iso(found.point.time_ms),
+        found.db.to_string(),
+        Vec::from_iter(notes.into_iter().flatten()).join(", "),
+        found.text.clone(),
+    ]
+}

@@ -1,0 +1,296 @@
+//! `kvd snapshot load` and `kvd archive load`: copy keys into a running cluster.
+//!
+//! Each key is one RESTORE from an ordinary client, so nothing but those keys can change.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
+
+use kvd::env::{Clock as _, SystemClock};
+use kvd::offline::archive::Rebuilt;
+use kvd::{exit, progress};
+use kvd_core::keyspace::{DATABASES, Failure, Kind, RecordMeta, View};
+use kvd_core::rdb;
+use kvd_core::resp::{Reply, glob};
+
+use super::remote::Remote;
+use super::scratch::ScratchFlags;
+use crate::Failed;
+use crate::client::ConnectFlags;
+use crate::output::{printable, say};
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A pipeline ends after this many keys or bytes, so that other clients' writes do not wait long.
+const BATCH_KEYS: usize = 256;
+const BATCH_BYTES: usize = 1 << 20;
+
+/// The longest argument that any node accepts.
+const VALUE_BYTES_MAX: usize = 512 << 20;
+
+/// How often one pipeline follows a redirection to the leader.
+const REDIRECTS_MAX: usize = 5;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct LoadFlags {
+    /// Only this database
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(..DATABASES as i64))]
+    db: Option<u8>,
+    /// Only the keys that match this glob-style pattern; repeatable
+    #[arg(long = "match", value_name = "PATTERN")]
+    patterns: Vec<OsString>,
+    /// Overwrite keys that exist, instead of adding only the missing ones
+    #[arg(long)]
+    replace: bool,
+    /// Count what would change, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    scratch: ScratchFlags,
+    #[command(flatten)]
+    connect: ConnectFlags,
+}
+
+struct Key {
+    name: Vec<u8>,
+    /// 0 means never.
+    expires_at_ms: u64,
+    /// What DUMP gives.
+    value: Vec<u8>,
+}
+
+struct Loader<'a> {
+    flags: &'a LoadFlags,
+    source: &'a Rebuilt,
+    remote: Remote,
+    /// The longest value that the cluster accepts, as far as it tells.
+    value_bytes_max: usize,
+    db: u8,
+    batch: Vec<Key>,
+    batch_bytes: usize,
+    added: u64,
+    existing: u64,
+    expired: u64,
+    failed: u64,
+}
+
+fn unreadable(failure: Failure) -> Failed {
+    Failed::new(
+        exit::IO,
+        format!("cannot read the temporary copy: {failure}"),
+    )
+}
+
+impl LoadFlags {
+    /// `fill` puts the source's data into an empty state.
+    pub(super) fn run(
+        &self,
+        fill: impl FnOnce(&mut Rebuilt) -> Result<(), Failed>,
+    ) -> Result<(), Failed> {
+        // A wrong address or password shows before the long part.
+        let mut probe = Remote::connect(&self.connect, TIMEOUT)?;
+        match probe.call(&["EXISTS", ""])? {
+            refusal if refusal.error_prefix() == Some("NOAUTH") => {
+                return Err(probe.refused(&refusal));
+            }
+            _ if probe.endpoint.database().is_some_and(|db| db > 0) => {
+                let text = "keys keep their database; remove the number from the URL, or use --db";
+                return Err(Failed::new(exit::USAGE, text));
+            }
+            _ => {}
+        }
+        let value_bytes_max = match probe.call(&["CONFIG", "GET", "max-entry-bytes"])? {
+            Reply::Array(ref pair) if let [_, Reply::Bulk(bytes)] = &pair[..] => {
+                String::from_utf8_lossy(bytes).parse().ok()
+            }
+            _ => None,
+        };
+        let value_bytes_max = value_bytes_max.unwrap_or(VALUE_BYTES_MAX);
+        let mut folder = None;
+        let mut source = self.scratch.create(&mut folder)?;
+        fill(&mut source)?;
+        let mut loader = Loader {
+            flags: self,
+            source: &source,
+            value_bytes_max,
+            remote: Remote::open(probe.endpoint, TIMEOUT)?,
+            db: 0,
+            batch: Vec::new(),
+            batch_bytes: 0,
+            added: 0,
+            existing: 0,
+            expired: 0,
+            failed: 0,
+        };
+        let loaded = source.read(0, |view| loader.load(view))?;
+        loader.report();
+        loaded.map_err(|failed| failed.with_hint(Some("it is safe to run the command again")))?;
+        match loader.failed {
+            0 => Ok(()),
+            count => Err(
+                Failed::new(1, format!("keys that are left out: {count}")).with_hint(Some(
+                    "raise --max-entry-bytes for long values, or use `restore` instead of `load`",
+                )),
+            ),
+        }
+    }
+
+    fn selects(&self, key: &[u8]) -> bool {
+        let mut patterns = self.patterns.iter().map(|pattern| pattern.as_bytes());
+        self.patterns.is_empty() || patterns.any(|pattern| glob::matches(pattern, key, false))
+    }
+}
+
+impl Loader<'_> {
+    fn load(&mut self, source: &View<'_>) -> Result<(), Failed> {
+        let mut views = Vec::from_iter(source.databases_in_use().map_err(unreadable)?);
+        views.retain(|view| self.flags.db.is_none_or(|db| db == view.db().number()));
+        let total: Result<u64, _> = views.iter().map(View::len).sum();
+        let bar = progress::items("loading", Some(total.map_err(unreadable)?));
+        for view in &views {
+            self.db = view.db().number();
+            let mut cursor = 0;
+            loop {
+                let mut keys = Vec::new();
+                let scanned = view.scan(cursor, BATCH_KEYS, |key, meta| {
+                    bar.inc(1);
+                    if self.flags.selects(key) {
+                        keys.push((key.to_vec(), *meta));
+                    }
+                });
+                cursor = scanned.map_err(unreadable)?;
+                for (name, meta) in keys {
+                    self.add(view, name, meta)?;
+                }
+                if cursor == 0 {
+                    break;
+                }
+            }
+            self.send()?;
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, view: &View<'_>, name: Vec<u8>, meta: RecordMeta) -> Result<(), Failed> {
+        // RESTORE would delete a newer value of the key.
+        if self.has_expired(view, &name, meta)? {
+            self.expired += 1;
+            return Ok(());
+        }
+        let value = match rdb::dump(view, &name, self.value_bytes_max) {
+            Ok(Some(value)) if value.len() <= self.value_bytes_max => value,
+            _ => {
+                let limit = self.value_bytes_max;
+                self.fail(
+                    &name,
+                    &format!("it does not fit in {limit} bytes (max-entry-bytes)"),
+                );
+                return Ok(());
+            }
+        };
+        self.batch_bytes += name.len() + value.len();
+        self.batch.push(Key {
+            name,
+            expires_at_ms: meta.expires_at_ms.unwrap_or(0),
+            value,
+        });
+        match self.batch.len() >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES {
+            true => self.send(),
+            false => Ok(()),
+        }
+    }
+
+    fn has_expired(&self, view: &View<'_>, key: &[u8], meta: RecordMeta) -> Result<bool, Failed> {
+        let now_ms = SystemClock.wall_ms();
+        if meta.kind != Kind::Hash {
+            return Ok(meta.expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms));
+        }
+        // A hash also expires with its last field.
+        let exists = |now: &View<'_>| now.in_database(view.db(), |now| now.exists(key))?;
+        Ok(!self.source.read(now_ms, exists)?.map_err(unreadable)?)
+    }
+
+    fn fail(&mut self, key: &[u8], reason: &str) {
+        self.failed += 1;
+        say!(
+            "{} in database {}: {}",
+            rdb::quoted(key),
+            self.db,
+            printable(reason)
+        );
+    }
+
+    /// Sends the batch, and repeats at the leader what a follower has redirected.
+    fn send(&mut self) -> Result<(), Failed> {
+        self.batch_bytes = 0;
+        for _ in 0..=REDIRECTS_MAX {
+            let keys = std::mem::take(&mut self.batch);
+            if keys.is_empty() {
+                return Ok(());
+            }
+            match self.remote.call(&["SELECT", &self.db.to_string()])? {
+                refusal if refusal.is_error() => return Err(self.remote.refused(&refusal)),
+                _ => {}
+            }
+            keys.iter().try_for_each(|key| self.request(key))?;
+            let mut leader = None;
+            for key in keys {
+                leader = self.receive(key)?.or(leader);
+            }
+            if let Some(addr) = leader {
+                self.remote = Remote::open(self.remote.endpoint.at(&addr), TIMEOUT)?;
+            }
+        }
+        Err(Failed::new(exit::IO, "the nodes do not agree on a leader"))
+    }
+
+    fn request(&mut self, key: &Key) -> Result<(), Failed> {
+        if self.flags.dry_run {
+            return self.remote.send(&[b"EXISTS", &key.name[..]]);
+        }
+        let expiry = key.expires_at_ms.to_string();
+        let mut args = vec![
+            b"RESTORE",
+            &key.name[..],
+            expiry.as_bytes(),
+            &key.value,
+            b"ABSTTL",
+        ];
+        args.extend(self.flags.replace.then_some(&b"REPLACE"[..]));
+        self.remote.send(&args)
+    }
+
+    /// Counts the outcome for a key, or queues the key again and returns the leader's address.
+    fn receive(&mut self, key: Key) -> Result<Option<String>, Failed> {
+        let reply = self.remote.receive()?;
+        match (&reply, reply.error_prefix()) {
+            (Reply::Int(1), _) | (_, Some("BUSYKEY")) => self.existing += 1,
+            (_, None) => self.added += 1,
+            (Reply::Error(text), Some("MOVED" | "REDIRECT")) => {
+                self.batch.push(key);
+                return Ok(text.rsplit(' ').next().map(str::to_owned));
+            }
+            (Reply::Error(text), Some("ERR")) => self.fail(&key.name, text),
+            _ => return Err(self.remote.refused(&reply)),
+        }
+        Ok(None)
+    }
+
+    fn report(&self) {
+        let Loader {
+            added, existing, ..
+        } = self;
+        match (self.flags.dry_run, self.flags.replace) {
+            (true, true) => say!("keys to add: {added}, to replace: {existing}"),
+            (true, false) => say!("keys to add: {added}, to leave because they exist: {existing}"),
+            (false, true) => say!("keys added or replaced: {added}"),
+            (false, false) => say!("keys added: {added}, left because they exist: {existing}"),
+        }
+        if self.expired > 0 {
+            say!(
+                "keys left out because they have expired since: {}",
+                self.expired
+            );
+        }
+    }
+}

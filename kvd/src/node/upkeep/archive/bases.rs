@@ -1,0 +1,117 @@
+//! Takes the archive's base snapshots, and deletes what has expired.
+
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::archive::piece::{Kind, Piece};
+use crate::archive::{Store, Timeline};
+use crate::config::ArchiveSettings;
+use crate::env::Watched as _;
+use crate::node::Node;
+use crate::node::core::Core;
+use crate::raft::snapshot;
+
+/// The bounds of the time between two listings of the timeline, and between two attempts.
+const PAUSE_MIN: Duration = Duration::from_millis(250);
+const PAUSE_MAX: Duration = Duration::from_secs(900);
+
+/// After a gap, the followers have this long to fill it before it is counted again.
+const RECOUNT_AFTER: Duration = Duration::from_secs(5);
+
+impl Node {
+    /// The leader's loop. Never ends.
+    pub(super) async fn keep_bases(
+        &self,
+        core: &Core,
+        store: &Arc<Store>,
+        settings: &ArchiveSettings,
+    ) {
+        let interval = settings.base_interval.min(settings.retention);
+        let mut retry = PAUSE_MIN;
+        loop {
+            // The log must reach back to a base, so it starts first.
+            while !core.archiver.state().is_copying {
+                sleep(PAUSE_MIN / 5).await;
+            }
+            let tended = self.tend(core, store, settings, interval).await;
+            core.archiver
+                .note(&tended, |progress| &mut progress.base_error);
+            let pause = match tended {
+                Ok(took_base) => {
+                    retry = PAUSE_MIN;
+                    (interval / 4)
+                        .clamp(PAUSE_MIN, if took_base { RECOUNT_AFTER } else { PAUSE_MAX })
+                }
+                Err(_) => {
+                    retry = (2 * retry).min(PAUSE_MAX / 15);
+                    retry
+                }
+            };
+            let _ = timeout(pause, core.archiver.base_wanted.notified()).await;
+        }
+    }
+
+    /// Returns whether it took a base.
+    async fn tend(
+        &self,
+        core: &Core,
+        store: &Arc<Store>,
+        settings: &ArchiveSettings,
+        interval: Duration,
+    ) -> io::Result<bool> {
+        let (listed, cluster) = (store.clone(), core.cluster);
+        let retention_ms = settings.retention.as_millis() as u64;
+        // Deleting comes first, since it makes room in a full archive.
+        let prune = move || {
+            let timeline = Timeline::list(&listed, cluster)?;
+            let expired = timeline.expired(retention_ms).into_iter().map(Piece::path);
+            let deleted = listed.delete(&Vec::from_iter(expired));
+            Ok((timeline, deleted))
+        };
+        let (timeline, deleted) = core.on_worker(prune).await?;
+        core.reopen_gap(store, &timeline).await;
+        let (applied, newest) = (core.machine.progress().current(), timeline.bases.last());
+        let next = {
+            let progress = &mut core.archiver.state().progress;
+            progress.gaps = timeline.holes().len() as u64;
+            if progress.base_ms.is_some() && newest.is_none() {
+                tracing::error!("the archive has lost its bases: was it emptied or unmounted?");
+                progress.losses += 1;
+            }
+            progress.base_ms = newest.map(|base| base.end_ms);
+            progress.next
+        };
+        let is_old = newest.is_some_and(|base| {
+            Duration::from_millis(applied.time_ms.abs_diff(base.end_ms)) >= interval
+        });
+        let is_due = is_old || timeline.lacks_base_for(next);
+        if is_due {
+            self.take_base(core, store.clone()).await?;
+        }
+        deleted.map(|()| is_due)
+    }
+
+    async fn take_base(&self, core: &Core, store: Arc<Store>) -> io::Result<()> {
+        let (_, spool) = self.guarded_backup().await.map_err(|reply| match reply {
+            kvd_core::resp::Reply::Error(text) => io::Error::other(text),
+            other => io::Error::other(format!("{other:?}")),
+        })?;
+        let cluster = core.cluster;
+        let upload = move || {
+            let (mark, time_ms, _) = snapshot::describe(&spool.path)?;
+            let base = Piece::at(cluster, Kind::Base, mark.index, time_ms);
+            let mut file = File::open(&spool.path)?;
+            base.write(&store, &mut |out| io::copy(&mut file, out).map(drop))?;
+            drop(spool);
+            Ok(base)
+        };
+        let base = core.on_worker(upload).await?;
+        tracing::info!(index = base.last, "base snapshot archived");
+        core.archiver.state().progress.base_ms = Some(base.end_ms);
+        Ok(())
+    }
+}

@@ -1,0 +1,260 @@
+//! Writes the continuous archive. The leader copies the log and takes the bases; the other members
+//! ask it how far it has come, and keep the later entries so that any of them can continue.
+//!
+//! Only applied entries are copied. They are the same on every member, so a deposed leader can add
+//! nothing but duplicates.
+
+mod backlog;
+mod bases;
+mod log;
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use kvd_core::keyspace::{Databases, Db};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
+
+pub(super) use self::backlog::Backlog;
+use crate::archive::{Location, Store};
+use crate::config::ArchiveSettings;
+use crate::env::{self, Watched as _};
+use crate::metrics::status::ArchiveStatus;
+use crate::node::Node;
+use crate::node::core::{Core, Leadership};
+
+/// How often a follower asks the leader.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest that a stopping leader waits for the archive.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A place in the log.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Cursor {
+    /// The first entry that is not archived.
+    next: u64,
+    /// Replicated time before it.
+    time_ms: u64,
+}
+
+/// The progress of the archive, which the leader shares with the other members.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::node) struct Progress {
+    next: u64,
+    /// The first entry of the newest log piece. A new leader lists the pieces from there.
+    newest_piece: u64,
+    /// The leader's latest gap: its start and its last entry. A follower may have those entries.
+    gap: Option<(Cursor, u64)>,
+    gaps: u64,
+    /// How often all bases had vanished. The archive itself cannot show that.
+    losses: u64,
+    base_ms: Option<u64>,
+    log_error: Option<String>,
+    base_error: Option<String>,
+}
+
+#[derive(Default)]
+struct State {
+    progress: Progress,
+    /// Since when an applied entry has been waiting for the archive.
+    behind_since: Option<Instant>,
+    /// This node has begun to copy the log as the leader.
+    is_copying: bool,
+    failures: u64,
+}
+
+/// A member's part in the archive.
+#[derive(Default)]
+pub(in crate::node) struct Archiver {
+    state: Mutex<State>,
+    /// The node is stopping, so entries are copied without delay.
+    is_flushing: std::sync::atomic::AtomicBool,
+    base_wanted: Notify,
+}
+
+impl Archiver {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no panic while held")
+    }
+
+    pub(in crate::node) fn progress(&self) -> Progress {
+        self.state().progress.clone()
+    }
+
+    /// The first entry that must not be purged.
+    pub(super) fn next(&self) -> u64 {
+        self.state().progress.next
+    }
+
+    /// Records the outcome of an attempt, and logs the start and the end of a series of failures.
+    fn note<T>(&self, outcome: &io::Result<T>, field: fn(&mut Progress) -> &mut Option<String>) {
+        let error = outcome.as_ref().err();
+        let text = error.map(|error| error.to_string().replace(char::is_control, " "));
+        let mut state = self.state();
+        state.failures += u64::from(error.is_some());
+        match (std::mem::replace(field(&mut state.progress), text), error) {
+            (None, Some(error)) => tracing::error!(%error, "cannot write the archive; retrying"),
+            (Some(_), None) => tracing::info!("the archive works again"),
+            _ => {}
+        }
+    }
+}
+
+impl Core {
+    pub(in crate::node) fn archive_status(&self) -> Option<ArchiveStatus> {
+        self.tuning.archive.as_ref()?;
+        let state = self.archiver.state();
+        let progress = &state.progress;
+        Some(ArchiveStatus {
+            index: progress.next.saturating_sub(1),
+            lag_ms: state
+                .behind_since
+                .map_or(0, |since| since.elapsed().as_millis() as u64),
+            gaps: progress.gaps + progress.losses,
+            last_base_ms: progress.base_ms,
+            failures: state.failures,
+            error: progress.log_error.clone().or(progress.base_error.clone()),
+        })
+    }
+
+    async fn on_worker<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let done = env::blocking(&*self.env.workers, job).await;
+        done.ok_or(io::ErrorKind::Interrupted)?
+    }
+
+    /// Whether a client has ever written. A node that may yet join another cluster gets no timeline.
+    async fn has_data(&self) -> bool {
+        let store = self.machine.store().clone();
+        let read = move || {
+            let view = store.read().map_err(io::Error::other)?;
+            let databases = Databases::read(&view).map_err(io::Error::other)?;
+            Ok(databases.state(Db::FIRST).used)
+        };
+        self.on_worker(read).await.unwrap_or(false)
+    }
+
+    /// Follows the leader's progress. Never ends.
+    async fn follow_archive(&self, store: &Arc<Store>) {
+        let mut filled = None;
+        loop {
+            let asked = match self.leadership() {
+                Leadership::Other { id, member, .. } => self.archive_of(id, &member).await,
+                _ => None,
+            };
+            if let Some(Some((progress, _))) = &asked
+                && let Some((from, last)) = progress.gap.filter(|gap| Some(*gap) != filled)
+            {
+                let is_done = self.fill_gap(store, from, last).await;
+                filled = is_done.then_some((from, last));
+            }
+            let applied = self.machine.progress().current().index;
+            let is_behind = self.archiver.next() <= applied && self.has_data().await;
+            {
+                let (mut state, now) = (self.archiver.state(), Instant::now());
+                if is_behind && matches!(asked, Some(None)) {
+                    state.progress.log_error = Some("the leader runs without --archive".to_owned());
+                }
+                match asked {
+                    Some(Some((mut progress, lag))) => {
+                        // A new leader may not know yet how far the archive reaches.
+                        progress.next = progress.next.max(state.progress.next);
+                        if let Some((from, _)) = progress.gap.filter(|gap| Some(*gap) != filled) {
+                            progress.next = from.next;
+                        }
+                        state.behind_since = now.checked_sub(lag).filter(|_| !lag.is_zero());
+                        state.progress = progress;
+                    }
+                    _ if is_behind => _ = state.behind_since.get_or_insert(now),
+                    _ => {}
+                }
+            }
+            sleep(FOLLOW_INTERVAL).await;
+        }
+    }
+}
+
+impl Node {
+    /// Runs for as long as the node is a member.
+    pub(in crate::node) async fn run_archive(self, core: Arc<Core>, settings: ArchiveSettings) {
+        let store = loop {
+            let (location, reserve) = (settings.location.clone(), 4 * core.disk.floor());
+            let data = self.shared.dir.lock().expect("no panic while held").log();
+            let open = move || {
+                let shares_disk = matches!(&location, Location::Directory(path)
+                    if device_of(path) == device_of(&data));
+                Store::open(&location, if shares_disk { reserve } else { 0 })
+            };
+            let opened = core.on_worker(open).await;
+            core.archiver
+                .note(&opened, |progress| &mut progress.log_error);
+            match opened {
+                Ok(store) => break Arc::new(store),
+                Err(_) => sleep(settings.lag_max).await,
+            }
+        };
+        let mut changes = core.leadership_changes();
+        loop {
+            let is_leader = |now: &Leadership| matches!(now, Leadership::Mine { .. });
+            let leads = is_leader(&changes.current());
+            core.archiver.state().is_copying = false;
+            let work = async {
+                match leads {
+                    true => tokio::select! {
+                        () = core.copy_log(&store, &settings) => {}
+                        () = self.keep_bases(&core, &store, &settings) => {}
+                    },
+                    false => core.follow_archive(&store).await,
+                }
+            };
+            let changed = async {
+                changes
+                    .wait_for(|now| is_leader(now) != leads)
+                    .await
+                    .is_ok()
+            };
+            tokio::select! {
+                () = work => {}
+                goes_on = changed => if !goes_on {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Gives the archive of a stopping leader a moment to catch up.
+    #[doc(hidden)]
+    pub async fn flush_archive(&self) {
+        let Ok(core) = self.core() else { return };
+        core.archiver.is_flushing.store(true, Relaxed);
+        let applied = core.machine.progress().current().index;
+        let is_due = || {
+            let leads = matches!(core.leadership(), Leadership::Mine { .. });
+            let status = core.archive_status().filter(|_| leads);
+            status.is_some_and(|status| status.index < applied && status.error.is_none())
+        };
+        let wait = async {
+            while is_due() && core.has_data().await {
+                sleep(Duration::from_millis(20)).await;
+            }
+        };
+        if timeout(FLUSH_TIMEOUT, wait).await.is_err() {
+            tracing::warn!("stopping before the archive has caught up");
+        }
+    }
+}
+
+/// The file system that holds a path, or would hold it.
+fn device_of(path: &std::path::Path) -> Option<u64> {
+    let path = std::path::absolute(path).ok()?;
+    let found = path.ancestors().find_map(|path| path.metadata().ok());
+    found.map(|metadata| metadata.dev())
+}

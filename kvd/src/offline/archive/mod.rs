@@ -1,0 +1,129 @@
+//! Replays an archive: into a new node, or into a scratch directory for its keys or its commands.
+
+mod find;
+
+use std::io;
+use std::path::Path;
+
+use kvd_core::keyspace::View;
+use kvd_core::storage::Budget;
+
+pub use self::find::{CommandName, Filter, Found};
+use super::new_cluster::{bootstrap, placeholder};
+use super::{Error, Reborn, State, engine_failed};
+use crate::archive::{Archive, Plan, Point};
+use crate::data_dir::{Birth, DataDir};
+use crate::env::{MemoryLimits, Random};
+use crate::node::OpenEngine;
+use crate::progress::Bars;
+use crate::raft::apply::inspect::first_batches;
+use crate::raft::{Entry, snapshot};
+
+/// The most memory for values and unflushed changes during a replay.
+const TABLE_BYTES_MAX: u64 = 512 << 20;
+
+/// Flushes take most of a replay's time, so nearly all of the table is for unflushed changes.
+fn budget() -> Budget {
+    let limits = MemoryLimits::current();
+    let shares = [limits.machine, limits.cgroup].into_iter().flatten();
+    let total = shares
+        .map(|bytes| bytes / 3)
+        .fold(TABLE_BYTES_MAX, u64::min) as usize;
+    Budget {
+        total,
+        cache: total,
+        unflushed: total / 8 * 7,
+    }
+}
+
+/// A state that is being rebuilt in a new data directory.
+pub struct Rebuilt {
+    dir: DataDir,
+    state: State,
+    bars: Bars,
+}
+
+impl Rebuilt {
+    /// Creates the directory. No node starts on it before [`Self::into_cluster`].
+    pub fn create(
+        path: &Path,
+        birth: &Birth,
+        open_engine: &OpenEngine,
+        bars: Bars,
+    ) -> Result<Self, Error> {
+        let dir = DataDir::create(path, birth, &Random::from_os())?;
+        let state = State::open(&dir, open_engine)?;
+        state.store.set_budget(budget());
+        Ok(Rebuilt { dir, state, bars })
+    }
+
+    pub fn load_backup(&mut self, file: &Path) -> Result<(), Error> {
+        let bytes = file.metadata().ok().map(|metadata| metadata.len());
+        let verify = |file| (self.bars)("verifying", bytes).wrap_read(file);
+        let mark = snapshot::verify_through(file, verify)?.mark;
+        let file = (self.bars)("reading", bytes).wrap_read(std::fs::File::open(file)?);
+        snapshot::replace(file, &mark, &self.state.store)?;
+        Ok(self.state.executor.reload().map_err(io::Error::other)?)
+    }
+
+    pub fn replay(&mut self, archive: &Archive, plan: &Plan) -> Result<(), Error> {
+        self.replay_with(archive, plan, |state, entries| {
+            state.apply_unflushed(entries)
+        })
+    }
+
+    /// Loads the base, and passes the later entries to `apply`.
+    fn replay_with(
+        &mut self,
+        archive: &Archive,
+        plan: &Plan,
+        mut apply: impl FnMut(&mut State, &[Entry]) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        if let Some((base, mark)) = &plan.base {
+            let bar = (self.bars)("restoring the base", None);
+            snapshot::replace(
+                bar.wrap_read(base.open(&archive.store)?),
+                mark,
+                &self.state.store,
+            )?;
+            self.state.executor.reload().map_err(io::Error::other)?;
+        }
+        let bytes = plan.logs.iter().map(|piece| piece.bytes).sum();
+        let bar = (self.bars)("replaying the log", Some(bytes));
+        let (mut next, target) = (plan.first(), plan.target);
+        for (piece, entries) in archive.read_logs(&plan.logs) {
+            let mut entries = entries?;
+            entries.retain(|entry| (next..=target.index).contains(&entry.log_id.index));
+            if let (Some(count), Some(last)) = (target.batches, entries.last_mut())
+                && last.log_id.index == target.index
+            {
+                *last = first_batches(last, count).ok_or(io::Error::other("a piece changed"))?;
+            }
+            apply(&mut self.state, &entries)?;
+            next = piece.last + 1;
+            bar.inc(piece.bytes);
+        }
+        Ok(())
+    }
+
+    pub fn point(&self) -> Point {
+        let position = self.state.position();
+        Point {
+            index: position.index(),
+            time_ms: position.time_ms,
+        }
+    }
+
+    /// Reads the keys that have not expired by `time_ms`, nor by [`Self::point`].
+    pub fn read<T>(&self, time_ms: u64, read: impl FnOnce(&View<'_>) -> T) -> Result<T, Error> {
+        let (source, time_ms) = (self.state.store.read()?, time_ms.max(self.point().time_ms));
+        let view = View::new(&source, time_ms, time_ms).map_err(engine_failed)?;
+        Ok(read(&view))
+    }
+
+    /// Makes the directory that of the only member of a new cluster.
+    pub fn into_cluster(self) -> Result<Reborn, Error> {
+        let member = placeholder(&self.dir.identity().name);
+        bootstrap(self.dir, self.state, member, 0, &Random::from_os())
+    }
+}
