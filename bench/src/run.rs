@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::methods::{
-    budget, engine_share, import, latency, many_keys, memory, queue, rates, ready, size,
+    budget, engine_share, import, latency, many_keys, memory, queue, rates, ready, restore, size,
 };
 use crate::report::Outcome;
 use crate::rows::{Method, Row};
@@ -67,6 +67,7 @@ fn measure(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
         Method::Scale => many_keys::measure(row, setup),
         Method::Size(collection) => size::measure(row, collection, setup),
         Method::Queue(engine) => queue::measure(row, engine, setup),
+        Method::Restore => restore::measure(row, setup),
         Method::Import => import::measure(row, setup),
     }
 }

@@ -9,4 +9,5 @@ pub(crate) mod memory;
 pub(crate) mod queue;
 pub(crate) mod rates;
 pub(crate) mod ready;
+pub(crate) mod restore;
 pub(crate) mod size;

@@ -85,6 +85,8 @@ pub(crate) enum Method {
     Queue(&'static str),
     /// `kvd import` against `redis-cli --pipe`.
     Import,
+    /// The rate and the memory of `kvd archive restore`.
+    Restore,
 }
 
 /// The two sides of a throughput row. Sides with equal specs use one server.

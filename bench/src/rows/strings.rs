@@ -63,6 +63,9 @@ pub(super) const OPERATIONS: &[Row] = &[
     tls("tls-set", "SET over TLS", Work::SET, 2.0),
     tls("tls-set-p16", "SET over TLS, P=16", Work::SET.pipeline(16), 7.0),
     Row::new("import", "`kvd import`", "`redis-cli --pipe`", Method::Import).at_least(1.0),
+    archiving("archive-set", "SET with `--archive`", Work::SET),
+    archiving("archive-set-p16", "SET with `--archive`, P=16", Work::SET.pipeline(16)),
+    Row::new("restore", "`kvd archive restore`", "200,000 a second", Method::Restore).at_least(1.0),
 ];
 
 const fn rates(id: &'static str, what: &'static str, kvd: Spec, baseline: Spec, work: Work) -> Row {
@@ -86,6 +89,13 @@ const fn tail(id: &'static str, what: &'static str, engine: Option<&'static str>
 }
 
 /// The rounds have fixed sizes, since handshakes would dominate the short runs that estimate a rate.
+const fn archiving(id: &'static str, what: &'static str, work: Work) -> Row {
+    let kvd = Spec::kvd(1, Profile::Archive);
+    rates(id, what, kvd, Spec::KVD, work)
+        .against("kvd without")
+        .at_least(0.9)
+}
+
 const fn tls(id: &'static str, what: &'static str, work: Work, factor: f64) -> Row {
     let kvd = Spec::kvd(1, Profile::Tls);
     Comparison::new(kvd, kvd, work.via(Route::LeaderTls))

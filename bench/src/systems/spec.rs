@@ -43,6 +43,8 @@ pub(crate) enum Profile {
     Budget(u64),
     /// A TLS listener beside the plain one; for a single node.
     Tls,
+    /// An archive in a directory on the same disk.
+    Archive,
 }
 
 impl Spec {
@@ -97,6 +99,7 @@ impl Spec {
         let peer = program.trim_end_matches("-server");
         match self.kind {
             Kind::Kvd(1, _) if self.many_keys => format!("kvd, {engine}, many keys"),
+            Kind::Kvd(1, Profile::Archive) => format!("kvd, {engine}, archiving"),
             Kind::Kvd(1, _) => format!("kvd, {engine}"),
             Kind::Kvd(nodes, _) => format!("kvd, {engine}, {nodes} nodes"),
             Kind::Peer(Some(fsync)) => format!("{peer}, {fsync}"),
@@ -126,6 +129,11 @@ impl Profile {
                 flags
             }
             Profile::Budget(mib) => vec![format!("--maxmemory={mib}mb")],
+            Profile::Archive => vec![
+                format!("--archive={}/archive", setup.dir.display()),
+                // So that a turn contains its own cost, and leaves none for the next.
+                "--archive-max-lag=1s".to_owned(),
+            ],
             Profile::Tls => {
                 certificates::create(&setup.dir)?;
                 let dir = setup.dir.display();
