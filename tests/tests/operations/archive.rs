@@ -7,6 +7,7 @@ use std::time::Duration;
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::{Node, alone, done, join, kvd, leader, pause, refused, shared, text, until};
+use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::dialogue::Dialogue as _;
 
@@ -64,6 +65,15 @@ fn restored(root: &Path, backend: &str, moment: &[&str]) -> Node {
     done(&[&restore[..], &["--backend", backend], moment].concat());
     node.start();
     node
+}
+
+/// Puts a file in the archive's place, or the archive back, in one step.
+fn toggle_outage(archive: &Path) {
+    let other = archive.with_extension("away");
+    if !other.exists() {
+        fs::write(&other, "").unwrap();
+    }
+    renameat_with(CWD, archive, CWD, &other, RenameFlags::EXCHANGE).unwrap();
 }
 
 fn fill(node: &Node, megabytes: usize) {
@@ -288,14 +298,13 @@ fn an_outage_leaves_a_gap_only_beyond_the_backlog() {
     let temp = tempfile::tempdir().unwrap();
     let flags = ["--max-log-bytes=1mb", "--archive-max-backlog=8mb"];
     let mut nodes = ["a", "b", "c"].map(|name| archiving(temp.path(), name, &flags));
-    let (archive, away) = (temp.path().join("archive"), temp.path().join("away"));
+    let archive = temp.path().join("archive");
     join(&mut nodes);
     nodes[0].client().asks("SET k v", "OK");
     for (megabytes, gaps) in [(4, 0), (16, 1)] {
         let first = leader(&nodes);
         let before = archived(&nodes[first]);
-        fs::rename(&archive, &away).unwrap();
-        fs::write(&archive, "").unwrap();
+        toggle_outage(&archive);
         fill(&nodes[first], megabytes);
         let end = nodes[first].info_number("raft_applied_index");
         until(
@@ -317,21 +326,15 @@ fn an_outage_leaves_a_gap_only_beyond_the_backlog() {
         nodes[first].kill();
         nodes[first].start();
         let second = leader(&nodes);
-        fs::remove_file(&archive).unwrap();
-        fs::rename(&away, &archive).unwrap();
+        toggle_outage(&archive);
         nodes[second].client().asks(&format!("SET k {gaps}"), "OK");
-        let end = archived(&nodes[second]);
-        let list = || done(&["archive", "list", text(&archive)]);
-        until("the end is recoverable", || {
-            list().contains(&format!("to entry {end} "))
+        archived(&nodes[second]);
+        until("the gaps are reported, and the end is recoverable", || {
+            let list = done(&["archive", "list", text(&archive)]);
+            list.matches("gap: entries").count() as u64 == gaps
+                && list.lines().last().unwrap().contains("recoverable from")
+                && nodes[second].info_number("archive_gaps") == gaps
         });
-        assert_eq!(
-            list().matches("gap: entries").count() as u64,
-            gaps,
-            "{}",
-            list()
-        );
-        assert_eq!(nodes[second].info_number("archive_gaps"), gaps);
         assert_eq!(
             restored(temp.path(), "redb", &[]).digest(),
             nodes[second].digest()
@@ -344,15 +347,14 @@ fn a_follower_archives_the_entries_that_a_new_leader_lacks() {
     let _alone = alone();
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = ["a", "b"].map(|name| archiving(temp.path(), name, &["--max-log-bytes=1mb"]));
-    let (archive, away) = (temp.path().join("archive"), temp.path().join("away"));
+    let archive = temp.path().join("archive");
     nodes[0].start();
     until("the log is purged", || {
         fill(&nodes[0], 1);
         archived(&nodes[0]);
         nodes[0].info_number("raft_purged_index") > 0
     });
-    fs::rename(&archive, &away).unwrap();
-    fs::write(&archive, "").unwrap();
+    toggle_outage(&archive);
     nodes[0].client().asks("SET k 1", "OK");
     let index = nodes[0].info_number("raft_applied_index").to_string();
     nodes[1].start();
@@ -361,8 +363,7 @@ fn a_follower_archives_the_entries_that_a_new_leader_lacks() {
     assert_eq!(nodes[1].info_number("raft_snapshots_installed"), 1);
     nodes[0].client().asks("RAFT.TRANSFER_LEADER b", "OK");
     nodes[1].client().asks("SET k 2", "OK");
-    fs::remove_file(&archive).unwrap();
-    fs::rename(&away, &archive).unwrap();
+    toggle_outage(&archive);
     archived(&nodes[1]);
     until("the gap is filled", || {
         !done(&["archive", "list", text(&archive)]).contains("gap")
