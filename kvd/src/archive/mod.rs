@@ -15,9 +15,9 @@ use std::io;
 
 pub use self::moment::{Moment, Point, Target};
 pub use self::plan::Plan;
-pub use self::store::Location;
 pub(crate) use self::store::Store;
 pub use self::timeline::{Hole, Range, Timeline};
+pub use crate::config::ArchiveLocation as Location;
 
 /// Why a moment cannot be read from an archive.
 #[derive(Debug, thiserror::Error)]

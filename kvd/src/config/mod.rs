@@ -47,6 +47,8 @@ mod users;
 pub use self::address::{is_loopback, is_wildcard, reachable};
 pub(crate) use self::archive::ArchiveSettings;
 #[doc(hidden)]
+pub use self::archive::Location as ArchiveLocation;
+#[doc(hidden)]
 pub use self::client::NodeAccess;
 pub use self::flags::{node_flags, rewrite_arguments};
 pub(crate) use self::inert::InertParameters;

@@ -38,7 +38,8 @@ fn declared(metrics: &str) -> BTreeSet<&str> {
 #[test]
 fn metrics_count_commands_and_reveal_no_data() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
-    let (node, port) = start(temp.path(), "localhost", &[]);
+    let archive = format!("--archive={}/archive", temp.path().display());
+    let (node, port) = start(temp.path(), "localhost", &[&archive]);
     let mut client = node.client();
     client.call(&["SET", "private-key", "private-value"]);
     client.call(&["INCR", "private-key"]);
