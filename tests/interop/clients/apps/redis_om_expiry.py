@@ -5,7 +5,7 @@ from redis_om import Field, HashModel
 from support import URL, until
 
 
-class Login(HashModel):
+class Login(HashModel, index=True):
     user: str
     token: str = Field(expire=600)
     code: str | None = Field(default=None, expire=1)
