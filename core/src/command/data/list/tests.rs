@@ -33,6 +33,17 @@ fn a_blocking_attempt_without_an_element_replies_null_and_changes_nothing() {
 }
 
 #[test]
+fn lset_refuses_an_index_that_is_in_range_only_if_cut_to_32_bits() {
+    let mut client = TestClient::new();
+    client.run("RPUSH l a b");
+    for index in [i64::MAX, -i64::MAX, 1 << 32] {
+        let reply = client.run(&format!("LSET l {index} x"));
+        assert_eq!(reply, Reply::error("ERR index out of range"), "{index}");
+    }
+    assert_eq!(client.strings("LRANGE l 0 -1"), ["a", "b"]);
+}
+
+#[test]
 fn trimming_to_a_few_elements_writes_little_and_keeps_the_expiry() {
     let mut client = TestClient::new();
     client.fill("RPUSH l", 2000, |n| format!("{n:0100}"));
