@@ -5,7 +5,6 @@ use std::process::{Child, Command, Stdio};
 
 use kvd::resp::Reply;
 use kvd_tests::{Client, free_port, repository, until};
-use rustix::process::{Pid, Signal, kill_process};
 
 /// The command that runs a script of `clients/` with the pinned libraries.
 pub(crate) fn client_script(name: &str) -> Command {
@@ -76,7 +75,7 @@ impl Redis {
 
     /// SIGSTOP: it goes silent, and its connections stay open.
     pub(crate) fn pause(&self) {
-        kill_process(Pid::from_child(&self.process), Signal::STOP).expect("it runs");
+        kvd_tests::stop_process(&self.process);
     }
 }
 

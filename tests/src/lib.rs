@@ -201,6 +201,20 @@ pub fn pause(_reason: &str, time: Duration) {
     std::thread::sleep(time);
 }
 
+/// Sends SIGSTOP, and waits until every thread has stopped. The signal reaches one thread first, and
+/// the others go on serving until that one is scheduled.
+///
+/// # Panics
+///
+/// The process has been reaped.
+pub fn stop_process(child: &Child) {
+    use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+    let pid = Pid::from_child(child);
+    kill_process(pid, Signal::STOP).expect("a live process");
+    let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+    rustix::io::retry_on_intr(|| waitid(WaitId::Pid(pid), options)).expect("a child process");
+}
+
 /// One INFO field of the node at `addr`; `None` if the node does not reply or lacks the field.
 ///
 /// # Panics
@@ -408,7 +422,7 @@ impl Node {
     ///
     /// The node is not running.
     pub fn pause(&self) {
-        self.signal(rustix::process::Signal::STOP);
+        stop_process(self.process.as_ref().expect("a process that was started"));
     }
 
     /// SIGCONT.

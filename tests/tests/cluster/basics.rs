@@ -643,3 +643,24 @@ fn only_a_sole_voter_reads_without_a_quorum_check() {
     assert_eq!(client.call(&["SET", "key", "other"]), Reply::Ok);
     assert_eq!(client.call(&["GET", "key"]), Reply::bulk("other"));
 }
+
+/// The tests that pause a member rely on it answering nothing afterwards.
+#[test]
+fn a_paused_node_has_no_running_thread() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut node = Node::new(temp.path(), "node0", "memory");
+    node.start();
+    let threads = format!("/proc/{}/task", node.pid().unwrap());
+    for _ in 0..50 {
+        node.pause();
+        for thread in std::fs::read_dir(&threads).unwrap() {
+            let status = std::fs::read_to_string(thread.unwrap().path().join("status"));
+            // An idle worker may have exited just before the signal.
+            let is_running =
+                |status: &String| status.contains("State:\tR") || status.contains("State:\tS");
+            assert!(!status.as_ref().is_ok_and(is_running), "{status:?}");
+        }
+        node.resume();
+    }
+}
