@@ -63,6 +63,10 @@ mod points {
         "unheld_barrier",
         // Scripts take effect although an entry that they were computed on did not.
         "stale_scripts",
+        // The target of a move serves its slots before the source has decided.
+        "served_undecided",
+        // The source of a move accepts writes to slots that it has frozen.
+        "written_frozen",
     ];
 
     static PLANTED: OnceLock<&'static str> = OnceLock::new();

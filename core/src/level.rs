@@ -4,7 +4,7 @@
 //! behaviour below it. A level is frozen once a build that offers it has landed.
 
 /// The newest feature level that this version supports.
-pub const FEATURE_LEVEL: u16 = 7;
+pub const FEATURE_LEVEL: u16 = 8;
 
 /// The feature level of version 0.1.0, which every member supports.
 pub const FIRST_LEVEL: u16 = 1;
@@ -33,6 +33,9 @@ pub const CACHING_LEVEL: u16 = 6;
 
 /// Redis 7.4's behaviour where it differs from 7.0's, and Redis 8's commands.
 pub const REDIS_8_LEVEL: u16 = 7;
+
+/// Shards: the ownership of slots, moves, and tokens with a hash tag.
+pub const SHARDS_LEVEL: u16 = 8;
 
 /// A release of Redis whose behaviour kvd follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -23,4 +23,5 @@ pub mod pubsub;
 pub mod rdb;
 pub mod resp;
 mod result_limit;
+pub mod shards;
 pub mod storage;

@@ -28,6 +28,8 @@ pub mod progress;
 pub mod push;
 pub mod raft;
 #[doc(hidden)]
+pub mod routing;
+#[doc(hidden)]
 pub mod scripting;
 pub mod server;
 #[doc(hidden)]

@@ -14,3 +14,4 @@ mod plugins;
 mod preload;
 mod release;
 mod repository;
+mod shards;

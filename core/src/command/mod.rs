@@ -27,6 +27,7 @@ pub mod golden;
 pub mod replicated;
 mod reply;
 pub mod session;
+pub mod slots;
 pub mod table;
 #[cfg(test)]
 pub(crate) mod test_client;
@@ -281,6 +282,8 @@ pub enum Action {
     NoEvict(bool),
     NoTouch(bool),
     ShardId,
+    Shard(session::shard::Request),
+    SetSlot(u16, session::shard::SetSlot),
     Compact,
     ResetTime,
     Status,
@@ -309,12 +312,14 @@ pub fn action(spec: &Spec, args: &[&[u8]]) -> Option<Action> {
 /// The feature level that the cluster needs before this request may enter the log. For ONCE it
 /// includes the level of the wrapped command.
 pub fn required_level(spec: &Spec, args: &[&[u8]]) -> u16 {
-    let (spec, args) = unwrapped(spec, args);
-    let by_args = spec
-        .behaviour()
-        .level_by_args
-        .map_or(0, |hook| hook.0(args));
-    spec.feature_level().max(by_args)
+    let own = |spec: &Spec, args| {
+        let by_args = spec.behaviour().level_by_args;
+        (spec.feature_level()).max(by_args.map_or(0, |hook| hook.0(args)))
+    };
+    match unwrapped(spec, args) {
+        (_, inner) if inner.len() == args.len() => own(spec, args),
+        (inner_spec, inner) => own(spec, args).max(own(inner_spec, inner)),
+    }
 }
 
 /// The level below which a logged command gets [`needs_level`] instead of running.

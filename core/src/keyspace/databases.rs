@@ -10,6 +10,7 @@
 //! format = 1 | databases in use, as bits | collections | discarded | swaps
 //! with format = 2, after the first import: its phase | imports begun | last hidden space
 //! with format = 3, while there are early expiry rows: those three | next ms | next place | end ms
+//! with format = 4, in a shard: those three | 1 and the lookahead's three, or 0 | five for the slots
 //! each database in use: page bytes | paged keys | swapped at | except for 0: space | keys | expiring
 //! ```
 
@@ -23,7 +24,7 @@ use self::staging::Imports;
 use super::collection::{put_varint, varint};
 use super::encoding::Place;
 use super::lookahead::Lookahead;
-use super::{Failure, State, encoding};
+use super::{Failure, SlotState, State, encoding};
 use crate::storage::{Memtable, Op, Read};
 
 /// The number of databases.
@@ -35,6 +36,7 @@ const INITIAL_SPACES: u32 = 0xffff_ff00;
 const FORMAT: u64 = 1;
 const IMPORTS_FORMAT: u64 = 2;
 const LOOKAHEAD_FORMAT: u64 = 3;
+const SHARD_FORMAT: u64 = 4;
 
 /// The number of a database. The default is 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -128,6 +130,7 @@ pub struct Databases {
     pub(crate) imports: Imports,
     /// `None` while every row of the expiry index is exact.
     pub(super) lookahead: Option<Lookahead>,
+    pub slots: SlotState,
 }
 
 impl Databases {
@@ -143,6 +146,7 @@ impl Databases {
             swaps: 0,
             imports: Imports::default(),
             lookahead: None,
+            slots: SlotState::default(),
         }
     }
 
@@ -185,9 +189,14 @@ impl Databases {
         self.in_use().any(|db| self[db].state.expiring > 0)
     }
 
-    /// A number that rises with every flush and swap.
+    /// A number that rises with every flush and swap, and whenever a move ends.
     pub fn generation(&self) -> u64 {
         u64::from(self.newest_space()) + self.swaps
+    }
+
+    /// Makes watchers, waiters and tracking clients look at their keys again.
+    pub(super) fn next_generation(&mut self) {
+        self.swaps += 1;
     }
 
     /// One database in the released form.
@@ -270,6 +279,7 @@ impl Databases {
                 .for_each(|number| put_varint(&mut bytes, *number))
         };
         let format = match self.lookahead {
+            _ if self.slots != SlotState::default() => SHARD_FORMAT,
             Some(_) => LOOKAHEAD_FORMAT,
             None if self.imports != Imports::default() => IMPORTS_FORMAT,
             None => FORMAT,
@@ -284,8 +294,14 @@ impl Databases {
         if format >= IMPORTS_FORMAT {
             put(&self.imports.encode());
         }
+        if format == SHARD_FORMAT {
+            put(&[self.lookahead.is_some().into()]);
+        }
         if let Some(lookahead) = self.lookahead {
             put(&lookahead.encode());
+        }
+        if format == SHARD_FORMAT {
+            put(&self.slots.encode());
         }
         for db in self.in_use() {
             let space = &self[db];
@@ -308,12 +324,16 @@ impl Databases {
             swaps: next()?,
             imports: match format {
                 FORMAT => Imports::default(),
-                IMPORTS_FORMAT | LOOKAHEAD_FORMAT => Imports::decode([next()?, next()?, next()?])?,
+                IMPORTS_FORMAT..=SHARD_FORMAT => Imports::decode([next()?, next()?, next()?])?,
                 _ => return None,
             },
-            lookahead: match format {
-                LOOKAHEAD_FORMAT => Some(Lookahead::decode([next()?, next()?, next()?])?),
-                _ => None,
+            lookahead: match format == LOOKAHEAD_FORMAT || format == SHARD_FORMAT && next()? == 1 {
+                true => Some(Lookahead::decode([next()?, next()?, next()?])?),
+                false => None,
+            },
+            slots: match format {
+                SHARD_FORMAT => SlotState::decode([next()?, next()?, next()?, next()?, next()?])?,
+                _ => SlotState::default(),
             },
             ..Self::only(first)
         };

@@ -7,6 +7,7 @@ mod long_savepoint;
 mod pages;
 mod records;
 mod run;
+mod slots;
 
 use bytes::Bytes;
 
@@ -68,7 +69,8 @@ pub struct Txn<'a> {
     flushed: bool,
     /// The time of the imported write that is running; see [`Self::as_replica`].
     replica_ms: Option<u64>,
-    ended_import: bool,
+    /// See [`Self::take_resumed_expiry`].
+    resumed_expiry: bool,
 }
 
 struct Undo {
@@ -179,7 +181,7 @@ impl<'a> Txn<'a> {
             removed: None,
             flushed: false,
             replica_ms: None,
-            ended_import: false,
+            resumed_expiry: false,
         }
     }
 
@@ -200,6 +202,13 @@ impl<'a> Txn<'a> {
     #[doc(hidden)]
     pub fn rewind_time(&mut self) {
         self.replicated_ms = 0;
+    }
+
+    /// Whether an import or a move has ended since the last call. It may have left keys that are
+    /// long overdue.
+    #[doc(hidden)]
+    pub fn take_resumed_expiry(&mut self) -> bool {
+        std::mem::take(&mut self.resumed_expiry)
     }
 
     /// Starts collecting keyspace events.
@@ -332,6 +341,7 @@ impl<'a> Txn<'a> {
     /// Moves the selected database to a fresh space, unless it is empty.
     pub(crate) fn flush_database(&mut self) -> Result<(), Failure> {
         self.flushed = true;
+        self.interrupt_move();
         if !self.view().is_bare()? {
             self.note_all_removed()?;
             self.databases.flush(self.db);

@@ -138,6 +138,10 @@ impl<'a> View<'a> {
             .map_or_else(|| Databases::read(self.read()), |known| Ok(*known))
     }
 
+    pub(super) fn known_databases(&self) -> Option<&'a Databases> {
+        self.databases
+    }
+
     /// The database that it reads.
     #[doc(hidden)]
     pub fn db(&self) -> Db {
@@ -389,10 +393,26 @@ impl<'a> View<'a> {
     ///
     /// An engine error.
     pub fn records_len(&self) -> Result<u64, Failure> {
-        self.records_len_while(&mut || true)
+        let stored = self.records_len_while(&mut || true)?;
+        Ok(stored.saturating_sub(self.hidden_len()?.0))
     }
 
-    /// The same, but omits a transaction's own changes if `goes_on` returns `false`.
+    /// The records that belong to another shard, and how many of them have a deadline.
+    pub(super) fn hidden_len(&self) -> Result<(u64, u64), Failure> {
+        let (mut records, mut expiring) = (0, 0);
+        for range in self.hidden_ranges()? {
+            let [from, to] = [range.first, range.last + 1].map(Place::first_of);
+            self.stored_records(from, to, &mut |_, _, header, _| {
+                records += 1;
+                expiring += u64::from(header.deadlines().is_some());
+                Flow::Continue
+            })?;
+        }
+        Ok((records, expiring))
+    }
+
+    /// The same, but omits a transaction's own changes if `goes_on` returns `false`. In a shard it
+    /// includes the records of slots that are arriving or have left.
     ///
     /// # Errors
     ///
@@ -524,15 +544,37 @@ impl<'a> View<'a> {
     }
 
     /// Visits the records in a half-open range of places, including expired ones, with their
-    /// liveness.
+    /// liveness. Those of other shards are left out.
     pub(super) fn records(
         &self,
-        from: Place,
+        mut from: Place,
         to: Option<Place>,
         out: &mut dyn FnMut(Place, &[u8], &Header, &[u8], bool) -> Flow,
     ) -> Result<(), Failure> {
+        let end = to.unwrap_or(Place::first_of(encoding::SLOTS));
+        let gaps = self.hidden_ranges()?.into_iter();
+        let gaps = gaps.map(|gap| [gap.first, gap.last + 1].map(Place::first_of));
+        let mut flow = Flow::Continue;
+        for [gap, resume_at] in gaps.chain([[end, end]]) {
+            if flow == Flow::Continue && from < gap.min(end) {
+                self.stored_records(from, gap.min(end), &mut |place, key, header, payload| {
+                    flow = out(place, key, header, payload, self.live(header));
+                    flow
+                })?;
+            }
+            from = from.max(resume_at);
+        }
+        Ok(())
+    }
+
+    /// Visits every record in a half-open range of places.
+    pub(super) fn stored_records(
+        &self,
+        from: Place,
+        to: Place,
+        out: &mut dyn FnMut(Place, &[u8], &Header, &[u8]) -> Flow,
+    ) -> Result<(), Failure> {
         let epoch = self.state.epoch;
-        let to = to.unwrap_or(Place::first_of(encoding::SLOTS));
         let from = encoding::record_from(epoch, from);
         let to = encoding::record_from(epoch, to);
         let range = Range {
@@ -544,10 +586,7 @@ impl<'a> View<'a> {
         self.read().scan(
             range,
             &mut |engine_key, value| match split_entry(engine_key, value) {
-                Ok((place, key, header, payload)) => {
-                    let live = self.live(&header);
-                    out(place, key, &header, payload, live)
-                }
+                Ok((place, key, header, payload)) => out(place, key, &header, payload),
                 Err(error) => {
                     failed = Some(error);
                     Flow::Stop

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use super::encoding::{HISTORY_KEY, Place};
 use super::view::ABSENT;
-use super::{Databases, Db, Failure, KEY_BYTES_MAX, Txn, View, encoding};
+use super::{Databases, Db, Failure, KEY_BYTES_MAX, SlotRange, Txn, View, encoding};
 use crate::level::OPERATIONS_LEVEL;
 use crate::storage::{Flow, Memtable, Op};
 
@@ -33,6 +33,9 @@ const FLUSH_BYTES_MAX: usize = 16 << 20;
 /// Stands for all the keys of a flush that was too large to list.
 const EVERY_PLACE: Place = Place(u64::MAX);
 
+/// The top two bits of a ring entry that stands for slots which have arrived from another shard.
+const ARRIVAL: u64 = 0b10;
+
 /// Marks a token or a slot's row as a number of removals rather than a log index.
 const COUNTED: u64 = 1 << 61;
 
@@ -46,6 +49,15 @@ const DB_BITS: u64 = 0xf << DB_SHIFT;
 /// A place as the ring stores it.
 fn in_ring(db: Db, place: Place) -> Place {
     Place(place.0 ^ u64::from(db.number()))
+}
+
+/// The ring entry for slots whose keys may have come and gone on another shard.
+pub(super) fn arrival_of(range: SlotRange) -> Place {
+    Place(ARRIVAL << 62 | u64::from(range.first) << 16 | u64::from(range.last))
+}
+
+fn arrived(entry: u64) -> Option<SlotRange> {
+    SlotRange::new((entry >> 16) as u16, entry as u16).filter(|_| entry >> 62 == ARRIVAL)
 }
 
 fn count_in(token: u64) -> Option<u64> {
@@ -127,8 +139,12 @@ impl View<'_> {
         field_expiry: bool,
     ) -> Result<bool, Failure> {
         let mut suspects: BTreeMap<Place, Vec<Suspect>> = BTreeMap::new();
+        let ownership = self.ownership()?;
         for (key, token) in watched {
             let key = key.as_ref();
+            if (ownership.as_ref()).is_some_and(|it| !it.owned.contains(encoding::slot(key))) {
+                return Ok(false);
+            }
             let now = self.modified(key)?;
             let Some(since) = count_in(token).filter(|_| now >= ABSENT) else {
                 if now == token && !(field_expiry && self.has_expired_field(key)?) {
@@ -299,6 +315,13 @@ impl History {
             for (number, place) in (block * BLOCK_PLACES..).zip(self.block(view, block)?) {
                 if Place(place) == in_ring(view.db(), EVERY_PLACE) && number >= oldest {
                     return Ok(false);
+                }
+                if let Some(range) = arrived(place) {
+                    let [from, to] = [range.first, range.last + 1].map(Place::first_of);
+                    let mut within = suspects.range(from..to).flat_map(|(_, suspects)| suspects);
+                    if within.any(|suspect| number >= suspect.since) {
+                        return Ok(false);
+                    }
                 }
                 for suspect in suspects.get_mut(&Place(place)).into_iter().flatten() {
                     if number >= suspect.since && !std::mem::take(&mut suspect.excused) {

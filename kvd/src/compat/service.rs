@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::command::session::shard;
 use kvd_core::pubsub::Message;
 use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
@@ -16,6 +17,7 @@ use crate::push::Audience;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::{Member, NodeId};
+use crate::routing::Routing;
 use crate::scripting::{Scripts, not_busy};
 use crate::server::Host;
 
@@ -199,6 +201,17 @@ macro_rules! forward {
 
             fn access(&self) -> Arc<Access> {
                 self.0.as_node().map_or_else(Arc::default, Node::access)
+            }
+
+            fn routing(&self) -> Arc<Routing> {
+                self.0.as_node().map_or_else(Arc::default, |node| node.routing().clone())
+            }
+
+            async fn shard(&self, request: shard::Request) -> Reply {
+                match self.0.as_node() {
+                    Some(node) => node.shard(request).await,
+                    None => Reply::error("ERR this service does not support shards"),
+                }
             }
 
             fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration) {

@@ -1,6 +1,8 @@
 //! Client and command counters for INFO.
 
 #[doc(hidden)]
+pub mod shards;
+#[doc(hidden)]
 pub mod status;
 pub(crate) mod timing;
 

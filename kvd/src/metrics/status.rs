@@ -6,6 +6,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::shards::ShardsStatus;
+
 /// A member that is more entries behind than this makes the cluster degraded.
 const HEALTHY_LAG_MAX: u64 = 5000;
 
@@ -30,6 +32,9 @@ pub struct ClusterStatus {
     pub members: Vec<Member>,
     /// Newest first.
     pub elections: Vec<Election>,
+    /// `None` in a cluster without shards. The other fields describe this node's own shard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shards: Option<ShardsStatus>,
 }
 
 /// The overall verdict.

@@ -20,6 +20,7 @@ use super::membership::feature_level::Offers;
 use super::peer::publish::Published;
 use super::peer::{Request, Response};
 use super::read::Barrier;
+use super::shards::Mover;
 use super::time::Timekeeper;
 use super::upkeep::archive::Archiver;
 use super::upkeep::compaction::Compaction;
@@ -35,6 +36,7 @@ use crate::raft::apply::state_machine::{Observer, StateMachine};
 use crate::raft::log::LogStore;
 use crate::raft::transport::{CallError, RaftSlot, RequestClient};
 use crate::raft::{Member, NodeId, Raft, TypeConfig};
+use crate::routing::Routing;
 use crate::scripting::Scripts;
 
 /// The most bytes that a sole member syncs inline on the Raft thread. A longer sync is better
@@ -89,6 +91,8 @@ pub(super) struct Core {
     pub(super) barrier: Barrier,
     pub(super) scripts: Arc<Scripts>,
     pub(super) access: Arc<Access>,
+    pub(super) routing: Arc<Routing>,
+    pub(super) mover: Mover,
     pub(super) audience: Arc<Audience>,
     pub(super) published: Published,
     pub(super) metrics: Arc<NodeMetrics>,

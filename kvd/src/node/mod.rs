@@ -10,6 +10,7 @@ mod peer;
 mod read;
 mod report;
 mod scripts;
+mod shards;
 mod time;
 mod timeouts;
 mod types;
@@ -55,6 +56,7 @@ use crate::raft::entry::Group;
 use crate::raft::log::LogStore;
 use crate::raft::snapshot::spool::{SnapshotSource as _, Spool};
 use crate::raft::{Member, NodeId, log, transport};
+use crate::routing::Routing;
 use crate::scripting::Scripts;
 
 /// The default interval between a leader's heartbeats.
@@ -171,6 +173,7 @@ struct Shared {
     audience: Arc<Audience>,
     scripts: Arc<Scripts>,
     access: Arc<Access>,
+    routing: Arc<Routing>,
     /// Held while a peer's Pub/Sub messages are delivered.
     publishing: Arc<tokio::sync::Mutex<()>>,
     /// Held while an RDB file is written.
@@ -247,6 +250,7 @@ impl Node {
         let shared = Arc::new(Shared {
             scripts: Arc::new(Scripts::new(tuning.script_time_limit)),
             access: Arc::default(),
+            routing: Arc::default(),
             wire: timeouts::transport_limits(&tuning),
             budgets: Arc::new(Mutex::new(Budgets::new(
                 &tuning,
@@ -470,7 +474,7 @@ impl Node {
     pub fn publish(&self, message: Message) -> usize {
         let heard = self.shared.audience.topics.publish(&message);
         if let Ok(core) = self.core()
-            && core.has_peers()
+            && (core.has_peers() || core.routing.any())
         {
             core.published.add(message);
         }

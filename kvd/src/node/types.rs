@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use kvd_core::keyspace::{self, Databases, Db, State, View};
+use kvd_core::keyspace::{self, Databases, Db, Ownership, State, View};
 use kvd_core::level::FEATURE_LEVEL;
 use kvd_core::resp::Reply;
 use kvd_core::storage::ReadView;
@@ -98,6 +98,8 @@ struct Contents {
     state: OnceLock<State>,
     /// The same for the other databases, which most readers never need.
     databases: OnceLock<Box<Databases>>,
+    /// The same for the slots of a shard.
+    ownership: OnceLock<Option<Ownership>>,
 }
 
 impl Reading {
@@ -109,6 +111,7 @@ impl Reading {
                 view,
                 state,
                 databases: OnceLock::new(),
+                ownership: OnceLock::new(),
             }),
             replicated_ms,
             now_ms,
@@ -124,6 +127,11 @@ impl Reading {
         self.now_ms
     }
 
+    /// The last entry that it includes.
+    pub(crate) fn index(&self) -> u64 {
+        self.contents.view.mark().index
+    }
+
     /// The same contents, at `now_ms` if that is later.
     pub(crate) fn not_before(mut self, now_ms: u64) -> Self {
         self.now_ms = self.now_ms.max(now_ms);
@@ -133,6 +141,18 @@ impl Reading {
     /// See [`ReadView::become_long`].
     pub(crate) fn become_long(&self) {
         self.contents.view.become_long();
+    }
+
+    /// `None` unless there are other shards.
+    pub(crate) fn ownership(&self) -> Result<Option<&Ownership>, keyspace::Failure> {
+        let Contents {
+            view, ownership, ..
+        } = &*self.contents;
+        if let Some(known) = ownership.get() {
+            return Ok(known.as_ref());
+        }
+        let read = View::with_state(view, State::default(), 0, 0).ownership()?;
+        Ok(ownership.get_or_init(|| read).as_ref())
     }
 
     pub(crate) fn database(&self, db: Db) -> Result<View<'_>, keyspace::Failure> {

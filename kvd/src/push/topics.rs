@@ -80,6 +80,15 @@ impl Topics {
         })
     }
 
+    /// Wakes the subscribers of shard channels, whose slots may have moved.
+    pub(crate) fn interrupt_shard_subscribers(&self) {
+        let subscriptions = self.lock();
+        let subscribers = subscriptions.names[Family::Shard as usize].values();
+        subscribers
+            .flatten()
+            .for_each(|(_, inbox)| inbox.interrupt());
+    }
+
     /// What [`Self::publish`] would return.
     pub(crate) fn receivers(&self, message: &Message) -> usize {
         self.for_each_receiver(message, |_| true, |_, _| {})

@@ -7,7 +7,7 @@ use kvd_core::command::replicated::eval as catalog;
 use kvd_core::command::replicated::eval::{Catalog, Library, Request, RestorePolicy, Source};
 use kvd_core::command::replicated::ingest::check_writable;
 use kvd_core::command::{Failure, Spec};
-use kvd_core::keyspace::{Db, LongSavepoint, Txn, View};
+use kvd_core::keyspace::{Db, LongSavepoint, Ownership, Txn, View};
 use kvd_core::level::Redis;
 use kvd_core::resp::Reply;
 use kvd_core::storage;
@@ -55,6 +55,8 @@ pub(super) struct Execution<'e, 'a> {
     pub(super) seed: u64,
     pub(super) dialect: Dialect,
     allowance: Allowance<'e>,
+    /// `None` without other shards.
+    pub(super) ownership: Option<Ownership>,
     pub(super) read_only: bool,
     pub(super) effects: Effects,
     /// Some effect may grow the data.
@@ -89,6 +91,7 @@ impl<'e, 'a> Execution<'e, 'a> {
             seed,
             dialect,
             allowance,
+            ownership: None,
             read_only: true,
             effects: Effects::default(),
             grows: false,
@@ -123,6 +126,7 @@ impl<'e, 'a> Execution<'e, 'a> {
                         "ERR Can not execute a script with write flag using *_ro command.",
                     );
                 }
+                self.ownership = self.data.read(|view| Ok(view.ownership()?))?;
                 Ok(lua.call(&program, keys, args, self))
             }
             Request::LoadScript { body, pin } => {

@@ -1,7 +1,8 @@
 //! `redis.call`: which commands a script may run, and how they execute.
 
 use kvd_core::command;
-use kvd_core::command::{Action, Call, Effect, Failure, Flags, Kind, Spec};
+use kvd_core::command::{Action, Call, Effect, Failure, Flags, Kind, Spec, slots};
+use kvd_core::keyspace::Verdict;
 use kvd_core::level::Redis;
 use kvd_core::resp::{Protocol, Reply};
 
@@ -26,6 +27,9 @@ impl Host for Execution<'_, '_> {
                 return Err(self.budget.abort(Reply::error("ERR internal error")));
             }
         };
+        if self.ownership.is_some() {
+            self.budget.check()?;
+        }
         if let Data::Txn(txn, savepoint) = &mut self.data {
             self.budget.check_memory(txn.compact_undo(savepoint))?;
         }
@@ -39,6 +43,7 @@ impl Execution<'_, '_> {
     fn command(&mut self, args: &[&[u8]], protocol: Protocol) -> Result<Reply, Failure> {
         let spec = allowed(args, self.dialect.follows)?;
         self.check_permissions(spec, args)?;
+        self.check_slot(spec, args)?;
         let call = Call {
             args,
             seed: self.next_seed(),
@@ -65,6 +70,21 @@ impl Execution<'_, '_> {
             Protocol::Resp2 => spec.in_resp2(reply),
             Protocol::Resp3 => reply,
         })
+    }
+
+    /// A script may use keys that it has not declared. If the shard does not serve one, the script is
+    /// aborted, so that it has no effect and can be sent again.
+    fn check_slot(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
+        let Some(ownership) = &self.ownership else {
+            return Ok(());
+        };
+        let error = match ownership.verdict(slots::slot_use(spec, args)?) {
+            Verdict::Serve => return Ok(()),
+            Verdict::Hold => slots::try_again(),
+            Verdict::Elsewhere(_) => slots::foreign_key_in_script(),
+        };
+        let _: Aborted = self.budget.abort(error.clone());
+        Err(error)
     }
 
     fn check_permissions(&self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {

@@ -1,11 +1,12 @@
-//! Presents the Raft group as a Redis Cluster: one shard with all slots, and the leader as its
-//! primary.
+//! Presents the shards as a Redis Cluster, with each leader as its primary.
 
 use kvd_core::command::session::effect::Cluster;
+use kvd_core::keyspace::SlotRange;
 use kvd_core::resp::Reply;
 use sha2::{Digest as _, Sha256};
 
 use super::Host;
+use super::topology::{Listed, Topology};
 use crate::config::address;
 use crate::node::{MemberStatus, Role, Status};
 
@@ -63,19 +64,20 @@ fn members(status: &Status) -> Vec<&MemberStatus> {
     members
 }
 
-pub(super) fn reply(what: &Cluster, status: &Status, wall_ms: u64, tls: bool) -> Reply {
+pub(super) fn reply(what: &Cluster, topology: &Topology, wall_ms: u64, tls: bool) -> Reply {
+    let (own, shards) = (&topology.own, topology.shards.iter());
     match what {
-        Cluster::MyId => Reply::bulk(node_name(status.cluster, status.id)),
-        Cluster::Slots => slots(status),
-        Cluster::Shards => shards(status, tls),
-        Cluster::Nodes => Reply::text(nodes(status)),
-        Cluster::Info => Reply::text(info(status)),
-        Cluster::Links => links(status, wall_ms),
-        Cluster::Replicas(of) => replicas(status, of),
+        Cluster::MyId => Reply::bulk(node_name(own.cluster, own.id)),
+        Cluster::Slots => slots(topology),
+        Cluster::Shards => Reply::Array(shards.map(|it| shard(it, tls)).collect()),
+        Cluster::Nodes => Reply::text(shards.map(nodes).collect::<String>()),
+        Cluster::Info => Reply::text(info(topology)),
+        Cluster::Links => links(own, wall_ms),
+        Cluster::Replicas(of) => replicas(topology, of),
     }
 }
 
-/// The id of the only shard. No node has the id 0.
+/// The id of this node's shard. No node has the id 0.
 pub(super) fn shard_id(status: &Status) -> Reply {
     Reply::bulk(node_name(status.cluster, 0))
 }
@@ -100,20 +102,38 @@ fn links(status: &Status, wall_ms: u64) -> Reply {
 }
 
 /// The lines of NODES that name `of` as their primary.
-fn replicas(status: &Status, of: &str) -> Reply {
-    let wanted = |member: &&MemberStatus| node_name(status.cluster, member.id) == of;
-    let Some(member) = status.members.iter().find(wanted) else {
+fn replicas(topology: &Topology, of: &str) -> Reply {
+    let found = topology.shards.iter().find_map(|shard| {
+        let wanted = |member: &&MemberStatus| node_name(shard.status.cluster, member.id) == of;
+        Some((shard, shard.status.members.iter().find(wanted)?))
+    });
+    let Some((shard, member)) = found else {
         return Reply::error(format!("ERR Unknown node {of}"));
     };
     if !member.leader {
         return Reply::error("ERR The specified node is not a master");
     }
-    let lines = nodes(status);
+    let lines = nodes(shard);
     let lines = lines.lines().filter(|line| !line.starts_with(of));
     Reply::Array(lines.map(Reply::bulk_from).collect())
 }
 
-fn slots(status: &Status) -> Reply {
+fn bounds(range: &SlotRange) -> [Reply; 2] {
+    [range.first, range.last].map(|slot| Reply::Int(slot.into()))
+}
+
+fn slots(topology: &Topology) -> Reply {
+    let mut ranges = Vec::new();
+    for shard in &topology.shards {
+        let nodes = slot_nodes(&shard.status);
+        let entry = |range| Reply::Array([&bounds(range)[..], &nodes].concat());
+        ranges.extend(shard.slots.iter().map(|range| (range.first, entry(range))));
+    }
+    ranges.sort_by_key(|(first, _)| *first);
+    Reply::Array(ranges.into_iter().map(|(_, entry)| entry).collect())
+}
+
+fn slot_nodes(status: &Status) -> Vec<Reply> {
     let leader = status.members.iter().filter(|member| member.leader);
     let nodes = leader.chain(reachable_replicas(status)).map(|member| {
         let (host, port) = host_port(&member.member.client_addr);
@@ -124,12 +144,10 @@ fn slots(status: &Status) -> Reply {
             Reply::Map(Vec::new()),
         ])
     });
-    let mut shard = vec![Reply::Int(0), Reply::Int(16383)];
-    shard.extend(nodes);
-    Reply::Array(vec![Reply::Array(shard)])
+    nodes.collect()
 }
 
-fn shards(status: &Status, tls: bool) -> Reply {
+fn shard(Listed { slots, status }: &Listed, tls: bool) -> Reply {
     let text = |text: &str| Reply::bulk_from(text);
     let nodes = members(status).into_iter().map(|member| {
         let (host, port) = host_port(&member.member.client_addr);
@@ -160,16 +178,17 @@ fn shards(status: &Status, tls: bool) -> Reply {
         }
         Reply::Map(fields)
     });
-    Reply::Array(vec![Reply::Map(vec![
+    Reply::Map(vec![
         (
             text("slots"),
-            Reply::Array(vec![Reply::Int(0), Reply::Int(16383)]),
+            Reply::Array(slots.iter().flat_map(bounds).collect()),
         ),
         (text("nodes"), Reply::Array(nodes.collect())),
-    ])])
+    ])
 }
 
-fn nodes(status: &Status) -> String {
+fn nodes(Listed { slots, status }: &Listed) -> String {
+    let slots: String = slots.iter().map(|range| format!(" {range}")).collect();
     let primary = status.members.iter().find(|member| member.leader);
     let primary = primary.map_or("-".to_owned(), |member| {
         node_name(status.cluster, member.id)
@@ -183,7 +202,7 @@ fn nodes(status: &Status) -> String {
             ""
         };
         let (role, of, slots) = match member.leader {
-            true => ("master", "-", " 0-16383"),
+            true => ("master", "-", slots.as_str()),
             false => ("slave", primary.as_str(), ""),
         };
         let (fail, link) = match member.is_down {
@@ -199,18 +218,27 @@ fn nodes(status: &Status) -> String {
     members(status).into_iter().map(line).collect()
 }
 
-fn info(status: &Status) -> String {
-    let ok = status.leader.is_some();
-    let slots = if ok { 16384 } else { 0 };
+/// The state is that of this node's own shard, which serves while others are down.
+fn info(topology: &Topology) -> String {
+    let (own, shards) = (&topology.own, || topology.shards.iter());
+    let count = |shard: &Listed| shard.slots.iter().map(|it| it.count()).sum::<usize>();
+    let assigned: usize = shards().map(count).sum();
+    let served: usize = shards()
+        .filter(|it| it.status.leader.is_some())
+        .map(count)
+        .sum();
+    let is_ok = own.leader.is_some() && !topology.is_fenced;
     format!(
-        "cluster_enabled:1\r\ncluster_state:{}\r\ncluster_slots_assigned:16384\r\n\
-         cluster_slots_ok:{slots}\r\ncluster_slots_pfail:0\r\ncluster_slots_fail:0\r\n\
-         cluster_known_nodes:{}\r\ncluster_size:1\r\ncluster_current_epoch:{}\r\n\
+        "cluster_enabled:1\r\ncluster_state:{}\r\ncluster_slots_assigned:{assigned}\r\n\
+         cluster_slots_ok:{served}\r\ncluster_slots_pfail:0\r\ncluster_slots_fail:{}\r\n\
+         cluster_known_nodes:{}\r\ncluster_size:{}\r\ncluster_current_epoch:{}\r\n\
          cluster_my_epoch:{}\r\n",
-        if ok { "ok" } else { "fail" },
-        status.members.len(),
-        status.term,
-        status.term,
+        if is_ok { "ok" } else { "fail" },
+        if is_ok { assigned - served } else { 0 },
+        shards().map(|it| it.status.members.len()).sum::<usize>(),
+        shards().filter(|it| !it.slots.is_empty()).count(),
+        shards().map(|it| it.status.term).fold(0, u64::max),
+        own.term,
     )
 }
 

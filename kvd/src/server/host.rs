@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::command::session::shard;
 use kvd_core::pubsub::Message;
 use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
@@ -16,6 +17,7 @@ use crate::push::Audience;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::{Member, NodeId};
+use crate::routing::Routing;
 use crate::scripting::Scripts;
 
 /// The operations that connections need from a node. An error applies to every command of a batch.
@@ -109,6 +111,10 @@ pub trait Host: Clone + Send + Sync + 'static {
     fn scripts(&self) -> Arc<Scripts>;
     /// The node's users. The server asks once.
     fn access(&self) -> Arc<Access>;
+    /// The node's copy of its shard's state. The server asks once.
+    fn routing(&self) -> Arc<Routing>;
+    /// Executes a SHARD command.
+    fn shard(&self, request: shard::Request) -> impl Future<Output = Reply> + Send;
     /// The counters that the server updates. It asks once.
     fn client_metrics(&self) -> Arc<Metrics>;
     /// Writes an RDB file that holds everything acknowledged so far, and describes it in a line.
@@ -143,6 +149,14 @@ pub trait Host: Clone + Send + Sync + 'static {
 impl Host for Node {
     fn access(&self) -> Arc<Access> {
         Node::access(self)
+    }
+
+    fn routing(&self) -> Arc<Routing> {
+        Node::routing(self).clone()
+    }
+
+    async fn shard(&self, request: shard::Request) -> Reply {
+        Node::shard(self, request).await
     }
 
     fn client_metrics(&self) -> Arc<Metrics> {

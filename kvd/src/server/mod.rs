@@ -23,6 +23,7 @@ mod slow_log;
 #[cfg(test)]
 mod tests;
 mod tls_handshakes;
+mod topology;
 mod worker_reads;
 
 use std::collections::BTreeMap;
@@ -52,6 +53,7 @@ use crate::config::{LogLevel, NodeConfig, Values};
 use crate::env::{DescriptorBudget, Env, Stream};
 use crate::log_throttle::Throttle;
 use crate::metrics::Metrics;
+use crate::routing::Routing;
 use crate::scripting::{ScriptContext, Scripts};
 use crate::tls::Tls;
 
@@ -73,6 +75,7 @@ struct Shared<S> {
     host: S,
     scripts: Arc<Scripts>,
     access: Arc<Access>,
+    routing: Arc<Routing>,
     settings: Mutex<Arc<LiveSettings>>,
     /// Serializes CONFIG SET.
     changing: Mutex<()>,
@@ -149,6 +152,7 @@ impl<S: Host> RespServer<S> {
                 set_log_level,
                 scripts,
                 access: host.access(),
+                routing: host.routing(),
                 metrics: host.client_metrics(),
                 host,
                 settings: Mutex::new(Arc::new(settings)),

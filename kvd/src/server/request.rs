@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvd_core::command;
 use kvd_core::command::data::blocking::Blocking;
 use kvd_core::command::{Flags, Role, Spec};
-use kvd_core::keyspace::Db;
+use kvd_core::keyspace::{Db, SlotUse};
 use kvd_core::resp::{Protocol, Reply};
 use smallvec::SmallVec;
 
@@ -85,6 +85,11 @@ impl Request {
             return None;
         }
         Blocking::of(self.spec, &self.args.slices())
+    }
+
+    /// What it needs of its shard, or why no shard can execute it.
+    pub(super) fn slot_use(&self) -> Result<SlotUse, Reply> {
+        command::slots::slot_use(self.spec, &self.args.slices())
     }
 
     /// Gives the reply of its function the shape that `protocol` has for it.

@@ -3,4 +3,4 @@
 pub mod acl;
 pub mod eval;
 pub mod ingest;
-pub(super) mod once;
+pub(crate) mod once;

@@ -3,6 +3,7 @@
 use crate::command::args::{error, integer, is_word, printable, syntax_error};
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::session::effect::{Cluster, Effect, Successor, ok};
+use crate::command::session::shard;
 use crate::command::table::container;
 use crate::command::table::flag_sets::{ADMIN, ALWAYS, COSTLY};
 use crate::command::{Action, Call, Failure, Flags, Group, Spec};
@@ -54,7 +55,7 @@ const CLUSTER: &[Spec] = &[
             Group::Cluster,
             "7.2.0",
             "",
-            "Returns the id of the only shard",
+            "Returns the id of this node's shard",
         ),
     Spec::session("cluster|keyslot", 3, cluster_keyslot)
         .flags(Flags::STALE)
@@ -115,6 +116,18 @@ const CLUSTER: &[Spec] = &[
             "[FORCE | TAKEOVER]",
             "Transfers leadership to this node",
         ),
+    shard::SETSLOT,
+    shard::refused("cluster|addslots", "3.0.0"),
+    shard::refused("cluster|addslotsrange", "7.0.0"),
+    shard::refused("cluster|bumpepoch", "3.0.0"),
+    shard::refused("cluster|delslots", "3.0.0"),
+    shard::refused("cluster|delslotsrange", "7.0.0"),
+    shard::refused("cluster|flushslots", "3.0.0"),
+    shard::refused("cluster|forget", "3.0.0"),
+    shard::refused("cluster|meet", "3.0.0"),
+    shard::refused("cluster|replicate", "3.0.0"),
+    shard::refused("cluster|reset", "3.0.0"),
+    shard::refused("cluster|set-config-epoch", "3.0.0"),
     container::help("cluster|help", Group::Cluster, "5.0.0"),
 ];
 

@@ -157,7 +157,7 @@ fn member_name(arg: &[u8]) -> Result<String, Reply> {
 /// The longest `host:port`: a DNS name has 253 bytes at most.
 const ADDRESS_BYTES_MAX: usize = 253 + 1 + 5;
 
-fn member_address(arg: &[u8]) -> Result<String, Reply> {
+pub(super) fn member_address(arg: &[u8]) -> Result<String, Reply> {
     std::str::from_utf8(arg)
         .ok()
         .filter(|text| text.len() <= ADDRESS_BYTES_MAX)

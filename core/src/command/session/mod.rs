@@ -11,6 +11,7 @@ pub(super) mod node;
 pub(super) mod pubsub;
 pub mod sentinel;
 pub mod server;
+pub mod shard;
 pub mod sync;
 pub(super) mod transaction;
 pub(super) mod unsupported;

@@ -7,7 +7,7 @@ use crate::command::session::effect::{Effect, Topics};
 use crate::command::table::behaviour::Channels;
 use crate::command::table::container;
 use crate::command::table::flag_sets::{ALWAYS, FAST, NOSCRIPT};
-use crate::command::{Flags, Group, Spec};
+use crate::command::{Flags, Group, Role, Spec};
 use crate::pubsub::{Family, Message};
 use crate::resp::Reply;
 
@@ -71,6 +71,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Subscribes to shard channels",
         ),
     Spec::session("sunsubscribe", -1, sunsubscribe)
+        .role(Role::Unsubscribe)
         .routed(1)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
         .complexity("O(N) with N channels")

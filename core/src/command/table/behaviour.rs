@@ -38,6 +38,10 @@ pub enum Role {
     Once,
     /// May read further keys by a pattern.
     Sort,
+    /// Removes keys without naming them.
+    Flush,
+    /// Leaves shard channels, whichever shard has their slots.
+    Unsubscribe,
 }
 
 /// Which arguments are channels that need a permission.

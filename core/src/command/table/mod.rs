@@ -75,6 +75,7 @@ const FAMILIES: &[&[Spec]] = &[
     super::session::module::ROWS,
     super::session::membership::ROWS,
     super::session::cluster::ROWS,
+    super::session::shard::ROWS,
     super::session::sentinel::ROWS,
     super::session::node::ROWS,
 ];

@@ -9,7 +9,7 @@ use crate::keyspace::encoding::Place;
 use crate::keyspace::lookahead::{Lookahead, RowPosition};
 use crate::keyspace::record::{Header, Row};
 use crate::keyspace::types::hash::Hash;
-use crate::keyspace::{Db, Failure, encoding, record};
+use crate::keyspace::{Db, Failure, Phase, encoding, record};
 use crate::level::EARLY_ROWS_LEVEL;
 use crate::storage::Flow;
 
@@ -112,7 +112,16 @@ impl Txn<'_> {
         }
         let mut due = Vec::new();
         let [from, to] = [from_ms, end_ms].map(RowPosition::first_at);
+        // A copy in transit must not change.
+        let mut kept = self.view().hidden_ranges()?;
+        kept.extend(self.databases.slots.range_in(Phase::Frozen));
         self.view().rows(from, Some(to), &mut |position, _, key| {
+            if kept
+                .iter()
+                .any(|range| range.contains(position.place.slot()))
+            {
+                return Flow::Continue;
+            }
             due.push((position, key.to_vec()));
             if due.len() == *budget {
                 Flow::Stop

@@ -19,13 +19,7 @@ impl Txn<'_> {
     /// Discards the hidden spaces, and restores writes and expiry.
     pub(crate) fn end_import(&mut self, outcome: ImportPhase) {
         self.unstage(outcome);
-        self.ended_import = true;
-    }
-
-    /// Whether an import has ended since the last call. It may have left keys that are long overdue.
-    #[doc(hidden)]
-    pub fn take_ended_import(&mut self) -> bool {
-        std::mem::take(&mut self.ended_import)
+        self.resumed_expiry = true;
     }
 
     /// Provides empty hidden spaces.
@@ -39,12 +33,18 @@ impl Txn<'_> {
     pub(crate) fn in_staging<T>(&mut self, f: impl FnOnce(&mut Self) -> T) -> Result<T, Failure> {
         let mut other = self.staged()?;
         self.databases.exchange_spaces(&mut other);
-        let observers = (self.events.take(), self.removed.replace(Vec::new()));
-        let result = self.as_replica(self.replicated_ms, f);
-        (self.events, self.removed) = observers;
+        let result = self.unobserved(f);
         self.databases.exchange_spaces(&mut other);
         self.change(STAGED_KEY, Some(other.encode_staged().into()));
         Ok(result)
+    }
+
+    /// Runs `f` as a replica whose writes neither WATCH nor events see. `f` must not panic.
+    pub(super) fn unobserved<T>(&mut self, f: impl FnOnce(&mut Self) -> T) -> T {
+        let observers = (self.events.take(), self.removed.replace(Vec::new()));
+        let result = self.as_replica(self.replicated_ms, f);
+        (self.events, self.removed) = observers;
+        result
     }
 
     /// Replaces all databases by the hidden spaces, which must exist.

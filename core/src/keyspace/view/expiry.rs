@@ -18,6 +18,7 @@ const ROWS_PER_SCAN: usize = 256;
 struct Deadlines {
     /// The time of its row, by which the records are ordered.
     row_ms: u64,
+    slot: u16,
     first_ms: u64,
     gone_at_ms: u64,
     /// The bytes of its value that were read to find them.
@@ -31,7 +32,8 @@ impl<'a> View<'a> {
     ///
     /// An engine error.
     pub fn expires_len(&self) -> Result<u64, Failure> {
-        Ok(self.state.expiring.saturating_sub(self.due()?))
+        let absent = self.due()? + self.hidden_len()?.1;
+        Ok(self.state.expiring.saturating_sub(absent))
     }
 
     /// The mean time to live of the keys that expire; an estimate beyond [`SAMPLE_KEYS`] of them.
@@ -74,8 +76,11 @@ impl<'a> View<'a> {
     /// Counts the expired records that are still stored; few, as each entry removes some. Updates
     /// [`Self::met_due`] like a point read.
     pub(super) fn due(&self) -> Result<u64, Failure> {
-        let mut due = 0;
+        let (mut due, hidden) = (0, self.hidden_ranges()?);
         self.deadlines(0, self.now_ms.checked_add(1), &mut |found| {
+            if hidden.iter().any(|range| range.contains(found.slot)) {
+                return Flow::Continue;
+            }
             due += u64::from(found.gone_at_ms <= self.replicated_ms);
             self.meet_deadline(found.gone_at_ms);
             if found.row_ms > self.replicated_ms && self.met_due() {
@@ -176,6 +181,7 @@ impl<'a> View<'a> {
                 }
                 out(Deadlines {
                     row_ms: position.at_ms,
+                    slot: position.place.slot(),
                     first_ms: position.at_ms,
                     gone_at_ms,
                     read_bytes: 0,
@@ -197,6 +203,7 @@ impl<'a> View<'a> {
             found = record::decode(bytes).map(|(header, payload)| {
                 header.deadlines().map(|(first_ms, gone_at_ms)| Deadlines {
                     row_ms: position.at_ms,
+                    slot: position.place.slot(),
                     first_ms,
                     gone_at_ms,
                     read_bytes: payload.len(),

@@ -21,6 +21,7 @@ use crate::node::core::{Core, Leadership, Watcher};
 use crate::node::peer::port::PeerPort;
 use crate::node::peer::publish::Published;
 use crate::node::read::Barrier;
+use crate::node::shards::ShardNode;
 use crate::node::time::Timekeeper;
 use crate::node::timeouts::raft_config;
 use crate::node::upkeep::compaction::Compaction;
@@ -127,8 +128,10 @@ impl Shared {
         let durable = state_machine::recover(&store, &snapshots)?;
         crash_point!("open_recovered");
         self.access.reset();
+        self.routing.reset(identity.cluster);
         let executor = Executor::new(store.clone())
             .and_then(|executor| executor.with_access(self.access.clone()))
+            .and_then(|executor| executor.with_routing(self.routing.clone()))
             .map_err(StartError::State)?;
         let mut executor = executor.with_audience(self.audience.clone());
         self.check_page_limit(&**store.engine(), executor.position().level)?;
@@ -208,6 +211,8 @@ impl Shared {
             barrier: Barrier::new(),
             scripts: self.scripts.clone(),
             access: self.access.clone(),
+            routing: self.routing.clone(),
+            mover: Default::default(),
             audience: self.audience.clone(),
             published: Published::default(),
             metrics: self.metrics.clone(),
@@ -254,6 +259,13 @@ impl Shared {
         // Pub/Sub must not load the Raft thread.
         let publishing = core.clone().run_publishing();
         tasks.push(self.scope.spawn_on(&self.io, publishing).abort_handle());
+        let shard = ShardNode::new(
+            Node {
+                shared: self.clone(),
+            },
+            core.clone(),
+        );
+        tasks.push(self.scope.spawn_on(&self.io, shard.run()).abort_handle());
         if let Some(settings) = self.tuning.archive.clone() {
             let shared = self.clone();
             let archiving = Node { shared }.run_archive(core.clone(), settings);

@@ -73,6 +73,8 @@ pub(super) enum Request {
     Absent,
     /// Delivers Pub/Sub messages.
     Publish { messages: Vec<Message> },
+    /// A call from another shard, or a SHARD command for the leader; see `shards::link`.
+    Shard(Bytes),
 }
 
 /// The response to a request.
@@ -132,6 +134,7 @@ const COMPACTING: u8 = 20;
 const KILL_SCRIPT: u8 = 21;
 const FETCH_USERS: u8 = 26;
 const PUSH_USERS: u8 = 27;
+const SHARD: u8 = 30;
 
 /// [`Request::Status`] travels as a `Stand` for this term. Release 0.1.0 answers that quietly, but
 /// logs a warning for each request of an unknown kind.
@@ -201,6 +204,10 @@ impl Request {
                     codec::put_blob(&mut out, &message.channel);
                     codec::put_blob(&mut out, &message.payload);
                 }
+            }
+            Request::Shard(call) => {
+                out.push(SHARD);
+                codec::put_blob(&mut out, call);
             }
             Request::Compacting => out.push(COMPACTING),
             Request::KillScript { function } => out.extend([KILL_SCRIPT, u8::from(*function)]),
@@ -295,6 +302,7 @@ impl Request {
                 }
                 Request::Publish { messages }
             }
+            SHARD => Request::Shard(r.blob("request")?),
             COMPACTING => Request::Compacting,
             KILL_SCRIPT => Request::KillScript {
                 function: r.u8("request")? != 0,
@@ -486,6 +494,7 @@ impl Response {
 #[doc(hidden)]
 pub fn fuzz_requests(data: &[u8]) {
     let data = Bytes::copy_from_slice(data);
+    super::shards::fuzz_calls(&data);
     if let Ok(request) = Request::decode(data.clone()) {
         assert_eq!(Request::decode(request.encode()), Ok(request));
     }
@@ -531,6 +540,7 @@ mod tests {
             },
             Request::Limits,
             Request::Compacting,
+            Request::Shard("call".into()),
             Request::KillScript { function: true },
             Request::Removed,
             Request::Absent,

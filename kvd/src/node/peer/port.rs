@@ -72,7 +72,7 @@ impl transport::Gate for PeerPort {
                 ),
             );
         }
-        // Only the first contact of a JOIN comes from another cluster.
+        // Only the first contact of a JOIN and the calls of another shard come from another cluster.
         let first_contact = hello.kind == ConnKind::Request && hello.target == 0;
         if hello.sender.cluster != own.cluster && !first_contact {
             return refuse(
@@ -207,6 +207,10 @@ impl transport::RequestHandler for PeerPort {
                         None => Response::Refused,
                     }
                 }
+                Ok(Request::Shard(call)) => port.node.answer_shard(from.cluster, call).await,
+                Ok(Request::Publish { messages }) if stranger && port.is_shard(from.cluster) => {
+                    port.publish(messages).await
+                }
                 // A lifecycle change must finish even if the peer disconnects.
                 Ok(request @ (Request::Adopt { .. } | Request::Removed)) => {
                     let changed = crate::env::spawn(async move {
@@ -292,6 +296,17 @@ impl PeerPort {
             Ok(()) => Response::Published,
             Err(_) => Response::Unknown,
         }
+    }
+
+    fn is_shard(&self, cluster: u128) -> bool {
+        let table = self.node.shared.routing.table();
+        table.is_some_and(|it| {
+            it.state
+                .map
+                .shards
+                .iter()
+                .any(|shard| shard.cluster == cluster)
+        })
     }
 
     fn is_member(&self, id: NodeId) -> bool {

@@ -1,4 +1,4 @@
-//! Forwards Pub/Sub messages to the other members.
+//! Forwards Pub/Sub messages to the other members, and those of PUBLISH also to the other shards.
 //!
 //! As in Redis Cluster, messages are not logged: delivery is at most once, and an unreachable
 //! member misses them. The messages of one connection arrive in order.
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Request;
 use crate::node::core::{AskError, Core};
-use crate::raft::NodeId;
+use crate::raft::{Member, NodeId};
 
 /// The size limit of one request, unless a single message is larger.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -99,6 +99,21 @@ impl Core {
         }
     }
 
+    fn members_of_other_shards(&self) -> Vec<(NodeId, Member)> {
+        let Some(table) = self.routing.shared().filter(|table| table.fence.is_none()) else {
+            return Vec::new();
+        };
+        let members = table.state.others().flat_map(|shard| &shard.members);
+        Vec::from_iter(members.map(|member| {
+            let described = Member {
+                name: member.name.clone(),
+                raft_addr: member.raft_addr.clone(),
+                client_addr: String::new(),
+            };
+            (member.id, described)
+        }))
+    }
+
     /// Forwards published messages until the node stops.
     pub(in crate::node) async fn run_publishing(self: Arc<Self>) {
         let core = &*self;
@@ -119,10 +134,14 @@ impl Core {
             let messages = core.published.take();
             let mut members = core.members();
             members.retain(|(id, _)| *id != core.id);
+            let own = members.len();
+            members.extend(core.members_of_other_shards());
             outboxes.retain(|id, _| members.iter().any(|(member, _)| member == id));
-            for (id, member) in members {
-                let outbox = outboxes.entry(id).or_default();
-                for message in &messages {
+            for (position, (id, member)) in members.into_iter().enumerate() {
+                let (outbox, is_own) = (outboxes.entry(id).or_default(), position < own);
+                // A node of another cluster admits only calls that are meant for any node.
+                let target = if is_own { id } else { 0 };
+                for message in messages.iter().filter(|message| is_own || !message.shard) {
                     outbox.add(message, &member.name);
                 }
                 if outbox.sending || outbox.messages.is_empty() {
@@ -135,7 +154,7 @@ impl Core {
                     // Retry an unsent request once: the connection may just have closed.
                     for _ in 0..2 {
                         let deadline = Instant::now() + PATIENCE;
-                        let answer = core.ask(id, &member, &request, deadline).await;
+                        let answer = core.ask(target, &member, &request, deadline).await;
                         if !matches!(answer, Err(AskError::NotSent)) {
                             break;
                         }

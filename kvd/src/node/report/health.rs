@@ -64,7 +64,9 @@ impl Node {
     /// Asks all members for their state. Takes at most [`TIMEOUT_MAX`].
     pub(crate) async fn cluster_status(&self) -> ClusterStatus {
         if let Some(core) = self.shared.core() {
-            return core.cluster_status().await;
+            let status = core.cluster_status().await;
+            let shards = self.shards_status();
+            return ClusterStatus { shards, ..status };
         }
         let identity = self.identity();
         ClusterStatus {
@@ -79,6 +81,7 @@ impl Node {
             commit_index: 0,
             members: Vec::new(),
             elections: Vec::new(),
+            shards: None,
         }
     }
 
@@ -174,6 +177,7 @@ impl Core {
             commit_index,
             members,
             elections: merge_elections(known()),
+            shards: None,
         }
     }
 

@@ -3,9 +3,10 @@
 #[cfg(test)]
 mod tests;
 
-use kvd_core::command::{self, Call, Flags, REPLY_BYTES_MAX, Spec};
+use kvd_core::command::{self, Call, Flags, REPLY_BYTES_MAX, Spec, slots};
 use kvd_core::keyspace::{Failure, Step, Txn};
 use kvd_core::resp::Reply;
+use kvd_core::shards::{self, wire::Wire as _};
 use kvd_core::storage;
 
 use super::executor::Stop;
@@ -27,6 +28,9 @@ pub const META_DIGEST: &[u8] = b"META.DIGEST";
 
 /// The internal command that makes its entry's stamp the replicated time, even an earlier one.
 pub(crate) const META_RESET_TIME: &[u8] = b"META.RESETTIME";
+
+/// The internal command that applies an encoded [`shards::Step`].
+pub(crate) const META_SHARD: &[u8] = b"META.SHARD";
 
 pub(super) enum GroupError {
     Engine(storage::Error),
@@ -130,6 +134,9 @@ pub(super) fn run_group(
     if !watched.is_empty() && !txn.unchanged(watched)? {
         return Ok(vec![Reply::NullArray]);
     }
+    if txn.slot_state().is_shared && !is_served(group, txn)? {
+        return Ok(vec![slots::misplaced()]);
+    }
     if !group.is_empty() {
         txn.set_used();
     }
@@ -166,6 +173,24 @@ pub(super) fn run_group(
     }
     txn.record_removals()?;
     Ok(progress.replies)
+}
+
+/// Whether the shard serves every command of a batch. Otherwise none runs, which keeps a transaction
+/// whole and a pipeline in order.
+fn is_served(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupError> {
+    let Some(ownership) = txn.view().ownership()?.filter(|_| !group.is_internal()) else {
+        return Ok(true);
+    };
+    let (mut commands, mut args) = (group.commands(), Vec::new());
+    while commands.next_into(&mut args)? {
+        // The effects of a script have no row, and were checked when it ran.
+        if let Ok(spec) = logged_row(&args)
+            && !slots::slot_use(spec, &args).is_ok_and(|wanted| ownership.serves(wanted))
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Hints at the keys of an entry's commands. The first argument is nearly always one.
@@ -239,6 +264,10 @@ fn run_internal(args: &[&[u8]], txn: &mut Txn<'_>, asked: &mut bool) -> Result<R
         // It has taken effect at the start of the entry.
         [command] if *command == META_RESET_TIME => {}
         [command] if *command == META_DIGEST => *asked = true,
+        [command, step] if *command == META_SHARD => {
+            let step = shards::Step::decode(step).ok_or(Malformed("a shard's step"))?;
+            return step.apply(txn).map_err(GroupError::Engine);
+        }
         _ => return Err(GroupError::Malformed("unknown internal command".to_owned())),
     }
     Ok(Reply::Ok)

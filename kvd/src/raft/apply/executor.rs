@@ -10,10 +10,10 @@ use std::time::Duration;
 use kvd_core::command::replicated::acl::USERS_KEY;
 use kvd_core::keyspace::encoding::system_key;
 use kvd_core::keyspace::{Databases, Db, Failure, Finished, State, Txn, View};
-use kvd_core::level::OPERATIONS_LEVEL;
+use kvd_core::level::{OPERATIONS_LEVEL, SHARDS_LEVEL};
 use kvd_core::resp::Reply;
 use kvd_core::storage::Store;
-use kvd_core::{crash_point, storage};
+use kvd_core::{crash_point, shards, storage};
 use openraft::EntryPayload;
 use tokio::time::Instant;
 
@@ -29,6 +29,7 @@ use crate::push::Audience;
 use crate::raft::entry;
 use crate::raft::entry::{Group, Stamp};
 use crate::raft::types::{Applied, Entry, StoredMembership};
+use crate::routing::Routing;
 
 /// The most expired keys that one entry removes, so that a wave of expiries cannot make an entry
 /// slow.
@@ -64,6 +65,8 @@ pub struct Executor {
     audience: Arc<Audience>,
     /// Receives the users whenever they change.
     access: Arc<Access>,
+    /// Receives the shard's state whenever it changes.
+    routing: Arc<Routing>,
     /// Bytes applied since the last `take_applied_bytes`.
     applied_bytes: usize,
     precomputed: Arc<Precomputed>,
@@ -135,6 +138,7 @@ impl Executor {
             on_asked: Box::new(|_, _| Ok(())),
             audience: Arc::default(),
             access: Arc::default(),
+            routing: Arc::default(),
             applied_bytes: 0,
             precomputed: Arc::default(),
             replay_work: Duration::ZERO,
@@ -160,6 +164,23 @@ impl Executor {
         let executor = Executor { access, ..self };
         executor.publish_users()?;
         Ok(executor)
+    }
+
+    /// Gives `routing` the shard's state, now and after each change.
+    pub(crate) fn with_routing(self, routing: Arc<Routing>) -> Result<Self, Stop> {
+        let executor = Executor { routing, ..self };
+        executor.publish_shard()?;
+        Ok(executor)
+    }
+
+    fn publish_shard(&self) -> Result<(), Stop> {
+        if self.position().level >= SHARDS_LEVEL {
+            let stored = self.store.latest();
+            let state = View::new(&stored, 0, 0).and_then(|view| shards::State::read(&view));
+            self.routing.install(state.map_err(stop)?);
+            self.audience.topics.interrupt_shard_subscribers();
+        }
+        Ok(())
     }
 
     fn publish_users(&self) -> Result<(), Stop> {
@@ -218,6 +239,10 @@ impl Executor {
         self.databases.as_ref().is_none_or(Databases::any_expiring)
     }
 
+    pub(super) fn routing(&self) -> &Arc<Routing> {
+        &self.routing
+    }
+
     /// Reloads the position after the contents were replaced.
     ///
     /// # Errors
@@ -232,6 +257,7 @@ impl Executor {
         };
         self.databases = None;
         self.precomputed.discard_through(u64::MAX);
+        self.publish_shard()?;
         self.audience.all_changed();
         self.publish_users()
     }
@@ -380,9 +406,17 @@ impl Executor {
         }
         let notifications =
             Notifications::prepare(&self.audience, self.databases.as_ref(), &changes);
+        let slots = changes.databases.slots;
+        let has_new_slots = self.databases.is_none_or(|before| before.slots != slots);
+        if has_new_slots && slots.is_shared {
+            self.routing.expect_shards();
+        }
         let bytes = self.store.apply(changes.memtable, mark)?;
         self.applied_bytes = self.applied_bytes.saturating_add(bytes);
         (self.progress, self.databases) = (progress, Some(changes.databases));
+        if has_new_slots {
+            self.publish_shard()?;
+        }
         notifications.send(
             &changes.events,
             outcomes.iter().flat_map(|outcome| &outcome.authored),
@@ -439,7 +473,9 @@ impl Progress {
 
     /// Must follow the last batch of an entry.
     pub(super) fn end_entry(&mut self, txn: &mut Txn<'_>) {
-        if txn.take_ended_import() {
+        // A move may have raised it.
+        self.position.time_ms = self.position.time_ms.max(txn.replicated_ms());
+        if txn.take_resumed_expiry() {
             (self.expired_ms, self.due_left) = (0, true);
         }
     }

@@ -14,6 +14,7 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use kvd_core::command::slots::is_about_ownership;
 use kvd_core::command::{self, Attempt, Call, Failure};
 use kvd_core::keyspace::Txn;
 use kvd_core::resp::Reply;
@@ -99,7 +100,9 @@ pub(super) fn within_once(
     };
     match Attempt::begin(token, sequence, txn) {
         Ok(ControlFlow::Continue(attempt)) => {
-            execute(txn).inspect(|reply| attempt.finish(Some(reply), txn))
+            let is_shared = txn.slot_state().is_shared;
+            let is_final = |reply: &&Reply| !(is_shared && is_about_ownership(reply));
+            execute(txn).inspect(|reply| attempt.finish(Some(reply).filter(is_final), txn))
         }
         Ok(ControlFlow::Break(reply)) | Err(Failure::Answer(reply)) => Ok(reply),
         Err(Failure::Engine(error)) => Err(GroupError::Engine(error)),

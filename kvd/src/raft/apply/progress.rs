@@ -1,7 +1,7 @@
 //! The state machine's progress, published by its workers and read by the rest of the node.
 
-use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvd_core::resp::Reply;
@@ -12,6 +12,7 @@ use super::digests::Digests;
 use super::executor::Executor;
 use super::position::Position;
 use crate::env::Watched as _;
+use crate::routing::Routing;
 
 /// The state machine's progress.
 #[derive(Debug, Clone, Copy)]
@@ -60,6 +61,7 @@ pub(super) struct Shared {
     /// Deleted collections whose pages are still in the engine.
     pub(super) garbage: AtomicU64,
     pub(super) timing: ApplyTiming,
+    pub(super) routing: Arc<Routing>,
 }
 
 /// An apply that takes this long is a long one.

@@ -266,6 +266,12 @@ impl Rehearsal<'_> {
         if has_failed {
             rewrite.messages.clear();
         }
+        // Without its scripts the batch might pass the check of its slots at apply.
+        if let [reply] = &replies[..]
+            && command::slots::is_misplaced(reply)
+        {
+            put_effects(&mut rewrite.commands, reply, &[], &[]);
+        }
         if rewrite.has_read == Some(false)
             && group.author.is_some()
             && txn.level() >= OPERATIONS_LEVEL

@@ -105,6 +105,7 @@ impl StateMachine {
             expired: AtomicU64::new(0),
             garbage: AtomicU64::new(0),
             timing: Default::default(),
+            routing: executor.routing().clone(),
         });
         let (from, files, state) = (store.clone(), dir.clone(), shared.clone());
         let snapshots = Worker::start(&*env.workers, "kvd-snapshot", move |jobs| {
@@ -468,6 +469,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         };
         // The state never moves backwards: its entries after the snapshot were acknowledged.
         let own = self.position().log_id;
+        let _checked = self.inner.shared.routing.while_replacing();
         if !self.inner.flusher.install(spool, own).await? {
             tracing::warn!(?own, "ignored a snapshot that is not newer than the state");
             return Ok(());

@@ -31,8 +31,8 @@ use crate::raft::codec::Malformed;
 use crate::raft::snapshot::spool::SnapshotData;
 use crate::raft::{LogId, Member, NodeId, Standing, TypeConfig, Vote};
 
-/// Unused links are dropped beyond this number, which exceeds any cluster's size.
-const SPARE_LINKS_MAX: usize = 64;
+/// Unused links are dropped beyond this number, which exceeds the members of all shards together.
+const SPARE_LINKS_MAX: usize = 1024;
 
 /// How long a commit index update waits to piggyback on the next entries. Sent alone, it costs each
 /// member as much as an entry.

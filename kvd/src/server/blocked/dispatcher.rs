@@ -133,7 +133,14 @@ fn next_in<S: Host>(
 fn plan<S: Host>(shared: &Shared<S>, reading: &Reading, heads: Heads) -> (Vec<Turn>, Supplies) {
     let (mut turns, mut supplies) = (Vec::new(), Supplies::default());
     let next = |queue: &Queue, after| next_in(shared, queue, after);
-    for (waiter, step) in heads.plan(reading, &mut supplies, next) {
+    let ownership = match shared.routing.any().then(|| reading.ownership()) {
+        Some(Err(failure)) => {
+            shared.failed_step(failure.into());
+            return Default::default();
+        }
+        read => read.and_then(Result::ok).flatten(),
+    };
+    for (waiter, step) in heads.plan(reading, ownership, &mut supplies, next) {
         match step.unwrap_or_else(|failure| shared.failed_step(failure)) {
             Step::Wait => {}
             Step::Reply(reply) => turns.push((waiter.clone(), Err(reply))),

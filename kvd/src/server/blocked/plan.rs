@@ -9,6 +9,8 @@ use std::sync::Arc;
 use kvd_core::command::Failure;
 use kvd_core::command::data::blocking::{Step, Supplies};
 use kvd_core::command::data::wait_queue::Queue;
+use kvd_core::command::slots::misplaced;
+use kvd_core::keyspace::{Ownership, Verdict};
 
 use super::Waiter;
 use crate::node::Reading;
@@ -34,13 +36,21 @@ impl Heads {
     pub(super) fn plan(
         mut self,
         reading: &Reading,
+        ownership: Option<&Ownership>,
         supplies: &mut Supplies,
         mut next_in: impl FnMut(&Queue, u64) -> Option<(Queued, Arc<Waiter>)>,
     ) -> Vec<(Arc<Waiter>, Result<Step, Failure>)> {
         let (mut steps, mut planned) = (Vec::new(), None);
         while let Some(((ticket, queue), (position, waiter))) = self.0.pop_first() {
             if planned != Some(ticket) {
+                let verdict = match ownership {
+                    Some(ownership) => waiter.slot.map(|slot| ownership.verdict(slot)),
+                    None => Some(Verdict::Serve),
+                };
                 let step = match reading.database(waiter.db) {
+                    // The end of the move signals every queue.
+                    _ if verdict == Some(Verdict::Hold) => continue,
+                    _ if verdict != Some(Verdict::Serve) => Ok(Step::Reply(misplaced())),
                     Ok(view) if waiter.command.finds_nothing(position, &view, supplies) => {
                         continue;
                     }
@@ -80,7 +90,13 @@ mod tests {
             let args = words(request);
             let command = Blocking::of(command::lookup(&args).unwrap(), &args).unwrap();
             let since = awaited.register(&command.awaited_keys(Db::FIRST));
-            let waiter = Arc::new(Waiter::new(command, Db::FIRST, None, Box::new(|| Ok(()))));
+            let waiter = Arc::new(Waiter::new(
+                command,
+                None,
+                Db::FIRST,
+                None,
+                Box::new(|| Ok(())),
+            ));
             awaited.enqueue(waiters.len() as u64 + 1, waiter.queues(), since);
             waiters.push(waiter);
         }
@@ -111,6 +127,7 @@ mod tests {
         }
         let steps = heads.plan(
             &Reading::new(store.read().unwrap(), 1, 1),
+            None,
             &mut Supplies::default(),
             next_in,
         );

@@ -2,7 +2,8 @@
 
 use kvd_core::command::data::blocking::{Blocking, came_too_late};
 use kvd_core::command::data::wait_queue::Queue;
-use kvd_core::keyspace::Db;
+use kvd_core::command::slots::is_misplaced;
+use kvd_core::keyspace::{Db, SlotUse};
 use kvd_core::resp::Reply;
 use tokio::sync::watch;
 
@@ -15,6 +16,8 @@ pub(crate) type Recheck = Box<dyn Fn() -> Result<(), Reply> + Send + Sync>;
 
 pub(crate) struct Waiter {
     pub(crate) command: Blocking,
+    /// `None` if no shard could execute it.
+    pub(super) slot: Option<SlotUse>,
     pub(super) db: Db,
     /// See [`Group::author`].
     author: Option<u64>,
@@ -45,9 +48,16 @@ enum State {
 }
 
 impl Waiter {
-    pub(crate) fn new(command: Blocking, db: Db, author: Option<u64>, recheck: Recheck) -> Self {
+    pub(crate) fn new(
+        command: Blocking,
+        slot: Option<SlotUse>,
+        db: Db,
+        author: Option<u64>,
+        recheck: Recheck,
+    ) -> Self {
         Waiter {
             command,
+            slot,
             db,
             author,
             recheck,
@@ -121,7 +131,7 @@ impl Waiter {
         };
         // As in Redis, a slow script does not end a wait. The proposer paces the next attempts.
         let is_busy = served.index == 0 && served.reply.error_prefix() == Some("BUSY");
-        let lost = is_busy || came_too_late(&served.reply);
+        let lost = is_busy || is_misplaced(&served.reply) || came_too_late(&served.reply);
         let failed = served.reply.is_error();
         self.state.send_modify(|state| {
             if matches!(state, State::Attempting) {

@@ -66,16 +66,30 @@ impl Batch {
         self.order.push(Some(reply));
     }
 
-    /// Replaces each request for which `answer` has a reply by that reply.
-    pub(super) fn resolve(&mut self, answer: impl Fn(&Request) -> Option<Reply>) {
-        let mut slots = self.order.iter_mut().filter(|slot| slot.is_none());
-        self.requests.retain(|request| {
-            let slot = slots.next().expect("every request has a slot");
-            *slot = answer(request);
-            self.reads -= usize::from(slot.is_some() && request.spec.is_read());
-            slot.is_none()
-        });
+    /// See [`resolve`].
+    pub(super) fn resolve(&mut self, answer: impl FnMut(&Request) -> Option<Reply>) {
+        resolve(&mut self.requests, &mut self.order, answer);
+        self.count_reads();
     }
+
+    /// Must follow the removal of requests.
+    pub(super) fn count_reads(&mut self) {
+        self.reads = self.requests.iter().filter(|it| it.spec.is_read()).count();
+    }
+}
+
+/// Replaces each request for which `answer` has a reply by that reply in `order`.
+pub(super) fn resolve(
+    requests: &mut Vec<Request>,
+    order: &mut [Option<Reply>],
+    mut answer: impl FnMut(&Request) -> Option<Reply>,
+) {
+    let mut slots = order.iter_mut().filter(|slot| slot.is_none());
+    requests.retain(|request| {
+        let slot = slots.next().expect("every request has a slot");
+        *slot = answer(request);
+        slot.is_none()
+    });
 }
 
 fn is_costly_read(request: &Request) -> bool {

@@ -9,10 +9,12 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use kvd_core::command::data::blocking::{Blocking, Step};
 use kvd_core::command::session::effect::Unblocked;
+use kvd_core::command::slots::{is_misplaced, misplaced};
 use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep};
 
 use super::reads::TICKS_MAX;
+use super::slots::Hold;
 use super::socket::Disconnected;
 use super::{Connection, HALF_CLOSE_GRACE, internal};
 use crate::env;
@@ -36,18 +38,27 @@ impl<S: Host> Connection<S> {
         self.report_running(&request);
         self.session.track_read(&request);
         self.session.reset_caching_flag(Some(request.spec));
-        let redirect = self.session.redirect_target();
-        if let Some(moved) = redirect.and_then(|leader| self.session.redirected(&request, &leader))
-        {
-            self.batch.push_reply(moved);
-            return Ok(());
-        }
+        let (mut command, mut hold) = (Some(command), Hold::default());
         let mut started = Instant::now();
-        let Some(Served { reply, index }) =
-            self.serve_blocking(&request, command, &mut started).await
-        else {
-            self.session.closing = true;
-            return Ok(());
+        let Served { reply, index } = loop {
+            if let Err(reply) = self.place_blocking(&request, &mut hold).await {
+                self.batch.push_reply(reply);
+                return Ok(());
+            }
+            let command = command.take().or_else(|| request.blocking());
+            let (command, waited_from) = (command.expect("the request may wait"), started);
+            let Some(served) = self.serve_blocking(&request, command, &mut started).await else {
+                self.session.closing = true;
+                return Ok(());
+            };
+            if !is_misplaced(&served.reply) {
+                break served;
+            }
+            // The time that it was blocked does not count as held.
+            if started != waited_from {
+                hold = Hold::default();
+            }
+            hold.back_off().await;
         };
         self.session.last_write = self.session.last_write.max(index);
         self.session.count_if(
@@ -57,6 +68,18 @@ impl<S: Host> Connection<S> {
         );
         self.put(&request.shaped(reply, self.session.protocol));
         self.socket.flush_if_large().await
+    }
+
+    /// `Err` sends the client to another shard, or to the leader.
+    async fn place_blocking(&mut self, request: &Request, hold: &mut Hold) -> Result<(), Reply> {
+        if self.session.shared.routing.any() {
+            self.session
+                .place_together(std::slice::from_ref(request), hold)
+                .await?;
+        }
+        let redirect = self.session.redirect_target();
+        let moved = redirect.and_then(|leader| self.session.redirected(request, &leader));
+        moved.map_or(Ok(()), Err)
     }
 
     /// `None` if the connection is to close. Moves `started` past a wait, which is not execution time.
@@ -85,6 +108,7 @@ impl<S: Host> Connection<S> {
         let recheck = self.session.recheck_later(request);
         let waiter = Arc::new(Waiter::new(
             command,
+            request.slot_use().ok(),
             self.session.db,
             self.session.author(),
             recheck,
@@ -195,6 +219,9 @@ async fn first_step<S: Host>(
     let inline = request.spec.is_cheap(request.args.len()) && host.reads_are_fast();
     loop {
         let reading = host.read(level, after).await?;
+        if !shared.serves(&reading, [request].into_iter().map(Request::slot_use))? {
+            return Err(misplaced());
+        }
         let look = move |reading: Reading| {
             let view = reading.database(db).map_err(Into::into);
             let seen = view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())));

@@ -15,6 +15,7 @@ mod pipeline;
 mod reads;
 mod redirect;
 mod session;
+mod slots;
 mod socket;
 mod stats;
 mod sync;

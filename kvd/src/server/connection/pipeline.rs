@@ -9,6 +9,7 @@ use kvd_core::resp::{Parsed, Reply};
 use tokio::time::Instant;
 
 use super::batch::Batch;
+use super::slots::Hold;
 use super::socket::Disconnected;
 use super::transaction::Transaction;
 use crate::node::ReadLevel;
@@ -113,6 +114,10 @@ impl<S: Host> Connection<S> {
         if bytes > bytes_max {
             let text = format!("ERR request is longer than {bytes_max} bytes (max-entry-bytes)");
             self.reject(Reply::error(text));
+        } else if self.session.transaction.is_some()
+            && let Err(reply) = self.session.place_queued(&request)
+        {
+            self.reject(reply);
         } else if let Some(transaction) = &mut self.session.transaction
             && Transaction::queues(spec)
         {
@@ -160,7 +165,7 @@ impl<S: Host> Connection<S> {
         if !is_exec {
             self.session.feed_monitors(&request);
         }
-        let action = match self.session.action(&request) {
+        let mut action = match self.session.action(&request) {
             // A plain reply, such as that of PING, does not end the batch.
             Action::Effect(Effect::Reply(reply)) => {
                 self.session
@@ -173,6 +178,12 @@ impl<S: Host> Connection<S> {
         self.execute_batch().await?;
         self.report_running(&request);
         let started = Instant::now();
+        if self.session.shared.routing.any() {
+            let (requests, hold) = (std::slice::from_ref(&request), &mut Hold::default());
+            if let Err(reply) = self.session.place_together(requests, hold).await {
+                action = Action::Effect(Effect::Reply(reply));
+            }
+        }
         let guard = self
             .session
             .uses_leader(request.spec)
@@ -202,6 +213,15 @@ impl<S: Host> Connection<S> {
             return Ok(());
         }
         let mut batch = std::mem::take(&mut self.batch);
+        if self.session.shared.routing.any() {
+            let (requests, order) = (&mut batch.requests, &mut batch.order);
+            Box::pin(
+                self.session
+                    .place_all(requests, order, &mut Hold::default()),
+            )
+            .await;
+            batch.count_reads();
+        }
         let needs_leader = batch.has_writes() || self.session.read_level() != ReadLevel::Local;
         if needs_leader && let Some(leader) = self.session.redirect_target() {
             batch.resolve(|request| self.session.redirected(request, &leader));

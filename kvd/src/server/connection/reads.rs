@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kvd_core::command::replicated::eval::{ScriptOperation, caching_command};
 use kvd_core::command::session::effect::ReplyMode;
+use kvd_core::command::slots::{is_misplaced, misplaced};
 use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX, Role};
 use kvd_core::keyspace::{Db, Lookups};
 use kvd_core::level::CACHING_LEVEL;
@@ -17,6 +18,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::batch::Batch;
+use super::slots::Hold;
 use super::socket::Disconnected;
 use super::transaction::Watched;
 use crate::access::Caller;
@@ -61,9 +63,9 @@ struct Ran {
 
 impl<S: Host> Connection<S> {
     pub(super) async fn execute_reads(&mut self, batch: Batch) -> Result<(), Disconnected> {
-        let (mut requests, order) = (batch.requests, batch.order);
+        let (mut requests, mut order) = (batch.requests, batch.order);
         let started = Instant::now();
-        let mut next = 0;
+        let (mut next, mut hold) = (0, Hold::default());
         while !requests.is_empty() {
             if let Some(answered) = self.read_inline(&requests, &order[next..], started).await {
                 next += answered.order;
@@ -72,6 +74,16 @@ impl<S: Host> Connection<S> {
                 continue;
             }
             let (mut left, replies) = self.session.read(requests, Watched::new(), false).await;
+            if replies.as_ref().is_err_and(is_misplaced) {
+                Box::pin(hold.back_off()).await;
+                Box::pin(
+                    self.session
+                        .place_all(&mut left, &mut order[next..], &mut hold),
+                )
+                .await;
+                requests = left;
+                continue;
+            }
             let replies = replies.unwrap_or_else(|error| vec![error; left.len()]);
             let done = replies.len();
             self.session.count(&left[..done], &replies, started);
@@ -129,6 +141,10 @@ impl<S: Host> Connection<S> {
             };
             // The barrier may have brought a change of the user, which the general path handles.
             if self.session.login_is_outdated() || requests[0].grant != self.session.login.grant() {
+                return None;
+            }
+            let uses = requests.iter().map(Request::slot_use);
+            if self.session.shared.serves(&reading, uses) != Ok(true) {
                 return None;
             }
             let mark = self.socket.out.mark();
@@ -272,7 +288,7 @@ impl<S: Host> Session<S> {
 
     /// Executes reads on one view: all of them if `together`, otherwise at least one and as many as
     /// fit [`READ_BYTES_MAX`]. Returns the requests and their replies. An error is the outcome of all
-    /// of them: a null array if a watched key has changed.
+    /// of them: a null array if a watched key has changed, or [`misplaced`].
     pub(super) async fn read(
         &mut self,
         mut requests: Vec<Request>,
@@ -310,6 +326,10 @@ impl<S: Host> Session<S> {
                 Ok(admitted) => admitted,
                 Err(reply) => return (requests, Err(reply)),
             };
+            match shared.serves(&reading, requests.iter().map(Request::slot_use)) {
+                Ok(true) => {}
+                refused => return (requests, Err(refused.err().unwrap_or_else(misplaced))),
+            }
             // After the last wait, so that the view is not newer than the user's rules.
             self.refresh_login();
             let how = ReadOptions {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::command;
+use kvd_core::command::slots::is_misplaced;
 use kvd_core::command::{Action, Effect, Flags, Spec};
 use kvd_core::keyspace::{Db, KEY_BYTES_MAX};
 use kvd_core::pubsub::Family;
@@ -16,6 +17,7 @@ use kvd_core::resp::{Protocol, Reply};
 use tokio::time::Instant;
 
 use super::reads::{TICKS_MAX, failed, modified};
+use super::slots::Hold;
 use crate::env;
 use crate::node::ReadLevel;
 use crate::server::Host;
@@ -83,6 +85,14 @@ impl<S: Host> Connection<S> {
             return Reply::error("EXECABORT Transaction discarded because of previous errors.");
         }
         let mut requests = transaction.requests;
+        if self.session.shared.routing.any()
+            && let Err(reply) = self
+                .session
+                .place_together(&requests, &mut Hold::default())
+                .await
+        {
+            return reply;
+        }
         if let Some(leader) = self.session.redirect_target()
             && let Some(moved) = requests
                 .iter()
@@ -263,19 +273,27 @@ impl<S: Host> Session<S> {
     /// Returns the requests with their replies, or the reply of an EXEC that did not succeed.
     async fn execute_atomically(
         &mut self,
-        requests: Vec<Request>,
+        mut requests: Vec<Request>,
         watched: Watched,
     ) -> Result<(Vec<Request>, Vec<Reply>), Reply> {
         let (watches, started) = (!watched.is_empty(), Instant::now());
-        let (requests, replies) = if requests.iter().any(|request| request.spec.is_write()) {
-            let replies = self.propose(requests.iter(), &watched).await;
-            (requests, replies)
-        } else if watches || !requests.is_empty() {
-            self.read(requests, watched, true).await
-        } else {
-            (requests, Ok(Vec::new()))
+        let mut hold = Hold::default();
+        let replies = loop {
+            let replies;
+            (requests, replies) = if requests.iter().any(|request| request.spec.is_write()) {
+                let replies = self.propose(requests.iter(), &watched).await;
+                (requests, replies)
+            } else if watches || !requests.is_empty() {
+                self.read(requests, watched.clone(), true).await
+            } else {
+                (requests, Ok(Vec::new()))
+            };
+            if !replies.as_ref().is_err_and(is_misplaced) {
+                break replies?;
+            }
+            hold.back_off().await;
+            self.place_together(&requests, &mut hold).await?;
         };
-        let replies = replies?;
         self.count(&requests, &replies, started);
         for prefix in replies.iter().filter_map(Reply::error_prefix) {
             self.shared.metrics.error(prefix);

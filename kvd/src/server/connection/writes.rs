@@ -2,12 +2,14 @@
 
 use kvd_core::command;
 use kvd_core::command::Flags;
+use kvd_core::command::slots::{is_misplaced, misplaced, try_again};
 use kvd_core::keyspace::Db;
 use kvd_core::level::DATA_TYPES_LEVEL;
 use kvd_core::resp::Reply;
 use tokio::time::Instant;
 
 use super::batch::Batch;
+use super::slots::Hold;
 use super::socket::Disconnected;
 use super::transaction::Watched;
 use crate::outcome;
@@ -17,14 +19,28 @@ use crate::server::connection::{Connection, Session, internal};
 use crate::server::request::Request;
 
 impl<S: Host> Connection<S> {
-    pub(super) async fn execute_writes(&mut self, batch: Batch) -> Result<(), Disconnected> {
-        let (requests, started) = (&batch.requests, Instant::now());
-        let replies = match self.session.propose(requests.iter(), &Watched::new()).await {
-            Ok(replies) => replies,
-            Err(error) if error.error_prefix() == Some("MISCONF") => {
-                Box::pin(self.session.retry_without_growth(requests, &error)).await
-            }
-            Err(error) => vec![error; requests.len()],
+    pub(super) async fn execute_writes(&mut self, mut batch: Batch) -> Result<(), Disconnected> {
+        let (requests, started, mut hold) = (&mut batch.requests, Instant::now(), Hold::default());
+        let replies = loop {
+            break match self.session.propose(requests.iter(), &Watched::new()).await {
+                Ok(replies) => replies,
+                Err(error) if is_misplaced(&error) => {
+                    Box::pin(hold.back_off()).await;
+                    Box::pin(
+                        self.session
+                            .place_all(requests, &mut batch.order, &mut hold),
+                    )
+                    .await;
+                    if !requests.is_empty() {
+                        continue;
+                    }
+                    Vec::new()
+                }
+                Err(error) if error.error_prefix() == Some("MISCONF") => {
+                    Box::pin(self.session.retry_without_growth(requests, &error)).await
+                }
+                Err(error) => vec![error; requests.len()],
+            };
         };
         self.session.count(requests, &replies, started);
         let protocol = self.session.protocol;
@@ -45,7 +61,7 @@ impl<S: Host> Connection<S> {
 
 impl<S: Host> Session<S> {
     /// Returns one reply per request. An error is the outcome of the whole command batch: a null
-    /// array if a watched key has changed.
+    /// array if a watched key has changed, or [`misplaced`].
     pub(super) async fn propose<'r>(
         &mut self,
         requests: impl Iterator<Item = &'r Request> + Clone,
@@ -104,6 +120,9 @@ impl<S: Host> Session<S> {
             return Err(written.replies.into_iter().next().unwrap_or_else(internal));
         }
         self.last_write = self.last_write.max(written.index);
+        if written.replies.first().is_some_and(is_misplaced) {
+            return Err(misplaced());
+        }
         // A surplus reply says that no script has read; see `raft::apply::prepared`.
         self.note_script_reads(written.replies.len() <= commands);
         written.replies.truncate(commands);
@@ -148,7 +167,14 @@ impl<S: Host> Session<S> {
             0 => Vec::new(),
             count => {
                 let proposed = self.propose(allowed, &Watched::new()).await;
-                proposed.unwrap_or_else(|error| vec![error; count])
+                let shown = |error| {
+                    if is_misplaced(&error) {
+                        try_again()
+                    } else {
+                        error
+                    }
+                };
+                proposed.unwrap_or_else(|error| vec![shown(error); count])
             }
         };
         let refused = |request| (!is_allowed(&request)).then(|| refusal.clone());

@@ -9,6 +9,7 @@ mod handshake;
 mod info;
 mod replication;
 mod sentinel;
+mod shards;
 mod subscriptions;
 mod tracking;
 
@@ -70,6 +71,8 @@ impl<S: Host> Connection<S> {
                 return Some(Reply::Ok);
             }
             Action::ShardId => return Some(cluster::shard_id(&host.status())),
+            Action::Shard(request) => return self.while_connected(host.shard(request)).await,
+            Action::SetSlot(slot, form) => return Some(self.session.set_slot(slot, form).await),
             Action::ResetTime => return Some(host.reset_time().await),
         };
         Some(match effect {

@@ -6,9 +6,10 @@ use std::time::Duration;
 use kvd_core::command::session::effect::{Cluster, Successor, Unblocked};
 use kvd_core::resp::Reply;
 
-use crate::node::{JoinRequest, Role, Status};
+use crate::node::{JoinRequest, ReadLevel, Role, Status};
 use crate::server::clients::unblocked_error;
 use crate::server::connection::{Connection, Session, internal};
+use crate::server::topology::Topology;
 use crate::server::{Host, cluster};
 
 impl<S: Host> Connection<S> {
@@ -57,8 +58,26 @@ impl<S: Host> Session<S> {
             _ => host.topology(self.shared.settings().hold).await,
         };
         let wall_ms = self.shared.env.clock.wall_ms();
+        let routing = &self.shared.routing;
+        let is_local = matches!(what, Cluster::Info | Cluster::MyId);
+        if !is_local && status.is_ok() && routing.any() {
+            // A follower's map must have the moves that were acknowledged.
+            drop(host.read(ReadLevel::Linearizable, 0).await);
+        }
+        let table = routing.shared();
+        if let Some(fence) = table
+            .as_ref()
+            .and_then(|it| it.fence.clone())
+            .filter(|_| !is_local)
+        {
+            return fence;
+        }
         match status {
-            Ok(status) => cluster::reply(&what, &self.localize(status), wall_ms, self.is_tls),
+            Ok(status) => {
+                let own = self.localize(status);
+                let topology = Topology::new(own, table.as_deref(), routing, self.is_tls);
+                cluster::reply(&what, &topology, wall_ms, self.is_tls)
+            }
             Err(reply) => reply,
         }
     }

@@ -19,6 +19,11 @@ const WAIT_TIMEOUTS: u32 = 6;
 
 impl<S: Host> Session<S> {
     pub(super) async fn sentinel(&self, request: Request) -> Reply {
+        if self.shared.routing.shared().is_some() {
+            return Reply::error(
+                "ERR a cluster with shards has no single master; use a Redis Cluster client",
+            );
+        }
         let name = &self.settings.values.sentinel_name;
         if request.master.is_some_and(|given| given != name.as_bytes()) {
             return match request.subcommand {

@@ -1,11 +1,12 @@
 //! A connection's Pub/Sub subscriptions, and the encoding of push messages.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use kvd_core::command::replicated::acl::User;
 use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::command::{Flags, Role, Spec};
+use kvd_core::keyspace::slot;
 use kvd_core::pubsub::sentinel_events::is_sentinel_channel;
 use kvd_core::pubsub::{Family, Message};
 use kvd_core::resp;
@@ -31,6 +32,8 @@ pub(crate) struct Subscriptions {
     /// In the order of [`Family::ALL`].
     names: [BTreeSet<Bytes>; 3],
     bytes: usize,
+    /// The version of the shard's state that the shard channels were last checked against.
+    checked_at: u64,
 }
 
 impl Subscriptions {
@@ -96,9 +99,11 @@ impl<S: Host> Connection<S> {
         if !self.session.entry.inbox.any() {
             return Ok(());
         }
-        let pushes = self.session.entry.inbox.take().inspect_err(|_| {
-            tracing::warn!(client = %self.session.entry.addr, "closing a slow subscriber");
-        })?;
+        let mut pushes = self.session.take_pushes()?;
+        let confirmations = self.session.leave_moved_channels();
+        if !confirmations.is_empty() {
+            pushes.extend(self.session.take_pushes()?);
+        }
         self.session.refresh_login();
         if self.session.closing {
             return Ok(());
@@ -108,11 +113,39 @@ impl<S: Host> Connection<S> {
                 resp::write(&shown, self.session.protocol, &mut self.socket.out);
             }
         }
+        for confirmation in &confirmations {
+            resp::write(confirmation, self.session.protocol, &mut self.socket.out);
+        }
         Ok(())
     }
 }
 
 impl<S: Host> Session<S> {
+    fn take_pushes(&self) -> Result<VecDeque<Push>, Overflow> {
+        self.entry.inbox.take().inspect_err(|_| {
+            tracing::warn!(client = %self.entry.addr, "closing a slow subscriber");
+        })
+    }
+
+    /// Ends the subscriptions to shard channels whose slots have left, as Redis does.
+    fn leave_moved_channels(&mut self) -> Vec<Reply> {
+        let has_channels = !self.subscriptions.of(Family::Shard).is_empty();
+        let Some(table) = has_channels.then(|| self.shared.routing.shared()).flatten() else {
+            return Vec::new();
+        };
+        let ownership = &table.state.ownership;
+        let version = ownership.state.version;
+        if std::mem::replace(&mut self.subscriptions.checked_at, version) == version {
+            return Vec::new();
+        }
+        let channels = self.subscriptions.of(Family::Shard).iter();
+        let moved = channels.filter(|name| !ownership.owned.contains(slot(name)));
+        match Vec::from_iter(moved.cloned()) {
+            names if names.is_empty() => Vec::new(),
+            names => self.unsubscribe(Family::Shard, names),
+        }
+    }
+
     /// Whether the client is limited to the commands with [`Flags::WHILE_SUBSCRIBED`].
     pub(crate) fn in_subscriber_mode(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.subscriptions.any()
@@ -155,6 +188,11 @@ impl<S: Host> Session<S> {
             let count = Reply::Int(self.subscriptions.count(family));
             let word = Reply::bulk(word(family, true));
             replies.push(Reply::Push(vec![word, Reply::Bulk(name), count]));
+        }
+        if family == Family::Shard && self.shared.routing.any() {
+            // The slot may have left since the request was checked.
+            self.subscriptions.checked_at = 0;
+            self.entry.inbox.interrupt();
         }
         self.update_subscription_counts();
         replies

@@ -318,10 +318,16 @@ fn topology_replies_have_no_brackets_around_an_ipv6_host() {
     }));
     for own_role in [Role::Leader, Role::Follower] {
         status.role = own_role;
+        let topology = crate::server::topology::Topology::new(
+            status.clone(),
+            None,
+            &Default::default(),
+            false,
+        );
         for text in [
-            format!("{:?}", reply(&Cluster::Slots, &status, 0, false)),
-            format!("{:?}", reply(&Cluster::Shards, &status, 0, false)),
-            format!("{:?}", reply(&Cluster::Nodes, &status, 0, false)),
+            format!("{:?}", reply(&Cluster::Slots, &topology, 0, false)),
+            format!("{:?}", reply(&Cluster::Shards, &topology, 0, false)),
+            format!("{:?}", reply(&Cluster::Nodes, &topology, 0, false)),
             format!("{:?}", role(&status)),
             format!("{:?}", replication(&status)),
         ] {

@@ -45,6 +45,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Exchanges the contents of two databases",
         ),
     Spec::write("flushdb", -1, flushdb)
+        .role(Role::Flush)
         .flags(Flags::DANGEROUS)
         .check(check_flush)
         .docs(
@@ -54,6 +55,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Deletes all keys of the selected database in constant time",
         ),
     Spec::write("flushall", -1, flushall)
+        .role(Role::Flush)
         .flags(Flags::DANGEROUS)
         .check(check_flush)
         .docs(
@@ -191,6 +193,9 @@ fn swapped(args: &[&[u8]]) -> Result<(Db, Db), Reply> {
 
 fn swapdb(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let (first, second) = swapped(call.args)?;
+    if txn.slot_state().is_shared {
+        return Err(Reply::error("ERR SWAPDB is not allowed in cluster mode").into());
+    }
     txn.swap_databases(first, second)?;
     Ok(Reply::Ok)
 }

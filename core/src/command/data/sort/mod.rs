@@ -110,6 +110,16 @@ pub(crate) fn pattern_option(spec: &Spec, args: &[&[u8]]) -> Option<&'static str
     Query::parse(args, spec.is_write()).ok()?.pattern_option
 }
 
+/// The first option of a SORT or SORT_RO that may read keys outside `slot`.
+pub(crate) fn option_beyond(spec: &Spec, args: &[&[u8]], slot: u16) -> Option<&'static str> {
+    let query = Query::parse(args, spec.is_write()).ok()?;
+    let gets_beyond = query.outputs.iter().any(|output| !output.stays_in(slot));
+    match query.by.stays_in(slot) {
+        true => gets_beyond.then_some("GET"),
+        false => Some("BY"),
+    }
+}
+
 fn array(values: Vec<Option<Bytes>>) -> Reply {
     Reply::Array(values.into_iter().map(Reply::from).collect())
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use memchr::{memchr, memmem};
 
 use crate::keyspace::types::hash::Hash;
-use crate::keyspace::{Failure, KEY_BYTES_MAX, View};
+use crate::keyspace::{self, Failure, KEY_BYTES_MAX, View};
 
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) enum Pattern<'a> {
@@ -33,6 +33,15 @@ impl<'a> Pattern<'a> {
             suffix: &rest[..arrow.unwrap_or(rest.len())],
             field: arrow.map(|at| &rest[at + 2..]),
         }
+    }
+
+    /// Whether every key that it names is in `slot`. That takes a hash tag before the `*`.
+    pub(super) fn stays_in(self, slot: u16) -> bool {
+        let Pattern::Key { prefix, .. } = self else {
+            return true;
+        };
+        let tag = memchr(b'{', prefix).and_then(|open| memchr(b'}', &prefix[open..]));
+        tag.is_some_and(|end| end > 1) && keyspace::slot(prefix) == slot
     }
 
     /// The value for `element`. A key of another type counts as absent.

@@ -23,6 +23,7 @@ pub use self::declared::{Declared, Reading};
 pub use self::denial::Denial;
 pub use self::secrets::redacted;
 pub use self::user::{DEFAULT_USER, PasswordHash, User};
+pub(crate) use self::users::adopt_users;
 pub use self::users::{USERS_KEY, Users};
 use crate::command::args::{
     error, integer, is_word, owned, printable, wrong_arity, wrong_subcommand,

@@ -63,6 +63,14 @@ impl Users {
     }
 }
 
+/// Another cluster's users, as the successor of `own`. `None` if either is damaged.
+pub(crate) fn adopt_users(own: &[u8], theirs: &[u8]) -> Option<Vec<u8>> {
+    Users::default().successor(Bytes::copy_from_slice(theirs))?;
+    let mut records = Records::decode(theirs)?;
+    records.version = records.version.max(Records::decode(own)?.version) + 1;
+    Some(records.encode())
+}
+
 fn fingerprint(name: &[u8], record: &[u8]) -> u64 {
     let digest = Sha256::digest([name, b"\t", record].concat());
     u64::from_le_bytes(*digest.first_chunk().expect("a digest has 32 bytes"))

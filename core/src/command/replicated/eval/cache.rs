@@ -78,6 +78,14 @@ pub fn cached_scripts(view: &View<'_>) -> Result<u64, Failure> {
     Ok(Totals::read(view)?.scripts)
 }
 
+/// The SHA of each cached script, and whether it is pinned.
+pub(crate) fn list_scripts(view: &View<'_>) -> Result<Vec<(String, bool)>, Failure> {
+    let scripts = view.systems(STATUS)?.into_iter();
+    let describe =
+        |(key, status): (String, Bytes)| (key[STATUS.len()..].to_owned(), status == PINNED);
+    Ok(scripts.map(describe).collect())
+}
+
 pub(super) fn flush(txn: &mut Txn<'_>) -> Result<(), Failure> {
     let totals = Totals::read(&txn.view())?;
     for (status, _) in txn.view().systems(STATUS)? {

@@ -96,7 +96,7 @@ pub struct Library {
 
 impl Library {
     /// Its functions, as they are stored.
-    pub(in crate::command) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         self.functions
             .iter()
@@ -104,7 +104,7 @@ impl Library {
         bytes
     }
 
-    pub(in crate::command) fn decode(name: &str, mut rest: &[u8]) -> Result<Self, Failure> {
+    pub(crate) fn decode(name: &str, mut rest: &[u8]) -> Result<Self, Failure> {
         let mut functions = Vec::new();
         while !rest.is_empty() {
             functions.push(FunctionInfo::decode(&mut rest).ok_or_else(damaged)?);

@@ -7,6 +7,7 @@ mod cache;
 mod function;
 mod library;
 
+pub(crate) use self::cache::list_scripts;
 pub use self::cache::{cached_scripts, is_cached, script_body};
 pub use self::function::RestorePolicy;
 pub use self::library::{

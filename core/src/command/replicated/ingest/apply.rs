@@ -1,10 +1,10 @@
 //! Applies the records of one step. Any failure fails the whole step.
 
 use super::records::{Change, Head, Reader, command_named};
-use super::{IMPORT, replica};
+use super::{IMPORT, keys, refusal, replica};
 use crate::command::replicated::eval::{Catalog, Library};
 use crate::command::{Failure, contained};
-use crate::keyspace::{Expire, Kind, Txn};
+use crate::keyspace::{Expire, Kind, Ownership, Txn, slot};
 use crate::rdb;
 use crate::rdb::{Bounds, Builder, Item, quoted};
 use crate::resp::Reply;
@@ -15,9 +15,10 @@ pub(super) fn keys(records: &[u8], txn: &mut Txn<'_>) -> Result<(), Failure> {
 }
 
 pub(super) fn store_all(records: &[u8], txn: &mut Txn<'_>) -> Result<(), Failure> {
-    let mut reader = Reader::new(records);
+    let (mut reader, ownership) = (Reader::new(records), txn.view().ownership()?);
     contained(&IMPORT, || {
         while let Some(head) = reader.key()? {
+            check_owned(ownership.as_ref(), head.name)?;
             store(&head, &mut reader, txn).map_err(|error| {
                 let offset = head.offset.map(|offset| format!("offset {offset}, "));
                 let (offset, key) = (offset.unwrap_or_default(), quoted(head.name));
@@ -29,6 +30,14 @@ pub(super) fn store_all(records: &[u8], txn: &mut Txn<'_>) -> Result<(), Failure
         }
         Ok(())
     })
+}
+
+/// A key of another shard would be stored where no client finds it.
+fn check_owned(ownership: Option<&Ownership>, key: &[u8]) -> Result<(), Failure> {
+    match ownership.is_none_or(|it| it.owned.contains(slot(key))) {
+        true => Ok(()),
+        false => refusal(&format!("key {} belongs to another shard", quoted(key))),
+    }
 }
 
 /// A new value overwrites an earlier one, since SCAN may return a key twice.
@@ -62,6 +71,7 @@ fn store(head: &Head<'_>, reader: &mut Reader<'_>, txn: &mut Txn<'_>) -> rdb::Re
 /// Changes the visible keys and functions.
 pub(super) fn changes(records: &[u8], mut seed: u64, txn: &mut Txn<'_>) -> Result<(), Failure> {
     let (mut reader, mut savepoint) = (Reader::new(records), txn.long_savepoint());
+    let ownership = txn.view().ownership()?;
     while let Some(change) = reader.change()? {
         // Each version of a library needs its own, and those of a batch's commands are consecutive.
         seed = seed.wrapping_add(1 << 32);
@@ -69,6 +79,11 @@ pub(super) fn changes(records: &[u8], mut seed: u64, txn: &mut Txn<'_>) -> Resul
             Change::Libraries(libraries) => replace_libraries(&libraries, seed, txn)?,
             Change::Command(db, now_ms, args) => txn.as_replica(now_ms, |txn| {
                 txn.select(db);
+                if ownership.is_some() {
+                    for key in keys::keys_of(&args).unwrap_or_default() {
+                        check_owned(ownership.as_ref(), key.name)?;
+                    }
+                }
                 contained(&IMPORT, || replica::execute(&args, txn))
                     .map_err(|failure| located(failure, &command_named(db.number().into(), &args)))
             })?,

@@ -142,7 +142,7 @@ fn phase(txn: &Txn<'_>) -> Result<ImportPhase, Failure> {
     Ok(txn.view().databases()?.imports.phase)
 }
 
-fn has_data(view: &View<'_>) -> Result<bool, Failure> {
+pub(crate) fn has_data(view: &View<'_>) -> Result<bool, Failure> {
     for database in view.databases_in_use()? {
         if !database.is_empty()? {
             return Ok(true);
@@ -161,9 +161,11 @@ fn begin(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     };
     // The number keeps a delayed copy of this request from beginning a second import.
     let is_next = number == txn.view().databases()?.imports.begun + 1;
+    let is_moving = txn.slot_state().moving.is_some() || txn.slot_state().hidden.is_some();
     let position = match Session::read(&txn.view())? {
         Some(session) if session.token == token => return Ok(Reply::Ok),
         _ if !is_next => return refusal("another import has begun meanwhile"),
+        _ if is_moving => return refusal("slots are being moved"),
         Some(session) if resumes => session.position,
         Some(_) => return refusal("another import is in progress"),
         None if !replaces && has_data(&txn.view())? => return refusal("the cluster has data"),

@@ -10,13 +10,19 @@
 //! ```
 //!
 //! Numbers in names are 16 hex digits, so names sort numerically. Time is replicated time.
+//!
+//! In a cluster with shards a token begins with a hash tag, and moves with that slot.
+
+pub(crate) mod slots;
 
 use std::ops::ControlFlow;
 
+pub(crate) use self::slots::slot_of;
 use crate::command::args::{error, integer, is_word};
 use crate::command::table::flag_sets::GROWS;
 use crate::command::{Call, Failure, Flags, Group, Kind, Role, Spec};
-use crate::keyspace::{Txn, View};
+use crate::keyspace::{self, SlotUse, Txn, View};
+use crate::level::{FIRST_LEVEL, SHARDS_LEVEL};
 use crate::resp::{OutputBuffer, Protocol, Reply, ReplyDecoder};
 use crate::{command, resp};
 
@@ -31,8 +37,24 @@ pub(crate) const ROWS: &[Spec] = &[
             "[seconds]",
             "Issues a token for ONCE with an idle lifetime, one hour by default",
         ),
+    Spec::write("once.tokenfor", -2, token_for)
+        .routed(1)
+        .level(SHARDS_LEVEL)
+        .flags(Flags::ABOUT_TOKENS)
+        .check(|args| check_token(&args[1..]))
+        .complexity("O(N) with N tokens")
+        .docs(
+            Group::Transactions,
+            "kvd 0.3.0",
+            "key [seconds]",
+            "Issues a token for ONCE that belongs to the slot of a key",
+        ),
     Spec::write("once", -4, once)
         .role(Role::Once)
+        .level_by(|args| match args.get(1) {
+            Some([b'{', ..]) => SHARDS_LEVEL,
+            _ => FIRST_LEVEL,
+        })
         .routed(1)
         .flags(GROWS.with(Flags::ABOUT_TOKENS))
         .check(check)
@@ -150,14 +172,26 @@ fn check_token(args: &[&[u8]]) -> Result<(), Reply> {
     life(args).map(|_| ())
 }
 
-/// Issues a token.
 fn token(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     let life_s = life(call.args)?;
+    let tag = match txn.view().ownership()? {
+        Some(ownership) => slots::tag_of(slots::any_writable(&ownership, call.seed)?),
+        None => String::new(),
+    };
+    issue(&tag, life_s, call.seed, txn)
+}
+
+fn token_for(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
+    let tag = slots::tag_of(keyspace::slot(call.args[1]));
+    issue(&tag, life(&call.args[1..])?, call.seed, txn)
+}
+
+fn issue(tag: &str, life_s: u64, seed: u64, txn: &mut Txn<'_>) -> Answer {
     remove_expired(txn, EXPIRED_AT_ONCE)?;
     let index = txn.index();
     let (mut nth, mut name) = (0_u64, String::new());
     while nth == 0 || Token::read(&txn.view(), &name)?.is_some() {
-        name = format!("{index:016x}{:016x}", call.seed.wrapping_add(nth));
+        name = format!("{tag}{index:016x}{:016x}", seed.wrapping_add(nth));
         nth += 1;
     }
     let tokens = format!("{PREFIX}t:");
@@ -182,6 +216,7 @@ fn token(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 fn remove_expired(txn: &mut Txn<'_>, max: usize) -> Result<(), Failure> {
     let prefix = format!("{PREFIX}e:");
     let first = txn.view().systems_at_most(&prefix, max)?;
+    let ownership = txn.view().ownership()?;
     for (key, _) in first {
         let Some((ms, name)) = key[prefix.len()..].split_once(':') else {
             continue;
@@ -189,8 +224,14 @@ fn remove_expired(txn: &mut Txn<'_>, max: usize) -> Result<(), Failure> {
         if u64::from_str_radix(ms, 16).is_ok_and(|ms| ms > txn.replicated_ms()) {
             break;
         }
+        let token = Token::read(&txn.view(), name)?;
+        let is_moving = (ownership.as_ref().zip(slot_of(name.as_bytes()).ok()))
+            .is_some_and(|(ownership, slot)| !ownership.serves(SlotUse::Write(slot)));
+        if is_moving && token.is_some() {
+            continue;
+        }
         txn.set_system(&key, None);
-        let Some(token) = Token::read(&txn.view(), name)? else {
+        let Some(token) = token else {
             continue;
         };
         if token.ends_ms() > txn.replicated_ms() {
@@ -205,9 +246,10 @@ fn remove_expired(txn: &mut Txn<'_>, max: usize) -> Result<(), Failure> {
 
 /// The token and the sequence number.
 fn identity<'a>(token: &'a [u8], sequence: &[u8]) -> Result<(&'a str, u64), Reply> {
-    let name = std::str::from_utf8(token)
-        .ok()
-        .filter(|name| name.len() == 32 && name.bytes().all(|b| b.is_ascii_hexdigit()));
+    let name = std::str::from_utf8(token).ok().filter(|name| {
+        let digits = slots::untagged(name);
+        digits.len() == 32 && digits.bytes().all(|b| b.is_ascii_hexdigit())
+    });
     let Some(name) = name else {
         return error("ERR that is no token; ONCE.TOKEN issues one");
     };

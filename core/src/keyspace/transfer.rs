@@ -1,0 +1,257 @@
+//! Reads a range of slots for a move, exactly as it is stored.
+//!
+//! Pages do not name their collection, so the target stores them unchanged under an id of its own.
+//! That loses nothing that a logical format would, such as insertion order, and rebuilds no tree.
+//!
+//! ```text
+//! 1 record  db | type | flags | expiry? | with flag 4: first ms | last ms | [key] | [payload]
+//! 2 pages   db | [key]              before the record that owns them; repeated in each chunk
+//! 3 page    number | [bytes]
+//! ```
+//!
+//! Numbers are varints, `x?` is x + 1 or 0 for none, and `[x]` is a length and that many bytes.
+//! Flag 1 is a collection, and flag 2 one with pages.
+
+use std::collections::BTreeMap;
+
+use xxhash_rust::xxh3::xxh3_128_with_seed;
+
+use super::collection::{damaged, put_sized, put_varint};
+use super::encoding::{self, Place};
+use super::record::Header;
+use super::{DATABASES, Db, Failure, SlotRange, View, hash48};
+use crate::storage::{Flow, Range};
+
+pub(super) const RECORD: u64 = 1;
+pub(super) const PAGES: u64 = 2;
+pub(super) const PAGE: u64 = 3;
+
+pub(super) const STRUCTURED: u64 = 1;
+pub(super) const PAGED: u64 = 2;
+pub(super) const FIELDS: u64 = 4;
+
+/// Moving a key costs about as much as this many bytes of values.
+const KEY_COST: u64 = 256;
+
+/// The stored size of some slots.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Size {
+    pub keys: u64,
+    pub bytes: u64,
+}
+
+impl Size {
+    /// The work of moving it, in bytes.
+    pub fn cost(self) -> u64 {
+        self.bytes + KEY_COST * self.keys
+    }
+}
+
+impl std::ops::AddAssign for Size {
+    fn add_assign(&mut self, other: Size) {
+        self.keys += other.keys;
+        self.bytes += other.bytes;
+    }
+}
+
+/// The longest start of `range` that costs at most `budget`, or else its first slot, with its size.
+/// That slot is measured only up to a cost of `limit`.
+pub fn survey(
+    view: &View<'_>,
+    mut range: SlotRange,
+    budget: u64,
+    limit: u64,
+) -> Result<(SlotRange, Size), Failure> {
+    let mut sizes: BTreeMap<u16, Size> = BTreeMap::new();
+    for view in view.databases_in_use()? {
+        let (mut total, [from, to]) = (Size::default(), bounds(range));
+        view.stored_records(from, to, &mut |place, key, header, payload| {
+            let size = Size {
+                keys: 1,
+                bytes: (key.len() + payload.len()) as u64 + header.page_bytes,
+            };
+            total += size;
+            *sizes.entry(place.slot()).or_default() += size;
+            let is_first = place.slot() == range.first;
+            if total.cost() <= if is_first { limit.max(budget) } else { budget } {
+                return Flow::Continue;
+            }
+            range.last = place.slot().saturating_sub(1).max(range.first);
+            Flow::Stop
+        })?;
+    }
+    let mut total = Size::default();
+    for (&slot, &size) in sizes.range(range.slots()) {
+        if slot > range.first && total.cost() + size.cost() > budget {
+            range.last = slot - 1;
+            break;
+        }
+        total += size;
+    }
+    Ok((range, total))
+}
+
+fn bounds(range: SlotRange) -> [Place; 2] {
+    [range.first, range.last + 1].map(Place::first_of)
+}
+
+/// Reads a range in chunks. They may come from different views, while the range does not change.
+pub struct Exporter {
+    range: SlotRange,
+    db: usize,
+    /// The first record that is not complete yet.
+    next: (Place, Vec<u8>),
+    /// Its first page that has not been read.
+    next_page: u64,
+    /// The sum of the hashes of all records and pages so far, however they were cut into chunks.
+    pub digest: u128,
+}
+
+impl Exporter {
+    pub fn new(range: SlotRange) -> Self {
+        Exporter {
+            range,
+            db: 0,
+            next: (bounds(range)[0], Vec::new()),
+            next_page: 0,
+            digest: 0,
+        }
+    }
+
+    pub fn is_done(&self) -> bool {
+        self.db == DATABASES
+    }
+
+    /// The next chunk. It ends with the item that takes it to `bytes`.
+    pub fn chunk(&mut self, view: &View<'_>, bytes: usize) -> Result<Vec<u8>, Failure> {
+        let mut out = Vec::new();
+        while out.len() < bytes
+            && let Some(db) = Db::new(self.db)
+        {
+            let is_in_use = view.databases()?.in_use().any(|used| used == db);
+            if !is_in_use || self.read_records(&view.select(db)?, bytes, &mut out)? {
+                self.db += 1;
+                self.next = (bounds(self.range)[0], Vec::new());
+            }
+        }
+        Ok(out)
+    }
+
+    /// Reads up to the first record with pages, which a scan callback cannot read. Returns whether
+    /// the database is complete.
+    fn read_records(
+        &mut self,
+        view: &View<'_>,
+        bytes: usize,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, Failure> {
+        let (from, from_key) = self.next.clone();
+        let mut stop = None;
+        view.stored_records(
+            from,
+            bounds(self.range)[1],
+            &mut |place, key, header, payload| {
+                if (place, key) < (from, &from_key) {
+                    return Flow::Continue;
+                }
+                if out.len() < bytes && header.layout.pages.is_none() {
+                    self.put_record(view.db(), key, header, payload, out);
+                    return Flow::Continue;
+                }
+                self.next = (place, key.to_vec());
+                stop = Some(
+                    header
+                        .layout
+                        .pages
+                        .map(|id| (id, *header, payload.to_vec())),
+                );
+                Flow::Stop
+            },
+        )?;
+        let is_complete = stop.is_none();
+        if let Some((id, header, payload)) = stop.flatten()
+            && out.len() < bytes
+            && self.read_pages(view, id, bytes, out)?
+        {
+            let key = std::mem::take(&mut self.next.1);
+            self.put_record(view.db(), &key, &header, &payload, out);
+            (self.next.1, self.next_page) = ([&key[..], &[0]].concat(), 0);
+        }
+        Ok(is_complete)
+    }
+
+    /// Returns whether it has read the last page.
+    fn read_pages(
+        &mut self,
+        view: &View<'_>,
+        id: u64,
+        bytes: usize,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, Failure> {
+        put_varint(out, PAGES);
+        put_varint(out, view.db().number().into());
+        put_sized(out, &self.next.1);
+        let seed = hash48(&self.next.1) ^ u64::from(view.db().number()) << 48;
+        let (from, to) = (
+            encoding::page_key(id, self.next_page),
+            encoding::page_key(id + 1, 0),
+        );
+        let range = Range {
+            from: &from,
+            to: Some(&to),
+            reverse: false,
+        };
+        let mut is_complete = Ok(true);
+        view.read().scan(range, &mut |key, page| {
+            let Some(number) = encoding::page_number(key) else {
+                is_complete = Err(damaged());
+                return Flow::Stop;
+            };
+            let start = out.len();
+            put_varint(out, PAGE);
+            put_varint(out, number);
+            put_sized(out, page);
+            self.hash(&out[start..], seed);
+            self.next_page = number + 1;
+            if out.len() < bytes {
+                return Flow::Continue;
+            }
+            is_complete = Ok(false);
+            Flow::Stop
+        })?;
+        is_complete
+    }
+
+    fn put_record(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        header: &Header,
+        payload: &[u8],
+        out: &mut Vec<u8>,
+    ) {
+        let (start, layout) = (out.len(), header.layout);
+        let flags = STRUCTURED * u64::from(layout.structured)
+            + PAGED * u64::from(layout.pages.is_some())
+            + FIELDS * u64::from(layout.fields.is_some());
+        let expiry = header.meta.expires_at_ms.map_or(0, |at_ms| at_ms + 1);
+        let kind = header.meta.kind.code().into();
+        let fields = layout
+            .fields
+            .iter()
+            .flat_map(|it| [it.first_ms, it.last_ms]);
+        for number in [RECORD, db.number().into(), kind, flags, expiry]
+            .into_iter()
+            .chain(fields)
+        {
+            put_varint(out, number);
+        }
+        put_sized(out, key);
+        put_sized(out, payload);
+        self.hash(&out[start..], 0);
+    }
+
+    fn hash(&mut self, item: &[u8], seed: u64) {
+        self.digest = self.digest.wrapping_add(xxh3_128_with_seed(item, seed));
+    }
+}

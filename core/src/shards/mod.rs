@@ -1,0 +1,39 @@
+//! The replicated state of a shard, and the steps that change it.
+//!
+//! Each shard is a Raft cluster of its own. Its [`State`] says which slots it owns, and holds its
+//! copy of the [`Map`] of all shards. A slot changes hands in a move:
+//!
+//! ```text
+//! source   Begin            Freeze                   Decide             Close  Discard...
+//! target          Prepare           Load...  Ready           Conclude
+//! ```
+//!
+//! Every [`Step`] is one log entry, and does nothing when it is repeated or comes late. The first
+//! `Decide` in the source's log is the only decision. The source stops serving with it, and the target
+//! starts only once it has heard it, so no slot is ever served twice.
+
+mod copy;
+mod map;
+mod membership;
+mod moves;
+mod replacement;
+mod state;
+mod step;
+#[cfg(test)]
+mod tests;
+pub mod wire;
+
+pub use self::copy::{Chunk, Copier};
+pub use self::map::{Map, Member, Run, Shard, ShardId};
+pub use self::membership::{Endowment, check_vacant, libraries_digest};
+pub use self::replacement::{Holdings, reconcile};
+pub use self::state::{Move, State};
+pub use self::step::{Handover, MoveId, Step};
+use crate::command::Failure;
+use crate::resp::Reply;
+
+type Outcome<T = ()> = Result<T, Failure>;
+
+fn refusal<T>(text: impl Into<String>) -> Outcome<T> {
+    Err(Reply::error(text.into()).into())
+}

@@ -1,0 +1,261 @@
+//! The steps of a move, on its source and on its target.
+
+use super::{
+    Chunk, Handover, Move, MoveId, Outcome, Run, ShardId, State, libraries_digest, refusal,
+};
+use crate::command::replicated::once;
+use crate::keyspace::{Phase, SlotRange, Txn};
+use crate::resp::Reply;
+
+/// The most records, and tokens with their replies, that one entry deletes.
+const DISCARDED_RECORDS_MAX: usize = if cfg!(test) { 3 } else { 4096 };
+const DISCARDED_TOKENS_MAX: usize = 8;
+
+fn is_over<T>() -> Outcome<T> {
+    refusal("TRYAGAIN the move was aborted")
+}
+
+impl State {
+    pub(super) fn set_phase(&mut self, moving: Option<(Phase, SlotRange)>) {
+        self.ownership.state.moving = moving;
+    }
+
+    pub(super) fn hide(&mut self, range: Option<SlotRange>) {
+        (self.ownership.state.hidden, self.local.discarded_to) = (range, (0, 0));
+    }
+
+    /// Refuses unless a move could begin here now.
+    pub(super) fn check_idle(&self, txn: &Txn<'_>) -> Outcome {
+        let name = &self.own().name;
+        if txn.view().databases()?.imports.phase.is_running() {
+            return refusal(format!("ERR an import is in progress on {name}"));
+        }
+        if self.is_superseded() {
+            return refusal(format!("ERR {name} has been replaced by another cluster"));
+        }
+        match self.moving().is_some() || self.ownership.state.hidden.is_some() {
+            true => refusal(format!("TRYAGAIN another move is in progress on {name}")),
+            false => Ok(()),
+        }
+    }
+
+    fn outgoing(&self, number: u64) -> Option<(Phase, SlotRange)> {
+        let (phase, range, details) = self.moving()?;
+        (phase.is_outgoing() && details.number == number).then_some((phase, range))
+    }
+
+    fn incoming(&self, id: MoveId) -> Option<(Phase, SlotRange)> {
+        let (phase, range, details) = self.moving()?;
+        let is_same = (details.peer_cluster, details.number) == (id.source, id.number);
+        (!phase.is_outgoing() && is_same).then_some((phase, range))
+    }
+
+    pub(super) fn begin(&mut self, to: ShardId, range: SlotRange, txn: &Txn<'_>) -> Outcome<Reply> {
+        self.check_idle(txn)?;
+        if let Some(slot) = (range.slots()).find(|slot| !self.ownership.owned.contains(*slot)) {
+            return refusal(format!("ERR {} does not own slot {slot}", self.own().name));
+        }
+        let Some(target) = self.others().find(|it| it.id == to && !it.is_removed) else {
+            return refusal("ERR the target is not one of the other shards");
+        };
+        self.local.details = Move {
+            number: txn.index(),
+            peer: to,
+            peer_cluster: target.cluster,
+            epoch: self.map.next_epoch(range),
+            ..Move::default()
+        };
+        self.set_phase(Some((Phase::Preparing, range)));
+        Ok(Reply::Int(txn.index() as i64))
+    }
+
+    /// Records that the target has heard of a move. Returns whether it is newer than all before.
+    fn hear_of(&mut self, id: MoveId) -> bool {
+        let newest = &mut self.local.newest;
+        match newest.iter_mut().find(|(source, _)| *source == id.source) {
+            Some((_, number)) if *number >= id.number => return false,
+            Some((_, number)) => *number = id.number,
+            None => newest.push((id.source, id.number)),
+        }
+        true
+    }
+
+    pub(super) fn prepare(
+        &mut self,
+        id: MoveId,
+        range: SlotRange,
+        epoch: u64,
+        libraries: u128,
+        txn: &Txn<'_>,
+    ) -> Outcome {
+        if self.incoming(id).is_some() {
+            return Ok(());
+        }
+        let name = self.own().name.clone();
+        let Some(source) = self.map.of_cluster(id.source).map(|source| source.id) else {
+            return refusal(format!("ERR {name} does not know the source as a shard"));
+        };
+        if !self.hear_of(id) {
+            return is_over();
+        }
+        self.check_idle(txn)?;
+        if self.own().is_removed {
+            return refusal(format!("ERR {name} has been removed"));
+        }
+        let is_newer = |run: &Run| run.owner == self.local.id || run.epoch >= epoch;
+        if self.map.runs_in(range).any(is_newer) {
+            return refusal(format!(
+                "ERR {name} knows a newer owner of the slots {range}"
+            ));
+        }
+        if libraries != libraries_digest(&txn.view())? {
+            return refusal(format!(
+                "ERR {name} has other function libraries than the source; load the same on every shard"
+            ));
+        }
+        self.local.details = Move {
+            number: id.number,
+            peer: source,
+            peer_cluster: id.source,
+            epoch,
+            ..Move::default()
+        };
+        self.set_phase(Some((Phase::Importing, range)));
+        self.hide(Some(range));
+        Ok(())
+    }
+
+    pub(super) fn freeze(&mut self, number: u64) -> Outcome {
+        let Some((Phase::Preparing | Phase::Frozen, range)) = self.outgoing(number) else {
+            return is_over();
+        };
+        self.set_phase(Some((Phase::Frozen, range)));
+        Ok(())
+    }
+
+    pub(super) fn load(
+        &mut self,
+        id: MoveId,
+        number: u64,
+        chunk: &Chunk,
+        txn: &mut Txn<'_>,
+    ) -> Outcome {
+        let Some((phase, range)) = self.incoming(id) else {
+            return is_over();
+        };
+        if number < self.local.details.chunks {
+            return Ok(());
+        }
+        let mut is_valid = phase == Phase::Importing
+            && number == self.local.details.chunks
+            && txn.load_chunk(range, &chunk.records)?;
+        for (key, value) in &chunk.tokens {
+            is_valid = is_valid && once::slots::adopt(txn, range, key, value)?;
+        }
+        self.local.details.chunks += 1;
+        match is_valid {
+            true => Ok(()),
+            false => refusal("ERR a chunk of the copy is malformed or out of order"),
+        }
+    }
+
+    pub(super) fn ready(&mut self, id: MoveId, chunks: u64) -> Outcome {
+        match self.incoming(id) {
+            Some((_, range)) if chunks == self.local.details.chunks => {
+                self.set_phase(Some((Phase::Ready, range)));
+                Ok(())
+            }
+            _ => is_over(),
+        }
+    }
+
+    pub(super) fn decide(
+        &mut self,
+        number: u64,
+        hands_over: bool,
+        txn: &mut Txn<'_>,
+    ) -> Outcome<Reply> {
+        match self.outgoing(number) {
+            Some((Phase::Frozen, range)) if hands_over => {
+                self.local.details.decided_ms = txn.replicated_ms();
+                self.assign(range, self.local.details.peer, self.local.details.epoch);
+                self.set_phase(Some((Phase::Moved, range)));
+                self.hide(Some(range));
+                txn.note_handover();
+            }
+            Some((Phase::Preparing | Phase::Frozen, range)) => {
+                self.set_phase(Some((Phase::Aborted, range)));
+                txn.note_handover();
+            }
+            Some(_) => {}
+            None => return refusal("UNKNOWN another leader has finished the move"),
+        }
+        let has_moved = self.ownership.state.range_in(Phase::Moved).is_some();
+        Ok(Reply::Int(has_moved.into()))
+    }
+
+    pub(super) fn assign(&mut self, range: SlotRange, owner: ShardId, epoch: u64) {
+        self.map.assign(Run {
+            range,
+            owner,
+            epoch,
+            is_lost: false,
+        });
+    }
+
+    /// Serves the hidden copy of `range`.
+    pub(super) fn activate(&mut self, range: SlotRange, epoch: u64, txn: &mut Txn<'_>) {
+        self.assign(range, self.local.id, epoch);
+        self.set_phase(None);
+        self.hide(None);
+        txn.note_arrival(range);
+    }
+
+    pub(super) fn conclude(
+        &mut self,
+        id: MoveId,
+        handover: Option<Handover>,
+        txn: &mut Txn<'_>,
+    ) -> Outcome {
+        // A late `Prepare` must not begin a move that has been aborted.
+        let is_new = self.hear_of(id);
+        match (self.incoming(id), handover) {
+            (Some((Phase::Ready, range)), Some(handover)) => {
+                txn.raise_time(handover.time_ms);
+                self.activate(range, self.local.details.epoch, txn);
+            }
+            (Some(_), None) => self.set_phase(None),
+            (None, None) => {}
+            (None, Some(_)) if !is_new => {}
+            _ => return refusal("ERR the target has no complete copy of the slots"),
+        }
+        Ok(())
+    }
+
+    pub(super) fn close(&mut self, number: u64, txn: &mut Txn<'_>) -> Outcome {
+        if let Some((Phase::Moved | Phase::Aborted, _)) = self.outgoing(number) {
+            self.set_phase(None);
+        }
+        self.discard(txn)
+    }
+
+    pub(super) fn discard(&mut self, txn: &mut Txn<'_>) -> Outcome {
+        if !self.has_leftovers() {
+            return Ok(());
+        }
+        match txn.discard_hidden(self.local.discarded_to, DISCARDED_RECORDS_MAX)? {
+            Some(next) => self.local.discarded_to = next,
+            None => {
+                let tokens = once::slots::tokens_in(&txn.view(), &txn.view().hidden_ranges()?)?;
+                for name in tokens.iter().take(DISCARDED_TOKENS_MAX) {
+                    once::slots::discard(txn, name)?;
+                }
+                match tokens.len() > DISCARDED_TOKENS_MAX {
+                    true => self.local.discarded_to = (u64::MAX, 0),
+                    false => self.hide(None),
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,185 @@
+//! A shard's replicated state, in system keys:
+//!
+//! ```text
+//! shards:state   own id | cluster id | the move's details? | newest move of each source | discarded to
+//! shards:map:NN  the map, in pieces that fit any engine
+//! shards:owned   the owned slots as bits, which commands are checked against
+//! ```
+//!
+//! The phase and range of the move are in the table of databases, where a flush can change them.
+
+use super::wire::Wire;
+use super::{Map, Outcome, Shard, ShardId, refusal};
+use crate::keyspace::{self, Ownership, Phase, SlotRange, SlotState, Txn, View};
+use crate::wire_struct;
+
+const STATE_KEY: &str = "shards:state";
+const MAP_PREFIX: &str = "shards:map:";
+const MAP_PIECE_BYTES: usize = 16 << 10;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct State {
+    pub map: Map,
+    pub ownership: Ownership,
+    pub(super) local: Local,
+}
+
+/// What only this shard knows.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Local {
+    pub(super) id: ShardId,
+    /// The cluster that this state was written for. A restored copy has another id.
+    pub(super) cluster: u128,
+    /// Meaningless unless the slots are moving.
+    pub(super) details: Move,
+    /// For each cluster, the number of its newest move that this shard has heard of as a target.
+    pub(super) newest: Vec<(u128, u64)>,
+    /// The database and place up to which hidden records have been deleted.
+    pub(super) discarded_to: (u64, u64),
+}
+
+/// A move, as its source or its target keeps it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Move {
+    /// The index of its first entry in the source's log.
+    pub number: u64,
+    /// The other side.
+    pub peer: ShardId,
+    pub peer_cluster: u128,
+    /// The epoch that the slots get.
+    pub epoch: u64,
+    /// On the target, the chunks that it has stored.
+    pub chunks: u64,
+    /// On the source, the replicated time of its decision.
+    pub decided_ms: u64,
+}
+
+wire_struct!(Local {
+    id,
+    cluster,
+    details,
+    newest,
+    discarded_to
+});
+wire_struct!(Move {
+    number,
+    peer,
+    peer_cluster,
+    epoch,
+    chunks,
+    decided_ms
+});
+
+impl State {
+    /// `None` in a cluster that was never a shard.
+    pub fn read(view: &View<'_>) -> Result<Option<State>, keyspace::Failure> {
+        let slots = view.slot_state()?;
+        if slots == SlotState::default() {
+            return Ok(None);
+        }
+        let pieces = view.systems(MAP_PREFIX)?;
+        let map = Vec::from_iter(pieces.iter().map(|(_, piece)| &piece[..])).concat();
+        let local = view
+            .system(STATE_KEY)?
+            .and_then(|bytes| Local::decode(&bytes));
+        match Map::decode(&map).zip(local) {
+            Some((map, local)) if map.shard(local.id).is_some() => {
+                Ok(Some(State::new(map, local, slots)))
+            }
+            _ => Err(keyspace::Failure::corrupt(
+                "the shard's state is not readable",
+            )),
+        }
+    }
+
+    pub(super) fn new(map: Map, local: Local, state: SlotState) -> Self {
+        let owned = map.slots_of(local.id);
+        State {
+            map,
+            ownership: Ownership { owned, state },
+            local,
+        }
+    }
+
+    pub(super) fn expect(txn: &Txn<'_>) -> Outcome<State> {
+        match State::read(&txn.view())? {
+            Some(state) => Ok(state),
+            None => refusal("ERR this cluster has no shards"),
+        }
+    }
+
+    /// Stores what differs from the stored state.
+    pub(super) fn write(&self, txn: &mut Txn<'_>) -> Outcome {
+        let (old, map) = (txn.view().systems(MAP_PREFIX)?, self.map.encode());
+        let new = Vec::from_iter(map.chunks(MAP_PIECE_BYTES));
+        for number in 0..old.len().max(new.len()) {
+            let piece = new.get(number).copied();
+            if piece != old.get(number).map(|(_, piece)| &piece[..]) {
+                txn.set_system(&format!("{MAP_PREFIX}{number:04x}"), piece);
+            }
+        }
+        txn.set_system(STATE_KEY, Some(&self.local.encode()));
+        txn.set_owned(&self.map.slots_of(self.local.id));
+        let SlotState { moving, hidden, .. } = self.ownership.state;
+        let is_shared = moving.is_some()
+            || hidden.is_some()
+            || self.others().next().is_some()
+            || self.map.ranges_of(self.local.id, false) != [SlotRange::ALL];
+        if is_shared && !txn.slot_state().is_shared {
+            // Blocked clients may wait for keys in several slots.
+            txn.note_handover();
+        }
+        txn.change_slots(|slots| {
+            (slots.is_shared, slots.moving, slots.hidden) = (is_shared, moving, hidden);
+        });
+        Ok(())
+    }
+
+    pub fn own(&self) -> &Shard {
+        self.map
+            .shard(self.local.id)
+            .expect("a shard is in its own map")
+    }
+
+    /// The other shards that are in use.
+    pub fn others(&self) -> impl Iterator<Item = &Shard> {
+        self.map.live().filter(|shard| shard.id != self.local.id)
+    }
+
+    /// Whether commands are checked against the owned slots.
+    pub fn is_shared(&self) -> bool {
+        self.ownership.state.is_shared
+    }
+
+    /// Whether this shard was removed from its set.
+    pub fn is_removed(&self) -> bool {
+        self.own().is_removed && !self.map.has_slots(self.local.id)
+    }
+
+    /// Whether `cluster` holds this state only as a restored or force-recovered copy.
+    pub fn is_copy_in(&self, cluster: u128) -> bool {
+        self.local.cluster != cluster
+    }
+
+    /// Whether another cluster has taken this one's place.
+    pub fn is_superseded(&self) -> bool {
+        self.own().cluster != self.local.cluster
+    }
+
+    pub fn moving(&self) -> Option<(Phase, SlotRange, Move)> {
+        let (phase, range) = self.ownership.state.moving?;
+        Some((phase, range, self.local.details))
+    }
+
+    /// Whether records of other shards are stored here, and no move needs them.
+    pub fn has_leftovers(&self) -> bool {
+        self.ownership.state.hidden.is_some() && self.ownership.state.moving.is_none()
+    }
+
+    /// Whether [`Step::Learn`](super::Step::Learn) with this map would change anything.
+    pub fn would_learn(&self, map: &Map) -> bool {
+        let mut merged = self.map.clone();
+        merged.merge(map, Some(self.local.id));
+        map.id == self.map.id && merged != self.map
+    }
+}

@@ -1,0 +1,227 @@
+//! The encoding of shard state, steps and messages.
+//!
+//! Numbers are varints, except 128-bit ones, which are 16 bytes little-endian. Text, bytes and lists
+//! begin with their length, an optional value with 0 or 1, and an enum with its tag. A struct is its
+//! fields in order.
+
+use bytes::Bytes;
+
+use crate::command::session::shard::{Addition, MoveRequest, Replacement, Request};
+use crate::keyspace::collection::{put_sized, put_varint, sized, varint};
+use crate::keyspace::{Phase, SlotRange, SlotSet};
+
+pub trait Wire: Sized {
+    fn put(&self, out: &mut Vec<u8>);
+
+    /// `None` if the input is malformed. Memory grows only with the bytes present.
+    fn take(input: &mut &[u8]) -> Option<Self>;
+
+    fn encode(&self) -> Vec<u8> {
+        let mut out = Vec::new();
+        self.put(&mut out);
+        out
+    }
+
+    /// `None` unless `bytes` are exactly one value.
+    fn decode(mut bytes: &[u8]) -> Option<Self> {
+        Self::take(&mut bytes).filter(|_| bytes.is_empty())
+    }
+}
+
+/// Implements [`Wire`] for a struct, given its fields in their stored order.
+#[macro_export]
+macro_rules! wire_struct {
+    ($name:ident { $($field:ident),* $(,)? }) => {
+        impl $crate::shards::wire::Wire for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                $($crate::shards::wire::Wire::put(&self.$field, out);)*
+            }
+
+            fn take(input: &mut &[u8]) -> Option<Self> {
+                Some($name { $($field: $crate::shards::wire::Wire::take(input)?),* })
+            }
+        }
+    };
+}
+
+/// Implements [`Wire`] for an enum of tuple and unit variants, given their tags.
+#[macro_export]
+macro_rules! wire_enum {
+    ($name:ident { $($tag:literal => $variant:ident $(($($field:ident),*))?),* $(,)? }) => {
+        impl $crate::shards::wire::Wire for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                match self {
+                    $($name::$variant $(($($field),*))? => {
+                        out.push($tag);
+                        $($($crate::shards::wire::Wire::put($field, out);)*)?
+                    })*
+                }
+            }
+
+            fn take(input: &mut &[u8]) -> Option<Self> {
+                match input.split_off_first()? {
+                    $($tag => {
+                        $($(let $field = $crate::shards::wire::Wire::take(input)?;)*)?
+                        Some($name::$variant $(($($field),*))?)
+                    })*
+                    _ => None,
+                }
+            }
+        }
+    };
+}
+
+fn take_sized<'a>(input: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let mut at = 0;
+    let bytes = sized(input, &mut at)?;
+    *input = &input[at..];
+    Some(bytes)
+}
+
+impl Wire for u64 {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_varint(out, *self);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let mut at = 0;
+        varint(input, &mut at).inspect(|_| *input = &input[at..])
+    }
+}
+
+impl Wire for u128 {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&self.to_le_bytes());
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        Some(u128::from_le_bytes(input.split_off(..16)?.try_into().ok()?))
+    }
+}
+
+impl Wire for bool {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push((*self).into());
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        (*input.split_off_first()?).try_into().ok()
+    }
+}
+
+impl Wire for Bytes {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_sized(out, self);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        take_sized(input).map(Bytes::copy_from_slice)
+    }
+}
+
+impl Wire for String {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_sized(out, self.as_bytes());
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        str::from_utf8(take_sized(input)?).ok().map(str::to_owned)
+    }
+}
+
+impl<T: Wire> Wire for Option<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.is_some().put(out);
+        self.iter().for_each(|value| value.put(out));
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        match bool::take(input)? {
+            true => T::take(input).map(Some),
+            false => Some(None),
+        }
+    }
+}
+
+impl<T: Wire> Wire for Vec<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.len() as u64).put(out);
+        self.iter().for_each(|value| value.put(out));
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        (0..u64::take(input)?).map(|_| T::take(input)).collect()
+    }
+}
+
+impl<A: Wire, B: Wire> Wire for (A, B) {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+        self.1.put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        Some((A::take(input)?, B::take(input)?))
+    }
+}
+
+impl Wire for SlotRange {
+    fn put(&self, out: &mut Vec<u8>) {
+        (u64::from(self.first), u64::from(self.last)).put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        SlotRange::new(u64::take(input)?, u64::take(input)?)
+    }
+}
+
+impl Wire for SlotSet {
+    fn put(&self, out: &mut Vec<u8>) {
+        put_sized(out, self.as_bytes());
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        SlotSet::from_bytes(take_sized(input)?)
+    }
+}
+
+impl Wire for Phase {
+    fn put(&self, out: &mut Vec<u8>) {
+        (*self as u64).put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        Phase::from_code(u64::take(input)?)
+    }
+}
+
+// A follower passes SHARD commands on to its leader.
+wire_enum!(Request {
+    1 => Status,
+    2 => Sync,
+    3 => Add(addition),
+    4 => Move(request),
+    5 => Measure(range),
+    6 => Remove(name),
+    7 => Replace(replacement),
+    8 => Claim(range),
+    9 => Reserve(token, time_ms),
+});
+wire_struct!(Addition {
+    raft_addr,
+    name,
+    is_check
+});
+wire_struct!(MoveRequest {
+    range,
+    to,
+    bytes_max,
+    is_forced,
+    token
+});
+wire_struct!(Replacement {
+    name,
+    contacts,
+    gone,
+    is_check
+});

@@ -1,0 +1,180 @@
+//! Answers the calls of other shards.
+
+use bytes::Bytes;
+use kvd_core::command::Failure;
+use kvd_core::keyspace::Phase;
+use kvd_core::level::SHARDS_LEVEL;
+use kvd_core::resp::Reply;
+use kvd_core::shards::wire::Wire as _;
+use kvd_core::shards::{self, Copier, Holdings, MoveId, Step};
+use tokio::time::timeout;
+
+use super::link::{Call, Capacity, Contents, Depth, Description, Question};
+use super::{Outcome, ShardNode, reason, refusal};
+use crate::node::Node;
+use crate::node::peer::Response;
+use crate::routing::Report;
+
+impl Node {
+    /// `from` is the cluster id that the caller has presented in its handshake.
+    pub(in crate::node) async fn answer_shard(&self, from: u128, call: Bytes) -> Response {
+        let shard = match self.core() {
+            Ok(core) => ShardNode::new(self.clone(), core),
+            Err(error) => return Response::Reply(error),
+        };
+        let is_command = |call: &Call| matches!(call, Call::Command(_));
+        let Some(call) = Call::decode(&call).filter(|call| !is_command(call) || shard.leads())
+        else {
+            return Response::Refused;
+        };
+        let answer = self.detached(async move {
+            match call {
+                Call::Describe(question) => {
+                    let description = shard.answer(from, question).await?;
+                    Ok(Reply::Bulk(description.encode().into()))
+                }
+                Call::Step(to, step, digest) if to == shard.core.cluster => {
+                    shard.take_step(from, step, digest).await
+                }
+                Call::Command(command) if from == shard.core.cluster => {
+                    shard.execute_here(command).await
+                }
+                _ => refusal("NOCLUSTER the call is meant for another cluster"),
+            }
+        });
+        Response::Reply(answer.await.unwrap_or_else(|error| error))
+    }
+}
+
+impl ShardNode {
+    async fn answer(&self, from: u128, question: Question) -> Outcome<Description> {
+        let patience = self.core.peer_timeout() * 3 / 4;
+        if let Some(map) = &question.map {
+            drop(timeout(patience, self.learn(from, map)).await);
+        }
+        let time_ms = match question.depth {
+            Depth::Glance => None,
+            _ => timeout(patience, self.catch_up())
+                .await
+                .ok()
+                .and_then(Result::ok),
+        };
+        let table = self.routing().table();
+        let state = table.as_ref().map(|table| &table.state);
+        let mut report = self.report();
+        if time_ms.is_some() {
+            report.keys = self.count_keys().await;
+        }
+        let contents = match question.depth {
+            Depth::Full if time_ms.is_some() => Some(self.read(read_contents).await?),
+            _ => None,
+        };
+        let (limits, disk) = (self.core.settings.limits.keyspace(), &self.core.disk);
+        let differs = report.fingerprint != question.fingerprint;
+        Ok(Description {
+            report,
+            members: self.members(&[]),
+            place: state.map(|state| (state.map.id, state.own().id)),
+            is_copy: state.is_some_and(|state| state.is_copy_in(self.core.cluster)),
+            map: state.filter(|_| differs).map(|state| state.map.clone()),
+            capacity: time_ms.map(|time_ms| Capacity {
+                level: self.core.feature_level().into(),
+                time_ms,
+                key_bytes_max: limits.key_bytes_max,
+                value_bytes_max: limits.value_bytes_max,
+                spare_bytes: disk.free().saturating_sub(disk.floor()),
+            }),
+            contents,
+        })
+    }
+
+    /// What this node knows without waiting. Its count of keys is up to a second old.
+    pub(super) fn report(&self) -> Report {
+        let (status, table) = (self.core.status(), self.routing().table());
+        let state = table.as_ref().map(|table| &table.state);
+        let down = status.members.iter().filter(|member| member.is_down);
+        let gauges = self.core.metrics.clients.gauges.lock();
+        Report {
+            cluster: status.cluster,
+            reporter: status.id,
+            leader: status.leader,
+            term: status.term,
+            down: down.map(|member| member.id).collect(),
+            keys: gauges.expect("no panic while held").keys,
+            moving: (state.and_then(|state| state.moving()))
+                .map(|(phase, range, details)| (phase, (range, details.peer))),
+            fingerprint: table.map_or(0, |table| table.fingerprint),
+        }
+    }
+
+    pub(super) async fn count_keys(&self) -> Option<u64> {
+        let counted = self.read(|view| {
+            let counts = view.databases_in_use()?.map(|view| view.records_len());
+            Ok(counts.sum::<Result<u64, _>>()?)
+        });
+        counted.await.ok()
+    }
+
+    /// Commits a step of another cluster, if that cluster may ask for it.
+    async fn take_step(&self, from: u128, step: Step, digest: Option<u128>) -> Outcome<Reply> {
+        self.core.await_level("shard", SHARDS_LEVEL).await?;
+        let table = self.routing().table();
+        if let Some(fence) = table.as_ref().and_then(|table| table.fence.as_ref()) {
+            return refusal(format!("ERR {}", reason(fence)));
+        }
+        let own = self.core.cluster;
+        let is_allowed = match &step {
+            Step::Enlist(id, map, _) => map.shard(*id).is_some_and(|it| it.cluster == own),
+            Step::Replace(shard, _) => shard.cluster == from,
+            Step::Prepare(id, ..)
+            | Step::Load(id, ..)
+            | Step::Ready(id, _)
+            | Step::Conclude(id, _) => id.source == from,
+            _ => false,
+        };
+        if !is_allowed {
+            return refusal("ERR another cluster may not take this step");
+        }
+        match &step {
+            Step::Prepare(..) | Step::Load(..) if self.core.disk.is_below() => {
+                return refusal("MISCONF the target's disk is nearly full (min-free-bytes)");
+            }
+            Step::Prepare(..) => self.discard_leftovers().await?,
+            Step::Ready(id, _) => self.verify(*id, digest).await?,
+            _ => {}
+        }
+        self.commit(&step).await
+    }
+
+    /// Compares the stored copy with the source's digest.
+    async fn verify(&self, id: MoveId, digest: Option<u128>) -> Outcome {
+        self.catch_up().await?;
+        let importing = || {
+            let (phase, range, details) = self.routing().table()?.state.moving()?;
+            let is_same = (details.peer_cluster, details.number) == (id.source, id.number);
+            (phase == Phase::Importing && is_same).then_some(range)
+        };
+        // In any other state the step itself does nothing.
+        let Some(range) = importing() else {
+            return Ok(());
+        };
+        let (mut copier, mut chunk) = self.next_chunk(Copier::new(range)).await?;
+        while chunk.is_some() {
+            (copier, chunk) = self.next_chunk(copier).await?;
+        }
+        match digest == Some(copier.digest()) || importing().is_none() {
+            true => Ok(()),
+            false => refusal("TRYAGAIN the target's copy differs from the source's"),
+        }
+    }
+}
+
+fn read_contents(view: &kvd_core::keyspace::View<'_>) -> Result<Contents, Failure> {
+    let occupied = match shards::check_vacant(view) {
+        Ok(()) => None,
+        Err(Failure::Answer(error)) => Some(reason(&error).to_owned()),
+        Err(failure) => return Err(failure),
+    };
+    let holdings = Holdings::read(view)?;
+    Ok(Contents { occupied, holdings })
+}

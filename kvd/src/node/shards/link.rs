@@ -1,0 +1,250 @@
+//! Calls between shards.
+//!
+//! They use the peer port, whose handshake proves the cluster secret and the caller's cluster id. A
+//! step also names the cluster that it is meant for, since addresses are reused.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use kvd_core::command::session::shard::Request as Command;
+use kvd_core::resp::Reply;
+use kvd_core::shards::wire::Wire;
+use kvd_core::shards::{Holdings, Map, Member, Shard, ShardId, Step};
+use kvd_core::{wire_enum, wire_struct};
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{Outcome, RETRY_AFTER, ShardNode, reason, refusal};
+use crate::node::peer::{Request, Response};
+use crate::raft::transport::{CallError, RefusalCode};
+use crate::routing::Report;
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum Call {
+    /// The reply is an encoded [`Description`].
+    Describe(Question),
+    /// A step for this cluster. `Ready` comes with the digest that the copy must have.
+    Step(u128, Step, Option<u128>),
+    /// From a follower of the same cluster.
+    Command(Command),
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Question {
+    /// Of the caller's map. The answer has a map only if it differs.
+    pub(super) fingerprint: u64,
+    /// For the other shard to learn.
+    pub(super) map: Option<Map>,
+    pub(super) depth: Depth,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Depth {
+    /// What the member knows without asking another.
+    Glance,
+    /// After a read barrier, with [`Capacity`].
+    Current,
+    /// Also with [`Contents`].
+    Full,
+}
+
+/// A cluster's answer. A later version may append fields.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Description {
+    pub(super) report: Report,
+    pub(super) members: Vec<Member>,
+    /// Its set of shards, and its id there.
+    pub(super) place: Option<(u128, ShardId)>,
+    /// It is a restored copy of that shard.
+    pub(super) is_copy: bool,
+    pub(super) map: Option<Map>,
+    /// `None` without a quorum.
+    pub(super) capacity: Option<Capacity>,
+    pub(super) contents: Option<Contents>,
+}
+
+/// What a source checks before it moves slots to a shard.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct Capacity {
+    pub(super) level: u64,
+    pub(super) time_ms: u64,
+    pub(super) key_bytes_max: u64,
+    pub(super) value_bytes_max: u64,
+    /// Free disk space above the floor.
+    pub(super) spare_bytes: u64,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Contents {
+    /// Why it cannot become a new shard.
+    pub(super) occupied: Option<String>,
+    pub(super) holdings: Holdings,
+}
+
+wire_enum!(Call { 1 => Describe(question), 2 => Step(to, step, digest), 3 => Command(command) });
+wire_enum!(Depth { 1 => Glance, 2 => Current, 3 => Full });
+wire_struct!(Question {
+    fingerprint,
+    map,
+    depth
+});
+wire_struct!(Description {
+    report,
+    members,
+    place,
+    is_copy,
+    map,
+    capacity,
+    contents
+});
+wire_struct!(Capacity {
+    level,
+    time_ms,
+    key_bytes_max,
+    value_bytes_max,
+    spare_bytes
+});
+wire_struct!(Contents { occupied, holdings });
+
+impl Call {
+    pub(super) fn into_request(self) -> Request {
+        Request::Shard(self.encode().into())
+    }
+}
+
+impl Question {
+    /// One that tells nothing, and gets the map.
+    pub(super) fn bare(depth: Depth) -> Self {
+        Question {
+            fingerprint: 0,
+            map: None,
+            depth,
+        }
+    }
+}
+
+impl ShardNode {
+    /// Sends an encoded request to whichever node is at `addr`. The error says why there is no reply.
+    async fn call(&self, addr: &str, request: Bytes, patience: Duration) -> Result<Reply, String> {
+        match self.core.peers.call(0, addr, request, patience).await {
+            Ok(response) => match Response::decode(response) {
+                Ok(Response::Reply(reply)) => Ok(reply),
+                _ => Err("its version of kvd is too old for shards".to_owned()),
+            },
+            Err(CallError::Refused(refusal)) if refusal.code == RefusalCode::Auth => {
+                Err("it does not have this cluster's secret (--cluster-secret-file)".to_owned())
+            }
+            Err(CallError::Refused(refusal)) => Err(refusal.text),
+            Err(CallError::NotSent(cause) | CallError::Lost(cause)) => Err(cause),
+        }
+    }
+
+    pub(super) async fn describe(
+        &self,
+        addr: &str,
+        question: &Question,
+    ) -> Result<Description, String> {
+        let request = Call::Describe(question.clone()).into_request().encode();
+        // The other side may wait for its quorum, and commit the map.
+        let rounds =
+            1 + u32::from(question.depth > Depth::Glance) + u32::from(question.map.is_some());
+        match self
+            .call(addr, request, rounds * self.core.peer_timeout())
+            .await?
+        {
+            Reply::Bulk(bytes) => {
+                Description::take(&mut &bytes[..]).ok_or("a malformed answer".into())
+            }
+            error => Err(reason(&error).to_owned()),
+        }
+    }
+
+    /// Asks a shard, if possible its leader, and records the answer.
+    pub(super) async fn sight(
+        &self,
+        shard: &Shard,
+        question: &Question,
+    ) -> Result<Description, String> {
+        let ask = async |member: &Member| match self.describe(&member.raft_addr, question).await? {
+            answer if answer.report.cluster == shard.cluster => Ok(answer),
+            _ => Err(format!("another cluster answers at {}", member.raft_addr)),
+        };
+        let contacts = self.routing().contacts(shard);
+        let mut best = Err("it has no members".to_owned());
+        let from_leader =
+            |answer: &Description| answer.report.leader == Some(answer.report.reporter);
+        // The others are asked only if the first is not the leader.
+        for members in [contacts.get(..1), contacts.get(1..)].into_iter().flatten() {
+            let mut answers = FuturesUnordered::new();
+            for member in members {
+                answers.push(ask(member));
+            }
+            while !best.as_ref().is_ok_and(from_leader)
+                && let Some(answer) = answers.next().await
+            {
+                let rank = |answer: &Result<Description, String>| {
+                    let answer = answer.as_ref().ok()?;
+                    Some((
+                        from_leader(answer),
+                        answer.report.term,
+                        answer.report.leader.is_some(),
+                    ))
+                };
+                if rank(&answer) >= rank(&best) {
+                    best = answer;
+                }
+            }
+        }
+        let report = best.as_ref().ok().map(|answer| answer.report.clone());
+        self.routing().record(shard.id, report);
+        best
+    }
+
+    /// Has another shard apply a step, and repeats it until there is an outcome or `patience` ends.
+    pub(super) async fn send(
+        &self,
+        shard: &Shard,
+        step: Step,
+        digest: Option<u128>,
+        patience: Duration,
+    ) -> Outcome {
+        let request = Call::Step(shard.cluster, step, digest)
+            .into_request()
+            .encode();
+        let deadline = Instant::now() + patience;
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let cause = match self.routing().contacts(shard).first() {
+                Some(member) => match self.call(&member.raft_addr, request.clone(), left).await {
+                    Ok(reply) if !reply.is_error() => return Ok(()),
+                    Ok(reply) if is_final(&reply) => return Err(reply),
+                    Ok(reply) => reason(&reply).to_owned(),
+                    Err(cause) => cause,
+                },
+                None => "it has no members".to_owned(),
+            };
+            sleep(RETRY_AFTER).await;
+            let question = self.question(shard, Depth::Glance);
+            drop(timeout_at(deadline, self.sight(shard, &question)).await);
+            if Instant::now() >= deadline {
+                return refusal(format!("TRYAGAIN {} does not answer: {cause}", shard.name));
+            }
+        }
+    }
+}
+
+/// Whether the other shard has refused a step, rather than failed to commit it.
+fn is_final(error: &Reply) -> bool {
+    matches!(error.error_prefix(), Some("ERR" | "TRYAGAIN" | "MISCONF"))
+}
+
+/// Checks that the decoders survive any input, and that what they accept is encoded the same again.
+pub(in crate::node) fn fuzz_calls(data: &[u8]) {
+    if let Some(call) = Call::decode(data) {
+        assert_eq!(Call::decode(&call.encode()), Some(call));
+    }
+    if let Some(answer) = Description::decode(data) {
+        assert_eq!(Description::decode(&answer.encode()), Some(answer));
+    }
+}

@@ -1,0 +1,247 @@
+//! A node as a member of a shard: SHARD commands, moves, and the exchange of maps.
+//!
+//! Everything here only proposes the steps of `kvd_core::shards`, which decide. A task that is
+//! cancelled or outlives its leadership therefore breaks nothing.
+
+mod admin;
+mod answer;
+mod gossip;
+mod link;
+mod mover;
+mod replace;
+mod status;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvd_core::command::Failure;
+use kvd_core::command::session::shard::Request as Command;
+use kvd_core::keyspace::View;
+use kvd_core::resp::Reply;
+use kvd_core::shards::wire::Wire as _;
+use kvd_core::shards::{Member, Step};
+use tokio::time::{Instant, sleep, timeout};
+
+use self::link::Call;
+pub(super) use self::link::fuzz_calls;
+pub(super) use self::mover::Mover;
+use super::core::{AskError, Core, Leadership};
+use super::peer::Response;
+use super::{Node, ReadLevel};
+use crate::raft::apply::batch::META_SHARD;
+use crate::raft::apply::position::Position;
+use crate::raft::entry::GroupBuilder;
+use crate::routing::{Routing, Table};
+use crate::{env, outcome};
+
+/// The delay before a refused call is repeated.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+
+/// How long a step may wait behind scripts, and for a node that has been taken out of service.
+const STEP_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// How long a follower waits for its leader's reply. The transport detects a dead leader sooner.
+const COMMAND_TIME_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// `Err` is the reply for the client.
+type Outcome<T = ()> = Result<T, Reply>;
+
+fn refusal<T>(text: impl Into<String>) -> Outcome<T> {
+    Err(Reply::error(text.into()))
+}
+
+/// The text of an error without its prefix.
+fn reason(error: &Reply) -> &str {
+    match error {
+        Reply::Error(text) => text.split_once(' ').map_or(text, |(_, reason)| reason),
+        _ => "an unexpected reply",
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct ShardNode {
+    node: Node,
+    core: Arc<Core>,
+}
+
+impl Node {
+    #[doc(hidden)]
+    pub fn routing(&self) -> &Arc<Routing> {
+        &self.shared.routing
+    }
+
+    /// Executes a SHARD command. It goes on if the client disconnects.
+    pub(crate) async fn shard(&self, command: Command) -> Reply {
+        let executed = async {
+            let shard = ShardNode::new(self.clone(), self.core()?);
+            self.detached(async move { shard.execute(command).await })
+                .await
+        };
+        executed.await.unwrap_or_else(|error| error)
+    }
+
+    /// Runs `work` off the Raft thread, until it ends or the node stops.
+    async fn detached(
+        &self,
+        work: impl Future<Output = Outcome<Reply>> + Send + 'static,
+    ) -> Outcome<Reply> {
+        let mut stopped = self.shared.stopped.subscribe();
+        let task = self.shared.scope.spawn_on(&self.shared.io, async move {
+            tokio::select! {
+                biased;
+                _ = stopped.wait_for(|stopped| *stopped) => Err(outcome::leadership_changed()),
+                done = Box::pin(work) => done,
+            }
+        });
+        task.await
+            .unwrap_or_else(|_| Err(outcome::leadership_changed()))
+    }
+}
+
+impl ShardNode {
+    pub(super) fn new(node: Node, core: Arc<Core>) -> Self {
+        ShardNode { node, core }
+    }
+
+    /// Runs the background work, once the cluster is a shard.
+    pub(super) async fn run(self) {
+        let is_shard = self
+            .routing()
+            .changes()
+            .wait_for(Option::is_some)
+            .await
+            .is_ok();
+        if is_shard {
+            tokio::join!(Box::pin(self.gossip()), Box::pin(self.run_settling()));
+        }
+    }
+
+    fn routing(&self) -> &Routing {
+        &self.core.routing
+    }
+
+    fn leads(&self) -> bool {
+        matches!(self.core.leadership(), Leadership::Mine { .. })
+    }
+
+    /// Passes a command on to the leader, unless any member can answer it.
+    async fn execute(&self, command: Command) -> Outcome<Reply> {
+        let is_local = matches!(command, Command::Status | Command::Measure(_));
+        let deadline = Instant::now() + self.core.settings.hold;
+        while !is_local && !self.leads() {
+            if let Some((id, leader)) = self.node.other_leader() {
+                let request = Call::Command(command.clone()).into_request();
+                let late = Instant::now() + COMMAND_TIME_MAX;
+                match self.core.ask(id, &leader, &request, late).await {
+                    Ok(Response::Reply(reply)) => {
+                        // The client's next command may be a local read of what has changed.
+                        drop(timeout(self.core.peer_timeout(), self.catch_up()).await);
+                        return Ok(reply);
+                    }
+                    Ok(Response::Refused) | Err(AskError::NotSent) => {}
+                    _ => return Err(outcome::answer_lost()),
+                }
+            }
+            if Instant::now() >= deadline {
+                return Err(outcome::cluster_down());
+            }
+            sleep(RETRY_AFTER).await;
+        }
+        self.execute_here(command).await
+    }
+
+    async fn execute_here(&self, command: Command) -> Outcome<Reply> {
+        match command {
+            Command::Status => Ok(Reply::text(self.fresh_status().await.to_json())),
+            Command::Sync => self.sync_command().await,
+            Command::Add(addition) => self.add(addition).await,
+            Command::Move(request) => self.move_slots(request).await,
+            Command::Measure(range) => self.measure(range).await,
+            Command::Remove(name) => self.remove(&name).await,
+            Command::Replace(replacement) => self.replace(replacement).await,
+            Command::Claim(range) => self.claim(range).await,
+            Command::Reserve(token, time_ms) => self.reserve(token, time_ms).await,
+        }
+    }
+
+    /// Waits until this node has applied every acknowledged entry. Returns the leader's time.
+    async fn catch_up(&self) -> Outcome<u64> {
+        let core = &self.core;
+        let reading = core.barrier.read(core, ReadLevel::Linearizable, 0).await?;
+        // The table follows the state by a moment.
+        let index = reading.index();
+        let time_ms = reading.now_ms();
+        drop(reading);
+        core.applied(index, Instant::now() + core.settings.hold)
+            .await;
+        Ok(time_ms)
+    }
+
+    /// The current table of a shard that has others and may serve.
+    async fn serving_table(&self) -> Outcome<Arc<Table>> {
+        self.catch_up().await?;
+        let Some(table) = self.routing().shared() else {
+            return refusal("ERR this cluster has no other shard; see 'kvd shard add'");
+        };
+        table.fence.clone().map_or(Ok(table), Err)
+    }
+
+    /// Proposes a step, and waits until this node has applied it. A refusal is an error.
+    async fn commit(&self, step: &Step) -> Outcome<Reply> {
+        let core = &self.core;
+        let mut group = GroupBuilder::internal();
+        group.command(&[META_SHARD, &step.encode()]);
+        let deadline = Instant::now() + STEP_TIME_MAX;
+        let proposed = timeout(STEP_TIME_MAX, core.proposer.propose(core, group.finish()));
+        let mut written = proposed.await.map_err(|_| outcome::no_majority())??;
+        let applied = core.applied(written.index, deadline).await;
+        match applied.and(written.replies.pop()) {
+            Some(reply) if !reply.is_error() => Ok(reply),
+            failed => Err(failed.unwrap_or_else(outcome::no_majority)),
+        }
+    }
+
+    /// Reads the applied state on a worker.
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&View<'_>) -> Result<T, Failure> + Send + 'static,
+    ) -> Outcome<T> {
+        let store = self.core.machine.store().clone();
+        let job = move || {
+            let stored = store.read().map_err(Failure::Engine)?;
+            let time_ms = Position::time_of(stored.mark());
+            read(&View::new(&stored, time_ms, time_ms)?)
+        };
+        match env::blocking(&*self.core.env.workers, job).await {
+            Some(Ok(value)) => return Ok(value),
+            Some(Err(Failure::Answer(reply))) => return Err(reply),
+            Some(Err(Failure::Engine(error))) => self.core.engine_failed(&error),
+            None => {}
+        }
+        refusal("ERR internal error")
+    }
+
+    /// This cluster's members. For one that is down, the addresses in `known` are the better ones.
+    fn members(&self, known: &[Member]) -> Vec<Member> {
+        Vec::from_iter(self.core.status().members.into_iter().map(|peer| {
+            let same = |it: &&Member| it.id == peer.id && it.raft_addr == peer.member.raft_addr;
+            let kept = known.iter().find(same).filter(|_| peer.is_down);
+            kept.cloned().unwrap_or_else(|| Member {
+                id: peer.id,
+                plain_addr: self.node.client_addr(peer.id, &peer.member, false),
+                tls_addr: self.node.client_addr(peer.id, &peer.member, true),
+                name: peer.member.name,
+                raft_addr: peer.member.raft_addr,
+            })
+        }))
+    }
+}
+
+/// A map of names and values, as a reply.
+fn fields<const N: usize>(fields: [(&'static str, Reply); N]) -> Reply {
+    Reply::Map(
+        fields
+            .map(|(name, value)| (Reply::bulk(name), value))
+            .into(),
+    )
+}

@@ -1,0 +1,148 @@
+//! Describes all shards, for SHARD STATUS, the status page and the metrics.
+
+use futures_util::future::join_all;
+use kvd_core::keyspace::SlotRange;
+use kvd_core::shards::{Map, Shard};
+
+use super::link::{Depth, Question};
+use super::{ShardNode, reason};
+use crate::metrics::shards::{MoveStatus, ShardMember, ShardStatus, ShardsStatus, Slots};
+use crate::node::Node;
+use crate::routing::{Report, Sighting};
+
+/// The name that a cluster gets when a second shard is added.
+pub(super) const FIRST_NAME: &str = "shard0";
+
+impl Node {
+    /// From what the node has last heard; `None` without shards.
+    pub(crate) fn shards_status(&self) -> Option<ShardsStatus> {
+        self.shared.routing.shared()?;
+        let shard = ShardNode::new(self.clone(), self.core().ok()?);
+        Some(shard.status(shard.report()))
+    }
+}
+
+impl ShardNode {
+    /// Asks every shard first.
+    pub(super) async fn fresh_status(&self) -> ShardsStatus {
+        let caught_up = tokio::time::timeout(self.core.peer_timeout(), self.catch_up());
+        drop(caught_up.await);
+        if let Some(table) = self.routing().shared() {
+            let question = Question {
+                fingerprint: table.fingerprint,
+                ..Question::bare(Depth::Current)
+            };
+            join_all(
+                table
+                    .state
+                    .others()
+                    .map(|shard| self.sight(shard, &question)),
+            )
+            .await;
+        }
+        let down = self.node.absent_members().await;
+        let report = self.report();
+        self.status(Report {
+            keys: self.count_keys().await,
+            down: down.unwrap_or(report.down.clone()),
+            ..report
+        })
+    }
+
+    fn status(&self, report: Report) -> ShardsStatus {
+        let table = self.routing().table();
+        let table =
+            table.filter(|it| it.state.is_shared() || !it.state.is_copy_in(self.core.cluster));
+        let alone = Shard {
+            id: 0,
+            name: FIRST_NAME.to_owned(),
+            cluster: self.core.cluster,
+            generation: 0,
+            version: 0,
+            is_removed: false,
+            members: Vec::new(),
+        };
+        let (map, own) = match &table {
+            Some(table) => (&table.state.map, table.state.own()),
+            None => (&Map::new(0, alone.clone()), &alone),
+        };
+        let describe = |shard: &Shard| match shard.id == own.id {
+            true => {
+                let current = Shard {
+                    cluster: self.core.cluster,
+                    members: self.members(&shard.members),
+                    ..shard.clone()
+                };
+                let sighting = Sighting {
+                    report: report.clone(),
+                    is_reachable: true,
+                };
+                describe(map, &current, Some(sighting))
+            }
+            false => describe(map, shard, self.routing().sighting(shard)),
+        };
+        let mut shards = Vec::from_iter(map.live().map(describe));
+        // So that shard10 follows shard9.
+        shards.sort_by_cached_key(|shard| {
+            let stem = shard.name.trim_end_matches(|c: char| c.is_ascii_digit());
+            (stem.to_owned(), shard.name.len(), shard.name.clone())
+        });
+        let fence = table.as_ref().and_then(|table| table.fence.as_ref());
+        ShardsStatus {
+            sharded: table.as_ref().is_some_and(|table| table.state.is_shared()),
+            own: own.name.clone(),
+            fenced: fence.map(|fence| reason(fence).to_owned()),
+            shards,
+        }
+    }
+}
+
+fn slots(range: SlotRange) -> Slots {
+    [range.first, range.last]
+}
+
+fn describe(map: &Map, shard: &Shard, sighting: Option<Sighting>) -> ShardStatus {
+    let reachable = sighting.as_ref().is_some_and(|it| it.is_reachable);
+    let report = sighting.map(|it| it.report).unwrap_or_default();
+    let ranges = |lost| {
+        map.ranges_of(shard.id, lost)
+            .into_iter()
+            .map(slots)
+            .collect()
+    };
+    let leader = shard.members.iter().find(|it| Some(it.id) == report.leader);
+    let moving = report.moving.map(|(phase, (range, peer))| {
+        let peer = map
+            .shard(peer)
+            .map_or(String::new(), |peer| peer.name.clone());
+        let (from, to) = match phase.is_outgoing() {
+            true => (shard.name.clone(), peer),
+            false => (peer, shard.name.clone()),
+        };
+        MoveStatus {
+            from,
+            to,
+            slots: slots(range),
+            phase: phase.name().to_owned(),
+        }
+    });
+    let mut members = Vec::from_iter(shard.members.iter().map(|member| ShardMember {
+        name: member.name.clone(),
+        raft_addr: member.raft_addr.clone(),
+        client_addr: member.plain_addr.clone(),
+        tls_addr: member.tls_addr.clone(),
+        down: !reachable || report.down.contains(&member.id),
+    }));
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    ShardStatus {
+        name: shard.name.clone(),
+        cluster_id: format!("{:032x}", shard.cluster),
+        slots: ranges(false),
+        lost_slots: ranges(true),
+        reachable,
+        leader: leader.map(|leader| leader.name.clone()),
+        keys: report.keys,
+        moving,
+        members,
+    }
+}

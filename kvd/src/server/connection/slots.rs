@@ -1,0 +1,172 @@
+//! With shards: holds the requests for a slot that is moving, and redirects those for another shard's.
+//!
+//! The check here uses the node's latest table and only saves work. Apply and every read check again,
+//! and answer [`misplaced`](kvd_core::command::slots::misplaced), which brings a request back here.
+
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use kvd_core::command::slots::{combined, try_again};
+use kvd_core::command::{Flags, Spec};
+use kvd_core::keyspace::{SlotUse, Verdict};
+use kvd_core::resp::Reply;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::batch::resolve;
+use super::reads::failed;
+use super::{Session, internal};
+use crate::node::Reading;
+use crate::routing::Table;
+use crate::server::request::Request;
+use crate::server::{Host, Shared};
+
+/// The longest pause before a misplaced request is tried again, in milliseconds.
+const BACKOFF_MS_MAX: u64 = 20;
+
+/// The time that some requests have spent on finding their slots served.
+#[derive(Default)]
+pub(super) struct Hold {
+    /// `--hold` after the first wait.
+    until: Option<Instant>,
+    /// How often they were misplaced.
+    retries: u64,
+}
+
+impl Hold {
+    /// After a refusal that the table did not foresee, gives the table a moment to catch up.
+    pub(super) async fn back_off(&mut self) {
+        self.retries += 1;
+        sleep(Duration::from_millis(self.retries.min(BACKOFF_MS_MAX))).await;
+    }
+}
+
+type Need = (&'static Spec, Result<SlotUse, Reply>);
+
+impl<S: Host> Session<S> {
+    /// Waits while a move holds any of the requests. Then returns the reply of each that is not to be
+    /// executed here.
+    async fn place(&self, needs: &[Need], hold: &mut Hold) -> Vec<Option<Reply>> {
+        let routing = &self.shared.routing;
+        let mut table = routing.shared();
+        let is_held = |table: &Table| {
+            let mut wanted = needs.iter().filter_map(|(_, wanted)| wanted.as_ref().ok());
+            table.fence.is_none()
+                && wanted.any(|it| table.state.ownership.verdict(*it) == Verdict::Hold)
+        };
+        let mut is_late = false;
+        if hold.retries > 0 || table.as_deref().is_some_and(is_held) {
+            if hold.until.is_none() {
+                routing.counters.holds.fetch_add(1, Relaxed);
+            }
+            let until = *hold
+                .until
+                .get_or_insert(Instant::now() + self.settings.hold);
+            let mut changes = routing.changes();
+            drop(
+                timeout_at(
+                    until,
+                    changes.wait_for(|now| !now.as_deref().is_some_and(is_held)),
+                )
+                .await,
+            );
+            (table, is_late) = (routing.shared(), Instant::now() >= until);
+        }
+        let gives_up = is_late && hold.retries > 0;
+        let answer = |(spec, wanted): &Need| {
+            let refusal = table
+                .as_ref()
+                .and_then(|table| match self.judge(table, spec, wanted) {
+                    Ok(Verdict::Hold) => Some(try_again()),
+                    placed => placed.err(),
+                });
+            refusal.or_else(|| (gives_up && *wanted != Ok(SlotUse::None)).then(try_again))
+        };
+        needs.iter().map(answer).collect()
+    }
+
+    /// `Err` is the reply of a request that this shard will not execute.
+    fn judge(
+        &self,
+        table: &Table,
+        spec: &Spec,
+        wanted: &Result<SlotUse, Reply>,
+    ) -> Result<Verdict, Reply> {
+        let wanted = wanted.clone()?;
+        let verdict = table.state.ownership.verdict(wanted);
+        if let Some(fence) = &table.fence {
+            let is_allowed = match wanted {
+                // READONLY asks for stale data, which lets an operator look into a restored copy.
+                SlotUse::Read(_) => self.readonly && verdict == Verdict::Serve,
+                SlotUse::None if spec.is_write() => spec.has(Flags::ADMIN),
+                SlotUse::None => self.readonly || !spec.has(Flags::INTERPRETED),
+                _ => false,
+            };
+            return is_allowed.then_some(verdict).ok_or_else(|| fence.clone());
+        }
+        match verdict {
+            Verdict::Elsewhere(slot) => {
+                Err(self
+                    .shared
+                    .routing
+                    .redirect(&table.state, slot, self.is_tls))
+            }
+            verdict => Ok(verdict),
+        }
+    }
+
+    /// Replaces the requests that are not to be executed here by their replies in `order`.
+    pub(super) async fn place_all(
+        &self,
+        requests: &mut Vec<Request>,
+        order: &mut [Option<Reply>],
+        hold: &mut Hold,
+    ) {
+        let needs = Vec::from_iter(requests.iter().map(|it| (it.spec, it.slot_use())));
+        let mut replies = self.place(&needs, hold).await.into_iter();
+        resolve(requests, order, |_| replies.next().flatten());
+    }
+
+    /// The same for requests that are executed as a whole, and so must share a slot.
+    pub(super) async fn place_together(
+        &self,
+        requests: &[Request],
+        hold: &mut Hold,
+    ) -> Result<(), Reply> {
+        let needs = Vec::from_iter(requests.iter().map(|it| (it.spec, it.slot_use())));
+        if self.shared.routing.shared().is_some() {
+            let mut uses = needs.iter().map(|(_, wanted)| wanted.clone());
+            uses.try_fold(SlotUse::None, |all, wanted| combined(all, wanted?))?;
+        }
+        let replies = self.place(&needs, hold).await;
+        replies.into_iter().flatten().next().map_or(Ok(()), Err)
+    }
+
+    /// Checks a request that is being queued. Only EXEC waits for a move.
+    pub(super) fn place_queued(&self, request: &Request) -> Result<(), Reply> {
+        match self.shared.routing.shared() {
+            Some(table) => self
+                .judge(&table, request.spec, &request.slot_use())
+                .map(drop),
+            None => Ok(()),
+        }
+    }
+}
+
+impl<S: Host> Shared<S> {
+    /// Whether the shard serves these uses in the state of a view that has been taken.
+    pub(in crate::server) fn serves(
+        &self,
+        reading: &Reading,
+        uses: impl IntoIterator<Item = Result<SlotUse, Reply>>,
+    ) -> Result<bool, Reply> {
+        if !self.routing.any() {
+            return Ok(true);
+        }
+        let ownership = reading.ownership().map_err(|failure| {
+            self.host.engine_failed(&failed(failure));
+            internal()
+        })?;
+        let mut uses = uses.into_iter();
+        Ok(ownership.is_none_or(|own| uses.all(|wanted| wanted.is_ok_and(|it| own.serves(it)))))
+    }
+}

@@ -1,0 +1,270 @@
+//! What clients see of a move.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+
+use kvd::keyspace::slot;
+use kvd::resp::Reply;
+use kvd_tests::shards::{Follower, add, even, move_slots, start, status};
+use kvd_tests::{Node, assert_equal_replicas, shared, until};
+
+use super::{assert_error, move_key, moved, text};
+use crate::dialogue::{Dialogue as _, shown};
+
+#[test]
+fn every_type_moves_unchanged_in_every_database() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let (first, second) = (start(temp.path(), 0, 1, &[]), start(temp.path(), 1, 2, &[]));
+    let mut client = first[0].client();
+    let fill = "for n = 1, 3000 do
+        local value = string.rep(n, 40)
+        redis.call('RPUSH', 'list', value); redis.call('ZADD', 'zset', n, value)
+        redis.call('SET', 'key' .. n, value, 'EX', 10000 + n)
+        redis.call('XADD', 'stream', n .. '-1', 'field', value)
+    end";
+    assert_eq!(client.call(&["EVAL", fill, "0"]), Reply::Null);
+    client.asks(
+        "XGROUP CREATE stream g 2999; SETRANGE big 900000 x",
+        "OK; 900001",
+    );
+    client.call(&["XREADGROUP", "GROUP", "g", "me", "STREAMS", "stream", ">"]);
+    client.asks(
+        "SELECT 5; HSET hash z 1 a 2; HEXPIRE hash 9999 FIELDS 1 a",
+        "OK; 2; [1]",
+    );
+    let contents = |node: &Node| {
+        let mut client = node.client();
+        let requests = [
+            "DBSIZE",
+            "DUMP list",
+            "DUMP zset",
+            "XINFO STREAM stream FULL",
+            "DUMP big",
+            "PEXPIRETIME key77",
+            "SELECT 5",
+            "HGETALL hash",
+            "HPEXPIRETIME hash FIELDS 2 a z",
+            "DBSIZE",
+        ];
+        requests.map(|request| client.call(&Vec::from_iter(request.split(' '))))
+    };
+    let before = contents(&first[0]);
+    add(&first[0], &second[0]);
+    move_slots(&first[0], 0, 16383, "shard1");
+    assert!(contents(&second[1]) == before);
+    assert_equal_replicas(&second);
+    client.asks(
+        "DBSIZE; KEYS *; RANDOMKEY; SELECT 0; DBSIZE",
+        "0; []; nil; OK; 0",
+    );
+    move_slots(&second[0], 0, 16383, "shard0");
+    assert!(contents(&first[0]) == before);
+    second[0].client().asks("DBSIZE", "0");
+}
+
+#[test]
+fn pipelines_transactions_and_scripts_lose_nothing_while_their_slot_moves() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let shards = even(temp.path(), 2, 1, &[]);
+    let (nodes, is_done) = ([&shards[0][0], &shards[1][0]], &AtomicBool::new(false));
+    let rounds = [
+        ("INCR {b}p; INCR {b}p; INCR {b}p", 3, "{b}p"),
+        ("MULTI; INCR {b}t; INCR {b}t; EXEC", 2, "{b}t"),
+        (
+            "EVAL \"redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[1])\" 1 {b}s",
+            2,
+            "{b}s",
+        ),
+    ];
+    std::thread::scope(|scope| {
+        for (requests, increments, key) in rounds {
+            scope.spawn(move || {
+                let (mut clients, mut at, mut count) = (nodes.map(Node::client), 0, 0);
+                while !is_done.load(SeqCst) || count == 0 {
+                    clients[at].say(requests);
+                    let replies = Vec::from_iter(
+                        requests.split("; ").map(|_| clients[at].receive().unwrap()),
+                    );
+                    let last = shown(replies.last().unwrap());
+                    if last.starts_with('-') {
+                        assert!(
+                            ["-MOVED", "-EXECABORT", "-TRYAGAIN"].contains(&&*last),
+                            "{replies:?}"
+                        );
+                        at = 1 - at;
+                        continue;
+                    }
+                    count += increments;
+                    assert_eq!(
+                        last.trim_end_matches(']').rsplit(' ').next(),
+                        Some(&*count.to_string())
+                    );
+                }
+                assert_eq!(
+                    text(Follower::new(nodes[0]).call(&["GET", key])),
+                    count.to_string()
+                );
+            });
+        }
+        let moving = scope.spawn(|| {
+            for round in 0..30 {
+                move_key(nodes[round % 2], "b", ["shard1", "shard0"][round % 2]);
+            }
+        });
+        let moved = moving.join();
+        is_done.store(true, SeqCst);
+        moved.unwrap();
+    });
+}
+
+#[test]
+fn a_handover_redirects_waiters_fails_watches_and_invalidates_caches() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let shards = even(temp.path(), 2, 1, &[]);
+    let (first, second) = (&shards[0][0], &shards[1][0]);
+    let [
+        mut waiter,
+        mut stays,
+        mut watcher,
+        mut unaffected,
+        mut cache,
+    ] = [(); 5].map(|()| first.client());
+    waiter.say("BLPOP {b}queue 0");
+    stays.say("BLPOP c 0");
+    until("both wait", || first.info_number("blocked_clients") == 2);
+    watcher.asks("WATCH b", "OK");
+    unaffected.asks("WATCH {c}absent", "OK");
+    cache.call(&["HELLO", "3"]);
+    cache.asks("CLIENT TRACKING ON; GET b", "OK; nil");
+
+    move_key(first, "b", "shard1");
+    assert_eq!(waiter.receive().unwrap(), moved("b", second));
+    cache.hears("[invalidate nil]");
+    // The key comes and goes where the first shard cannot see it.
+    second.client().asks("SET b 1; DEL b", "OK; 1");
+    move_key(second, "b", "shard0");
+    watcher.asks("MULTI; SET b 2; EXEC", "OK; QUEUED; *nil");
+    unaffected.asks("MULTI; RPUSH c x; EXEC", "OK; QUEUED; [1]");
+    stays.hears("[c x]");
+}
+
+#[test]
+fn a_token_moves_with_its_slot() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let [first, second] = [0, 1].map(|n| start(temp.path(), n, 1, &[]).remove(0));
+    let mut client = Follower::new(&first);
+    let (old, token) = (
+        text(client.call(&["ONCE.TOKEN"])),
+        text(client.call(&["ONCE.TOKENFOR", "a"])),
+    );
+    assert_eq!(
+        client.call(&["ONCE", &token, "1", "INCR", "a"]),
+        Reply::Int(1)
+    );
+    add(&first, &second);
+    move_key(&first, "a", "shard1");
+    assert_eq!(
+        first.client().call(&["ONCE", &token, "1", "INCR", "a"]),
+        moved("a", &second)
+    );
+    assert_eq!(
+        client.call(&["ONCE", &token, "1", "INCR", "a"]),
+        Reply::Int(1)
+    );
+    assert_error(
+        client.call(&["ONCE", &token, "2", "INCR", "b"]),
+        "CROSSSLOT",
+    );
+    assert_error(client.call(&["ONCE", &old, "1", "INCR", "b"]), "UNKNOWN");
+    // A refusal over ownership is not the stored reply.
+    let script = [
+        "ONCE",
+        &token,
+        "2",
+        "EVAL",
+        "return redis.call('INCR', 'b')",
+        "0",
+    ];
+    assert_error(client.call(&script), "non local key");
+    move_key(&first, "b", "shard1");
+    assert_eq!(
+        [client.call(&script), client.call(&script)],
+        [Reply::Int(1), Reply::Int(1)]
+    );
+}
+
+#[test]
+fn a_move_to_a_dead_shard_or_beside_another_is_refused() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut shards = even(temp.path(), 2, 1, &[]);
+    let mut client = shards[0][0].client();
+    client.asks(
+        "SHARD RESERVE mine 60000; SHARD RESERVE other 1",
+        "OK; -BUSY",
+    );
+    client.asks("SHARD MOVE 0 0 shard1; SHARD RESERVE mine 0", "-BUSY; OK");
+    client.asks("IMPORT BEGIN token 1 source", "OK");
+    assert_error(
+        client.call(&["SHARD", "MOVE", "0", "0", "shard1"]),
+        "import",
+    );
+    client.asks("IMPORT ABORT", "1");
+    shards[1][0].kill();
+    assert_error(
+        client.call(&["SHARD", "MOVE", "0", "8191", "shard1"]),
+        "shard1 is down",
+    );
+    client.asks("SET b 1", "OK");
+    assert!(status(&shards[0][0]).shards[0].moving.is_none());
+    shards[1][0].start();
+    move_key(&shards[0][0], "b", "shard1");
+    shards[1][0].client().asks("GET b", "1");
+}
+
+#[test]
+fn a_slot_that_would_outlast_the_hold_moves_only_by_force() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let shards = even(temp.path(), 2, 1, &["--hold", "300"]);
+    let (mut client, own) = (shards[0][0].client(), slot(b"b").to_string());
+    for n in 0..8 {
+        assert_eq!(
+            client.call(&["SET", &format!("{{b}}{n}"), &"x".repeat(1 << 20)]),
+            Reply::Ok
+        );
+    }
+    let measured = shown(&client.call(&["SHARD", "MEASURE", "0", "8191"]));
+    assert!(measured.ends_with(&format!("large [{own}]]")), "{measured}");
+    assert_error(
+        client.call(&["SHARD", "MOVE", &own, "8191", "shard1"]),
+        "too large",
+    );
+    move_key(&shards[0][0], "b", "shard1");
+    shards[1][0].client().asks("DBSIZE", "8");
+}
+
+#[test]
+fn keys_expire_on_their_new_shard() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let shards = even(temp.path(), 2, 1, &["--notify-keyspace-events", "Ex"]);
+    let (first, second) = (&shards[0][0], &shards[1][0]);
+    let mut listener = second.client();
+    listener.asks(
+        "SUBSCRIBE __keyevent@0__:expired",
+        "[subscribe __keyevent@0__:expired 1]",
+    );
+    first
+        .client()
+        .asks("SET b 1 EX 1000; SET {b}kept 1 EX 1000", "OK; OK");
+    move_key(first, "b", "shard1");
+    second.client().asks("PEXPIRE b 1", "1");
+    listener.hears("[message __keyevent@0__:expired b]");
+    second.client().asks("DBSIZE", "1");
+    assert_eq!(first.info("db0"), None);
+}
