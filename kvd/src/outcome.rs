@@ -1,7 +1,8 @@
 //! Cluster errors, and the outcome that each error prefix implies.
 //!
 //! Clients decide by the prefix whether a retry is safe. A command that has entered the log must
-//! therefore never get a prefix that means "not executed". See `docs/develop/errors.md`.
+//! therefore never get a prefix that means "not executed", unless apply has refused it for its slot.
+//! See `docs/develop/errors.md`.
 
 use kvd_core::resp::Reply;
 
@@ -20,6 +21,7 @@ pub enum Fate {
 pub const PREFIXES: &[(&str, Fate)] = &[
     ("MOVED", Fate::NotDone),
     ("REDIRECT", Fate::NotDone),
+    ("CROSSSLOT", Fate::NotDone),
     ("CLUSTERDOWN", Fate::NotDone),
     ("NOCLUSTER", Fate::NotDone),
     ("LOADING", Fate::NotDone),
@@ -158,6 +160,7 @@ mod tests {
             stale(),
             disk_full(),
             user_changed(),
+            kvd_core::command::slots::try_again(),
             leadership_changed(),
             no_majority(),
             answer_lost(),

@@ -88,6 +88,10 @@ pub fn survey(
         }
         total += size;
     }
+    // The empty slots after a large one need not wait for it.
+    if total.cost() > budget {
+        range.last = range.first;
+    }
     Ok((range, total))
 }
 
