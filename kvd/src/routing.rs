@@ -148,19 +148,28 @@ impl Routing {
     }
 
     /// Records a shard's answer, or that it gave none.
-    pub(crate) fn record(&self, shard: ShardId, report: Option<Report>) {
-        let (mut sightings, is_reachable) = (self.sightings(), report.is_some());
-        if let Some(report) = report {
-            sightings.insert(
-                shard,
-                Sighting {
-                    report,
-                    is_reachable,
-                },
-            );
-        } else if let Some(sighting) = sightings.get_mut(&shard) {
-            sighting.is_reachable = false;
-        }
+    pub(crate) fn record(&self, shard: &Shard, report: Option<Report>) {
+        let is_reachable = report.is_some();
+        let report = report.or_else(|| Some(self.sighting(shard)?.report));
+        let report = report.unwrap_or(Report {
+            cluster: shard.cluster,
+            ..Report::default()
+        });
+        let sighting = Sighting {
+            report,
+            is_reachable,
+        };
+        self.sightings().insert(shard.id, sighting);
+    }
+
+    /// Whether the node has yet to ask one of the other shards for its leader.
+    pub(crate) fn has_unseen_shard(&self) -> bool {
+        let table = self.shared().filter(|table| table.fence.is_none());
+        table.is_some_and(|it| {
+            it.state
+                .others()
+                .any(|shard| self.sighting(shard).is_none())
+        })
     }
 
     pub(crate) fn sighting(&self, shard: &Shard) -> Option<Sighting> {

@@ -21,6 +21,7 @@ impl ShardNode {
     pub(super) async fn gossip(&self) {
         let mut every = interval(INTERVAL);
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut changes = self.routing().changes();
         // A shard that is down must not delay the news of the others.
         let (mut asking, mut asked) = (FuturesUnordered::new(), BTreeSet::new());
         loop {
@@ -31,6 +32,9 @@ impl ShardNode {
                     continue;
                 }
                 _ = every.tick() => {}
+                _ = changes.changed() => if !self.routing().has_unseen_shard() {
+                    continue;
+                },
             }
             let Some(table) = self.routing().shared().filter(|it| it.fence.is_none()) else {
                 continue;

@@ -197,7 +197,7 @@ impl ShardNode {
             }
         }
         let report = best.as_ref().ok().map(|answer| answer.report.clone());
-        self.routing().record(shard.id, report);
+        self.routing().record(shard, report);
         best
     }
 

@@ -5,12 +5,15 @@ use std::time::Duration;
 
 use kvd_core::command::session::effect::{Cluster, Successor, Unblocked};
 use kvd_core::resp::Reply;
+use tokio::time::{Instant, sleep};
 
 use crate::node::{JoinRequest, ReadLevel, Role, Status};
 use crate::server::clients::unblocked_error;
 use crate::server::connection::{Connection, Session, internal};
 use crate::server::topology::Topology;
 use crate::server::{Host, cluster};
+
+const SIGHTING_POLL: Duration = Duration::from_millis(2);
 
 impl<S: Host> Connection<S> {
     /// WAIT, which CLIENT UNBLOCK can end. `None` if the client disconnects.
@@ -63,6 +66,11 @@ impl<S: Host> Session<S> {
         if !is_local && status.is_ok() && routing.any() {
             // A follower's map must have the moves that were acknowledged.
             drop(host.read(ReadLevel::Linearizable, 0).await);
+            // Just after a start or an addition, it would have to guess a primary.
+            let deadline = Instant::now() + self.settings.values.election_timeout;
+            while routing.has_unseen_shard() && Instant::now() < deadline {
+                sleep(SIGHTING_POLL).await;
+            }
         }
         let table = routing.shared();
         if let Some(fence) = table
