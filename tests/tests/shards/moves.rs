@@ -239,6 +239,7 @@ fn a_slot_that_would_outlast_the_hold_moves_only_by_force() {
         );
     }
     let measured = shown(&client.call(&["SHARD", "MEASURE", "0", "8191"]));
+    assert!(measured.starts_with("[keys 8 "), "{measured}");
     assert!(measured.ends_with(&format!("large [{own}]]")), "{measured}");
     assert_error(
         client.call(&["SHARD", "MOVE", &own, "8191", "shard1"]),

@@ -114,7 +114,7 @@ impl ShardNode {
         let (limit, mut total, mut large) = (self.cost_limit(), Size::default(), Vec::new());
         loop {
             let budget = limit.min(COST_MAX);
-            let surveyed = self.read(move |view| Ok(survey(view, range, budget, limit)?));
+            let surveyed = self.read(move |view| Ok(survey(view, range, budget, u64::MAX)?));
             let (part, size) = surveyed.await?;
             total += size;
             if size.cost() > limit {
