@@ -212,7 +212,7 @@ impl ShardNode {
         let request = Call::Step(shard.cluster, step, digest)
             .into_request()
             .encode();
-        let deadline = Instant::now() + patience;
+        let mut deadline = Instant::now() + patience;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             let cause = match self.routing().contacts(shard).first() {
@@ -224,6 +224,8 @@ impl ShardNode {
                 },
                 None => "it has no members".to_owned(),
             };
+            // The time for a large step is no reason to wait longer for a shard that is down.
+            deadline = deadline.min(Instant::now() + self.patience(0));
             sleep(RETRY_AFTER).await;
             let question = self.question(shard, Depth::Glance);
             drop(timeout_at(deadline, self.sight(shard, &question)).await);

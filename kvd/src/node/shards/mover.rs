@@ -96,7 +96,7 @@ impl ShardNode {
     }
 
     /// How long the target may take for a step on this much data, while writers wait.
-    fn patience(&self, cost: u64) -> Duration {
+    pub(super) fn patience(&self, cost: u64) -> Duration {
         (self.core.settings.hold / 2).max(self.core.peer_timeout())
             + Duration::from_secs_f64(cost as f64 / RATE_MIN as f64)
     }
