@@ -3,6 +3,7 @@
 use std::process::Command;
 
 use kvd::resp::Reply;
+use kvd_tests::shards::{even, move_slots};
 use kvd_tests::{Client, cluster, done, shared, text, until};
 
 use crate::programs::Redis;
@@ -101,6 +102,27 @@ fn redis_loads_the_files_of_kvd_export_and_redis_cli() {
         )),
         [Reply::Int(0), Reply::Int(7)]
     );
+}
+
+#[test]
+fn redis_loads_one_file_of_all_shards() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let (shards, control) = (even(temp.path(), 3, 1, &[]), Redis::start(temp.path()));
+    let (addr, whole) = (shards[1][0].addr(), &cluster(temp.path(), &["redb"])[0]);
+    fill(&control.addr);
+    fill(&whole.addr());
+    let file = temp.path().join("whole.rdb");
+    done(&["export", text(&file), "--addr", &whole.addr()]);
+    done(&["import", text(&file), "--verify", "--addr", &addr]);
+    move_slots(&shards[0][0], 100, 3000, "shard2");
+    let export = |file: &str| drop(done(&["export", file, "--addr", &addr]));
+    let expected = run(&control.addr, READS);
+    assert_eq!(loaded("redis-server", READS, export), expected);
+    for server in ["redis-server-8", "valkey-server"] {
+        let reads = ["DBSIZE", "FCALL f 0", "SELECT 15", "DBSIZE"];
+        assert_eq!(loaded(server, &reads, export), run(&control.addr, &reads));
+    }
 }
 
 #[test]

@@ -57,7 +57,7 @@ pub const SYSTEM_PREFIX: &[u8] = &[META, 0x01];
 pub(super) const HISTORY_KEY: &[u8] = &[META, 0x02];
 
 /// The key of the table of databases.
-pub(super) const DATABASES_KEY: &[u8] = &[META, 0x03];
+pub(crate) const DATABASES_KEY: &[u8] = &[META, 0x03];
 
 /// The key of the table of an import's hidden spaces.
 pub(super) const STAGED_KEY: &[u8] = &[META, 0x04];

@@ -39,7 +39,12 @@ pub struct Options {
     pub dialect: Dialect,
     /// See `Backlens`.
     pub short_backlens: bool,
+    /// The client would take the file for the whole cluster's, so a shard must refuse it.
+    pub needs_all_slots: bool,
 }
+
+/// Further auxiliary fields: names and values.
+type Fields<'a> = &'a [(&'a str, String)];
 
 /// Describes a written file.
 #[derive(Debug, Default)]
@@ -121,31 +126,42 @@ impl<W: Write> Write for ChecksumWriter<W> {
 }
 
 /// Writes all databases and functions of `view`, in the oldest RDB version that can hold them.
-pub fn write(view: &View<'_>, options: Options, file: &mut dyn Write) -> io::Result<Summary> {
-    write_with(view, options, Revision::Counters, file)
+pub fn write(
+    view: &View<'_>,
+    options: Options,
+    fields: Fields<'_>,
+    file: &mut dyn Write,
+) -> io::Result<Summary> {
+    write_with(view, options, fields, Revision::Counters, file)
 }
 
 /// As [`write()`], for the importer alone: streams keep their producers and their consumers' active times.
 pub(crate) fn write_lossless(view: &View<'_>, file: &mut dyn Write) -> io::Result<()> {
-    write_with(view, Options::default(), Revision::Producers, file).map(drop)
+    write_with(view, Options::default(), &[], Revision::Producers, file).map(drop)
 }
 
 fn write_with(
     view: &View<'_>,
     options: Options,
+    fields: Fields<'_>,
     revision: Revision,
     file: &mut dyn Write,
 ) -> io::Result<Summary> {
     let mut file = BufWriter::with_capacity(BUFFER_BYTES, ChecksumWriter::new(file));
     let mut out = Output::new(&mut file, usize::MAX);
     out.revision = revision;
-    let summary = contents(view, options, &mut out).map_err(io::Error::other)?;
+    let summary = contents(view, options, fields, &mut out).map_err(io::Error::other)?;
     let mut file = file.into_inner()?;
     file.write_all(&file.checksum())?;
     Ok(summary)
 }
 
-fn contents(view: &View<'_>, options: Options, out: &mut Output<'_>) -> Result<Summary> {
+fn contents(
+    view: &View<'_>,
+    options: Options,
+    fields: Fields<'_>,
+    out: &mut Output<'_>,
+) -> Result<Summary> {
     let databases = Vec::from_iter(view.databases_in_use()?.filter(|_| !options.omit_keys));
     let mut summary = Summary {
         version: version(&databases, options.dialect)?,
@@ -153,7 +169,7 @@ fn contents(view: &View<'_>, options: Options, out: &mut Output<'_>) -> Result<S
         ..Summary::default()
     };
     out.backlens.are_short = options.short_backlens;
-    header(summary.version, view.now_ms(), out)?;
+    header(summary.version, view.now_ms(), fields, out)?;
     if !options.omit_functions {
         for code in library_codes(view)? {
             out.raw(&[LIBRARY])?;
@@ -177,7 +193,7 @@ fn version(databases: &[View<'_>], dialect: Dialect) -> Result<u16> {
     Ok(VERSION)
 }
 
-fn header(version: u16, now_ms: u64, out: &mut Output<'_>) -> Result<()> {
+fn header(version: u16, now_ms: u64, fields: Fields<'_>, out: &mut Output<'_>) -> Result<()> {
     let signature = match version {
         VALKEY_VERSION => format!("VALKEY{version:03}"),
         _ => format!("REDIS{version:04}"),
@@ -188,11 +204,12 @@ fn header(version: u16, now_ms: u64, out: &mut Output<'_>) -> Result<()> {
     } else {
         Redis::V7_0
     };
-    for (name, value) in [
-        ("redis-ver", oldest_reader.version()),
-        ("kvd-ver", env!("CARGO_PKG_VERSION")),
-        ("ctime", &(now_ms / 1000).to_string()),
-    ] {
+    let standard = [
+        ("redis-ver", oldest_reader.version().to_owned()),
+        ("kvd-ver", env!("CARGO_PKG_VERSION").to_owned()),
+        ("ctime", (now_ms / 1000).to_string()),
+    ];
+    for (name, value) in standard.iter().chain(fields) {
         out.raw(&[AUX])?;
         out.string(name.as_bytes())?;
         out.string(value.as_bytes())?;

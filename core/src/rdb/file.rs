@@ -104,6 +104,10 @@ impl<R: Read> FileReader<R> {
         })
     }
 
+    pub fn version(&self) -> u16 {
+        self.version
+    }
+
     /// The number of bytes read.
     pub fn offset(&self) -> u64 {
         self.source.offset

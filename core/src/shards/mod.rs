@@ -13,6 +13,7 @@
 //! starts only once it has heard it, so no slot is ever served twice.
 
 mod copy;
+mod label;
 mod map;
 mod membership;
 mod moves;
@@ -24,6 +25,7 @@ mod tests;
 pub mod wire;
 
 pub use self::copy::{Chunk, Copier};
+pub use self::label::{Label, parse_ranges, show_ranges};
 pub use self::map::{Map, Member, Run, Shard, ShardId};
 pub use self::membership::{Endowment, check_vacant, libraries_digest};
 pub use self::replacement::{Holdings, reconcile};

@@ -6,6 +6,7 @@
 mod moment;
 pub(crate) mod piece;
 mod plan;
+pub(crate) mod shard_name;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -45,7 +46,10 @@ impl Archive {
         let mut timelines = Vec::new();
         for name in store.folders()? {
             if let Some(cluster) = piece::cluster_of(&name).filter(|_| name.starts_with(&wanted)) {
-                timelines.push(Timeline::list(&store, cluster)?);
+                timelines.push(Timeline {
+                    shard: shard_name::read(&store, cluster)?,
+                    ..Timeline::list(&store, cluster)?
+                });
             }
         }
         timelines.retain(|timeline| timeline.end().is_some());
@@ -57,5 +61,22 @@ impl Archive {
             }));
         }
         Ok(Archive { store, timelines })
+    }
+
+    /// Keeps only the timelines of this shard. There is at least one.
+    pub fn of_shard(mut self, name: &str) -> Result<Self, Error> {
+        let all = self.describe_timelines();
+        (self.timelines).retain(|timeline| timeline.shard.as_deref() == Some(name));
+        match self.timelines.is_empty() {
+            true => Err(Error::Unreachable(format!(
+                "no timeline is of a shard named {}; the archive has {all}",
+                name.escape_debug()
+            ))),
+            false => Ok(self),
+        }
+    }
+
+    fn describe_timelines(&self) -> String {
+        Vec::from_iter(self.timelines.iter().map(Timeline::to_string)).join("; ")
     }
 }

@@ -78,11 +78,7 @@ struct Run<'a> {
 impl fmt::Display for Run<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Run { from, to, .. } = self;
-        write!(
-            f,
-            "timeline {:032x} from {from} to {to}",
-            self.timeline.cluster
-        )
+        write!(f, "{} from {from} to {to}", self.timeline)
     }
 }
 
@@ -113,6 +109,17 @@ impl Timeline {
 impl Archive {
     /// Finds the only timeline and entry that a moment can mean.
     pub(super) fn locate(&self, moment: Moment) -> Result<(&Timeline, Target), Error> {
+        // The timeline of an idle shard ends early, and another shard's must not stand in for it.
+        let mut shards = self.timelines.iter().filter_map(|it| it.shard.as_ref());
+        if shards
+            .next()
+            .is_some_and(|first| shards.any(|it| it != first))
+        {
+            return Err(Error::Unreachable(format!(
+                "the archive holds several shards; choose one with --shard or --timeline: {}",
+                self.describe_timelines()
+            )));
+        }
         let all = Vec::from_iter(self.timelines.iter().flat_map(Timeline::runs));
         let mut found = Vec::from_iter(all.iter().filter(|run| match moment {
             Moment::Latest => Some(run.to) == run.timeline.end(),

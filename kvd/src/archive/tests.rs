@@ -30,6 +30,7 @@ fn timeline(bases: &[u64], logs: &[(u64, u64)], gaps: &[(u64, u64)]) -> Timeline
         )
     };
     Timeline {
+        shard: None,
         cluster: 1,
         bases: Vec::from_iter(bases.iter().map(|index| piece(Kind::Base, *index, *index))),
         logs: pieces(Kind::Log, logs),

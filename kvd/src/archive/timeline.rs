@@ -1,6 +1,6 @@
 //! What the names of one cluster's pieces say: the recoverable ranges, the holes, and what has expired.
 
-use std::io;
+use std::{fmt, io};
 
 use super::piece::{Kind, Piece};
 use super::{Point, Store};
@@ -9,6 +9,8 @@ use super::{Point, Store};
 #[derive(Debug, Default)]
 pub struct Timeline {
     pub cluster: u128,
+    /// The name of its shard. Only [`Archive::open`](super::Archive::open) reads it.
+    pub shard: Option<String>,
     pub(crate) bases: Vec<Piece>,
     pub(crate) logs: Vec<Piece>,
     pub(crate) gaps: Vec<Piece>,
@@ -46,10 +48,18 @@ impl Piece {
     }
 }
 
+impl fmt::Display for Timeline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "timeline {:032x}", self.cluster)?;
+        (self.shard.as_ref()).map_or(Ok(()), |name| write!(f, " ({name})"))
+    }
+}
+
 impl Timeline {
     pub(crate) fn list(store: &Store, cluster: u128) -> io::Result<Self> {
         Ok(Timeline {
             cluster,
+            shard: None,
             bases: Piece::list(store, cluster, Kind::Base, 0)?,
             logs: Piece::list(store, cluster, Kind::Log, 0)?,
             gaps: Piece::list(store, cluster, Kind::Gap, 0)?,

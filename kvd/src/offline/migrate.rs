@@ -6,6 +6,7 @@ use std::path::Path;
 use indicatif::ProgressBar;
 use kvd_core::crash_point;
 use kvd_core::keyspace::{Limits, View, snapshot};
+use kvd_core::shards::Label;
 use kvd_core::storage::Store;
 use sha2::{Digest, Sha256};
 
@@ -53,17 +54,17 @@ pub struct Place<'a> {
 /// Before any change: a directory is in use, `from` is damaged or has no data, or `to` is not
 /// empty. Later: an I/O error, or a copy that fails verification.
 pub fn migrate(from: &Place<'_>, to: &Place<'_>, limits: Limits) -> Result<Migrated, Error> {
-    migrate_with_progress(from, to, limits, progress::hidden)
+    migrate_with_progress(from, to, limits, progress::hidden).map(|(migrated, _)| migrated)
 }
 
-/// As [`migrate`], with progress bars.
+/// As [`migrate`], with progress bars. It also returns the shard that the node is of.
 #[doc(hidden)]
 pub fn migrate_with_progress(
     from: &Place<'_>,
     to: &Place<'_>,
     limits: Limits,
     bars: Bars,
-) -> Result<Migrated, Error> {
+) -> Result<(Migrated, Option<Label>), Error> {
     let source = DataDir::open_stopped(from.path)?;
     if source.identity().backend != from.backend {
         return Err(DataDirError::Backend {
@@ -86,6 +87,7 @@ pub fn migrate_with_progress(
     let mut scan = read_log(&source)?;
     let state = State::open(&source, from.open_engine)?;
     fits(&source, &mut scan, &state)?;
+    let label = state.label()?;
 
     let mut copy = DataDir::begin_copy(to.path, source.identity(), to.backend)?;
     crash_point!("migrate_begun");
@@ -101,7 +103,7 @@ pub fn migrate_with_progress(
     copy.end_copy()?;
     crash_point!("migrate_after");
     state.close()?;
-    Ok(migrated)
+    Ok((migrated, label))
 }
 
 /// Fails if either directory is inside the other.

@@ -15,13 +15,16 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use kvd_core::keyspace::Failure;
+use kvd_core::keyspace::{Failure, View};
+use kvd_core::shards::Label;
 use kvd_core::storage::{self, Caps, Store};
 use openraft::EntryPayload;
 
 pub use self::compact::{Compacted, compact_data};
 pub use self::migrate::{Migrated, Place, migrate, migrate_with_progress};
-pub use self::new_cluster::{Reborn, force_new_cluster, restore_snapshot, restore_with_progress};
+pub use self::new_cluster::{
+    Reborn, force_new_cluster, force_with_label, restore_snapshot, restore_with_progress,
+};
 pub use self::repair::{Repaired, applied_index, drop_from, drop_tail};
 pub use self::verify::{DataReport, Saved, save_snapshot, verify_data, write_snapshot};
 use crate::data_dir::{DataDir, DataDirError, Stage};
@@ -162,6 +165,13 @@ impl State {
 
     fn position(&self) -> &Position {
         self.executor.position()
+    }
+
+    /// The shard that the applied entries make it.
+    fn label(&self) -> Result<Option<Label>, Error> {
+        let read = self.store.read()?;
+        let label = View::new(&read, 0, 0).and_then(|view| Label::of(&view));
+        label.map_err(engine_failed)
     }
 
     fn close(self) -> io::Result<()> {

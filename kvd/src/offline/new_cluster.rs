@@ -4,6 +4,7 @@ use std::fs::File;
 use std::path::Path;
 
 use kvd_core::keyspace::{Limits, View};
+use kvd_core::shards::Label;
 use openraft::EntryPayload;
 
 use super::{Error, State, engine_failed, fits, read_log};
@@ -47,6 +48,16 @@ pub fn force_new_cluster(
     open_engine: &OpenEngine,
     random: &Random,
 ) -> Result<Reborn, Error> {
+    force_with_label(path, open_engine, random).map(|(reborn, _)| reborn)
+}
+
+/// As [`force_new_cluster`], and returns the shard that the member was of.
+#[doc(hidden)]
+pub fn force_with_label(
+    path: &Path,
+    open_engine: &OpenEngine,
+    random: &Random,
+) -> Result<(Reborn, Option<Label>), Error> {
     let mut dir = DataDir::open_stopped(path)?;
     let identity = dir.identity().clone();
     if identity.stage != Stage::Founded {
@@ -104,9 +115,10 @@ pub fn restore_snapshot(
     random: &Random,
 ) -> Result<Reborn, Error> {
     restore_with_progress(file, path, birth, open_engine, random, progress::hidden)
+        .map(|(reborn, _)| reborn)
 }
 
-/// As [`restore_snapshot`], with progress bars.
+/// As [`restore_snapshot`], with progress bars. It also returns the shard that the backup is of.
 #[doc(hidden)]
 pub fn restore_with_progress(
     file: &Path,
@@ -115,7 +127,7 @@ pub fn restore_with_progress(
     open_engine: &OpenEngine,
     random: &Random,
     bars: Bars,
-) -> Result<Reborn, Error> {
+) -> Result<(Reborn, Option<Label>), Error> {
     let bytes = file.metadata().ok().map(|metadata| metadata.len());
     let mark =
         snapshot::verify_through(file, |file| bars("verifying", bytes).wrap_read(file))?.mark;
@@ -143,7 +155,8 @@ pub(super) fn bootstrap(
     member: Member,
     applied: u64,
     random: &Random,
-) -> Result<Reborn, Error> {
+) -> Result<(Reborn, Option<Label>), Error> {
+    let label = state.label()?;
     let (node, cluster) = new_ids(random);
     let last = state.position().index();
     // A cluster's first entry has term 0, in which there was no vote.
@@ -189,13 +202,14 @@ pub(super) fn bootstrap(
             client: member.client_addr,
         },
     )?;
-    Ok(Reborn {
+    let reborn = Reborn {
         node,
         cluster,
         name: dir.identity().name.clone(),
         last,
         applied,
-    })
+    };
+    Ok((reborn, label))
 }
 
 /// The entry that deletes the old cluster's pending joins.

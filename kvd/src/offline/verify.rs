@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use indicatif::ProgressBar;
 use kvd_core::keyspace::{self, View};
+use kvd_core::shards::Label;
 use kvd_core::storage::Store;
 
 use super::migrate::Summed;
@@ -119,15 +120,16 @@ pub fn save_snapshot(path: &Path, to: &Path, open_engine: &OpenEngine) -> Result
     save(path, open_engine, |store| {
         snapshot::export(store, to).map(drop)
     })
+    .map(|(saved, _)| saved)
 }
 
-/// As [`save_snapshot`], to a stream.
+/// As [`save_snapshot`], to a stream. It also returns the shard that the node is of.
 #[doc(hidden)]
 pub fn write_snapshot(
     path: &Path,
     out: &mut dyn io::Write,
     open_engine: &OpenEngine,
-) -> Result<Saved, Error> {
+) -> Result<(Saved, Option<Label>), Error> {
     save(path, open_engine, |store| {
         let view = store.read().map_err(io::Error::other)?;
         match keyspace::snapshot::write(&view, view.mark(), out) {
@@ -141,17 +143,15 @@ fn save(
     path: &Path,
     open_engine: &OpenEngine,
     write: impl FnOnce(&Store) -> io::Result<()>,
-) -> Result<Saved, Error> {
+) -> Result<(Saved, Option<Label>), Error> {
     let dir = DataDir::open_stopped(path)?;
     let mut log = read_log(&dir)?;
     let mut state = State::open(&dir, open_engine)?;
     fits(&dir, &mut log, &state)?;
     state.catch_up(&log, log.state.committed.map_or(0, |id| id.index))?;
     write(&state.store)?;
-    let index = state.position().index();
+    let (index, label) = (state.position().index(), state.label()?);
     state.close()?;
-    Ok(Saved {
-        index,
-        behind: log.entries.range(index + 1..).count() as u64,
-    })
+    let behind = log.entries.range(index + 1..).count() as u64;
+    Ok((Saved { index, behind }, label))
 }

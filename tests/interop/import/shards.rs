@@ -116,6 +116,25 @@ fn cut_over(importer: Importer, shards: &mut [Member], node: &Node) -> String {
 }
 
 #[test]
+fn a_cluster_is_scanned_into_shards_with_other_slots() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let targets = kvd_tests::shards::even(temp.path(), 2, 1, &[]);
+    let shards = shards("redis-server", temp.path());
+    let args = [&shards[0].url(), "--scan", "--verify"];
+    let output = Importer::start(&targets[1][0], &args).ends(0);
+    assert!(
+        output.contains("no differences; keys compared: 69"),
+        "{output}"
+    );
+    for (target, keys) in targets.iter().zip([46, 23]) {
+        let mut client = target[0].client();
+        assert_eq!(run(&mut client, "DBSIZE"), Reply::Int(keys));
+        assert_eq!(run(&mut client, "FCALL f 0"), Reply::Int(7));
+    }
+}
+
+#[test]
 fn a_cluster_under_load_moves_in_with_no_difference() {
     const LOAD: &str = "INCR @n; RPUSH @log #; LTRIM @log -300 -1; SADD @set # -#; SPOP @set; \
         SET @brief# 1 PX 5; XADD @stream * n #; MULTI; HINCRBY @hash a 1; ZINCRBY @zset 1 a; EXEC";

@@ -1,5 +1,6 @@
 //! Clusters with several shards.
 
+mod data;
 mod moves;
 mod ownership;
 mod replacement;

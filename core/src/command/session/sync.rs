@@ -50,7 +50,12 @@ pub enum SyncOption {
     ShortBacklen(bool),
     /// `CAPA summary`: a status line that describes the file precedes it.
     Summary,
+    /// `CAPA shards`: a shard answers SYNC with [`SHARDED`], and the client then asks all shards.
+    Shards,
 }
+
+/// The error with which a shard refuses a file that would be taken for the whole cluster's.
+pub const SHARDED: &str = "ERR this node has only one shard's keys";
 
 /// The reply to SYNC from a client that expects a replication stream.
 pub fn refusal() -> Reply {
@@ -82,6 +87,7 @@ fn option(name: &[u8], value: &[u8]) -> Result<Option<SyncOption>, Reply> {
     Ok(Some(match (name.as_slice(), value.as_slice()) {
         (b"capa", b"valkey-rdb") => SyncOption::Valkey,
         (b"capa", b"summary") => SyncOption::Summary,
+        (b"capa", b"shards") => SyncOption::Shards,
         (b"capa", _) => return Ok(None),
         (b"rdb-only", flag) => SyncOption::RdbOnly(integer(flag)? != 0),
         (b"rdb-short-backlen", flag) => SyncOption::ShortBacklen(integer(flag)? != 0),

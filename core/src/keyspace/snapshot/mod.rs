@@ -202,6 +202,14 @@ fn too_long(what: &str) -> StreamError {
 ///
 /// `Refused`, with the offset of the block; `Io`.
 pub fn verify(input: &mut dyn io::Read) -> Result<Header, StreamError> {
+    verify_with(input, &mut |_, _| {})
+}
+
+/// As [`verify`], and passes each entry to `visit`.
+pub(crate) fn verify_with(
+    input: &mut dyn io::Read,
+    visit: &mut dyn FnMut(&[u8], &[u8]),
+) -> Result<Header, StreamError> {
     let mut blocks = Blocks::open(io::BufReader::with_capacity(BLOCK_BYTES, input))?;
     let mut checker = Checker::new();
     let mut last = Vec::new();
@@ -213,6 +221,7 @@ pub fn verify(input: &mut dyn io::Read) -> Result<Header, StreamError> {
                 return Err(refused("keys are not in ascending order"));
             }
             checker.entry(key, value).map_err(refused)?;
+            visit(key, value);
             last.clear();
             last.extend_from_slice(key);
         }

@@ -7,9 +7,11 @@ use std::io;
 use std::io::Write;
 use std::sync::{Arc, Weak};
 
+use kvd_core::command::session::sync::SHARDED;
 use kvd_core::keyspace::{View, snapshot};
 use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
+use kvd_core::shards::Label;
 use kvd_core::storage::Store;
 
 use super::disk::DiskGuard;
@@ -23,8 +25,12 @@ impl Node {
     /// the future stops the work and removes the file.
     pub(crate) async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply> {
         let _one_at_a_time = self.shared.exporting.lock().await;
-        self.spool_guarded("RDB file", move |store, file| write(store, options, file))
-            .await
+        let written =
+            self.spool_guarded("RDB file", move |store, file| write(store, options, file));
+        match written.await? {
+            (Some(summary), spool) => Ok((summary, spool)),
+            (None, _) => Err(Reply::error(SHARDED)),
+        }
     }
 
     /// As [`backup`](Self::backup), but fails rather than make the node refuse writes.
@@ -64,15 +70,29 @@ impl Node {
     }
 }
 
-fn write(store: &Store, options: export::Options, file: &mut dyn Write) -> io::Result<String> {
+/// `None` if the client needs all slots, and this is a shard.
+fn write(
+    store: &Store,
+    options: export::Options,
+    file: &mut dyn Write,
+) -> io::Result<Option<String>> {
     let read = store.read_at_length().map_err(io::Error::other)?;
     let position = Position::from_mark(read.mark()).map_err(io::Error::other)?;
     let view = View::new(&read, position.time_ms, position.time_ms).map_err(io::Error::other)?;
-    let summary = export::write(&view, options, file)?;
+    let label = Label::of(&view).map_err(io::Error::other)?;
+    if label.is_some() && options.needs_all_slots {
+        return Ok(None);
+    }
+    let fields = label.as_ref().map_or(Vec::new(), Label::fields);
+    let summary = export::write(&view, options, &fields, file)?;
     if let Some(warning) = summary.warning() {
         tracing::warn!("export: {warning}");
     }
-    Ok(format!("log index: {}; {summary}", position.index()))
+    let shard = label.map_or(String::new(), |label| format!("shard: {label}; "));
+    Ok(Some(format!(
+        "{shard}log index: {}; {summary}",
+        position.index()
+    )))
 }
 
 /// Fails once the caller has gone, or before the file would make the node refuse writes.

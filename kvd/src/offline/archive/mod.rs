@@ -6,6 +6,7 @@ use std::io;
 use std::path::Path;
 
 use kvd_core::keyspace::View;
+use kvd_core::shards::Label;
 use kvd_core::storage::Budget;
 
 pub use self::find::{CommandName, Filter, Found};
@@ -121,8 +122,13 @@ impl Rebuilt {
         Ok(read(&view))
     }
 
+    /// The shard that the state is of.
+    pub fn label(&self) -> Result<Option<Label>, Error> {
+        self.state.label()
+    }
+
     /// Makes the directory that of the only member of a new cluster.
-    pub fn into_cluster(self) -> Result<Reborn, Error> {
+    pub fn into_cluster(self) -> Result<(Reborn, Option<Label>), Error> {
         let member = placeholder(&self.dir.identity().name);
         bootstrap(self.dir, self.state, member, 0, &Random::from_os())
     }

@@ -23,6 +23,7 @@ use std::{fs, io};
 
 use kvd_core::crash_point;
 use kvd_core::keyspace::snapshot;
+use kvd_core::shards::Label;
 use kvd_core::storage::{Mark, ReadView, Store};
 use kvd_plugin_api::write_out;
 
@@ -280,12 +281,12 @@ pub fn verify(path: &Path) -> io::Result<Mark> {
     Ok(verify_through(path, |file| file)?.mark)
 }
 
-/// As [`verify`], and returns the replicated time and the number of keys too.
+/// As [`verify`], and returns the replicated time, the number of keys and the shard too.
 #[doc(hidden)]
-pub fn describe(path: &Path) -> io::Result<(Mark, u64, u64)> {
-    let header = verify_through(path, |file| file)?;
+pub fn describe(path: &Path) -> io::Result<(Mark, u64, u64, Option<Label>)> {
+    let (header, label) = check_file(path, |mut file| Label::verify(&mut file))?;
     let time_ms = Position::time_of(&header.mark);
-    Ok((header.mark, time_ms, header.keys))
+    Ok((header.mark, time_ms, header.keys, label))
 }
 
 /// As [`verify`], reading through an adapter such as a progress bar.
@@ -293,9 +294,17 @@ pub(crate) fn verify_through<R: io::Read>(
     path: &Path,
     adapter: impl FnOnce(File) -> R,
 ) -> io::Result<snapshot::Header> {
-    let file = adapter(File::open(path).map_err(|error| named(path, &error))?);
-    let verified = snapshot::verify(&mut BufReader::with_capacity(BUFFER, file));
-    verified.map_err(|error| {
+    check_file(path, |file| {
+        snapshot::verify(&mut BufReader::with_capacity(BUFFER, adapter(file)))
+    })
+}
+
+fn check_file<T>(
+    path: &Path,
+    check: impl FnOnce(File) -> Result<T, snapshot::StreamError>,
+) -> io::Result<T> {
+    let file = File::open(path).map_err(|error| named(path, &error))?;
+    check(file).map_err(|error| {
         let error = io::Error::new(io::ErrorKind::InvalidData, error.to_string());
         named(path, &error)
     })

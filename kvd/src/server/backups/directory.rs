@@ -30,7 +30,7 @@ impl BackupFile {
     pub(super) fn is_empty(&self) -> bool {
         const EMPTY_BYTES_MAX: u64 = 16 << 20;
         self.bytes <= EMPTY_BYTES_MAX
-            && snapshot::describe(&self.path).is_ok_and(|(.., keys)| keys == 0)
+            && snapshot::describe(&self.path).is_ok_and(|(_, _, keys, _)| keys == 0)
     }
 }
 

@@ -32,6 +32,7 @@ impl SyncSettings {
             match *option {
                 SyncOption::RdbOnly(on) => self.rdb_only = on,
                 SyncOption::Summary => self.wants_summary = true,
+                SyncOption::Shards => self.file.needs_all_slots = true,
                 SyncOption::Valkey => self.file.dialect = export::Dialect::Valkey,
                 SyncOption::ShortBacklen(on) => self.file.short_backlens = on,
                 SyncOption::Filter { functions } => {

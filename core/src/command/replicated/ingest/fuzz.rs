@@ -29,7 +29,8 @@ pub fn fuzz_rdb(data: &[u8]) {
     txn.publish_staged().expect("memory is readable");
     check(apply::changes(data, 0, &mut txn));
     let mut file = Vec::new();
-    export::write(&txn.view(), export::Options::default(), &mut file).expect("values are readable");
+    export::write(&txn.view(), export::Options::default(), &[], &mut file)
+        .expect("values are readable");
     convert(&file, &mut Writer::default()).expect("an exported file is valid");
 }
 

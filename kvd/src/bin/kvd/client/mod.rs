@@ -5,10 +5,12 @@
 
 mod endpoint;
 mod flags;
+pub(crate) mod shards;
 mod source;
 mod stream;
 
 use std::io::{self, Read as _, Write as _};
+use std::time::Duration;
 
 use kvd_core::resp::{Reply, ReplyDecoder};
 
@@ -19,6 +21,14 @@ pub(crate) use self::stream::Stream;
 
 /// The size of one read, and the amount of queued commands that triggers a write.
 const BUFFER_BYTES: usize = 64 << 10;
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a subcommand is a blocking client, outside any node"
+)]
+pub(crate) fn pause(time: Duration) {
+    std::thread::sleep(time);
+}
 
 /// One connection. After an I/O error it must be dropped.
 pub(crate) struct Client {

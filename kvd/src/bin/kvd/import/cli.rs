@@ -18,7 +18,7 @@ const SERVER: &str = "Source server";
 #[derive(Debug, clap::Args)]
 pub(crate) struct ImportFlags {
     #[arg(
-        required_unless_present_any = ["abort", "cutover"],
+        required_unless_present_any = ["abort", "cutover", "status"],
         help = "RDB file, AOF or appendonlydir to load, gzipped or not, and one for each shard of a Redis \
                 Cluster; or server to follow, with all shards: redis[s]://[[USER]:PASSWORD@]HOST[:PORT]"
     )]
@@ -44,6 +44,9 @@ pub(crate) struct ImportFlags {
     /// Discard what an import has staged, and restore writes and expiry
     #[arg(long, conflicts_with_all = ["dry_run", "replace", "verify", "cutover", "scan"])]
     abort: bool,
+    /// Show whether an import is in progress, on every shard
+    #[arg(long, conflicts_with_all = ["source", "abort", "cutover"])]
+    status: bool,
     /// Copy once with SCAN and DUMP, where PSYNC is forbidden; not a point-in-time copy
     #[arg(long, requires = "source", conflicts_with = "cutover", help_heading = SERVER)]
     scan: bool,
@@ -73,13 +76,12 @@ fn usage(message: impl std::fmt::Display) -> Failed {
 pub(crate) fn run(flags: &ImportFlags) -> Result<(), Failed> {
     let target = flags.connect.endpoint().map_err(usage)?;
     if flags.source.is_empty() || flags.abort {
-        let request = if flags.abort {
-            import::abort
-        } else {
-            import::cut_over
+        let request = match (flags.abort, flags.status) {
+            (true, _) => import::abort,
+            (_, true) => import::status,
+            _ => import::cut_over,
         };
-        say!("{}", request(&target)?);
-        return Ok(());
+        return Ok(request(&target, |line| say!("{line}"))?);
     }
     let import = Import {
         source: flags.source()?,

@@ -8,6 +8,7 @@ use kvd_core::rdb::file::Key;
 
 use super::dataset::{Dataset, Sink, expires_by};
 use super::load::Libraries;
+use super::shards::{Owners, Targets, common_limits};
 use super::skip::{Misfit, key_misfit};
 use super::summary::Summary;
 use super::target::{Clock, Target};
@@ -25,14 +26,17 @@ impl Import {
     /// Changes nothing, and needs no cluster.
     pub(crate) fn dry_run(&self) -> Result<()> {
         let mut dataset = Dataset::open(self)?;
-        let (limits, clock, is_cluster) = self.inspect_target().unwrap_or_else(|error| {
-            (self.say)(&format!("assuming the default limits ({error})"));
-            (
-                Limits::default(),
-                Clock::starting_at(SystemClock.wall_us() / 1000),
-                false,
-            )
-        });
+        let targets = self.inspect_target();
+        let (limits, clock) = match &targets {
+            Ok(targets) => (common_limits(targets.iter()), targets[0].clock),
+            Err(error) => {
+                (self.say)(&format!("assuming the default limits ({error})"));
+                (
+                    Limits::default(),
+                    Clock::starting_at(SystemClock.wall_us() / 1000),
+                )
+            }
+        };
         let mut checker = Checker {
             limits,
             clock,
@@ -45,7 +49,9 @@ impl Import {
             "dry run: this would be imported from {}\n{}",
             self.source, checker.summary
         ));
-        self.mention_cluster_mode(dataset.seems_standalone(), is_cluster);
+        if let Ok(targets) = &targets {
+            self.mention_cluster_mode(dataset.seems_standalone(), &targets[0]);
+        }
         match checker.summary.skipped {
             0 => (self.say)("everything fits"),
             _ if self.skip_incompatible => (self.say)("everything else fits"),
@@ -57,12 +63,28 @@ impl Import {
         Ok(())
     }
 
-    fn inspect_target(&self) -> Result<(Limits, Clock, bool)> {
-        let mut target = Target::connect(&self.target, self.requests.clone())?;
-        if !self.replace && !target.status()?.is_vacant {
-            (self.say)("warning: the cluster is not empty, so the import needs --replace");
+    /// Warns of what would refuse the import.
+    fn inspect_target(&self) -> Result<Vec<Target>> {
+        let mut targets = Targets::connect(&self.target, &self.requests)?;
+        for target in targets.all.iter_mut().filter(|_| !self.replace) {
+            if !target.status()?.is_vacant {
+                let name = target.shard.as_deref().unwrap_or("the cluster");
+                (self.say)(&format!(
+                    "warning: {name} is not empty, so the import needs --replace"
+                ));
+            }
         }
-        Ok((target.limits, target.clock, target.is_cluster))
+        let served = Owners::ask(targets.all.iter_mut()).and_then(|owners| owners.check_served());
+        for error in [self.check_source(&targets), served]
+            .into_iter()
+            .filter_map(Result::err)
+        {
+            (self.say)(&format!(
+                "warning: {error}; {}",
+                error.hint.as_deref().unwrap_or_default()
+            ));
+        }
+        Ok(targets.all)
     }
 }
 

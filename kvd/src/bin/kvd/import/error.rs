@@ -32,6 +32,11 @@ impl Error {
         Error::new(exit::IO, format_args!("{subject}: {error}"))
     }
 
+    /// No member of a shard accepts a connection.
+    pub(super) fn unreachable(error: io::Error) -> Self {
+        Error::new(exit::IO, error)
+    }
+
     /// The data is unusable, or a server has refused a request.
     pub(super) fn refused(message: impl fmt::Display) -> Self {
         Error::new(exit::CONFIG, message)

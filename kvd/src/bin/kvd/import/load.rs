@@ -19,7 +19,14 @@ use super::summary::Summary;
 
 /// Where keys go.
 pub(super) trait Destination {
-    fn load(&mut self, keys: Batch) -> Result<()>;
+    fn shards(&self) -> usize {
+        1
+    }
+    /// The position of a key's shard.
+    fn shard_of(&self, _key: &[u8]) -> usize {
+        0
+    }
+    fn load(&mut self, shard: usize, keys: Batch) -> Result<()>;
     fn limits(&self) -> Limits;
     /// Its feature level.
     fn level(&self) -> u16;
@@ -31,7 +38,8 @@ pub(super) struct Loader<'a> {
     /// Keys that have expired by this time are left out.
     expired_ms: u64,
     skip: &'a mut dyn FnMut(Misfit) -> Result<()>,
-    batch: Batch,
+    /// One for each shard.
+    batches: Vec<Batch>,
     libraries: Libraries,
     summary: Summary,
 }
@@ -44,10 +52,10 @@ impl<'a> Loader<'a> {
         skip: &'a mut dyn FnMut(Misfit) -> Result<()>,
     ) -> Self {
         Loader {
+            batches: Vec::from_iter((0..destination.shards()).map(|_| Batch::default())),
             destination,
             expired_ms,
             skip,
-            batch: Batch::default(),
             libraries: Libraries::default(),
             summary: Summary::default(),
         }
@@ -55,7 +63,9 @@ impl<'a> Loader<'a> {
 
     /// Loads the last keys, and returns the records of the libraries.
     pub(super) fn finish(self) -> Result<(Batch, Summary)> {
-        self.destination.load(self.batch)?;
+        for (shard, batch) in self.batches.into_iter().enumerate() {
+            self.destination.load(shard, batch)?;
+        }
         let mut libraries = Batch::default();
         self.libraries.write(&mut libraries.records);
         Ok((libraries, self.summary))
@@ -71,33 +81,38 @@ impl Sink for Loader<'_> {
         if let Some(reason) = key_misfit(key.db, &key.name, self.destination.limits()) {
             return discard(value).map(|()| Some(reason));
         }
+        let (shard, level) = (
+            self.destination.shard_of(&key.name),
+            self.destination.level(),
+        );
+        let batch = &mut self.batches[shard];
         // Where the key starts in the batch, until a part of it is sent.
-        let mut start = Some((self.batch.records.bytes.len(), self.batch.weight));
+        let mut start = Some((batch.records.bytes.len(), batch.weight));
         let mut found = None;
         let outcome = value.read(|kind, item| {
-            if item.level() > self.destination.level() {
+            if item.level() > level {
                 return Ok(());
             }
             let continues = found.replace(kind).is_some();
-            if !continues || self.batch.weight == 0 {
-                self.batch.records.key(key, kind, continues);
+            if !continues || batch.weight == 0 {
+                batch.records.key(key, kind, continues);
             }
-            self.batch.records.item(&item);
-            self.batch.weight += 1;
-            if self.batch.is_full() {
+            batch.records.item(&item);
+            batch.weight += 1;
+            if batch.is_full() {
                 start = None;
-                self.destination.load(mem::take(&mut self.batch))?;
+                self.destination.load(shard, mem::take(batch))?;
             }
             Ok(())
         });
         if let Ok(None) = outcome {
             found.inspect(|kind| self.summary.count(key, *kind));
         } else if let Some((len, weight)) = start {
-            self.batch.records.bytes.truncate(len);
-            self.batch.weight = weight;
+            batch.records.bytes.truncate(len);
+            batch.weight = weight;
         } else {
-            self.batch = Batch::default();
-            self.batch.records.retract(key);
+            *batch = Batch::default();
+            batch.records.retract(key);
         }
         outcome
     }

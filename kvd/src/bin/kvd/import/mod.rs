@@ -2,7 +2,8 @@
 //!
 //! A file, a replication snapshot and a scan all feed a `Sink`, which loads, checks or verifies their
 //! keys. An append-only file is first replayed into an RDB file, and `merge` joins the shards of a Redis
-//! Cluster. `session` sends the steps that the `ingest` commands applies.
+//! Cluster. `session` sends the steps that the `ingest` commands apply, and `sessions` has one for each of
+//! kvd's shards.
 
 mod cli;
 mod cluster;
@@ -17,6 +18,8 @@ mod merge;
 mod redis;
 mod rewrite;
 mod session;
+mod sessions;
+mod shards;
 mod skip;
 mod spool_dir;
 mod summary;
@@ -28,20 +31,20 @@ use std::fmt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use kvd::env::stopwatch;
 
 pub(crate) use self::cli::{ImportFlags, run};
-pub(crate) use self::control::{abort, cut_over};
+pub(crate) use self::control::{abort, cut_over, status};
 use self::dataset::Dataset;
 pub(crate) use self::error::Error;
-use self::load::Loader;
-use self::session::Session;
+use self::load::{Destination as _, Loader};
+use self::sessions::Sessions;
+use self::shards::Targets;
 use self::skip::Skipped;
 pub(crate) use self::spool_dir::spool_dir;
-use self::target::Target;
-use crate::client::Endpoint;
+use self::target::{Status, Target};
+use crate::client::{Endpoint, pause};
 
 type Result<T> = std::result::Result<T, Error>;
 
@@ -115,28 +118,47 @@ impl Import {
     /// Imports the source. With `verify`, a cluster that would be refused is only compared.
     pub(crate) fn run(&self) -> Result<()> {
         let mut dataset = Dataset::open(self)?;
-        let mut target = Target::connect(&self.target, self.requests.clone())?;
-        let status = target.status()?;
-        let writes =
-            status.is_vacant || self.replace || self.requests.cutover.load(Ordering::Relaxed);
+        let mut targets = Targets::connect(&self.target, &self.requests)?;
+        let statuses = targets.all.iter_mut().map(Target::status);
+        let statuses: Vec<_> = statuses.collect::<Result<_>>()?;
+        let writes = statuses.iter().all(|status| status.is_vacant)
+            || self.replace
+            || self.requests.cutover.load(Ordering::Relaxed);
         if self.verify && !writes {
-            (self.say)(match status.is_running() {
+            (self.say)(match statuses.iter().any(Status::is_running) {
                 true => {
                     "only comparing, because an import is in progress; add --replace to resume it"
                 }
                 false => "only comparing, because the cluster has data",
             });
-            return self.compare(&target, &mut dataset);
+            return self.compare(&targets.all[0], &mut dataset);
         }
-        let mut session = Session::begin(self, target, &status)?;
+        self.check_source(&targets)?;
+        let mut sessions = Sessions::begin(self, targets, &statuses)?;
         if let (Source::Primary(_), Dataset::Servers(topology)) = (&self.source, &dataset) {
-            return live::follow(self, topology, &mut session).map_err(|error| session.fail(error));
+            let session = &mut sessions.all[0];
+            return live::follow(self, topology, session).map_err(|error| session.fail(error));
         }
-        self.copy(&mut dataset, &mut session)
-            .map_err(|error| session.fail(error))?;
+        self.copy(&mut dataset, &mut sessions)
+            .map_err(|error| sessions.fail(error))?;
         match self.verify {
-            true => self.compare(&session.target, &mut dataset),
+            true => self.compare(&sessions.all[0].target, &mut dataset),
             false => Ok(()),
+        }
+    }
+
+    /// A replicated command or transaction may span the slots of several shards.
+    fn check_source(&self, targets: &Targets) -> Result<()> {
+        match (&self.source, targets.all.len()) {
+            (Source::Primary(_), count @ 2..) => Err(Error::refused(format!(
+                "the cluster at {} has {count} shards, and a server can be followed only into one",
+                self.target
+            ))
+            .hint(
+                "stop the source's writers and add --scan, or import its RDB files; to keep it \
+                 serving, import into a cluster without shards, and add them after the cutover",
+            )),
+            _ => Ok(()),
         }
     }
 
@@ -145,33 +167,41 @@ impl Import {
         verify::run(self, &member, dataset, &skipped, &mut || Ok(()))
     }
 
-    fn copy(&self, dataset: &mut Dataset, session: &mut Session) -> Result<()> {
+    fn copy(&self, dataset: &mut Dataset, sessions: &mut Sessions) -> Result<()> {
         if let Source::Scanned(_) = self.source {
             (self.say)(
                 "warning: this is not a point-in-time copy; writes to the source meanwhile may be missing",
             );
         }
-        let (began, limits) = (stopwatch(), session.target.limits);
-        session.stage()?;
-        let (now_ms, skip) = (session.target.clock.now_ms(), &mut |misfit| {
-            self.skip(&misfit)
-        });
-        let mut loader = Loader::new(session, now_ms, skip);
+        let (began, limits) = (stopwatch(), sessions.limits());
+        sessions.stage()?;
+        let (now_ms, skip) = (sessions.now_ms(), &mut |misfit| self.skip(&misfit));
+        let mut loader = Loader::new(sessions, now_ms, skip);
         dataset.read(self, "importing", limits, &mut loader)?;
         let (libraries, summary) = loader.finish()?;
-        session.publish("", libraries)?;
-        session.finish()?;
+        sessions.publish(&libraries)?;
         let time = stopwatch() - began;
+        let shards = match sessions.shards() {
+            1 => String::new(),
+            count => format!(" ({count} shards)"),
+        };
         (self.say)(&format!(
-            "imported {} into {} in {time:.1?}\n{summary}",
+            "imported {} into {}{shards} in {time:.1?}\n{summary}",
             self.source, self.target
         ));
-        self.mention_cluster_mode(dataset.seems_standalone(), session.target.is_cluster);
+        let first = &sessions.all[0].target;
+        self.mention_cluster_mode(dataset.seems_standalone(), first);
         Ok(())
     }
 
-    fn mention_cluster_mode(&self, is_source_standalone: bool, is_target_cluster: bool) {
-        if is_source_standalone && is_target_cluster {
+    fn mention_cluster_mode(&self, is_source_standalone: bool, target: &Target) {
+        if is_source_standalone && target.shard.is_some() {
+            (self.say)(
+                "note: unlike a standalone Redis, a cluster with shards needs Redis Cluster clients, \
+                 and the keys of a command in one slot. See \"What changes for clients\" in \
+                 docs/operate/shards.md",
+            );
+        } else if is_source_standalone && target.is_cluster {
             (self.say)(
                 "note: unlike a standalone Redis, kvd presents itself as a cluster. Some applications, \
                  such as JuiceFS, then change their key names or refuse to start; for them, run kvd \
@@ -179,12 +209,4 @@ impl Import {
             );
         }
     }
-}
-
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the importer is a blocking client, outside any node"
-)]
-fn pause(time: Duration) {
-    std::thread::sleep(time);
 }

@@ -9,7 +9,7 @@ use kvd_core::keyspace::{Db, Limits};
 
 use super::load::Destination;
 use super::target::{Status, Target};
-use super::{Error, Import, Requests, Result, Source};
+use super::{Error, Import, Requests, Result};
 
 /// A batch is full at this size. With a key and one more item it still fits a log entry.
 const BATCH_BYTES: usize = 512 << 10;
@@ -66,50 +66,42 @@ pub(super) struct Session {
     number: u64,
     sequence: u64,
     last_step: Duration,
-    may_have_published: bool,
+    pub(super) may_have_published: bool,
 }
 
 impl Session {
-    /// Begins an import, or takes over one that follows the same source.
-    pub(super) fn begin(import: &Import, mut target: Target, status: &Status) -> Result<Self> {
-        let source = format!("{:.200}", import.source.to_string());
-        let resumes = matches!(import.source, Source::Primary(_)) && status.source == source;
-        let option = match status.is_running() {
-            true if resumes => Some("RESUME"),
-            true => {
-                let message = format!(
-                    "an import of {} is in progress at {}",
-                    status.source, import.target
-                );
-                return Err(Error::refused(message)
-                    .hint("if its process has died, run `kvd import --abort`"));
-            }
-            false if import.replace => Some("REPLACE"),
-            false if status.is_vacant => None,
-            false => {
-                let message = format!("the cluster at {} has data", import.target);
-                return Err(Error::refused(message).hint(
-                    "an import cannot add to it, and --replace erases all of its keys and functions, \
-                     also those of an earlier import; the shards of a Redis Cluster go in one \
-                     command: `kvd import a.rdb b.rdb c.rdb`, or the URL of any node",
-                ));
-            }
-        };
-        let number = status.number + 1;
-        let token = claim(&mut target, number, &source, option)?;
-        // Until now the previous importer could still advance it.
-        let position = target.status()?.position;
-        Ok(Session {
+    /// The import that follows `status`. It has not begun yet.
+    pub(super) fn new(import: &Import, target: Target, status: &Status) -> Self {
+        Session {
             target,
-            position,
+            position: String::new(),
             requests: import.requests.clone(),
-            source,
-            token,
-            number,
+            source: source_name(import),
+            token: String::new(),
+            number: status.number + 1,
             sequence: 0,
             last_step: stopwatch(),
             may_have_published: false,
-        })
+        }
+    }
+
+    /// `option` is that of IMPORT BEGIN.
+    pub(super) fn begin(&mut self, option: Option<&str>) -> Result<()> {
+        self.token = new_token();
+        claim(
+            &mut self.target,
+            &self.token,
+            self.number,
+            &self.source,
+            option,
+        )?;
+        // Until now the previous importer could still advance it.
+        self.position = self.target.status()?.position;
+        Ok(())
+    }
+
+    pub(super) fn check_stop(&self) -> Result<()> {
+        self.requests.check_stop()
     }
 
     pub(super) fn stage(&mut self) -> Result<()> {
@@ -117,11 +109,16 @@ impl Session {
     }
 
     /// Makes the loaded keys visible.
-    pub(super) fn publish(&mut self, position: &str, libraries: Batch) -> Result<()> {
+    pub(super) fn publish(&mut self, position: &str, libraries: &Batch) -> Result<()> {
         self.target.settle(0)?;
         self.requests.check_stop()?;
+        self.publish_loaded(position, libraries)
+    }
+
+    /// The same once all keys are acknowledged, even if the user has asked to stop.
+    pub(super) fn publish_loaded(&mut self, position: &str, libraries: &Batch) -> Result<()> {
         self.may_have_published = true;
-        self.step("PUBLISH", Some(position), &libraries)
+        self.step("PUBLISH", Some(position), libraries)
     }
 
     /// A step that the cluster has refused has no effect, and another can take its place.
@@ -148,13 +145,15 @@ impl Session {
 
     /// Drops the request of `kvd import --cutover`, and lets that command know. Resuming does both.
     pub(super) fn withdraw_cutover(&mut self) -> Result<()> {
-        self.token = claim(
+        let token = new_token();
+        claim(
             &mut self.target,
+            &token,
             self.number + 1,
             &self.source,
             Some("RESUME"),
         )?;
-        (self.number, self.sequence) = (self.number + 1, 0);
+        (self.token, self.number, self.sequence) = (token, self.number + 1, 0);
         Ok(())
     }
 
@@ -173,6 +172,16 @@ impl Session {
             Err(_) => {
                 error.hint("the cluster may refuse writes until you run `kvd import --abort`")
             }
+        }
+    }
+
+    /// Ends the import, if it is still this process's.
+    pub(super) fn give_up(&mut self) -> Result<()> {
+        self.target.forget();
+        let ended = self.target.call(&["IMPORT", "END", &self.token, "FAILED"]);
+        match ended {
+            Err(error) if !error.message.ends_with("aborted or taken over") => Err(error),
+            _ => Ok(()),
         }
     }
 
@@ -222,7 +231,7 @@ impl Session {
 
 /// The hidden databases, after [`Session::stage`].
 impl Destination for Session {
-    fn load(&mut self, keys: Batch) -> Result<()> {
+    fn load(&mut self, _shard: usize, keys: Batch) -> Result<()> {
         self.step("LOAD", None, &keys)
     }
 
@@ -239,10 +248,23 @@ impl Destination for Session {
     }
 }
 
-/// Makes this process the owner of import `number`, and returns its token.
-fn claim(target: &mut Target, number: u64, source: &str, option: Option<&str>) -> Result<String> {
-    let token = format!("{:016x}", Random::from_os().next());
-    let words = ["IMPORT", "BEGIN", &token, &number.to_string(), source];
-    target.call(&[&words, option.as_slice()].concat())?;
-    Ok(token)
+/// How the cluster records the source.
+pub(super) fn source_name(import: &Import) -> String {
+    format!("{:.200}", import.source.to_string())
+}
+
+fn new_token() -> String {
+    format!("{:016x}", Random::from_os().next())
+}
+
+/// Makes `token` the owner of import `number`.
+fn claim(
+    target: &mut Target,
+    token: &str,
+    number: u64,
+    source: &str,
+    option: Option<&str>,
+) -> Result<()> {
+    let words = ["IMPORT", "BEGIN", token, &number.to_string(), source];
+    target.call(&[&words, option.as_slice()].concat()).map(drop)
 }

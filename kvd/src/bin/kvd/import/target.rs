@@ -1,4 +1,4 @@
-//! The connection to the cluster. It follows redirects and failovers, and resends every unanswered
+//! The connection to the cluster, or to one shard. It follows redirects and failovers, and resends every unanswered
 //! request, so all requests must be idempotent.
 
 use std::collections::VecDeque;
@@ -13,8 +13,9 @@ use kvd_core::level::FEATURE_LEVEL;
 use kvd_core::resp::Reply;
 
 use super::redis::{integer, items, text};
-use super::{Error, Requests, Result, pause};
-use crate::client::{Client, Endpoint};
+use super::{Error, Requests, Result};
+use crate::client::shards::Shard;
+use crate::client::{Client, Endpoint, pause};
 
 /// Longer than a node waits for a leader and then for a majority.
 const REPLY_TIME: Duration = Duration::from_secs(20);
@@ -37,6 +38,8 @@ const TRANSIENT: [&str; 8] = [
 
 pub(super) struct Target {
     endpoint: Endpoint,
+    /// Its name, if the cluster has shards.
+    pub(super) shard: Option<String>,
     pub(super) limits: Limits,
     /// The cluster's feature level.
     pub(super) level: u16,
@@ -119,6 +122,7 @@ impl Target {
         members.push_front(endpoint.addr().to_owned());
         Ok(Target {
             endpoint: endpoint.clone(),
+            shard: None,
             limits: Limits {
                 key_bytes_max: limit.min(KEY_BYTES_MAX as u64),
                 value_bytes_max: limit,
@@ -132,6 +136,23 @@ impl Target {
             link: None,
             unanswered: VecDeque::new(),
         })
+    }
+
+    /// The same for one shard, whose members are known.
+    pub(super) fn of_shard(shard: &Shard, requests: Arc<Requests>) -> Result<Self> {
+        let (member, _) = shard.connect().map_err(Error::unreachable)?;
+        let target = Target::connect(member, requests).map_err(|error| error.at(shard.name()))?;
+        let members = [member].into_iter().chain(&shard.members);
+        Ok(Target {
+            shard: Some(shard.name().to_owned()),
+            members: members.map(|member| member.addr().to_owned()).collect(),
+            ..target
+        })
+    }
+
+    /// The shard's name and a colon, to begin a message with.
+    pub(super) fn prefix(&self) -> String {
+        (self.shard.as_ref()).map_or(String::new(), |name| format!("{name}: "))
     }
 
     /// The member that is in use.
@@ -204,7 +225,7 @@ impl Target {
             };
             self.requests.check_stop()?;
             if stopwatch() > deadline {
-                return Err(Error::io(&self.members[0], problem));
+                return Err(Error::io(self.prefix() + &self.members[0], problem));
             }
             self.link = None;
             self.members.rotate_left(1);
@@ -223,7 +244,8 @@ impl Target {
         }
         match reply {
             Reply::Error(text) => Err(Error::refused(format!(
-                "{}: {}",
+                "{}{}: {}",
+                self.prefix(),
                 self.members[0],
                 text.trim_start_matches("ERR ")
             ))),
@@ -251,13 +273,13 @@ impl Target {
     }
 }
 
-/// The addresses in a reply of CLUSTER SLOTS.
 fn feature_level(info: &Reply) -> Option<u16> {
     let info = text(info);
     let (_, rest) = info.split_once("raft_feature_level:")?;
     rest.lines().next()?.parse().ok()
 }
 
+/// The addresses in a reply of CLUSTER SLOTS.
 fn members(slots: &Reply) -> VecDeque<String> {
     let address = |node| match items(node) {
         [host, port, ..] => Some(address::join(&text(host), integer(port)?)),

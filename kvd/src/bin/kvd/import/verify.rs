@@ -1,11 +1,11 @@
 //! `--verify`: compares the keys, expiries and libraries of the source and the cluster.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use std::{fmt, mem};
 
 use kvd_core::command::replicated::ingest::digest::Digest;
-use kvd_core::keyspace::DATABASES;
+use kvd_core::keyspace::{DATABASES, Limits};
 use kvd_core::rdb;
 use kvd_core::rdb::Value;
 use kvd_core::rdb::file::Key;
@@ -14,6 +14,7 @@ use super::cluster::Slots;
 use super::dataset::{Dataset, Sink, discard, expires_by};
 use super::load::Libraries;
 use super::redis::{Redis, integer, items, text};
+use super::shards::{Owners, Targets, common_limits};
 use super::skip::{Misfit, Skipped, key_misfit, library_named, named};
 use super::target::Target;
 use super::{Error, Import, Result};
@@ -36,7 +37,10 @@ type Digested = (Key, Option<String>);
 
 struct Verifier<'a> {
     import: &'a Import,
-    target: Target,
+    /// One for each shard.
+    targets: Vec<Target>,
+    owners: Owners,
+    limits: Limits,
     heartbeat: &'a mut dyn FnMut() -> Result<()>,
     /// The keys that a live import has left out, although they may fit by now.
     skipped: &'a Skipped,
@@ -60,8 +64,10 @@ pub(super) fn run(
     skipped: &Skipped,
     heartbeat: &mut dyn FnMut() -> Result<()>,
 ) -> Result<()> {
-    let mut target = Target::connect(member, import.requests.clone())?;
-    target.reply_time = DIGEST_TIME;
+    let mut targets = Targets::connect(member, &import.requests)?.all;
+    for target in &mut targets {
+        target.reply_time = DIGEST_TIME;
+    }
     let is_relative = match source {
         Dataset::Servers(topology) => {
             !Redis::connect(&topology.shards[0].endpoint)?.has_exact_expiry
@@ -70,7 +76,9 @@ pub(super) fn run(
     };
     let mut verifier = Verifier {
         import,
-        target,
+        owners: Owners::ask(targets.iter_mut())?,
+        limits: common_limits(targets.iter()),
+        targets,
         heartbeat,
         skipped,
         tolerance_ms: if is_relative {
@@ -86,9 +94,13 @@ pub(super) fn run(
         differences: 0,
         left_out: 0,
     };
-    source.read(import, "verifying", verifier.target.limits, &mut verifier)?;
+    source.read(import, "verifying", verifier.limits, &mut verifier)?;
     verifier.compare_batch()?;
     verifier.find_surplus(source)?;
+    if Owners::ask(verifier.targets.iter_mut())? != verifier.owners {
+        let error = Error::refused("slots have moved during the comparison, so it is void");
+        return Err(error.hint("repeat the command without --replace, which only compares"));
+    }
     let Verifier {
         compared,
         differences,
@@ -148,8 +160,21 @@ impl Verifier<'_> {
         self.differs(format_args!("{}: {how}", named(key.db, &key.name)));
     }
 
-    /// These keys as the cluster has them.
+    /// These keys as their shards have them.
     fn stored(&mut self, db: u64, names: &[&[u8]]) -> Result<Vec<Digested>> {
+        let mut of_shards = vec![Vec::new(); self.targets.len()];
+        for name in names {
+            of_shards[self.owners.of(name)].push(*name);
+        }
+        let mut stored = Vec::new();
+        for (shard, names) in of_shards.iter().enumerate() {
+            stored.push(self.stored_in(shard, db, names)?.into_iter());
+        }
+        let next = |name: &&[u8]| stored[self.owners.of(name)].next();
+        Ok(names.iter().map_while(next).collect())
+    }
+
+    fn stored_in(&mut self, shard: usize, db: u64, names: &[&[u8]]) -> Result<Vec<Digested>> {
         if names.is_empty() {
             return Ok(Vec::new());
         }
@@ -159,9 +184,7 @@ impl Verifier<'_> {
             &db.to_string(),
             &self.horizon_ms.to_string(),
         ];
-        let reply = self
-            .target
-            .call(&[&words.map(str::as_bytes), names].concat())?;
+        let reply = self.targets[shard].call(&[&words.map(str::as_bytes), names].concat())?;
         let digested = names.iter().zip(items(&reply)).map(|(name, reply)| {
             let expires_at_ms = items(reply).get(1).and_then(integer);
             (
@@ -180,7 +203,6 @@ impl Verifier<'_> {
     /// Finds the keys that only the cluster has. A file cannot be queried by key, so for a file
     /// they are only counted.
     fn find_surplus(&mut self, source: &Dataset) -> Result<()> {
-        let mut cluster = Redis::connect(&self.target.member())?;
         let (mut shards, mut is_hidden) = (Vec::new(), false);
         if let Dataset::Servers(topology) = source {
             for shard in &topology.shards {
@@ -190,36 +212,45 @@ impl Verifier<'_> {
                 shards.push((&shard.slots, server));
             }
         }
-        match cluster.libraries()? {
-            Some(stored) if !is_hidden => self.compare_libraries(&BTreeSet::from_iter(stored)),
-            _ => (self.import.say)(
-                "warning: FUNCTION DUMP is refused, so functions are not compared",
-            ),
-        }
-        for (db, keys) in cluster.databases()? {
-            match source {
-                Dataset::Servers(_) => cluster.for_each_name(db, |_, names| {
-                    self.report_surplus(db, &absent(&mut shards, db, names)?)
-                })?,
-                Dataset::Files(_) => {
-                    if let surplus @ 1.. = keys.saturating_sub(self.shared[db as usize]) {
-                        self.differs(format_args!("database {db}: keys only in kvd: {surplus}"));
-                    }
+        let mut sizes = BTreeMap::<u64, u64>::new();
+        for n in 0..self.targets.len() {
+            let target = &self.targets[n];
+            let (prefix, mut cluster) = (target.prefix(), Redis::connect(&target.member())?);
+            match cluster.libraries()? {
+                Some(stored) if !is_hidden => {
+                    self.compare_libraries(&prefix, &BTreeSet::from_iter(stored))
                 }
+                _ => (self.import.say)(&format!(
+                    "warning: {prefix}FUNCTION DUMP is refused, so functions are not compared"
+                )),
+            }
+            for (db, keys) in cluster.databases()? {
+                match source {
+                    Dataset::Servers(_) => cluster.for_each_name(db, |_, names| {
+                        self.report_surplus(db, &absent(&mut shards, db, names)?)
+                    })?,
+                    Dataset::Files(_) => *sizes.entry(db).or_default() += keys,
+                }
+            }
+        }
+        for (db, keys) in sizes {
+            if let surplus @ 1.. = keys.saturating_sub(self.shared[db as usize]) {
+                self.differs(format_args!("database {db}: keys only in kvd: {surplus}"));
             }
         }
         Ok(())
     }
 
-    fn compare_libraries(&mut self, stored: &BTreeSet<Vec<u8>>) {
-        for code in mem::take(&mut self.libraries).symmetric_difference(stored) {
+    /// `prefix` names the shard that has `stored`.
+    fn compare_libraries(&mut self, prefix: &str, stored: &BTreeSet<Vec<u8>>) {
+        for code in &(&self.libraries ^ stored) {
             let how = if stored.contains(code) {
                 "only"
             } else {
                 "missing"
             };
             self.differs(format_args!(
-                "{}: this code is {how} in kvd",
+                "{prefix}{}: this code is {how} in kvd",
                 library_named(code)
             ));
         }
@@ -268,7 +299,7 @@ impl Sink for Verifier<'_> {
             digest.add(kind, item);
             Ok(())
         })?;
-        let misfit = key_misfit(key.db, &key.name, self.target.limits).or(of_value);
+        let misfit = key_misfit(key.db, &key.name, self.limits).or(of_value);
         if misfit.is_none() {
             self.compared += 1;
             self.batch.push((key.clone(), digest.finish()));
@@ -277,7 +308,7 @@ impl Sink for Verifier<'_> {
     }
 
     fn library(&mut self, code: &[u8]) -> Option<String> {
-        let misfit = Libraries::default().add(code, self.target.limits);
+        let misfit = Libraries::default().add(code, self.limits);
         if misfit.is_none() {
             self.libraries.insert(code.to_vec());
         }
@@ -293,6 +324,6 @@ impl Sink for Verifier<'_> {
     }
 
     fn now_ms(&self) -> u64 {
-        self.target.clock.now_ms()
+        self.targets[0].clock.now_ms()
     }
 }

@@ -9,8 +9,9 @@ use kvd_core::command::replicated::acl::{self, DEFAULT_USER, Declared, Reading, 
 use kvd_core::level::Redis;
 use kvd_core::resp::Reply;
 
-use super::remote::Remote;
+use super::remote::{Remote, connection_failed};
 use crate::Failed;
+use crate::client::shards::{Layout, Shard};
 use crate::client::{ConnectFlags, SourceFlags, is_url};
 use crate::output::{printable, say};
 
@@ -19,7 +20,7 @@ const REPLY_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum AclCommand {
-    /// Copy users into a running cluster. Users of the same names are replaced, and others stay
+    /// Copy users into a running cluster, on all its shards. Users of the same names are replaced, and others stay
     Import(ImportFlags),
 }
 
@@ -63,28 +64,73 @@ pub(crate) fn acl(AclCommand::Import(flags): &AclCommand) -> Result<(), Failed> 
         }
         return Ok(());
     }
-    let mut node = Remote::connect(&flags.connect, REPLY_TIME)?;
-    let needs_no_password = |one: &Declared| one.name == DEFAULT_USER && one.user.is_open();
+    let node = Remote::connect(&flags.connect, REPLY_TIME)?;
+    let layout = Layout::of(&node.endpoint);
+    match layout.map_err(|error| connection_failed(&node.endpoint, &error))? {
+        Layout::Sharded(shards) if shards.fenced.is_none() => {
+            return import_on_each(&shards.all, &users);
+        }
+        Layout::Sharded(shards) => say!(
+            "note: this cluster does not serve as {}, so no other shard gets the users",
+            shards.own
+        ),
+        Layout::Unknown => say!(
+            "note: if the cluster has shards, only this node's gets the users, because the login \
+             lacks +shard|status"
+        ),
+        Layout::Whole => {}
+    }
+    import(node, &users, "")
+}
+
+/// Every shard has its own users. One that fails does not keep them from the others.
+fn import_on_each(shards: &[Shard], users: &[Declared]) -> Result<(), Failed> {
+    let (mut missed, mut code) = (Vec::new(), exit::OK);
+    for shard in shards {
+        let member = shard.connect().map_err(|it| Failed::new(exit::IO, it));
+        let imported = member
+            .and_then(|(member, _)| Remote::open(member.clone(), REPLY_TIME))
+            .and_then(|node| import(node, users, &format!("{}: ", shard.name())));
+        if let Err(failed) = imported {
+            say!("warning: {}", failed.message);
+            missed.push(shard.name());
+            code = failed.code;
+        }
+    }
+    if missed.is_empty() {
+        return Ok(());
+    }
+    let text = format!("the users have not all reached {}", missed.join(", "));
+    Err(Failed::new(code, text).with_hint(Some(
+        "remove the cause, and repeat the command; if it has changed your own password, give a \
+         member of that shard as --addr, and the old password",
+    )))
+}
+
+/// `prefix` names the node's shard.
+fn import(mut node: Remote, users: &[Declared], prefix: &str) -> Result<(), Failed> {
+    let mut users = Vec::from_iter(users);
+    let needs_no_password = |one: &&Declared| one.name == DEFAULT_USER && one.user.is_open();
     if let Some(at) = users.iter().position(needs_no_password)
         && !is_open(&mut node)?
     {
         users.remove(at);
         say!(
-            "user 'default' stays as it is: the source's needs no password, and would open this \
+            "{prefix}user 'default' stays as it is: the source's needs no password, and would open this \
              cluster; ACL SETUSER changes it"
         );
     }
     // This command's own user goes last, since it may lose the permission to change the others.
     let own = node.endpoint.user().unwrap_or(DEFAULT_USER).to_vec();
     users.sort_by_key(|user| user.name == own);
-    if users.iter().any(|user| user.name == own) && !users.iter().any(may_change_users) {
+    if users.iter().any(|user| user.name == own) && !users.iter().copied().any(may_change_users) {
         say!(
-            "warning: no imported user may change users; if no other may, that needs --acl-recovery"
+            "warning: {prefix}no imported user may change users; if no other may, that needs --acl-recovery"
         );
     }
-    for user in &users {
+    for user in users {
         set_user(&mut node, user)?;
-        say!("user '{}' imported", acl::quoted(&user.name));
+        say!("{prefix}user '{}' imported", acl::quoted(&user.name));
     }
     Ok(())
 }

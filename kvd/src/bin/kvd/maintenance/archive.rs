@@ -60,6 +60,9 @@ pub(crate) struct ArchiveFlags {
     /// Only the cluster whose id begins with this
     #[arg(long, value_name = "ID")]
     timeline: Option<String>,
+    /// Only the timelines of this shard
+    #[arg(long, value_name = "NAME")]
+    shard: Option<String>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -122,7 +125,11 @@ impl From<archive::Error> for Failed {
 impl ArchiveFlags {
     fn open(&self) -> Result<Archive, Failed> {
         let timeline = self.timeline.as_deref().unwrap_or_default();
-        Ok(Archive::open(&self.archive, timeline)?)
+        let archive = Archive::open(&self.archive, timeline)?;
+        match &self.shard {
+            Some(name) => Ok(archive.of_shard(name.trim())?),
+            None => Ok(archive),
+        }
     }
 }
 
@@ -191,8 +198,8 @@ pub(crate) fn archive(command: ArchiveCommand) -> Result<(), Failed> {
 
 fn list(timeline: &Timeline) {
     let (bases, logs, bytes) = timeline.size();
-    let (cluster, bytes) = (timeline.cluster, HumanBytes(bytes));
-    say!("timeline {cluster:032x}: bases {bases}, log pieces {logs}, {bytes}");
+    let bytes = HumanBytes(bytes);
+    say!("{timeline}: bases {bases}, log pieces {logs}, {bytes}");
     let ranges = timeline.ranges().into_iter().map(|range| {
         let text = format!("recoverable from {} to {}", range.from, range.to);
         (range.from.index, text)
@@ -235,7 +242,7 @@ fn find(flags: &FindFlags) -> Result<(), Failed> {
             archive.mark_effects(timeline, &mut found, || flags.scratch.create(&mut folder))?;
         }
         let end = timeline.end().unwrap_or_default();
-        say!("timeline {:032x}, archived up to {end}", timeline.cluster);
+        say!("{timeline}, archived up to {end}");
         for hole in timeline.holes() {
             say!("entries {} to {} are not archived", hole.first, hole.last);
         }

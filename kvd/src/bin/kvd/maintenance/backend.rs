@@ -33,8 +33,9 @@ fn migrate(flags: &MigrateFlags) -> Result<(), Failed> {
         backend: &new.name,
         open_engine: &new.open,
     };
-    let migrated = offline::migrate_with_progress(&from, &to, new.limits, kvd::progress::bytes)
-        .map_err(failed)?;
+    let (migrated, label) =
+        offline::migrate_with_progress(&from, &to, new.limits, kvd::progress::bytes)
+            .map_err(failed)?;
     say!(
         "migrated {} to {} on {} (was {}): log up to entry {}, applied up to entry {}",
         migrated.name,
@@ -46,6 +47,12 @@ fn migrate(flags: &MigrateFlags) -> Result<(), Failed> {
     );
     say!("keys        {}", migrated.keys);
     say!("digest      {}", migrated.digest);
+    if let Some(label) = label {
+        say!(
+            "shard       {}, one of several; the others keep their engines",
+            label.name
+        );
+    }
     say!(
         "start it: kvd --backend {} {}; do not also start {}, which is the same node",
         flags.backend,

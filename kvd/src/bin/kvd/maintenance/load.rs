@@ -4,22 +4,21 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
-use std::time::Duration;
 
 use kvd::env::{Clock as _, SystemClock};
 use kvd::offline::archive::Rebuilt;
 use kvd::{exit, progress};
-use kvd_core::keyspace::{DATABASES, Failure, Kind, RecordMeta, View};
+use kvd_core::keyspace::{DATABASES, Failure, Kind, RecordMeta, SlotSet, View, slot};
 use kvd_core::rdb;
 use kvd_core::resp::{Reply, glob};
+use kvd_core::shards::parse_ranges;
 
 use super::remote::Remote;
+use super::router::{Router, TIMEOUT, is_unserved};
 use super::scratch::ScratchFlags;
 use crate::Failed;
 use crate::client::ConnectFlags;
 use crate::output::{printable, say};
-
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A pipeline ends after this many keys or bytes, so that other clients' writes do not wait long.
 const BATCH_KEYS: usize = 256;
@@ -27,9 +26,6 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// The longest argument that any node accepts.
 const VALUE_BYTES_MAX: usize = 512 << 20;
-
-/// How often one pipeline follows a redirection to the leader.
-const REDIRECTS_MAX: usize = 5;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct LoadFlags {
@@ -39,6 +35,9 @@ pub(crate) struct LoadFlags {
     /// Only the keys that match this glob-style pattern; repeatable
     #[arg(long = "match", value_name = "PATTERN")]
     patterns: Vec<OsString>,
+    /// Only the keys of these slots, such as 0-99,5000; repeatable
+    #[arg(long, value_name = "SLOTS", value_parser = slots)]
+    slots: Vec<SlotSet>,
     /// Overwrite keys that exist, instead of adding only the missing ones
     #[arg(long)]
     replace: bool,
@@ -53,8 +52,8 @@ pub(crate) struct LoadFlags {
 
 struct Key {
     name: Vec<u8>,
-    /// 0 means never.
-    expires_at_ms: u64,
+    /// In decimal; 0 means never.
+    expires_at_ms: String,
     /// What DUMP gives.
     value: Vec<u8>,
 }
@@ -62,7 +61,7 @@ struct Key {
 struct Loader<'a> {
     flags: &'a LoadFlags,
     source: &'a Rebuilt,
-    remote: Remote,
+    router: Router,
     /// The longest value that the cluster accepts, as far as it tells.
     value_bytes_max: usize,
     db: u8,
@@ -72,6 +71,13 @@ struct Loader<'a> {
     existing: u64,
     expired: u64,
     failed: u64,
+    /// The keys of lost slots.
+    unserved: u64,
+}
+
+fn slots(text: &str) -> Result<SlotSet, &'static str> {
+    let ranges = parse_ranges(text).filter(|ranges| !ranges.is_empty());
+    (ranges.map(SlotSet::of)).ok_or("expected slots from 0 to 16383, or ranges of them: 0-99,5000")
 }
 
 fn unreadable(failure: Failure) -> Failed {
@@ -93,6 +99,10 @@ impl LoadFlags {
             refusal if refusal.error_prefix() == Some("NOAUTH") => {
                 return Err(probe.refused(&refusal));
             }
+            // A restored copy of a shard, or a shard that has been replaced.
+            ref refusal @ Reply::Error(ref text) if text.contains("replace") => {
+                return Err(probe.refused(refusal));
+            }
             _ if probe.endpoint.database().is_some_and(|db| db > 0) => {
                 let text = "keys keep their database; remove the number from the URL, or use --db";
                 return Err(Failed::new(exit::USAGE, text));
@@ -109,11 +119,14 @@ impl LoadFlags {
         let mut folder = None;
         let mut source = self.scratch.create(&mut folder)?;
         fill(&mut source)?;
+        if let Some(label) = source.label()? {
+            say!("it holds {label}, one shard of several; each key goes to its present shard");
+        }
         let mut loader = Loader {
             flags: self,
             source: &source,
             value_bytes_max,
-            remote: Remote::open(probe.endpoint, TIMEOUT)?,
+            router: Router::new(probe.endpoint),
             db: 0,
             batch: Vec::new(),
             batch_bytes: 0,
@@ -121,23 +134,39 @@ impl LoadFlags {
             existing: 0,
             expired: 0,
             failed: 0,
+            unserved: 0,
         };
         let loaded = source.read(0, |view| loader.load(view))?;
         loader.report();
         loaded.map_err(|failed| failed.with_hint(Some("it is safe to run the command again")))?;
-        match loader.failed {
-            0 => Ok(()),
-            count => Err(
-                Failed::new(1, format!("keys that are left out: {count}")).with_hint(Some(
-                    "raise --max-entry-bytes for long values, or use `restore` instead of `load`",
-                )),
+        let (count, hint) = match (loader.failed, loader.unserved) {
+            (0, 0) => return Ok(()),
+            (count, 0) => (
+                count,
+                "raise --max-entry-bytes for long values, or use `restore` instead of `load`",
             ),
-        }
+            (failed, unserved) => (
+                failed + unserved,
+                "`kvd shard claim` serves lost slots again; then repeat the command",
+            ),
+        };
+        Err(Failed::new(1, format!("keys that are left out: {count}")).with_hint(Some(hint)))
     }
 
     fn selects(&self, key: &[u8]) -> bool {
         let mut patterns = self.patterns.iter().map(|pattern| pattern.as_bytes());
-        self.patterns.is_empty() || patterns.any(|pattern| glob::matches(pattern, key, false))
+        (self.slots.is_empty() || self.slots.iter().any(|slots| slots.contains(slot(key))))
+            && (self.patterns.is_empty() || patterns.any(|it| glob::matches(it, key, false)))
+    }
+
+    fn request<'k>(&self, key: &'k Key) -> Vec<&'k [u8]> {
+        if self.dry_run {
+            return vec![b"EXISTS", &key.name];
+        }
+        let expiry = key.expires_at_ms.as_bytes();
+        let mut args = vec![b"RESTORE", &key.name[..], expiry, &key.value, b"ABSTTL"];
+        args.extend(self.replace.then_some(&b"REPLACE"[..]));
+        args
     }
 }
 
@@ -191,7 +220,7 @@ impl Loader<'_> {
         self.batch_bytes += name.len() + value.len();
         self.batch.push(Key {
             name,
-            expires_at_ms: meta.expires_at_ms.unwrap_or(0),
+            expires_at_ms: meta.expires_at_ms.unwrap_or(0).to_string(),
             value,
         });
         match self.batch.len() >= BATCH_KEYS || self.batch_bytes >= BATCH_BYTES {
@@ -220,60 +249,22 @@ impl Loader<'_> {
         );
     }
 
-    /// Sends the batch, and repeats at the leader what a follower has redirected.
     fn send(&mut self) -> Result<(), Failed> {
         self.batch_bytes = 0;
-        for _ in 0..=REDIRECTS_MAX {
-            let keys = std::mem::take(&mut self.batch);
-            if keys.is_empty() {
-                return Ok(());
-            }
-            match self.remote.call(&["SELECT", &self.db.to_string()])? {
-                refusal if refusal.is_error() => return Err(self.remote.refused(&refusal)),
-                _ => {}
-            }
-            keys.iter().try_for_each(|key| self.request(key))?;
-            let mut leader = None;
-            for key in keys {
-                leader = self.receive(key)?.or(leader);
-            }
-            if let Some(addr) = leader {
-                self.remote = Remote::open(self.remote.endpoint.at(&addr), TIMEOUT)?;
+        let keys = std::mem::take(&mut self.batch);
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let requests = Vec::from_iter(keys.iter().map(|key| self.flags.request(key)));
+        for (key, reply) in keys.iter().zip(self.router.run(self.db, &requests)?) {
+            match (&reply, reply.error_prefix()) {
+                (Reply::Int(1), _) | (_, Some("BUSYKEY")) => self.existing += 1,
+                _ if is_unserved(&reply) => self.unserved += 1,
+                (Reply::Error(text), _) => self.fail(&key.name, text),
+                _ => self.added += 1,
             }
         }
-        Err(Failed::new(exit::IO, "the nodes do not agree on a leader"))
-    }
-
-    fn request(&mut self, key: &Key) -> Result<(), Failed> {
-        if self.flags.dry_run {
-            return self.remote.send(&[b"EXISTS", &key.name[..]]);
-        }
-        let expiry = key.expires_at_ms.to_string();
-        let mut args = vec![
-            b"RESTORE",
-            &key.name[..],
-            expiry.as_bytes(),
-            &key.value,
-            b"ABSTTL",
-        ];
-        args.extend(self.flags.replace.then_some(&b"REPLACE"[..]));
-        self.remote.send(&args)
-    }
-
-    /// Counts the outcome for a key, or queues the key again and returns the leader's address.
-    fn receive(&mut self, key: Key) -> Result<Option<String>, Failed> {
-        let reply = self.remote.receive()?;
-        match (&reply, reply.error_prefix()) {
-            (Reply::Int(1), _) | (_, Some("BUSYKEY")) => self.existing += 1,
-            (_, None) => self.added += 1,
-            (Reply::Error(text), Some("MOVED" | "REDIRECT")) => {
-                self.batch.push(key);
-                return Ok(text.rsplit(' ').next().map(str::to_owned));
-            }
-            (Reply::Error(text), Some("ERR")) => self.fail(&key.name, text),
-            _ => return Err(self.remote.refused(&reply)),
-        }
-        Ok(None)
+        Ok(())
     }
 
     fn report(&self) {
@@ -290,6 +281,12 @@ impl Loader<'_> {
             say!(
                 "keys left out because they have expired since: {}",
                 self.expired
+            );
+        }
+        if self.unserved > 0 {
+            say!(
+                "keys left out because no shard serves their slots: {}",
+                self.unserved
             );
         }
     }

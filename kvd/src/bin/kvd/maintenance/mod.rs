@@ -8,6 +8,7 @@ mod load;
 mod log;
 mod member;
 mod remote;
+mod router;
 mod save;
 mod scratch;
 
@@ -21,6 +22,7 @@ use kvd::node::OpenEngine;
 use kvd::offline::{self, Error, Reborn};
 use kvd::raft::snapshot;
 use kvd_core::keyspace::Limits;
+use kvd_core::shards::Label;
 
 pub(crate) use self::acl::{AclCommand, acl};
 pub(crate) use self::archive::{ArchiveCommand, archive};
@@ -33,6 +35,10 @@ use crate::cli::{DataCommand, SnapshotCommand};
 use crate::output::say;
 use crate::run::data_dir_failed;
 use crate::{Failed, plugin};
+
+/// Follows the name of the shard that a backup is of.
+const ONE_OF_SEVERAL: &str = "this is one shard of several: each needs its own backup, and together \
+                              they are no snapshot across shards";
 
 fn failed(error: Error) -> Failed {
     match error {
@@ -146,7 +152,7 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
             Ok(())
         }),
         SnapshotCommand::Verify { file } => {
-            let (mark, time_ms, keys) =
+            let (mark, time_ms, keys, label) =
                 snapshot::describe(&file).map_err(|error| failed(error.into()))?;
             say!(
                 "{} is valid and ends at entry {}",
@@ -155,6 +161,10 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
             );
             say!("time        {}", kvd::date::iso(time_ms));
             say!("keys        {keys}");
+            if let Some(label) = &label {
+                say!("shard       {label}");
+                say!("{ONE_OF_SEVERAL}");
+            }
             Ok(())
         }
     }
@@ -193,12 +203,12 @@ pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Failed> {
     let engine = engine_of(&flags.engine, "--backend", &flags.directory)?;
     let random = Random::from_os();
     let reborn =
-        offline::force_new_cluster(&flags.directory, &engine.open, &random).map_err(failed)?;
+        offline::force_with_label(&flags.directory, &engine.open, &random).map_err(failed)?;
     report_new_cluster(&reborn, &flags.directory, &engine.spec);
     Ok(())
 }
 
-fn report_new_cluster(reborn: &Reborn, directory: &Path, backend: &str) {
+fn report_new_cluster((reborn, label): &(Reborn, Option<Label>), directory: &Path, backend: &str) {
     say!(
         "{} is the only member of the new cluster {:032x}, with data up to entry {}",
         reborn.name,
@@ -212,6 +222,14 @@ fn report_new_cluster(reborn: &Reborn, directory: &Path, backend: &str) {
         "start it: kvd --backend {backend} {}; then JOIN empty nodes to it",
         directory.display()
     );
+    if let Some(label) = label {
+        say!("it is a copy of {label}, one shard of several, and serves no keys yet");
+        say!(
+            "next: stop all members of the old {}, and run `kvd shard replace ADDRESS` with \
+             this node's client address, and --addr of any running shard",
+            label.name
+        );
+    }
 }
 
 /// `kvd data`.

@@ -67,7 +67,7 @@ impl Remote {
     }
 }
 
-fn connection_failed(endpoint: &Endpoint, error: &io::Error) -> Failed {
+pub(super) fn connection_failed(endpoint: &Endpoint, error: &io::Error) -> Failed {
     let code = match error.kind() {
         io::ErrorKind::PermissionDenied => exit::CONFIG,
         _ => exit::IO,

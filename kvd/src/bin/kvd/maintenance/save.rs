@@ -10,11 +10,11 @@ use bytes::{Buf as _, Bytes};
 use kvd::config::EngineFlags;
 use kvd::data_dir::KeepOwner;
 use kvd::{exit, offline, progress};
-use kvd_core::keyspace::snapshot;
 use kvd_core::resp::Reply;
+use kvd_core::shards::Label;
 
 use super::remote::Remote;
-use super::{engine_of, failed};
+use super::{ONE_OF_SEVERAL, engine_of, failed};
 use crate::client::ConnectFlags;
 use crate::output::say;
 use crate::partial_file::PartialFile;
@@ -76,15 +76,14 @@ fn write(flags: &SaveFlags, out: &File, name: &Path) -> Result<String, Failed> {
     let _owner = KeepOwner::of(directory);
     let engine = engine_of(&flags.engine, "--backend", directory)?;
     let mut out = progress::bytes("saving", None).wrap_write(out);
-    let saved =
-        offline::write_snapshot(directory, &mut out, &engine.open).map_err(
-            |error| match error {
-                offline::Error::Io(error) if error.kind() == io::ErrorKind::BrokenPipe => {
-                    write_failed(name, &error)
-                }
-                error => failed(error),
-            },
-        )?;
+    let (saved, label) = offline::write_snapshot(directory, &mut out, &engine.open).map_err(
+        |error| match error {
+            offline::Error::Io(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+                write_failed(name, &error)
+            }
+            error => failed(error),
+        },
+    )?;
     let mut summary = format!("up to entry {}", saved.index);
     if saved.behind > 0 {
         summary += &format!(
@@ -93,7 +92,13 @@ fn write(flags: &SaveFlags, out: &File, name: &Path) -> Result<String, Failed> {
             saved.behind
         );
     }
-    Ok(summary)
+    Ok(summary + &shard_note(label))
+}
+
+fn shard_note(label: Option<Label>) -> String {
+    label.map_or(String::new(), |label| {
+        format!("\nit holds {label}\n{ONE_OF_SEVERAL}")
+    })
 }
 
 fn write_failed(name: &Path, error: &io::Error) -> Failed {
@@ -118,8 +123,11 @@ fn download(flags: &ConnectFlags, out: &File, name: &Path) -> Result<String, Fai
         failure: None,
     };
     let bar = progress::bytes("downloading", Some(bytes));
-    match snapshot::verify(&mut bar.wrap_read(&mut download)) {
-        Ok(header) => Ok(format!("up to entry {}, {bytes} bytes", header.mark.index)),
+    match Label::verify(&mut bar.wrap_read(&mut download)) {
+        Ok((header, label)) => {
+            let (index, note) = (header.mark.index, shard_note(label));
+            Ok(format!("up to entry {index}, {bytes} bytes{note}"))
+        }
         Err(error) => Err(download.failure.unwrap_or_else(|| {
             Failed::new(exit::CONFIG, format!("{}: {error}", download.node.endpoint))
         })),

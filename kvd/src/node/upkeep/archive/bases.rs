@@ -8,12 +8,13 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use crate::archive::piece::{Kind, Piece};
-use crate::archive::{Store, Timeline};
+use crate::archive::{Store, Timeline, shard_name};
 use crate::config::ArchiveSettings;
 use crate::env::Watched as _;
 use crate::node::Node;
 use crate::node::core::Core;
 use crate::raft::snapshot;
+use crate::routing::Table;
 
 /// The bounds of the time between two listings of the timeline, and between two attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
@@ -21,6 +22,23 @@ const PAUSE_MAX: Duration = Duration::from_secs(900);
 
 /// After a gap, the followers have this long to fill it before it is counted again.
 const RECOUNT_AFTER: Duration = Duration::from_secs(5);
+
+/// The name of a shard that has others.
+fn name_in(table: Option<&Table>) -> Option<&str> {
+    let state = &table.filter(|table| table.state.is_shared())?.state;
+    Some(&state.own().name)
+}
+
+impl Core {
+    /// Lets an operator tell the timelines of shards apart.
+    async fn record_name(&self, store: &Arc<Store>, name: Option<String>) -> io::Result<()> {
+        let Some(name) = name else { return Ok(()) };
+        let (store, cluster) = (store.clone(), self.cluster);
+        let index = self.machine.progress().current().index;
+        self.on_worker(move || shard_name::record(&store, cluster, index, &name))
+            .await
+    }
+}
 
 impl Node {
     /// The leader's loop. Never ends.
@@ -37,7 +55,9 @@ impl Node {
             while !core.archiver.state().is_copying {
                 sleep(PAUSE_MIN / 5).await;
             }
-            let tended = self.tend(core, store, settings, interval).await;
+            let name = name_in(core.routing.table().as_deref()).map(str::to_owned);
+            let named = core.record_name(store, name.clone()).await;
+            let tended = named.and(self.tend(core, store, settings, interval).await);
             core.archiver
                 .note(&tended, |progress| &mut progress.base_error);
             let pause = match tended {
@@ -51,7 +71,13 @@ impl Node {
                     retry
                 }
             };
-            let _ = timeout(pause, core.archiver.base_wanted.notified()).await;
+            let mut tables = core.routing.changes();
+            let renamed = tables.wait_for(|table| name_in(table.as_deref()) != name.as_deref());
+            tokio::select! {
+                biased;
+                _ = timeout(pause, core.archiver.base_wanted.notified()) => {}
+                true = async { renamed.await.is_ok() } => {}
+            }
         }
     }
 
@@ -102,7 +128,7 @@ impl Node {
         })?;
         let cluster = core.cluster;
         let upload = move || {
-            let (mark, time_ms, _) = snapshot::describe(&spool.path)?;
+            let (mark, time_ms, ..) = snapshot::describe(&spool.path)?;
             let base = Piece::at(cluster, Kind::Base, mark.index, time_ms);
             let mut file = File::open(&spool.path)?;
             base.write(&store, &mut |out| io::copy(&mut file, out).map(drop))?;

@@ -11,8 +11,8 @@ use crate::import::dataset::{Sink, add_library, offer_key};
 use crate::import::skip::{Misfit, named};
 use crate::import::{Error, Requests, Result};
 
-/// The fields that only the nodes of a cluster write: Valkey's, and those of Redis 8.4.
-const CLUSTER_FIELDS: [&[u8]; 2] = [b"slot-info", b"cluster-asm-task"];
+/// The fields that only the nodes of a cluster write: Valkey's, Redis 8.4's and kvd's.
+const CLUSTER_FIELDS: [&[u8]; 3] = [b"slot-info", b"cluster-asm-task", b"kvd-shard"];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::import) enum Form {

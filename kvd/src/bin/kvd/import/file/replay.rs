@@ -237,7 +237,7 @@ impl<'a> Replay<'a> {
 }
 
 impl Destination for Keyspace {
-    fn load(&mut self, keys: Batch) -> Result<()> {
+    fn load(&mut self, _shard: usize, keys: Batch) -> Result<()> {
         self.scratch.load(&keys.records.bytes).map_err(failed)
     }
 

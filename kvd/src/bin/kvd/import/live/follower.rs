@@ -319,7 +319,7 @@ impl<'a, 'w> Follower<'a, 'w> {
             self.streams[n].commands =
                 commands(&self.watch.topology, n, position, &self.session.target);
         }
-        self.session.publish(&self.position(), libraries)?;
+        self.session.publish(&self.position(), &libraries)?;
         (import.say)(&format!("loaded the snapshot\n{summary}"));
         if !import.requests.cutover.load(Ordering::Relaxed) {
             (import.say)(&format!(

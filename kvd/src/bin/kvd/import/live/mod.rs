@@ -59,7 +59,7 @@ pub(super) fn follow(import: &Import, topology: &Topology, session: &mut Session
         "replicating {}{shards} into {}, which refuses client writes until the cutover",
         import.source, import.target
     ));
-    import.mention_cluster_mode(topology.is_standalone(), session.target.is_cluster);
+    import.mention_cluster_mode(topology.is_standalone(), &session.target);
     let (mut watch, mut may_resume) = (Watch::new(import, topology.clone()), true);
     let (positions, skipped) = loop {
         match Follower::start(import, &mut watch, session, may_resume)?.run() {

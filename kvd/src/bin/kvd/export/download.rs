@@ -1,40 +1,33 @@
-//! `kvd export`: downloads an RDB file with SYNC, as `redis-cli --rdb` does, and verifies it.
+//! Downloads one node's RDB file with SYNC, as `redis-cli --rdb` does, and verifies it.
 
+use std::fmt::Display;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read as _, Write};
-use std::path::PathBuf;
 use std::time::Duration;
 
-use indicatif::HumanBytes;
+use indicatif::ProgressBar;
 use kvd::{exit, progress};
 use kvd_core::rdb::export::ChecksumWriter;
 use kvd_core::resp::Reply;
 
+use super::ExportFlags;
 use crate::Failed;
-use crate::client::{ConnectFlags, Endpoint, Stream};
-use crate::output::say;
-use crate::partial_file::PartialFile;
+use crate::client::{Endpoint, Stream};
 
 /// The longest silence. A node sends a newline every second while it writes the file.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 const LINE_BYTES_MAX: u64 = 4096;
-const BUFFER_BYTES: usize = 256 << 10;
+pub(super) const BUFFER_BYTES: usize = 256 << 10;
 
-#[derive(Debug, clap::Args)]
-pub(crate) struct ExportFlags {
-    /// RDB file to write; an existing one is replaced once the new one is complete
-    file: PathBuf,
-    /// Write TTLs of hash fields for Valkey 9 instead of Redis 7.4
-    #[arg(long)]
-    valkey: bool,
-    /// Write streams for Redis 8.8, Valkey 9.1 or later; needed only if the export warns
-    #[arg(long)]
-    short_backlen: bool,
-    #[command(flatten)]
-    connect: ConnectFlags,
+/// What the file is taken for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// A node of a shard refuses that.
+    Cluster,
+    Shard,
 }
 
-enum Error {
+pub(super) enum Error {
     Network(io::Error),
     /// The node's error reply, or what is wrong with its answer.
     Node(String),
@@ -42,35 +35,20 @@ enum Error {
 }
 
 /// The node's description of the file that follows.
-struct Preamble {
+pub(super) struct Preamble {
     /// Facts separated by semicolons.
-    summary: String,
-    bytes: u64,
+    pub(super) summary: String,
+    pub(super) bytes: u64,
 }
 
-pub(crate) fn run(flags: &ExportFlags) -> Result<(), Failed> {
-    let endpoint = flags
-        .connect
-        .endpoint()
-        .map_err(|error| Failed::new(exit::USAGE, error))?;
-    let in_file = |error| Failed::io(&flags.file, &error);
-    let file = PartialFile::create(&flags.file).map_err(in_file)?;
-    let result = request(&endpoint, flags).and_then(|stream| download(stream, file.as_file()));
-    let preamble = result.map_err(|error| match error {
-        Error::Network(error) => Failed::new(exit::IO, format!("{endpoint}: {}", describe(&error))),
-        Error::Node(text) => Failed::new(exit::CONFIG, format!("{endpoint}: {text}")),
-        Error::File(error) => in_file(error),
-    })?;
-    file.publish().map_err(in_file)?;
-    say!(
-        "exported {} to {}, checksum verified",
-        HumanBytes(preamble.bytes),
-        flags.file.display()
-    );
-    for fact in preamble.summary.split_terminator("; ") {
-        say!("  {fact}");
+impl Error {
+    pub(super) fn failed(self, node: impl Display, flags: &ExportFlags) -> Failed {
+        match self {
+            Error::Network(error) => Failed::new(exit::IO, format!("{node}: {}", describe(&error))),
+            Error::Node(text) => Failed::new(exit::CONFIG, format!("{node}: {text}")),
+            Error::File(error) => Failed::io(&flags.file, &error),
+        }
     }
-    Ok(())
 }
 
 fn describe(error: &io::Error) -> String {
@@ -82,7 +60,7 @@ fn describe(error: &io::Error) -> String {
 }
 
 /// Connects and sends SYNC.
-fn request(endpoint: &Endpoint, flags: &ExportFlags) -> Result<Stream, Error> {
+fn request(endpoint: &Endpoint, flags: &ExportFlags, scope: Scope) -> Result<Stream, Error> {
     let mut client = endpoint
         .connect(TIMEOUT)
         .map_err(|error| match error.kind() {
@@ -90,6 +68,9 @@ fn request(endpoint: &Endpoint, flags: &ExportFlags) -> Result<Stream, Error> {
             _ => Error::Network(error),
         })?;
     let mut options = vec!["REPLCONF", "rdb-only", "1", "capa", "summary"];
+    if scope == Scope::Cluster {
+        options.extend(["capa", "shards"]);
+    }
     if flags.short_backlen {
         options.extend(["rdb-short-backlen", "1"]);
     }
@@ -106,10 +87,20 @@ fn request(endpoint: &Endpoint, flags: &ExportFlags) -> Result<Stream, Error> {
     Ok(client.into_stream())
 }
 
-fn download(stream: Stream, file: impl Write) -> Result<Preamble, Error> {
-    let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
+/// `shared` is the bar of several downloads.
+pub(super) fn download(
+    node: &Endpoint,
+    flags: &ExportFlags,
+    scope: Scope,
+    file: impl Write,
+    shared: Option<&ProgressBar>,
+) -> Result<Preamble, Error> {
+    let mut stream = BufReader::with_capacity(BUFFER_BYTES, request(node, flags, scope)?);
+    let spinner = (shared.is_none()).then(|| progress::spinner("the node is writing the file"));
     let preamble = read_preamble(&mut stream)?;
-    let bar = progress::bytes("downloading", Some(preamble.bytes));
+    drop(spinner);
+    let own = || progress::bytes("downloading", Some(preamble.bytes));
+    let bar = shared.cloned().unwrap_or_else(own);
     let (mut file, mut checksum) = (ChecksumWriter::new(bar.wrap_write(file)), [0; 8]);
     let mut body = (&mut stream).take(preamble.bytes.saturating_sub(checksum.len() as u64));
     while let piece @ [_, ..] = body.fill_buf().map_err(Error::Network)? {
@@ -126,7 +117,6 @@ fn download(stream: Stream, file: impl Write) -> Result<Preamble, Error> {
 }
 
 fn read_preamble(stream: &mut impl BufRead) -> Result<Preamble, Error> {
-    let _spinner = progress::spinner("the node is writing the file");
     let mut summary = String::new();
     loop {
         let line = read_line(stream).map_err(Error::Network)?;

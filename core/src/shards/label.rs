@@ -1,0 +1,151 @@
+//! Which shard a copy of data is from: a backup, an export or a stopped node.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::{fmt, io};
+
+use super::State;
+use crate::keyspace::encoding::{DATABASES_KEY, STATE_KEY, SYSTEM_PREFIX};
+use crate::keyspace::snapshot::{self, Header, StreamError};
+use crate::keyspace::{Failure, SlotRange, View};
+use crate::storage::{self, Flow, Range, Read};
+
+/// The auxiliary fields of an RDB file that hold a label.
+const NAME_FIELD: &str = "kvd-shard";
+const SLOTS_FIELD: &str = "kvd-slots";
+const LOST_FIELD: &str = "kvd-lost-slots";
+
+/// A message names at most this many ranges.
+const RANGES_SHOWN: usize = 8;
+
+/// A shard at the moment of a copy.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Label {
+    pub name: String,
+    /// The slots whose keys the copy shows.
+    pub slots: Vec<SlotRange>,
+    pub lost: Vec<SlotRange>,
+}
+
+impl Label {
+    /// `None` unless there are other shards.
+    pub fn of(view: &View<'_>) -> Result<Option<Label>, Failure> {
+        Ok(State::read(view)?.filter(State::is_shared).map(|state| {
+            let own = state.own();
+            Label {
+                name: own.name.clone(),
+                slots: state.map.ranges_of(own.id, false),
+                lost: state.map.ranges_of(own.id, true),
+            }
+        }))
+    }
+
+    /// As [`snapshot::verify`], and returns the label too.
+    pub fn verify(input: &mut dyn io::Read) -> Result<(Header, Option<Label>), StreamError> {
+        let mut kept = Excerpt::default();
+        let header = snapshot::verify_with(input, &mut |key, value| {
+            let name = key.strip_prefix(SYSTEM_PREFIX).unwrap_or_default();
+            if name.starts_with(b"shards:") || [STATE_KEY, DATABASES_KEY].contains(&key) {
+                kept.0.insert(key.to_vec(), value.to_vec());
+            }
+        })?;
+        let label = View::new(&kept, 0, 0).and_then(|view| Label::of(&view));
+        let unreadable = |_| StreamError::Refused {
+            offset: header.bytes,
+            reason: "the shard's state is not readable",
+        };
+        let label = label.map_err(unreadable)?;
+        Ok((header, label))
+    }
+
+    /// As auxiliary fields of an RDB file.
+    pub fn fields(&self) -> Vec<(&'static str, String)> {
+        vec![
+            (NAME_FIELD, self.name.clone()),
+            (SLOTS_FIELD, join(&self.slots)),
+            (LOST_FIELD, join(&self.lost)),
+        ]
+    }
+
+    /// Takes one of [`Self::fields`]. Returns whether it is one.
+    pub fn read_field(&mut self, name: &[u8], value: &[u8]) -> bool {
+        let value = String::from_utf8_lossy(value);
+        match str::from_utf8(name) {
+            Ok(NAME_FIELD) => self.name = value.into_owned(),
+            Ok(SLOTS_FIELD) => self.slots = parse_ranges(&value).unwrap_or_default(),
+            Ok(LOST_FIELD) => self.lost = parse_ranges(&value).unwrap_or_default(),
+            _ => return false,
+        }
+        true
+    }
+}
+
+impl fmt::Display for Label {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} (slots: {})", self.name, show_ranges(&self.slots))
+    }
+}
+
+fn join(ranges: &[SlotRange]) -> String {
+    Vec::from_iter(ranges.iter().map(SlotRange::to_string)).join(",")
+}
+
+/// The first few ranges, for a message.
+pub fn show_ranges(ranges: &[SlotRange]) -> String {
+    match ranges.split_at(ranges.len().min(RANGES_SHOWN)) {
+        ([], _) => "none".to_owned(),
+        (first, []) => join(first),
+        (first, rest) => format!("{} and {} more ranges", join(first), rest.len()),
+    }
+}
+
+/// Parses slots and ranges, such as `5,8-10`, that commas or spaces separate.
+pub fn parse_ranges(text: &str) -> Option<Vec<SlotRange>> {
+    let words = text.split(|c: char| c == ',' || c.is_whitespace());
+    let range = |word: &str| {
+        // `redis-cli --cluster check` prints ranges in brackets.
+        let word = word.trim_matches(['[', ']']);
+        let (first, last) = word.split_once('-').unwrap_or((word, word));
+        SlotRange::new(first.parse::<u16>().ok()?, last.parse::<u16>().ok()?)
+    };
+    words.filter(|word| !word.is_empty()).map(range).collect()
+}
+
+/// The few engine entries that a label is read from.
+#[derive(Default)]
+struct Excerpt(BTreeMap<Vec<u8>, Vec<u8>>);
+
+impl Read for Excerpt {
+    fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> storage::Result<bool> {
+        Ok(self.0.get(key).map(|value| out(value)).is_some())
+    }
+
+    fn scan(
+        &self,
+        range: Range<'_>,
+        out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
+    ) -> storage::Result<()> {
+        let end = range.to.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut entries = self.0.range::<[u8], _>((Bound::Included(range.from), end));
+        let stops = |(key, value): &(&Vec<u8>, &Vec<u8>)| out(key, value) == Flow::Stop;
+        _ = match range.reverse {
+            true => entries.rfind(stops),
+            false => entries.find(stops),
+        };
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_are_parsed_as_they_are_shown() {
+        let ranges = parse_ranges(" 5, 8-10 16383,").unwrap();
+        assert_eq!(show_ranges(&ranges), "5,8-10,16383");
+        for text in ["16384", "9-8", "-1", "1-", "a", "1-2-3"] {
+            assert_eq!(parse_ranges(text), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,232 @@
+//! Finds all shards of a cluster from any of its nodes, and keeps their slots from moving.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use kvd::env::{Random, stopwatch};
+use kvd::metrics::shards::{ShardStatus, ShardsStatus, Slots};
+use kvd_core::keyspace::SlotRange;
+use kvd_core::keyspace::encoding::SLOTS;
+use kvd_core::resp::Reply;
+use kvd_core::shards::show_ranges;
+
+use super::{Client, Endpoint};
+
+/// Longer than a node waits for a leader and for the other shards.
+const REPLY_TIME: Duration = Duration::from_secs(20);
+
+/// How long a reservation outlives its command.
+const LEASE: Duration = Duration::from_secs(5);
+
+/// What a node says about its cluster.
+pub(crate) enum Layout {
+    /// It has no shards.
+    Whole,
+    /// The user may not ask.
+    Unknown,
+    Sharded(Shards),
+}
+
+pub(crate) struct Shards {
+    pub(crate) all: Vec<Shard>,
+    /// The name of the asked node's shard.
+    pub(crate) own: String,
+    /// Why that node serves no keys. Its map may then be of any age.
+    pub(crate) fenced: Option<String>,
+}
+
+pub(crate) struct Shard {
+    pub(crate) status: ShardStatus,
+    /// With the asked node's login and kind of port. That node and the leader come first.
+    pub(crate) members: Vec<Endpoint>,
+}
+
+impl Layout {
+    /// Fails with [`ErrorKind::PermissionDenied`] if there are shards that the user may not list.
+    pub(crate) fn of(node: &Endpoint) -> io::Result<Layout> {
+        let mut client = node.connect(REPLY_TIME)?;
+        let reply = client.call(&["SHARD", "STATUS"])?;
+        if let Some(status) = parse_status(&reply) {
+            return Ok(match status.sharded {
+                true => Layout::Sharded(Shards::new(node, status)),
+                false => Layout::Whole,
+            });
+        }
+        if reply.error_prefix() != Some("NOPERM") {
+            return Ok(Layout::Whole);
+        }
+        match client.call(&["CLUSTER", "SLOTS"])? {
+            // Adjacent slots of one shard are one range.
+            Reply::Array(ranges) if ranges.len() > 1 => Err(io::Error::new(
+                ErrorKind::PermissionDenied,
+                "the cluster has shards, so the user needs +shard|status",
+            )),
+            reply if reply.error_prefix() == Some("NOPERM") => Ok(Layout::Unknown),
+            _ => Ok(Layout::Whole),
+        }
+    }
+}
+
+/// The reply of SHARD STATUS.
+pub(crate) fn parse_status(reply: &Reply) -> Option<ShardsStatus> {
+    match reply {
+        Reply::Bulk(json) => serde_json::from_slice(json).ok(),
+        _ => None,
+    }
+}
+
+pub(crate) fn ranges(slots: &[Slots]) -> Vec<SlotRange> {
+    let range = |[first, last]: &Slots| SlotRange::new(*first, *last);
+    slots.iter().filter_map(range).collect()
+}
+
+/// For each slot, the position of the shard whose ranges have it. `Err` names the slots that are not
+/// in exactly one shard, as during a move.
+pub(crate) fn owners(shards: &[Vec<SlotRange>]) -> Result<Vec<usize>, String> {
+    let mut claims = vec![(0, 0); SLOTS.into()];
+    for (n, ranges) in shards.iter().enumerate() {
+        for slot in ranges.iter().flat_map(|range| range.slots()) {
+            let (owner, count) = &mut claims[usize::from(slot)];
+            (*owner, *count) = (n, *count + 1);
+        }
+    }
+    let wrong = Vec::from_iter((0..SLOTS).filter(|slot| claims[usize::from(*slot)].1 != 1));
+    let runs = wrong.chunk_by(|a, b| a + 1 == *b);
+    match &Vec::from_iter(runs.filter_map(|run| SlotRange::new(run[0], run[run.len() - 1])))[..] {
+        [] => Ok(claims.into_iter().map(|(owner, _)| owner).collect()),
+        wrong => Err(format!("the slots {} are being moved", show_ranges(wrong))),
+    }
+}
+
+impl Shards {
+    fn new(node: &Endpoint, status: ShardsStatus) -> Self {
+        let shard = |shard: ShardStatus| {
+            let mut listed = Vec::from_iter(&shard.members);
+            listed.sort_by_key(|it| (it.down, Some(&it.name) != shard.leader.as_ref()));
+            let addrs = listed.into_iter().filter_map(|it| match node.is_tls() {
+                true => it.tls_addr.as_deref(),
+                false => it.client_addr.as_deref(),
+            });
+            let asked = (shard.name == status.own).then(|| node.clone());
+            let members = asked.into_iter().chain(addrs.map(|addr| node.at(addr)));
+            Shard {
+                members: members.collect(),
+                status: shard,
+            }
+        };
+        Shards {
+            all: status.shards.into_iter().map(shard).collect(),
+            own: status.own,
+            fenced: status.fenced,
+        }
+    }
+}
+
+impl Shard {
+    pub(crate) fn name(&self) -> &str {
+        &self.status.name
+    }
+
+    /// Connects to the first member that answers. Errors name the shard.
+    pub(crate) fn connect(&self) -> io::Result<(&Endpoint, Client)> {
+        let name = self.name();
+        // Another cluster may be at its addresses, such as its restored copy.
+        if !self.status.reachable {
+            return Err(io::Error::other(format!("{name} is down")));
+        }
+        let mut last = io::Error::other(format!(
+            "{name} has no client port of this kind, with or without TLS"
+        ));
+        for member in &self.members {
+            let error = match member.connect(REPLY_TIME) {
+                Ok(client) => return Ok((member, client)),
+                Err(error) => error,
+            };
+            last = io::Error::new(error.kind(), format!("{name}: {member}: {error}"));
+            if last.kind() == ErrorKind::PermissionDenied {
+                break;
+            }
+        }
+        Err(last)
+    }
+}
+
+/// Keeps `kvd shard` from moving slots until it is dropped. It is advisory, and a new leader or a user
+/// without `+shard|reserve` has none, so its holder must still check the slots.
+pub(crate) struct Reservation<'a> {
+    token: String,
+    shards: Vec<(&'a Shard, Option<Client>)>,
+}
+
+impl<'a> Reservation<'a> {
+    /// The longest time between two calls of [`Self::renew`].
+    pub(crate) const RENEWAL: Duration = Duration::from_secs(1);
+
+    /// Waits for the reservation of a killed command to end. `Err` says which shard is reserved.
+    pub(crate) fn take(shards: &'a [Shard]) -> Result<Self, String> {
+        let deadline = stopwatch() + LEASE + Self::RENEWAL;
+        let mut reservation = Reservation {
+            token: format!("{:016x}", Random::from_os().next()),
+            shards: Vec::new(),
+        };
+        for (n, shard) in shards.iter().enumerate() {
+            reservation.shards.push((shard, None));
+            while !reservation.reserve(n, LEASE) {
+                if stopwatch() > deadline {
+                    let name = shard.name();
+                    return Err(format!(
+                        "a `kvd shard` command or an export is using {name}"
+                    ));
+                }
+                super::pause(Self::RENEWAL / 10);
+            }
+        }
+        Ok(reservation)
+    }
+
+    pub(crate) fn renew(&mut self) {
+        (0..self.shards.len()).for_each(|n| _ = self.reserve(n, LEASE));
+    }
+
+    /// Returns `false` if another command has the shard.
+    fn reserve(&mut self, n: usize, time: Duration) -> bool {
+        let (shard, link) = &mut self.shards[n];
+        let connect = || shard.connect().ok().map(|(_, client)| client);
+        let Some(mut client) = link.take().or_else(connect) else {
+            return true;
+        };
+        let time_ms = time.as_millis().to_string();
+        let reply = client.call(&["SHARD", "RESERVE", &self.token, &time_ms]);
+        *link = reply.is_ok().then_some(client);
+        !reply.is_ok_and(|reply| reply.error_prefix() == Some("BUSY"))
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        (0..self.shards.len()).for_each(|n| _ = self.reserve(n, Duration::ZERO));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_core::shards::parse_ranges;
+
+    use super::*;
+
+    #[test]
+    fn every_slot_must_be_in_exactly_one_shard() {
+        let of = |texts: &[&str]| {
+            owners(&Vec::from_iter(
+                texts.iter().map(|text| parse_ranges(text).unwrap()),
+            ))
+        };
+        assert_eq!(of(&["1-16383", "", "0"]).unwrap()[..2], [2, 0]);
+        for (shards, wrong) in [(["0-4", "8-16383"], "5-7"), (["0-9", "9-16382"], "9,16383")] {
+            assert_eq!(
+                of(&shards),
+                Err(format!("the slots {wrong} are being moved"))
+            );
+        }
+    }
+}
