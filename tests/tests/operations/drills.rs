@@ -189,7 +189,7 @@ fn a_file_that_the_node_may_not_read_is_named() {
         said.contains(text(&file)) && said.contains("chown -R"),
         "{said}"
     );
-    assert_eq!(output.status.code(), Some(exit::CONFIG));
+    assert_eq!(output.status.code(), Some(exit::IO));
 }
 
 #[test]

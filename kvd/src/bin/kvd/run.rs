@@ -102,7 +102,7 @@ async fn serve(
         .http_addr()
         .map(|addr| bind(addr, "--http-addr", backlog))
         .transpose()?;
-    check_access(&config.directory).map_err(|error| Failed::new(exit::CONFIG, error))?;
+    check_access(&config.directory).map_err(|error| Failed::new(exit::IO, error))?;
     let mut dir = DataDir::open(&config.directory, &birth, &env.random).map_err(data_dir_failed)?;
     if node_config.is_set("name") {
         dir.offer_name(&config.name).map_err(data_dir_failed)?;
