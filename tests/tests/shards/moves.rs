@@ -250,6 +250,21 @@ fn a_slot_that_would_outlast_the_hold_moves_only_by_force() {
 }
 
 #[test]
+fn a_follower_reports_the_slots_that_its_leader_finds_too_large() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let node = |name, hold| Node::new(temp.path(), name, "redb").with(&["--hold", hold]);
+    let mut nodes = [node("node0", "1000"), node("node1", "60000")];
+    nodes.iter_mut().for_each(Node::start);
+    let join = ["JOIN", "node1", &nodes[1].raft_addr(), "NONVOTER"];
+    assert_eq!(nodes[0].client().call(&join), Reply::Ok);
+    let mut client = nodes[1].client();
+    assert_eq!(client.call(&["SET", "b", &"x".repeat(12 << 20)]), Reply::Ok);
+    let measured = shown(&client.call(&["SHARD", "MEASURE", "0", "8191"]));
+    assert!(measured.ends_with("large [3300]]"), "{measured}");
+}
+
+#[test]
 fn keys_expire_on_their_new_shard() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();

@@ -126,7 +126,7 @@ impl ShardNode {
 
     /// Passes a command on to the leader, unless any member can answer it.
     async fn execute(&self, command: Command) -> Outcome<Reply> {
-        let is_local = matches!(command, Command::Status | Command::Measure(_));
+        let is_local = command == Command::Status;
         let deadline = Instant::now() + self.core.settings.hold;
         while !is_local && !self.leads() {
             if let Some((id, leader)) = self.node.other_leader() {
