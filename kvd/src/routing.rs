@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicU8, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use kvd_core::keyspace::{Phase, SlotRange};
@@ -29,6 +29,8 @@ pub struct Routing {
     table: watch::Sender<Option<Arc<Table>>>,
     sightings: Mutex<BTreeMap<ShardId, Sighting>>,
     pub(crate) counters: Counters,
+    /// The server has `cluster-enabled no`, so cluster clients cannot use it.
+    pub(crate) is_standalone: AtomicBool,
 }
 
 /// A shard's state after some applied entry.

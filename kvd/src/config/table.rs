@@ -217,7 +217,7 @@ settings! {
         /// Maximum number of keys tracked for client-side caching; 0 leaves only the memory limit
         tracking_table_max_keys: usize = Tuning::default().tracked_keys_max,
             Integer(0..=I64_MAX), Live;
-        /// Appear to clients as a Redis Cluster with one shard instead of a standalone server
+        /// Appear to clients as a Redis Cluster, which shards require, instead of a standalone server
         cluster_enabled: bool = true, Bool;
         /// Highest redis_version to report; 7.0 is for programs that depend on that number.
         /// Commands behave the same either way

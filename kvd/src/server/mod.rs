@@ -130,6 +130,7 @@ impl<S: Host> RespServer<S> {
     }
 
     fn with_values(host: S, mut values: Values, env: Env, set_log_level: fn(LogLevel)) -> Self {
+        (host.routing().is_standalone).store(!values.cluster_enabled, SeqCst);
         let capacity = client_capacity(&host, &values);
         if values.maxclients > capacity {
             tracing::warn!(

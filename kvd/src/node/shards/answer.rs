@@ -1,5 +1,7 @@
 //! Answers the calls of other shards.
 
+use std::sync::atomic::Ordering::SeqCst;
+
 use bytes::Bytes;
 use kvd_core::command::Failure;
 use kvd_core::keyspace::Phase;
@@ -65,10 +67,16 @@ impl ShardNode {
         if time_ms.is_some() {
             report.keys = self.count_keys().await;
         }
-        let contents = match question.depth {
+        let mut contents = match question.depth {
             Depth::Full if time_ms.is_some() => Some(self.read(read_contents).await?),
             _ => None,
         };
+        if let Some(contents) = &mut contents
+            && self.routing().is_standalone.load(SeqCst)
+        {
+            let cause = "it runs with cluster-enabled no; restart it with --cluster-enabled yes";
+            contents.occupied.get_or_insert(cause.to_owned());
+        }
         let (limits, disk) = (self.core.settings.limits.keyspace(), &self.core.disk);
         let differs = report.fingerprint != question.fingerprint;
         Ok(Description {
