@@ -58,3 +58,29 @@ tests:
         exp_samples:
           - { labels: '{alertname="KvdBackupOverdue"}', value: 1 }
           - { labels: '{alertname="KvdCertificateExpiring"}', value: 1 }
+
+  - name: a long rebalance is fine, until a shard dies in a move and its copy lacks slots
+    interval: 1m
+    input_series:
+      - { series: 'kvd_shard_move_id{job="kvd0"}', values: 1+50x10 501x10 0x20 }
+      - { series: 'kvd_shards_down{job="kvd0"}', values: 0x10 1x20 0x10 }
+      - { series: 'kvd_shards_lost_slots{job="kvd0"}', values: 0x31 7x10 }
+      - { series: 'kvd_shard_fenced{job="kvd1"}', values: 0x21 1x9 0x10 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 10m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="KvdShardDown"}', value: 1 }
+          - { labels: '{alertname="KvdMoveStuck"}', value: 1 }
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="KvdShardDown"}', value: 1 }
+          - { labels: '{alertname="KvdShardFenced"}', value: 1 }
+      - expr: *firing
+        eval_time: 40m
+        exp_samples:
+          - { labels: '{alertname="KvdSlotsLost"}', value: 1 }

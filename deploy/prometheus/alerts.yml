@@ -1,4 +1,4 @@
-# Each cluster must be one job, with "kvd" in its name.
+# Each cluster, and each shard, must be one job, with "kvd" in its name.
 groups:
   - name: kvd
     rules:
@@ -49,6 +49,38 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }} keeps changing its leader; check the network and the disks"
+
+      - alert: KvdShardDown
+        expr: min by (job) (kvd_shards_down) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.job }} finds {{ $value }} of the other shards down; see kvd shard list"
+
+      - alert: KvdSlotsLost
+        expr: max by (job) (kvd_shards_lost_slots) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "No shard serves {{ $value }} slots; see kvd shard list and kvd shard claim"
+
+      - alert: KvdMoveStuck
+        expr: max by (job) (kvd_shard_move_id > 0 and changes(kvd_shard_move_id[2m]) == 0)
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A move of {{ $labels.job }} does not end, so its slots may be unavailable"
+
+      - alert: KvdShardFenced
+        expr: max by (job) (kvd_shard_fenced) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }} is a restored or replaced shard, and serves no keys"
 
       - alert: KvdSlowFsync
         expr: histogram_quantile(0.99, rate(kvd_log_fsync_duration_seconds_bucket[5m])) > 0.1

@@ -7,7 +7,7 @@ rule_files:
   - alerts.yml
 
 scrape_configs:
-  # One job per cluster.
+  # One job per cluster, or per shard.
   - job_name: kvd
     static_configs:
       # The --http-addr of every member.

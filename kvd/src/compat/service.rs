@@ -207,6 +207,10 @@ macro_rules! forward {
                 self.0.as_node().map_or_else(Arc::default, |node| node.routing().clone())
             }
 
+            fn shards_info(&self) -> Vec<(String, String)> {
+                self.0.as_node().map_or_else(Vec::new, Node::shards_info)
+            }
+
             async fn shard(&self, request: shard::Request) -> Reply {
                 match self.0.as_node() {
                     Some(node) => node.shard(request).await,

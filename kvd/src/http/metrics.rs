@@ -7,9 +7,12 @@ use super::exposition::Exposition;
 use crate::node::{Node, Status};
 use crate::server::RespServer;
 
-/// Metric, INFO field and help. The metric has no series while the field is absent.
+/// Metric, INFO field and help.
+type Table = &'static [(&'static str, &'static str, &'static str)];
+
+/// The metric has no series while the field is absent.
 #[rustfmt::skip]
-const FIELDS: &[(&str, &str, &str)] = &[
+const FIELDS: Table = &[
     ("kvd_uptime_seconds", "uptime_in_seconds", "Time since the node started"),
     ("kvd_connections", "connected_clients", "Open client connections"),
     ("kvd_connections_max", "maxclients", "Limit on client connections"),
@@ -57,7 +60,7 @@ const FIELDS: &[(&str, &str, &str)] = &[
 
 /// The same for the items of each `cmdstat_` field.
 #[rustfmt::skip]
-const PER_COMMAND: &[(&str, &str, &str)] = &[
+const PER_COMMAND: Table = &[
     ("kvd_commands_total", "calls", "Commands executed for this node's clients"),
     ("kvd_commands_failed_total", "failed_calls", "Executed commands that returned an error"),
     ("kvd_commands_rejected_total", "rejected_calls", "Commands refused before execution"),
@@ -65,9 +68,41 @@ const PER_COMMAND: &[(&str, &str, &str)] = &[
 ];
 
 /// The same for the items of each `db` field.
-const PER_DATABASE: &[(&str, &str, &str)] = &[
+const PER_DATABASE: Table = &[
     ("kvd_keys", "keys", "Keys in each database that has any"),
     ("kvd_expiring_keys", "expires", "Keys with an expiry"),
+];
+
+/// The same as [`FIELDS`], but 0 without shards, so that one set of alerts fits every cluster.
+#[rustfmt::skip]
+const SHARD_HEALTH: Table = &[
+    ("kvd_shards_down", "shards_down", "Other shards that do not answer or have no leader"),
+    ("kvd_shards_lost_slots", "shards_lost_slots", "Slots that no shard serves until they are claimed"),
+    ("kvd_shard_fenced", "shard_fenced", "Whether this is a restored or replaced shard that serves no keys"),
+    ("kvd_shard_move_id", "shard_move_id", "Number of this shard's running move; 0 if none"),
+];
+
+/// Those that exist only with shards.
+#[rustfmt::skip]
+const SHARD_FIELDS: Table = &[
+    ("kvd_shards", "shard_count", "Shards"),
+    ("kvd_shard_moves_total", "shard_moves", "Moves that this node has led as the source"),
+    ("kvd_shard_moves_aborted_total", "shard_moves_aborted", "Moves that it has aborted"),
+    ("kvd_shard_moved_slots_total", "shard_moved_slots", "Slots that it has moved away"),
+    ("kvd_shard_moved_keys_total", "shard_moved_keys", "Keys that it has moved away"),
+    ("kvd_shard_moved_bytes_total", "shard_moved_bytes", "Bytes that it has moved away"),
+    ("kvd_shard_held_batches_total", "shard_held_batches", "Command batches that have waited for a move"),
+];
+
+/// The same for the items of each `shardstat_` field.
+#[rustfmt::skip]
+const PER_SHARD: Table = &[
+    ("kvd_shard_up", "up", "Whether a shard answers and has a leader"),
+    ("kvd_shard_slots", "slots", "Slots that a shard serves"),
+    ("kvd_shard_lost_slots", "lost_slots", "Slots that a shard has lost in a replacement"),
+    ("kvd_shard_moving_slots", "moving_slots", "Slots that are moving to or from a shard"),
+    ("kvd_shard_members_down", "members_down", "Unreachable members of a shard"),
+    ("kvd_shard_keys", "keys", "Keys of a shard, in all databases"),
 ];
 
 /// In the order of [`Node::phase_latencies`].
@@ -89,15 +124,12 @@ pub(super) async fn render(node: &Node, server: &RespServer<Node>) -> String {
     let mut out = Exposition::default();
     out.family("kvd_ready", "Whether /readyz succeeds")
         .number(&[], ready.is_ok());
-    for (name, field, help) in FIELDS {
-        let family = out.family(name, help);
-        if let Some(number) = info.number(field) {
-            family.number(&[], number);
-        }
-    }
+    plain(&mut out, &info, FIELDS);
     process(&mut out, &info);
     backup_age(&mut out, &info);
-    labelled(&mut out, &info);
+    labelled(&mut out, &info, PER_COMMAND, "cmdstat_", "cmd");
+    labelled(&mut out, &info, PER_DATABASE, "db", "db");
+    shards(&mut out, &info);
     replication(&mut out, &node.status());
     let family = out.family("kvd_command_duration_seconds", "Time to execute a command");
     for (kind, histogram) in server.metrics().latencies() {
@@ -156,15 +188,39 @@ fn backup_age(out: &mut Exposition, info: &Info<'_>) {
     out.family("kvd_backup_age_seconds", help).number(&[], age);
 }
 
-fn labelled(out: &mut Exposition, info: &Info<'_>) {
-    for (metrics, prefix, label) in [(PER_COMMAND, "cmdstat_", "cmd"), (PER_DATABASE, "db", "db")] {
-        for (name, item, help) in metrics {
-            let family = out.family(name, help);
-            let divisor = if *item == "usec" { 1e6 } else { 1.0 };
-            for (value, number) in info.items(prefix, item) {
-                family.number(&[(label, value)], number / divisor);
-            }
+fn plain(out: &mut Exposition, info: &Info<'_>, metrics: Table) {
+    for (name, field, help) in metrics {
+        let family = out.family(name, help);
+        if let Some(number) = info.number(field) {
+            family.number(&[], number);
         }
+    }
+}
+
+fn labelled(
+    out: &mut Exposition,
+    info: &Info<'_>,
+    metrics: Table,
+    prefix: &str,
+    label: &'static str,
+) {
+    for (name, item, help) in metrics {
+        let family = out.family(name, help);
+        let divisor = if *item == "usec" { 1e6 } else { 1.0 };
+        for (value, number) in info.items(prefix, item) {
+            family.number(&[(label, value)], number / divisor);
+        }
+    }
+}
+
+fn shards(out: &mut Exposition, info: &Info<'_>) {
+    for (name, field, help) in SHARD_HEALTH {
+        let number = info.number(field).unwrap_or_default();
+        out.family(name, help).number(&[], number);
+    }
+    if info.number("shard_count").is_some() {
+        plain(out, info, SHARD_FIELDS);
+        labelled(out, info, PER_SHARD, "shardstat_", "shard");
     }
 }
 

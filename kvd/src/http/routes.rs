@@ -15,7 +15,7 @@ type Response = hyper::Response<String>;
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The files of the status page: path, content type and content.
-const PAGE: [(&str, &str, &str); 6] = [
+const PAGE: [(&str, &str, &str); 7] = [
     (
         "/",
         "text/html; charset=utf-8",
@@ -26,6 +26,7 @@ const PAGE: [(&str, &str, &str); 6] = [
     ("/dom.js", SCRIPT, include_str!("page/dom.js")),
     ("/format.js", SCRIPT, include_str!("page/format.js")),
     ("/plots.js", SCRIPT, include_str!("page/plots.js")),
+    ("/shards.js", SCRIPT, include_str!("page/shards.js")),
 ];
 
 const CONTENT_POLICY: &str =

@@ -2,6 +2,8 @@
 //!
 //! Fields may be added but never removed, and new ones must be optional.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 /// The first and the last slot of a range.
@@ -60,12 +62,143 @@ impl ShardsStatus {
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).expect("plain data serializes")
     }
+
+    pub fn named(&self, name: &str) -> Option<&ShardStatus> {
+        self.shards.iter().find(|shard| shard.name == name)
+    }
+
+    /// `None` if the shard of the node that answered has been removed.
+    pub fn own(&self) -> Option<&ShardStatus> {
+        self.named(&self.own)
+    }
+
+    /// One word for display. The status page has the same rules.
+    pub fn state_of(&self, shard: &ShardStatus) -> &'static str {
+        match (self.fenced.is_some(), shard.reachable) {
+            (true, _) if shard.name == self.own => "fenced",
+            // A fenced cluster does not ask the others by itself.
+            (true, false) => "unknown",
+            (false, false) => "down",
+            (_, true) if shard.leader.is_none() => "leaderless",
+            (_, true) => "up",
+        }
+    }
+
+    /// Whether this is another shard, and is known not to serve.
+    pub(crate) fn is_down(&self, shard: &ShardStatus) -> bool {
+        self.fenced.is_none() && shard.name != self.own && !shard.is_up()
+    }
+
+    /// The running moves, each once: in the source's phase, if that has answered.
+    pub fn moves(&self) -> Vec<&MoveStatus> {
+        let answered = self.shards.iter().filter(|shard| shard.reachable);
+        let mut moves = Vec::from_iter(answered.filter_map(|shard| {
+            let moving = shard.moving.as_ref()?;
+            Some((moving, moving.from != shard.name))
+        }));
+        moves.sort_by_key(|(it, is_incoming)| (&it.from, &it.to, *is_incoming));
+        moves.dedup_by_key(|(it, _)| (&it.from, &it.to));
+        moves.into_iter().map(|(moving, _)| moving).collect()
+    }
+
+    /// What makes the cluster degraded, beside the members of the node's own shard.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        if let Some(fence) = &self.fenced {
+            return vec![format!("this cluster is fenced: {fence}")];
+        }
+        if self.own().is_none() {
+            return vec![format!("{} has been removed; stop its nodes", self.own)];
+        }
+        let mut problems = Vec::new();
+        for shard in &self.shards {
+            let name = &shard.name;
+            if self.is_down(shard) {
+                problems.push(match shard.reachable {
+                    true => format!("{name} has no leader"),
+                    false => format!("{name} is down"),
+                });
+            } else if *name != self.own {
+                let down = shard.members.iter().filter(|member| member.down);
+                problems.extend(down.map(|it| format!("{} of {name} is unreachable", it.name)));
+            }
+            match shard.lost_count() {
+                0 => {}
+                1 => problems.push(format!("{name} has lost 1 slot")),
+                count => problems.push(format!("{name} has lost {count} slots")),
+            }
+        }
+        problems
+    }
 }
 
 impl ShardStatus {
     /// The number of slots that it serves.
     pub fn slot_count(&self) -> usize {
-        let count = |[first, last]: &Slots| usize::from(last.saturating_sub(*first)) + 1;
-        self.slots.iter().map(count).sum()
+        count(&self.slots)
+    }
+
+    pub(crate) fn lost_count(&self) -> usize {
+        count(&self.lost_slots)
+    }
+
+    /// Whether it has answered, and has a leader.
+    pub fn is_up(&self) -> bool {
+        self.reachable && self.leader.is_some()
+    }
+}
+
+impl MoveStatus {
+    pub(crate) fn slot_count(&self) -> usize {
+        count(&[self.slots])
+    }
+}
+
+impl fmt::Display for MoveStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.slots {
+            [first, last] if first == last => write!(f, "slot {first}")?,
+            [first, last] => write!(f, "slots {first}-{last}")?,
+        }
+        write!(f, " from {} to {} ({})", self.from, self.to, self.phase)
+    }
+}
+
+fn count(ranges: &[Slots]) -> usize {
+    let count = |[first, last]: &Slots| usize::from(last.saturating_sub(*first)) + 1;
+    ranges.iter().map(count).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_move_is_listed_once_and_not_from_an_old_answer() {
+        let shard = |name: &str, phase: &str| ShardStatus {
+            name: name.to_owned(),
+            cluster_id: String::new(),
+            slots: Vec::new(),
+            lost_slots: Vec::new(),
+            reachable: true,
+            leader: None,
+            keys: None,
+            moving: Some(MoveStatus {
+                from: "b".to_owned(),
+                to: "a".to_owned(),
+                slots: [5, 9],
+                phase: phase.to_owned(),
+            }),
+            members: Vec::new(),
+        };
+        let mut status = ShardsStatus {
+            sharded: true,
+            own: "a".to_owned(),
+            fenced: None,
+            shards: vec![shard("a", "ready"), shard("b", "frozen")],
+        };
+        let shown = |it: &ShardsStatus| Vec::from_iter(it.moves().iter().map(|it| it.to_string()));
+        assert_eq!(shown(&status), ["slots 5-9 from b to a (frozen)"]);
+        status.shards[1].reachable = false;
+        assert_eq!(shown(&status), ["slots 5-9 from b to a (ready)"]);
     }
 }

@@ -42,7 +42,8 @@ pub struct ClusterStatus {
 #[serde(rename_all = "snake_case")]
 pub enum Health {
     Healthy,
-    /// There is a quorum, but a member is unreachable, far behind or short of disk space.
+    /// There is a quorum, but a member is unreachable, far behind or short of disk space, or a shard
+    /// has a problem.
     Degraded,
     NoQuorum,
     /// The node has not joined a cluster, or was removed from it.
@@ -155,7 +156,11 @@ impl ClusterStatus {
 
 impl Health {
     /// The verdict on a cluster, and its summary.
-    pub(crate) fn assess(quorum: bool, members: &[Member]) -> (Health, String) {
+    pub(crate) fn assess(
+        quorum: bool,
+        members: &[Member],
+        shards: Option<&ShardsStatus>,
+    ) -> (Health, String) {
         if !quorum {
             let (reached, all, needed) = count_voters(members);
             let summary = match reached < needed {
@@ -170,8 +175,13 @@ impl Health {
             };
             return (Health::NoQuorum, summary);
         }
-        let problems: Vec<String> = members.iter().filter_map(Member::problem).collect();
+        let mut problems = shards.map_or(Vec::new(), ShardsStatus::problems);
+        problems.extend(members.iter().filter_map(Member::problem));
         match problems.is_empty() {
+            true if let Some(count) = shards.map(|it| it.shards.len()) => (
+                Health::Healthy,
+                format!("Healthy: all members of {count} shards are up."),
+            ),
             true => (Health::Healthy, "Healthy: all members are up.".to_owned()),
             false => (
                 Health::Degraded,
@@ -229,7 +239,7 @@ mod tests {
                 lag: None,
                 details: Details::default(),
             });
-            Health::assess(false, &members).1
+            Health::assess(false, &members, None).1
         };
         assert!(summary([true, true, false]).starts_with("Election: 2 of 3"));
         assert!(summary([true, false, false]).starts_with("No quorum"));

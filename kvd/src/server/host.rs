@@ -113,6 +113,8 @@ pub trait Host: Clone + Send + Sync + 'static {
     fn access(&self) -> Arc<Access>;
     /// The node's copy of its shard's state. The server asks once.
     fn routing(&self) -> Arc<Routing>;
+    /// The lines of INFO's `# Shards`; none without shards.
+    fn shards_info(&self) -> Vec<(String, String)>;
     /// Executes a SHARD command.
     fn shard(&self, request: shard::Request) -> impl Future<Output = Reply> + Send;
     /// The counters that the server updates. It asks once.
@@ -153,6 +155,10 @@ impl Host for Node {
 
     fn routing(&self) -> Arc<Routing> {
         Node::routing(self).clone()
+    }
+
+    fn shards_info(&self) -> Vec<(String, String)> {
+        Node::shards_info(self)
     }
 
     async fn shard(&self, request: shard::Request) -> Reply {

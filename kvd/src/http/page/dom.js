@@ -22,6 +22,14 @@ function builder(namespace) {
 export const html = builder("http://www.w3.org/1999/xhtml");
 export const svg = builder("http://www.w3.org/2000/svg");
 
+export const detail = (/** @type {string} */ text) => html("small", {}, text);
+export const badge = (/** @type {string} */ word) => html("span", { class: `badge ${word}` }, word);
+
+/** @param {[string, Content[]][]} cells each with the title of its column, for narrow screens */
+export function tableRow(cells) {
+  return html("tr", {}, ...cells.map(([title, content]) => html("td", { "data-title": title }, ...content)));
+}
+
 /** @param {string} id */
 export function byId(id) {
   return /** @type {HTMLElement} */ (document.getElementById(id));

@@ -1,17 +1,15 @@
 // Polls /v1/status and renders it.
 
-import { byId, html, update } from "./dom.js";
+import { badge, byId, detail, html, tableRow, update } from "./dom.js";
 import { UNKNOWN, bytes, seconds } from "./format.js";
 import { addSample } from "./plots.js";
+import { showShards } from "./shards.js";
 
 const INTERVAL_MS = 1000;
 /** Longer than a node waits for the other members. */
 const TIMEOUT_MS = 4000;
 /** Relative, to work behind a proxy. `fetch` refuses a base URL that contains credentials. */
 const STATUS_URL = new URL("v1/status", location.origin + location.pathname);
-
-const detail = (/** @type {string} */ text) => html("small", {}, text);
-const badge = (/** @type {string} */ word) => html("span", { class: `badge ${word}` }, word);
 
 /** @type {Record<string, (member: Member) => import("./dom.js").Content[]>} */
 const COLUMNS = {
@@ -31,10 +29,7 @@ let updated;
 
 /** @param {Member} member */
 function memberRow(member) {
-  const cells = Object.entries(COLUMNS).map(([title, content]) =>
-    html("td", { "data-title": title }, ...content(member)),
-  );
-  return html("tr", {}, ...cells);
+  return tableRow(Object.entries(COLUMNS).map(([title, content]) => [title, content(member)]));
 }
 
 /** @param {ClusterStatus["elections"][number]} election */
@@ -58,7 +53,9 @@ function showStatus(status) {
   const voters = status.members.filter((member) => member.role !== "learner");
   showBanner(status.electing ? "election" : status.health, status.summary);
   byId("content").hidden = status.health === "no_cluster";
-  update(byId("origin"), `cluster ${status.cluster_id.slice(0, 8)}, seen from ${status.node}`);
+  const shard = status.shards ? ` of ${status.shards.own}` : "";
+  update(byId("origin"), `cluster ${status.cluster_id.slice(0, 8)}, seen from ${status.node}${shard}`);
+  showShards(status.shards);
   update(byId("leader"), status.leader ?? "none");
   update(byId("voters"), `${voters.filter((voter) => voter.reachable).length} of ${voters.length}`);
   update(byId("term"), status.term.toLocaleString());

@@ -1,4 +1,4 @@
-// The parts of /v1/status that the page uses. kvd/src/metrics/status.rs defines them.
+// The parts of /v1/status that the page uses. kvd/src/metrics/status.rs and shards.rs define them.
 
 interface ClusterStatus {
   cluster_id: string;
@@ -11,6 +11,7 @@ interface ClusterStatus {
   commit_index: number;
   members: Member[];
   elections: { term: number; leader: string; time_ms: number }[];
+  shards?: ShardsStatus;
 }
 
 interface Member {
@@ -30,4 +31,24 @@ interface Member {
   archive: { lag_ms: number; gaps: number; error: string | null } | null;
   disk: { used_bytes: number; free_bytes: number; low: boolean } | null;
   commands: Record<"read" | "write" | "other", number[]> | null;
+}
+
+/** The first and the last slot of a range. */
+type Slots = [number, number];
+
+interface ShardsStatus {
+  own: string;
+  fenced: string | null;
+  shards: Shard[];
+}
+
+interface Shard {
+  name: string;
+  slots: Slots[];
+  lost_slots: Slots[];
+  reachable: boolean;
+  leader: string | null;
+  keys: number | null;
+  moving: { from: string; to: string; slots: Slots; phase: string } | null;
+  members: { name: string; client_addr: string | null; tls_addr: string | null; down: boolean }[];
 }

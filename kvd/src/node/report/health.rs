@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
 use crate::env::Watched as _;
+use crate::metrics::shards::ShardsStatus;
 use crate::metrics::status::{
     ClusterStatus, Commands, Details, Disk, Election, Health, Member, Role, reaches_majority,
 };
@@ -50,6 +51,11 @@ impl Node {
             return Err("stopping");
         }
         let core = self.shared.core().ok_or("no cluster")?;
+        // A restored copy is fenced too, but waits for an operator who must be able to reach it.
+        let table = core.routing.shared();
+        if table.is_some_and(|it| it.fence.is_some() && !it.state.is_copy_in(core.cluster)) {
+            return Err("replaced");
+        }
         core.status().leader.ok_or("no quorum")?;
         let deadline = core.health_deadline();
         let point = timeout_at(deadline, core.barrier.round(&core))
@@ -64,9 +70,7 @@ impl Node {
     /// Asks all members for their state. Takes at most [`TIMEOUT_MAX`].
     pub(crate) async fn cluster_status(&self) -> ClusterStatus {
         if let Some(core) = self.shared.core() {
-            let status = core.cluster_status().await;
-            let shards = self.shards_status();
-            return ClusterStatus { shards, ..status };
+            return core.cluster_status(self.shards_status()).await;
         }
         let identity = self.identity();
         ClusterStatus {
@@ -126,7 +130,7 @@ impl Core {
         }
     }
 
-    async fn cluster_status(&self) -> ClusterStatus {
+    async fn cluster_status(&self, shards: Option<ShardsStatus>) -> ClusterStatus {
         let (status, deadline) = (self.status(), self.health_deadline());
         let asked = status
             .members
@@ -164,7 +168,7 @@ impl Core {
         };
         let mut members: Vec<Member> = status.members.iter().zip(&reports).map(describe).collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));
-        let (health, summary) = Health::assess(leader.is_some(), &members);
+        let (health, summary) = Health::assess(leader.is_some(), &members, shards.as_ref());
         ClusterStatus {
             cluster_id: format!("{:032x}", self.cluster),
             node: status.member.name,
@@ -177,7 +181,7 @@ impl Core {
             commit_index,
             members,
             elections: merge_elections(known()),
-            shards: None,
+            shards,
         }
     }
 

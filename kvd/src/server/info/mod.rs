@@ -84,6 +84,9 @@ impl<'a, S: Host> Info<'a, S> {
             }),
         ];
         self.sections(sections, &wanted);
+        if wanted("shards") {
+            self.shards();
+        }
         if wanted("keyspace") {
             self.heading("Keyspace");
             let databases = self.shared.read_locally(|view| keyspace(view).ok()).await;
@@ -247,6 +250,15 @@ impl<'a, S: Host> Info<'a, S> {
     fn cluster(&mut self) {
         let enabled = self.shared.settings().cluster_enabled;
         self.field("cluster_enabled", u8::from(enabled));
+    }
+
+    /// A cluster without shards has no such section.
+    fn shards(&mut self) {
+        let fields = self.shared.host.shards_info();
+        if !fields.is_empty() {
+            self.heading("Shards");
+            self.fields(fields);
+        }
     }
 }
 
