@@ -28,13 +28,13 @@ pub const PANIC: i32 = 70;
 /// The log or the engine could not be read or written.
 pub const IO: i32 = 74;
 
-/// Another process uses the data directory.
+/// Another process uses the data directory, or is moving slots.
 pub const LOCKED: i32 = 75;
 
 /// The plugin or the data directory cannot be used as it is.
 pub const CONFIG: i32 = 78;
 
-/// A signal ended `kvd import`. Shells report the same code for SIGINT.
+/// A signal ended `kvd import` or `kvd shard`. Shells report the same code for SIGINT.
 #[doc(hidden)]
 pub const INTERRUPTED: i32 = 130;
 

@@ -18,10 +18,15 @@ pub struct Importer {
 impl Importer {
     /// Imports through `node`.
     pub fn start(node: &Node, args: &[&str]) -> Self {
-        let log = node.dir.with_extension("import");
+        Self::subcommand("import", node, args)
+    }
+
+    /// Runs another long subcommand in the same way.
+    pub fn subcommand(name: &str, node: &Node, args: &[&str]) -> Self {
+        let log = node.dir.with_extension(name);
         let file = File::create(&log).expect("the folder is writable");
         let process = Command::new(built().join("kvd"))
-            .args(["import", "--addr", &node.addr()])
+            .args([name, "--addr", &node.addr()])
             .args(args)
             .env("TMPDIR", log.parent().expect("a node has a parent folder"))
             .stdin(Stdio::piped())
@@ -87,7 +92,7 @@ impl Importer {
 impl Drop for Importer {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("kvd import printed:\n{}", self.output());
+            eprintln!("kvd printed:\n{}", self.output());
         }
         // The process may have exited already.
         let _ = self.process.kill();

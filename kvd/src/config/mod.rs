@@ -61,6 +61,8 @@ pub use self::redis::RedisFiles;
 pub use self::resolved::{Config, NodeConfig, default_name};
 pub(crate) use self::setting::Setting;
 pub use self::sources::Sources;
+#[doc(hidden)]
+pub use self::subcommands::parse_rate;
 pub use self::subcommands::{
     BackendCommand, EngineFlags, LogCommand, MigrateFlags, PluginBenchFlags, PluginCheckFlags,
     PluginNewFlags, PluginTrialFlags, RecoverFlags,

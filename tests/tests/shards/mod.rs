@@ -1,6 +1,9 @@
 //! Clusters with several shards.
 
+mod cli;
+mod cli_replace;
 mod data;
+mod monitoring;
 mod moves;
 mod ownership;
 mod replacement;

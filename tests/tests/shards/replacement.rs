@@ -10,7 +10,7 @@ use super::{assert_error, move_key, moved};
 use crate::dialogue::{Dialogue as _, shown};
 
 /// A node that is restored from a backup of `node`, not started yet.
-fn copy_of(node: &Node, root: &Path, name: &str) -> Node {
+pub(super) fn copy_of(node: &Node, root: &Path, name: &str) -> Node {
     let (file, copy) = (
         root.join(format!("{name}.backup")),
         Node::new(root, name, "redb"),

@@ -38,6 +38,7 @@ const GUESSES: &[(&str, &str)] = &[
         "check compact defrag doctor fsck validate verify",
         "see `kvd data --help`",
     ),
+    ("rebalance reshard", "see `kvd shard --help`"),
     ("inspect logs repair", "see `kvd log --help`"),
     ("migrate", "use `kvd backend migrate`"),
     (
@@ -61,6 +62,7 @@ const FORMER_DIRECTORIES: &[&str] = &[
     "import",
     "man",
     "member",
+    "shard",
     "status",
     "version",
 ];
@@ -142,6 +144,9 @@ fn likely_intent(word: &str) -> Option<String> {
     let resembles = |known: &str| {
         word == known || is_alphabetic && known.len() > 4 && strsim::osa_distance(word, known) == 1
     };
+    if ["share", "shared"].contains(&word) {
+        return None;
+    }
     let definition = crate::cli::definition();
     let mut commands = definition
         .get_subcommands()

@@ -18,6 +18,7 @@ use crate::health::HealthFlags;
 use crate::import::ImportFlags;
 use crate::maintenance::{AclCommand, ArchiveCommand, LoadFlags, MemberFlags, SaveFlags};
 use crate::plugin::PluginCommand;
+use crate::shard::ShardFlags;
 use crate::status::StatusFlags;
 use crate::{Failed, bare_words, output};
 
@@ -52,6 +53,8 @@ pub(crate) enum Command {
     Plugin(PluginCommand),
     /// List, add and remove members, and transfer leadership
     Member(MemberFlags),
+    /// List, add and remove shards, and move slots between them
+    Shard(ShardFlags),
     /// Migrate a stopped node to another storage engine
     #[command(subcommand)]
     Backend(BackendCommand),

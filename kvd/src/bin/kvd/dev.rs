@@ -19,7 +19,7 @@ use crate::client::Endpoint;
 use crate::line_queue::LineQueue;
 use crate::output::shell_word;
 use crate::signals::StopSignals;
-use crate::{Failed, bare_words, logging};
+use crate::{Failed, bare_words, logging, shard};
 
 /// How long a node may take to give its first reply.
 const START_TIME: Duration = Duration::from_secs(30);
@@ -59,9 +59,12 @@ macro_rules! print_line {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DevFlags {
-    /// Number of nodes
+    /// Number of nodes, in each shard
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     nodes: u16,
+    /// Number of shards, which get equal parts of the slots
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
+    shards: u16,
     /// Client port of the first node; the others use the following ports
     #[arg(long, short, default_value_t = 6379)]
     port: u16,
@@ -81,6 +84,13 @@ pub(crate) struct DevFlags {
     /// Same as the DIRECTORY argument
     #[arg(long, value_name = "DIRECTORY", conflicts_with = "directory")]
     dir: Option<PathBuf>,
+}
+
+impl DevFlags {
+    /// The number of nodes in all shards.
+    fn all_nodes(&self) -> u16 {
+        self.nodes * self.shards
+    }
 }
 
 #[derive(Clone)]
@@ -120,7 +130,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     let pids = { nodes.iter() }
         .map(|node| children[&node.name].id())
         .collect();
-    let mut joined = join_in_background(&nodes, pids);
+    let mut joined = join_in_background(&nodes, pids, flags.nodes.into());
     let mut look = tokio::time::interval(Duration::from_millis(100));
     let failed = loop {
         tokio::select! {
@@ -150,13 +160,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
         stop(&mut children);
         return Err(failed);
     }
-    let ports: Vec<String> = nodes.iter().map(|node| node.port.to_string()).collect();
-    print_line!(
-        out,
-        "dev   | a cluster of {} serves on ports {}",
-        nodes.len(),
-        ports.join(", ")
-    );
+    print_ports(flags, &nodes, out);
     for Node {
         name, http_addr, ..
     } in &nodes
@@ -191,16 +195,34 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     Ok(())
 }
 
-/// The nodes, on consecutive ports.
+fn print_ports(flags: &DevFlags, nodes: &[Node], out: &LineQueue) {
+    for members in nodes.chunks(flags.nodes.into()) {
+        let ports = Vec::from_iter(members.iter().map(|node| node.port.to_string())).join(", ");
+        let kind = if flags.shards > 1 { "shard" } else { "cluster" };
+        let count = members.len();
+        print_line!(out, "dev   | a {kind} of {count} serves on ports {ports}");
+    }
+    if flags.shards > 1 {
+        let (count, port) = (flags.shards, flags.port);
+        print_line!(
+            out,
+            "dev   | connect to the {count} shards: redis-cli -c -p {port}"
+        );
+        print_line!(out, "dev   | list them: kvd shard list -p {port}");
+    }
+}
+
+/// The nodes, on consecutive ports. They are numbered through all shards, so the directory of a
+/// cluster without shards can become the first one.
 fn nodes_of(flags: &DevFlags) -> Result<Vec<Node>, Failed> {
     let port = |name: &str, first: u16, n: u16| {
         first.checked_add(n).ok_or_else(|| {
-            let nodes = flags.nodes;
+            let nodes = flags.all_nodes();
             let message = format!("{name} {first} leaves no room for {nodes} nodes below 65536");
             Failed::new(exit::USAGE, message)
         })
     };
-    (0..flags.nodes)
+    (0..flags.all_nodes())
         .map(|n| {
             let client_port = port("port", flags.port, n)?;
             let http_port = match flags.http_port {
@@ -219,7 +241,7 @@ fn nodes_of(flags: &DevFlags) -> Result<Vec<Node>, Failed> {
 
 /// A port that the user did not choose must not keep the cluster from starting.
 fn default_http_port(flags: &DevFlags, client_port: u16) -> Result<u16, Failed> {
-    let is_for_raft = |port: &u16| port.wrapping_sub(flags.raft_port) < flags.nodes;
+    let is_for_raft = |port: &u16| port.wrapping_sub(flags.raft_port) < flags.all_nodes();
     let usual = client_port
         .checked_add(HTTP_PORT_OFFSET)
         .filter(|port| !is_for_raft(port));
@@ -299,16 +321,33 @@ fn start(node: &Node, mut command: Command, out: Arc<LineQueue>) -> Result<Child
     Ok(child)
 }
 
-/// As [`join`], on a thread of its own.
-fn join_in_background(nodes: &[Node], pids: Vec<u32>) -> oneshot::Receiver<Result<(), Failed>> {
+/// As [`form`], on a thread of its own.
+fn join_in_background(
+    nodes: &[Node],
+    pids: Vec<u32>,
+    members: usize,
+) -> oneshot::Receiver<Result<(), Failed>> {
     let (done, joined) = oneshot::channel();
     let nodes = nodes.to_vec();
     #[expect(
         clippy::disallowed_methods,
         reason = "a runner of processes, not a node"
     )]
-    std::thread::spawn(move || drop(done.send(join(&nodes, &pids))));
+    std::thread::spawn(move || drop(done.send(form(&nodes, &pids, members))));
     joined
+}
+
+/// Makes a cluster of every `members` nodes, and shards of those clusters.
+fn form(nodes: &[Node], pids: &[u32], members: usize) -> Result<(), Failed> {
+    for (nodes, pids) in nodes.chunks(members).zip(pids.chunks(members)) {
+        join(nodes, pids)?;
+    }
+    let others = nodes.iter().step_by(members).skip(1);
+    let others = Vec::from_iter(others.map(|node| format!("localhost:{}", node.raft_port)));
+    match others.is_empty() {
+        true => Ok(()),
+        false => shard::spread(&local(nodes[0].port), &others),
+    }
 }
 
 /// Joins the other nodes to the first. Process ids are checked, in case another server has a port.
@@ -352,9 +391,11 @@ fn join(nodes: &[Node], pids: &[u32]) -> Result<(), Failed> {
 
 /// Sends one command to a local node.
 fn call(port: u16, args: &[&str], timeout: Duration) -> std::io::Result<Reply> {
+    local(port).connect(timeout)?.call(args)
+}
+
+fn local(port: u16) -> Endpoint {
     Endpoint::new(&format!("127.0.0.1:{port}"))
-        .connect(timeout)?
-        .call(args)
 }
 
 /// Sends SIGTERM to all nodes and waits for them to exit.

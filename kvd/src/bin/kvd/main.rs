@@ -19,6 +19,7 @@ mod ports;
 mod redis_data;
 mod run;
 mod secret;
+mod shard;
 mod signals;
 mod status;
 mod supervisor;
@@ -88,6 +89,7 @@ fn execute(command: Command) -> Result<(), Failed> {
         Command::Acl(command) => maintenance::acl(&command)?,
         Command::Plugin(command) => plugin::command(command)?,
         Command::Member(flags) => maintenance::member(&flags)?,
+        Command::Shard(flags) => shard::run(&flags)?,
         Command::Backend(command) => maintenance::backend(command)?,
         Command::Snapshot(command) => maintenance::snapshot(command)?,
         Command::Archive(command) => maintenance::archive(command)?,

@@ -8,9 +8,9 @@ use kvd::exit;
 use kvd::metrics::status::{ClusterStatus, Member, Role};
 use kvd_core::resp::Reply;
 
-use crate::Failed;
 use crate::client::{ConnectFlags, Endpoint};
 use crate::output::{self, say};
+use crate::{Failed, shard};
 
 /// Longer than a node waits for the other members.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -113,7 +113,11 @@ fn render(status: &ClusterStatus, json: bool) -> String {
         status.cluster_id, status.term, status.commit_index, status.node
     ));
     let table = output::table(HEADINGS, status.members.iter().map(row));
-    format!("{summary}\n{facts}\n\n{table}")
+    let Some(shards) = &status.shards else {
+        return format!("{summary}\n{facts}\n\n{table}");
+    };
+    let (own, all) = (output::printable(&shards.own), shard::render(shards));
+    format!("{summary}\n{facts} of {own}\n\n{table}\n\n{all}")
 }
 
 fn row(member: &Member) -> [String; HEADINGS.len()] {

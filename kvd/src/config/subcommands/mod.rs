@@ -26,6 +26,13 @@ fn seconds(range: RangeInclusive<i128>) -> impl Fn(&str) -> Result<u64, String> 
     }
 }
 
+/// Parses bytes per second: a size, with or without `/s`.
+#[doc(hidden)]
+pub fn parse_rate(text: &str) -> Result<u64, String> {
+    let text = text.trim().to_ascii_lowercase();
+    size(1..=1 << 50)(text.strip_suffix("/s").unwrap_or(&text))
+}
+
 /// Parses `--max-entry-bytes`. [`EngineFlags::settings`] checks its range.
 fn entry_bytes(text: &str) -> Result<usize, String> {
     parse(&Size(0..=usize::MAX as i128), text)

@@ -105,6 +105,15 @@ impl Endpoint {
         }
     }
 
+    /// The same address and TLS settings with the credentials of `other`.
+    pub(crate) fn with_login_of(&self, other: &Endpoint) -> Self {
+        Endpoint {
+            user: other.user.clone(),
+            password: other.password.clone(),
+            ..self.clone()
+        }
+    }
+
     /// `HOST:PORT`.
     pub(crate) fn addr(&self) -> &str {
         &self.addr

@@ -1,0 +1,162 @@
+//! `kvd shard`: lists and changes the shards of a running cluster, through any node.
+//!
+//! No command keeps state. Each plans from the current status and sends SHARD commands that may be
+//! repeated, so it can be interrupted at any point and run again.
+
+mod add;
+mod error;
+mod goal;
+mod link;
+mod list;
+mod mover;
+mod plan;
+mod remove;
+mod replace;
+mod reservation;
+mod shards;
+mod slots;
+
+use std::ffi::OsString;
+
+use kvd::{config, exit};
+use kvd_core::keyspace::slot;
+
+pub(crate) use self::add::spread;
+use self::error::Result;
+use self::goal::{Goal, Weight};
+pub(crate) use self::list::render;
+use self::mover::Mover;
+use self::shards::Shards;
+use self::slots::Slots;
+use crate::Failed;
+use crate::client::{ConnectFlags, Endpoint};
+
+#[derive(Debug, clap::Args)]
+#[command(mut_args = shared_by_subcommands)]
+pub(crate) struct ShardFlags {
+    #[command(subcommand)]
+    command: ShardCommand,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not ask on a terminal
+    #[arg(long, short)]
+    yes: bool,
+    #[command(flatten)]
+    connect: ConnectFlags,
+}
+
+/// These flags may come before or after the subcommand.
+fn shared_by_subcommands(arg: clap::Arg) -> clap::Arg {
+    match arg.get_id() == "tls_key_file" {
+        // Its alias --key means a Redis key here.
+        true => arg.alias(None).global(true),
+        false => arg.global(true),
+    }
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum ShardCommand {
+    /// List the shards with their slots, keys and members
+    List {
+        /// Print a JSON object
+        #[arg(long)]
+        json: bool,
+    },
+    /// Add an empty, running cluster as a shard without slots
+    Add(add::AddFlags),
+    /// Move some slots to a shard
+    Move(MoveFlags),
+    /// Give every shard the same number of slots
+    Rebalance {
+        /// A shard's share, where the default is 1; repeatable
+        #[arg(long, value_name = "SHARD=WEIGHT", value_delimiter = ',')]
+        weight: Vec<Weight>,
+        #[command(flatten)]
+        pace: PaceFlags,
+    },
+    /// Move a shard's slots to the others, and remove it
+    Remove {
+        /// Name of the shard
+        shard: String,
+        #[command(flatten)]
+        pace: PaceFlags,
+    },
+    /// Let restored or empty clusters take the place of stopped shards
+    Replace(replace::ReplaceFlags),
+    /// Serve the slots that were lost in a replacement again, empty
+    Claim {
+        /// Slots and ranges, such as 0-99,500 [default: all lost slots]
+        slots: Vec<Slots>,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct MoveFlags {
+    /// Slots and ranges, such as 0-99,500
+    #[arg(required_unless_present_any = ["key", "from"])]
+    slots: Vec<Slots>,
+    /// The shard that gets them
+    #[arg(long, value_name = "SHARD")]
+    to: String,
+    /// Move the slot of this key or hash tag; repeatable
+    #[arg(long, allow_hyphen_values = true)]
+    key: Vec<OsString>,
+    /// Move the slots of this shard
+    #[arg(long, value_name = "SHARD", conflicts_with_all = ["slots", "key"])]
+    from: Option<String>,
+    /// Move only this many of them; a repeated command moves as many again
+    #[arg(long, requires = "from", conflicts_with_all = ["slots", "key"], value_parser = clap::value_parser!(u16).range(1..=16384))]
+    count: Option<u16>,
+    #[command(flatten)]
+    pace: PaceFlags,
+}
+
+/// How slots are moved.
+#[derive(Debug, Clone, Copy, Default, clap::Args)]
+struct PaceFlags {
+    /// Most bytes to move per second, such as 10mb [default: no limit]
+    #[arg(long, value_name = "SIZE", value_parser = config::parse_rate)]
+    rate: Option<u64>,
+    /// Also move slots that are so large that their writers get TRYAGAIN meanwhile
+    #[arg(long)]
+    force: bool,
+}
+
+/// `kvd shard`.
+pub(crate) fn run(flags: &ShardFlags) -> Result<(), Failed> {
+    let usage = |error| Failed::new(exit::USAGE, error);
+    Ok(execute(flags, flags.connect.endpoint().map_err(usage)?)?)
+}
+
+fn execute(flags: &ShardFlags, seed: Endpoint) -> Result {
+    let is_dry = flags.dry_run;
+    let reach = |goal: Goal, pace| {
+        let mut shards = Shards::open(&seed)?;
+        error::catch_signals()?;
+        Mover::new(pace, is_dry).reach(&mut shards, goal)
+    };
+    match &flags.command {
+        ShardCommand::List { json } => list::list(&seed, *json),
+        ShardCommand::Add(add) => add::add(&seed, add, is_dry, flags.yes),
+        ShardCommand::Move(flags) => reach(flags.goal(), flags.pace),
+        ShardCommand::Rebalance { weight, pace } => reach(Goal::Balance(weight.clone()), *pace),
+        ShardCommand::Remove { shard, pace } => remove::remove(&seed, shard, *pace, is_dry),
+        ShardCommand::Replace(replace) => replace::replace(&seed, replace, is_dry),
+        ShardCommand::Claim { slots } => replace::claim(&seed, slots, is_dry),
+    }
+}
+
+impl MoveFlags {
+    fn goal(&self) -> Goal {
+        let to = self.to.clone();
+        if let Some(from) = self.from.clone() {
+            let count = self.count.map(usize::from);
+            return Goal::Take { from, count, to };
+        }
+        let of_keys = self.key.iter().map(|key| slot(key.as_encoded_bytes()));
+        let named = self.slots.iter().flat_map(Slots::iter);
+        let slots = named.chain(of_keys).collect();
+        Goal::Move { slots, to }
+    }
+}

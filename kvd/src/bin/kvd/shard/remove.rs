@@ -1,0 +1,40 @@
+//! `kvd shard remove`.
+
+use super::PaceFlags;
+use super::error::{GRACE, PATIENCE, Result, catch_signals, retry};
+use super::goal::Goal;
+use super::mover::Mover;
+use super::shards::Shards;
+use crate::client::Endpoint;
+use crate::output::say;
+
+pub(super) fn remove(seed: &Endpoint, name: &str, pace: PaceFlags, is_dry: bool) -> Result {
+    let mut shards = Shards::open(seed)?;
+    retry(GRACE, || shards.refresh())?;
+    if let Err(unknown) = shards.find(name) {
+        // For a name that is not listed, this only tells whether there ever was such a shard.
+        let removed = shards.call_any(&["SHARD", "REMOVE", name]);
+        removed.map_err(|_| unknown)?;
+        say!("{name} has been removed already");
+        return Ok(());
+    }
+    catch_signals()?;
+    let mut mover = Mover::new(pace, is_dry);
+    mover.reach(&mut shards, Goal::Drain(name.to_owned()))?;
+    if is_dry {
+        say!("would remove {name}");
+        return Ok(());
+    }
+    let leaving = shards.find(name)?;
+    // A shard that stays must know first. The leaving one may be down, or be stopped right away.
+    let staying = usize::from(leaving == 0);
+    retry(PATIENCE, || {
+        shards.call(staying, &["SHARD", "REMOVE", name])
+    })?;
+    say!("removed {name}; stop its nodes and delete their data directories");
+    if let [_, _] = &shards.status.shards[..] {
+        let last = &shards.status.shards[staying].name;
+        say!("{last} is the only shard now, and serves any client again");
+    }
+    Ok(())
+}

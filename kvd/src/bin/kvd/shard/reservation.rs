@@ -1,0 +1,78 @@
+//! Keeps other `kvd shard` commands from moving slots, by a lease on each shard's leader.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
+use std::time::Duration;
+
+use kvd::env::Random;
+use kvd::exit;
+
+use super::error::{Error, Result, retry};
+use super::link::Link;
+use super::shards::Shards;
+
+/// How long a killed command keeps the next one waiting.
+const LEASE: Duration = Duration::from_secs(3);
+
+const RENEWAL: Duration = Duration::from_millis(500);
+
+/// Releases the shards when it is dropped.
+pub(super) struct Reservation {
+    pub(super) token: String,
+    /// By shard. A thread renews the lease until the sender is dropped, and then drops its own.
+    renewers: BTreeMap<String, (Sender<()>, Receiver<()>)>,
+}
+
+impl Reservation {
+    pub(super) fn new() -> Self {
+        Reservation {
+            token: format!("{:016x}", Random::from_os().next()),
+            renewers: BTreeMap::new(),
+        }
+    }
+
+    /// Reserves every shard that is up. All commands do so in one order, so one of two wins.
+    pub(super) fn extend(&mut self, shards: &Shards) -> Result {
+        for shard in shards.status.shards.iter().filter(|shard| shard.is_up()) {
+            if self.renewers.contains_key(&shard.name) {
+                continue;
+            }
+            let (mut link, token) = (shards.link(shard), self.token.clone());
+            let reserved = retry(LEASE + RENEWAL, || reserve(&mut link, &token, LEASE));
+            reserved.map_err(|error| match error.code {
+                exit::LOCKED => error.hint("wait until it ends; `kvd shard list` shows its moves"),
+                _ => error,
+            })?;
+            let ((stop, stopped), (end, ended)) = (mpsc::channel(), mpsc::channel());
+            let renew = move || {
+                let _end: Sender<()> = end;
+                // A new leader has no lease, and gets it with the next renewal.
+                while stopped.recv_timeout(RENEWAL) == Err(RecvTimeoutError::Timeout) {
+                    drop(reserve(&mut link, &token, LEASE));
+                }
+                drop(reserve(&mut link, &token, Duration::ZERO));
+            };
+            #[expect(clippy::disallowed_methods, reason = "there is no node")]
+            let spawned = std::thread::Builder::new().spawn(renew);
+            spawned
+                .map_err(|it| Error::new(exit::PANIC, format!("cannot start a thread: {it}")))?;
+            self.renewers.insert(shard.name.clone(), (stop, ended));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        let renewers = std::mem::take(&mut self.renewers).into_values();
+        for ended in Vec::from_iter(renewers.map(|(_stop, ended)| ended)) {
+            // The lease of a shard that hangs runs out by itself.
+            let _ = ended.recv_timeout(LEASE);
+        }
+    }
+}
+
+fn reserve(link: &mut Link, token: &str, time: Duration) -> Result {
+    let time_ms = time.as_millis().to_string();
+    link.call(&["SHARD", "RESERVE", token, &time_ms]).map(drop)
+}

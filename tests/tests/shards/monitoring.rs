@@ -1,0 +1,146 @@
+//! Shards in `kvd status`, INFO and the metrics, and those of `kvd dev`.
+
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use kvd_tests::http::{get, listening};
+use kvd_tests::shards::{add, start};
+use kvd_tests::{Client, Node, built, done, free_port, repository, shared, text, until};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::cli::{says, shard};
+use crate::dialogue::Dialogue as _;
+
+#[test]
+fn status_info_and_metrics_show_every_shard() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let (mut first, port) = listening(Node::new(temp.path(), "node0", "redb"), "127.0.0.1");
+    first.start();
+    first.client().asks("SET a 1", "OK");
+    let status = || done(&["status", "--addr", &first.addr()]);
+    for text in [status(), get(port, "/v1/status").body] {
+        assert!(!text.to_lowercase().contains("shard"), "{text}");
+    }
+    assert_eq!(first.info("shard_name"), None);
+
+    let mut second = start(temp.path(), 1, 1, &[]).remove(0);
+    add(&first, &second);
+    shard(&first, "move 12288-16383 --to shard1");
+    until("all is well", || {
+        let status = Vec::from_iter(status().split_whitespace()).join(" ");
+        status.starts_with("Healthy: all members of 2 shards are up.")
+            && status.contains("shard1 up 4096 25.0% 1 node0")
+    });
+    assert_eq!(
+        first.info("shardstat_shard1").unwrap(),
+        "up=1,slots=4096,lost_slots=0,moving_slots=0,members=1,members_down=0,keys=1"
+    );
+    let metrics = get(port, "/metrics").body;
+    says(&metrics, r#"kvd_shard_slots{shard="shard0"} 12288"#);
+    says(&metrics, "kvd_shard_moved_keys_total 1");
+    let page = std::fs::read_to_string(repository().join("docs/operate/shards.md")).unwrap();
+    for name in page.split('`').filter(|word| word.starts_with("kvd_")) {
+        assert!(metrics.contains(&format!("\n{name}")), "{name}");
+    }
+    assert_eq!(get(port, "/shards.js").status, 200);
+
+    second.kill();
+    until("it is missed", || {
+        status().starts_with("Degraded: shard1 is down.")
+    });
+    let metrics = get(port, "/metrics").body;
+    says(&metrics, r#"kvd_shard_up{shard="shard1"} 0"#);
+    says(&metrics, "kvd_shards_down 1");
+    assert_eq!(get(port, "/readyz").status, 200);
+}
+
+#[test]
+fn a_move_that_cannot_end_is_shown() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let [first, second] = [0, 1].map(|n| start(temp.path(), n, 1, &[]).remove(0));
+    add(&first, &second);
+    for n in 0..4 {
+        let set = ["SET", &format!("{{a}}{n}"), &"x".repeat(1 << 20)];
+        assert!(!first.client().call(&set).is_error());
+    }
+    let [mut client, mut back] = [&first, &second].map(Node::client);
+    until("the target hangs in a move", || {
+        client.say("SHARD MOVE 15495 15495 shard1 FORCE");
+        until("the move has begun", || {
+            first.info_number("shard_move_id") + first.info_number("shard_moves") > 0
+        });
+        second.pause();
+        let is_stuck = first.info_number("shard_move_id") > 0;
+        if !is_stuck {
+            second.resume();
+            client.receive().unwrap();
+            back.call(&["SHARD", "MOVE", "15495", "15495", "shard0", "FORCE"]);
+        }
+        is_stuck
+    });
+    says(
+        &first.info("shard_move0").unwrap(),
+        "from=shard0,to=shard1,first=15495",
+    );
+    let status = done(&["status", "--addr", &first.addr()]);
+    says(&status, "moving: slot 15495 from shard0 to shard1");
+}
+
+/// A running `kvd dev`, stopped when it is dropped.
+struct Dev(Child);
+
+impl Dev {
+    /// Returns once it has printed `ready`.
+    fn start(directory: &Path, [port, raft_port]: [u16; 2], shards: &str, ready: &str) -> Self {
+        let child = Command::new(built().join("kvd"))
+            .args(["dev", "--nodes=2", "--shards", shards, text(directory)])
+            .args([format!("--port={port}"), format!("--raft-port={raft_port}")])
+            .stdout(Stdio::piped())
+            .spawn();
+        let mut dev = Dev(child.unwrap());
+        let mut lines = BufReader::new(dev.0.stdout.as_mut().unwrap()).lines();
+        assert!(lines.any(|line| line.unwrap().contains(ready)), "{ready}");
+        dev
+    }
+}
+
+impl Drop for Dev {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
+        self.0.wait().unwrap();
+    }
+}
+
+/// The first of `count` consecutive free ports.
+fn free_ports(count: u16) -> u16 {
+    loop {
+        let first = free_port();
+        if (1..count).all(|n| free_port() == first + n) {
+            return first;
+        }
+    }
+}
+
+#[test]
+fn dev_grows_its_cluster_into_shards_and_keeps_them_as_they_are() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let ports = [free_ports(6), free_ports(6)];
+    let [first, last] = [0, 5].map(|n| format!("127.0.0.1:{}", ports[0] + n));
+    let dev = Dev::start(temp.path(), ports, "1", "a cluster of 2 serves");
+    Client::connect(&first).unwrap().asks("SET a 1", "OK");
+    drop(dev);
+
+    let connect = format!("redis-cli -c -p {}", ports[0]);
+    let dev = Dev::start(temp.path(), ports, "3", &connect);
+    let list = || done(&["shard", "list", "--addr", &last]);
+    says(&list(), "shard1 up 5461 33.3% 0");
+    says(&list(), "shard2 up 5461 33.3% 1");
+    done(&["shard", "move", "0", "--to", "shard1", "--addr", &first]);
+    drop(dev);
+
+    let _dev = Dev::start(temp.path(), ports, "3", &connect);
+    says(&list(), "0,5462-10922");
+    Client::connect(&last).unwrap().asks("GET a", "1");
+}
