@@ -266,3 +266,25 @@ fn only_a_cluster_with_shards_needs_the_permission_to_list_them() {
         Reply::bulk("7")
     );
 }
+
+#[test]
+fn a_failure_between_the_publishes_names_the_shards_with_the_new_keys() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let nodes = three(temp.path());
+    nodes[1]
+        .client()
+        .asks("ACL SETUSER default -import|publish", "OK");
+    let file = rdb(&[&keys()]);
+    let said = [
+        "the new keys on shard0",
+        "the old keys on shard2",
+        "--replace",
+    ];
+    import(&nodes[0], &file, &[], exit::CONFIG, &said);
+    nodes[1]
+        .client()
+        .asks("DBSIZE; SET a 1; ACL SETUSER default +import", "0; OK; OK");
+    import(&nodes[0], &file, &["--replace"], 0, &["keys: 300 "]);
+    assert_filled(&nodes[0]);
+}
