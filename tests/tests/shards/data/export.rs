@@ -155,7 +155,12 @@ fn a_shard_that_is_reserved_or_down_refuses_and_lost_slots_are_a_warning() {
     let file = temp.path().join("dump.rdb");
     let export = ["export", text(&file)];
     nodes[1].client().asks("SHARD RESERVE other 60000", "OK");
-    run(&nodes[0], &export, exit::CONFIG, &["is using shard1"]);
+    run(
+        &nodes[0],
+        &export,
+        exit::LOCKED,
+        &["shard1: ", "moving slots"],
+    );
     nodes[1].kill();
     run(&nodes[0], &export, exit::IO, &["shard1 is down", "--shard"]);
     nodes[0]

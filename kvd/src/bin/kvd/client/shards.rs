@@ -1,22 +1,18 @@
-//! Finds all shards of a cluster from any of its nodes, and keeps their slots from moving.
+//! Finds all shards of a cluster from any of its nodes.
 
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use kvd::env::{Random, stopwatch};
 use kvd::metrics::shards::{ShardStatus, ShardsStatus, Slots};
 use kvd_core::keyspace::SlotRange;
 use kvd_core::keyspace::encoding::SLOTS;
 use kvd_core::resp::Reply;
 use kvd_core::shards::show_ranges;
 
-use super::{Client, Endpoint};
+use super::Endpoint;
 
 /// Longer than a node waits for a leader and for the other shards.
 const REPLY_TIME: Duration = Duration::from_secs(20);
-
-/// How long a reservation outlives its command.
-const LEASE: Duration = Duration::from_secs(5);
 
 /// What a node says about its cluster.
 pub(crate) enum Layout {
@@ -37,7 +33,6 @@ pub(crate) struct Shards {
 
 pub(crate) struct Shard {
     pub(crate) status: ShardStatus,
-    /// With the asked node's login and kind of port. That node and the leader come first.
     pub(crate) members: Vec<Endpoint>,
 }
 
@@ -98,21 +93,24 @@ pub(crate) fn owners(shards: &[Vec<SlotRange>]) -> Result<Vec<usize>, String> {
     }
 }
 
+/// A shard's members, the most promising first, with the login and the kind of port of `seed`. That node
+/// comes first in its own shard, since its announced address may be out of reach.
+pub(crate) fn members(shard: &ShardStatus, seed: &Endpoint, own: &str) -> Vec<Endpoint> {
+    let mut members = Vec::from_iter(&shard.members);
+    members.sort_by_key(|member| (shard.leader.as_ref() != Some(&member.name), member.down));
+    let addrs = members.iter().filter_map(|member| match seed.is_tls() {
+        true => member.tls_addr.as_ref(),
+        false => member.client_addr.as_ref(),
+    });
+    let first = (shard.name == own).then(|| seed.clone());
+    (first.into_iter().chain(addrs.map(|addr| seed.at(addr)))).collect()
+}
+
 impl Shards {
     fn new(node: &Endpoint, status: ShardsStatus) -> Self {
-        let shard = |shard: ShardStatus| {
-            let mut listed = Vec::from_iter(&shard.members);
-            listed.sort_by_key(|it| (it.down, Some(&it.name) != shard.leader.as_ref()));
-            let addrs = listed.into_iter().filter_map(|it| match node.is_tls() {
-                true => it.tls_addr.as_deref(),
-                false => it.client_addr.as_deref(),
-            });
-            let asked = (shard.name == status.own).then(|| node.clone());
-            let members = asked.into_iter().chain(addrs.map(|addr| node.at(addr)));
-            Shard {
-                members: members.collect(),
-                status: shard,
-            }
+        let shard = |shard: ShardStatus| Shard {
+            members: members(&shard, node, &status.own),
+            status: shard,
         };
         Shards {
             all: status.shards.into_iter().map(shard).collect(),
@@ -127,8 +125,8 @@ impl Shard {
         &self.status.name
     }
 
-    /// Connects to the first member that answers. Errors name the shard.
-    pub(crate) fn connect(&self) -> io::Result<(&Endpoint, Client)> {
+    /// The first member that accepts the login. Errors name the shard.
+    pub(crate) fn member(&self) -> io::Result<&Endpoint> {
         let name = self.name();
         // Another cluster may be at its addresses, such as its restored copy.
         if !self.status.reachable {
@@ -139,7 +137,7 @@ impl Shard {
         ));
         for member in &self.members {
             let error = match member.connect(REPLY_TIME) {
-                Ok(client) => return Ok((member, client)),
+                Ok(_) => return Ok(member),
                 Err(error) => error,
             };
             last = io::Error::new(error.kind(), format!("{name}: {member}: {error}"));
@@ -148,63 +146,6 @@ impl Shard {
             }
         }
         Err(last)
-    }
-}
-
-/// Keeps `kvd shard` from moving slots until it is dropped. It is advisory, and a new leader or a user
-/// without `+shard|reserve` has none, so its holder must still check the slots.
-pub(crate) struct Reservation<'a> {
-    token: String,
-    shards: Vec<(&'a Shard, Option<Client>)>,
-}
-
-impl<'a> Reservation<'a> {
-    /// The longest time between two calls of [`Self::renew`].
-    pub(crate) const RENEWAL: Duration = Duration::from_secs(1);
-
-    /// Waits for the reservation of a killed command to end. `Err` says which shard is reserved.
-    pub(crate) fn take(shards: &'a [Shard]) -> Result<Self, String> {
-        let deadline = stopwatch() + LEASE + Self::RENEWAL;
-        let mut reservation = Reservation {
-            token: format!("{:016x}", Random::from_os().next()),
-            shards: Vec::new(),
-        };
-        for (n, shard) in shards.iter().enumerate() {
-            reservation.shards.push((shard, None));
-            while !reservation.reserve(n, LEASE) {
-                if stopwatch() > deadline {
-                    let name = shard.name();
-                    return Err(format!(
-                        "a `kvd shard` command or an export is using {name}"
-                    ));
-                }
-                super::pause(Self::RENEWAL / 10);
-            }
-        }
-        Ok(reservation)
-    }
-
-    pub(crate) fn renew(&mut self) {
-        (0..self.shards.len()).for_each(|n| _ = self.reserve(n, LEASE));
-    }
-
-    /// Returns `false` if another command has the shard.
-    fn reserve(&mut self, n: usize, time: Duration) -> bool {
-        let (shard, link) = &mut self.shards[n];
-        let connect = || shard.connect().ok().map(|(_, client)| client);
-        let Some(mut client) = link.take().or_else(connect) else {
-            return true;
-        };
-        let time_ms = time.as_millis().to_string();
-        let reply = client.call(&["SHARD", "RESERVE", &self.token, &time_ms]);
-        *link = reply.is_ok().then_some(client);
-        !reply.is_ok_and(|reply| reply.error_prefix() == Some("BUSY"))
-    }
-}
-
-impl Drop for Reservation<'_> {
-    fn drop(&mut self) {
-        (0..self.shards.len()).for_each(|n| _ = self.reserve(n, Duration::ZERO));
     }
 }
 

@@ -45,7 +45,8 @@ impl Part {
         let mut reader =
             FileReader::open(BufReader::new(&file), Limits::default()).map_err(io::Error::other)?;
         let (mut label, mut libraries) = (Label::default(), Vec::new());
-        let mut head = Vec::from_iter([0..reader.offset()]);
+        let signature = 0..reader.offset();
+        let mut head = vec![signature];
         let start = loop {
             let start = reader.offset();
             match reader.record().map_err(io::Error::other)? {

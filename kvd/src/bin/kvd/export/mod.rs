@@ -82,7 +82,9 @@ fn export_shard(
         let text = format!("there is no shard named {}", printable(name));
         return Err(Failed::new(exit::USAGE, text).with_hint(Some(&format!("there are {names}"))));
     };
-    let (member, _) = (shard.connect()).map_err(|error| connection_failed(&error, &error))?;
+    let member = shard
+        .member()
+        .map_err(|error| connection_failed(&error, &error))?;
     download(member, flags, Scope::Shard, file, None).map_err(|error| error.failed(member, flags))
 }
 

@@ -4,7 +4,7 @@
 //! joined only if they have every slot exactly once, so no move can lose or double a key.
 
 use std::fs::File;
-use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use kvd::{exit, progress};
 use kvd_core::shards::show_ranges;
@@ -13,11 +13,13 @@ use super::download::{Error, Scope, download};
 use super::join::{Part, join, newest};
 use super::{ExportFlags, connection_failed};
 use crate::Failed;
-use crate::client::shards::{Layout, Reservation, Shard, Shards, owners};
+use crate::client::shards::{Layout, Shard, Shards, owners};
 use crate::client::{Endpoint, pause};
+use crate::shard::reservation::Reservation;
 
 /// How often the shards are read while slots keep moving.
 const ATTEMPTS: usize = 3;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 const ONE_SHARD: &str = "--shard NAME exports a single shard";
 
@@ -50,7 +52,7 @@ pub(super) fn export(
         attempts += 1;
         match owners(&Vec::from_iter(parts.iter().map(covered))) {
             Ok(_) => break parts,
-            Err(_) if attempts < ATTEMPTS => pause(Reservation::RENEWAL),
+            Err(_) if attempts < ATTEMPTS => pause(RETRY_PAUSE),
             Err(reason) => return Err(moving(reason)),
         }
     };
@@ -70,19 +72,17 @@ pub(super) fn export(
 }
 
 fn moving(reason: String) -> Failed {
-    Failed::new(exit::CONFIG, reason).with_hint(Some(
+    Failed::new(exit::LOCKED, reason).with_hint(Some(
         "no file was written; repeat the command when that has finished",
     ))
 }
 
 /// All shards write their files at the same time.
 fn download_all(shards: &[Shard], flags: &ExportFlags) -> Result<Vec<Part>, Failed> {
-    let member = |shard| match Shard::connect(shard) {
-        Ok((member, _)) => Ok(member),
-        Err(error) => Err(connection_failed(&error, &error).with_hint(Some(ONE_SHARD))),
-    };
-    let members: Vec<_> = shards.iter().map(member).collect::<Result<_, _>>()?;
-    let mut reservation = Reservation::take(shards).map_err(moving)?;
+    let members: Result<Vec<_>, _> = shards.iter().map(Shard::member).collect();
+    let members =
+        members.map_err(|error| connection_failed(&error, &error).with_hint(Some(ONE_SHARD)))?;
+    let _reservation = Reservation::if_permitted(shards)?;
     let bar = &progress::bytes("downloading", None);
     let download_one = |shard: &Shard, member: &Endpoint| {
         let part = tempfile::tempfile_in(flags.file.with_file_name("."))
@@ -98,19 +98,8 @@ fn download_all(shards: &[Shard], flags: &ExportFlags) -> Result<Vec<Part>, Fail
         }
     };
     std::thread::scope(|scope| {
-        // The channel closes when the last download ends.
-        let (running, ended) = mpsc::channel::<()>();
-        let threads = Vec::from_iter(shards.iter().zip(members).map(|(shard, member)| {
-            let running = running.clone();
-            scope.spawn(move || {
-                let _running = running;
-                download_one(shard, member)
-            })
-        }));
-        drop(running);
-        while ended.recv_timeout(Reservation::RENEWAL) == Err(RecvTimeoutError::Timeout) {
-            reservation.renew();
-        }
+        let spawn = |(shard, member)| scope.spawn(move || download_one(shard, member));
+        let threads = Vec::from_iter(shards.iter().zip(members).map(spawn));
         let joined = threads.into_iter().map(|thread| thread.join());
         joined.map(|it| it.expect("it does not panic")).collect()
     })

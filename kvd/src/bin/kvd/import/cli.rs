@@ -69,6 +69,22 @@ impl From<import::Error> for Failed {
     }
 }
 
+impl From<Failed> for import::Error {
+    fn from(
+        Failed {
+            code,
+            message,
+            hint,
+        }: Failed,
+    ) -> Self {
+        import::Error {
+            code,
+            message,
+            hint,
+        }
+    }
+}
+
 fn usage(message: impl std::fmt::Display) -> Failed {
     Failed::new(exit::USAGE, message)
 }

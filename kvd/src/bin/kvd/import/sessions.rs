@@ -14,7 +14,7 @@ use super::shards::{Owners, Targets, common_limits};
 use super::target::{Status, Target};
 use super::{Error, Import, Result, Source};
 use crate::client::pause;
-use crate::client::shards::Reservation;
+use crate::shard::reservation::Reservation;
 
 /// The position of a shard that has published, which shows what a killed importer has left.
 pub(super) const PUBLISHED: &str = "published";
@@ -41,8 +41,7 @@ impl Sessions {
         let options = targets.all.iter().zip(statuses).map(option);
         let options: Vec<_> = options.collect::<Result<_>>()?;
         // Beginning between two moves of a rebalance would end it.
-        let _reservation = Reservation::take(&targets.shards)
-            .map_err(|reason| Error::refused(reason).hint("repeat the command afterwards"))?;
+        let _reservation = Reservation::if_permitted(&targets.shards)?;
         let (limits, mut all) = (common_limits(targets.all.iter()), Vec::new());
         let begin_all = || {
             for ((target, status), option) in targets.all.into_iter().zip(statuses).zip(options) {

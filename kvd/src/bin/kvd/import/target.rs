@@ -140,7 +140,7 @@ impl Target {
 
     /// The same for one shard, whose members are known.
     pub(super) fn of_shard(shard: &Shard, requests: Arc<Requests>) -> Result<Self> {
-        let (member, _) = shard.connect().map_err(Error::unreachable)?;
+        let member = shard.member().map_err(Error::unreachable)?;
         let target = Target::connect(member, requests).map_err(|error| error.at(shard.name()))?;
         let members = [member].into_iter().chain(&shard.members);
         Ok(Target {

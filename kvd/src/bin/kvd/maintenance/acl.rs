@@ -87,9 +87,9 @@ pub(crate) fn acl(AclCommand::Import(flags): &AclCommand) -> Result<(), Failed> 
 fn import_on_each(shards: &[Shard], users: &[Declared]) -> Result<(), Failed> {
     let (mut missed, mut code) = (Vec::new(), exit::OK);
     for shard in shards {
-        let member = shard.connect().map_err(|it| Failed::new(exit::IO, it));
+        let member = shard.member().map_err(|it| Failed::new(exit::IO, it));
         let imported = member
-            .and_then(|(member, _)| Remote::open(member.clone(), REPLY_TIME))
+            .and_then(|member| Remote::open(member.clone(), REPLY_TIME))
             .and_then(|node| import(node, users, &format!("{}: ", shard.name())));
         if let Err(failed) = imported {
             say!("warning: {}", failed.message);

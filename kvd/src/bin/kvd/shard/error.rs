@@ -8,6 +8,7 @@ use std::time::Duration;
 use kvd::env::stopwatch;
 use kvd::exit;
 
+use crate::client::pause;
 use crate::output::printable;
 use crate::{Failed, signals};
 
@@ -109,8 +110,7 @@ pub(super) fn wait_until(due: Duration) -> Result {
         let Some(left) = due.checked_sub(stopwatch()) else {
             return Ok(());
         };
-        #[expect(clippy::disallowed_methods, reason = "a blocking client")]
-        std::thread::sleep(left.min(POLL));
+        pause(left.min(POLL));
     }
     Err(Error::new(exit::INTERRUPTED, "interrupted"))
 }

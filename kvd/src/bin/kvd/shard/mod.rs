@@ -12,7 +12,7 @@ mod mover;
 mod plan;
 mod remove;
 mod replace;
-mod reservation;
+pub(crate) mod reservation;
 mod shards;
 mod slots;
 

@@ -10,6 +10,8 @@ use kvd::exit;
 use super::error::{Error, Result, retry};
 use super::link::Link;
 use super::shards::Shards;
+use crate::Failed;
+use crate::client::shards::Shard;
 
 /// How long a killed command keeps the next one waiting.
 const LEASE: Duration = Duration::from_secs(3);
@@ -17,7 +19,7 @@ const LEASE: Duration = Duration::from_secs(3);
 const RENEWAL: Duration = Duration::from_millis(500);
 
 /// Releases the shards when it is dropped.
-pub(super) struct Reservation {
+pub(crate) struct Reservation {
     pub(super) token: String,
     /// By shard. A thread renews the lease until the sender is dropped, and then drops its own.
     renewers: BTreeMap<String, (Sender<()>, Receiver<()>)>,
@@ -37,27 +39,43 @@ impl Reservation {
             if self.renewers.contains_key(&shard.name) {
                 continue;
             }
-            let (mut link, token) = (shards.link(shard), self.token.clone());
-            let reserved = retry(LEASE + RENEWAL, || reserve(&mut link, &token, LEASE));
-            reserved.map_err(|error| match error.code {
-                exit::LOCKED => error.hint("wait until it ends; `kvd shard list` shows its moves"),
+            self.add(shards.link(shard))?;
+        }
+        Ok(())
+    }
+
+    /// For a command that checks the slots itself, and so goes on if its user may not reserve.
+    pub(crate) fn if_permitted(shards: &[Shard]) -> Result<Self, Failed> {
+        let mut reservation = Reservation::new();
+        for shard in shards {
+            match reservation.add(Link::new(shard.name(), shard.members.clone())) {
+                Err(error) if error.code == exit::LOCKED => return Err(error.into()),
+                _ => {}
+            }
+        }
+        Ok(reservation)
+    }
+
+    fn add(&mut self, mut link: Link) -> Result {
+        let (name, token) = (link.name().to_owned(), self.token.clone());
+        let reserved = retry(LEASE + RENEWAL, || reserve(&mut link, &token, LEASE));
+        reserved.map_err(|error| match error.code {
+                exit::LOCKED => error.hint("wait until it ends; `kvd shard list` shows its moves, and an export holds off moves too"),
                 _ => error,
             })?;
-            let ((stop, stopped), (end, ended)) = (mpsc::channel(), mpsc::channel());
-            let renew = move || {
-                let _end: Sender<()> = end;
-                // A new leader has no lease, and gets it with the next renewal.
-                while stopped.recv_timeout(RENEWAL) == Err(RecvTimeoutError::Timeout) {
-                    drop(reserve(&mut link, &token, LEASE));
-                }
-                drop(reserve(&mut link, &token, Duration::ZERO));
-            };
-            #[expect(clippy::disallowed_methods, reason = "there is no node")]
-            let spawned = std::thread::Builder::new().spawn(renew);
-            spawned
-                .map_err(|it| Error::new(exit::PANIC, format!("cannot start a thread: {it}")))?;
-            self.renewers.insert(shard.name.clone(), (stop, ended));
-        }
+        let ((stop, stopped), (end, ended)) = (mpsc::channel(), mpsc::channel());
+        let renew = move || {
+            let _end: Sender<()> = end;
+            // A new leader has no lease, and gets it with the next renewal.
+            while stopped.recv_timeout(RENEWAL) == Err(RecvTimeoutError::Timeout) {
+                drop(reserve(&mut link, &token, LEASE));
+            }
+            drop(reserve(&mut link, &token, Duration::ZERO));
+        };
+        #[expect(clippy::disallowed_methods, reason = "there is no node")]
+        let spawned = std::thread::Builder::new().spawn(renew);
+        spawned.map_err(|it| Error::new(exit::PANIC, format!("cannot start a thread: {it}")))?;
+        self.renewers.insert(name, (stop, ended));
         Ok(())
     }
 }

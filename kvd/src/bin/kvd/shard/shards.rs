@@ -9,6 +9,7 @@ use kvd_core::resp::Reply;
 use super::error::{Error, Result};
 use super::link::{Link, items, text};
 use crate::client::Endpoint;
+use crate::client::shards::members;
 
 pub(super) struct Shards {
     pub(super) status: ShardsStatus,
@@ -89,17 +90,8 @@ impl Shards {
         self.links.clear();
     }
 
-    /// The most promising first.
     fn members(&self, shard: &ShardStatus) -> Vec<Endpoint> {
-        let (seed, own) = &self.seed;
-        let mut members = Vec::from_iter(&shard.members);
-        members.sort_by_key(|member| (shard.leader.as_ref() != Some(&member.name), member.down));
-        let addrs = members.iter().filter_map(|member| match seed.is_tls() {
-            true => member.tls_addr.as_ref(),
-            false => member.client_addr.as_ref(),
-        });
-        let first = (shard.name == *own).then(|| seed.clone());
-        (first.into_iter().chain(addrs.map(|addr| seed.at(addr)))).collect()
+        members(shard, &self.seed.0, &self.seed.1)
     }
 
     /// A link of its own to a shard.

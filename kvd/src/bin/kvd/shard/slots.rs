@@ -5,6 +5,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use kvd_core::keyspace::SlotRange;
+use kvd_core::shards::parse_ranges;
 
 /// A longer list is cut short in tables.
 const RANGES_SHOWN_MAX: usize = 6;
@@ -88,15 +89,7 @@ impl FromStr for Slots {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let range = |word: &str| {
-            // `redis-cli --cluster check` prints ranges in brackets.
-            let word = word.trim_matches(['[', ']']);
-            let (first, last) = word.split_once('-').unwrap_or((word, word));
-            SlotRange::new(first.parse::<u16>().ok()?, last.parse::<u16>().ok()?)
-        };
-        let words = text.split(|c: char| c == ',' || c.is_whitespace());
-        let ranges: Option<Vec<_>> = words.filter(|word| !word.is_empty()).map(range).collect();
-        match ranges.filter(|ranges| !ranges.is_empty()) {
+        match parse_ranges(text).filter(|ranges| !ranges.is_empty()) {
             Some(ranges) => Ok(ranges.into_iter().flat_map(SlotRange::slots).collect()),
             None => Err("expected slots from 0 to 16383 and ascending ranges, such as 0-99,500"),
         }
