@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Child, Command};
 
 use kvd_tests::http::{self, MARKUP_NAME, get};
-use kvd_tests::{alone, free_port, repository, shared, until};
+use kvd_tests::{Node, alone, free_port, repository, shards, shared, until};
 use serde_json::{Value, json};
 
 use crate::programs::client_script;
@@ -29,6 +29,19 @@ fn the_status_page_follows_a_cluster_as_its_members_die() {
         .map(|((node, http), name)| json!({ "name": name, "pid": node.pid(), "port": node.port, "http": http }))
         .collect();
     succeeds(client_script("apps/status_page.js").arg(members.to_string()));
+}
+
+#[test]
+fn the_status_page_shows_every_shard() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let (mut first, port) = http::listening(Node::new(temp.path(), "first", "redb"), "127.0.0.1");
+    first.start();
+    let second = shards::start(temp.path(), 1, 1, &["--name", MARKUP_NAME]).remove(0);
+    first.client().call(&["SET", "a", "1"]);
+    shards::add(&first, &second);
+    shards::move_slots(&first, 12288, 16383, "shard1");
+    let args = [port.to_string(), second.pid().unwrap().to_string()];
+    succeeds(client_script("apps/status_page_shards.js").args(args));
 }
 
 struct Prometheus {

@@ -40,6 +40,7 @@ async function scenario(page) {
   await page.goto(url(own));
   await shows(page, "#banner", "Healthy");
   await shows(page, "#members", /redb.*fjall.*sled/);
+  assert.ok(await page.isHidden("#shards-section"));
   const names = await page.locator("#members b").allTextContents();
   assert.deepEqual(names, members.map(({ name }) => name));
   await plotsWritesTo(other, page);
