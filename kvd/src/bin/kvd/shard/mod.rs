@@ -15,6 +15,7 @@ mod replace;
 pub(crate) mod reservation;
 mod shards;
 mod slots;
+mod throttle;
 
 use std::ffi::OsString;
 

@@ -19,16 +19,15 @@ use super::plan::Transfer;
 use super::reservation::Reservation;
 use super::shards::Shards;
 use super::slots::Slots;
+use super::throttle::Throttle;
 use crate::output::{self, say};
-
-/// Under a rate limit, one move takes at most this part of a second's bytes.
-const STEPS_PER_SECOND: u64 = 10;
 
 /// The time between lines of progress without a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct Mover {
-    pace: PaceFlags,
+    is_forced: bool,
+    throttle: Throttle,
     is_dry: bool,
     /// Prints nothing.
     pub(super) is_quiet: bool,
@@ -43,7 +42,8 @@ type Plan = Vec<(Transfer, Size)>;
 impl Mover {
     pub(super) fn new(pace: PaceFlags, is_dry: bool) -> Self {
         Mover {
-            pace,
+            is_forced: pace.force,
+            throttle: Throttle::new(pace.rate),
             is_dry,
             is_quiet: false,
             reservation: Reservation::new(),
@@ -106,7 +106,7 @@ impl Mover {
                         wait_until(Duration::ZERO)?;
                         let call = |args: &[&str]| shards.call(transfer.from, args);
                         let (size, large) = measure(transfer.range, call)?;
-                        if !self.pace.force {
+                        if !self.is_forced {
                             self.large.0.extend(large);
                         }
                         *entry.insert(size)
@@ -160,7 +160,6 @@ impl Mover {
     fn execute(&mut self, shards: &mut Shards, goal: &Goal, transfers: Vec<Transfer>) -> Result {
         let mut meter = Meter::new(&transfers, self.is_quiet);
         let (mut first, announced) = (Some(transfers), self.large.clone());
-        let mut due = stopwatch();
         persist(PATIENCE, |has_progressed| {
             let transfers = match first.take() {
                 Some(transfers) => transfers,
@@ -172,13 +171,12 @@ impl Mover {
             meter.expect(&transfers);
             for mut transfer in transfers {
                 loop {
-                    wait_until(due)?;
+                    wait_until(self.throttle.due)?;
                     let began = stopwatch();
                     let (moved, size) = self.step(shards, transfer)?;
                     *has_progressed = true;
                     meter.add(moved, size);
-                    let time = |rate| Duration::from_secs_f64(size.bytes as f64 / rate as f64);
-                    due = began + self.pace.rate.map_or(Duration::ZERO, time);
+                    self.throttle.record(size, began, stopwatch());
                     match SlotRange::new(moved.last + 1, transfer.range.last) {
                         Some(rest) => transfer.range = rest,
                         None => break,
@@ -198,9 +196,9 @@ impl Mover {
         let to = shards.status.shards[to].name.clone();
         let mut args = vec!["SHARD", "MOVE", &first, &last, &to];
         args.extend(["TOKEN", &self.reservation.token]);
-        let bytes = (self.pace.rate).map(|rate| rate.div_ceil(STEPS_PER_SECOND).to_string());
+        let bytes = self.throttle.budget.map(|bytes| bytes.to_string());
         args.extend(bytes.iter().flat_map(|bytes| ["BYTES", bytes]));
-        args.extend(self.pace.force.then_some("FORCE"));
+        args.extend(self.is_forced.then_some("FORCE"));
         match shards.call(from, &args) {
             Ok(reply) => {
                 let moved = SlotRange::new(range.first, number::<u16>(field(&reply, "last")?)?);
