@@ -283,7 +283,9 @@ fn a_shard_that_is_down_stops_only_the_commands_that_need_it() {
     add(&first, &spare[0]);
     spare[0].kill();
     says(&shard(&first, "list"), "shard2 down 0");
-    refuses(&first, "remove shard1", exit::IO, "shard2 is down");
+    for line in ["remove shard1 --dry-run", "remove shard1"] {
+        refuses(&first, line, exit::IO, "shard2 is down");
+    }
     shard(&first, "move 0 --to shard1");
     says(&shard(&first, "remove shard2"), "removed shard2");
     shards[0][0].kill();

@@ -137,10 +137,10 @@ fn dev_grows_its_cluster_into_shards_and_keeps_them_as_they_are() {
     let list = || done(&["shard", "list", "--addr", &last]);
     says(&list(), "shard1 up 5461 33.3% 0");
     says(&list(), "shard2 up 5461 33.3% 1");
-    done(&["shard", "move", "0", "--to", "shard1", "--addr", &first]);
+    done(&["shard", "move", "0-9", "--to", "shard1", "--addr", &first]);
     drop(dev);
 
     let _dev = Dev::start(temp.path(), ports, "3", &connect);
-    says(&list(), "0,5462-10922");
+    says(&list(), "0-9,5462-10922");
     Client::connect(&last).unwrap().asks("GET a", "1");
 }
