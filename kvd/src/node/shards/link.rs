@@ -215,7 +215,7 @@ impl ShardNode {
         let mut deadline = Instant::now() + patience;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let cause = match self.routing().contacts(shard).first() {
+            let cause = match self.contact(shard) {
                 Some(member) => match self.call(&member.raft_addr, request.clone(), left).await {
                     Ok(reply) if !reply.is_error() => return Ok(()),
                     Ok(reply) if is_final(&reply) => return Err(reply),
@@ -233,6 +233,14 @@ impl ShardNode {
                 return refusal(format!("TRYAGAIN {} does not answer: {cause}", shard.name));
             }
         }
+    }
+
+    /// The member that has answered last. That is the leader if this node reaches it, and any other
+    /// member passes a step on.
+    fn contact<'s>(&self, shard: &'s Shard) -> Option<&'s Member> {
+        let reporter = self.routing().sighting(shard).map(|it| it.report.reporter);
+        let contacts = self.routing().contacts(shard).into_iter();
+        contacts.min_by_key(|member| Some(member.id) != reporter)
     }
 }
 
