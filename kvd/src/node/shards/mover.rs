@@ -221,8 +221,9 @@ impl ShardNode {
 
     /// Checks that the target is up and can hold this shard's keys.
     async fn probe(&self, target: &Shard) -> Outcome<Capacity> {
-        let (name, earliest_ms) = (&target.name, self.catch_up().await?);
+        // Before the time is read, or a stall of this node would count as a distance between clocks.
         let began = Instant::now();
+        let (name, earliest_ms) = (&target.name, self.catch_up().await?);
         let capacity = match self.exchange(target, Depth::Current).await {
             Ok(answer) => answer.capacity.ok_or("it has no quorum".to_owned()),
             Err(cause) => Err(cause),
