@@ -3,6 +3,8 @@
 
 use std::sync::OnceLock;
 
+use crate::run::Scenario;
+
 /// An injected bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Plant {
@@ -36,11 +38,8 @@ pub(crate) enum Rarity {
     Rare,
 }
 
-/// The bug that the `scripts` scenario looks for.
-pub(crate) const STALE_SCRIPTS: &str = "stale-scripts";
-
 /// Every bug, by name.
-pub(crate) const ALL: [(&str, Plant, Rarity); 13] = [
+pub(crate) const ALL: [(&str, Plant, Rarity); 15] = [
     ("early-sync", Plant::EarlySync, Rarity::Common),
     ("early-vote", Plant::EarlyVote, Rarity::Common),
     ("forgotten-vote", Plant::ForgottenVote, Rarity::Common),
@@ -66,11 +65,32 @@ pub(crate) const ALL: [(&str, Plant, Rarity); 13] = [
         Rarity::Rare,
     ),
     (
-        STALE_SCRIPTS,
+        "stale-scripts",
         Plant::Within("stale_scripts"),
         Rarity::Common,
     ),
+    (
+        "served-undecided",
+        Plant::Within("served_undecided"),
+        Rarity::Common,
+    ),
+    (
+        "written-frozen",
+        Plant::Within("written_frozen"),
+        Rarity::Common,
+    ),
 ];
+
+impl Plant {
+    /// The scenario that looks for it.
+    pub(crate) fn scenario(self) -> Scenario {
+        match self {
+            Plant::Within("stale_scripts") => Scenario::Scripts,
+            Plant::Within("served_undecided" | "written_frozen") => Scenario::ShardHistories,
+            _ => Scenario::RandomFaults,
+        }
+    }
+}
 
 /// The environment variable that names the bug to inject.
 pub(crate) const VARIABLE: &str = "KVD_PLANT";

@@ -7,6 +7,7 @@
 //! cargo test --workspace --test simulation -- --seed 42     one seed, with its events
 //! KVD_PLANT=early-sync cargo test ... -- --seed 42          the same with an injected bug
 //! cargo test ... -- --seed 42 --scripts                     one seed of the scripts scenario
+//! cargo test ... -- --seed 42 --shards                      one seed of the shards scenario
 //! ```
 //!
 //! Without `--seed` it also checks that it detects the injected [`bugs`].
@@ -28,6 +29,7 @@ mod engine;
 mod net;
 mod run;
 mod scripts;
+mod shards;
 mod world;
 
 use std::collections::BTreeMap;
@@ -43,6 +45,9 @@ use self::run::Scenario;
 
 /// One seed in this many also runs the scripts scenario.
 const SCRIPTS_EVERY: u64 = 6;
+
+/// The same for the shards scenario. It is odd, since a seed's parity sets the sides that crash.
+const SHARDS_EVERY: u64 = 3;
 
 /// Seeds of which one must show an injected bug.
 const PLANTED_SEEDS: u64 = 200;
@@ -82,10 +87,9 @@ fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
     if let Some(at) = args.iter().position(|arg| arg == "--seed") {
         let seed = args.get(at + 1).and_then(|seed| seed.parse().ok());
-        let scenario = match args.iter().any(|arg| arg == "--scripts") {
-            true => Scenario::Scripts,
-            false => Scenario::RandomFaults,
-        };
+        let mut options = Scenario::OPTIONS.into_iter();
+        let named = options.find(|(_, option)| args.iter().any(|arg| arg == option));
+        let scenario = named.map_or(Scenario::RandomFaults, |(scenario, _)| scenario);
         return one(seed.expect("--seed wants a number"), scenario);
     }
     if args.iter().any(|arg| arg == "--list") {
@@ -159,30 +163,21 @@ fn all() -> ExitCode {
                     if seed >= first + count {
                         return;
                     }
-                    // The first seed with all workloads runs twice, to check determinism.
-                    let runs = if seed == first.next_multiple_of(2) {
-                        2
-                    } else {
-                        1
-                    };
-                    if (seed - first).is_multiple_of(SCRIPTS_EVERY)
-                        && let Err(said) = child(seed, Scenario::Scripts, None)
-                    {
-                        fail(&failed, seed, format!("with --scripts: {said}"));
-                    }
-                    let run = |_| child(seed, Scenario::RandomFaults, None);
-                    let reports: Vec<_> = (0..runs).map(run).collect();
-                    for report in &reports {
-                        match report {
-                            Ok(report) => add_counts(&mut totals.lock().unwrap(), report),
-                            Err(said) => fail(&failed, seed, said.clone()),
+                    for (scenario, runs) in scenarios(seed, first) {
+                        let run = |_| child(seed, scenario, None);
+                        let reports: Vec<_> = (0..runs).map(run).collect();
+                        for report in &reports {
+                            match report {
+                                Ok(report) => add_counts(&mut totals.lock().unwrap(), report),
+                                Err(said) => fail(&failed, seed, scenario, said),
+                            }
                         }
-                    }
-                    if let [Ok(once), Ok(again)] = &reports[..]
-                        && once != again
-                    {
-                        let said = format!("the run is not deterministic: {once} and {again}");
-                        fail(&failed, seed, said);
+                        if let [Ok(once), Ok(again)] = &reports[..]
+                            && once != again
+                        {
+                            let said = format!("the run is not deterministic: {once} and {again}");
+                            fail(&failed, seed, scenario, &said);
+                        }
                     }
                 }
             });
@@ -191,6 +186,12 @@ fn all() -> ExitCode {
     let missed = find_planted(threads);
     let failed = failed.into_inner().unwrap();
     let mut totals = totals.into_inner().unwrap();
+    if count > SHARDS_EVERY {
+        for crash in shards::crashes() {
+            let name = [run::EXERCISED, shards::PREFIX, &crash].concat();
+            totals.entry(name).or_default();
+        }
+    }
     let [done, faults] = ["done", "faults"].map(|name| totals.remove(name).unwrap_or(0));
     println!(
         "simulation: {count} seeds from {first} in {:.0} s, {done} calls done, {faults} faults, {} \
@@ -206,13 +207,28 @@ fn all() -> ExitCode {
     }
     let idle = totals.values().any(|count| *count == 0);
     if idle {
-        println!("a workload was never exercised");
+        println!("a workload or a fault was never exercised");
     }
     if failed.is_empty() && missed.is_empty() && !idle {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     }
+}
+
+/// The scenarios of a seed, and how often each runs: a second run checks determinism.
+fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 3] {
+    let every = |seeds: u64| usize::from((seed - first).is_multiple_of(seeds));
+    // Only even seeds run all workloads.
+    let is_first_even = seed == first.next_multiple_of(2);
+    [
+        (
+            Scenario::Shards,
+            every(SHARDS_EVERY) + usize::from(seed == first),
+        ),
+        (Scenario::Scripts, every(SCRIPTS_EVERY)),
+        (Scenario::RandomFaults, 1 + usize::from(is_first_even)),
+    ]
 }
 
 /// Adds the calls, faults and workload counts of a run's report to `totals`.
@@ -225,9 +241,10 @@ fn add_counts(totals: &mut BTreeMap<String, u64>, report: &str) {
 }
 
 /// Reports a failure at once, so that it is visible before a long run ends.
-fn fail(failed: &Mutex<Vec<u64>>, seed: u64, said: String) {
+fn fail(failed: &Mutex<Vec<u64>>, seed: u64, scenario: Scenario, said: &str) {
+    let option = scenario.option().unwrap_or_default();
     println!("seed {seed}: {said}");
-    println!("to repeat: cargo test --workspace --test simulation -- --seed {seed}");
+    println!("to repeat: cargo test --workspace --test simulation -- --seed {seed} {option}");
     failed.lock().unwrap().push(seed);
 }
 
@@ -238,16 +255,13 @@ fn find_planted(threads: usize) -> Vec<&'static str> {
     std::thread::scope(|scope| {
         for _ in 0..threads {
             scope.spawn(|| {
-                while let Some((name, _, rarity)) =
+                while let Some((name, plant, rarity)) =
                     bugs::ALL.get(next.fetch_add(1, Ordering::Relaxed))
                 {
                     if *rarity == bugs::Rarity::Rare && !is_soak() {
                         continue;
                     }
-                    let scenario = match *name == bugs::STALE_SCRIPTS {
-                        true => Scenario::Scripts,
-                        false => Scenario::RandomFaults,
-                    };
+                    let scenario = plant.scenario();
                     let shown = (1..=PLANTED_SEEDS)
                         .find_map(|seed| Some((seed, child(seed, scenario, Some(name)).err()?)));
                     match shown {
@@ -269,7 +283,7 @@ fn find_planted(threads: usize) -> Vec<&'static str> {
 fn child(seed: u64, scenario: Scenario, plant: Option<&str>) -> Result<String, String> {
     let mut child = Command::new(std::env::current_exe().expect("this program"))
         .args(["--seed", &seed.to_string()])
-        .args((scenario == Scenario::Scripts).then_some("--scripts"))
+        .args(scenario.option())
         .envs(plant.map(|plant| (bugs::VARIABLE, plant)))
         .env("KVD_SIMULATION_QUIET", "1")
         .stdin(Stdio::null())

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use kvd::env::{BoxFuture, Listener, Net, Random, Stream};
@@ -19,6 +19,11 @@ pub(crate) type Place = usize;
 
 type Door = mpsc::UnboundedSender<(Stream, String)>;
 
+/// Is called for each new connection with its dialer and acceptor. It may return an observer of the
+/// bytes that the acceptor receives.
+pub(crate) type Tap = Box<dyn Fn(Place, Place) -> Option<Observer> + Send + Sync>;
+pub(crate) type Observer = Box<dyn FnMut(&[u8]) + Send>;
+
 /// The whole network.
 pub(crate) struct Wires {
     doors: Mutex<BTreeMap<String, (Place, Door)>>,
@@ -30,6 +35,7 @@ pub(crate) struct Wires {
     /// A hash of all traffic and its timing.
     pub(crate) hash: Mutex<u64>,
     began: Instant,
+    pub(crate) tap: OnceLock<Tap>,
 }
 
 impl Wires {
@@ -41,6 +47,7 @@ impl Wires {
             random,
             hash: Mutex::new(0xcbf2_9ce4_8422_2325),
             began: Instant::now(),
+            tap: OnceLock::new(),
         })
     }
 
@@ -115,12 +122,17 @@ impl Wires {
         to: Place,
         mut source: ReadHalf<tokio::io::DuplexStream>,
         mut sink: WriteHalf<tokio::io::DuplexStream>,
+        mut observer: Option<Observer>,
+        hashes_bytes: bool,
     ) {
         let mut buffer = vec![0; BUFFER_BYTES];
         while let Ok(count @ 1..) = source.read(&mut buffer).await {
             sleep_until(Instant::now() + self.delay()).await;
             self.open(from, to).await;
-            self.note(from, to, &buffer[..count]);
+            self.note(from, to, if hashes_bytes { &buffer[..count] } else { &[] });
+            if let Some(observer) = &mut observer {
+                observer(&buffer[..count]);
+            }
             if sink.write_all(&buffer[..count]).await.is_err() {
                 return;
             }
@@ -134,9 +146,20 @@ impl Wires {
         let (far_wire, far) = tokio::io::duplex(BUFFER_BYTES);
         let (near_read, near_write) = tokio::io::split(near_wire);
         let (far_read, far_write) = tokio::io::split(far_wire);
+        let observer = self.tap.get().and_then(|tap| tap(from, to));
+        // Only the connections between shards are tapped. Their answers hold the free space of the real
+        // disk, so just their timing is reproducible.
+        let hashes_answers = observer.is_none();
         // These tasks belong to no node, so that they survive a crash.
-        let there = tokio::spawn(self.clone().carry(from, to, near_read, far_write));
-        let back = tokio::spawn(self.clone().carry(to, from, far_read, near_write));
+        let there = tokio::spawn(
+            self.clone()
+                .carry(from, to, near_read, far_write, observer, true),
+        );
+        let back =
+            tokio::spawn(
+                self.clone()
+                    .carry(to, from, far_read, near_write, None, hashes_answers),
+            );
         let mut carriers = self.carriers.lock().unwrap();
         carriers.push((from, to, there.abort_handle()));
         carriers.push((to, from, back.abort_handle()));

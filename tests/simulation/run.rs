@@ -15,8 +15,8 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use crate::clients::{self, Client};
 use crate::collections::Collections;
 use crate::net::Wires;
-use crate::scripts;
 use crate::world::{MEMBERS, World, client_addr, name, raft_addr, say};
+use crate::{scripts, shards};
 
 const CLIENTS: usize = 4;
 
@@ -276,6 +276,24 @@ pub(crate) enum Scenario {
     RandomFaults,
     /// See [`scripts`].
     Scripts,
+    /// See [`shards`].
+    Shards,
+    /// A shorter form, which only the clients' histories can fail.
+    ShardHistories,
+}
+
+impl Scenario {
+    /// Each with its command-line option, except the default.
+    pub(crate) const OPTIONS: [(Scenario, &str); 3] = [
+        (Scenario::Scripts, "--scripts"),
+        (Scenario::Shards, "--shards"),
+        (Scenario::ShardHistories, "--shard-histories"),
+    ];
+
+    pub(crate) fn option(self) -> Option<&'static str> {
+        let found = Self::OPTIONS.iter().find(|(scenario, _)| *scenario == self);
+        found.map(|(_, option)| *option)
+    }
 }
 
 /// One run.
@@ -302,5 +320,7 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
     match scenario {
         Scenario::RandomFaults => runtime.block_on(live(seed)),
         Scenario::Scripts => runtime.block_on(scripts::run(seed, discards)),
+        Scenario::Shards => runtime.block_on(shards::run(seed, shards::Checks::All)),
+        Scenario::ShardHistories => runtime.block_on(shards::run(seed, shards::Checks::Histories)),
     }
 }

@@ -23,7 +23,7 @@ use crate::disk::{LogDisk, SimJournal, Tasks, wipe};
 use crate::engine;
 use crate::net::Wires;
 
-/// The number of nodes. The last one is not a member at first.
+/// The number of nodes in a world of one cluster. The last one is not a member at first.
 pub(crate) const MEMBERS: usize = 4;
 
 /// How long a log may take to be purged after a snapshot is installed.
@@ -70,13 +70,16 @@ pub(crate) struct World {
     members: Vec<Member>,
     /// The reasons for which nodes stopped on a fatal error.
     fatal: Arc<Mutex<Vec<String>>>,
-    /// The id of the cluster under test.
-    cluster: Option<u128>,
-    pub(crate) leaders: BTreeMap<u64, u64>,
-    /// The contents of each entry that was in any log, by its index and term.
-    logged: BTreeMap<(u64, u64), u64>,
-    /// Term and contents of each entry that was applied anywhere.
-    pub(crate) applied: BTreeMap<u64, (u64, u64)>,
+    /// This many consecutive nodes form a cluster.
+    cluster_size: usize,
+    /// The id of each cluster, by its number.
+    clusters: BTreeMap<usize, u128>,
+    /// By cluster and term.
+    pub(crate) leaders: BTreeMap<(u128, u64), u64>,
+    /// The contents of each entry that was in any log, by its cluster, index and term.
+    logged: BTreeMap<(u128, u64, u64), u64>,
+    /// Term and contents of each entry that was applied anywhere, by its cluster and index.
+    pub(crate) applied: BTreeMap<(u128, u64), (u64, u64)>,
     /// The node that is currently not a member.
     pub(crate) outside: Option<usize>,
     pub(crate) faults: u64,
@@ -119,7 +122,21 @@ pub(crate) use say;
 
 impl World {
     pub(crate) fn new(random: &Random, wires: Arc<Wires>, temp: tempfile::TempDir) -> Self {
-        let members = (0..MEMBERS).map(|n| Member {
+        World {
+            outside: Some(MEMBERS - 1),
+            ..World::of_clusters(1, MEMBERS, random, wires, temp)
+        }
+    }
+
+    /// The first node of each cluster bootstraps it.
+    pub(crate) fn of_clusters(
+        count: usize,
+        cluster_size: usize,
+        random: &Random,
+        wires: Arc<Wires>,
+        temp: tempfile::TempDir,
+    ) -> Self {
+        let members = (0..count * cluster_size).map(|n| Member {
             dir: temp.path().join(name(n)),
             log: Arc::default(),
             engine: Arc::new(engine::of_member(n)),
@@ -138,11 +155,12 @@ impl World {
             wires,
             members: members.collect(),
             fatal: Arc::default(),
-            cluster: None,
+            cluster_size,
+            clusters: BTreeMap::new(),
             leaders: BTreeMap::new(),
             logged: BTreeMap::new(),
             applied: BTreeMap::new(),
-            outside: Some(MEMBERS - 1),
+            outside: None,
             faults: 0,
             job_time: Duration::ZERO,
             back: watch::Sender::new(0),
@@ -150,10 +168,11 @@ impl World {
         }
     }
 
-    async fn start(&mut self, n: usize) -> Result<(), String> {
+    pub(crate) async fn start(&mut self, n: usize) -> Result<(), String> {
         // A node that restarts with an empty disk must not bootstrap, or clients would mistake it
         // for the cluster.
-        let founds = n == 0 && self.cluster.is_none();
+        let founds = n.is_multiple_of(self.cluster_size)
+            && !self.clusters.contains_key(&(n / self.cluster_size));
         let random = Random::from_seed(self.random.next());
         let scope = NodeScope::new(random.clone(), true);
         let member = &mut self.members[n];
@@ -253,7 +272,7 @@ impl World {
     }
 
     /// Simulates a power loss on one member.
-    async fn crash(&mut self, n: usize) {
+    pub(crate) async fn crash(&mut self, n: usize) {
         let member = &mut self.members[n];
         if let Some(running) = member.running.take() {
             say!("{} loses power", name(n));
@@ -300,7 +319,7 @@ impl World {
     }
 
     pub(crate) async fn start_all(&mut self) -> Result<(), String> {
-        for n in 0..MEMBERS {
+        for n in 0..self.members.len() {
             if self.members[n].running.is_none() {
                 self.start(n).await?;
             }
@@ -328,13 +347,41 @@ impl World {
         })
     }
 
+    /// `None` while it is down.
+    pub(crate) fn node(&self, n: usize) -> Option<&Node> {
+        Some(&self.members[n].running.as_ref()?.node)
+    }
+
+    /// Suspends a running member for a while.
+    pub(crate) fn pause(&self, n: usize, time: Duration) {
+        let Some(running) = &self.members[n].running else {
+            return;
+        };
+        let (scope, back) = (running.scope.clone(), self.back.clone());
+        say!("{} is paused for {time:?}", name(n));
+        scope.pause();
+        tokio::spawn(async move {
+            sleep(time).await;
+            say!("{} resumes", name(n));
+            scope.resume();
+            back.send_replace(n);
+        });
+    }
+
+    /// Sets a member's wall clock this far from the true time.
+    pub(crate) fn set_clock(&self, n: usize, offset_us: i64) {
+        say!("the clock of {} is off by {offset_us} us", name(n));
+        let clock = &self.members[n].clock;
+        clock.offset_us.store(offset_us, Ordering::Relaxed);
+    }
+
     /// How often a member's log has been truncated.
     pub(crate) fn truncations(&self, n: usize) -> u64 {
         self.members[n].log.lock().unwrap().truncations
     }
 
     pub(crate) fn cut_off(&self, n: usize) {
-        for other in 0..MEMBERS {
+        for other in 0..self.members.len() {
             self.wires.cut(n, other);
             self.wires.cut(other, n);
         }
@@ -387,11 +434,7 @@ impl World {
                     1 => -3_600_000_000,
                     _ => self.below(2_000_000) as i64 - 1_000_000,
                 };
-                say!("the clock of {} is off by {offset} us", name(n));
-                self.members[n]
-                    .clock
-                    .offset_us
-                    .store(offset, Ordering::Relaxed);
+                self.set_clock(n, offset);
             }
             11 => {
                 let ms = match self.below(2) {
@@ -420,19 +463,9 @@ impl World {
             }
             14 | 15 => {
                 // Both shorter and longer than an election takes.
-                let Some(running) = &self.members[n].running else {
-                    return Ok(());
-                };
-                let (scope, ms) = (running.scope.clone(), 50 + self.below(3000) as u64);
-                say!("{} is paused for {ms} ms", name(n));
-                scope.pause();
-                let back = self.back.clone();
-                tokio::spawn(async move {
-                    sleep(Duration::from_millis(ms)).await;
-                    say!("{} resumes", name(n));
-                    scope.resume();
-                    back.send_replace(n);
-                });
+                if self.node(n).is_some() {
+                    self.pause(n, Duration::from_millis(50 + self.below(3000) as u64));
+                }
             }
             _ => {
                 say!("the network heals");
@@ -455,12 +488,18 @@ impl World {
             if status.role == Role::Outside {
                 continue;
             }
-            let cluster = *self.cluster.get_or_insert(status.cluster);
+            let cluster = *self
+                .clusters
+                .entry(n / self.cluster_size)
+                .or_insert(status.cluster);
             if status.cluster != cluster {
                 return Err(format!("{} is of cluster {:032x}", name(n), status.cluster));
             }
             if status.role == Role::Leader {
-                let first = *self.leaders.entry(status.term).or_insert(status.id);
+                let first = *self
+                    .leaders
+                    .entry((cluster, status.term))
+                    .or_insert(status.id);
                 if first != status.id {
                     return Err(format!(
                         "{first:016x} and {:016x} led term {}",
@@ -476,18 +515,21 @@ impl World {
                 body.hash(&mut hasher);
                 let (entry, before) = ((id.leader_id.term, hasher.finish()), term);
                 term = entry.0;
-                let first = *self.logged.entry((id.index, term)).or_insert(entry.1);
+                let first = *self
+                    .logged
+                    .entry((cluster, id.index, term))
+                    .or_insert(entry.1);
                 if term < before || first != entry.1 {
                     broken.get_or_insert((id.index, before, term));
                 }
                 if id.index > status.applied {
                     return;
                 }
-                let agreed = self.applied.get(&id.index).copied();
+                let agreed = self.applied.get(&(cluster, id.index)).copied();
                 if agreed.is_some_and(|agreed| agreed != entry) {
                     differs = Some(id.index);
                 }
-                seen.push((id.index, entry));
+                seen.push(((cluster, id.index), entry));
             });
             if let Some((index, before, term)) = broken {
                 return Err(format!(

@@ -15,6 +15,7 @@ pub mod patience;
 pub mod proxy;
 mod schedule;
 pub mod scripts;
+pub mod sharded;
 pub mod shards;
 pub mod tls;
 pub mod workloads;

@@ -30,7 +30,10 @@ const _: () = assert!(
 );
 
 /// The client that only waits in blocking pops.
-const WAITER: usize = 0;
+pub(crate) const WAITER: usize = 0;
+
+/// The keys of all workloads.
+const KEYS: &str = "inbox archive jobs events members account1 account2 account3 ledger lock fence";
 
 /// Each workload with its name and database. The waiter uses the first.
 const ALL: [(&str, &str, &dyn Workload); 8] = [
@@ -99,6 +102,15 @@ impl Request {
     pub fn args(&self) -> Vec<&str> {
         self.command.iter().map(String::as_str).collect()
     }
+
+    /// The command with a hash tag before each key.
+    pub(crate) fn tagged(&self, tag: &str) -> Vec<String> {
+        let tagged = |arg: &String| match KEYS.split(' ').any(|key| key == arg) {
+            true => format!("{tag}{arg}"),
+            false => arg.clone(),
+        };
+        self.command.iter().map(tagged).collect()
+    }
 }
 
 /// The histories of all workloads in one run.
@@ -121,12 +133,21 @@ impl Workloads {
 
     /// Picks a client's next request from a random number. Client 0 only waits in blocking pops.
     pub fn next(&mut self, client: usize, chance: u64) -> Request {
+        let count = ALL.len() as u64;
+        match client {
+            WAITER => self.next_of(0, client, chance),
+            _ => self.next_of((chance % count) as usize, client, chance / count),
+        }
+    }
+
+    pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+        ALL.into_iter().map(|(name, ..)| name)
+    }
+
+    /// The next request of the workload at this position in [`Self::names`].
+    pub(crate) fn next_of(&mut self, workload: usize, client: usize, chance: u64) -> Request {
         let id = BACKLOG + self.begin();
-        let mut turn = Turn { client, id, chance };
-        let workload = match client {
-            WAITER => 0,
-            _ => turn.below(ALL.len() as u64) as usize,
-        };
+        let turn = Turn { client, id, chance };
         let command = ALL[workload].2.next(turn, &self.histories[workload]);
         Request { workload, command }
     }
@@ -183,7 +204,7 @@ impl Workloads {
 }
 
 /// A script exceeds its time limit when a fault pauses its node. It then writes nothing.
-fn is_script_timeout(reply: &Reply) -> bool {
+pub(crate) fn is_script_timeout(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(text) if text.contains("time limit"))
 }
 
