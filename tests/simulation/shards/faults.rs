@@ -43,7 +43,7 @@ enum Fault {
     Reset,
     /// Only the two leaders do not reach each other. The move must end nevertheless.
     LeadersApart,
-    /// A follower is cut off, and catches up by a snapshot that is taken in the middle of a copy.
+    /// A follower is cut off, and catches up in the middle of a copy, often by a snapshot.
     Straggler,
 }
 

@@ -1,5 +1,6 @@
 //! Clusters with several shards.
 
+mod chaos;
 mod cli;
 mod cli_replace;
 mod data;
