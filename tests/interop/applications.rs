@@ -66,6 +66,12 @@ impl Application {
         output
     }
 
+    /// Tells a script that runs until the end of its input to finish.
+    pub(crate) fn closing_input(mut self) -> Self {
+        self.process.stdin = None;
+        self
+    }
+
     /// Waits for the script, and returns its output if it failed or timed out.
     fn failure(mut self, patience: &mut Patience) -> Option<String> {
         let status = loop {
@@ -95,7 +101,7 @@ fn run_all(node: &Node, dir: &Path) {
     );
 }
 
-fn assert_succeed(applications: impl IntoIterator<Item = Application>) {
+pub(crate) fn assert_succeed(applications: impl IntoIterator<Item = Application>) {
     let mut patience = Patience::new(TIMEOUT);
     let failures: String = applications
         .into_iter()
@@ -142,8 +148,5 @@ fn sentinel_clients_survive_the_leaders_death() {
         });
     }
     nodes[0].kill();
-    for application in &mut applications {
-        application.process.stdin = None;
-    }
-    assert_succeed(applications);
+    assert_succeed(applications.map(Application::closing_input));
 }

@@ -28,5 +28,6 @@ mod push;
 mod readme;
 mod scripts;
 mod sequences;
+mod shards;
 mod starting;
 mod tls;
