@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::methods::{
-    budget, engine_share, import, latency, many_keys, memory, queue, rates, ready, restore, size,
+    budget, engine_share, import, latency, many_keys, memory, queue, rates, ready, restore, shards,
+    size,
 };
 use crate::report::Outcome;
 use crate::rows::{Method, Row};
@@ -68,6 +69,8 @@ fn measure(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
         Method::Size(collection) => size::measure(row, collection, setup),
         Method::Queue(engine) => queue::measure(row, engine, setup),
         Method::Restore => restore::measure(row, setup),
+        Method::Rebalance(members, figure) => shards::rebalance(row, members, figure, setup),
+        Method::ShardsCpu => shards::cpu(row, setup),
         Method::Import => import::measure(row, setup),
     }
 }

@@ -10,4 +10,5 @@ pub(crate) mod queue;
 pub(crate) mod rates;
 pub(crate) mod ready;
 pub(crate) mod restore;
+pub(crate) mod shards;
 pub(crate) mod size;

@@ -2,11 +2,13 @@
 
 mod capacity;
 mod data_types;
+mod shards;
 mod strings;
 mod table;
 
 use serde::{Deserialize, Serialize};
 
+use crate::methods::shards::Figure;
 use crate::methods::size;
 use crate::systems::{Kind, Spec};
 use crate::work::{Requests, Work};
@@ -19,6 +21,7 @@ pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("table", TABLE),
     ("capacity", capacity::ROWS),
     ("operations", strings::OPERATIONS),
+    ("shards", shards::ROWS),
     ("layout", data_types::LAYOUT),
     ("more", strings::MORE),
     ("sustained", strings::SUSTAINED),
@@ -87,6 +90,10 @@ pub(crate) enum Method {
     Import,
     /// The rate and the memory of `kvd archive restore`.
     Restore,
+    /// `kvd shard rebalance` between shards of this many members.
+    Rebalance(u8, Figure),
+    /// CPU time per command with several shards against one.
+    ShardsCpu,
 }
 
 /// The two sides of a throughput row. Sides with equal specs use one server.

@@ -51,7 +51,7 @@ impl Kvd {
         }
         let (first, others) = kvd.nodes.split_first().context("a node at least")?;
         for node in others {
-            let addr = format!("127.0.0.1:{}", node.raft_port);
+            let addr = node.raft_addr();
             // The first node may not be the leader yet.
             until("a node has joined", POLL_INTERVAL, || {
                 first.client()?.call(&["JOIN", &node.name, &addr])
@@ -210,6 +210,10 @@ impl Node {
     /// The client port.
     pub(crate) fn port(&self) -> u16 {
         self.port
+    }
+
+    pub(crate) fn raft_addr(&self) -> String {
+        format!("127.0.0.1:{}", self.raft_port)
     }
 
     /// The data directory.
