@@ -175,8 +175,9 @@ impl State {
         hands_over: bool,
         txn: &mut Txn<'_>,
     ) -> Outcome<Reply> {
+        let has_target = (self.map.live()).any(|shard| shard.id == self.local.details.peer);
         match self.outgoing(number) {
-            Some((Phase::Frozen, range)) if hands_over => {
+            Some((Phase::Frozen, range)) if hands_over && has_target => {
                 self.local.details.decided_ms = txn.replicated_ms();
                 self.assign(range, self.local.details.peer, self.local.details.epoch);
                 self.set_phase(Some((Phase::Moved, range)));

@@ -17,9 +17,15 @@ pub struct Holdings {
     slots: SlotSet,
     /// The number of a move that it knows to be aborted.
     aborted: Option<u64>,
+    /// The runs of its map. Their epochs tell how old the copies are.
+    runs: Vec<Run>,
 }
 
-wire_struct!(Holdings { slots, aborted });
+wire_struct!(Holdings {
+    slots,
+    aborted,
+    runs
+});
 
 impl Holdings {
     pub fn read(view: &View<'_>) -> Outcome<Self> {
@@ -28,12 +34,13 @@ impl Holdings {
             let all = has_data(view)?.then_some(SlotRange::ALL);
             return Ok(Holdings {
                 slots: SlotSet::of(all),
-                aborted: None,
+                ..Holdings::default()
             });
         };
         let mut holdings = Holdings {
             slots: state.ownership.owned.clone(),
             aborted: None,
+            runs: state.map.runs_in(SlotRange::ALL).copied().collect(),
         };
         match state.moving() {
             Some((Phase::Ready | Phase::Moved, range, _)) => holdings.slots.insert(range),
@@ -41,6 +48,13 @@ impl Holdings {
             _ => {}
         }
         Ok(holdings)
+    }
+
+    /// Whether its copy of `slot` is from `epoch` or later.
+    fn has_since(&self, slot: u16, epoch: u64) -> bool {
+        let is_recent =
+            |run: &Run| (run.range.first..=run.range.last).contains(&slot) && run.epoch >= epoch;
+        self.slots.contains(slot) && self.runs.iter().any(is_recent)
     }
 }
 
@@ -119,7 +133,7 @@ impl State {
         }
         match phase {
             // This copy is the best that is left.
-            Phase::Moved if !holdings.slots.contains(range.first) => {
+            Phase::Moved if !holdings.has_since(range.first, details.epoch) => {
                 let is_unchanged = |run: &Run| run.epoch == details.epoch;
                 let is_newest = self.map.runs_in(range).all(is_unchanged);
                 match is_newest {

@@ -462,3 +462,47 @@ fn a_survey_takes_whole_slots_up_to_its_budget_and_at_least_one() {
     assert_eq!(survey(0, 1200), (slot(b"d") - 1, 4));
     assert_eq!(survey(0, 9999), (16383, 5));
 }
+
+#[test]
+fn a_move_is_aborted_if_its_target_has_been_removed() {
+    let [mut source, mut target] = pair();
+    fill(&mut source);
+    let id = make_ready(&mut source, &mut target);
+    // A third shard has removed the target.
+    let mut map = source.state().map;
+    map.learn_shard(&Shard {
+        is_removed: true,
+        ..shard(1)
+    });
+    source.step(Step::Learn(map));
+    assert_eq!(source.step(Step::Decide(id.number, true)), Reply::Int(0));
+    assert_eq!(source.run("DBSIZE"), Reply::Int(6));
+}
+
+#[test]
+fn a_replacement_with_an_older_copy_of_the_moved_slots_does_not_get_them() {
+    // Backups from before there were shards, and from a shard that once had all slots.
+    let [mut unsharded, mut former_owner] = [Side::new(), pair().into_iter().next().unwrap()];
+    for backup in [&mut unsharded, &mut former_owner] {
+        backup.run("SET old 1");
+        let [mut source, mut target] = pair();
+        fill(&mut source);
+        let id = make_ready(&mut source, &mut target);
+        source.step(Step::Decide(id.number, true));
+        let holdings = backup.read(|view| Holdings::read(view).unwrap());
+        source.step(Step::Replace(successor(1), holdings));
+        assert_eq!(source.run("DBSIZE"), Reply::Int(6));
+    }
+}
+
+#[test]
+fn a_replacement_that_has_served_the_moved_slots_keeps_them() {
+    let [mut source, mut target] = pair();
+    fill(&mut source);
+    let id = make_ready(&mut source, &mut target);
+    source.step(Step::Decide(id.number, true));
+    target.step(conclusion(&source, id));
+    let holdings = target.read(|view| Holdings::read(view).unwrap());
+    source.step(Step::Replace(successor(1), holdings));
+    assert_eq!(source.run("DBSIZE"), Reply::Int(1));
+}

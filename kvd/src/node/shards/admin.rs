@@ -1,7 +1,7 @@
 //! Adds and removes shards, and claims lost slots.
 
 use kvd_core::command::session::shard::Addition;
-use kvd_core::keyspace::SlotRange;
+use kvd_core::keyspace::{Phase, SlotRange};
 use kvd_core::resp::Reply;
 use kvd_core::shards::{Endowment, Map, Shard, Step};
 
@@ -128,6 +128,16 @@ impl ShardNode {
         let Some(shard) = table.state.map.named(name) else {
             return refusal(format!("ERR there is no shard named {name}"));
         };
+        let moves_to_it = |other: &Shard| {
+            let moving = self
+                .routing()
+                .sighting(other)
+                .and_then(|it| it.report.moving);
+            moving.is_some_and(|(phase, (_, peer))| phase != Phase::Aborted && peer == shard.id)
+        };
+        if table.state.others().any(moves_to_it) {
+            return refusal(format!("TRYAGAIN {name} is part of a move"));
+        }
         self.commit(&Step::Remove(shard.id)).await?;
         tracing::info!(shard = name, "shard removed");
         if shard.cluster != self.core.cluster {
@@ -135,7 +145,13 @@ impl ShardNode {
             drop(self.exchange(shard, Depth::Glance).await);
         }
         self.sync().await?;
-        Ok(Reply::Ok)
+        // A source may have decided a move before it learned of the removal.
+        match self.routing().table() {
+            Some(table) if table.state.map.has_slots(shard.id) => refusal(format!(
+                "ERR {name} has received slots during its removal; keep its nodes and their data"
+            )),
+            _ => Ok(Reply::Ok),
+        }
     }
 
     pub(super) async fn claim(&self, range: SlotRange) -> Outcome<Reply> {
