@@ -64,7 +64,7 @@ const SUBCOMMANDS: &[Spec] = &[
     ),
     row(
         ("shard|replace", -2, |args| parsed(replace(args))),
-        "[NAME name] [GONE shard ...] [CHECK] [raft-address ...]",
+        "[NAME name] [GONE shard [GONE shard ...]] [CHECK] [raft-address [raft-address ...]]",
         "Makes this restored cluster take the place of a stopped shard",
     ),
     row(
@@ -118,7 +118,7 @@ pub(super) const fn refused(name: &'static str, since: &'static str) -> Spec {
         .docs(
             Group::Cluster,
             since,
-            "[arg ...]",
+            "[arg [arg ...]]",
             "Refused: use JOIN, LEAVE or kvd shard",
         )
 }
