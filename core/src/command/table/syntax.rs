@@ -41,11 +41,12 @@ fn sequence(words: &mut Words<'_>) -> (Vec<Argument>, bool) {
             "..." => repeats = true,
             "[" => {
                 let (inner, repeats) = sequence(words);
-                if repeats {
+                if repeats && ends_with(current, &inner) {
                     repeat(current, inner.len());
                 } else {
                     current.push(Argument {
                         optional: true,
+                        multiple: repeats,
                         ..together(inner)
                     });
                 }
@@ -129,9 +130,14 @@ fn together(mut parts: Vec<Argument>) -> Argument {
     }
 }
 
+fn ends_with(arguments: &[Argument], last: &[Argument]) -> bool {
+    let mut pairs = arguments.iter().rev().zip(last.iter().rev());
+    arguments.len() >= last.len() && pairs.all(|(a, b)| a.name == b.name)
+}
+
 /// Marks the last `count` arguments as repeating.
 fn repeat(arguments: &mut Vec<Argument>, count: usize) {
-    let at = arguments.len().saturating_sub(count.max(1));
+    let at = arguments.len() - count;
     let last = arguments.split_off(at);
     arguments.push(Argument {
         multiple: true,
@@ -205,6 +211,8 @@ mod tests {
                 "option:oneof(A=a:pure-token B=b:pure-token) key:key",
             ),
             ("key [key ...]", "key:key*"),
+            ("[key ...]", "key:key?*"),
+            ("command [arg ...]", "command:string arg:string?*"),
             (
                 "key value [key value ...]",
                 "key:block(key:key value:string)*",
@@ -228,6 +236,18 @@ mod tests {
             ),
         ] {
             assert_eq!(text(&parse(syntax)), expected, "{syntax}");
+        }
+    }
+
+    /// redis-cli 7.0 crashes on one.
+    #[test]
+    fn no_row_has_an_empty_block() {
+        fn is_sound(argument: &Argument) -> bool {
+            matches!(argument.kind, "block" | "oneof") != argument.parts.is_empty()
+                && argument.parts.iter().all(is_sound)
+        }
+        for spec in crate::command::all() {
+            assert!(parse(spec.syntax).iter().all(is_sound), "{}", spec.name);
         }
     }
 
