@@ -39,7 +39,8 @@ impl<S: Host> Connection<S> {
         self.session.track_read(&request);
         self.session.reset_caching_flag(Some(request.spec));
         let (mut command, mut hold) = (Some(command), Hold::default());
-        let mut started = Instant::now();
+        let arrived = Instant::now();
+        let mut started = arrived;
         let Served { reply, index } = loop {
             if let Err(reply) = self.place_blocking(&request, &mut hold).await {
                 self.batch.push_reply(reply);
@@ -47,7 +48,10 @@ impl<S: Host> Connection<S> {
             }
             let command = command.take().or_else(|| request.blocking());
             let (command, waited_from) = (command.expect("the request may wait"), started);
-            let Some(served) = self.serve_blocking(&request, command, &mut started).await else {
+            let Some(served) = self
+                .serve_blocking(&request, command, arrived, &mut started)
+                .await
+            else {
                 self.session.closing = true;
                 return Ok(());
             };
@@ -87,6 +91,7 @@ impl<S: Host> Connection<S> {
         &mut self,
         request: &Request,
         command: Blocking,
+        arrived: Instant,
         started: &mut Instant,
     ) -> Option<Served> {
         let shared = self.session.shared.clone();
@@ -130,7 +135,7 @@ impl<S: Host> Connection<S> {
         }
         ticket.block(&waiter);
         let served = self
-            .wait_blocked(request, &waiter, started.elapsed())
+            .wait_blocked(request, &waiter, arrived.elapsed())
             .await?;
         *started = Instant::now();
         // ONCE must store a timeout too: an earlier try may be waiting, or served, on another node.

@@ -2,6 +2,7 @@
 
 mod affinity;
 mod authorization;
+mod blocking;
 mod client;
 mod cluster;
 mod config;
