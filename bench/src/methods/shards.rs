@@ -148,45 +148,69 @@ fn write_ahead_of_moves(ports: [u16; 2], keys: u64, is_done: &AtomicBool) -> Res
     Ok(held)
 }
 
-/// Each shard gets the data and the clients that the lone one has. The shards take turns, as if
-/// each had this machine to itself, and the idle ones' CPU time counts too.
-pub(crate) fn cpu(row: &Row, setup: &Setup) -> Result<Outcome> {
-    let mut sides = Vec::new();
-    for count in [1, 2, SHARDS_MAX] {
-        let shards = (0..count)
+/// A cluster of the CPU row.
+struct Side {
+    /// Each with the numbers of its keys.
+    shards: Vec<(Kvd, Vec<u64>)>,
+    turns: Vec<Sample>,
+}
+
+impl Side {
+    fn start(setup: &Setup, count: u64) -> Result<Side> {
+        let nodes = (0..count)
             .map(|_| start(setup, 1))
             .collect::<Result<Vec<_>>>()?;
-        for new in &shards[1..] {
-            add(setup, &shards[0], new)?;
-            shard_command(setup, &shards[0], &["rebalance"])?;
+        for new in &nodes[1..] {
+            add(setup, &nodes[0], new)?;
+            shard_command(setup, &nodes[0], &["rebalance"])?;
         }
-        let processes = Vec::from_iter(shards.iter().flat_map(Kvd::processes));
-        let mut turns = Vec::new();
-        for shard in &shards {
-            let (mut client, keys) = (shard.leader()?.client()?, setup.sizes.keys / SHARDS_MAX);
-            let ranges = own_slots(&mut client)?;
-            let is_own = |slot| {
-                ranges
-                    .iter()
-                    .any(|(first, last)| (*first..=*last).contains(&slot))
-            };
+        let mut shards = Vec::new();
+        for shard in nodes {
+            let ranges = own_slots(&mut shard.leader()?.client()?)?;
+            let is_own = |slot| ranges.iter().any(|(first, last)| (*first..=*last).contains(&slot));
             let own = (0..).filter(|number| is_own(slot(&resp::key(*number))));
-            let numbers = Vec::from_iter(own.take(keys as usize));
-            // The first round creates the keys.
-            for round in 0..=setup.sizes.rounds {
-                let before = Usage::of_all(&processes)?;
-                let mut sample = set_keys(shard, numbers.clone(), round, 2 * setup.sizes.keys)?;
-                sample.set_cost(Usage::of_all(&processes)? - before, 2 * setup.sizes.keys);
-                turns.extend((round > 0).then_some(sample));
-            }
+            let numbers = Vec::from_iter(own.take((setup.sizes.keys / SHARDS_MAX) as usize));
+            // This creates the keys.
+            set_keys(&shard, numbers.clone(), 0, 2 * setup.sizes.keys)?;
+            shards.push((shard, numbers));
         }
-        let each = |figure: fn(&Sample) -> f64| median(&Vec::from_iter(turns.iter().map(figure)));
+        let turns = Vec::new();
+        Ok(Side { shards, turns })
+    }
+
+    /// Loads the next shard. The idle ones' CPU time counts too.
+    fn take_turn(&mut self, commands: u64) -> Result<()> {
+        let processes = Vec::from_iter(self.shards.iter().flat_map(|it| it.0.processes()));
+        let turn = self.turns.len();
+        let (shard, numbers) = &self.shards[turn % self.shards.len()];
+        let before = Usage::of_all(&processes)?;
+        let mut sample = set_keys(shard, numbers.clone(), 1 + turn as u32, commands)?;
+        sample.set_cost(Usage::of_all(&processes)? - before, commands);
+        self.turns.push(sample);
+        Ok(())
+    }
+
+    fn summary(&self) -> (String, Sample) {
+        let each = |figure: fn(&Sample) -> f64| median(&Vec::from_iter(self.turns.iter().map(figure)));
         let sample = Sample {
             cpu_us: each(|sample| sample.cpu_us),
             ..Sample::of_rate(each(|sample| sample.rate))
         };
-        sides.push((format!("kvd, {count} shards"), sample));
+        (format!("kvd, {} shards", self.shards.len()), sample)
     }
+}
+
+/// Each shard gets the data and the clients that the lone one has. The shards take turns, as if
+/// each had this machine to itself. So do the clusters, because the machine's speed drifts.
+pub(crate) fn cpu(row: &Row, setup: &Setup) -> Result<Outcome> {
+    let sides = [1, 2, SHARDS_MAX].map(|count| Side::start(setup, count));
+    let mut sides = sides.into_iter().collect::<Result<Vec<_>>>()?;
+    for _ in 0..u64::from(setup.sizes.rounds) * SHARDS_MAX {
+        for side in &mut sides {
+            side.take_turn(setup.sizes.keys)?;
+        }
+    }
+    let sides = Vec::from_iter(sides.iter().map(Side::summary));
     let cpu_us = Vec::from_iter(sides.iter().map(|(_, sample)| sample.cpu_us));
     let figure = cpu_us[1].max(cpu_us[2]) / cpu_us[0];
     let note = format!("µs per command with 1, 2 and 4 shards: {cpu_us:.2?}");
