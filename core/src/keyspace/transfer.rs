@@ -54,45 +54,65 @@ impl std::ops::AddAssign for Size {
     }
 }
 
-/// The longest start of `range` that costs at most `budget`, or else its first slot, with its size.
-/// That slot is measured only up to a cost of `limit`.
-pub fn survey(
-    view: &View<'_>,
-    mut range: SlotRange,
+/// Finds the longest start of a range that costs at most a budget, or else its first slot.
+///
+/// It takes several passes in the order of the slots, each of which shortens the range for the next.
+pub(crate) struct Survey {
+    range: SlotRange,
     budget: u64,
+    /// The first slot is measured only up to this cost.
     limit: u64,
-) -> Result<(SlotRange, Size), Failure> {
-    let mut sizes: BTreeMap<u16, Size> = BTreeMap::new();
-    for view in view.databases_in_use()? {
-        let (mut total, [from, to]) = (Size::default(), bounds(range));
-        view.stored_records(from, to, &mut |place, key, header, payload| {
-            let size = Size {
-                keys: 1,
-                bytes: (key.len() + payload.len()) as u64 + header.page_bytes,
-            };
-            total += size;
-            *sizes.entry(place.slot()).or_default() += size;
-            let is_first = place.slot() == range.first;
-            if total.cost() <= if is_first { limit.max(budget) } else { budget } {
-                return Flow::Continue;
-            }
-            range.last = place.slot().saturating_sub(1).max(range.first);
-            Flow::Stop
-        })?;
-    }
-    let mut total = Size::default();
-    for (&slot, &size) in sizes.range(range.slots()) {
-        if slot > range.first && total.cost() + size.cost() > budget {
-            range.last = slot - 1;
-            break;
+    sizes: BTreeMap<u16, Size>,
+    this_pass: Size,
+}
+
+impl Survey {
+    pub(crate) fn new(range: SlotRange, budget: u64, limit: u64) -> Self {
+        Survey {
+            range,
+            budget,
+            limit: limit.max(budget),
+            sizes: BTreeMap::new(),
+            this_pass: Size::default(),
         }
-        total += size;
     }
-    // The empty slots after a large one need not wait for it.
-    if total.cost() > budget {
-        range.last = range.first;
+
+    /// Counts an item, and says whether the pass goes on.
+    pub(crate) fn add(&mut self, slot: u16, size: Size) -> Flow {
+        self.this_pass += size;
+        *self.sizes.entry(slot).or_default() += size;
+        let is_first = slot == self.range.first;
+        if self.this_pass.cost() <= if is_first { self.limit } else { self.budget } {
+            return Flow::Continue;
+        }
+        self.range.last = slot.saturating_sub(1).max(self.range.first);
+        Flow::Stop
     }
-    Ok((range, total))
+
+    /// Makes a pass over each database. Returns the slots, with their size.
+    pub(crate) fn finish(mut self, view: &View<'_>) -> Result<(SlotRange, Size), Failure> {
+        for view in view.databases_in_use()? {
+            self.this_pass = Size::default();
+            let [from, to] = bounds(self.range);
+            view.stored_records(from, to, &mut |place, key, header, payload| {
+                let bytes = (key.len() + payload.len()) as u64 + header.page_bytes;
+                self.add(place.slot(), Size { keys: 1, bytes })
+            })?;
+        }
+        let (mut range, mut total) = (self.range, Size::default());
+        for (&slot, &size) in self.sizes.range(range.slots()) {
+            if slot > range.first && total.cost() + size.cost() > self.budget {
+                range.last = slot - 1;
+                break;
+            }
+            total += size;
+        }
+        // The empty slots after a large one need not wait for it.
+        if total.cost() > self.budget {
+            range.last = range.first;
+        }
+        Ok((range, total))
+    }
 }
 
 fn bounds(range: SlotRange) -> [Place; 2] {

@@ -5,8 +5,9 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use super::Outcome;
 use crate::command::replicated::once;
-use crate::keyspace::transfer::Exporter;
-use crate::keyspace::{SlotRange, View};
+use crate::keyspace::transfer::{Exporter, Size, Survey};
+use crate::keyspace::{SlotRange, View, slot};
+use crate::storage::Flow;
 use crate::wire_struct;
 
 /// One entry's part of a copy.
@@ -30,6 +31,33 @@ impl Chunk {
     }
 }
 
+/// The longest start of `range` whose copy costs at most `budget`, or else its first slot, with its
+/// size. That slot is measured only up to a cost of `limit`.
+pub fn survey(
+    view: &View<'_>,
+    range: SlotRange,
+    budget: u64,
+    limit: u64,
+) -> Outcome<(SlotRange, Size)> {
+    let mut survey = Survey::new(range, budget, limit);
+    let mut tokens = once::slots::tokens_in(view, &[range])?;
+    tokens.sort_by_cached_key(|name| slot(name.as_bytes()));
+    for name in tokens {
+        let keys = once::slots::keys_of(view, &name)?;
+        let bytes = keys
+            .iter()
+            .map(|(key, bytes)| (key.len() + bytes) as u64)
+            .sum();
+        if matches!(
+            survey.add(slot(name.as_bytes()), Size { keys: 0, bytes }),
+            Flow::Stop
+        ) {
+            break;
+        }
+    }
+    Ok(survey.finish(view)?)
+}
+
 /// The source reads its copy with this, and the target the digest of what it has stored.
 pub struct Copier {
     range: SlotRange,
@@ -37,7 +65,7 @@ pub struct Copier {
     /// The tokens that are left, once they have been listed.
     tokens: Option<Vec<String>>,
     /// The keys that are left of the current token.
-    token_keys: std::vec::IntoIter<(String, Bytes)>,
+    token_keys: std::vec::IntoIter<(String, usize)>,
     tokens_digest: u128,
 }
 
@@ -60,7 +88,10 @@ impl Copier {
         };
         let mut size = chunk.records.len();
         while self.records.is_done() && size < bytes {
-            if let Some((key, value)) = self.token_keys.next() {
+            if let Some((key, _)) = self.token_keys.next() {
+                let Some(value) = view.system(&key)? else {
+                    continue;
+                };
                 let hash = xxh3_128_with_seed(&value, xxh3_64(key.as_bytes()));
                 self.tokens_digest = self.tokens_digest.wrapping_add(hash);
                 size += key.len() + value.len();

@@ -111,6 +111,11 @@ pub fn libraries_digest(view: &View<'_>) -> Outcome<u128> {
     Ok(hash.digest128())
 }
 
+/// An import excludes moves.
+pub fn is_importing(view: &View<'_>) -> Outcome<bool> {
+    Ok(view.databases()?.imports.phase.is_running())
+}
+
 /// Refuses unless this cluster can become a new shard.
 pub fn check_vacant(view: &View<'_>) -> Outcome {
     match State::read(view)? {
@@ -120,9 +125,7 @@ pub fn check_vacant(view: &View<'_>) -> Outcome {
             None => Ok(()),
         },
         Some(state) if state.is_shared() => refusal("ERR it is a shard of another cluster"),
-        _ if view.databases()?.imports.phase.is_running() => {
-            refusal("ERR an import is in progress on it")
-        }
+        _ if is_importing(view)? => refusal("ERR an import is in progress on it"),
         _ if has_data(view)? => {
             refusal("ERR it is not empty; a new shard has no keys or functions")
         }

@@ -24,10 +24,10 @@ mod step;
 mod tests;
 pub mod wire;
 
-pub use self::copy::{Chunk, Copier};
+pub use self::copy::{Chunk, Copier, survey};
 pub use self::label::{Label, parse_ranges, show_ranges};
 pub use self::map::{Map, Member, Run, Shard, ShardId};
-pub use self::membership::{Endowment, check_vacant, libraries_digest};
+pub use self::membership::{Endowment, check_vacant, is_importing, libraries_digest};
 pub use self::replacement::{Holdings, reconcile};
 pub use self::state::{Move, State};
 pub use self::step::{Handover, MoveId, Step};

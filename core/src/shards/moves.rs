@@ -1,7 +1,8 @@
 //! The steps of a move, on its source and on its target.
 
 use super::{
-    Chunk, Handover, Move, MoveId, Outcome, Run, ShardId, State, libraries_digest, refusal,
+    Chunk, Handover, Move, MoveId, Outcome, Run, ShardId, State, is_importing, libraries_digest,
+    refusal,
 };
 use crate::command::replicated::once;
 use crate::keyspace::{Phase, SlotRange, Txn};
@@ -27,7 +28,7 @@ impl State {
     /// Refuses unless a move could begin here now.
     pub(super) fn check_idle(&self, txn: &Txn<'_>) -> Outcome {
         let name = &self.own().name;
-        if txn.view().databases()?.imports.phase.is_running() {
+        if is_importing(&txn.view())? {
             return refusal(format!("ERR an import is in progress on {name}"));
         }
         if self.is_superseded() {

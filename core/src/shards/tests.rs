@@ -8,9 +8,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::wire::Wire as _;
 use super::*;
 use crate::command::{self, Call};
-use crate::keyspace::{
-    Limits, Phase, SlotRange, SlotUse, Txn, Verdict, View, slot, snapshot, transfer,
-};
+use crate::keyspace::{Limits, Phase, SlotRange, SlotUse, Txn, Verdict, View, slot, snapshot};
 use crate::storage::{Mark, MemoryEngine, Store};
 
 const B: u16 = 3300;
@@ -452,8 +450,7 @@ fn a_survey_takes_whole_slots_up_to_its_budget_and_at_least_one() {
     }
     let survey = |first, budget| {
         let range = SlotRange::new(first, 16383).unwrap();
-        let (range, size) =
-            side.read(|view| transfer::survey(view, range, budget, u64::MAX).unwrap());
+        let (range, size) = side.read(|view| survey(view, range, budget, u64::MAX).unwrap());
         (range.last, size.keys)
     };
     assert_eq!(survey(0, 0), (B - 1, 0));

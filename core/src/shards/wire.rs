@@ -217,7 +217,8 @@ wire_struct!(MoveRequest {
     to,
     bytes_max,
     is_forced,
-    token
+    token,
+    is_check
 });
 wire_struct!(Replacement {
     name,

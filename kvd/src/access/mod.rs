@@ -6,13 +6,13 @@
 mod log;
 mod login;
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvd_core::command::replicated::acl::{User, Users};
+use kvd_core::command::replicated::acl::{DEFAULT_USER, User, Users};
 use kvd_core::keyspace::corruption;
 use kvd_core::storage;
 use tokio::time::Instant;
@@ -27,6 +27,8 @@ pub struct Access {
     /// Locked throughout a change, so that observers see changes in order.
     observers: Mutex<Vec<Weak<dyn Observer>>>,
     pub(crate) log: DenialLog,
+    /// The node's own `default` user has a password.
+    pub(crate) has_requirepass: AtomicBool,
     /// The origin of `alive_until_ms`; unset until the node has joined a cluster.
     epoch: OnceLock<Instant>,
     /// If the node has not renewed this in time, it was paused and may have missed a change.
@@ -67,6 +69,10 @@ pub(crate) struct Caller {
 impl Access {
     pub(crate) fn directory(&self) -> Directory {
         self.directory.lock().expect("no panic while held").clone()
+    }
+
+    pub(crate) fn stores_default_user(&self) -> bool {
+        self.directory().user(DEFAULT_USER).is_some()
     }
 
     pub(crate) fn observe(&self, observer: Weak<dyn Observer>) {

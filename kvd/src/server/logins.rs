@@ -9,6 +9,7 @@ use kvd_core::command::replicated::acl::{DEFAULT_USER, User};
 
 use super::clients::ClientEntry;
 use super::listener::is_loopback;
+use super::settings::LiveSettings;
 use super::{Host, RespServer, Shared};
 use crate::access::{Access, Directory, Login, Observer};
 use crate::push::KeyFilter;
@@ -31,18 +32,20 @@ impl SharedLogin {
 
 impl<S: Host> Shared<S> {
     pub(super) fn follow_users(self: &Arc<Self>) {
-        let values = &self.settings().values;
-        self.access().log.set_limit(values.acllog_max_len);
+        let settings = self.settings();
+        let values = &settings.values;
+        self.configure_access(&settings);
         self.access().observe(Arc::<Self>::downgrade(self));
         if values.acl_recovery {
             tracing::warn!("--acl-recovery: loopback clients with --requirepass bypass the ACLs");
-        } else if values.requirepass.is_some() && self.stores_default_user() {
+        } else if values.requirepass.is_some() && self.access().stores_default_user() {
             tracing::warn!("--requirepass is ignored: ACL SETUSER has changed the default user");
         }
     }
 
-    pub(super) fn stores_default_user(&self) -> bool {
-        self.access().directory().user(DEFAULT_USER).is_some()
+    pub(super) fn configure_access(&self, settings: &LiveSettings) {
+        self.access().log.set_limit(settings.values.acllog_max_len);
+        (self.access().has_requirepass).store(settings.password.is_some(), SeqCst);
     }
 
     pub(super) fn access(&self) -> &Access {

@@ -272,7 +272,7 @@ impl<S: Host> Shared<S> {
         changed.configure(self.host.audience(), &self.scripts);
         self.host
             .set_budgets(changed.values.maxmemory, changed.values.recovery_target);
-        self.access().log.set_limit(changed.values.acllog_max_len);
+        self.configure_access(&changed);
         *self.settings.lock().expect("no panic while held") = changed.into();
         self.settings_changes.fetch_add(1, SeqCst);
     }

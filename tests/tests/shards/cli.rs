@@ -225,7 +225,7 @@ fn a_terminal_is_asked_before_the_first_shard_is_added() {
 }
 
 #[test]
-fn a_new_shard_without_the_password_is_reached_over_tls_and_reported() {
+fn a_new_shard_is_reached_over_tls_and_needs_a_password_too() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let node = |name| Node::new(temp.path(), name, "redb").with_tls();
     let (mut first, mut second) = (node("first").with(&["--requirepass=pw"]), node("second"));
@@ -241,11 +241,11 @@ fn a_new_shard_without_the_password_is_reached_over_tls_and_reported() {
         "NOAUTH",
     );
     let line = format!("shard add {} --rebalance {login} -a pw", second.tls_addr());
-    let output = kvd(&words(&line));
-    let warning = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{warning}");
-    says(&warning, "shard1 serves clients without a password");
-    assert_eq!(slot_counts(&second), [8192, 8192]);
+    refused(&words(&line), exit::CONFIG, "it has no requirepass");
+    assert!(!done(&words(&list)).contains("shard1"));
+    second.client().asks("CONFIG SET requirepass pw", "OK");
+    done(&words(&line));
+    says(&done(&words(&list)), "shard1 up 8192");
 }
 
 #[test]

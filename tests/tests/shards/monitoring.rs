@@ -4,12 +4,15 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use kvd::exit;
 use kvd_tests::http::{get, listening};
+use kvd_tests::refused;
 use kvd_tests::shards::{add, start};
 use kvd_tests::{Client, Node, built, done, free_port, repository, shared, text, until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::cli::{says, shard};
+use super::hang_target;
 use crate::dialogue::Dialogue as _;
 
 #[test]
@@ -60,25 +63,7 @@ fn a_move_that_cannot_end_is_shown() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let [first, second] = [0, 1].map(|n| start(temp.path(), n, 1, &[]).remove(0));
     add(&first, &second);
-    for n in 0..4 {
-        let set = ["SET", &format!("{{a}}{n}"), &"x".repeat(1 << 20)];
-        assert!(!first.client().call(&set).is_error());
-    }
-    let [mut client, mut back] = [&first, &second].map(Node::client);
-    until("the target hangs in a move", || {
-        client.say("SHARD MOVE 15495 15495 shard1 FORCE");
-        until("the move has begun", || {
-            first.info_number("shard_move_id") + first.info_number("shard_moves") > 0
-        });
-        second.pause();
-        let is_stuck = first.info_number("shard_move_id") > 0;
-        if !is_stuck {
-            second.resume();
-            client.receive().unwrap();
-            back.call(&["SHARD", "MOVE", "15495", "15495", "shard0", "FORCE"]);
-        }
-        is_stuck
-    });
+    let _client = hang_target(&first, &second, "");
     says(
         &first.info("shard_move0").unwrap(),
         "from=shard0,to=shard1,first=15495",
@@ -92,9 +77,10 @@ struct Dev(Child);
 
 impl Dev {
     /// Returns once it has printed `ready`.
-    fn start(directory: &Path, [port, raft_port]: [u16; 2], shards: &str, ready: &str) -> Self {
+    fn start(directory: &Path, [port, raft_port]: [u16; 2], flags: &str, ready: &str) -> Self {
         let child = Command::new(built().join("kvd"))
-            .args(["dev", "--nodes=2", "--shards", shards, text(directory)])
+            .args(["dev", text(directory)])
+            .args(flags.split_whitespace())
             .args([format!("--port={port}"), format!("--raft-port={raft_port}")])
             .stdout(Stdio::piped())
             .spawn();
@@ -128,19 +114,32 @@ fn dev_grows_its_cluster_into_shards_and_keeps_them_as_they_are() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let ports = [free_ports(6), free_ports(6)];
     let [first, last] = [0, 5].map(|n| format!("127.0.0.1:{}", ports[0] + n));
-    let dev = Dev::start(temp.path(), ports, "1", "a cluster of 2 serves");
+    let dev = Dev::start(temp.path(), ports, "--nodes=2", "a cluster of 2 serves");
     Client::connect(&first).unwrap().asks("SET a 1", "OK");
     drop(dev);
 
     let connect = format!("redis-cli -c -p {}", ports[0]);
-    let dev = Dev::start(temp.path(), ports, "3", &connect);
+    let is_refused = |flags: &str, part| {
+        let mut args = vec!["dev", text(temp.path())];
+        let ports = [
+            format!("-p{}", ports[0]),
+            format!("--raft-port={}", ports[1]),
+        ];
+        args.extend(flags.split(' ').chain(ports.iter().map(String::as_str)));
+        refused(&args, exit::USAGE, part);
+    };
+    is_refused("--shards=3 --nodes=1", "a cluster of 2 nodes");
+    let dev = Dev::start(temp.path(), ports, "--shards=3 --nodes=2", &connect);
     let list = || done(&["shard", "list", "--addr", &last]);
     says(&list(), "shard1 up 5461 33.3% 0");
     says(&list(), "shard2 up 5461 33.3% 1");
     done(&["shard", "move", "0-9", "--to", "shard1", "--addr", &first]);
     drop(dev);
 
-    let _dev = Dev::start(temp.path(), ports, "3", &connect);
+    for flags in ["--shards=2", "--nodes=3"] {
+        is_refused(flags, "3 shards of 2 nodes");
+    }
+    let _dev = Dev::start(temp.path(), ports, "", &connect);
     says(&list(), "0-9,5462-10922");
     Client::connect(&last).unwrap().asks("GET a", "1");
 }

@@ -152,6 +152,43 @@ fn a_handover_redirects_waiters_fails_watches_and_invalidates_caches() {
 }
 
 #[test]
+fn every_shard_knows_the_new_owner_when_a_subscription_ends() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let shards = even(temp.path(), 3, 1, &[]);
+    for round in 0..6 {
+        let [from, to, other] = [0, 1, 2].map(|n| (round + n) % 3);
+        let [mut subscriber, mut mover, mut asker] =
+            [from, from, other].map(|n| shards[n][0].client());
+        subscriber.asks("SSUBSCRIBE b", "[ssubscribe b 1]");
+        mover.say(&format!("SHARD MOVE 3300 3300 shard{to}"));
+        subscriber.hears("[sunsubscribe b 0]");
+        assert_eq!(asker.call(&["GET", "b"]), moved("b", &shards[to][0]));
+        assert!(!mover.receive().unwrap().is_error());
+    }
+}
+
+#[test]
+fn stored_replies_count_towards_the_size_of_a_slot() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let shards = even(temp.path(), 2, 1, &["--hold", "300"]);
+    let mut client = shards[0][0].client();
+    let token = text(client.call(&["ONCE.TOKENFOR", "b"]));
+    let script = "return string.rep('x', 500000)";
+    for sequence in 1..=16 {
+        let once = ["ONCE", &token, &sequence.to_string(), "EVAL", script, "0"];
+        assert_eq!(text(client.call(&once)).len(), 500_000);
+    }
+    let measured = shown(&client.call(&["SHARD", "MEASURE", "0", "8191"]));
+    assert!(measured.starts_with("[keys 0 bytes 800"), "{measured}");
+    assert!(measured.ends_with("large [3300]]"), "{measured}");
+    move_key(&shards[0][0], "b", "shard1");
+    let repeated = ["ONCE", &token, "16", "EVAL", "return 1", "0"];
+    assert_eq!(text(shards[1][0].client().call(&repeated)).len(), 500_000);
+}
+
+#[test]
 fn a_token_moves_with_its_slot() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();

@@ -63,10 +63,14 @@ fn a_restored_shard_serves_only_the_slots_that_are_still_its_own() {
     assert_eq!(first.client().call(&["GET", "b"]), moved("b", &copy));
 
     // The original learns that it has been replaced, and changes nobody's map.
+    first.pause();
     original.start();
-    until("the original is fenced", || {
-        status(&original).fenced.is_some()
-    });
+    let mut waiter = original.client();
+    waiter.say("BLPOP {a}queue 0");
+    until("it waits", || original.info_number("blocked_clients") == 1);
+    first.resume();
+    assert_error(waiter.receive().unwrap(), "has been replaced");
+    assert!(status(&original).fenced.is_some());
     original.client().asks("SET a 2", "-CLUSTERDOWN");
     move_key(&copy, "a", "shard0");
     first.client().asks("GET a", "kept");

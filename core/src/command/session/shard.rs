@@ -51,7 +51,7 @@ const SUBCOMMANDS: &[Spec] = &[
     .complexity("O(N) with N keys in the slots"),
     row(
         ("shard|move", -5, |args| parsed(move_slots(args))),
-        "first last shard [BYTES bytes] [FORCE] [TOKEN token]",
+        "first last shard [BYTES bytes] [FORCE] [TOKEN token] [CHECK]",
         "Moves the first slots of a range, as many as take about 100 ms, to another shard",
     )
     .complexity("O(N) with N bytes in the moved slots"),
@@ -164,6 +164,8 @@ pub struct MoveRequest {
     /// Moves a slot even if its writers may be held for too long.
     pub is_forced: bool,
     pub token: Option<String>,
+    /// Only check that the target would take slots, and has room for `bytes_max`.
+    pub is_check: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -255,12 +257,14 @@ fn move_slots(args: &[&[u8]]) -> Result<Request, Reply> {
         bytes_max: None,
         is_forced: false,
         token: None,
+        is_check: false,
     };
     let mut rest = &args[5..];
     while let Some(option) = rest.split_off_first() {
         match &*option.to_ascii_uppercase() {
             b"BYTES" => request.bytes_max = Some(count(take::<1>(&mut rest)?[0])?),
             b"FORCE" => request.is_forced = true,
+            b"CHECK" => request.is_check = true,
             b"TOKEN" => request.token = Some(name(take::<1>(&mut rest)?[0])?),
             _ => return Err(syntax_error()),
         }

@@ -51,7 +51,7 @@ impl View<'_> {
         Ok(found)
     }
 
-    pub(in crate::keyspace) fn scan_systems(
+    pub(crate) fn scan_systems(
         &self,
         prefix: &str,
         out: &mut dyn FnMut(&str, &[u8]) -> Flow,

@@ -1,6 +1,8 @@
 //! `kvd dev`: a local cluster for development. Each node is a child process that may die on its
 //! own, and its log lines are prefixed with its name.
 
+mod layout;
+
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::net::{Ipv4Addr, TcpListener};
@@ -15,6 +17,7 @@ use kvd_core::resp::Reply;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use self::layout::Layout;
 use crate::client::Endpoint;
 use crate::line_queue::LineQueue;
 use crate::output::shell_word;
@@ -59,12 +62,12 @@ macro_rules! print_line {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct DevFlags {
-    /// Number of nodes, in each shard
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
-    nodes: u16,
-    /// Number of shards, which get equal parts of the slots
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=16))]
-    shards: u16,
+    /// Number of nodes, in each shard [default: that of the shards in the directory, or 3]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
+    nodes: Option<u16>,
+    /// Number of shards, which get equal parts of the slots [default: those in the directory, or 1]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=16))]
+    shards: Option<u16>,
     /// Client port of the first node; the others use the following ports
     #[arg(long, short, default_value_t = 6379)]
     port: u16,
@@ -87,9 +90,8 @@ pub(crate) struct DevFlags {
 }
 
 impl DevFlags {
-    /// The number of nodes in all shards.
-    fn all_nodes(&self) -> u16 {
-        self.nodes * self.shards
+    fn parent(&self) -> &Path {
+        self.dir.as_ref().unwrap_or(&self.directory)
     }
 }
 
@@ -119,7 +121,9 @@ pub(crate) fn run(flags: &DevFlags) -> Result<(), Failed> {
 }
 
 async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
-    let nodes = nodes_of(flags)?;
+    let layout = Layout::choose(flags.parent(), flags.shards, flags.nodes)?;
+    let nodes = nodes_of(flags, layout)?;
+    layout.record(flags.parent())?;
     let mut stop_signals = StopSignals::new()?;
     let (mut children, mut restarts) = (BTreeMap::new(), BTreeMap::new());
     for node in &nodes {
@@ -130,7 +134,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     let pids = { nodes.iter() }
         .map(|node| children[&node.name].id())
         .collect();
-    let mut joined = join_in_background(&nodes, pids, flags.nodes.into());
+    let mut joined = join_in_background(&nodes, pids, layout.nodes.into());
     let mut look = tokio::time::interval(Duration::from_millis(100));
     let failed = loop {
         tokio::select! {
@@ -160,7 +164,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
         stop(&mut children);
         return Err(failed);
     }
-    print_ports(flags, &nodes, out);
+    print_ports(layout, &nodes, out);
     for Node {
         name, http_addr, ..
     } in &nodes
@@ -195,15 +199,19 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     Ok(())
 }
 
-fn print_ports(flags: &DevFlags, nodes: &[Node], out: &LineQueue) {
-    for members in nodes.chunks(flags.nodes.into()) {
+fn print_ports(layout: Layout, nodes: &[Node], out: &LineQueue) {
+    for members in nodes.chunks(layout.nodes.into()) {
         let ports = Vec::from_iter(members.iter().map(|node| node.port.to_string())).join(", ");
-        let kind = if flags.shards > 1 { "shard" } else { "cluster" };
+        let kind = if layout.shards > 1 {
+            "shard"
+        } else {
+            "cluster"
+        };
         let count = members.len();
         print_line!(out, "dev   | a {kind} of {count} serves on ports {ports}");
     }
-    if flags.shards > 1 {
-        let (count, port) = (flags.shards, flags.port);
+    if layout.shards > 1 {
+        let (count, port) = (layout.shards, nodes[0].port);
         print_line!(
             out,
             "dev   | connect to the {count} shards: redis-cli -c -p {port}"
@@ -214,20 +222,20 @@ fn print_ports(flags: &DevFlags, nodes: &[Node], out: &LineQueue) {
 
 /// The nodes, on consecutive ports. They are numbered through all shards, so the directory of a
 /// cluster without shards can become the first one.
-fn nodes_of(flags: &DevFlags) -> Result<Vec<Node>, Failed> {
+fn nodes_of(flags: &DevFlags, layout: Layout) -> Result<Vec<Node>, Failed> {
     let port = |name: &str, first: u16, n: u16| {
         first.checked_add(n).ok_or_else(|| {
-            let nodes = flags.all_nodes();
+            let nodes = layout.all_nodes();
             let message = format!("{name} {first} leaves no room for {nodes} nodes below 65536");
             Failed::new(exit::USAGE, message)
         })
     };
-    (0..flags.all_nodes())
+    (0..layout.all_nodes())
         .map(|n| {
             let client_port = port("port", flags.port, n)?;
             let http_port = match flags.http_port {
                 Some(first) => port("http-port", first, n)?,
-                None => default_http_port(flags, client_port)?,
+                None => default_http_port(flags, layout, client_port)?,
             };
             Ok(Node {
                 http_addr: format!("{}:{http_port}", Ipv4Addr::LOCALHOST),
@@ -240,8 +248,8 @@ fn nodes_of(flags: &DevFlags) -> Result<Vec<Node>, Failed> {
 }
 
 /// A port that the user did not choose must not keep the cluster from starting.
-fn default_http_port(flags: &DevFlags, client_port: u16) -> Result<u16, Failed> {
-    let is_for_raft = |port: &u16| port.wrapping_sub(flags.raft_port) < flags.all_nodes();
+fn default_http_port(flags: &DevFlags, layout: Layout, client_port: u16) -> Result<u16, Failed> {
+    let is_for_raft = |port: &u16| port.wrapping_sub(flags.raft_port) < layout.all_nodes();
     let usual = client_port
         .checked_add(HTTP_PORT_OFFSET)
         .filter(|port| !is_for_raft(port));
@@ -261,13 +269,7 @@ fn command_of(node: &Node, flags: &DevFlags) -> Result<Command, Failed> {
     // The command must also work from another working directory.
     let absolute =
         |path: &Path| std::path::absolute(path).map_err(|error| Failed::io(path, &error));
-    let directory = absolute(
-        &flags
-            .dir
-            .as_ref()
-            .unwrap_or(&flags.directory)
-            .join(&node.name),
-    )?;
+    let directory = absolute(&flags.parent().join(&node.name))?;
     let mut command = Command::new(exe);
     for setting in NOT_INHERITED {
         command.env_remove(setting);

@@ -1,5 +1,7 @@
 //! Adds and removes shards, and claims lost slots.
 
+use std::sync::atomic::Ordering::SeqCst;
+
 use kvd_core::command::session::shard::Addition;
 use kvd_core::keyspace::{Phase, SlotRange};
 use kvd_core::resp::Reply;
@@ -58,6 +60,14 @@ impl ShardNode {
         self.check_capacity(&capacity).map_err(|it| cannot(&it))?;
         if let Some(cause) = contents.occupied {
             return Err(cannot(&cause));
+        }
+        // It receives the stored users, but `requirepass` is a setting of its own nodes.
+        let access = &self.core.access;
+        let needs_password = access.has_requirepass.load(SeqCst) && !access.stores_default_user();
+        if needs_password && !contents.has_password {
+            return Err(cannot(
+                "it has no requirepass; give its nodes this cluster's",
+            ));
         }
         let name = choose_name(map, addition.name)?;
         if addition.is_check {
@@ -120,11 +130,15 @@ impl ShardNode {
             return Ok(Reply::Ok);
         }
         self.serving_table().await?;
-        // A shard that is down may have decided to move slots to this one.
-        if let Some(silent) = self.sync().await?.iter().find(|silent| *silent != name) {
-            return refusal(format!("TRYAGAIN {silent} does not answer"));
-        }
+        let silent = self.sync().await?;
         let table = self.serving_table().await?;
+        // An owner that is down may have decided to move its slots to this shard.
+        let may_move = |other: &&Shard| other.name != name && table.state.map.has_slots(other.id);
+        if let Some(owner) =
+            (table.state.others().filter(may_move)).find(|it| silent.contains(&it.name))
+        {
+            return refusal(format!("TRYAGAIN {} does not answer", owner.name));
+        }
         let Some(shard) = table.state.map.named(name) else {
             return refusal(format!("ERR there is no shard named {name}"));
         };

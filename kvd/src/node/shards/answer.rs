@@ -8,7 +8,7 @@ use kvd_core::keyspace::Phase;
 use kvd_core::level::SHARDS_LEVEL;
 use kvd_core::resp::Reply;
 use kvd_core::shards::wire::Wire as _;
-use kvd_core::shards::{self, Copier, Holdings, MoveId, Step};
+use kvd_core::shards::{self, Copier, Holdings, MoveId, Step, libraries_digest};
 use tokio::time::timeout;
 
 use super::link::{Call, Capacity, Contents, Depth, Description, Question};
@@ -64,20 +64,14 @@ impl ShardNode {
         let table = self.routing().table();
         let state = table.as_ref().map(|table| &table.state);
         let mut report = self.report();
-        if time_ms.is_some() {
+        let (mut capacity, mut contents) = (None, None);
+        if let Some(time_ms) = time_ms {
             report.keys = self.count_keys().await;
+            capacity = Some(self.capacity(time_ms).await?);
+            if question.depth == Depth::Full {
+                contents = Some(self.contents().await?);
+            }
         }
-        let mut contents = match question.depth {
-            Depth::Full if time_ms.is_some() => Some(self.read(read_contents).await?),
-            _ => None,
-        };
-        if let Some(contents) = &mut contents
-            && self.routing().is_standalone.load(SeqCst)
-        {
-            let cause = "it runs with cluster-enabled no; restart it with --cluster-enabled yes";
-            contents.occupied.get_or_insert(cause.to_owned());
-        }
-        let (limits, disk) = (self.core.settings.limits.keyspace(), &self.core.disk);
         let differs = report.fingerprint != question.fingerprint;
         Ok(Description {
             report,
@@ -85,14 +79,37 @@ impl ShardNode {
             place: state.map(|state| (state.map.id, state.own().id)),
             is_copy: state.is_some_and(|state| state.is_copy_in(self.core.cluster)),
             map: state.filter(|_| differs).map(|state| state.map.clone()),
-            capacity: time_ms.map(|time_ms| Capacity {
-                level: self.core.feature_level().into(),
-                time_ms,
-                key_bytes_max: limits.key_bytes_max,
-                value_bytes_max: limits.value_bytes_max,
-                spare_bytes: disk.free().saturating_sub(disk.floor()),
-            }),
+            capacity,
             contents,
+        })
+    }
+
+    pub(super) async fn capacity(&self, time_ms: u64) -> Outcome<Capacity> {
+        let read = self.read(|view| Ok((libraries_digest(view)?, shards::is_importing(view)?)));
+        let (libraries, is_importing) = read.await?;
+        let (limits, disk) = (self.core.settings.limits.keyspace(), &self.core.disk);
+        Ok(Capacity {
+            level: self.core.feature_level().into(),
+            time_ms,
+            key_bytes_max: limits.key_bytes_max,
+            value_bytes_max: limits.value_bytes_max,
+            spare_bytes: disk.free().saturating_sub(disk.floor()),
+            libraries,
+            is_importing,
+        })
+    }
+
+    async fn contents(&self) -> Outcome<Contents> {
+        let read = self.read(|view| Ok((why_occupied(view)?, Holdings::read(view)?)));
+        let (mut occupied, holdings) = read.await?;
+        if self.routing().is_standalone.load(SeqCst) {
+            let cause = "it runs with cluster-enabled no; restart it with --cluster-enabled yes";
+            occupied.get_or_insert(cause.to_owned());
+        }
+        Ok(Contents {
+            occupied,
+            holdings,
+            has_password: self.core.access.has_requirepass.load(SeqCst),
         })
     }
 
@@ -177,12 +194,10 @@ impl ShardNode {
     }
 }
 
-fn read_contents(view: &kvd_core::keyspace::View<'_>) -> Result<Contents, Failure> {
-    let occupied = match shards::check_vacant(view) {
-        Ok(()) => None,
-        Err(Failure::Answer(error)) => Some(reason(&error).to_owned()),
-        Err(failure) => return Err(failure),
-    };
-    let holdings = Holdings::read(view)?;
-    Ok(Contents { occupied, holdings })
+fn why_occupied(view: &kvd_core::keyspace::View<'_>) -> Result<Option<String>, Failure> {
+    match shards::check_vacant(view) {
+        Ok(()) => Ok(None),
+        Err(Failure::Answer(error)) => Ok(Some(reason(&error).to_owned())),
+        Err(failure) => Err(failure),
+    }
 }

@@ -2,6 +2,7 @@
 //! other shard, and leaders also pass on and commit what is newer.
 
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -24,6 +25,7 @@ impl ShardNode {
         let mut changes = self.routing().changes();
         // A shard that is down must not delay the news of the others.
         let (mut asking, mut asked) = (FuturesUnordered::new(), BTreeSet::new());
+        let mut has_warned = false;
         loop {
             tokio::select! {
                 biased;
@@ -39,6 +41,13 @@ impl ShardNode {
             let Some(table) = self.routing().shared().filter(|it| it.fence.is_none()) else {
                 continue;
             };
+            if self.routing().is_standalone.load(SeqCst)
+                && !std::mem::replace(&mut has_warned, true)
+            {
+                tracing::warn!(
+                    "this node is in a shard, but cluster clients cannot use it: set cluster-enabled yes"
+                );
+            }
             for shard in table.state.others().chain([table.state.own()]) {
                 if asked.insert(shard.id) {
                     let shard = shard.clone();

@@ -73,6 +73,9 @@ pub(super) struct Capacity {
     pub(super) value_bytes_max: u64,
     /// Free disk space above the floor.
     pub(super) spare_bytes: u64,
+    /// The digest of its function libraries.
+    pub(super) libraries: u128,
+    pub(super) is_importing: bool,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -80,6 +83,8 @@ pub(super) struct Contents {
     /// Why it cannot become a new shard.
     pub(super) occupied: Option<String>,
     pub(super) holdings: Holdings,
+    /// The member that answers has a `requirepass`.
+    pub(super) has_password: bool,
 }
 
 wire_enum!(Call { 1 => Describe(question), 2 => Step(to, step, digest), 3 => Command(command) });
@@ -103,9 +108,15 @@ wire_struct!(Capacity {
     time_ms,
     key_bytes_max,
     value_bytes_max,
-    spare_bytes
+    spare_bytes,
+    libraries,
+    is_importing
 });
-wire_struct!(Contents { occupied, holdings });
+wire_struct!(Contents {
+    occupied,
+    holdings,
+    has_password
+});
 
 impl Call {
     pub(super) fn into_request(self) -> Request {

@@ -9,7 +9,9 @@ mod gossip;
 mod link;
 mod mover;
 mod replace;
+mod settle;
 mod status;
+mod target;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -155,6 +157,7 @@ impl ShardNode {
             Command::Status => Ok(Reply::text(self.fresh_status().await.to_json())),
             Command::Sync => self.sync_command().await,
             Command::Add(addition) => self.add(addition).await,
+            Command::Move(request) if request.is_check => self.check_move(request).await,
             Command::Move(request) => self.move_slots(request).await,
             Command::Measure(range) => self.measure(range).await,
             Command::Remove(name) => self.remove(&name).await,
@@ -172,8 +175,8 @@ impl ShardNode {
         let index = reading.index();
         let time_ms = reading.now_ms();
         drop(reading);
-        core.applied(index, Instant::now() + core.settings.hold)
-            .await;
+        let applied = core.applied(index, Instant::now() + core.settings.hold);
+        applied.await.ok_or_else(outcome::no_majority)?;
         Ok(time_ms)
     }
 

@@ -1,4 +1,4 @@
-//! Leads a move from its source, and finishes one that an earlier leader has left.
+//! Leads a move from its source.
 
 use std::sync::Mutex;
 use std::sync::atomic::AtomicU64;
@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kvd_core::command::session::shard::MoveRequest;
-use kvd_core::keyspace::transfer::{Size, survey};
-use kvd_core::keyspace::{Phase, SlotRange};
+use kvd_core::keyspace::SlotRange;
+use kvd_core::keyspace::transfer::Size;
 use kvd_core::resp::Reply;
-use kvd_core::shards::{Chunk, Copier, Handover, MoveId, Shard, Step, libraries_digest};
-use tokio::time::{Instant, sleep, timeout};
+use kvd_core::shards::{Chunk, Copier, MoveId, Shard, Step, libraries_digest, survey};
+use tokio::time::{Instant, timeout};
 
-use super::link::{Capacity, Depth};
+use super::target::check_room;
 use super::{Outcome, ShardNode, fields, reason, refusal};
 
 /// How long a move should hold its writers.
@@ -29,18 +29,12 @@ const RATE_MIN: u64 = 1 << 20;
 /// The size of one entry of the copy. The target's own writers wait behind it.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// A move would shorten TTLs by the distance between the shards' times.
-const CLOCK_DISTANCE_MS_MAX: u64 = 1000;
-
-/// How often the leader looks for a move that nobody leads.
-const SETTLE_INTERVAL: Duration = Duration::from_millis(50);
-
 /// The state of the moves that a node leads.
 pub(in crate::node) struct Mover {
     /// Held by a SHARD MOVE, so that a second one is refused.
     command: tokio::sync::Mutex<()>,
     /// Held while a move is led or settled.
-    turn: tokio::sync::Mutex<()>,
+    pub(super) turn: tokio::sync::Mutex<()>,
     /// The measured speed of copies, in cost per second.
     rate: AtomicU64,
     /// A token and its end. It keeps two operators apart, and safety does not depend on it.
@@ -114,7 +108,7 @@ impl ShardNode {
         let (limit, mut total, mut large) = (self.cost_limit(), Size::default(), Vec::new());
         loop {
             let budget = limit.min(COST_MAX);
-            let surveyed = self.read(move |view| Ok(survey(view, range, budget, u64::MAX)?));
+            let surveyed = self.read(move |view| survey(view, range, budget, u64::MAX));
             let (part, size) = surveyed.await?;
             total += size;
             if size.cost() > limit {
@@ -131,6 +125,13 @@ impl ShardNode {
         }
     }
 
+    pub(super) async fn check_move(&self, request: MoveRequest) -> Outcome<Reply> {
+        let target = self.target_of(&request).await?;
+        let capacity = self.probe(&target).await?;
+        check_room(&target, &capacity, request.bytes_max.unwrap_or(0))?;
+        Ok(Reply::Ok)
+    }
+
     pub(super) async fn move_slots(&self, request: MoveRequest) -> Outcome<Reply> {
         let mover = &self.core.mover;
         mover.check_token(request.token.as_deref(), None)?;
@@ -144,12 +145,7 @@ impl ShardNode {
         let capacity = self.probe(&target).await?;
         let (range, size) = self.choose(&request).await?;
         // The target writes the copy to its log and to its engine.
-        if capacity.spare_bytes < 2 * size.bytes.max(1) {
-            let name = &target.name;
-            return refusal(format!(
-                "MISCONF {name} has too little disk space (min-free-bytes)"
-            ));
-        }
+        check_room(&target, &capacity, 2 * size.bytes)?;
 
         let Reply::Int(number) = self.commit(&Step::Begin(target.id, range)).await? else {
             return refusal("ERR internal error");
@@ -199,77 +195,13 @@ impl ShardNode {
         ]))
     }
 
-    async fn target_of(&self, request: &MoveRequest) -> Outcome<Shard> {
-        let mut table = self.serving_table().await?;
-        if table.state.map.named(&request.to).is_none() {
-            self.sync().await?;
-            table = self.serving_table().await?;
-        }
-        let (state, to) = (&table.state, &request.to);
-        let is_foreign = |slot: &u16| !state.ownership.owned.contains(*slot);
-        match (state.map.named(to), request.range.slots().find(is_foreign)) {
-            (None, _) => refusal(format!("ERR there is no shard named {to}")),
-            (_, Some(slot)) => {
-                refusal(format!("ERR {} does not own slot {slot}", state.own().name))
-            }
-            (Some(shard), _) if shard == state.own() => {
-                refusal(format!("ERR {to} has these slots already"))
-            }
-            (Some(shard), None) => Ok(shard.clone()),
-        }
-    }
-
-    /// Checks that the target is up and can hold this shard's keys.
-    async fn probe(&self, target: &Shard) -> Outcome<Capacity> {
-        // Before the time is read, or a stall of this node would count as a distance between clocks.
-        let began = Instant::now();
-        let (name, earliest_ms) = (&target.name, self.catch_up().await?);
-        let capacity = match self.exchange(target, Depth::Current).await {
-            Ok(answer) => answer.capacity.ok_or("it has no quorum".to_owned()),
-            Err(cause) => Err(cause),
-        };
-        let capacity = capacity.or_else(|it| refusal(format!("TRYAGAIN {name} is down: {it}")))?;
-        let latest_ms = earliest_ms + began.elapsed().as_millis() as u64;
-        let distance_ms = capacity
-            .time_ms
-            .abs_diff(capacity.time_ms.clamp(earliest_ms, latest_ms));
-        if distance_ms > CLOCK_DISTANCE_MS_MAX {
-            return refusal(format!(
-                "ERR the time of {name} differs from this shard's by {distance_ms} ms; set the clocks"
-            ));
-        }
-        self.check_capacity(&capacity)
-            .or_else(|cause| refusal(format!("ERR cannot move slots to {name}: {cause}")))?;
-        Ok(capacity)
-    }
-
-    /// Checks that another cluster can store whatever this one may hold.
-    pub(super) fn check_capacity(&self, theirs: &Capacity) -> Result<(), String> {
-        let (level, limits) = (
-            self.core.feature_level(),
-            self.core.settings.limits.keyspace(),
-        );
-        if theirs.level < level.into() {
-            return Err(format!(
-                "it is too old: its feature level is {}, and this shard's is {level}",
-                theirs.level
-            ));
-        }
-        match theirs.key_bytes_max < limits.key_bytes_max
-            || theirs.value_bytes_max < limits.value_bytes_max
-        {
-            true => Err("its max-entry-bytes is lower than this shard's".to_owned()),
-            false => Ok(()),
-        }
-    }
-
     /// The slots that this move takes.
     async fn choose(&self, request: &MoveRequest) -> Outcome<(SlotRange, Size)> {
         let budget = self.core.mover.cost_in(MOVE_TIME).clamp(COST_MIN, COST_MAX);
         let budget = budget.min(request.bytes_max.unwrap_or(u64::MAX));
         let (limit, wanted) = (self.cost_limit(), request.range);
         let measured = if request.is_forced { u64::MAX } else { limit };
-        let surveyed = self.read(move |view| Ok(survey(view, wanted, budget, measured)?));
+        let surveyed = self.read(move |view| survey(view, wanted, budget, measured));
         let (range, size) = surveyed.await?;
         if size.cost() > limit.max(budget) && !request.is_forced {
             return refusal(format!(
@@ -323,67 +255,5 @@ impl ShardNode {
     pub(super) async fn next_chunk(&self, mut copier: Copier) -> Outcome<(Copier, Option<Chunk>)> {
         self.read(move |view| copier.next(view, CHUNK_BYTES).map(|chunk| (copier, chunk)))
             .await
-    }
-
-    /// Aborts an undecided move, and delivers the decision. The caller has the turn.
-    async fn settle(&self) -> Outcome {
-        while let Some(table) = self.routing().table()
-            && let Some((phase, _, details)) = table.state.moving().filter(|it| it.0.is_outgoing())
-        {
-            if matches!(phase, Phase::Preparing | Phase::Frozen) {
-                self.commit(&Step::Decide(details.number, false)).await?;
-                continue;
-            }
-            let target = table.state.map.shard(details.peer);
-            let Some(target) = target.filter(|shard| shard.cluster == details.peer_cluster) else {
-                return refusal("TRYAGAIN the target of an earlier move is being replaced");
-            };
-            let id = MoveId {
-                source: self.core.cluster,
-                number: details.number,
-            };
-            let time_ms = details.decided_ms;
-            let handover = (phase == Phase::Moved).then_some(Handover { time_ms });
-            self.send(target, Step::Conclude(id, handover), None, self.patience(0))
-                .await?;
-            self.commit(&Step::Close(details.number)).await?;
-        }
-        Ok(())
-    }
-
-    /// Deletes the records that a move has left, in bounded entries.
-    pub(super) async fn discard_leftovers(&self) -> Outcome {
-        while self
-            .routing()
-            .table()
-            .is_some_and(|it| it.state.has_leftovers())
-        {
-            self.commit(&Step::Discard).await?;
-        }
-        Ok(())
-    }
-
-    pub(super) async fn run_settling(&self) {
-        let mut changes = self.routing().changes();
-        loop {
-            let has_work = changes.wait_for(|table| {
-                let table = table.as_ref().filter(|table| table.fence.is_none());
-                let slots = table.map(|table| table.state.ownership.state);
-                slots.is_some_and(|it| {
-                    it.moving
-                        .map_or(it.hidden.is_some(), |it| it.0.is_outgoing())
-                })
-            });
-            if has_work.await.is_err() {
-                return;
-            }
-            if self.leads()
-                && let Ok(_turn) = self.core.mover.turn.try_lock()
-                && let Err(error) = self.settle().await.and(self.discard_leftovers().await)
-            {
-                tracing::debug!(reason = reason(&error), "a move is not settled yet");
-            }
-            sleep(SETTLE_INTERVAL).await;
-        }
     }
 }

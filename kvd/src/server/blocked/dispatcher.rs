@@ -67,11 +67,15 @@ fn retire<S: Host>(shared: &Shared<S>) -> bool {
     !blocked.has_dispatcher
 }
 
-/// A linearizable view. If the node cannot get one, all waiters get the error.
+/// A linearizable view. If the node cannot get one, or its shard is fenced, all waiters get the error.
 async fn read_or_release<S: Host>(shared: &Shared<S>) -> Option<Reading> {
-    let error = match shared.host.read(ReadLevel::Linearizable, 0).await {
-        Ok(reading) => return Some(reading),
-        Err(error) => error,
+    let read = shared.host.read(ReadLevel::Linearizable, 0).await;
+    let error = match (
+        read,
+        shared.routing.shared().and_then(|it| it.fence.clone()),
+    ) {
+        (Ok(reading), None) => return Some(reading),
+        (Err(error), _) | (_, Some(error)) => error,
     };
     let waiters: Vec<_> = (shared.blocked().places.values().flatten())
         .map(|place| place.waiter.clone())

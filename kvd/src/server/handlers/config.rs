@@ -52,7 +52,7 @@ impl<S: Host> Session<S> {
             if name != BACKEND_OPTION && names.contains(&name) {
                 return Err(set_failed(given, "duplicate parameter"));
             }
-            if name == "requirepass" && self.shared.stores_default_user() {
+            if name == "requirepass" && self.shared.access().stores_default_user() {
                 return Err(set_failed(
                     given,
                     "the default user is replicated; change it with ACL SETUSER",

@@ -27,6 +27,7 @@ impl<S: Host> Session<S> {
                 bytes_max: None,
                 is_forced: true,
                 token: None,
+                is_check: false,
             },
             Ok(None) => return Reply::Ok,
             Err(text) => return Reply::error(text),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvd_core::command::replicated::acl::User;
 use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::command::{Flags, Role, Spec};
-use kvd_core::keyspace::slot;
+use kvd_core::keyspace::{Phase, slot};
 use kvd_core::pubsub::sentinel_events::is_sentinel_channel;
 use kvd_core::pubsub::{Family, Message};
 use kvd_core::resp;
@@ -139,7 +139,11 @@ impl<S: Host> Session<S> {
             return Vec::new();
         }
         let channels = self.subscriptions.of(Family::Shard).iter();
-        let moved = channels.filter(|name| !ownership.owned.contains(slot(name)));
+        // Until the move is closed, the other shards may still name this one as the owner.
+        let leaving = ownership.state.range_in(Phase::Moved);
+        let stays =
+            |slot| ownership.owned.contains(slot) || leaving.is_some_and(|it| it.contains(slot));
+        let moved = channels.filter(|name| table.state.is_superseded() || !stays(slot(name)));
         match Vec::from_iter(moved.cloned()) {
             names if names.is_empty() => Vec::new(),
             names => self.unsubscribe(Family::Shard, names),

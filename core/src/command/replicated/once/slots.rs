@@ -2,14 +2,13 @@
 
 use std::sync::OnceLock;
 
-use bytes::Bytes;
-
 use super::{PREFIX, Token, end_key, token_key};
 use crate::command::Failure;
 use crate::command::slots::try_again;
 use crate::keyspace::encoding::SLOTS;
 use crate::keyspace::{Ownership, SlotRange, SlotUse, Txn, View, slot};
 use crate::resp::Reply;
+use crate::storage::Flow;
 
 /// Every slot has a tag of at most this many hex digits.
 const TAG_DIGITS_MAX: usize = 5;
@@ -68,10 +67,15 @@ pub(crate) fn tokens_in(view: &View<'_>, ranges: &[SlotRange]) -> Result<Vec<Str
     Ok(names.filter(is_inside).collect())
 }
 
-/// The system keys of a token, itself first.
-pub(crate) fn keys_of(view: &View<'_>, name: &str) -> Result<Vec<(String, Bytes)>, Failure> {
-    let mut keys = view.systems(&token_key(name))?;
-    keys.extend(view.systems(&format!("{PREFIX}r:{name}:"))?);
+/// The system keys of a token, itself first, with the bytes of their values.
+pub(crate) fn keys_of(view: &View<'_>, name: &str) -> Result<Vec<(String, usize)>, Failure> {
+    let mut keys = Vec::new();
+    for prefix in [token_key(name), format!("{PREFIX}r:{name}:")] {
+        view.scan_systems(&prefix, &mut |key, value| {
+            keys.push((key.to_owned(), value.len()));
+            Flow::Continue
+        })?;
+    }
     Ok(keys)
 }
 

@@ -13,9 +13,9 @@ use super::link::{Link, PING_TIME, host_and_port, text};
 use super::mover::Mover;
 use super::shards::Shards;
 use super::slots::Slots;
+use crate::Failed;
 use crate::client::Endpoint;
 use crate::output::{self, printable, say};
-use crate::{Failed, logging};
 
 const WHAT_CHANGES: &str = "\
 This cluster has no shards yet. With a second one, this changes for its clients at once:
@@ -94,7 +94,6 @@ pub(super) fn add(seed: &Endpoint, flags: &AddFlags, is_dry: bool, is_confirmed:
         }
         let name = retry(PATIENCE, || enlist(&mut shards, &command))?;
         say!("added {}, without slots", printable(&name));
-        warn_if_open(seed, &name);
     }
     if flags.rebalance {
         return mover.reach(&mut shards, balance);
@@ -183,21 +182,5 @@ fn imagined(name: String) -> ShardStatus {
         keys: Some(0),
         moving: None,
         members: Vec::new(),
-    }
-}
-
-/// A new shard receives the users, but `requirepass` is a setting of its own nodes.
-fn warn_if_open(seed: &Endpoint, name: &str) {
-    if !Link::to_seed(seed).is_open()
-        && let Ok(shards) = Shards::open(seed)
-        && let Some(shard) = shards.status.named(name)
-        && shards.link(shard).is_open()
-    {
-        logging::print(
-            printable(&format!(
-                "warning: {name} serves clients without a password; give its nodes this cluster's \
-             requirepass"
-            )) + "\n",
-        );
     }
 }

@@ -146,7 +146,9 @@ fn check_removable(shards: &Shards, leaving: usize) -> Result {
         let message = format!("{name} has lost {}", lost.phrase());
         return Err(Error::refused(message).hint(CLAIM_HINT));
     }
-    // Any other shard may have decided to move slots to it.
-    let mut others = (0..all.len()).filter(|at| *at != leaving);
+    // Any other shard may get its slots, and any owner may have decided to move slots to it.
+    let has_slots = |at: usize| !all[at].slots.is_empty() || !all[at].lost_slots.is_empty();
+    let matters = |at: &usize| *at != leaving && (has_slots(leaving) || has_slots(*at));
+    let mut others = (0..all.len()).filter(matters);
     others.try_for_each(|at| shards.require_up(at))
 }

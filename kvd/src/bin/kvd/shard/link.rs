@@ -105,12 +105,6 @@ impl Link {
         }
     }
 
-    /// Whether a member serves clients that do not log in.
-    pub(super) fn is_open(&self) -> bool {
-        let first = self.members.first();
-        first.is_some_and(|member| greet(&anonymous(member)).is_ok())
-    }
-
     fn connect(&mut self) -> Result<Client> {
         let mut failure = Error::refused(format!("{} has no port for this client", self.name))
             .hint(

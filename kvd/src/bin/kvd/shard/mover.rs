@@ -115,7 +115,7 @@ impl Mover {
                 plan.push((transfer, size));
             }
             if self.large.len() == known {
-                return Ok(plan);
+                return check(shards, &plan).map(|()| plan);
             }
         }
     }
@@ -199,7 +199,7 @@ impl Mover {
         let bytes = self.throttle.budget.map(|bytes| bytes.to_string());
         args.extend(bytes.iter().flat_map(|bytes| ["BYTES", bytes]));
         args.extend(self.is_forced.then_some("FORCE"));
-        match shards.call(from, &args) {
+        match call_source(shards, from, &args) {
             Ok(reply) => {
                 let moved = SlotRange::new(range.first, number::<u16>(field(&reply, "last")?)?);
                 Ok((moved.ok_or_else(unexpected)?, size_in(&reply)?))
@@ -209,10 +209,41 @@ impl Mover {
                 self.large.0.insert(range.first);
                 Err(error.transient())
             }
-            // Another tool has moved it.
-            Err(error) if error.message.contains("does not own slot") => Err(error.transient()),
             Err(error) => Err(error),
         }
+    }
+}
+
+/// Asks each source whether its targets would take their slots, so that a refusal comes before any move.
+fn check(shards: &mut Shards, plan: &Plan) -> Result {
+    let (mut pairs, mut bytes) = (BTreeMap::new(), BTreeMap::<_, u64>::new());
+    for (transfer, size) in plan {
+        pairs.insert((transfer.from, transfer.to), transfer.range.first);
+        *bytes.entry(transfer.to).or_default() += size.bytes;
+    }
+    for ((from, to), slot) in pairs {
+        let target = &shards.status.shards[to];
+        // The dry run of `add` plans with a shard that is not there yet.
+        if !target.members.is_empty() {
+            let (name, slot, bytes) = (
+                target.name.clone(),
+                slot.to_string(),
+                bytes[&to].to_string(),
+            );
+            let args = [
+                "SHARD", "MOVE", &slot, &slot, &name, "BYTES", &bytes, "CHECK",
+            ];
+            call_source(shards, from, &args)?;
+        }
+    }
+    Ok(())
+}
+
+fn call_source(shards: &mut Shards, from: usize, args: &[&str]) -> Result<Reply> {
+    match shards.call(from, args) {
+        // Another tool has moved it.
+        Err(error) if error.message.contains("does not own slot") => Err(error.transient()),
+        reply => reply,
     }
 }
 

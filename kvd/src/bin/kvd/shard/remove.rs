@@ -27,7 +27,10 @@ pub(super) fn remove(seed: &Endpoint, name: &str, pace: PaceFlags, is_dry: bool)
     }
     let leaving = shards.find(name)?;
     // A shard that stays must know first. The leaving one may be down, or be stopped right away.
-    let staying = usize::from(leaving == 0);
+    let all = &shards.status.shards;
+    let others = (0..all.len()).filter(|at| *at != leaving);
+    let staying =
+        (others.min_by_key(|at| !all[*at].is_up())).expect("the last shard is not drained");
     retry(PATIENCE, || {
         shards.call(staying, &["SHARD", "REMOVE", name])
     })?;

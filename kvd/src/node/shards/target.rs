@@ -1,0 +1,99 @@
+//! Checks that another shard can take slots. Its steps check again; this refuses before any change.
+
+use kvd_core::command::session::shard::MoveRequest;
+use kvd_core::shards::Shard;
+use tokio::time::Instant;
+
+use super::link::{Capacity, Depth};
+use super::{Outcome, ShardNode, refusal};
+
+/// A move would shorten TTLs by the distance between the shards' times.
+const CLOCK_DISTANCE_MS_MAX: u64 = 1000;
+
+impl ShardNode {
+    pub(super) async fn target_of(&self, request: &MoveRequest) -> Outcome<Shard> {
+        let mut table = self.serving_table().await?;
+        if table.state.map.named(&request.to).is_none() {
+            self.sync().await?;
+            table = self.serving_table().await?;
+        }
+        let (state, to) = (&table.state, &request.to);
+        let is_foreign = |slot: &u16| !state.ownership.owned.contains(*slot);
+        match (state.map.named(to), request.range.slots().find(is_foreign)) {
+            (None, _) => refusal(format!("ERR there is no shard named {to}")),
+            (_, Some(slot)) => {
+                refusal(format!("ERR {} does not own slot {slot}", state.own().name))
+            }
+            (Some(shard), _) if shard == state.own() => {
+                refusal(format!("ERR {to} has these slots already"))
+            }
+            (Some(shard), None) => Ok(shard.clone()),
+        }
+    }
+
+    /// Checks that the target is up and can hold this shard's keys.
+    pub(super) async fn probe(&self, target: &Shard) -> Outcome<Capacity> {
+        // Before the time is read, or a stall of this node would count as a distance between clocks.
+        let began = Instant::now();
+        let (name, earliest_ms) = (&target.name, self.catch_up().await?);
+        let capacity = match self.exchange(target, Depth::Current).await {
+            Ok(answer) => answer.capacity.ok_or("it has no quorum".to_owned()),
+            Err(cause) => Err(cause),
+        };
+        let capacity = capacity.or_else(|it| refusal(format!("TRYAGAIN {name} is down: {it}")))?;
+        let latest_ms = earliest_ms + began.elapsed().as_millis() as u64;
+        let distance_ms = capacity
+            .time_ms
+            .abs_diff(capacity.time_ms.clamp(earliest_ms, latest_ms));
+        if distance_ms > CLOCK_DISTANCE_MS_MAX {
+            return refusal(format!(
+                "ERR the time of {name} differs from this shard's by {distance_ms} ms; set the clocks"
+            ));
+        }
+        self.check_capacity(&capacity)
+            .or_else(|cause| refusal(format!("ERR cannot move slots to {name}: {cause}")))?;
+        let own = self.capacity(earliest_ms).await?;
+        if capacity.is_importing {
+            return refusal(format!("ERR an import is in progress on {name}"));
+        }
+        if own.is_importing {
+            return refusal("ERR an import is in progress on this shard");
+        }
+        if own.libraries != capacity.libraries {
+            return refusal(format!(
+                "ERR {name} has other function libraries than the source; load the same on every shard"
+            ));
+        }
+        Ok(capacity)
+    }
+
+    /// Checks that another cluster can store whatever this one may hold.
+    pub(super) fn check_capacity(&self, theirs: &Capacity) -> Result<(), String> {
+        let (level, limits) = (
+            self.core.feature_level(),
+            self.core.settings.limits.keyspace(),
+        );
+        if theirs.level < level.into() {
+            return Err(format!(
+                "it is too old: its feature level is {}, and this shard's is {level}",
+                theirs.level
+            ));
+        }
+        match theirs.key_bytes_max < limits.key_bytes_max
+            || theirs.value_bytes_max < limits.value_bytes_max
+        {
+            true => Err("its max-entry-bytes is lower than this shard's".to_owned()),
+            false => Ok(()),
+        }
+    }
+}
+
+pub(super) fn check_room(target: &Shard, capacity: &Capacity, bytes: u64) -> Outcome {
+    match capacity.spare_bytes >= bytes.max(1) {
+        true => Ok(()),
+        false => refusal(format!(
+            "MISCONF {} has too little disk space (min-free-bytes)",
+            target.name
+        )),
+    }
+}
