@@ -44,10 +44,11 @@ fn sequence(words: &mut Words<'_>) -> (Vec<Argument>, bool) {
                 if repeats && ends_with(current, &inner) {
                     repeat(current, inner.len());
                 } else {
+                    let inner = together(inner);
                     current.push(Argument {
                         optional: true,
-                        multiple: repeats,
-                        ..together(inner)
+                        multiple: repeats || inner.multiple,
+                        ..inner
                     });
                 }
             }
@@ -212,6 +213,7 @@ mod tests {
             ),
             ("key [key ...]", "key:key*"),
             ("[key ...]", "key:key?*"),
+            ("[key [key ...]]", "key:key?*"),
             ("command [arg ...]", "command:string arg:string?*"),
             (
                 "key value [key value ...]",

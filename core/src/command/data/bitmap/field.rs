@@ -43,7 +43,7 @@ pub(crate) const ROWS: &[Spec] = &[
             Family::Bitmap,
             "3.2.0",
             "key [GET encoding offset | SET encoding offset value | \
-             INCRBY encoding offset increment | OVERFLOW (WRAP | SAT | FAIL)] [operation ...]",
+             INCRBY encoding offset increment | OVERFLOW (WRAP | SAT | FAIL) ...]",
             "Reads, sets and increments integers in a string",
         ),
     Spec::read("bitfield_ro", -2, bitfield_ro)
