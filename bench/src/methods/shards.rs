@@ -178,11 +178,11 @@ impl Side {
         Ok(Side { shards, turns })
     }
 
-    /// Loads the next shard. The idle ones' CPU time counts too.
+    /// Loads the next shard.
     fn take_turn(&mut self, commands: u64) -> Result<()> {
-        let processes = Vec::from_iter(self.shards.iter().flat_map(|it| it.0.processes()));
         let turn = self.turns.len();
         let (shard, numbers) = &self.shards[turn % self.shards.len()];
+        let processes = shard.processes();
         let before = Usage::of_all(&processes)?;
         let mut sample = set_keys(shard, numbers.clone(), 1 + turn as u32, commands)?;
         sample.set_cost(Usage::of_all(&processes)? - before, commands);
@@ -201,7 +201,8 @@ impl Side {
 }
 
 /// Each shard gets the data and the clients that the lone one has. The shards take turns, as if
-/// each had this machine to itself. So do the clusters, because the machine's speed drifts.
+/// each had this machine to itself, and the loaded one's CPU time counts. The clusters take turns
+/// too, because the machine's speed drifts.
 pub(crate) fn cpu(row: &Row, setup: &Setup) -> Result<Outcome> {
     let sides = [1, 2, SHARDS_MAX].map(|count| Side::start(setup, count));
     let mut sides = sides.into_iter().collect::<Result<Vec<_>>>()?;
