@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use kvd::exit;
+use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
-use kvd_tests::refused;
 use kvd_tests::shards::{add, start};
-use kvd_tests::{Client, Node, built, done, free_port, repository, shared, text, until};
+use kvd_tests::{Client, Node, built, done, free_port, refused, repository, shared, text, until};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::cli::{says, shard};
@@ -139,7 +139,35 @@ fn dev_grows_its_cluster_into_shards_and_keeps_them_as_they_are() {
     for flags in ["--shards=2", "--nodes=3"] {
         is_refused(flags, "3 shards of 2 nodes");
     }
-    let _dev = Dev::start(temp.path(), ports, "", &connect);
+    let dev = Dev::start(temp.path(), ports, "", &connect);
     says(&list(), "0-9,5462-10922");
     Client::connect(&last).unwrap().asks("GET a", "1");
+    done(&["shard", "remove", "shard2", "--addr", &first]);
+    drop(dev);
+
+    let dev = Dev::start(temp.path(), ports, "", &connect);
+    assert_eq!(
+        done(&["shard", "list", "--addr", &first])
+            .matches(" up ")
+            .count(),
+        2
+    );
+    drop(dev);
+    for node in ["node4", "node5"] {
+        std::fs::remove_dir_all(temp.path().join(node)).unwrap();
+    }
+    Dev::start(temp.path(), ports, "", "connect to the 2 shards");
+}
+
+#[test]
+fn dev_reconnects_its_shards_on_other_ports() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let [before, after] = [(); 2].map(|()| [free_ports(2), free_ports(2)]);
+    Dev::start(temp.path(), before, "--shards=2 --nodes=1", "redis-cli -c");
+    let _dev = Dev::start(temp.path(), after, "", "redis-cli -c");
+    let mut client = Client::connect(&format!("127.0.0.1:{}", after[0])).unwrap();
+    let moved = Reply::error(format!("MOVED 15495 localhost:{}", after[0] + 1));
+    until("it redirects to the new port", || {
+        client.call(&["GET", "a"]) == moved
+    });
 }

@@ -60,7 +60,7 @@ macro_rules! print_line {
     };
 }
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Clone, clap::Args)]
 pub(crate) struct DevFlags {
     /// Number of nodes, in each shard [default: that of the shards in the directory, or 3]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=9))]
@@ -123,7 +123,6 @@ pub(crate) fn run(flags: &DevFlags) -> Result<(), Failed> {
 async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     let layout = Layout::choose(flags.parent(), flags.shards, flags.nodes)?;
     let nodes = nodes_of(flags, layout)?;
-    layout.record(flags.parent())?;
     let mut stop_signals = StopSignals::new()?;
     let (mut children, mut restarts) = (BTreeMap::new(), BTreeMap::new());
     for node in &nodes {
@@ -134,7 +133,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     let pids = { nodes.iter() }
         .map(|node| children[&node.name].id())
         .collect();
-    let mut joined = join_in_background(&nodes, pids, layout.nodes.into());
+    let mut joined = join_in_background(flags, layout, &nodes, pids);
     let mut look = tokio::time::interval(Duration::from_millis(100));
     let failed = loop {
         tokio::select! {
@@ -325,30 +324,34 @@ fn start(node: &Node, mut command: Command, out: Arc<LineQueue>) -> Result<Child
 
 /// As [`form`], on a thread of its own.
 fn join_in_background(
+    flags: &DevFlags,
+    layout: Layout,
     nodes: &[Node],
     pids: Vec<u32>,
-    members: usize,
 ) -> oneshot::Receiver<Result<(), Failed>> {
     let (done, joined) = oneshot::channel();
-    let nodes = nodes.to_vec();
+    let (flags, nodes) = (flags.clone(), nodes.to_vec());
     #[expect(
         clippy::disallowed_methods,
         reason = "a runner of processes, not a node"
     )]
-    std::thread::spawn(move || drop(done.send(form(&nodes, &pids, members))));
+    std::thread::spawn(move || drop(done.send(form(&flags, layout, &nodes, &pids))));
     joined
 }
 
-/// Makes a cluster of every `members` nodes, and shards of those clusters.
-fn form(nodes: &[Node], pids: &[u32], members: usize) -> Result<(), Failed> {
+/// Joins the nodes into clusters. Only `--shards` adds those as shards, so a removed one stays out.
+fn form(flags: &DevFlags, layout: Layout, nodes: &[Node], pids: &[u32]) -> Result<(), Failed> {
+    let members = layout.nodes.into();
     for (nodes, pids) in nodes.chunks(members).zip(pids.chunks(members)) {
         join(nodes, pids)?;
     }
+    layout.record(flags.parent())?;
     let others = nodes.iter().step_by(members).skip(1);
     let others = Vec::from_iter(others.map(|node| format!("localhost:{}", node.raft_port)));
-    match others.is_empty() {
-        true => Ok(()),
-        false => shard::spread(&local(nodes[0].port), &others),
+    match flags.shards {
+        _ if others.is_empty() => Ok(()),
+        Some(_) => shard::spread(&local(nodes[0].port), &others),
+        None => shard::reconnect(&local(nodes[0].port), &others),
     }
 }
 

@@ -1,17 +1,14 @@
 //! How the nodes of a `kvd dev` directory form shards.
 
-use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use kvd::data_dir::DataDir;
 use kvd::exit;
 
 use crate::Failed;
 
-/// Holds the number of nodes in each shard. A directory without shards does not have it.
-const FILE: &str = "nodes-per-shard";
-
-const DEFAULT_NODES: u16 = 3;
+/// Holds the number of shards and that of the nodes in each, as they have last started.
+const FILE: &str = "layout";
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Layout {
@@ -27,45 +24,53 @@ impl Layout {
         shards: Option<u16>,
         nodes: Option<u16>,
     ) -> Result<Self, Failed> {
-        let exists = |n: &u16| DataDir::exists(&parent.join(format!("node{n}")));
-        let existing = (0..u16::from(u8::MAX))
-            .rfind(exists)
-            .map_or(0, |last| last + 1);
-        let recorded = recorded_nodes(parent)?.filter(|_| existing > 0);
-        let least_shards = recorded.map_or(1, |nodes| existing.div_ceil(nodes));
+        let before = Layout::read(parent);
+        let default = before.filter(|it| it.shards > 1);
+        let default = default.unwrap_or(Layout {
+            shards: 1,
+            nodes: 3,
+        });
         let layout = Layout {
-            shards: shards.unwrap_or(least_shards),
-            nodes: nodes.or(recorded).unwrap_or(DEFAULT_NODES),
+            shards: shards.unwrap_or(default.shards),
+            nodes: nodes.unwrap_or(default.nodes),
         };
-        let (contents, flags) = match recorded {
-            Some(nodes)
-                if least_shards > 1 && (layout.nodes != nodes || layout.shards < least_shards) =>
-            {
-                (
-                    format!("{least_shards} shards of {nodes} nodes"),
-                    "leave out --shards and --nodes".to_owned(),
-                )
-            }
-            _ if least_shards == 1 && layout.shards > 1 && layout.nodes < existing => (
-                format!("a cluster of {existing} nodes"),
-                format!("give --nodes {existing}"),
-            ),
-            _ => return Ok(layout),
+        let Some(Layout { shards, nodes }) = before else {
+            return Ok(layout);
         };
-        let message = format!("{} holds {contents}", parent.display());
-        let hint = format!("{flags}, or use another directory");
+        let hint = if layout.shards < shards {
+            let first = layout.shards * nodes;
+            format!(
+                "leave out --shards; or remove the last shards, and delete node{first} and the later ones"
+            )
+        } else if layout.shards > 1 && (layout.nodes < nodes || shards > 1 && layout.nodes > nodes)
+        {
+            format!("give --nodes {nodes}, or use another directory")
+        } else {
+            return Ok(layout);
+        };
+        let contents = match shards {
+            1 => "a cluster".to_owned(),
+            _ => format!("{shards} shards"),
+        };
+        let message = format!("{} holds {contents} of {nodes} nodes", parent.display());
         Err(Failed::new(exit::USAGE, message).with_hint(Some(&hint)))
+    }
+
+    /// The recorded layout, without the last shards if their directories have been deleted.
+    fn read(parent: &Path) -> Option<Self> {
+        let text = std::fs::read_to_string(parent.join(FILE)).ok()?;
+        let (shards, nodes) = text.trim().split_once(' ')?;
+        let [shards, nodes] = [shards, nodes].map(|it| it.parse::<u8>().ok().map(u16::from));
+        let (shards, nodes) = shards.zip(nodes)?;
+        let last = (0..shards * nodes).rfind(|n| DataDir::exists(&node_directory(parent, *n)))?;
+        let shards = last / nodes + 1;
+        Some(Layout { shards, nodes })
     }
 
     pub(super) fn record(self, parent: &Path) -> Result<(), Failed> {
         let file = parent.join(FILE);
-        let recorded = match self.shards {
-            1 if !file.exists() => Ok(()),
-            1 => std::fs::remove_file(&file),
-            _ => std::fs::create_dir_all(parent)
-                .and_then(|()| std::fs::write(&file, format!("{}\n", self.nodes))),
-        };
-        recorded.map_err(|error| Failed::io(&file, &error))
+        let written = std::fs::write(&file, format!("{} {}\n", self.shards, self.nodes));
+        written.map_err(|error| Failed::io(&file, &error))
     }
 
     pub(super) fn all_nodes(self) -> u16 {
@@ -73,13 +78,6 @@ impl Layout {
     }
 }
 
-fn recorded_nodes(parent: &Path) -> Result<Option<u16>, Failed> {
-    let file = parent.join(FILE);
-    match std::fs::read_to_string(&file) {
-        Ok(text) => Ok((text.trim().parse().ok()).filter(|nodes| (1..=9).contains(nodes))),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            Ok(None)
-        }
-        Err(error) => Err(Failed::io(&file, &error)),
-    }
+fn node_directory(parent: &Path, number: u16) -> PathBuf {
+    parent.join(format!("node{number}"))
 }

@@ -122,11 +122,34 @@ pub(crate) fn spread(seed: &Endpoint, raft_addrs: &[String]) -> Result<(), Faile
     Ok(())
 }
 
+/// For `kvd dev`: tells the shards among these clusters each other's ports, which may be new.
+pub(crate) fn reconnect(seed: &Endpoint, raft_addrs: &[String]) -> Result<(), Failed> {
+    let mut shards = Shards::open(seed)?;
+    // A node announces its new ports a moment after it has started.
+    let connected = retry(PATIENCE, || {
+        for addr in raft_addrs {
+            // A cluster that is no shard any more may be refused.
+            drop(shards.call_any(&["SHARD", "ADD", addr, "CHECK"]));
+        }
+        shards.refresh()?;
+        (0..shards.status.shards.len()).try_for_each(|at| shards.require_up(at))
+    });
+    // The user may have added a shard that is down.
+    drop(connected);
+    Ok(())
+}
+
 /// Sends SHARD ADD, and returns the shard's name.
 fn enlist(shards: &mut Shards, command: &[&str]) -> Result<String> {
     match shards.call_any(command) {
-        // A cluster that has just started may still be electing.
-        Err(error) if error.message.ends_with("it has no quorum") => Err(error.transient()),
+        // A cluster that has just started may still be electing, or raising its feature level.
+        Err(error)
+            if ["it has no quorum", "its feature level is"]
+                .iter()
+                .any(|it| error.message.contains(it)) =>
+        {
+            Err(error.transient())
+        }
         reply => text(&reply?),
     }
 }
