@@ -4,7 +4,7 @@
 //! behaviour below it. A level is frozen once a build that offers it has landed.
 
 /// The newest feature level that this version supports.
-pub const FEATURE_LEVEL: u16 = 8;
+pub const FEATURE_LEVEL: u16 = 9;
 
 /// The feature level of version 0.1.0, which every member supports.
 pub const FIRST_LEVEL: u16 = 1;
@@ -36,6 +36,9 @@ pub const REDIS_8_LEVEL: u16 = 7;
 
 /// Shards: the ownership of slots, moves, and tokens with a hash tag.
 pub const SHARDS_LEVEL: u16 = 8;
+
+/// An empty cluster that replaces a shard receives the users, functions and scripts.
+pub const REFOUND_LEVEL: u16 = 9;
 
 /// A release of Redis whose behaviour kvd follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -15,7 +15,7 @@ use crate::wire_struct;
 /// The most bytes of cached scripts that a new shard receives. Clients load any others on NOSCRIPT.
 const SCRIPT_BYTES_MAX: usize = 16 << 20;
 
-/// What a new shard receives from the one that adds it.
+/// What a new shard, or an empty replacement, receives from another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Endowment {
     users: Option<Bytes>,
@@ -77,7 +77,7 @@ impl Endowment {
         Ok(endowment)
     }
 
-    fn install(&self, txn: &mut Txn<'_>) -> Outcome {
+    pub(super) fn install(&self, txn: &mut Txn<'_>) -> Outcome {
         if let Some(theirs) = &self.users {
             let own = txn.view().system(USERS_KEY)?.unwrap_or_default();
             let Some(users) = adopt_users(&own, theirs) else {

@@ -5,7 +5,7 @@
 //! then keeps the slots that the others still assign to it.
 
 use super::state::Local;
-use super::{Map, Outcome, Run, Shard, ShardId, State, refusal};
+use super::{Endowment, Map, Outcome, Run, Shard, ShardId, State, refusal};
 use crate::command::replicated::ingest::has_data;
 use crate::keyspace::{Phase, SlotRange, SlotSet, SlotState, Txn, View};
 use crate::wire_struct;
@@ -50,6 +50,11 @@ impl Holdings {
         Ok(holdings)
     }
 
+    /// Whether it is no copy, and has no data.
+    pub fn is_empty(&self) -> bool {
+        *self == Holdings::default()
+    }
+
     /// Whether its copy of `slot` is from `epoch` or later.
     fn has_since(&self, slot: u16, epoch: u64) -> bool {
         let is_recent =
@@ -87,7 +92,12 @@ pub fn reconcile(
     map
 }
 
-pub(super) fn rejoin(id: ShardId, map: Map, txn: &mut Txn<'_>) -> Outcome {
+pub(super) fn rejoin(
+    id: ShardId,
+    map: Map,
+    endowment: Option<&Endowment>,
+    txn: &mut Txn<'_>,
+) -> Outcome {
     let Some(cluster) = map.shard(id).map(|own| own.cluster) else {
         return refusal("ERR the map is malformed");
     };
@@ -97,6 +107,9 @@ pub(super) fn rejoin(id: ShardId, map: Map, txn: &mut Txn<'_>) -> Outcome {
     }
     if txn.view().databases()?.imports.phase.is_running() {
         return refusal("ERR an import is in progress");
+    }
+    if let Some(endowment) = endowment {
+        endowment.install(txn)?;
     }
     let local = Local {
         id,

@@ -58,6 +58,9 @@ pub enum Step {
     Rejoin(ShardId, Map),
     /// Serves lost slots again, empty.
     Claim(SlotRange),
+    /// `Rejoin` for an empty cluster. Its functions would make a repeated command take it for a
+    /// backup, so they arrive in the same step.
+    Refound(ShardId, Map, Endowment),
 }
 
 wire_struct!(MoveId { source, number });
@@ -80,6 +83,7 @@ wire_enum!(Step {
     15 => Replace(shard, holdings),
     16 => Rejoin(id, map),
     17 => Claim(range),
+    18 => Refound(id, map, endowment),
 });
 
 impl Step {
@@ -103,13 +107,18 @@ impl Step {
             Step::Enlist(id, map, endowment) => {
                 return membership::enlist(id, map, &endowment, txn).map(ok);
             }
-            Step::Rejoin(id, map) => return replacement::rejoin(id, map, txn).map(ok),
+            Step::Rejoin(id, map) => return replacement::rejoin(id, map, None, txn).map(ok),
+            Step::Refound(id, map, endowment) => {
+                return replacement::rejoin(id, map, Some(&endowment), txn).map(ok);
+            }
             _ => {}
         }
         let before = State::expect(txn)?;
         let mut state = before.clone();
         let reply = match self {
-            Step::Found(..) | Step::Enlist(..) | Step::Rejoin(..) => unreachable!("handled above"),
+            Step::Found(..) | Step::Enlist(..) | Step::Rejoin(..) | Step::Refound(..) => {
+                unreachable!("handled above")
+            }
             Step::Learn(map) => state.learn(&map).map(ok),
             Step::Announce(members) => state.announce(members).map(ok),
             Step::Remove(id) => state.remove(id).map(ok),

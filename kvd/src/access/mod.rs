@@ -6,8 +6,8 @@
 mod log;
 mod login;
 
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use bytes::Bytes;
 use kvd_core::command::replicated::acl::{DEFAULT_USER, User, Users};
 use kvd_core::keyspace::corruption;
 use kvd_core::storage;
+use sha2::{Digest as _, Sha256};
 use tokio::time::Instant;
 
 pub(crate) use self::log::{Context, DenialLog};
@@ -27,8 +28,8 @@ pub struct Access {
     /// Locked throughout a change, so that observers see changes in order.
     observers: Mutex<Vec<Weak<dyn Observer>>>,
     pub(crate) log: DenialLog,
-    /// The node's own `default` user has a password.
-    pub(crate) has_requirepass: AtomicBool,
+    /// The SHA-256 of the node's `requirepass`.
+    requirepass: Mutex<Option<Bytes>>,
     /// The origin of `alive_until_ms`; unset until the node has joined a cluster.
     epoch: OnceLock<Instant>,
     /// If the node has not renewed this in time, it was paused and may have missed a change.
@@ -73,6 +74,18 @@ impl Access {
 
     pub(crate) fn stores_default_user(&self) -> bool {
         self.directory().user(DEFAULT_USER).is_some()
+    }
+
+    pub(crate) fn set_requirepass(&self, password: Option<&str>) {
+        let digest = password.map(|it| Bytes::copy_from_slice(&Sha256::digest(it)));
+        *self.requirepass.lock().expect("no panic while held") = digest;
+    }
+
+    pub(crate) fn requirepass_digest(&self) -> Option<Bytes> {
+        self.requirepass
+            .lock()
+            .expect("no panic while held")
+            .clone()
     }
 
     pub(crate) fn observe(&self, observer: Weak<dyn Observer>) {

@@ -45,7 +45,7 @@ impl<S: Host> Shared<S> {
 
     pub(super) fn configure_access(&self, settings: &LiveSettings) {
         self.access().log.set_limit(settings.values.acllog_max_len);
-        (self.access().has_requirepass).store(settings.password.is_some(), SeqCst);
+        self.access().set_requirepass(settings.password.as_deref());
     }
 
     pub(super) fn access(&self) -> &Access {

@@ -230,3 +230,16 @@ fn resettime_permanently_undoes_a_wrong_clock_step() {
     leader(&nodes);
     time_is(&nodes[0], 0);
 }
+
+#[test]
+fn slots_do_not_move_between_shards_whose_times_differ() {
+    let (_shared, temp) = (kvd_tests::shared(), tempfile::tempdir().unwrap());
+    let mut nodes = [0, 1].map(|n| node(temp.path(), n));
+    set_clock(&nodes[1], HOUR);
+    for node in nodes.chunks_mut(1) {
+        join(node);
+    }
+    kvd_tests::shards::add(&nodes[0], &nodes[1]);
+    let rebalance = ["shard", "rebalance", "--addr", &nodes[0].addr()];
+    refused(&rebalance, kvd::exit::CONFIG, "set the clocks");
+}

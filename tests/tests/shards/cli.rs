@@ -243,7 +243,11 @@ fn a_new_shard_is_reached_over_tls_and_needs_a_password_too() {
     let line = format!("shard add {} --rebalance {login} -a pw", second.tls_addr());
     refused(&words(&line), exit::CONFIG, "it has no requirepass");
     assert!(!done(&words(&list)).contains("shard1"));
-    second.client().asks("CONFIG SET requirepass pw", "OK");
+    let mut admin = second.client();
+    admin.asks("CONFIG SET requirepass other", "OK");
+    let by_raft = format!("shard add {} {login} -a pw", second.raft_addr());
+    refused(&words(&by_raft), exit::CONFIG, "it has another requirepass");
+    admin.asks("CONFIG SET requirepass pw", "OK");
     done(&words(&line));
     says(&done(&words(&list)), "shard1 up 8192");
 }
@@ -264,7 +268,7 @@ fn a_large_slot_stays_unless_it_is_forced() {
             &first,
             line,
             exit::CONFIG,
-            "too large to move within --hold: slot 15495",
+            "too large to move within the nodes' --hold: slot 15495",
         );
     }
     assert_eq!(slot_counts(&first), [16384, 0]);

@@ -42,6 +42,8 @@ fn hang_target(source: &Node, target: &Node, phase: &str) -> Client {
         client.say("SHARD MOVE 15495 15495 shard1 FORCE");
         until("the move has begun", || is_in_phase() || ended() > before);
         target.pause();
+        // A decision that is under way commits before this write.
+        source.client().asks("DEL absent", "0");
         let is_stuck = is_in_phase();
         if !is_stuck {
             target.resume();

@@ -8,7 +8,7 @@ use kvd::resp::Reply;
 use kvd_tests::shards::{Follower, add, even, move_slots, start, status};
 use kvd_tests::{Node, assert_equal_replicas, shared, until};
 
-use super::{assert_error, move_key, moved, text};
+use super::{assert_error, hang_target, move_key, moved, text};
 use crate::dialogue::{Dialogue as _, shown};
 
 #[test]
@@ -155,7 +155,7 @@ fn a_handover_redirects_waiters_fails_watches_and_invalidates_caches() {
 fn every_shard_knows_the_new_owner_when_a_subscription_ends() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
-    let shards = even(temp.path(), 3, 1, &[]);
+    let shards = even(temp.path(), 3, 1, &["--hold=600s"]);
     for round in 0..6 {
         let [from, to, other] = [0, 1, 2].map(|n| (round + n) % 3);
         let [mut subscriber, mut mover, mut asker] =
@@ -320,4 +320,25 @@ fn keys_expire_on_their_new_shard() {
     listener.hears("[message __keyevent@0__:expired b]");
     second.client().asks("DBSIZE", "1");
     assert_eq!(first.info("db0"), None);
+}
+
+#[test]
+fn a_key_that_expires_while_frozen_is_removed_after_an_abort() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let [first, second] = [0, 1].map(|n| start(temp.path(), n, 1, &[]).remove(0));
+    add(&first, &second);
+    // Removing the second key takes the shard's expiry past the first.
+    let mut client = first.client();
+    client.asks("SET {a}frozen 1 PX 1500; SET b 1 PX 1600", "OK; OK");
+    let mut mover = hang_target(&first, &second, "frozen");
+    until("the move is aborted", || {
+        first.info_number("shard_moves_aborted") > 0
+    });
+    second.resume();
+    // An attempt that did not hang has had the key on the second shard.
+    until("both keys are removed", || {
+        first.info_number("expired_keys") + second.info_number("expired_keys") == 2
+    });
+    assert!(mover.receive().unwrap().is_error());
 }

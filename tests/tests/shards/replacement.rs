@@ -127,3 +127,31 @@ fn an_empty_cluster_replaces_a_shard_that_has_no_backup() {
         "-CLUSTERDOWN; OK; OK",
     );
 }
+
+#[test]
+fn an_empty_replacement_needs_the_password_and_receives_users_and_functions() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let first = even(temp.path(), 2, 1, &[]).swap_remove(0).remove(0);
+    let mut admin = first.client();
+    let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+    assert!(!admin.call(&["FUNCTION", "LOAD", library]).is_error());
+    let sha = shown(&admin.call(&["SCRIPT", "LOAD", "return 2"]));
+    admin.asks(
+        "ACL SETUSER app on >secret ~* +@all; CONFIG SET requirepass pw",
+        "OK; OK",
+    );
+    let empty = start(temp.path(), 2, 1, &[]).remove(0);
+    let (mut client, contact) = (empty.client(), first.raft_addr());
+    let replace = ["SHARD", "REPLACE", "NAME", "shard1", &contact];
+    assert_error(client.call(&replace), "it has no requirepass");
+    client.asks("CONFIG SET requirepass pw", "OK");
+    for _ in 0..2 {
+        let replaced = shown(&client.call(&replace));
+        assert_eq!(replaced, "[name shard1 slots [] lost [8192-16383]]");
+    }
+    empty.client().asks(
+        &format!("AUTH app secret; FCALL one 0; EVALSHA {sha} 0"),
+        "OK; 1; 2",
+    );
+}

@@ -1,7 +1,5 @@
 //! Adds and removes shards, and claims lost slots.
 
-use std::sync::atomic::Ordering::SeqCst;
-
 use kvd_core::command::session::shard::Addition;
 use kvd_core::keyspace::{Phase, SlotRange};
 use kvd_core::resp::Reply;
@@ -61,14 +59,9 @@ impl ShardNode {
         if let Some(cause) = contents.occupied {
             return Err(cannot(&cause));
         }
-        // It receives the stored users, but `requirepass` is a setting of its own nodes.
-        let access = &self.core.access;
-        let needs_password = access.has_requirepass.load(SeqCst) && !access.stores_default_user();
-        if needs_password && !contents.has_password {
-            return Err(cannot(
-                "it has no requirepass; give its nodes this cluster's",
-            ));
-        }
+        self.default_login()
+            .admits(&contents.login)
+            .map_err(cannot)?;
         let name = choose_name(map, addition.name)?;
         if addition.is_check {
             return Ok(Reply::bulk(name));

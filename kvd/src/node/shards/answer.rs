@@ -8,10 +8,10 @@ use kvd_core::keyspace::Phase;
 use kvd_core::level::SHARDS_LEVEL;
 use kvd_core::resp::Reply;
 use kvd_core::shards::wire::Wire as _;
-use kvd_core::shards::{self, Copier, Holdings, MoveId, Step, libraries_digest};
+use kvd_core::shards::{self, Copier, Endowment, Holdings, MoveId, Step, libraries_digest};
 use tokio::time::timeout;
 
-use super::link::{Call, Capacity, Contents, Depth, Description, Question};
+use super::link::{Call, Capacity, Contents, DefaultLogin, Depth, Description, Question};
 use super::{Outcome, ShardNode, reason, refusal};
 use crate::node::Node;
 use crate::node::peer::Response;
@@ -34,6 +34,12 @@ impl Node {
                 Call::Describe(question) => {
                     let description = shard.answer(from, question).await?;
                     Ok(Reply::Bulk(description.encode().into()))
+                }
+                Call::Endow => {
+                    shard.catch_up().await?;
+                    Ok(Reply::Bulk(
+                        shard.read(Endowment::read).await?.encode().into(),
+                    ))
                 }
                 Call::Step(to, step, digest) if to == shard.core.cluster => {
                     shard.take_step(from, step, digest).await
@@ -109,8 +115,15 @@ impl ShardNode {
         Ok(Contents {
             occupied,
             holdings,
-            has_password: self.core.access.has_requirepass.load(SeqCst),
+            login: self.default_login(),
         })
+    }
+
+    pub(super) fn default_login(&self) -> DefaultLogin {
+        DefaultLogin {
+            requirepass: self.core.access.requirepass_digest(),
+            is_stored: self.core.access.stores_default_user(),
+        }
     }
 
     /// What this node knows without waiting. Its count of keys is up to a second old.

@@ -11,7 +11,7 @@ use futures_util::stream::FuturesUnordered;
 use kvd_core::command::session::shard::Request as Command;
 use kvd_core::resp::Reply;
 use kvd_core::shards::wire::Wire;
-use kvd_core::shards::{Holdings, Map, Member, Shard, ShardId, Step};
+use kvd_core::shards::{Endowment, Holdings, Map, Member, Shard, ShardId, Step};
 use kvd_core::{wire_enum, wire_struct};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -28,6 +28,8 @@ pub(super) enum Call {
     Step(u128, Step, Option<u128>),
     /// From a follower of the same cluster.
     Command(Command),
+    /// The reply is an encoded [`Endowment`].
+    Endow,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -83,11 +85,31 @@ pub(super) struct Contents {
     /// Why it cannot become a new shard.
     pub(super) occupied: Option<String>,
     pub(super) holdings: Holdings,
-    /// The member that answers has a `requirepass`.
-    pub(super) has_password: bool,
+    pub(super) login: DefaultLogin,
 }
 
-wire_enum!(Call { 1 => Describe(question), 2 => Step(to, step, digest), 3 => Command(command) });
+/// Where a member's `default` user has its password from.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct DefaultLogin {
+    /// The digest of its `requirepass`.
+    pub(super) requirepass: Option<Bytes>,
+    /// The cluster stores that user, so `requirepass` is ignored.
+    pub(super) is_stored: bool,
+}
+
+impl DefaultLogin {
+    /// Checks a cluster that is to serve this one's clients. A shard receives the stored users, but
+    /// `requirepass` is a setting of its own nodes.
+    pub(super) fn admits(&self, new: &DefaultLogin) -> Result<(), &'static str> {
+        match (&self.requirepass, &new.requirepass) {
+            (own, theirs) if self.is_stored || own == theirs => Ok(()),
+            (_, None) => Err("it has no requirepass; all shards need the same"),
+            _ => Err("it has another requirepass; all shards need the same"),
+        }
+    }
+}
+
+wire_enum!(Call { 1 => Describe(question), 2 => Step(to, step, digest), 3 => Command(command), 4 => Endow });
 wire_enum!(Depth { 1 => Glance, 2 => Current, 3 => Full });
 wire_struct!(Question {
     fingerprint,
@@ -115,7 +137,11 @@ wire_struct!(Capacity {
 wire_struct!(Contents {
     occupied,
     holdings,
-    has_password
+    login
+});
+wire_struct!(DefaultLogin {
+    requirepass,
+    is_stored
 });
 
 impl Call {
@@ -160,15 +186,18 @@ impl ShardNode {
         // The other side may wait for its quorum, and commit the map.
         let rounds =
             1 + u32::from(question.depth > Depth::Glance) + u32::from(question.map.is_some());
-        match self
-            .call(addr, request, rounds * self.core.peer_timeout())
-            .await?
-        {
-            Reply::Bulk(bytes) => {
-                Description::take(&mut &bytes[..]).ok_or("a malformed answer".into())
-            }
-            error => Err(reason(&error).to_owned()),
-        }
+        decoded(
+            self.call(addr, request, rounds * self.core.peer_timeout())
+                .await?,
+        )
+    }
+
+    pub(super) async fn endowment_from(&self, addr: &str) -> Result<Endowment, String> {
+        let request = Call::Endow.into_request().encode();
+        decoded(
+            self.call(addr, request, self.core.settings.write_timeout)
+                .await?,
+        )
     }
 
     /// Asks a shard, if possible its leader, and records the answer.
@@ -252,6 +281,13 @@ impl ShardNode {
         let reporter = self.routing().sighting(shard).map(|it| it.report.reporter);
         let contacts = self.routing().contacts(shard).into_iter();
         contacts.min_by_key(|member| Some(member.id) != reporter)
+    }
+}
+
+fn decoded<T: Wire>(reply: Reply) -> Result<T, String> {
+    match reply {
+        Reply::Bulk(bytes) => T::take(&mut &bytes[..]).ok_or("a malformed answer".into()),
+        error => Err(reason(&error).to_owned()),
     }
 }
 

@@ -177,12 +177,12 @@ impl ShardNode {
         counters.moved_keys.fetch_add(size.keys, Relaxed);
         counters.moved_bytes.fetch_add(size.bytes, Relaxed);
         tracing::debug!(slots = %range, to = target.name, keys = size.keys, "slots moved");
-        if let Err(error) = settled {
-            return refusal(format!(
+        let served_at = settled.or_else(|error| {
+            refusal(format!(
                 "TIMEOUT the slots {range} have moved, and are served once the target has heard of it: {}",
                 reason(&error)
-            ));
-        }
+            ))
+        })?;
         Ok(fields([
             ("first", Reply::Int(range.first.into())),
             ("last", Reply::Int(range.last.into())),
@@ -190,7 +190,7 @@ impl ShardNode {
             ("bytes", Reply::Int(size.bytes as i64)),
             (
                 "held-ms",
-                Reply::Int(frozen_at.elapsed().as_millis() as i64),
+                Reply::Int((served_at - frozen_at).as_millis() as i64),
             ),
         ]))
     }

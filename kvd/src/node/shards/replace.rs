@@ -4,17 +4,20 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use kvd_core::command::session::shard::Replacement;
+use kvd_core::level::REFOUND_LEVEL;
 use kvd_core::resp::Reply;
-use kvd_core::shards::{Holdings, Map, Shard, ShardId, State, Step, reconcile};
+use kvd_core::shards::{Endowment, Holdings, Map, Shard, ShardId, State, Step, reconcile};
 use tokio::time::{Instant, sleep};
 
-use super::link::{Depth, Description, Question};
+use super::link::{DefaultLogin, Depth, Description, Question};
 use super::{Outcome, RETRY_AFTER, ShardNode, fields, reason, refusal};
 
 /// The merged map, and every answer.
 struct Survey {
     map: Map,
     answers: Vec<Description>,
+    /// The address and login of a member with a quorum; if possible, of a shard that serves.
+    sponsor: Option<(String, DefaultLogin)>,
 }
 
 impl ShardNode {
@@ -43,6 +46,7 @@ impl ShardNode {
                 None => running.push(shard),
             }
         }
+        let endowment = self.endowment(&survey, &holdings).await?;
         for shard in running.into_iter().filter(|_| !request.is_check) {
             let step = Step::Replace(own.clone(), holdings.clone());
             self.send(shard, step, None, self.core.settings.write_timeout)
@@ -67,7 +71,11 @@ impl ShardNode {
         let map = reconcile(map, own.id, &holdings, &waiting);
         let reply = summary(&map, &own);
         if !request.is_check {
-            self.commit(&Step::Rejoin(own.id, map)).await?;
+            let step = match endowment {
+                Some(endowment) => Step::Refound(own.id, map, endowment),
+                None => Step::Rejoin(own.id, map),
+            };
+            self.commit(&step).await?;
             tracing::info!(shard = own.name, "this cluster has replaced the shard");
             if let Err(error) = self.sync().await {
                 tracing::warn!(
@@ -77,6 +85,33 @@ impl ShardNode {
             }
         }
         Ok(reply)
+    }
+
+    /// Checks the login against another shard's, and fetches what an empty cluster lacks.
+    async fn endowment(&self, survey: &Survey, holdings: &Holdings) -> Outcome<Option<Endowment>> {
+        let Some((addr, login)) = &survey.sponsor else {
+            return match holdings.is_empty() {
+                true => refusal("TRYAGAIN no other shard has a quorum"),
+                false => Ok(None),
+            };
+        };
+        let own = self.default_login();
+        if holdings.is_empty() || !own.is_stored {
+            (login.admits(&own))
+                .or_else(|it| refusal(format!("ERR this cluster cannot replace a shard: {it}")))?;
+        }
+        if !holdings.is_empty() {
+            return Ok(None);
+        }
+        self.core
+            .await_level("shard|replace", REFOUND_LEVEL)
+            .await?;
+        match self.endowment_from(addr).await {
+            Ok(endowment) => Ok(Some(endowment)),
+            Err(cause) => refusal(format!(
+                "TRYAGAIN cannot get the users from {addr}: {cause}"
+            )),
+        }
     }
 
     /// A restored node has the default addresses in its membership until it has announced its own.
@@ -95,6 +130,7 @@ impl ShardNode {
     async fn survey(&self, own: Option<&State>, contacts: &[String]) -> Outcome<Survey> {
         let (mut map, mut answers) = (own.map(|state| state.map.clone()), Vec::new());
         let (question, mut asked) = (Question::bare(Depth::Full), BTreeSet::new());
+        let mut sponsor = None;
         loop {
             let members = map
                 .iter()
@@ -124,11 +160,20 @@ impl ShardNode {
                     }
                     _ => continue,
                 }
+                if let Some(contents) = &answer.contents
+                    && (sponsor.is_none() || !answer.is_copy)
+                {
+                    sponsor = Some((addr.clone(), contents.login.clone()));
+                }
                 answers.push(answer);
             }
         }
         match map {
-            Some(map) => Ok(Survey { map, answers }),
+            Some(map) => Ok(Survey {
+                map,
+                answers,
+                sponsor,
+            }),
             None => refusal("ERR this cluster has no map; give the address of another shard"),
         }
     }

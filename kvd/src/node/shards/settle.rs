@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvd_core::keyspace::Phase;
 use kvd_core::shards::{Handover, MoveId, Shard, ShardId, State, Step};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::link::Depth;
 use super::{Outcome, ShardNode, reason, refusal};
@@ -14,8 +14,10 @@ use super::{Outcome, ShardNode, reason, refusal};
 const SETTLE_INTERVAL: Duration = Duration::from_millis(50);
 
 impl ShardNode {
-    /// Aborts an undecided move, and delivers the decision. The caller has the turn.
-    pub(super) async fn settle(&self) -> Outcome {
+    /// Aborts an undecided move, and delivers the decision. Returns when the target had it. The caller
+    /// has the turn.
+    pub(super) async fn settle(&self) -> Outcome<Instant> {
+        let mut delivered_at = Instant::now();
         while let Some(table) = self.routing().table()
             && let Some((phase, _, details)) = table.state.moving().filter(|it| it.0.is_outgoing())
         {
@@ -35,16 +37,17 @@ impl ShardNode {
             let handover = (phase == Phase::Moved).then_some(Handover { time_ms });
             self.send(target, Step::Conclude(id, handover), None, self.patience(0))
                 .await?;
+            delivered_at = Instant::now();
             if phase == Phase::Moved {
                 self.tell_bystanders(&table.state, target.id).await;
             }
             self.commit(&Step::Close(details.number)).await?;
         }
-        Ok(())
+        Ok(delivered_at)
     }
 
     /// Closing a move ends its shard subscriptions. Their clients then ask any shard for the new
-    /// owner, and ioredis asks only once.
+    /// owner, and ioredis asks only once. They miss messages meanwhile, so the wait is short.
     async fn tell_bystanders(&self, state: &State, target: ShardId) {
         let is_up = |shard: &&Shard| {
             let sighting = self.routing().sighting(shard);
@@ -52,7 +55,7 @@ impl ShardNode {
         };
         let bystanders = state.others().filter(|it| it.id != target).filter(is_up);
         let told = Vec::from_iter(bystanders.map(|shard| self.exchange(shard, Depth::Glance)));
-        drop(timeout(self.core.peer_timeout(), join_all(told)).await);
+        drop(timeout(self.core.settings.hold / 50, join_all(told)).await);
     }
 
     /// A source does not deliver an abort to a removed target. It does keep a handover until that is

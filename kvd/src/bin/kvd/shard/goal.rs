@@ -84,7 +84,10 @@ impl Goal {
         let moved = transfers.iter().flat_map(|it| it.range.slots());
         let stuck = Slots::from_iter(moved.filter(|slot| large.contains(*slot)));
         if !stuck.is_empty() {
-            let message = format!("too large to move within --hold: {}", stuck.phrase());
+            let message = format!(
+                "too large to move within the nodes' --hold: {}",
+                stuck.phrase()
+            );
             return Err(Error::refused(message)
                 .hint("--force moves a large slot, whose writers get TRYAGAIN meanwhile"));
         }

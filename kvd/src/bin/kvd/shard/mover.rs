@@ -25,6 +25,8 @@ use crate::output::{self, say};
 /// The time between lines of progress without a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
+const NOT_OWNED: &str = "does not own slot";
+
 pub(super) struct Mover {
     is_forced: bool,
     throttle: Throttle,
@@ -115,7 +117,7 @@ impl Mover {
                 plan.push((transfer, size));
             }
             if self.large.len() == known {
-                return check(shards, &plan).map(|()| plan);
+                return check(shards, &plan, self.is_dry).map(|()| plan);
             }
         }
     }
@@ -215,7 +217,7 @@ impl Mover {
 }
 
 /// Asks each source whether its targets would take their slots, so that a refusal comes before any move.
-fn check(shards: &mut Shards, plan: &Plan) -> Result {
+fn check(shards: &mut Shards, plan: &Plan, is_dry: bool) -> Result {
     let (mut pairs, mut bytes) = (BTreeMap::new(), BTreeMap::<_, u64>::new());
     for (transfer, size) in plan {
         pairs.insert((transfer.from, transfer.to), transfer.range.first);
@@ -233,7 +235,11 @@ fn check(shards: &mut Shards, plan: &Plan) -> Result {
             let args = [
                 "SHARD", "MOVE", &slot, &slot, &name, "BYTES", &bytes, "CHECK",
             ];
-            call_source(shards, from, &args)?;
+            match call_source(shards, from, &args) {
+                // A dry run does not keep other commands from moving slots.
+                Err(error) if is_dry && error.message.contains(NOT_OWNED) => {}
+                checked => drop(checked?),
+            }
         }
     }
     Ok(())
@@ -242,7 +248,7 @@ fn check(shards: &mut Shards, plan: &Plan) -> Result {
 fn call_source(shards: &mut Shards, from: usize, args: &[&str]) -> Result<Reply> {
     match shards.call(from, args) {
         // Another tool has moved it.
-        Err(error) if error.message.contains("does not own slot") => Err(error.transient()),
+        Err(error) if error.message.contains(NOT_OWNED) => Err(error.transient()),
         reply => reply,
     }
 }
@@ -276,7 +282,7 @@ fn counted(count: usize, noun: &str) -> String {
 
 fn staying(large: &Slots) -> String {
     format!(
-        "left in place, as too large to move within --hold: {}; --force moves a large slot",
+        "left in place, as too large to move within the nodes' --hold: {}; --force moves a large slot",
         large.phrase()
     )
 }
