@@ -6,11 +6,10 @@ const { execSync } = require("node:child_process");
 const process = require("node:process");
 const { clearInterval, setInterval } = require("node:timers");
 const Redis = require("ioredis");
-const { chromium } = require("playwright-core");
+const { browse, shows } = require("./browser.js");
 
 const members = JSON.parse(process.argv[2]);
 const url = (member) => `http://127.0.0.1:${member.http}/`;
-const shows = (page, selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
 
 async function plotsWritesTo(member, page) {
   const redis = new Redis(member.port, "127.0.0.1");
@@ -66,17 +65,4 @@ async function scenario(page) {
   assert.deepEqual(problems, []);
 }
 
-async function main() {
-  const executablePath = execSync("command -v chromium").toString().trim();
-  const args = ["--disable-gpu", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"];
-  const browser = await chromium.launch({ executablePath, args });
-  try {
-    const page = await browser.newPage({ viewport: { width: 360, height: 740 } });
-    page.setDefaultTimeout(60_000);
-    await scenario(page);
-  } finally {
-    await browser.close();
-  }
-}
-
-main();
+browse(scenario);

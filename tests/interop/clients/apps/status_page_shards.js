@@ -2,12 +2,10 @@
 // The arguments are the page's HTTP port, and the pid of the other shard's only member.
 
 const assert = require("node:assert/strict");
-const { execSync } = require("node:child_process");
 const process = require("node:process");
-const { chromium } = require("playwright-core");
+const { browse, shows } = require("./browser.js");
 
 const [port, pid] = process.argv.slice(2);
-const shows = (page, selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
 
 async function scenario(page) {
   const problems = [];
@@ -25,17 +23,4 @@ async function scenario(page) {
   assert.deepEqual(problems, []);
 }
 
-async function main() {
-  const executablePath = execSync("command -v chromium").toString().trim();
-  const args = ["--disable-gpu", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"];
-  const browser = await chromium.launch({ executablePath, args });
-  try {
-    const page = await browser.newPage({ viewport: { width: 360, height: 740 } });
-    page.setDefaultTimeout(60_000);
-    await scenario(page);
-  } finally {
-    await browser.close();
-  }
-}
-
-main();
+browse(scenario);
