@@ -129,6 +129,9 @@ fn dev_grows_its_cluster_into_shards_and_keeps_them_as_they_are() {
         refused(&args, exit::USAGE, part);
     };
     is_refused("--shards=3 --nodes=1", "a cluster of 2 nodes");
+    // As a directory of an earlier release.
+    std::fs::remove_file(temp.path().join("layout")).unwrap();
+    is_refused("--shards=3 --nodes=1", "a cluster of 2 nodes");
     let dev = Dev::start(temp.path(), ports, "--shards=3 --nodes=2", &connect);
     let list = || done(&["shard", "list", "--addr", &last]);
     says(&list(), "shard1 up 5461 33.3% 0");
@@ -170,4 +173,16 @@ fn dev_reconnects_its_shards_on_other_ports() {
     until("it redirects to the new port", || {
         client.call(&["GET", "a"]) == moved
     });
+}
+
+#[test]
+fn dev_names_a_shard_that_serves_once_the_first_is_removed() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let ports = [free_ports(3), free_ports(3)];
+    let dev = Dev::start(temp.path(), ports, "--shards=3 --nodes=1", "redis-cli -c");
+    done(&["shard", "remove", "shard0", "-p", &ports[0].to_string()]);
+    drop(dev);
+    std::fs::remove_dir_all(temp.path().join("node0")).unwrap();
+    let connect = format!("the 2 shards: redis-cli -c -p {}", ports[0] + 1);
+    Dev::start(temp.path(), ports, "", &connect);
 }

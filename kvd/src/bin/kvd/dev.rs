@@ -103,6 +103,13 @@ struct Node {
     http_addr: String,
 }
 
+/// A client port of a cluster that serves, and the number of shards.
+#[derive(Clone, Copy)]
+struct Entrance {
+    port: u16,
+    shards: usize,
+}
+
 /// Runs the cluster until a signal.
 pub(crate) fn run(flags: &DevFlags) -> Result<(), Failed> {
     if !DataDir::exists(&flags.directory.join("node0")) {
@@ -123,6 +130,7 @@ pub(crate) fn run(flags: &DevFlags) -> Result<(), Failed> {
 async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     let layout = Layout::choose(flags.parent(), flags.shards, flags.nodes)?;
     let nodes = nodes_of(flags, layout)?;
+    layout.record_start(flags.parent())?;
     let mut stop_signals = StopSignals::new()?;
     let (mut children, mut restarts) = (BTreeMap::new(), BTreeMap::new());
     for node in &nodes {
@@ -135,16 +143,15 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
         .collect();
     let mut joined = join_in_background(flags, layout, &nodes, pids);
     let mut look = tokio::time::interval(Duration::from_millis(100));
-    let failed = loop {
+    let formed = loop {
         tokio::select! {
             () = stop_signals.recv() => {
                 stop(&mut children);
                 return Ok(());
             }
             joined = &mut joined => match joined {
-                Ok(Ok(())) => break None,
-                Ok(Err(failed)) => break Some(failed),
-                Err(_) => break Some(Failed::new(exit::PANIC, "failed to join the nodes")),
+                Ok(formed) => break formed,
+                Err(_) => break Err(Failed::new(exit::PANIC, "failed to join the nodes")),
             },
             _ = look.tick() => {
                 let mut ended = { children.iter_mut() }.filter_map(|(name, child)| {
@@ -154,16 +161,13 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
                     // A node that was killed or stopped has no error code to pass on.
                     let code = status.code().filter(|code| *code != exit::OK);
                     let message = format!("{name} ended with {status}");
-                    break Some(Failed::new(code.unwrap_or(exit::ADDRESS), message));
+                    break Err(Failed::new(code.unwrap_or(exit::ADDRESS), message));
                 }
             }
         }
     };
-    if let Some(failed) = failed {
-        stop(&mut children);
-        return Err(failed);
-    }
-    print_ports(layout, &nodes, out);
+    let entrance = formed.inspect_err(|_| stop(&mut children))?;
+    print_ports(layout, &nodes, entrance, out);
     for Node {
         name, http_addr, ..
     } in &nodes
@@ -198,7 +202,7 @@ async fn serve(flags: &DevFlags, out: &Arc<LineQueue>) -> Result<(), Failed> {
     Ok(())
 }
 
-fn print_ports(layout: Layout, nodes: &[Node], out: &LineQueue) {
+fn print_ports(layout: Layout, nodes: &[Node], entrance: Entrance, out: &LineQueue) {
     for members in nodes.chunks(layout.nodes.into()) {
         let ports = Vec::from_iter(members.iter().map(|node| node.port.to_string())).join(", ");
         let kind = if layout.shards > 1 {
@@ -209,8 +213,11 @@ fn print_ports(layout: Layout, nodes: &[Node], out: &LineQueue) {
         let count = members.len();
         print_line!(out, "dev   | a {kind} of {count} serves on ports {ports}");
     }
-    if layout.shards > 1 {
-        let (count, port) = (layout.shards, nodes[0].port);
+    let Entrance {
+        port,
+        shards: count,
+    } = entrance;
+    if count > 1 {
         print_line!(
             out,
             "dev   | connect to the {count} shards: redis-cli -c -p {port}"
@@ -328,7 +335,7 @@ fn join_in_background(
     layout: Layout,
     nodes: &[Node],
     pids: Vec<u32>,
-) -> oneshot::Receiver<Result<(), Failed>> {
+) -> oneshot::Receiver<Result<Entrance, Failed>> {
     let (done, joined) = oneshot::channel();
     let (flags, nodes) = (flags.clone(), nodes.to_vec());
     #[expect(
@@ -340,19 +347,34 @@ fn join_in_background(
 }
 
 /// Joins the nodes into clusters. Only `--shards` adds those as shards, so a removed one stays out.
-fn form(flags: &DevFlags, layout: Layout, nodes: &[Node], pids: &[u32]) -> Result<(), Failed> {
+fn form(
+    flags: &DevFlags,
+    layout: Layout,
+    nodes: &[Node],
+    pids: &[u32],
+) -> Result<Entrance, Failed> {
     let members = layout.nodes.into();
     for (nodes, pids) in nodes.chunks(members).zip(pids.chunks(members)) {
         join(nodes, pids)?;
     }
     layout.record(flags.parent())?;
-    let others = nodes.iter().step_by(members).skip(1);
-    let others = Vec::from_iter(others.map(|node| format!("localhost:{}", node.raft_port)));
-    match flags.shards {
-        _ if others.is_empty() => Ok(()),
-        Some(_) => shard::spread(&local(nodes[0].port), &others),
-        None => shard::reconnect(&local(nodes[0].port), &others),
+    let (mut port, mut shards) = (nodes[0].port, 1);
+    if layout.shards > 1 {
+        let firsts = nodes.iter().step_by(members);
+        // The first shard may have been removed.
+        let ports = firsts.clone().map(|node| node.port).rev();
+        port = ports
+            .max_by_key(|port| shard::count(&local(*port)))
+            .unwrap_or(port);
+        let others = firsts.filter(|node| node.port != port);
+        let others = Vec::from_iter(others.map(|node| format!("localhost:{}", node.raft_port)));
+        match flags.shards {
+            Some(_) => shard::spread(&local(port), &others)?,
+            None => shard::reconnect(&local(port), &others)?,
+        }
+        shards = shard::count(&local(port));
     }
+    Ok(Entrance { port, shards })
 }
 
 /// Joins the other nodes to the first. Process ids are checked, in case another server has a port.

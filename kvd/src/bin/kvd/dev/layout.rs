@@ -7,7 +7,7 @@ use kvd::exit;
 
 use crate::Failed;
 
-/// Holds the number of shards and that of the nodes in each, as they have last started.
+/// Holds the number of shards and that of the nodes in each.
 const FILE: &str = "layout";
 
 #[derive(Debug, Clone, Copy)]
@@ -56,8 +56,15 @@ impl Layout {
         Err(Failed::new(exit::USAGE, message).with_hint(Some(&hint)))
     }
 
-    /// The recorded layout, without the last shards if their directories have been deleted.
+    /// Without the file, the nodes are one cluster.
     fn read(parent: &Path) -> Option<Self> {
+        let exists = |n: &u16| DataDir::exists(&node_directory(parent, *n));
+        let nodes = (0..9).rfind(exists).map(|last| last + 1);
+        Layout::recorded(parent).or(nodes.map(|nodes| Layout { shards: 1, nodes }))
+    }
+
+    /// The recorded layout, without the last shards if their directories have been deleted.
+    fn recorded(parent: &Path) -> Option<Self> {
         let text = std::fs::read_to_string(parent.join(FILE)).ok()?;
         let (shards, nodes) = text.trim().split_once(' ')?;
         let [shards, nodes] = [shards, nodes].map(|it| it.parse::<u8>().ok().map(u16::from));
@@ -67,7 +74,21 @@ impl Layout {
         Some(Layout { shards, nodes })
     }
 
+    /// Keeps what the directory holds before nodes start in it, since the start may fail.
+    pub(super) fn record_start(self, parent: &Path) -> Result<(), Failed> {
+        std::fs::create_dir_all(parent).map_err(|error| Failed::io(parent, &error))?;
+        Layout::read(parent).unwrap_or(self).write(parent)
+    }
+
+    /// Once the nodes have joined. A member that has not been started is still a member.
     pub(super) fn record(self, parent: &Path) -> Result<(), Failed> {
+        let nodes = Layout::read(parent)
+            .map_or(0, |it| it.nodes)
+            .max(self.nodes);
+        Layout { nodes, ..self }.write(parent)
+    }
+
+    fn write(self, parent: &Path) -> Result<(), Failed> {
         let file = parent.join(FILE);
         let written = std::fs::write(&file, format!("{} {}\n", self.shards, self.nodes));
         written.map_err(|error| Failed::io(&file, &error))

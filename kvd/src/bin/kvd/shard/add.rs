@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _, Read as _, Write as _};
 use std::net::{Shutdown, TcpStream, ToSocketAddrs as _};
 
 use kvd::exit;
-use kvd::metrics::shards::ShardStatus;
+use kvd::metrics::shards::{ShardStatus, ShardsStatus};
 
 use super::PaceFlags;
 use super::error::{Error, GRACE, PATIENCE, Result, catch_signals, retry};
@@ -137,6 +137,15 @@ pub(crate) fn reconnect(seed: &Endpoint, raft_addrs: &[String]) -> Result<(), Fa
     // The user may have added a shard that is down.
     drop(connected);
     Ok(())
+}
+
+/// For `kvd dev`: the number of shards that a node knows, or 0 if it is not in one of them.
+pub(crate) fn count(node: &Endpoint) -> usize {
+    let status = retry(GRACE, || {
+        Link::to_seed(node).json::<ShardsStatus>(&["SHARD", "STATUS"])
+    });
+    let status = status.ok().filter(|status| status.own().is_some());
+    status.map_or(0, |status| status.shards.len())
 }
 
 /// Sends SHARD ADD, and returns the shard's name.

@@ -22,7 +22,7 @@ use std::ffi::OsString;
 use kvd::{config, exit};
 use kvd_core::keyspace::slot;
 
-pub(crate) use self::add::{reconnect, spread};
+pub(crate) use self::add::{count, reconnect, spread};
 use self::error::Result;
 use self::goal::{Goal, Weight};
 pub(crate) use self::list::render;
