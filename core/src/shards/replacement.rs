@@ -6,7 +6,7 @@
 
 use super::state::Local;
 use super::{Endowment, Map, Outcome, Run, Shard, ShardId, State, refusal};
-use crate::command::replicated::ingest::has_data;
+use crate::command::replicated::ingest::has_keys;
 use crate::keyspace::{Phase, SlotRange, SlotSet, SlotState, Txn, View};
 use crate::wire_struct;
 
@@ -31,7 +31,7 @@ impl Holdings {
     pub fn read(view: &View<'_>) -> Outcome<Self> {
         let Some(state) = State::read(view)?.filter(State::is_shared) else {
             // A backup from before there were shards, or no backup at all.
-            let all = has_data(view)?.then_some(SlotRange::ALL);
+            let all = has_keys(view)?.then_some(SlotRange::ALL);
             return Ok(Holdings {
                 slots: SlotSet::of(all),
                 ..Holdings::default()
@@ -50,7 +50,7 @@ impl Holdings {
         Ok(holdings)
     }
 
-    /// Whether it is no copy, and has no data.
+    /// Whether it is no copy, and has no keys.
     pub fn is_empty(&self) -> bool {
         *self == Holdings::default()
     }

@@ -58,8 +58,7 @@ pub enum Step {
     Rejoin(ShardId, Map),
     /// Serves lost slots again, empty.
     Claim(SlotRange),
-    /// `Rejoin` for an empty cluster. Its functions would make a repeated command take it for a
-    /// backup, so they arrive in the same step.
+    /// `Rejoin` for an empty cluster, which must not serve before it has the users.
     Refound(ShardId, Map, Endowment),
 }
 

@@ -143,6 +143,12 @@ fn an_empty_replacement_needs_the_password_and_receives_users_and_functions() {
     );
     let empty = start(temp.path(), 2, 1, &[]).remove(0);
     let (mut client, contact) = (empty.client(), first.raft_addr());
+    // Functions alone do not make it a backup.
+    assert!(
+        !client
+            .call(&["FUNCTION", "LOAD", &library.replace("one", "own")])
+            .is_error()
+    );
     let replace = ["SHARD", "REPLACE", "NAME", "shard1", &contact];
     assert_error(client.call(&replace), "it has no requirepass");
     client.asks("CONFIG SET requirepass pw", "OK");
@@ -154,4 +160,27 @@ fn an_empty_replacement_needs_the_password_and_receives_users_and_functions() {
         &format!("AUTH app secret; FCALL one 0; EVALSHA {sha} 0"),
         "OK; 1; 2",
     );
+    let other = client.call(&["SHARD", "REPLACE", "NAME", "shard0", &contact]);
+    assert_error(other, "is shard1 already");
+}
+
+#[test]
+fn a_replacement_must_not_differ_in_whether_it_needs_a_login() {
+    let _shared = shared();
+    let temp = tempfile::tempdir().unwrap();
+    let mut shards = even(temp.path(), 2, 1, &[]);
+    let mut copy = copy_of(&shards[1][0], temp.path(), "copy");
+    shards[1][0].kill();
+    let (first, empty) = (&shards[0][0], start(temp.path(), 2, 1, &[]).remove(0));
+    let (protect, mut client) = ("ACL SETUSER default >pw", empty.client());
+    client.asks(protect, "OK");
+    let refusal = client.call(&["SHARD", "REPLACE", "NAME", "shard1", &first.raft_addr()]);
+    assert_error(refusal, "it stores a default user");
+
+    first.client().asks(protect, "OK");
+    copy.start();
+    let mut client = copy.client();
+    assert_error(client.call(&["SHARD", "REPLACE"]), "it needs no login");
+    client.asks(protect, "OK");
+    assert!(!client.call(&["SHARD", "REPLACE"]).is_error());
 }

@@ -102,7 +102,9 @@ impl DefaultLogin {
     /// `requirepass` is a setting of its own nodes.
     pub(super) fn admits(&self, new: &DefaultLogin) -> Result<(), &'static str> {
         match (&self.requirepass, &new.requirepass) {
-            (own, theirs) if self.is_stored || own == theirs => Ok(()),
+            _ if self.is_stored => Ok(()),
+            _ if new.is_stored => Err("it stores a default user, and the other shards do not"),
+            (own, theirs) if own == theirs => Ok(()),
             (_, None) => Err("it has no requirepass; all shards need the same"),
             _ => Err("it has another requirepass; all shards need the same"),
         }

@@ -28,12 +28,16 @@ impl ShardNode {
         let state = table.as_ref().map(|table| &table.state);
         if let Some(state) = state.filter(|state| !state.is_copy_in(cluster)) {
             // The command is being repeated, or was sent to the wrong cluster.
-            return match state.own().generation > 0 && !state.is_superseded() {
-                true => Ok(summary(&state.map, state.own())),
-                false => refusal(format!(
-                    "ERR this is the original {}, not a copy",
-                    state.own().name
+            let own = state.own();
+            let is_named = request.name.as_ref().is_none_or(|name| *name == own.name);
+            return match own.generation > 0 && !state.is_superseded() {
+                _ if own.is_removed => refusal(format!(
+                    "ERR this was {}, which has been removed; use a new cluster",
+                    own.name
                 )),
+                true if is_named => Ok(summary(&state.map, own)),
+                true => refusal(format!("ERR this cluster is {} already", own.name)),
+                false => refusal(format!("ERR this is the original {}, not a copy", own.name)),
             };
         }
         let survey = self.survey(state, &request.contacts).await?;
@@ -96,10 +100,15 @@ impl ShardNode {
             };
         };
         let own = self.default_login();
-        if holdings.is_empty() || !own.is_stored {
-            (login.admits(&own))
-                .or_else(|it| refusal(format!("ERR this cluster cannot replace a shard: {it}")))?;
-        }
+        let checked = match (holdings.is_empty(), own.is_stored) {
+            // A copy keeps the users of its backup.
+            (false, true) => Ok(()),
+            (false, false) if login.is_stored && own.requirepass.is_none() => {
+                Err("it needs no login, unlike the other shards; run ACL SETUSER default on it")
+            }
+            _ => login.admits(&own),
+        };
+        checked.or_else(|it| refusal(format!("ERR this cluster cannot replace a shard: {it}")))?;
         if !holdings.is_empty() {
             return Ok(None);
         }

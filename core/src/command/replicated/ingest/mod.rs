@@ -143,12 +143,16 @@ fn phase(txn: &Txn<'_>) -> Result<ImportPhase, Failure> {
 }
 
 pub(crate) fn has_data(view: &View<'_>) -> Result<bool, Failure> {
+    Ok(has_keys(view)? || !eval::libraries(view)?.is_empty())
+}
+
+pub(crate) fn has_keys(view: &View<'_>) -> Result<bool, Failure> {
     for database in view.databases_in_use()? {
         if !database.is_empty()? {
             return Ok(true);
         }
     }
-    Ok(!eval::libraries(view)?.is_empty())
+    Ok(false)
 }
 
 fn begin(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
