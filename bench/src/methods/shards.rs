@@ -167,7 +167,11 @@ impl Side {
         let mut shards = Vec::new();
         for shard in nodes {
             let ranges = own_slots(&mut shard.leader()?.client()?)?;
-            let is_own = |slot| ranges.iter().any(|(first, last)| (*first..=*last).contains(&slot));
+            let is_own = |slot| {
+                ranges
+                    .iter()
+                    .any(|(first, last)| (*first..=*last).contains(&slot))
+            };
             let own = (0..).filter(|number| is_own(slot(&resp::key(*number))));
             let numbers = Vec::from_iter(own.take((setup.sizes.keys / SHARDS_MAX) as usize));
             // This creates the keys.
@@ -191,7 +195,8 @@ impl Side {
     }
 
     fn summary(&self) -> (String, Sample) {
-        let each = |figure: fn(&Sample) -> f64| median(&Vec::from_iter(self.turns.iter().map(figure)));
+        let each =
+            |figure: fn(&Sample) -> f64| median(&Vec::from_iter(self.turns.iter().map(figure)));
         let sample = Sample {
             cpu_us: each(|sample| sample.cpu_us),
             ..Sample::of_rate(each(|sample| sample.rate))
