@@ -35,10 +35,11 @@ fn status_info_and_metrics_show_every_shard() {
         status.starts_with("Healthy: all members of 2 shards are up.")
             && status.contains("shard1 up 4096 25.0% 1 node0")
     });
-    assert_eq!(
-        first.info("shardstat_shard1").unwrap(),
-        "up=1,slots=4096,lost_slots=0,moving_slots=0,members=1,members_down=0,keys=1"
-    );
+    // Unlike the status, INFO has a count that is up to a second old.
+    until("INFO has the key", || {
+        first.info("shardstat_shard1").unwrap()
+            == "up=1,slots=4096,lost_slots=0,moving_slots=0,members=1,members_down=0,keys=1"
+    });
     let metrics = get(port, "/metrics").body;
     says(&metrics, r#"kvd_shard_slots{shard="shard0"} 12288"#);
     says(&metrics, "kvd_shard_moved_keys_total 1");
