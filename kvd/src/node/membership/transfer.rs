@@ -32,7 +32,11 @@ impl Core {
             }
         }
         match self.hand_over(to).await {
-            Ok(()) => Reply::Ok,
+            Ok(()) => {
+                // The successor sends its first entries before its own status shows that it leads.
+                drop(timeout(self.peer_timeout(), self.barrier.round(self)).await);
+                Reply::Ok
+            }
             Err(reason) => Reply::error(format!("ERR {reason}")),
         }
     }
