@@ -181,8 +181,8 @@ fn no_client_can_publish_a_sentinel_event() {
             client.asks(&format!("PUBLISH {channel} hello"), "1");
             for subscriber in &mut subscribers {
                 let mut message = shown(&subscriber.receive().unwrap());
-                // A busy machine may cause a real failover.
-                while message.contains("+switch-master mymaster") {
+                // A new member or a busy machine may cause real events.
+                while message.contains(" mymaster ") || message.contains("+new-epoch") {
                     message = shown(&subscriber.receive().unwrap());
                 }
                 assert_eq!(message, format!("[pmessage * {channel} hello]"));
