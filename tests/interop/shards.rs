@@ -28,8 +28,17 @@ async fn redis_rs(node: &Node, rounds: &AtomicU64, is_done: &AtomicBool) {
             let eval = eval.arg((script, 1, &key)).query_async(connection);
             assert_eq!(eval.await, Ok(3 * round + 2));
             let mut transaction = redis::pipe();
-            let transaction = transaction.atomic().incr(&key, 1).query_async(connection);
-            assert_eq!(transaction.await, Ok((3 * round + 3,)));
+            transaction.atomic().incr(&key, 1);
+            let executed = loop {
+                match transaction.query_async::<(u64,)>(connection).await {
+                    // redis-rs does not follow the MOVED of a queued command, only a lone one's.
+                    Err(error) if error.to_string().contains("error: Moved") => {
+                        assert_eq!(connection.get(&key).await, Ok(3 * round + 2));
+                    }
+                    executed => break executed,
+                }
+            };
+            assert_eq!(executed, Ok((3 * round + 3,)));
         }
         rounds.fetch_add(1, SeqCst);
     }
