@@ -1,10 +1,10 @@
 //! Feature levels: the replicated behaviour that all members of a cluster have agreed on.
 //!
 //! Any change to what a logged command stores or replies takes a new level, and keeps the old
-//! behaviour below it. A level is frozen once a build that offers it has landed.
+//! behaviour below it. A released level is frozen, and all changes of one release share one level.
 
 /// The newest feature level that this version supports.
-pub const FEATURE_LEVEL: u16 = 9;
+pub const FEATURE_LEVEL: u16 = 10;
 
 /// The feature level of version 0.1.0, which every member supports.
 pub const FIRST_LEVEL: u16 = 1;
@@ -39,6 +39,9 @@ pub const SHARDS_LEVEL: u16 = 8;
 
 /// An empty cluster that replaces a shard receives the users, functions and scripts.
 pub const REFOUND_LEVEL: u16 = 9;
+
+/// A state proves which history it continues, so that restores, rollbacks and copies are noticed.
+pub const HISTORY_LEVEL: u16 = 10;
 
 /// A release of Redis whose behaviour kvd follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
