@@ -8,6 +8,8 @@ mod codec;
 mod compat;
 pub mod config;
 mod core_api;
+#[doc(hidden)]
+pub mod daemon;
 pub mod data_dir;
 #[doc(hidden)]
 pub mod date;

@@ -16,6 +16,7 @@ mod partial_file;
 mod pid_file;
 mod plugin;
 mod ports;
+mod process;
 mod redis_data;
 mod run;
 mod secret;

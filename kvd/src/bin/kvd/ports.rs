@@ -2,75 +2,42 @@
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::sync::Arc;
 
 use kvd::config::NodeConfig;
-use kvd::env::{Listener, SocketFile, Tcp, Threads};
+use kvd::daemon::{ClientListeners, Listeners};
+use kvd::env::{Listener, SocketFile, Tcp};
 use kvd::exit;
-use kvd::node::Node;
-use kvd::server::RespServer;
-use kvd::tls::Tls;
 
 use crate::Failed;
 
-type Listeners = Vec<Box<dyn Listener>>;
-
-/// The listeners for clients.
-pub(crate) struct ClientPorts {
-    plain: Listeners,
-    tls: Listeners,
-    sentinel: Listeners,
-    sentinel_uses_tls: bool,
+pub(crate) fn bind_clients(config: &NodeConfig, backlog: u32) -> Result<ClientListeners, Failed> {
+    let bind = |addr: Option<&str>, flag| {
+        addr.map_or(Ok(Vec::new()), |addr| {
+            bind_all(addr, &config.other_addrs(addr), flag, backlog)
+        })
+    };
+    Ok(ClientListeners {
+        plain: bind(config.plain_addr(), "--addr or --port")?,
+        tls: bind(config.tls_addr(), "--tls-addr or --tls-port")?,
+        sentinel: bind(config.sentinel_addr(), "--sentinel-addr")?,
+    })
 }
 
-impl ClientPorts {
-    pub(crate) fn bind(config: &NodeConfig, backlog: u32) -> Result<Self, Failed> {
-        let bind = |addr: Option<&str>, flag| {
-            addr.map_or(Ok(Vec::new()), |addr| {
-                bind_all(addr, &config.other_addrs(addr), flag, backlog)
-            })
-        };
-        Ok(ClientPorts {
-            plain: bind(config.plain_addr(), "--addr or --port")?,
-            tls: bind(config.tls_addr(), "--tls-addr or --tls-port")?,
-            sentinel: bind(config.sentinel_addr(), "--sentinel-addr")?,
-            sentinel_uses_tls: config.sentinel_uses_tls(),
-        })
-    }
-
-    /// Adds the unix socket, if there is one. It may lie in the data directory, which must exist.
-    pub(crate) async fn bind_socket(
-        &mut self,
-        config: &NodeConfig,
-    ) -> Result<Option<SocketFile>, Failed> {
-        let Some((path, permissions)) = config.unixsocket() else {
-            return Ok(None);
-        };
-        let bound = SocketFile::listen(path, permissions, config.tuning().tcp_backlog).await;
-        let (file, listener) = bound.map_err(|error| {
-            Failed::new(exit::ADDRESS, format!("{}: {error}", path.display()))
-                .with_hint(Some("--unixsocket sets this path"))
-        })?;
-        self.plain.push(listener);
-        Ok(Some(file))
-    }
-
-    pub(crate) fn serve(self, server: &RespServer<Node>, tls: Option<&Arc<Tls>>) {
-        if let Some(tls) = tls {
-            server.attach_tls(tls.clone());
-            kvd::env::spawn(tls.clone().watch(Arc::new(Threads)));
-            for listener in self.tls {
-                kvd::env::spawn(server.clone().serve(listener, Some(tls.clone())));
-            }
-        }
-        for listener in self.sentinel {
-            let tls = tls.filter(|_| self.sentinel_uses_tls).cloned();
-            kvd::env::spawn(server.clone().serve_sentinel(listener, tls));
-        }
-        for listener in self.plain {
-            kvd::env::spawn(server.clone().serve(listener, None));
-        }
-    }
+/// Adds the unix socket, if there is one. It may lie in the data directory, which must exist.
+pub(crate) async fn bind_socket(
+    config: &NodeConfig,
+    listeners: &mut Listeners,
+) -> Result<Option<SocketFile>, Failed> {
+    let Some((path, permissions)) = config.unixsocket() else {
+        return Ok(None);
+    };
+    let bound = SocketFile::listen(path, permissions, config.tuning().tcp_backlog).await;
+    let (file, listener) = bound.map_err(|error| {
+        Failed::new(exit::ADDRESS, format!("{}: {error}", path.display()))
+            .with_hint(Some("--unixsocket sets this path"))
+    })?;
+    listeners.push(listener);
+    Ok(Some(file))
 }
 
 /// Binds every address of `addr`; a name may have several, and one is enough.

@@ -1,29 +1,24 @@
-//! Starts a node and its server, and shuts them down on a signal or SHUTDOWN.
+//! Assembles a node from its configuration, and runs it.
 
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kvd::config::NodeConfig;
+use kvd::daemon::{self, Launch};
 use kvd::data_dir::{Birth, DataDir, DataDirError, check_access};
 use kvd::env::{Env, NodeScope, Random, SystemClock, Threads};
 use kvd::exit;
-use kvd::node::{Node, Parts, Settings, StartError};
+use kvd::node::{Parts, Settings, StartError};
 use kvd::raft::log::LogStore;
 use kvd::raft::transport::Auth;
-use kvd::server::RespServer;
 use kvd::tls::{self, Tls};
 use kvd_core::storage::Calls;
-use tokio::signal::unix::{Signal, SignalKind};
-use tokio::time::Instant;
 
 use crate::pid_file::PidFile;
-use crate::ports::{ClientPorts, bind};
-use crate::signals::{StopSignals, listen};
-use crate::{Failed, logging, plugin, redis_data, secret, supervisor};
-
-/// The time that clients get to read their last replies at shutdown.
-const DRAIN_TIME: Duration = Duration::from_secs(5);
+use crate::ports::{bind, bind_clients, bind_socket};
+use crate::process::NodeProcess;
+use crate::{Failed, logging, plugin, redis_data, secret};
 
 /// How long an appended write may take to commit before its outcome counts as unknown.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,23 +47,19 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
         .build()
         .map_err(Failed::no_thread)?;
     let raft_runtime = raft_runtime()?;
-    let served = io_runtime.block_on(serve(
-        node_config,
-        auth,
-        io_runtime.handle().clone(),
-        raft_runtime,
-    ));
+    let served = serve(node_config, auth, io_runtime.handle(), raft_runtime);
     // Everything is closed, so reads that are still running can be abandoned.
     io_runtime.shutdown_background();
     served
 }
 
-async fn serve(
+fn serve(
     mut node_config: NodeConfig,
     auth: Arc<dyn Auth>,
-    io_runtime: tokio::runtime::Handle,
+    io_runtime: &tokio::runtime::Handle,
     raft_runtime: tokio::runtime::Handle,
 ) -> Result<(), Failed> {
+    let _context = io_runtime.enter();
     let tls = Tls::load(&node_config).map_err(|error| Failed::new(exit::CONFIG, error))?;
     let env = Env {
         net: tls::member_net(tls.as_ref()),
@@ -96,7 +87,7 @@ async fn serve(
     };
     // Bind first, so that a second process reports the port conflict rather than the lock.
     let backlog = node_config.tuning().tcp_backlog;
-    let mut clients = ClientPorts::bind(&node_config, backlog)?;
+    let mut clients = bind_clients(&node_config, backlog)?;
     let mut peers = bind(&config.raft_addr, "--raft-addr", RAFT_BACKLOG)?;
     let http = node_config
         .http_addr()
@@ -107,7 +98,7 @@ async fn serve(
     if node_config.is_set("name") {
         dir.offer_name(&config.name).map_err(data_dir_failed)?;
     }
-    let _socket_file = clients.bind_socket(&node_config).await?;
+    let _socket_file = io_runtime.block_on(bind_socket(&node_config, &mut clients.plain))?;
     let _pid_file = node_config.pidfile().and_then(PidFile::write);
     let name = dir.identity().name.clone();
     if node_config.is_set("name") && name != config.name {
@@ -151,7 +142,7 @@ async fn serve(
         dir,
         doors: env.clone(),
         raft_runtime,
-        io_runtime,
+        io_runtime: io_runtime.clone(),
         scope: NodeScope::new(env.random.clone(), false),
         open_engine,
         open_log: Arc::new(LogStore::open),
@@ -167,99 +158,22 @@ async fn serve(
             })
         }),
     };
-    // `localhost` may be two addresses; peers need only one of them.
-    let node = Node::start_tuned(parts, node_config.tuning().clone(), peers.remove(0))
-        .await
-        .map_err(start_failed)?;
-    node_config.set_name(name);
-    let server = RespServer::with_config(node.clone(), &node_config, env, logging::set_level);
-    server.start_background_tasks().await;
-    // Handle signals before the first client gets a reply.
-    let (stop, hangup) = (StopSignals::new()?, listen(SignalKind::hangup())?);
-    if let Some(listeners) = http {
-        kvd::env::spawn(kvd::http::serve(
-            node.clone(),
-            server.clone(),
-            &node_config,
-            tls.clone(),
-            listeners,
-        ));
-    }
-    let accept = async {
-        server.create_first_users(&node_config).await?;
-        clients.serve(&server, tls.as_ref());
-        tracing::info!("Ready to accept connections");
-        logging::end_of_start();
-        std::future::pending::<Result<(), String>>().await
+    let mut process = NodeProcess::new(tls.clone());
+    let launch = Launch {
+        parts,
+        config: node_config,
+        tls,
+        // `localhost` may be two addresses; peers need only one of them.
+        peers: peers.remove(0),
+        clients,
+        http,
+        set_log_level: logging::set_level,
     };
-    // The ports are bound, so clients that come before the users exist wait in their queues.
-    supervisor::ready();
-    let result = tokio::select! {
-        biased;
-        failed = accept => failed.map_err(|reason| {
-            Failed::new(exit::CONFIG, format!("cannot create the configured users: {reason}"))
-        }),
-        () = wait_for_stop(&node, stop, hangup, tls.as_deref()) => Ok(()),
-    };
-    // Transfer leadership while peers are still connected, so that requests in flight reach the new
-    // leader.
-    kvd::crash_point!("stop_begun");
-    node.flush_archive().await;
-    node.step_down().await;
-    kvd::crash_point!("stop_stepped_down");
-    server.stop();
-    let drained = tokio::time::timeout(DRAIN_TIME, async {
-        while server.connected() > 0 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    });
-    if drained.await.is_err() {
-        tracing::warn!(
-            connections = server.connected(),
-            "closing connections that did not drain"
-        );
-    }
-    kvd::crash_point!("stop_drained");
-    node.flush_archive().await;
-    node.stop().await;
-    kvd::crash_point!("stop_after");
-    tracing::info!("bye");
-    // Clients that sent SHUTDOWN must stay connected until the process exits.
-    std::mem::forget(server);
-    result
-}
-
-/// Signals this close together count as one: Ctrl-C reaches both a node and its supervisor, which
-/// forwards it.
-const SIGNAL_DEBOUNCE: Duration = Duration::from_millis(500);
-
-/// Waits for a signal or for SHUTDOWN. A second signal, a moment later, ends the process at once.
-async fn wait_for_stop(node: &Node, mut stop: StopSignals, mut hangup: Signal, tls: Option<&Tls>) {
-    let mut stopping = node.stopping();
-    loop {
-        tokio::select! {
-            () = stop.recv() => break,
-            // SIGHUP, as from a closed terminal, does not stop the node.
-            _ = hangup.recv() => if let Some(tls) = tls {
-                tls.request_reload();
-            },
-            _ = stopping.wait_for(|stop| *stop) => break,
-        }
-    }
-    tracing::info!("stopping");
-    supervisor::stopping();
-    node.shutdown();
-    let told = Instant::now();
-    kvd::env::spawn(async move {
-        loop {
-            stop.recv().await;
-            if told.elapsed() >= SIGNAL_DEBOUNCE {
-                logging::exit_with(exit::OK, || {
-                    logging::print_failure("stopped immediately by a second signal", None)
-                });
-            }
-        }
-    });
+    daemon::run(launch, &mut process).map_err(|error| match error {
+        daemon::Error::Start(error) => start_failed(error),
+        daemon::Error::Process(_) => Failed::new(exit::PANIC, error),
+        daemon::Error::Users(_) => Failed::new(exit::CONFIG, error),
+    })
 }
 
 /// A dedicated thread for Raft, so that no other work delays it. Nothing on it may block.

@@ -1,0 +1,159 @@
+//! Runs a node with its server, from the start to a graceful stop.
+//!
+//! [`run`] is neither generic nor `async`. A crate that awaits the node's futures, or names the
+//! generic server, compiles openraft and the node a second time.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use kvd_core::crash_point;
+
+use crate::config::{LogLevel, NodeConfig};
+use crate::env::{self, Listener, Threads};
+use crate::node::{Node, Parts, StartError};
+use crate::server::RespServer;
+use crate::tls::Tls;
+
+/// The time that clients get to read their last replies at shutdown.
+const DRAIN_TIME: Duration = Duration::from_secs(5);
+
+/// The bound sockets of one setting.
+pub type Listeners = Vec<Box<dyn Listener>>;
+
+/// Everything that [`run`] needs.
+pub struct Launch {
+    pub parts: Parts,
+    pub config: NodeConfig,
+    pub tls: Option<Arc<Tls>>,
+    pub peers: Box<dyn Listener>,
+    pub clients: ClientListeners,
+    pub http: Option<Listeners>,
+    /// Called when CONFIG SET changes `log-level`.
+    pub set_log_level: fn(LogLevel),
+}
+
+pub struct ClientListeners {
+    pub plain: Listeners,
+    pub tls: Listeners,
+    pub sentinel: Listeners,
+}
+
+/// The process around a node: its signals, its log and its supervisor.
+pub trait Process {
+    /// The node has started, and no client has had a reply yet.
+    fn started(&mut self) -> io::Result<()>;
+    /// Clients are being served.
+    fn accepting(&self);
+    /// Ends when the process is asked to stop.
+    fn stop_requested(&self) -> LocalBoxFuture<'_, ()>;
+    /// A graceful stop has begun.
+    fn stopping(&self);
+}
+
+/// Why [`run`] has ended without a request to stop.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error(transparent)]
+    Start(#[from] StartError),
+    /// From [`Process::started`].
+    #[error(transparent)]
+    Process(io::Error),
+    #[error("cannot create the configured users: {0}")]
+    Users(String),
+}
+
+/// Blocks until the node has stopped, on SHUTDOWN or at the request of `process`.
+pub fn run(launch: Launch, process: &mut dyn Process) -> Result<(), Error> {
+    let runtime = launch.parts.io_runtime.clone();
+    runtime.block_on(serve(launch, process))
+}
+
+async fn serve(launch: Launch, process: &mut dyn Process) -> Result<(), Error> {
+    let Launch {
+        parts,
+        mut config,
+        tls,
+        ..
+    } = launch;
+    let (env, name) = (parts.doors.clone(), parts.dir.identity().name.clone());
+    let node = Node::start_tuned(parts, config.tuning().clone(), launch.peers).await?;
+    config.set_name(name);
+    let server = RespServer::with_config(node.clone(), &config, env, launch.set_log_level);
+    server.start_background_tasks().await;
+    process.started().map_err(Error::Process)?;
+    if let Some(listeners) = launch.http {
+        let (node, server, tls) = (node.clone(), server.clone(), tls.clone());
+        env::spawn(crate::http::serve(node, server, &config, tls, listeners));
+    }
+    // The ports are bound, so clients that come before the users exist wait in their queues.
+    let accept = async {
+        server.create_first_users(&config).await?;
+        launch.clients.serve(&server, &config, tls.as_ref());
+        tracing::info!("Ready to accept connections");
+        process.accepting();
+        std::future::pending::<Result<(), String>>().await
+    };
+    let mut shutdown = node.stopping();
+    let result = tokio::select! {
+        biased;
+        failed = accept => failed.map_err(Error::Users),
+        () = process.stop_requested() => Ok(()),
+        _ = shutdown.wait_for(|stop| *stop) => Ok(()),
+    };
+    if result.is_ok() {
+        tracing::info!("stopping");
+        process.stopping();
+        node.shutdown();
+    }
+    stop(&node, &server).await;
+    // Clients that sent SHUTDOWN must stay connected until the process exits.
+    std::mem::forget(server);
+    result
+}
+
+async fn stop(node: &Node, server: &RespServer<Node>) {
+    // Transfer leadership while peers are still connected, so that requests in flight reach the new
+    // leader.
+    crash_point!("stop_begun");
+    node.flush_archive().await;
+    node.step_down().await;
+    crash_point!("stop_stepped_down");
+    server.stop();
+    let drained = tokio::time::timeout(DRAIN_TIME, async {
+        while server.connected() > 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    });
+    if drained.await.is_err() {
+        tracing::warn!(
+            connections = server.connected(),
+            "closing connections that did not drain"
+        );
+    }
+    crash_point!("stop_drained");
+    node.flush_archive().await;
+    node.stop().await;
+    crash_point!("stop_after");
+    tracing::info!("bye");
+}
+
+impl ClientListeners {
+    fn serve(self, server: &RespServer<Node>, config: &NodeConfig, tls: Option<&Arc<Tls>>) {
+        if let Some(tls) = tls {
+            server.attach_tls(tls.clone());
+            env::spawn(tls.clone().watch(Arc::new(Threads)));
+            for listener in self.tls {
+                env::spawn(server.clone().serve(listener, Some(tls.clone())));
+            }
+        }
+        for listener in self.sentinel {
+            let tls = tls.filter(|_| config.sentinel_uses_tls()).cloned();
+            env::spawn(server.clone().serve_sentinel(listener, tls));
+        }
+        for listener in self.plain {
+            env::spawn(server.clone().serve(listener, None));
+        }
+    }
+}
