@@ -1,5 +1,6 @@
 //! Client and command counters for INFO.
 
+pub(crate) mod health;
 #[doc(hidden)]
 pub mod shards;
 #[doc(hidden)]
@@ -64,6 +65,8 @@ pub struct Metrics {
     per_command: HashMap<&'static str, CommandStat>,
     window: Mutex<Window>,
     pub(crate) gauges: Mutex<status::Gauges>,
+    /// What the status says against this node's backups.
+    pub(crate) backup_error: Mutex<Option<String>>,
 }
 
 /// The sampling window for the rates of commands, input bytes and output bytes.
@@ -119,6 +122,7 @@ impl Default for Metrics {
             expired_before: AtomicU64::default(),
             error_total: AtomicU64::default(),
             gauges: Mutex::default(),
+            backup_error: Mutex::default(),
             errors: Mutex::default(),
             per_command: command::all()
                 .map(|spec| (spec.name, CommandStat::default()))

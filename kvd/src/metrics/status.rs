@@ -8,9 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use super::shards::ShardsStatus;
 
-/// A member that is more entries behind than this makes the cluster degraded.
-const HEALTHY_LAG_MAX: u64 = 5000;
-
 /// The whole cluster.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ClusterStatus {
@@ -42,8 +39,8 @@ pub struct ClusterStatus {
 #[serde(rename_all = "snake_case")]
 pub enum Health {
     Healthy,
-    /// There is a quorum, but a member is unreachable, far behind or short of disk space, or a shard
-    /// has a problem.
+    /// There is a quorum, but a member is unreachable, far behind or short of disk space, or a shard,
+    /// the archive or a member's backups have a problem.
     Degraded,
     NoQuorum,
     /// The node has not joined a cluster, or was removed from it.
@@ -87,6 +84,10 @@ pub struct Details {
     pub commands: Option<Commands>,
     /// `None` without `--archive`.
     pub archive: Option<ArchiveStatus>,
+    /// Its `--archive-max-lag`.
+    pub archive_max_lag_ms: Option<u64>,
+    /// Why its last backup failed, or that the running one is overdue.
+    pub backup_error: Option<String>,
     #[serde(flatten)]
     pub gauges: Gauges,
 }
@@ -151,97 +152,5 @@ impl ClusterStatus {
     /// One line of JSON.
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).expect("plain data serializes")
-    }
-}
-
-impl Health {
-    /// The verdict on a cluster, and its summary.
-    pub(crate) fn assess(
-        quorum: bool,
-        members: &[Member],
-        shards: Option<&ShardsStatus>,
-    ) -> (Health, String) {
-        if !quorum {
-            let (reached, all, needed) = count_voters(members);
-            let summary = match reached < needed {
-                true => format!(
-                    "No quorum: this node reaches {reached} of {all} voters and needs {needed}. \
-                     Writes and linearizable reads fail."
-                ),
-                false => format!(
-                    "Election: {reached} of {all} voters are choosing a leader. Writes and \
-                     linearizable reads wait."
-                ),
-            };
-            return (Health::NoQuorum, summary);
-        }
-        let mut problems = shards.map_or(Vec::new(), ShardsStatus::problems);
-        problems.extend(members.iter().filter_map(Member::problem));
-        match problems.is_empty() {
-            true if let Some(count) = shards.map(|it| it.shards.len()) => (
-                Health::Healthy,
-                format!("Healthy: all members of {count} shards are up."),
-            ),
-            true => (Health::Healthy, "Healthy: all members are up.".to_owned()),
-            false => (
-                Health::Degraded,
-                format!("Degraded: {}.", problems.join("; ")),
-            ),
-        }
-    }
-}
-
-/// Whether the reachable voters are enough to elect a leader.
-pub(crate) fn reaches_majority(members: &[Member]) -> bool {
-    let (reached, _, needed) = count_voters(members);
-    reached >= needed
-}
-
-/// The reachable voters, all voters, and a majority.
-fn count_voters(members: &[Member]) -> (usize, usize, usize) {
-    let voters = members.iter().filter(|member| member.role != Role::Learner);
-    let all = voters.clone().count();
-    (
-        voters.filter(|voter| voter.reachable).count(),
-        all,
-        all / 2 + 1,
-    )
-}
-
-impl Member {
-    fn problem(&self) -> Option<String> {
-        let name = &self.name;
-        if !self.reachable {
-            Some(format!("{name} is unreachable"))
-        } else if self.details.disk.is_some_and(|disk| disk.low) {
-            Some(format!("{name} is short of disk space"))
-        } else {
-            let lag = self.lag.filter(|lag| *lag > HEALTHY_LAG_MAX)?;
-            Some(format!("{name} is {lag} entries behind"))
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_reachable_majority_without_a_leader_is_an_election() {
-        let summary = |reachable: [bool; 3]| {
-            let members = reachable.map(|reachable| Member {
-                name: String::new(),
-                id: String::new(),
-                role: Role::Follower,
-                reachable,
-                client_addr: String::new(),
-                raft_addr: String::new(),
-                lag: None,
-                details: Details::default(),
-            });
-            Health::assess(false, &members, None).1
-        };
-        assert!(summary([true, true, false]).starts_with("Election: 2 of 3"));
-        assert!(summary([true, false, false]).starts_with("No quorum"));
     }
 }

@@ -112,7 +112,12 @@ fn render(status: &ClusterStatus, json: bool) -> String {
         "Cluster {:.8}, term {}, commit index {}, seen from {}",
         status.cluster_id, status.term, status.commit_index, status.node
     ));
-    let table = output::table(HEADINGS, status.members.iter().map(row));
+    let mut table = output::table(HEADINGS, status.members.iter().map(row));
+    let leader = status.members.iter().find(|it| it.role == Role::Leader);
+    if let Some(archive) = leader.and_then(|leader| leader.details.archive.as_ref()) {
+        let (index, seconds) = (archive.index, archive.lag_ms / 1000);
+        table += &format!("\n\nArchive: up to entry {index}, {seconds} s behind");
+    }
     let Some(shards) = &status.shards else {
         return format!("{summary}\n{facts}\n\n{table}");
     };

@@ -14,9 +14,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
 use crate::env::Watched as _;
+use crate::metrics::health::reaches_majority;
 use crate::metrics::shards::ShardsStatus;
 use crate::metrics::status::{
-    ClusterStatus, Commands, Details, Disk, Election, Health, Member, Role, reaches_majority,
+    ClusterStatus, Commands, Details, Disk, Election, Health, Member, Role,
 };
 use crate::metrics::timing::Histogram;
 use crate::node::core::{Core, Leadership};
@@ -252,6 +253,11 @@ impl Core {
                 }),
                 commands: Some(Commands { read, write, other }),
                 archive: self.archive_status(),
+                archive_max_lag_ms: (self.tuning.archive.as_ref())
+                    .map(|settings| settings.lag_max.as_millis() as u64),
+                backup_error: (clients.backup_error.lock())
+                    .expect("no panic while held")
+                    .clone(),
                 gauges: *clients.gauges.lock().expect("no panic while held"),
             },
             committed: status.committed.max(status.applied),

@@ -20,6 +20,9 @@ const POLL: Duration = Duration::from_millis(250);
 /// The longest pause before a failed backup is retried.
 const RETRY: Duration = Duration::from_secs(300);
 
+/// A backup may take this long, or its interval, before the status calls it overdue.
+const DURATION_MAX: Duration = Duration::from_secs(300);
+
 /// The state of this node's backups.
 #[derive(Default)]
 pub(super) struct Backups {
@@ -67,6 +70,16 @@ impl Backups {
             (None, Some(last)) => Duration::from_millis(now_ms.abs_diff(last.time_ms)) >= interval,
             (None, None) => true,
         }
+    }
+
+    /// Why the last backup failed, or that the running one takes too long, as on a hung mount.
+    fn problem(&self, interval: Option<Duration>) -> Option<String> {
+        if let Some((_, error)) = &self.failure {
+            return Some(error.replace(char::is_control, " "));
+        }
+        let running = self.running_since?.elapsed();
+        (running > interval?.max(DURATION_MAX))
+            .then(|| format!("one has been running for {} s", running.as_secs()))
     }
 
     fn finish(&mut self, outcome: io::Result<(BackupFile, bool)>) {
@@ -131,8 +144,14 @@ impl<S: Host> Shared<S> {
                     self.start_backup();
                 }
             }
+            self.report_backups(&self.backups());
             sleep(POLL).await;
         }
+    }
+
+    fn report_backups(&self, backups: &Backups) {
+        let problem = backups.problem(self.settings().values.backup_interval);
+        *(self.metrics.backup_error.lock()).expect("no panic while held") = problem;
     }
 
     /// Starts a backup unless one is running, and returns the reply of BGSAVE.
@@ -144,7 +163,9 @@ impl<S: Host> Shared<S> {
         let shared = self.clone();
         env::spawn(async move {
             let outcome = shared.write_backup().await;
-            shared.backups().finish(outcome);
+            let mut backups = shared.backups();
+            backups.finish(outcome);
+            shared.report_backups(&backups);
         });
         Reply::simple("Background saving started")
     }
@@ -221,5 +242,20 @@ impl<S: Host> Shared<S> {
             ("backup_failures", backups.failures.to_string()),
             ("backup_last_error", one_line(error)),
         ]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_backup_that_outlasts_its_interval_is_a_problem() {
+        let (mut backups, hour) = (Backups::new(0), Duration::from_secs(3600));
+        backups.running_since = Some(Instant::now());
+        sleep(hour).await;
+        assert_eq!(backups.problem(Some(2 * hour)), None);
+        let problem = backups.problem(Some(hour / 2));
+        assert_eq!(problem.unwrap(), "one has been running for 3600 s");
     }
 }
