@@ -13,6 +13,7 @@ pub mod importer;
 pub mod lease;
 pub mod patience;
 pub mod proxy;
+pub mod s3;
 mod schedule;
 pub mod scripts;
 pub mod sharded;

@@ -17,6 +17,7 @@ use std::io;
 pub use self::moment::{Moment, Point, Target};
 pub use self::plan::Plan;
 pub(crate) use self::store::Store;
+pub use self::store::{Bucket, BucketLimits, Objects, check_location};
 pub use self::timeline::{Hole, Range, Timeline};
 pub use crate::config::ArchiveLocation as Location;
 

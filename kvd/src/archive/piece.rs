@@ -48,7 +48,7 @@ pub(crate) struct Piece {
     pub(crate) end_ms: u64,
     pub(crate) kind: Kind,
     pub(crate) cluster: u128,
-    /// These two come from a listing.
+    /// These two come from a listing. The writer of a large piece sets `bytes` to its body's size.
     pub(crate) bytes: u64,
     pub(crate) modified_ms: u64,
 }
@@ -122,7 +122,7 @@ impl Piece {
     }
 
     pub(crate) fn write(&self, store: &Store, body: Fill<'_>) -> io::Result<()> {
-        store.write(&self.path(), &mut |out| {
+        store.write_sized(&self.path(), self.bytes, &mut |out| {
             let frame = FrameInfo::new()
                 .block_size(BlockSize::Max256KB)
                 .block_checksums(true);

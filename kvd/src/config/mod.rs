@@ -45,9 +45,9 @@ mod units;
 mod users;
 
 pub use self::address::{is_loopback, is_wildcard, reachable};
-pub(crate) use self::archive::ArchiveSettings;
 #[doc(hidden)]
 pub use self::archive::Location as ArchiveLocation;
+pub(crate) use self::archive::{ArchiveSettings, QUERY_REFUSED};
 #[doc(hidden)]
 pub use self::client::NodeAccess;
 pub use self::flags::{node_flags, rewrite_arguments};

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::sync::LazyLock;
 
+use super::archive::without_secrets;
 use super::syntax::{Form, Invalid};
 use super::table::{self, Values};
 use super::units;
@@ -135,7 +136,7 @@ impl Setting {
                 )
             }
             Invalid::Form => format!("{name} '{text}' is not {}", self.form.expected()),
-            Invalid::Other(reason) => format!("{name} '{text}': {reason}"),
+            Invalid::Other(reason) => format!("{name} '{}': {reason}", without_secrets(&text)),
         })
     }
 

@@ -54,3 +54,9 @@ impl Dialer {
         ClientConnection::new(self.config.clone(), name).map_err(io::Error::other)
     }
 }
+
+/// The settings of a client that trusts the certificates in `ca` as well as the system's CAs.
+pub(crate) fn trusting_also(ca: &Path) -> Result<ClientConfig, ConfigError> {
+    let trust = Trust::new(CaFile::read(ca)?, false, None).and_system();
+    Ok(Arc::unwrap_or_clone(dialing(Arc::new(trust), None)))
+}

@@ -25,6 +25,7 @@ use rustls::pki_types::ServerName;
 
 pub(crate) use self::credentials::Credentials;
 pub use self::dialer::Dialer;
+pub(crate) use self::dialer::trusting_also;
 pub use self::explain::{ERROR_PREFIX, explain, is_name_mismatch};
 use self::files::Identity;
 pub use self::members::member_net;

@@ -186,6 +186,11 @@ impl Trust {
         }
     }
 
+    pub(super) fn and_system(mut self) -> Self {
+        self.roots.extend(Self::system().roots.roots);
+        self
+    }
+
     /// Checks that `leaf` is a trusted server certificate: for `name`, or else for any host.
     pub(super) fn verify_server(
         &self,

@@ -3,6 +3,8 @@
 pub(crate) mod archive;
 pub(crate) mod backend_info;
 pub(crate) mod backups;
+pub(crate) mod bucket;
+pub(crate) mod bucket_client;
 pub(crate) mod containers;
 pub(crate) mod drills;
 pub(crate) mod export;

@@ -39,6 +39,8 @@ pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
         tracing::warn!("{warning}");
     }
     redis_data::check(&node_config)?;
+    kvd::archive::check_location(&node_config, !DataDir::exists(&config.directory))
+        .map_err(|error| Failed::new(exit::USAGE, error))?;
     kvd::env::raise_descriptor_limit();
     let auth = secret::peer_auth(&node_config)?;
     let io_runtime = tokio::runtime::Builder::new_multi_thread()

@@ -116,6 +116,9 @@ fn warn(text: &str) {
 impl From<archive::Error> for Failed {
     fn from(error: archive::Error) -> Self {
         match error {
+            archive::Error::Io(io) if io.kind() == std::io::ErrorKind::Unsupported => {
+                Failed::new(exit::CONFIG, io)
+            }
             archive::Error::Io(_) => Failed::new(exit::IO, error),
             archive::Error::Unreachable(_) => Failed::new(exit::CONFIG, error),
         }

@@ -129,8 +129,9 @@ impl Node {
         let cluster = core.cluster;
         let upload = move || {
             let (mark, time_ms, ..) = snapshot::describe(&spool.path)?;
-            let base = Piece::at(cluster, Kind::Base, mark.index, time_ms);
+            let mut base = Piece::at(cluster, Kind::Base, mark.index, time_ms);
             let mut file = File::open(&spool.path)?;
+            base.bytes = file.metadata()?.len();
             base.write(&store, &mut |out| io::copy(&mut file, out).map(drop))?;
             drop(spool);
             Ok(base)
