@@ -202,6 +202,9 @@ mod points {
         "migrate_filled",
         "migrate_checked",
         "migrate_after",
+        // A restore moves the old node aside.
+        "aside_marked",
+        "aside_moved",
         // Graceful shutdown.
         "stop_begun",
         "stop_stepped_down",

@@ -6,6 +6,7 @@
 //! DIR/groups/0/log      the Raft log
 //! DIR/groups/0/engine   the engine's files
 //! DIR/groups/0/snapshots
+//! DIR/replaced-N        a node that a restore has moved aside
 //! ```
 
 mod identity;
@@ -29,9 +30,9 @@ use self::ids::NodeId;
 use self::incarnation::{Incarnation, Incarnations};
 #[doc(hidden)]
 pub use self::owner::{KeepOwner, check_access};
-use self::replace::is_ready_for_restore;
 #[doc(hidden)]
-pub use self::replace::set_aside;
+pub use self::replace::{is_half_restored, last_replaced, set_aside};
+use self::replace::{is_ready_for_restore, unmark};
 use crate::env::Random;
 #[doc(hidden)]
 pub use crate::fs::{replace_file, sync_dir, unfinished};
@@ -135,6 +136,9 @@ impl DataDir {
         let mut identity = match fs::read(&file) {
             Ok(bytes) => read_identity(&file, &bytes)?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                if is_half_restored(path) {
+                    return Err(DataDirError::HalfRebuilt(path.to_owned()));
+                }
                 if path.join("groups").exists() {
                     return Err(DataDirError::Foreign {
                         path: file,
@@ -162,6 +166,7 @@ impl DataDir {
                 wanted: birth.backend.clone(),
             });
         }
+        unmark(path)?;
         identity.incarnations.begin(random);
         let mut dir = DataDir {
             path: path.to_owned(),
@@ -182,6 +187,11 @@ impl DataDir {
     ///
     /// See [`DataDirError`]. Also fails after an interrupted wipe, which the next start finishes.
     pub fn open_stopped(path: &Path) -> Result<Self, DataDirError> {
+        // Part of a backup must not pass for a node's data.
+        if is_half_restored(path) {
+            drop(lock(path)?);
+            return Err(DataDirError::HalfRebuilt(path.to_owned()));
+        }
         let file = path.join("NODE");
         let bytes = match fs::read(&file) {
             Ok(bytes) => bytes,
@@ -209,32 +219,34 @@ impl DataDir {
     }
 
     /// Creates a directory, which must be absent or hold only backups, for a node whose state comes from
-    /// elsewhere. The node cannot start until [`found`](Self::found) is called.
+    /// elsewhere. The node cannot start until [`found`](Self::found) is called. What an unfinished
+    /// restore has written there is discarded.
     ///
     /// # Errors
     ///
     /// See [`DataDirError`].
     pub fn create(path: &Path, birth: &Birth, random: &Random) -> Result<Self, DataDirError> {
         make_named(path)?;
-        let is_empty = is_ready_for_restore(path).map_err(at(path))?;
-        // The remains of an attempt whose engine failed to open are accepted too.
-        let file = path.join("NODE");
-        let begun = || fs::read(&file).is_ok_and(|bytes| is_rebuilding(&file, &bytes));
-        if !(is_empty || is_bare(path) && begun()) {
-            return Err(DataDirError::Io {
-                path: path.to_owned(),
-                source: io::ErrorKind::DirectoryNotEmpty.into(),
-            });
-        }
-        let dir = DataDir {
+        let check = || match is_ready_for_restore(path).map_err(at(path))? {
+            true => Ok(()),
+            false => Err(at(path)(io::ErrorKind::DirectoryNotEmpty.into())),
+        };
+        check()?;
+        let lock = lock(path)?;
+        // Check again: a concurrent restore may have finished in the meantime.
+        check()?;
+        let mut dir = DataDir {
             path: path.to_owned(),
             identity: Identity {
                 rebuilding: true,
                 ..new_identity(birth, random)
             },
-            lock: lock(path)?,
+            lock,
         };
+        // Before the new identity is written, since the remains may have filled the disk.
+        dir.finish_wipe()?;
         dir.save()?;
+        unmark(path)?;
         dir.create_folders()?;
         Ok(dir)
     }
@@ -494,10 +506,6 @@ fn has_only(path: &Path, is_allowed: impl Fn(&Path) -> bool) -> io::Result<bool>
 fn is_bare(path: &Path) -> bool {
     let is_empty = |sub| fs::read_dir(path.join(sub)).is_ok_and(|mut files| files.next().is_none());
     is_empty(ENGINE) && is_empty(LOG)
-}
-
-fn is_rebuilding(file: &Path, bytes: &[u8]) -> bool {
-    read_identity(file, bytes).is_ok_and(|identity| identity.rebuilding)
 }
 
 /// Refuses a directory that holds anything but an unfinished copy of `node`.

@@ -1,59 +1,113 @@
-//! Makes room for a restore in a node's own directory, without deleting anything.
+//! Makes room for a restore in a node's own directory. Only the remains of an earlier restore are
+//! ever deleted.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::{DataDirError, at, has_only, lock, make, sync_dir};
+use kvd_core::crash_point;
+
+use super::identity::read_identity;
+use super::{DataDirError, Identity, Stage, at, has_only, lock, make, sync_dir};
 
 /// The beginning of the name of a folder with a replaced node's files.
 pub(super) const REPLACED: &str = "replaced-";
 
-const NAMES: [&str; 2] = ["NODE", "groups"];
+/// A node's files, in the order in which they are moved.
+const NAMES: [&str; 3] = ["NODE", "FENCED", "groups"];
 
-/// Whether a directory has only backups, or else what a replaced node has left.
+/// Exists from before the old `NODE` leaves until a new one is there. Without it, a start in between
+/// would take the directory for a new one and serve an empty cluster.
+const MARKER: &str = "RESTORING";
+
+impl Identity {
+    /// A recovery rebuilds a member, whose data may be the only copy. A restore rebuilds a node that
+    /// has never run.
+    pub(super) fn is_being_restored(&self) -> bool {
+        self.rebuilding && self.stage != Stage::Founded
+    }
+}
+
+fn has_restored_part(path: &Path) -> bool {
+    let file = path.join("NODE");
+    let identity = fs::read(&file).map(|bytes| read_identity(&file, &bytes));
+    matches!(identity, Ok(Ok(identity)) if identity.is_being_restored())
+}
+
+/// Whether a restore into the directory has begun and not finished.
+pub fn is_half_restored(path: &Path) -> bool {
+    has_restored_part(path) || path.join(MARKER).exists() && !path.join("NODE").exists()
+}
+
+/// Call this when the directory has a `NODE` again.
+pub(super) fn unmark(path: &Path) -> Result<(), DataDirError> {
+    let marker = path.join(MARKER);
+    match fs::remove_file(&marker) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed.map_err(at(&marker)),
+    }
+}
+
+/// Whether a directory has only backups, or else what a replaced node or an unfinished restore has left.
 pub(super) fn is_ready_for_restore(path: &Path) -> io::Result<bool> {
-    let name = |entry: &Path| {
-        entry
-            .file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned()
-    };
-    let was_replaced = fs::read_dir(path)?
-        .flatten()
-        .any(|entry| name(&entry.path()).starts_with(REPLACED));
-    has_only(path, |entry| match &*name(entry) {
-        name if NAMES.contains(&name) => false,
-        name => was_replaced || name == "backups" || name.ends_with(".snap"),
+    if has_restored_part(path) {
+        return Ok(true);
+    }
+    let was_replaced = last_replaced(path).is_some() || path.join(MARKER).exists();
+    has_only(path, |entry| {
+        match &*entry.file_name().unwrap_or_default().to_string_lossy() {
+            "NODE" | "groups" => false,
+            name => was_replaced || name == "backups" || name.ends_with(".snap"),
+        }
     })
+}
+
+fn last_number(path: &Path) -> Option<u32> {
+    let names = fs::read_dir(path).ok()?.flatten().map(|it| it.file_name());
+    let numbers = names.filter_map(|name| name.to_str()?.strip_prefix(REPLACED)?.parse().ok());
+    numbers.max()
+}
+
+/// The folder with the node that was replaced last.
+pub fn last_replaced(path: &Path) -> Option<PathBuf> {
+    last_number(path).map(|number| path.join(format!("{REPLACED}{number}")))
 }
 
 /// Moves a stopped node's files into a new folder in its directory, which is then
 /// itself a data directory. Returns that folder; `None` if there was no node.
 ///
-/// After an interruption the node refuses to start, and a second call moves the rest.
+/// After an interruption no node starts in the directory, and a second call moves the rest.
 pub fn set_aside(path: &Path) -> Result<Option<PathBuf>, DataDirError> {
-    if !NAMES.iter().any(|name| path.join(name).exists()) {
-        return Ok(None);
+    let has = |folder: &Path, name: &str| folder.join(name).exists();
+    let has_node = || (has(path, "NODE") || has(path, "groups")) && !has_restored_part(path);
+    if !has_node() {
+        return Ok(last_replaced(path).filter(|_| is_half_restored(path)));
     }
     let _lock = lock(path)?;
-    let takes_rest = |folder: &PathBuf| {
-        let clashes = |name: &&str| folder.join(name).exists() && path.join(name).exists();
-        !NAMES.iter().any(clashes)
+    let is_unfinished = |folder: &PathBuf| {
+        let clashes = |name: &&str| has(folder, name) && has(path, name);
+        !has(folder, "groups") && !NAMES.iter().any(clashes)
     };
-    let mut folders = (1..).map(|number| path.join(format!("{REPLACED}{number}")));
-    let folder = folders.find(takes_rest).expect("the numbers do not end");
+    let folder = last_replaced(path)
+        .filter(is_unfinished)
+        .unwrap_or_else(|| {
+            let number = u64::from(last_number(path).unwrap_or(0)) + 1;
+            path.join(format!("{REPLACED}{number}"))
+        });
     make(&folder)?;
-    for from in NAMES
-        .map(|name| path.join(name))
-        .iter()
-        .filter(|from| from.exists())
-    {
-        let to = folder.join(from.file_name().expect("it was joined"));
-        fs::rename(from, to).map_err(at(from))?;
+    let marker = path.join(MARKER);
+    if !marker.exists() {
+        File::create_new(&marker).map_err(at(&marker))?;
+    }
+    sync_dir(path).map_err(at(path))?;
+    crash_point!("aside_marked");
+    for name in NAMES.into_iter().filter(|name| has(path, name)) {
+        let from = path.join(name);
+        fs::rename(&from, folder.join(name)).map_err(at(&from))?;
         for changed in [&folder, path] {
             sync_dir(changed).map_err(at(changed))?;
         }
+        crash_point!("aside_moved");
     }
     Ok(Some(folder))
 }

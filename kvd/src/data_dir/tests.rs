@@ -102,9 +102,25 @@ fn the_backend_can_change_while_the_engine_directory_is_empty() {
     let path = temp.path().join("restored");
     drop(DataDir::create(&path, &birth(), &random).unwrap());
     let dir = DataDir::create(&path, &other, &random).unwrap();
-    fs::write(dir.engine().join("data"), b"").unwrap();
+    assert_eq!(dir.identity().backend, "sled");
+}
+
+#[test]
+fn a_restore_discards_an_unfinished_restore_but_not_an_unfinished_recovery() {
+    let temp = tempfile::tempdir().unwrap();
+    let create = || DataDir::create(temp.path(), &birth(), &Random::from_seed(1));
+    let data = create().unwrap().engine().join("data");
+    fs::write(&data, b"").unwrap();
+    let mut dir = create().unwrap();
+    assert!(!data.exists());
+    fs::write(&data, b"").unwrap();
+    dir.update(|identity| identity.stage = Stage::Founded)
+        .unwrap();
     drop(dir);
-    assert!(DataDir::create(&path, &other, &random).is_err());
+    assert!(create().is_err());
+    assert!(data.exists());
+    let folder = set_aside(temp.path()).unwrap().unwrap();
+    assert!(folder.join(ENGINE).join("data").exists());
 }
 
 #[test]

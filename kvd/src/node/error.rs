@@ -36,12 +36,10 @@ pub enum StartError {
 }
 
 /// The remedy to append to an engine's error, since engines know nothing of clusters.
-fn remedy(error: &storage::Error) -> &'static str {
+fn remedy(error: &storage::Error) -> String {
     match error.kind() {
-        storage::ErrorKind::Corruption => {
-            "; in a cluster, wipe this node's data directory and join it again as a new member"
-        }
-        _ => "",
+        storage::ErrorKind::Corruption => format!("; {}", log::REJOIN),
+        _ => String::new(),
     }
 }
 

@@ -106,7 +106,7 @@ pub fn force_with_label(
 /// # Errors
 ///
 /// Nothing is changed if the file is not a valid snapshot or the directory is not empty. If writing
-/// a file fails, the partial directory can be removed.
+/// a file fails, the call can be repeated.
 pub fn restore_snapshot(
     file: &Path,
     path: &Path,

@@ -139,7 +139,7 @@ fn a_disk_error_at_startup_exits_with_the_io_code() {
             if let Some(status) = node.exited() {
                 assert_eq!(status.code(), Some(exit::IO), "{backend}, {what}: {said}");
                 assert!(said.contains("Input/output error"), "{what}: {said}");
-                assert!(!said.contains("wipe"), "{what}: {said}");
+                assert!(!said.contains("JOIN it again"), "{what}: {said}");
             }
             fs::remove_file(armed(&node)).unwrap();
         }

@@ -63,7 +63,7 @@ fn startup_refuses_a_corrupt_page_of_a_small_engine_with_a_remedy() {
     let addr = format!("--addr={}", node.addr());
     let raft_addr = format!("--raft-addr={}", node.raft_addr());
     let start = [&*addr, &*raft_addr, text(&node.dir)];
-    refused(&start, exit::CONFIG, "wipe this node's data directory");
+    refused(&start, exit::CONFIG, "keep this data directory");
     let verify = ["data", "verify", text(&node.dir)];
     refused(&verify, exit::CONFIG, "backend: redb: ");
 }

@@ -504,7 +504,7 @@ fn a_false_durable_mark_is_detected_at_the_next_start() {
     assert_eq!(node.exited().unwrap().code(), Some(exit::CONFIG));
     let last = node.log().lines().last().unwrap_or_default().to_owned();
     assert!(
-        last.contains("entries are missing; wipe this node's data directory"),
+        last.contains("entries are missing; keep this data directory"),
         "{last}"
     );
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kvd::config::NodeConfig;
 use kvd::daemon::{self, Launch};
-use kvd::data_dir::{Birth, DataDir, DataDirError, check_access};
+use kvd::data_dir::{Birth, DataDir, DataDirError, check_access, is_half_restored, last_replaced};
 use kvd::env::{Env, NodeScope, Random, SystemClock, Threads};
 use kvd::exit;
 use kvd::node::{Parts, Settings, StartError};
@@ -203,20 +203,29 @@ fn raft_runtime() -> Result<tokio::runtime::Handle, Failed> {
 
 pub(crate) fn data_dir_failed(error: DataDirError) -> Failed {
     let hint = match &error {
+        DataDirError::HalfRebuilt(path) if is_half_restored(path) => {
+            let old = last_replaced(path).map_or(String::new(), |folder| {
+                format!(", and the old node is in {}", folder.display())
+            });
+            Some(format!(
+                "repeat the restore with the same arguments; keep this directory, since backups \
+                 may be inside{old}"
+            ))
+        }
         DataDirError::HalfRebuilt(_) => Some(
-            "run `kvd recover` again; after `kvd snapshot restore`, remove the directory and \
-             restore again"
+            "run `kvd recover --force-new-cluster` again; keep this directory, which may be the \
+             only copy of the data"
                 .to_owned(),
         ),
         DataDirError::HalfMigrated(_) => {
-            Some("run `kvd backend migrate` again, or remove it".to_owned())
+            Some("run `kvd backend migrate` again, and keep its source".to_owned())
         }
         DataDirError::Backend { found, .. } => Some(format!(
             "--backend {found}, another directory, or `kvd backend migrate`, which copies a \
              stopped node to another engine"
         )),
         DataDirError::Io { source, .. } if source.kind() == ErrorKind::DirectoryNotEmpty => {
-            Some("delete nothing that may be a backup; use a new directory".to_owned())
+            Some("keep its files, which may be backups; use a new directory".to_owned())
         }
         DataDirError::Locked(_)
         | DataDirError::Io { .. }

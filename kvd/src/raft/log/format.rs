@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::restart::REJOIN;
 use crate::fs::{replace_file, unfinished};
 use crate::raft::types::NodeId;
 
@@ -48,8 +49,7 @@ pub enum OpenError {
     },
     /// Its files are damaged.
     #[error(
-        "log {} is damaged: {reason}; nothing was changed: wipe this node's data directory and \
-         join it again as a new member",
+        "log {} is damaged: {reason}; nothing was changed: {REJOIN}",
         dir.display()
     )]
     Damaged {

@@ -23,19 +23,25 @@ pub struct RestartState {
     pub member: bool,
 }
 
+/// The remedy for a node whose log or state is unusable. It cannot know whether any other node has
+/// its data.
+pub(crate) const REJOIN: &str = "keep this data directory, which may hold backups or the only copy \
+    of the data; if other members have the data, start the node on a new directory and JOIN it \
+    again, and otherwise see `kvd log verify` and `kvd snapshot restore --replace`";
+
 /// An inconsistency between the log and the state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RestartError {
     /// A member's log and state are both empty.
     #[error(
         "this node was a member of its cluster, but its log and its state are empty: they were \
-         lost, and it could vote twice; wipe its data directory and join it again as a new member"
+         lost, and it could vote twice; {REJOIN}"
     )]
     Lost,
     /// Entries between state and log are missing.
     #[error(
         "the state ends at entry {applied} but the log begins after {purged}: entries are \
-         missing; wipe this node's data directory and join it again as a new member"
+         missing; {REJOIN}"
     )]
     Gap {
         /// The last applied index; 0 for an empty state.
@@ -46,7 +52,7 @@ pub enum RestartError {
     /// The log is older than the state.
     #[error(
         "the state ends at entry {applied} but the log ends at {last}: the log was lost or \
-         replaced; wipe this node's data directory and join it again as a new member"
+         replaced; {REJOIN}"
     )]
     StateAhead {
         /// The last applied index.
@@ -57,7 +63,7 @@ pub enum RestartError {
     /// State and log disagree about one entry.
     #[error(
         "entry {index} has term {applied} in the state but term {log} in the log: one of them \
-         belongs to another node; wipe its data directory and join it again as a new member"
+         belongs to another node; {REJOIN}"
     )]
     TermMismatch {
         /// The entry's index.
@@ -70,7 +76,7 @@ pub enum RestartError {
     /// The vote is missing or older than log or state.
     #[error(
         "the log or state has entries of term {term}, but no vote of that term is stored: this \
-         node could vote twice; wipe its data directory and join it again as a new member"
+         node could vote twice; {REJOIN}"
     )]
     Vote {
         /// The term of the last entry.
@@ -79,7 +85,7 @@ pub enum RestartError {
     /// Committed entries were lost.
     #[error(
         "entries up to {committed} are committed but the log ends at {last}: committed entries \
-         were lost; wipe this node's data directory and join it again as a new member"
+         were lost; {REJOIN}"
     )]
     CommittedLost {
         /// The commit index.

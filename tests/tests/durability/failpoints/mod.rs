@@ -5,6 +5,7 @@ mod first_start;
 mod membership;
 mod migrating;
 mod random;
+mod restoring;
 mod snapshots;
 mod writing;
 
@@ -224,6 +225,7 @@ fn every_failpoint_has_a_crash_test() {
         membership::MOVING,
         membership::HANDING_OVER,
         migrating::MIGRATING,
+        restoring::RESTORING,
     ];
     let tested = tables.into_iter().flatten();
     let tested: BTreeSet<&str> = tested.map(|(name, _)| *name).collect();

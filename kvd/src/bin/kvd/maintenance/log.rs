@@ -174,8 +174,8 @@ pub(super) fn ended(end: &End) -> Result<(), Failed> {
             format!("{} is damaged at byte {offset}: {reason}", file.display()),
         )
         .with_hint(Some(
-            "wipe the directory and JOIN the node again; only if all members are lost: kvd log \
-             repair --drop-from INDEX --accept-data-loss",
+            "keep the directory. If other members have the data, JOIN the node again on a new one; \
+             only if all members are lost: kvd log repair --drop-from INDEX --accept-data-loss",
         ))),
     }
 }

@@ -178,7 +178,7 @@ fn remove(node: &mut Remote, member: &str) -> Result<(), Failed> {
     }
     expect_ok(node, &["LEAVE", name])?;
     say!(
-        "removed {}; stop it and delete its data directory",
+        "removed {}; stop it. Its data directory cannot join again, but may hold backups",
         printable(name)
     );
     Ok(())

@@ -15,7 +15,7 @@ mod scratch;
 use std::path::Path;
 
 use kvd::config::{Config, EngineFlags, RecoverFlags, default_name};
-use kvd::data_dir::{Birth, DataDir, DataDirError, KeepOwner, set_aside};
+use kvd::data_dir::{Birth, DataDir, DataDirError, KeepOwner, is_half_restored, set_aside};
 use kvd::env::Random;
 use kvd::exit;
 use kvd::node::OpenEngine;
@@ -122,6 +122,11 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
             let engine = engine(&flags, None)?;
             let _owner = KeepOwner::of(&directory);
             make_room(&directory, replace, || match replace {
+                true if is_within(&file, &directory.join("groups")) => Err(Failed::new(
+                    exit::USAGE,
+                    format!("{} is among the files that --replace moves", file.display()),
+                )
+                .with_hint(Some("restore a copy of it"))),
                 true => snapshot::verify(&file)
                     .map(drop)
                     .map_err(|error| failed(error.into())),
@@ -170,6 +175,11 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
     }
 }
 
+fn is_within(file: &Path, folder: &Path) -> bool {
+    let paths = (file.canonicalize(), folder.canonicalize());
+    matches!(paths, (Ok(file), Ok(folder)) if file.starts_with(&folder))
+}
+
 /// Prepares a directory that may hold a node for a restore. That node is moved only once `check`
 /// has found the source of the restore valid.
 fn make_room<T>(
@@ -177,7 +187,7 @@ fn make_room<T>(
     replace: bool,
     check: impl FnOnce() -> Result<T, Failed>,
 ) -> Result<T, Failed> {
-    if !replace && DataDir::holds_data(directory) {
+    if !replace && DataDir::holds_data(directory) && !is_half_restored(directory) {
         let text = format!(
             "data directory {}: directory not empty: it holds a node",
             directory.display()
@@ -190,7 +200,7 @@ fn make_room<T>(
     let checked = check()?;
     if replace && let Some(folder) = set_aside(directory).map_err(data_dir_failed)? {
         say!(
-            "the old node is now in {}; delete that once the new one serves",
+            "the old node is now in {}; keep it, since it may have writes that the restore lacks",
             folder.display()
         );
     }

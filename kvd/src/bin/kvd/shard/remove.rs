@@ -34,7 +34,7 @@ pub(super) fn remove(seed: &Endpoint, name: &str, pace: PaceFlags, is_dry: bool)
     retry(PATIENCE, || {
         shards.call(staying, &["SHARD", "REMOVE", name])
     })?;
-    say!("removed {name}; stop its nodes and delete their data directories");
+    say!("removed {name}; stop its nodes, whose data directories may still hold backups");
     if let [_, _] = &shards.status.shards[..] {
         let last = &shards.status.shards[staying].name;
         say!("{last} is the only shard now, and serves any client again");
