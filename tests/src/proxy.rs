@@ -96,12 +96,18 @@ impl Wires {
     /// Starts a proxy for the node that listens on `port`, and returns the proxy's port. Links to
     /// the node cannot be cut until it runs and its id is known.
     pub fn proxy(self: &Arc<Self>, port: u16, node: Arc<Mutex<Id>>) -> io::Result<u16> {
+        let listener = TcpListener::bind(("127.0.0.1", 0))?;
+        let own = listener.local_addr()?.port();
+        self.proxy_on(listener, port, node);
+        Ok(own)
+    }
+
+    /// As [`Self::proxy`], on a given socket. It ends when that is shut down.
+    pub fn proxy_on(self: &Arc<Self>, listener: TcpListener, port: u16, node: Arc<Mutex<Id>>) {
         self.sources
             .lock()
             .unwrap()
             .insert(source_address(port), node.clone());
-        let listener = TcpListener::bind(("127.0.0.1", 0))?;
-        let own = listener.local_addr()?.port();
         let wires = self.clone();
         std::thread::spawn(move || {
             for dialer in listener.incoming().map_while(Result::ok) {
@@ -109,7 +115,6 @@ impl Wires {
                 std::thread::spawn(move || drop(wires.connect(dialer, port, &node)));
             }
         });
-        Ok(own)
     }
 
     fn connect(

@@ -9,18 +9,18 @@ use kvd::resp::Reply;
 use kvd_tests::{Node, done, repository, shared, text};
 use tempfile::TempDir;
 
-use super::level_4;
+use super::{level_4, level_9};
 use crate::preload::preload;
 
 /// Each release with the feature level of its data.
-const RELEASES: [(&str, u16); 2] = [("0.1.0", 1), ("0.2.0", 4)];
+const RELEASES: [(&str, u16); 3] = [("0.1.0", 1), ("0.2.0", 4), ("0.3.0", 9)];
 const ENGINES: [&str; 3] = ["redb", "sled", "fjall"];
 
 /// An unpacked archive.
-struct Fixture(TempDir);
+pub(super) struct Fixture(TempDir);
 
 impl Fixture {
-    fn unpack(release: &str, name: &str) -> Self {
+    pub(super) fn unpack(release: &str, name: &str) -> Self {
         eprintln!("fixture {release}/{name}");
         let temp = tempfile::tempdir().unwrap();
         let archive = repository().join(format!("tests/fixtures/{release}/{name}.tar.gz"));
@@ -29,34 +29,51 @@ impl Fixture {
         Fixture(temp)
     }
 
-    fn path(&self, name: &str) -> String {
+    pub(super) fn path(&self, name: &str) -> String {
         text(&self.0.path().join(name)).to_owned()
     }
 
-    fn read(&self, name: &str) -> String {
+    pub(super) fn read(&self, name: &str) -> String {
         fs::read_to_string(self.path(name))
             .unwrap()
             .trim()
             .to_owned()
     }
 
-    /// Starts a node on the data, checks it, writes to it, and does so again after a crash.
-    fn serve(&self, engine: &str, level: u16) {
+    /// A node on one of its directories, not started yet.
+    pub(super) fn node(&self, name: &str, engine: &str) -> Node {
         // ONCE tokens expire, so the node's clock is set to an hour after the fixture was made.
         let created: i64 = self.read("unix-time").parse().unwrap();
         let offset_s = created + 3600 - UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
-        fs::write(self.path("clock"), (offset_s * 1000).to_string()).unwrap();
-        let mut node = Node::new(self.0.path(), "node0", engine)
+        if !fs::exists(self.path("clock")).unwrap() {
+            fs::write(self.path("clock"), (offset_s * 1000).to_string()).unwrap();
+        }
+        Node::new(self.0.path(), name, engine)
             .env("LD_PRELOAD", text(&preload("clock")))
-            .env("KVD_CLOCK", &self.path("clock"));
+            .env("KVD_CLOCK", &self.path("clock"))
+    }
+
+    /// Checks a node that has all the data, and the key `starts`.
+    pub(super) fn check(&self, node: &Node, level: u16) {
+        check_contents(node, &self.read("token"));
+        if level >= 4 {
+            level_4::check(node, "early", 1, 2);
+            level_4::check(node, "late", 3, 4);
+        }
+        if level >= 9 {
+            for prefix in ["early", "late"] {
+                level_9::check(node, prefix, &self.read(&format!("{prefix}-token")));
+            }
+        }
+    }
+
+    /// Starts a node on the data, checks it, writes to it, and does so again after a crash.
+    pub(super) fn serve(&self, engine: &str, level: u16) {
+        let mut node = self.node("node0", engine);
         for starts in 1..=2 {
             node.start();
             assert_eq!(node.client().call(&["INCR", "starts"]), Reply::Int(starts));
-            check_contents(&node, &self.read("token"));
-            if level >= 4 {
-                level_4::check(&node, "early", 1, 2);
-                level_4::check(&node, "late", 3, 4);
-            }
+            self.check(&node, level);
             node.kill();
         }
     }

@@ -26,7 +26,7 @@ pub(super) fn check(node: &Node, prefix: &str, flushed: u8, database: u8) {
     users(node, prefix);
 }
 
-fn collections(session: &mut Session, key: &str, count: u64) {
+pub(super) fn collections(session: &mut Session, key: &str, count: u64) {
     let each = |template| numbered(template, 1..=count);
     session.expect(&format!("LRANGE {key}:list 0 -1"), &each("element-#"));
     session.expect(&format!("EXPIRETIME {key}:list"), "32503680002");
@@ -128,15 +128,15 @@ fn numbered(template: &str, numbers: impl Iterator<Item = u64>) -> String {
 }
 
 /// A connection whose commands and replies are words, separated by spaces.
-struct Session(Client);
+pub(super) struct Session(pub(super) Client);
 
 impl Session {
-    fn call(&mut self, line: &str) -> String {
+    pub(super) fn call(&mut self, line: &str) -> String {
         words(&self.0.call(&line.split(' ').collect::<Vec<_>>()))
     }
 
     #[track_caller]
-    fn expect(&mut self, line: &str, expected: &str) {
+    pub(super) fn expect(&mut self, line: &str, expected: &str) {
         assert_eq!(self.call(line), expected, "{line}");
     }
 }

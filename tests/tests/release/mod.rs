@@ -1,16 +1,21 @@
 //! Compatibility with released versions: their data still opens, and code written against their
 //! crates still compiles and runs.
 
+mod archive;
 mod fixtures;
 mod level_4;
+mod level_9;
 mod paths;
 mod paths_0_2_0;
 mod program;
+mod shards;
 #[macro_use]
 #[rustfmt::skip]
 mod types;
 #[rustfmt::skip]
 mod types_0_2_0;
+#[rustfmt::skip]
+mod types_0_3_0;
 
 use kvd_tests::{free_port, shared};
 
