@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use kvd::keyspace::slot;
 use kvd::resp::Reply;
+use kvd_tests::patience::Patience;
 use kvd_tests::shards::{Follower, add, even, start, status};
-use kvd_tests::{Node, alone, done, until};
+use kvd_tests::{Node, PATIENCE, alone, done, until};
 use redis::AsyncCommands as _;
 use redis::cluster::ClusterClient;
 
@@ -29,11 +30,13 @@ async fn redis_rs(node: &Node, rounds: &AtomicU64, is_done: &AtomicBool) {
             assert_eq!(eval.await, Ok(3 * round + 2));
             let mut transaction = redis::pipe();
             transaction.atomic().incr(&key, 1);
+            let mut patience = Patience::new(PATIENCE);
             let executed = loop {
                 match transaction.query_async::<(u64,)>(connection).await {
                     // redis-rs does not follow the MOVED of a queued command, only a lone one's.
                     Err(error) if error.to_string().contains("error: Moved") => {
                         assert_eq!(connection.get(&key).await, Ok(3 * round + 2));
+                        assert!(!patience.is_over(), "the redirects do not end: {error}");
                     }
                     executed => break executed,
                 }

@@ -26,7 +26,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::time::Duration;
 
 use kvd::resp::Reply;
@@ -204,6 +204,16 @@ pub fn pause(_reason: &str, time: Duration) {
     std::thread::sleep(time);
 }
 
+/// Sets a flag when it is dropped. A failed check then stops the threads of a scope, which would
+/// otherwise be waited for without end.
+pub struct StopAtEnd<'a>(pub &'a AtomicBool);
+
+impl Drop for StopAtEnd<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
 /// Sends SIGSTOP, and waits until every thread has stopped. The signal reaches one thread first, and
 /// the others go on serving until that one is scheduled.
 ///
@@ -333,6 +343,17 @@ impl Node {
     /// Its standard error so far, across all runs.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
+    }
+
+    /// Waits until its log has `part`. A thread writes the log, so a line may follow the reply.
+    ///
+    /// # Panics
+    ///
+    /// On timeout.
+    pub fn await_log(&self, part: &str) {
+        until(&format!("the log has '{part}'"), || {
+            self.log().contains(part)
+        });
     }
 
     /// Starts the process without waiting for it to serve.

@@ -113,7 +113,10 @@ fn every_member_reports_a_dead_member_as_failed() {
         .map(|(h, p)| (h.to_owned(), p.to_owned()))
         .unwrap();
     let slots = |client: &mut Client| format!("{:?}", client.call(&["CLUSTER", "SLOTS"]));
-    assert!(slots(&mut nodes[other].client()).contains(&port));
+    // A follower hears of a new member's health a moment after its JOIN.
+    until("the member is listed", || {
+        slots(&mut nodes[other].client()).contains(&port)
+    });
     nodes[gone].kill();
     for node in [first, other] {
         let mut client = nodes[node].client();

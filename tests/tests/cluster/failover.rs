@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, assert_equal_replicas, cluster, join, leader, pause, rounds, shared, until,
+    Client, Node, StopAtEnd, assert_equal_replicas, cluster, join, leader, pause, rounds, shared,
+    until,
 };
 
 fn other_than(nodes: &[Node], gone: usize) -> &Node {
@@ -81,6 +82,7 @@ fn a_write_waits_for_the_next_leader_during_log_purges() {
     let stop = AtomicBool::new(false);
     let mut killed = Vec::new();
     std::thread::scope(|scope| {
+        let _stop = StopAtEnd(&stop);
         for writer in 0..2 {
             let (addrs, stop) = (&addrs, &stop);
             scope.spawn(move || {
@@ -116,7 +118,6 @@ fn a_write_waits_for_the_next_leader_during_log_purges() {
             killed.push(longest_gap(&mut client, began));
             nodes[first].start();
         }
-        stop.store(true, Ordering::Relaxed);
     });
     assert_equal_replicas(&nodes);
     report("kill -9 of the leader during log purges", killed);

@@ -148,7 +148,7 @@ fn a_member_removed_while_down_learns_it_on_restart() {
     until("the member learns of its removal", || {
         says_removed(&nodes[2])
     });
-    assert!(nodes[2].log().contains("was removed from its cluster"));
+    nodes[2].await_log("was removed from its cluster");
     // Also after another start, and it is not added again with what it holds.
     nodes[2].kill();
     nodes[2].start();

@@ -12,7 +12,7 @@ use kvd::raft::apply::position::Position;
 use kvd::resp::Reply;
 use kvd::storage::{Engine as _, PluginEngine};
 use kvd_plugin_api::host::Plugin;
-use kvd_tests::{Client, Node, built, cluster, shared};
+use kvd_tests::{Client, Node, StopAtEnd, built, cluster, shared};
 
 /// The reply of RAFT.COMPARE: the index, the verdict, and a digest or an error for each member.
 #[track_caller]
@@ -43,6 +43,7 @@ fn members_are_compared_at_one_entry_while_they_serve_writes() {
     let stop = AtomicBool::new(false);
     let addrs: Vec<String> = nodes.iter().map(Node::addr).collect();
     std::thread::scope(|scope| {
+        let _stop = StopAtEnd(&stop);
         for (writer, addr) in addrs.iter().enumerate() {
             let stop = &stop;
             scope.spawn(move || {
@@ -64,7 +65,6 @@ fn members_are_compared_at_one_entry_while_they_serve_writes() {
             assert!(index > last, "{index} follows {last}");
             last = index;
         }
-        stop.store(true, Ordering::Relaxed);
     });
 }
 
@@ -109,5 +109,5 @@ fn a_member_whose_contents_differ_is_found() {
     };
     assert_eq!(digest("node0"), digest("node1"));
     assert_ne!(digest("node0"), digest("node2"));
-    assert!(nodes[1].log().contains("the members' contents differ"));
+    nodes[1].await_log("the members' contents differ");
 }

@@ -144,6 +144,13 @@ fn tls_clients_are_told_tls_ports() {
     }
 }
 
+/// Only kvd's own events name the master, or have a number for an epoch.
+fn is_real_event(message: &str) -> bool {
+    let epoch =
+        (message.strip_prefix("[pmessage * +new-epoch ")).and_then(|it| it.strip_suffix(']'));
+    message.contains(" mymaster ") || epoch.is_some_and(|epoch| epoch.parse::<u64>().is_ok())
+}
+
 #[test]
 fn no_client_can_publish_a_sentinel_event() {
     let _shared = shared();
@@ -162,6 +169,7 @@ fn no_client_can_publish_a_sentinel_event() {
             "+slave",
             "+sentinel",
             "+failover-end",
+            "+new-epoch",
         ] {
             client.asks(&format!("PUBLISH {channel} forged"), "-ERR");
             client.asks(
@@ -182,7 +190,7 @@ fn no_client_can_publish_a_sentinel_event() {
             for subscriber in &mut subscribers {
                 let mut message = shown(&subscriber.receive().unwrap());
                 // A new member or a busy machine may cause real events.
-                while message.contains(" mymaster ") || message.contains("+new-epoch") {
+                while is_real_event(&message) {
                     message = shown(&subscriber.receive().unwrap());
                 }
                 assert_eq!(message, format!("[pmessage * {channel} hello]"));

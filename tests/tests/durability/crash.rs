@@ -8,8 +8,8 @@ use std::time::Duration;
 use kvd::outcome::{self, Fate};
 use kvd::resp::Reply;
 use kvd_tests::{
-    Client, Node, assert_equal_replicas, cluster, is_soak, join, leader, pause, shared, until,
-    variants,
+    Client, Node, StopAtEnd, assert_equal_replicas, cluster, is_soak, join, leader, pause, shared,
+    until, variants,
 };
 
 /// Rounds of each kind of crash.
@@ -100,15 +100,6 @@ impl Writes {
                 "{key} exists although its write was refused"
             );
         }
-    }
-}
-
-/// Stops the writers even if a check fails.
-struct StopAtEnd<'a>(&'a AtomicBool);
-
-impl Drop for StopAtEnd<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
     }
 }
 

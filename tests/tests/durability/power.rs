@@ -18,7 +18,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use kvd::resp::Reply;
-use kvd_tests::{Client, Node, rounds, shared, until};
+use kvd_tests::{Client, Node, StopAtEnd, rounds, shared, until};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
@@ -205,12 +205,12 @@ fn kill_while_writing(node: &mut Node, acknowledged: &Acknowledged) {
     let (addr, stop) = (node.addr(), AtomicBool::new(false));
     let enough = acknowledged.count() + 100;
     std::thread::scope(|scope| {
+        let _stop = StopAtEnd(&stop);
         for _ in 0..WRITERS {
             scope.spawn(|| acknowledged.write(&addr, &stop));
         }
         until("writes are acknowledged", || acknowledged.count() >= enough);
         node.kill();
-        stop.store(true, Ordering::Relaxed);
     });
 }
 

@@ -93,7 +93,7 @@ fn a_failed_backup_is_reported_and_retried() {
     assert_eq!(node.info("rdb_last_bgsave_status").unwrap(), "err");
     assert!(node.info("backup_last_error").unwrap().contains(text(&dir)));
     assert_eq!(node.info_number("backup_last_success_time"), 0);
-    assert!(node.log().contains("backup failed"));
+    node.await_log("backup failed");
 
     fs::remove_file(&dir).unwrap();
     until("a backup succeeds", || node.info_number("rdb_saves") > 0);

@@ -166,7 +166,9 @@ fn an_existing_data_directory_opens_under_any_name_with_its_own_engine() {
         assert_eq!(node.info("backend_name"), "files");
         node.assert_config("backend", "files");
         node.assert_config("name", "first");
-        assert!(log(dir).contains("--name second is ignored"));
+        until("the name is logged", || {
+            log(dir).contains("--name second is ignored")
+        });
         drop(node);
         fs::rename(dir.join(word), dir.join("node")).unwrap();
     }
@@ -193,7 +195,6 @@ fn config_get_and_set_cover_the_settings_of_every_source() {
     ]);
     let node = Process::start(&mut command);
     assert!(dir.join("kvd-data").exists() && !dir.join("false").exists());
-    assert!(log(dir).contains("did you mean KVD_MAXCLIENTS?") && !log(dir).contains("KVD_PORT:"));
     let set = "CONFIG SET timeout 2m read-level LOCAL protected-mode false max-log-bytes 16MiB";
     assert_eq!(node.call(set), Reply::Ok);
     assert_eq!(
@@ -220,6 +221,7 @@ fn config_get_and_set_cover_the_settings_of_every_source() {
     node.assert_config("tcp-keepalive", "60");
     assert_eq!(node.terminate(), Some(exit::OK));
     assert!(log(dir).contains("bye") && !log(dir).contains("Ready to accept"));
+    assert!(log(dir).contains("did you mean KVD_MAXCLIENTS?") && !log(dir).contains("KVD_PORT:"));
 }
 
 #[test]

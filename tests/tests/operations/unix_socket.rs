@@ -55,7 +55,7 @@ fn clients_of_the_socket_are_local_and_count_as_clients() {
     done(&["status", "--unixsocket", name]);
     node.client().asks("CONFIG SET maxclients 1", "OK");
     assert_eq!(ask(&path, "PING"), "-ERR max number of clients reached\r\n");
-    assert!(node.log().contains("raise maxclients"));
+    node.await_log("raise maxclients");
 }
 
 #[test]

@@ -33,7 +33,9 @@ fn configured_users_are_created_once() {
         first.is_some()
     });
     assert_users(first.unwrap());
-    assert!(log(dir).contains("+json.get"));
+    until("the dropped rule is logged", || {
+        log(dir).contains("+json.get")
+    });
     node.client()
         .asks("AUTH admin root; ACL DELUSER app", "OK; 1");
     drop(node);

@@ -388,7 +388,7 @@ fn a_node_logs_for_a_c_engine_and_exits_on_a_contract_violation() {
     let mut node = Node::new(temp.path(), "good", library);
     node.start();
     assert_eq!(node.client().call(&["SET", "a", "1"]), Reply::Ok);
-    assert!(node.log().contains("journal: opened in "), "{}", node.log());
+    node.await_log("journal: opened in ");
     let fault = ["--backend-opt=fault=value of absurd length"];
     let mut node = Node::new(temp.path(), "bad", library).with(&fault);
     node.spawn();
@@ -418,5 +418,5 @@ fn an_engine_too_small_for_pages_serves_strings_and_holds_the_feature_level() {
     assert_eq!(node.client().call(&["SET", "a", "1"]), Reply::Ok);
     assert!(node.client().call(&["RPUSH", "b", "1"]).is_error());
     assert_eq!(node.info_number("raft_feature_level"), 2);
-    assert!(node.log().contains("which feature level 3 needs"));
+    node.await_log("which feature level 3 needs");
 }

@@ -122,7 +122,7 @@ fn a_generated_plugin_builds_out_of_tree_passes_and_serves() {
     fs::write(&source, fs::read(&source).unwrap()).unwrap();
     node.start();
     assert_eq!(node.client().call(&["GET", "a"]), Reply::bulk("42"));
-    assert!(node.log().contains(old), "{}", node.log());
+    node.await_log(old);
 }
 
 /// A reader first follows the guide in a checkout, whose workspace does not list the new crate.

@@ -7,7 +7,7 @@ use kvd::outcome::Fate;
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{
-    Client, Node, alone, assert_equal_replicas, history, pause, rounds, shared, until,
+    Client, Node, StopAtEnd, alone, assert_equal_replicas, history, pause, rounds, shared, until,
 };
 
 use super::proxied::{SMALL_LOG, Wired, members_are, name, write_beyond};
@@ -40,6 +40,7 @@ fn a_member_catches_up_by_one_snapshot_despite_concurrent_purges() {
     let cut = || first.info_number("raft_purged_index");
     let (before, stop, mut client) = (cut(), AtomicBool::new(false), first.client());
     std::thread::scope(|scope| {
+        let _stop = StopAtEnd(&stop);
         scope.spawn(|| {
             let value = "y".repeat(40_000);
             for n in 0.. {
@@ -58,7 +59,6 @@ fn a_member_catches_up_by_one_snapshot_despite_concurrent_purges() {
         until("it catches up during writes", || {
             applied(&away) > before + 40 && applied(&away) + 20 >= applied(first)
         });
-        stop.store(true, Ordering::Relaxed);
     });
     assert_eq!(away.info_number("raft_snapshots_installed"), 1);
     // The retained entries are purged once the member has caught up.
@@ -333,6 +333,7 @@ fn membership_changes_survive_leadership_transfers() {
     let stop = AtomicBool::new(false);
     let addrs: Vec<String> = wired.nodes[..3].iter().map(Node::addr).collect();
     let written = std::thread::scope(|scope| {
+        let stopper = StopAtEnd(&stop);
         let (addrs, stop) = (&addrs, &stop);
         let mover = scope.spawn(move || {
             let mut moves = 0;
@@ -376,7 +377,7 @@ fn membership_changes_survive_leadership_transfers() {
             });
             wired.renew(3);
         }
-        stop.store(true, Ordering::Relaxed);
+        drop(stopper);
         mover.join().unwrap();
         writer.join().unwrap()
     });

@@ -8,7 +8,8 @@ use std::time::Duration;
 use kvd::resp::Reply;
 use kvd_tests::proxy::Trouble;
 use kvd_tests::{
-    Client, Node, alone, assert_equal_replicas, cluster, repository, rounds, shared, until,
+    Client, Node, StopAtEnd, alone, assert_equal_replicas, cluster, repository, rounds, shared,
+    until,
 };
 
 use super::proxied::{SMALL_LOG, Wired, members_are, name, write_beyond};
@@ -114,6 +115,7 @@ fn forwarded_replies_reach_the_right_client_over_lossy_links() {
     wired.lead(0);
     let (stop, answered) = (AtomicBool::new(false), AtomicU64::new(0));
     std::thread::scope(|scope| {
+        let _stop = StopAtEnd(&stop);
         for id in 0..6 {
             let (addr, stop, answered) = (wired.nodes[1 + id % 2].addr(), &stop, &answered);
             scope.spawn(move || {
@@ -161,7 +163,6 @@ fn forwarded_replies_reach_the_right_client_over_lossy_links() {
             });
             wired.wires.heal();
         }
-        stop.store(true, Ordering::Relaxed);
     });
     assert_equal_replicas(&wired.nodes);
 }
@@ -247,6 +248,7 @@ fn a_snapshot_installs_during_reads_and_flushall() {
         wired.nodes[2].start();
         let (stop, reads) = (AtomicBool::new(false), AtomicU64::new(0));
         std::thread::scope(|scope| {
+            let _stop = StopAtEnd(&stop);
             for _ in 0..3 {
                 let (mut client, stop, reads) = (wired.nodes[2].client(), &stop, &reads);
                 scope.spawn(move || {
@@ -267,7 +269,6 @@ fn a_snapshot_installs_during_reads_and_flushall() {
             });
             assert_eq!(wired.nodes[0].client().call(&["FLUSHALL"]), Reply::Ok);
             assert_equal_replicas(&wired.nodes);
-            stop.store(true, Ordering::Relaxed);
         });
         for node in &wired.nodes {
             assert_eq!(node.client().call(&["DBSIZE"]), Reply::Int(0));

@@ -10,7 +10,7 @@ use kvd_tests::{refused, shared, text, until};
 use rcgen::date_time_ymd;
 use rustix::process::Signal;
 
-use super::{assert_mentions, serves, tls_node, wait_for_log};
+use super::{assert_mentions, serves, tls_node};
 
 /// Certificates that a member cannot use, each with a part of its error.
 fn unusable() -> Vec<(Issued, &'static str)> {
@@ -78,7 +78,7 @@ fn an_unusable_certificate_fails_a_start_and_a_reload_keeps_the_old_one() {
             part,
         );
         node.signal(Signal::HUP);
-        wait_for_log(&node, part);
+        node.await_log(part);
         assert!(serves(&node, authority(), None));
     };
     for (issued, part) in unusable() {

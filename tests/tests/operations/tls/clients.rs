@@ -12,7 +12,7 @@ use kvd_tests::{
 };
 use rcgen::date_time_ymd;
 
-use super::{assert_mentions, serves, tls_node, wait_for_log};
+use super::{assert_mentions, serves, tls_node};
 
 #[test]
 fn client_certificates_are_ignored_optional_or_required() {
@@ -40,7 +40,7 @@ fn client_certificates_are_ignored_optional_or_required() {
             "{mode}"
         );
     }
-    wait_for_log(&node, "its certificate expired at 2001-02-03");
+    node.await_log("its certificate expired at 2001-02-03");
     let plain = Client::connect(&node.tls_addr()).unwrap().call(&["PING"]);
     assert_mentions(&plain, "this port requires TLS");
 }
@@ -155,7 +155,7 @@ fn subcommands_reach_a_node_whose_plain_port_is_off() {
     );
     node.write_certificate(&authority().issue(|_| {}));
     node.spawn();
-    wait_for_log(&node, "Ready to accept connections");
+    node.await_log("Ready to accept connections");
     assert!(Client::connect(&node.addr()).is_err());
 
     let (file, addr, ca) = (

@@ -10,7 +10,7 @@ use kvd_tests::tls::{Authority, authority, client_config};
 use kvd_tests::{Client, Node, alone, assert_equal_replicas, join, leader, shared, text, until};
 use rustix::process::Signal;
 
-use super::{assert_mentions, serves, tls_node, wait_for_log};
+use super::{assert_mentions, serves, tls_node};
 
 const REQUIRE: &[&str] = &["--tls-raft", "require"];
 
@@ -80,13 +80,13 @@ fn only_a_node_with_a_server_certificate_from_the_members_ca_joins() {
 
     let mut second = tls_node(temp.path(), 1, &["--join", &first.raft_addr()]).with(&files);
     second.spawn();
-    wait_for_log(&second, "members must use TLS");
+    second.await_log("members must use TLS");
     let mut client = first.tls_client();
     assert_mentions(
         &client.call(&["JOIN", "node1", &second.raft_addr()]),
         "--tls-raft",
     );
-    wait_for_log(&second, "the peer tried TLS");
+    second.await_log("the peer tried TLS");
     second.kill();
 
     until(

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use kvd::resp::Reply;
 use kvd_tests::tls::{Authority, Issued, client_config};
-use kvd_tests::{Client, Node, until};
+use kvd_tests::{Client, Node};
 
 /// A node with a TLS client port, not started yet.
 fn tls_node(root: &Path, n: usize, flags: &[&str]) -> Node {
@@ -23,10 +23,6 @@ fn serves(node: &Node, ca: &Authority, own: Option<&Issued>) -> bool {
     Client::connect_tls(&node.tls_addr(), client_config(&[ca], own))
         .and_then(|mut client| client.try_call(&["PING"]))
         .is_ok_and(|reply| reply == Reply::pong())
-}
-
-fn wait_for_log(node: &Node, part: &str) {
-    until(part, || node.log().contains(part));
 }
 
 #[track_caller]

@@ -9,7 +9,7 @@ use kvd_tests::{Client, Node, done, join, refused, shared, text};
 use rcgen::ExtendedKeyUsagePurpose::{self, ClientAuth, ServerAuth};
 use rcgen::{BasicConstraints, IsCa, SanType};
 
-use super::{serves, tls_node, wait_for_log};
+use super::{serves, tls_node};
 
 const MUTUAL: &[&str] = &["--tls-raft", "require", "--tls-auth-clients", "yes"];
 const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -140,7 +140,7 @@ fn members_share_a_self_signed_certificate_that_a_pinned_client_cannot_replace()
         intruder.write_certificate(&client.identity());
         fs::copy(nodes[0].tls_file("ca-cert"), intruder.tls_file("ca-cert")).unwrap();
         intruder.spawn();
-        wait_for_log(&nodes[0], "its certificate has no DNS name or IP address");
+        nodes[0].await_log("its certificate has no DNS name or IP address");
     }
 }
 
