@@ -49,6 +49,15 @@ impl Default for LogDisk {
 }
 
 impl LogDisk {
+    /// The log that a restore leaves: a vote, and no entries.
+    pub(crate) fn restored(state: &JournalState) -> Self {
+        let mut disk = LogDisk::default();
+        disk.written.extend(state.vote.map(Record::Vote));
+        disk.written.extend(state.purged.map(Record::Purge));
+        disk.sync(disk.end());
+        disk
+    }
+
     /// The total number of records written.
     fn end(&self) -> usize {
         self.synced + self.written.len()

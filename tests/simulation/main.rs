@@ -8,6 +8,7 @@
 //! KVD_PLANT=early-sync cargo test ... -- --seed 42          the same with an injected bug
 //! cargo test ... -- --seed 42 --scripts                     one seed of the scripts scenario
 //! cargo test ... -- --seed 42 --shards                      one seed of the shards scenario
+//! cargo test ... -- --seed 42 --shard-changes               the same with an operator's changes
 //! ```
 //!
 //! Without `--seed` it also checks that it detects the injected [`bugs`].
@@ -46,7 +47,7 @@ use self::run::Scenario;
 /// One seed in this many also runs the scripts scenario.
 const SCRIPTS_EVERY: u64 = 6;
 
-/// The same for the shards scenario. It is odd, since a seed's parity sets the sides that crash.
+/// The same for the scenarios with shards. It is odd, since a seed's parity sets the sides that crash.
 const SHARDS_EVERY: u64 = 3;
 
 /// Seeds of which one must show an injected bug.
@@ -217,7 +218,7 @@ fn all() -> ExitCode {
 }
 
 /// The scenarios of a seed, and how often each runs: a second run checks determinism.
-fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 3] {
+fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 4] {
     let every = |seeds: u64| usize::from((seed - first).is_multiple_of(seeds));
     // Only even seeds run all workloads.
     let is_first_even = seed == first.next_multiple_of(2);
@@ -226,6 +227,7 @@ fn scenarios(seed: u64, first: u64) -> [(Scenario, usize); 3] {
             Scenario::Shards,
             every(SHARDS_EVERY) + usize::from(seed == first),
         ),
+        (Scenario::ShardChanges, every(SHARDS_EVERY)),
         (Scenario::Scripts, every(SCRIPTS_EVERY)),
         (Scenario::RandomFaults, 1 + usize::from(is_first_even)),
     ]

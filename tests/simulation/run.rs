@@ -280,14 +280,17 @@ pub(crate) enum Scenario {
     Shards,
     /// A shorter form, which only the clients' histories can fail.
     ShardHistories,
+    /// The same load, with changes of members and shards in place of the faults.
+    ShardChanges,
 }
 
 impl Scenario {
     /// Each with its command-line option, except the default.
-    pub(crate) const OPTIONS: [(Scenario, &str); 3] = [
+    pub(crate) const OPTIONS: [(Scenario, &str); 4] = [
         (Scenario::Scripts, "--scripts"),
         (Scenario::Shards, "--shards"),
         (Scenario::ShardHistories, "--shard-histories"),
+        (Scenario::ShardChanges, "--shard-changes"),
     ];
 
     pub(crate) fn option(self) -> Option<&'static str> {
@@ -320,7 +323,8 @@ pub(crate) fn run(seed: u64, scenario: Scenario) -> Result<String, String> {
     match scenario {
         Scenario::RandomFaults => runtime.block_on(live(seed)),
         Scenario::Scripts => runtime.block_on(scripts::run(seed, discards)),
-        Scenario::Shards => runtime.block_on(shards::run(seed, shards::Checks::All)),
-        Scenario::ShardHistories => runtime.block_on(shards::run(seed, shards::Checks::Histories)),
+        Scenario::Shards => runtime.block_on(shards::run(seed, shards::Plan::Faults)),
+        Scenario::ShardHistories => runtime.block_on(shards::run(seed, shards::Plan::Handovers)),
+        Scenario::ShardChanges => runtime.block_on(shards::run(seed, shards::Plan::Changes)),
     }
 }

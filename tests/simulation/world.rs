@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use kvd::data_dir::{Birth, DataDir};
 use kvd::env::{Clock, Env, NodeScope, Random};
-use kvd::node::{ConfigLimits, Node, Parts, ReadLevel, Role, Settings};
+use kvd::node::{ConfigLimits, Node, OpenEngine, Parts, ReadLevel, Role, Settings};
+use kvd::offline;
 use kvd::raft::log::LogStore;
 use kvd::raft::transport::NoAuth;
 use kvd::server::{RespServer, ServerSettings};
@@ -102,6 +103,14 @@ pub(crate) fn name(n: usize) -> String {
     format!("node{n}")
 }
 
+fn birth(n: usize, found: bool) -> Birth {
+    Birth {
+        name: name(n),
+        backend: "memory".to_owned(),
+        found,
+    }
+}
+
 /// When the run began. A process has only one run.
 static BEGAN: OnceLock<Instant> = OnceLock::new();
 
@@ -186,11 +195,7 @@ impl World {
             clock: member.clock.clone(),
             random: random.clone(),
         };
-        let birth = Birth {
-            name: name(n),
-            backend: "memory".to_owned(),
-            found: founds,
-        };
+        let birth = birth(n, founds);
         let dir = DataDir::open(&member.dir, &birth, &random).map_err(|error| error.to_string())?;
         let (engine, disk) = (member.engine.clone(), member.log.clone());
         let clock = member.clock.clone();
@@ -305,8 +310,8 @@ impl World {
         }
     }
 
-    /// A member that was removed restarts with an empty disk with an empty disk.
-    pub(crate) async fn renew(&mut self, n: usize) -> Result<(), String> {
+    /// Stops a member, and gives it an empty disk.
+    async fn erase(&mut self, n: usize) {
         self.crash(n).await;
         let member = &mut self.members[n];
         wipe(&member.dir);
@@ -314,8 +319,34 @@ impl World {
         member.truncations = 0;
         member.engine = Arc::new(engine::of_member(n));
         member.dir = member.dir.with_extension((self.faults + 1).to_string());
+    }
+
+    /// A member that was removed restarts with an empty disk.
+    pub(crate) async fn renew(&mut self, n: usize) -> Result<(), String> {
+        self.erase(n).await;
         self.outside = Some(n);
         self.start(n).await
+    }
+
+    /// Erases all nodes of a cluster. The next start of its first node begins another cluster.
+    pub(crate) async fn erase_cluster(&mut self, number: usize) {
+        for n in number * self.cluster_size..(number + 1) * self.cluster_size {
+            self.erase(n).await;
+        }
+        self.clusters.remove(&number);
+    }
+
+    /// Restores a backup to the empty disk of a node.
+    pub(crate) fn restore(&mut self, n: usize, backup: &[u8]) -> Result<(), offline::Error> {
+        let member = &self.members[n];
+        let (file, engine) = (member.dir.with_extension("backup"), member.engine.clone());
+        std::fs::write(&file, backup)?;
+        let open: OpenEngine = Arc::new(move |_| Ok(engine.clone()));
+        offline::restore_snapshot(&file, &member.dir, &birth(n, true), &open, &self.random)?;
+        // The restore has written a real log.
+        let (_, log) = offline::scan_log(&member.dir, &mut |_| {})?;
+        *member.log.lock().unwrap() = LogDisk::restored(&log.state);
+        Ok(())
     }
 
     pub(crate) async fn start_all(&mut self) -> Result<(), String> {

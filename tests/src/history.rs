@@ -185,7 +185,8 @@ pub fn fate(reply: Option<&Reply>) -> Option<Fate> {
     reply.map_or(Some(Fate::Unknown), outcome::fate)
 }
 
-pub(crate) fn text(reply: &Reply) -> Option<String> {
+/// The text of a bulk reply.
+pub fn text(reply: &Reply) -> Option<String> {
     match reply {
         Reply::Ok => Some("OK".to_owned()),
         Reply::Int(number) => Some(number.to_string()),

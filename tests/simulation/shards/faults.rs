@@ -8,7 +8,7 @@ use kvd::node::Role;
 use tokio::time::{sleep, timeout};
 
 use super::states::{Sides, Step};
-use super::{Checks, HEAL_TIME, Run, members};
+use super::{HEAL_TIME, Plan, Run, members};
 use crate::world::{World, say};
 
 /// Longer than the source waits for the target before it aborts.
@@ -45,6 +45,14 @@ enum Fault {
     LeadersApart,
     /// A follower is cut off, and catches up in the middle of a copy, often by a snapshot.
     Straggler,
+    /// The leader is removed, loses its disk, and joins again.
+    LeaderRenewal,
+    FollowerRenewal,
+    Flush,
+    /// The shard is drained and removed, and later added again.
+    Removal,
+    /// The shard loses all its disks, and is replaced by its backup of that moment.
+    Replacement,
 }
 
 /// The most moves that succeed undisturbed between two faults.
@@ -67,6 +75,22 @@ const HANDOVER_FAULTS: [(Fault, Side, Step); 3] = [
     (Fault::Crash, Side::Source, Step::Ready),
     (Fault::OneWay, Side::Target, Step::Ready),
     (Fault::Partition, Side::Target, Step::Ready),
+];
+
+/// A flush must end the move, wait for its end, or spare the slots that have been handed over.
+const FLUSHES: [(Fault, Side, Step); 3] = [
+    (Fault::Flush, Side::Source, Step::Ready),
+    (Fault::Flush, Side::Target, Step::Ready),
+    (Fault::Flush, Side::Source, Step::Moved),
+];
+
+/// Each of these is made once in a run, at a random step.
+const CHANGES: [Fault; 5] = [
+    Fault::LeaderRenewal,
+    Fault::FollowerRenewal,
+    Fault::Flush,
+    Fault::Removal,
+    Fault::Replacement,
 ];
 
 const SIDES: [Side; 2] = [Side::Source, Side::Target];
@@ -94,8 +118,8 @@ fn leader(world: &World, shard: usize) -> Option<usize> {
 }
 
 impl Run {
-    /// A crash of one side at every step and the other faults, in a random order.
-    fn plan(&self, seed: u64) -> Vec<(Fault, Side, Step)> {
+    /// The faults of a run, in their order.
+    fn schedule(&self, seed: u64, plan: Plan) -> Vec<(Fault, Side, Step)> {
         let crash = |step| {
             (
                 Fault::Crash,
@@ -110,23 +134,31 @@ impl Run {
                 Step::ALL[self.below(Step::ALL.len())],
             )
         };
-        let mut plan = [&Step::ALL.map(crash)[..], &OTHER_FAULTS.map(anywhere)].concat();
-        plan.sort_by_cached_key(|_| self.random.next());
-        plan
+        let mut faults = match plan {
+            Plan::Faults => [&Step::ALL.map(crash)[..], &OTHER_FAULTS.map(anywhere)].concat(),
+            Plan::Handovers => return HANDOVER_FAULTS.repeat(2),
+            Plan::Changes => {
+                // Here the replacement has to settle which side has the slots.
+                let handover = [Step::Ready, Step::Moved][self.below(2)];
+                let replacement = (Fault::Replacement, SIDES[seed as usize % 2], handover);
+                [&FLUSHES[..], &[replacement], &CHANGES.map(anywhere)].concat()
+            }
+        };
+        faults.sort_by_cached_key(|_| self.random.next());
+        faults
     }
 
     /// Injects one fault after another. Returns how often each has struck.
     pub(super) async fn strike(
         &self,
         seed: u64,
-        checks: Checks,
+        plan: Plan,
     ) -> Result<BTreeMap<String, usize>, String> {
-        let plan = match checks {
-            Checks::All => self.plan(seed),
-            Checks::Histories => HANDOVER_FAULTS.repeat(2),
-        };
         let mut counts = BTreeMap::new();
-        for (fault, side, step) in plan {
+        for (fault, side, step) in self.schedule(seed, plan) {
+            if fault == Fault::Flush {
+                self.prepare_flush().await?;
+            }
             let Ok((sides, leaders)) = timeout(HEAL_TIME, self.await_step(step)).await else {
                 let (states, nodes) = (self.states.describe(), self.world.lock().await.statuses());
                 let error = self.load.check_errors().err().unwrap_or_default();
@@ -142,7 +174,7 @@ impl Run {
         Ok(counts)
     }
 
-    fn below(&self, end: usize) -> usize {
+    pub(super) fn below(&self, end: usize) -> usize {
         self.random.next() as usize % end
     }
 
@@ -194,7 +226,7 @@ impl Run {
         members(from).flat_map(move |a| members(to).map(move |b| (a, b)))
     }
 
-    fn cut(&self, from: usize, to: usize) {
+    pub(super) fn cut(&self, from: usize, to: usize) {
         Self::links(from, to).for_each(|(a, b)| self.wires.cut(a, b));
     }
 
@@ -217,6 +249,7 @@ impl Run {
         };
         let mut world = self.world.lock().await;
         world.faults += 1;
+        let follower = members(shard).find(|n| *n != leader).expect("a follower");
         match fault {
             Fault::Crash => {
                 world.crash(leader).await;
@@ -236,7 +269,6 @@ impl Run {
                 return Ok(());
             }
             Fault::Straggler => {
-                let follower = members(shard).find(|n| *n != leader).expect("a follower");
                 world.heal();
                 world.cut_off(follower);
                 drop(world);
@@ -249,6 +281,26 @@ impl Run {
                 let ended = timeout(HEAL_TIME, self.states.end_of_move(sides.source)).await;
                 let states = self.states.describe();
                 return ended.map_err(|_| format!("one broken link stops a move: {states}"));
+            }
+            Fault::LeaderRenewal => {
+                drop(world);
+                return self.renew_member(leader, follower).await;
+            }
+            Fault::FollowerRenewal => {
+                drop(world);
+                return self.renew_member(follower, leader).await;
+            }
+            Fault::Flush => {
+                drop(world);
+                return self.flush(leader, sides).await;
+            }
+            Fault::Removal => {
+                drop(world);
+                return self.load.change_set(self.remove_and_add(shard)).await;
+            }
+            Fault::Replacement => {
+                drop(world);
+                return self.load.change_set(self.replace_with_copy(leader)).await;
             }
         }
         drop(world);

@@ -1,8 +1,11 @@
 //! Two or three shards of three members, whose slots move all the time under load. A leader
 //! crashes at each step of a move, among other [`faults`], and steps are delivered [twice](duplicates).
+//! In other runs an operator [changes](changes) members and shards, and [flushes](flushes).
 
+mod changes;
 mod duplicates;
 mod faults;
+mod flushes;
 mod states;
 
 use std::ops::Range;
@@ -19,9 +22,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::duplicates::Duplicates;
 pub(crate) use self::faults::crashes;
+use self::flushes::Flushes;
 use self::states::{States, Step};
 use crate::clients::Client;
-use crate::net::Wires;
+use crate::net::{Place, Wires};
 use crate::run::{ADMIN, EXERCISED};
 use crate::world::{World, client_addr, name, raft_addr, say};
 
@@ -54,12 +58,17 @@ const HEAL_TIME: Duration = Duration::from_secs(60);
 /// How often the logs are compared.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// What can fail a run.
+/// The operator's place in the network, which stays connected to a shard that is cut off.
+const OPERATOR: Place = 29;
+
+/// What disturbs the moves of a run.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Checks {
-    All,
-    /// Shows that a bug is visible to clients, with a few faults that prolong a handover.
-    Histories,
+pub(crate) enum Plan {
+    Faults,
+    /// A few faults that prolong a handover. Only the histories are checked, to show that a bug is
+    /// visible to clients.
+    Handovers,
+    Changes,
 }
 
 struct Run {
@@ -68,6 +77,8 @@ struct Run {
     random: Random,
     states: States,
     load: Load,
+    operator: Host,
+    flushes: Mutex<Flushes>,
     shards: usize,
 }
 
@@ -107,6 +118,10 @@ fn members(shard: usize) -> Range<usize> {
     shard * SHARD_SIZE..(shard + 1) * SHARD_SIZE
 }
 
+fn shard_name(shard: usize) -> String {
+    format!("shard{shard}")
+}
+
 /// Repeats an attempt for up to [`HEAL_TIME`].
 async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, String>) -> Result<T, String> {
     let deadline = Instant::now() + HEAL_TIME;
@@ -118,18 +133,24 @@ async fn eventually<T>(mut attempt: impl AsyncFnMut() -> Result<T, String>) -> R
     }
 }
 
-async fn administer(admin: &Host, n: usize, args: &[&str]) -> Result<(), String> {
-    eventually(async || {
-        let client = admin.connect(&client_addr(n)).await;
-        match client.ok_or("a node does not answer")?.call(args).await {
-            Some(reply) if !reply.is_error() => Ok(()),
-            failed => Err(format!("{args:?} was answered {failed:?}")),
-        }
+impl Host {
+    /// One call to node `n`, on a new connection.
+    async fn ask(&self, n: usize, args: &[&str]) -> Option<Reply> {
+        self.connect(&client_addr(n)).await?.call(args).await
+    }
+}
+
+/// Repeats a command until it succeeds.
+async fn administer(admin: &Host, n: usize, args: &[&str]) -> Result<Reply, String> {
+    eventually(async || match admin.ask(n, args).await {
+        Some(reply) if !reply.is_error() => Ok(reply),
+        failed => Err(format!("{args:?} was answered {failed:?}")),
     })
     .await
 }
 
-pub(crate) async fn run(seed: u64, checks: Checks) -> Result<String, String> {
+pub(crate) async fn run(seed: u64, plan: Plan) -> Result<String, String> {
+    let checks_state = plan != Plan::Handovers;
     let random = Random::from_seed(seed);
     let wires = Wires::new(Random::from_seed(random.next()));
     let host = |place, states| Host {
@@ -148,7 +169,7 @@ pub(crate) async fn run(seed: u64, checks: Checks) -> Result<String, String> {
         join_all((clients.iter().enumerate()).map(|(id, it)| run.load.call(it, id, CALL_PAUSE)));
     let moving = join_all(MOVE_PAUSES.map(|pause| run.load.rebalance(&admin, pause)));
     let disturbing = async {
-        let struck = run.strike(seed, checks).await;
+        let struck = run.strike(seed, plan).await;
         say!("all heals");
         run.load.stop.store(true, Relaxed);
         struck
@@ -160,16 +181,20 @@ pub(crate) async fn run(seed: u64, checks: Checks) -> Result<String, String> {
         eventually(async || run.load.read_all(&admin).await).await?;
         let exercised = run.load.check()?.into_iter();
         counts.extend(exercised.map(|(name, count)| (name.to_owned(), count)));
-        if checks == Checks::All {
+        if checks_state {
             run.load.check_errors()?;
             eventually(async || run.states.check_settled()).await?;
-            eventually(async || run.load.audit(&admin).await).await?;
+            let keys = eventually(async || run.load.audit(&admin).await).await?;
+            if plan == Plan::Changes {
+                counts.extend(run.check_flushes().await?);
+                run.replace_with_empty(&keys).await?;
+            }
         }
         Ok::<_, String>(counts)
     };
     let counts = tokio::select! {
         biased;
-        Err(violation) = run.watch(), if checks == Checks::All => return Err(violation),
+        Err(violation) = run.watch(), if checks_state => return Err(violation),
         counts = whole => counts?,
     };
 
@@ -238,6 +263,12 @@ impl Run {
             random,
             states,
             load,
+            operator: Host {
+                net: wires.at(OPERATOR),
+                random: Random::from_seed(seed),
+                states: None,
+            },
+            flushes: Mutex::default(),
             shards,
         })
     }

@@ -1,6 +1,6 @@
 //! The newest state that any member of each shard has applied, and the invariants over all of them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kvd::node::Node;
@@ -9,7 +9,7 @@ use kvd_core::keyspace::{Phase, SlotRange, SlotUse};
 use kvd_core::shards::{Move, State};
 use tokio::sync::watch;
 
-use super::SHARD_SIZE;
+use super::{SHARD_SIZE, shard_name};
 use crate::world::{name, say};
 
 /// How far a move has come, by what both sides have committed.
@@ -62,6 +62,10 @@ struct Newest {
     tables: Vec<Option<Arc<Table>>>,
     /// The last move of each shard, which its leftovers are from.
     last_moves: Vec<Option<Sides>>,
+    /// A shard whose removal was acknowledged, so the operator may delete its data.
+    removed: Option<usize>,
+    /// For some slots, every shard that has had them since a certain moment.
+    holders: BTreeMap<u16, BTreeSet<usize>>,
     /// The first one.
     violation: Option<String>,
 }
@@ -71,6 +75,8 @@ impl States {
         States(Arc::new(watch::Sender::new(Newest {
             tables: vec![None; shards],
             last_moves: vec![None; shards],
+            removed: None,
+            holders: BTreeMap::new(),
             violation: None,
         })))
     }
@@ -86,6 +92,39 @@ impl States {
                 }
             }
         });
+    }
+
+    /// Forgets a shard whose members have stopped for good. Owners are not checked until its
+    /// replacement is followed.
+    pub(super) fn forget(&self, shard: usize) {
+        self.0.send_modify(|newest| newest.tables[shard] = None);
+    }
+
+    /// Sets the shard that must have no slots.
+    pub(super) fn set_removed(&self, shard: Option<usize>) {
+        self.0.send_modify(|newest| {
+            newest.removed = shard;
+            newest.check();
+        });
+    }
+
+    /// Runs `work`, and returns for each slot the shards that had it at any time meanwhile.
+    pub(super) async fn holders_during<T>(
+        &self,
+        slots: impl Iterator<Item = u16>,
+        work: impl Future<Output = T>,
+    ) -> (T, BTreeMap<u16, BTreeSet<usize>>) {
+        self.0.send_modify(|newest| {
+            newest.holders = slots.map(|slot| (slot, BTreeSet::new())).collect();
+            newest.check();
+        });
+        let outcome = work.await;
+        (outcome, self.0.borrow().holders.clone())
+    }
+
+    /// The newest table of a shard.
+    pub(super) fn table(&self, shard: usize) -> Option<Arc<Table>> {
+        self.0.borrow().tables[shard].clone()
     }
 
     /// A move that is at this step now.
@@ -165,12 +204,9 @@ impl Newest {
         }
         say!("shard{shard} has {slots:?}");
         if let Some((phase, _, details)) = table.state.moving() {
-            let is_peer = |peer: &usize| {
-                self.state(*peer)
-                    .is_some_and(|it| it.own().id == details.peer)
-            };
+            let peer_name = &table.state.map.shard(details.peer).expect("a shard").name;
             let peer = (0..self.tables.len())
-                .find(is_peer)
+                .find(|peer| shard_name(*peer) == *peer_name)
                 .expect("the peer is a shard");
             let (source, target) = match phase.is_outgoing() {
                 true => (shard, peer),
@@ -179,10 +215,19 @@ impl Newest {
             self.last_moves[shard] = Some(Sides { source, target });
         }
         self.tables[shard] = Some(table);
+        self.check();
+        true
+    }
+
+    fn check(&mut self) {
         if self.violation.is_none() && self.tables.iter().all(Option::is_some) {
             self.violation = self.check_owners().err();
         }
-        true
+        let mut holders = std::mem::take(&mut self.holders);
+        for (slot, shards) in &mut holders {
+            shards.extend(self.holders_of(*slot));
+        }
+        self.holders = holders;
     }
 
     /// The target's side of a move, once and while it has one.
@@ -225,6 +270,22 @@ impl Newest {
         self.last_moves[shard]
     }
 
+    /// The shards that serve a slot, and those that have all of it and were handed it.
+    fn holders_of(&self, slot: u16) -> Vec<usize> {
+        let serves = |shard: &usize| {
+            self.state(*shard)
+                .is_some_and(|state| state.ownership.serves(SlotUse::Read(slot)))
+        };
+        let receiver = |shard: usize| {
+            let range = self.state(shard)?.ownership.state.range_in(Phase::Moved)?;
+            let sides = self.last_moves[shard]?;
+            let (phase, _) = self.incoming(sides)?;
+            (range.contains(slot) && phase == Phase::Ready).then_some(sides.target)
+        };
+        let shards = 0..self.tables.len();
+        Vec::from_iter((shards.clone().filter(serves)).chain(shards.filter_map(receiver)))
+    }
+
     /// Each slot is served by one shard, or else has been handed to one that has all of it.
     fn check_owners(&self) -> Result<(), String> {
         // Nothing changes between the bounds of the ranges.
@@ -235,16 +296,10 @@ impl Newest {
         let bounds =
             ranges.flat_map(|range| [range.first, SlotRange::ALL.last.min(range.last + 1)]);
         for slot in BTreeSet::from_iter(bounds) {
-            let serves = |state: &&State| state.ownership.serves(SlotUse::Read(slot));
-            let is_handing_over = |shard: usize| {
-                let range = self.state(shard)?.ownership.state.range_in(Phase::Moved)?;
-                let (phase, _) = self.incoming(self.last_moves[shard]?)?;
-                (range.contains(slot) && phase == Phase::Ready).then_some(())
-            };
-            let in_transit = (0..self.tables.len()).filter_map(is_handing_over).count();
-            let problem = match self.states().filter(serves).count() + in_transit {
-                0 => "is lost",
-                1 => continue,
+            let problem = match self.holders_of(slot)[..] {
+                [] => "is lost",
+                [holder] if Some(holder) == self.removed => "is on a removed shard",
+                [_] => continue,
                 _ => "is served by two shards",
             };
             return Err(format!("slot {slot} {problem}: {}", self.describe()));

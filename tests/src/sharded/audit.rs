@@ -7,7 +7,7 @@ use kvd::metrics::shards::{ShardStatus, Slots};
 use kvd::resp::Reply;
 
 use super::caller::EXPIRING;
-use super::{Load, Network, Router, ballast};
+use super::{FLUSHED_DATABASE, Load, Network, Router, ballast};
 use crate::history::{self, Op, text};
 use crate::workloads::Workloads;
 
@@ -98,7 +98,7 @@ async fn stored_keys(
     shard: &ShardStatus,
 ) -> Result<Keys, String> {
     let (name, mut keys) = (&shard.name, Keys::new());
-    for db in ["0", "1"] {
+    for db in ["0", "1", FLUSHED_DATABASE] {
         let Reply::Array(listed) = router.ask_here(db, &["KEYS", "*"]).await? else {
             return Err("KEYS gives no array".to_owned());
         };

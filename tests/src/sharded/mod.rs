@@ -9,8 +9,10 @@
 mod audit;
 mod ballast;
 mod caller;
+mod marks;
 mod mover;
 mod router;
+pub mod sockets;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -22,6 +24,7 @@ use kvd::resp::Reply;
 
 pub use self::audit::Keys;
 pub use self::ballast::fill;
+pub use self::marks::FLUSHED_DATABASE;
 pub use self::router::Network;
 use self::router::Router;
 use crate::history::{self, PAIR, Record};
@@ -47,6 +50,8 @@ pub struct Load {
     focus: AtomicUsize,
     /// The SHARD MOVE commands that have no reply yet.
     moving: AtomicUsize,
+    /// Odd while a shard is being removed or replaced, when a move may be refused for any reason.
+    set_changes: AtomicUsize,
     /// Makes the movers take the slot that needs several chunks.
     pub prefers_large: AtomicBool,
     /// Ends the clients and movers.
@@ -94,6 +99,7 @@ impl Load {
             round,
             focus: AtomicUsize::new(0),
             moving: AtomicUsize::new(0),
+            set_changes: AtomicUsize::new(0),
             prefers_large: AtomicBool::new(false),
             stop: AtomicBool::new(false),
             observed: Mutex::default(),
@@ -118,7 +124,20 @@ impl Load {
 
     /// The number of moves that were acknowledged.
     pub fn moves(&self) -> usize {
-        self.observed().counts.get("moves").copied().unwrap_or(0)
+        self.count_of("moves")
+    }
+
+    /// The number of transactions that were acknowledged.
+    pub fn transactions(&self) -> usize {
+        self.count_of("transactions")
+    }
+
+    /// Runs the removal or the replacement of a shard. It must not end before all maps are current.
+    pub async fn change_set<T>(&self, change: impl Future<Output = T>) -> T {
+        self.set_changes.fetch_add(1, Relaxed);
+        let outcome = change.await;
+        self.set_changes.fetch_add(1, Relaxed);
+        outcome
     }
 
     /// Checks every history, after the [final reads](Self::read_all). Returns how often each behaviour under
@@ -158,6 +177,10 @@ impl Load {
     fn count(&self, name: &'static str, times: usize) {
         assert!(COUNTED.contains(&name));
         *self.observed().counts.entry(name).or_default() += times;
+    }
+
+    fn count_of(&self, name: &str) -> usize {
+        self.observed().counts.get(name).copied().unwrap_or(0)
     }
 
     fn router<'n, N: Network>(&self, net: &'n N) -> Router<'n, N> {

@@ -35,6 +35,9 @@ impl Load {
 
     /// Tries to move a slot and some of its neighbours to any other shard.
     async fn move_around(&self, router: &mut Router<'_, impl Network>, slot: u16, group: usize) {
+        let set_changes = self.set_changes.load(Relaxed);
+        let is_set_steady =
+            || set_changes.is_multiple_of(2) && self.set_changes.load(Relaxed) == set_changes;
         router.wander();
         let Ok(status) = router.status().await else {
             return;
@@ -48,6 +51,9 @@ impl Load {
         let [source] = owners[..] else {
             return self.unexpected(format!("slot {slot} has not one owner: {status:?}"));
         };
+        if others.is_empty() && !is_set_steady() {
+            return;
+        }
         let [first, last] = holding(source).expect("it owns the slot");
         let margin = MARGINS[router.below(MARGINS.len())];
         let range = [
@@ -69,7 +75,7 @@ impl Load {
         self.moving.fetch_sub(1, Relaxed);
         self.count("moves", matches!(reply, Some(Reply::Array(_))).into());
         // The map may have been stale.
-        if !has_error(reply.as_ref(), "does not own") {
+        if is_set_steady() && !has_error(reply.as_ref(), "does not own") {
             self.fate("SHARD MOVE", reply.as_ref());
         }
         if has_error(reply.as_ref(), "copy differs") {

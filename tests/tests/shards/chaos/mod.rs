@@ -4,26 +4,17 @@
 
 mod cluster;
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use futures_util::FutureExt as _;
-use kvd::resp::Reply;
-use kvd_tests::patience::Patience;
+use kvd_tests::sharded::sockets::{Sockets, block_on, eventually};
 use kvd_tests::sharded::{Keys, Load, Network, fill};
-use kvd_tests::{Client, PATIENCE, alone, env_number, pause, until};
-use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use kvd_tests::{StopAtEnd, alone, env_number, until};
 
 use self::cluster::{Cluster, Fault};
 
 const CLIENTS: usize = 7;
-
-/// A client gives up on a reply after this long.
-const REPLY_TIME: Duration = Duration::from_secs(12);
 
 /// The longest pauses between a client's calls, and between moves.
 const CALL_PAUSE: Duration = Duration::from_millis(40);
@@ -41,62 +32,6 @@ const ROUND_TIME: Duration = Duration::from_secs(30);
 /// On a slow machine a round may be too short for some workload, so up to this many follow.
 const EXTRA_ROUNDS_MAX: u64 = 5;
 
-/// Blocking sockets, so its futures are always ready.
-struct Sockets(RefCell<StdRng>);
-
-impl Sockets {
-    fn new(seed: u64) -> Self {
-        Sockets(RefCell::new(StdRng::seed_from_u64(seed)))
-    }
-}
-
-impl Network for Sockets {
-    type Connection = Client;
-
-    async fn connect(&self, addr: &str) -> Option<Client> {
-        let mut client = Client::connect(addr).ok()?;
-        client.set_patience(REPLY_TIME);
-        Some(client)
-    }
-
-    async fn call(&self, client: &mut Client, args: &[&str]) -> Option<Reply> {
-        client.try_call(args).ok()
-    }
-
-    async fn sleep(&self, time: Duration) {
-        pause("limits the rate of calls", time);
-    }
-
-    fn random(&self) -> u64 {
-        self.0.borrow_mut().next_u64()
-    }
-}
-
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    future.now_or_never().expect("nothing is pending")
-}
-
-/// Like [`until`], but shows the last error.
-fn eventually<T>(attempt: impl AsyncFn() -> Result<T, String>) -> T {
-    let mut patience = Patience::new(PATIENCE);
-    loop {
-        match block_on(attempt()) {
-            Ok(value) => return value,
-            Err(error) => assert!(!patience.is_over(), "{error}"),
-        }
-        pause("polling", Duration::from_millis(100));
-    }
-}
-
-/// Stops the clients when it is dropped, even after a failed check.
-struct Running<'a>(&'a Load);
-
-impl Drop for Running<'_> {
-    fn drop(&mut self) {
-        self.0.stop.store(true, Relaxed);
-    }
-}
-
 struct Run {
     cluster: Cluster,
     net: Sockets,
@@ -111,7 +46,7 @@ impl Run {
     fn round(&mut self, seed: u64, time: Duration) {
         let load = &block_on(Load::create(&self.net, self.cluster.addrs(), seed)).unwrap();
         std::thread::scope(|scope| {
-            let _running = Running(load);
+            let _stop = StopAtEnd(&load.stop);
             for id in 0..CLIENTS {
                 let net = Sockets::new(self.net.random());
                 scope.spawn(move || block_on(load.call(&net, id, CALL_PAUSE)));
