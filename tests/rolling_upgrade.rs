@@ -5,12 +5,14 @@
 
 #[path = "rolling_upgrade/load.rs"]
 mod load;
+#[path = "rolling_upgrade/shards.rs"]
+mod shards;
 
 use std::path::{Path, PathBuf};
 
 use kvd::raft::entry::FEATURE_LEVEL;
 use kvd::resp::Reply;
-use kvd_tests::{Node, built, join, leader, until};
+use kvd_tests::{Node, alone, built, join, leader, until};
 
 use self::load::Load;
 
@@ -47,14 +49,19 @@ fn level_of(node: &Node) -> u64 {
     level.map_or(1, |level| level.parse().unwrap())
 }
 
+fn transfer_leadership(nodes: &[Node], n: usize) {
+    until("leadership has moved", || {
+        nodes[n]
+            .client()
+            .call(&["RAFT.TRANSFER_LEADER", &format!("node{n}")]);
+        leader(nodes) == n
+    });
+}
+
 /// Lets each member lead while every client makes progress, then compares the replicas.
 fn exercise(nodes: &[Node], load: &Load, step: &str) {
-    for (n, node) in nodes.iter().enumerate() {
-        until("leadership has moved", || {
-            node.client()
-                .call(&["RAFT.TRANSFER_LEADER", &format!("node{n}")]);
-            leader(nodes) == n
-        });
+    for n in 0..nodes.len() {
+        transfer_leadership(nodes, n);
         load.advance();
         if load.level >= USERS_LEVEL {
             expect_users(nodes);
@@ -130,6 +137,7 @@ fn restart(node: &mut Node, build: &Path) {
 
 #[test]
 fn three_nodes_upgrade_under_load_and_can_roll_back_until_the_level_rises() {
+    let _alone = alone();
     let old = release();
     let new = built();
     let temp = tempfile::tempdir().unwrap();
@@ -223,6 +231,7 @@ fn expect_release_refused(nodes: &mut [Node], mut latecomer: Node) {
 
 #[test]
 fn a_member_on_the_release_takes_part_while_the_others_prefer_tls() {
+    let _alone = alone();
     let old = release();
     let temp = tempfile::tempdir().unwrap();
     let node = |name| Node::new(temp.path(), name, "redb");
