@@ -3,22 +3,34 @@
 //! This module has the format, which docs/internals/archive-format.md describes, and finds the pieces
 //! for a moment. `node::upkeep::archive` writes an archive, and `offline::archive` replays one.
 
+mod claim;
+mod conflict;
+mod folder;
+mod fork;
 mod moment;
 pub(crate) mod piece;
 mod plan;
 pub(crate) mod shard_name;
+mod source;
 mod store;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod trace;
 
 use std::io;
 
+pub(crate) use self::claim::{Claim, Judge};
+pub use self::conflict::Conflict;
+pub(crate) use self::folder::{Folder, Listing};
+pub use self::fork::Fork;
 pub use self::moment::{Moment, Point, Target};
 pub use self::plan::Plan;
+pub(crate) use self::source::{PIECE_BYTES, Source};
 pub(crate) use self::store::Store;
 pub use self::store::{Bucket, BucketLimits, Objects, check_location};
 pub use self::timeline::{Hole, Range, Timeline};
+pub(crate) use self::trace::InnerHashes;
 pub use crate::config::ArchiveLocation as Location;
 
 /// Why a moment cannot be read from an archive.
@@ -40,20 +52,28 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// Lists the timelines whose cluster id begins with `timeline`. There is at least one.
+    /// Lists the timelines whose id begins with `timeline`, and the branches of those. There is at
+    /// least one.
     pub fn open(location: &Location, timeline: &str) -> Result<Self, Error> {
         let store = Store::open(location, 0)?;
         let wanted = timeline.trim().to_ascii_lowercase();
+        let folders = Folder::all(&store)?;
+        let is_wanted = |folder: &Folder| {
+            fork::has_prefix(folder.id, &wanted) || fork::has_prefix(folder.cluster, &wanted)
+        };
+        // The id of a branch may be in no folder's name.
+        let is_in_names = folders.iter().any(is_wanted);
         let mut timelines = Vec::new();
-        for name in store.folders()? {
-            if let Some(cluster) = piece::cluster_of(&name).filter(|_| name.starts_with(&wanted)) {
-                timelines.push(Timeline {
-                    shard: shard_name::read(&store, cluster)?,
-                    ..Timeline::list(&store, cluster)?
-                });
+        for cluster in folders.chunk_by(|a, b| a.cluster == b.cluster) {
+            if !is_in_names || cluster.iter().any(is_wanted) {
+                timelines.extend(read_cluster(&store, cluster)?);
             }
         }
-        timelines.retain(|timeline| timeline.end().is_some());
+        timelines.retain_mut(|timeline| {
+            let decided = timeline.forks_named_by(&wanted);
+            timeline.undecided = decided.and_then(|count| timeline.forks.get(count).copied());
+            decided.is_some()
+        });
         timelines.sort_by_key(|timeline| timeline.end().map(|end| end.time_ms));
         if timelines.is_empty() {
             return Err(Error::Unreachable(match wanted.is_empty() {
@@ -80,4 +100,19 @@ impl Archive {
     fn describe_timelines(&self) -> String {
         Vec::from_iter(self.timelines.iter().map(Timeline::to_string)).join("; ")
     }
+}
+
+fn read_cluster(store: &Store, folders: &[Folder]) -> io::Result<Vec<Timeline>> {
+    let listings = folders.iter().map(|folder| Listing::read(store, *folder));
+    let listings = listings.collect::<io::Result<Vec<_>>>()?;
+    let mut timelines = trace::timelines(store, &listings, &InnerHashes::default())?;
+    fork::find_forks(store, &listings, &mut timelines)?;
+    for timeline in &mut timelines {
+        timeline.conflict = timeline.find_conflict(store)?;
+        let parents = trace::ancestry(&listings, timeline.folder).into_iter();
+        let folders = std::iter::once(timeline.folder).chain(parents.map(|it| it.from));
+        let mut names = folders.filter_map(|folder| shard_name::read(store, folder).transpose());
+        timeline.shard = names.next().transpose()?;
+    }
+    Ok(timelines)
 }

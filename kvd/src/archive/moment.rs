@@ -104,6 +104,19 @@ impl Timeline {
         }
         runs
     }
+
+    /// The first moment that can be restored, and that has a time if any does.
+    fn earliest(&self) -> Option<Point> {
+        let from = self.ranges().first()?.from;
+        let mut later = self.pieces().into_iter().map(Piece::begin);
+        let timed = later.find(|point| point.index >= from.index && point.time_ms > 0);
+        Some(timed.filter(|_| from.time_ms == 0).unwrap_or(from))
+    }
+
+    /// Equal for the timelines that are one until a fork for which no branch is named.
+    fn trunk(&self) -> u128 {
+        self.undecided.map_or(self.id, |fork| fork.parent)
+    }
 }
 
 impl Archive {
@@ -121,7 +134,7 @@ impl Archive {
             )));
         }
         let all = Vec::from_iter(self.timelines.iter().flat_map(Timeline::runs));
-        let mut found = Vec::from_iter(all.iter().filter(|run| match moment {
+        let found = Vec::from_iter(all.iter().filter(|run| match moment {
             Moment::Latest => Some(run.to) == run.timeline.end(),
             Moment::Time(time_ms) => (run.from.time_ms..=run.to.time_ms).contains(&time_ms),
             Moment::Exact(target) => (run.from.index..=run.to.index).contains(&target.index),
@@ -134,9 +147,17 @@ impl Archive {
             Moment::Time(time_ms) => iso(time_ms),
             Moment::Exact(target) => format!("entry {}", target.index),
         };
+        for run in &found {
+            self.check_forks(run.timeline.trunk(), moment, &asked)?;
+        }
+        // Before a fork, any branch stands for all.
+        let chosen = |trunk| found.iter().find(|run| run.timeline.trunk() == trunk);
+        let is_chosen = |run: &&Run<'_>| {
+            chosen(run.timeline.trunk()).is_some_and(|it| it.timeline.id == run.timeline.id)
+        };
+        let mut found = Vec::from_iter(found.iter().copied().filter(is_chosen));
         if let [first, _, ..] = found[..] {
-            let cluster = first.timeline.cluster;
-            let remedy = match found.iter().all(|run| run.timeline.cluster == cluster) {
+            let remedy = match found.iter().all(|run| run.timeline.id == first.timeline.id) {
                 true => "time was reset, so use --index",
                 false => "choose one with --timeline",
             };
@@ -147,7 +168,8 @@ impl Archive {
         }
         let Some(run) = found.pop() else {
             return Err(Error::Unreachable(format!(
-                "the archive does not reach {asked}; name no moment to get its end. It holds {}",
+                "the archive does not reach {asked}{}. It holds {}",
+                self.remedy_outside(&all, moment),
                 list(&mut all.iter())
             )));
         };
@@ -159,10 +181,44 @@ impl Archive {
         Ok((run.timeline, target))
     }
 
+    /// Refuses a moment at which the branches of `trunk` differ.
+    fn check_forks(&self, trunk: u128, moment: Moment, asked: &str) -> Result<(), Error> {
+        let branches = || self.timelines.iter().filter(|it| it.trunk() == trunk);
+        let forks = branches().filter_map(|branch| branch.undecided);
+        let passed = forks.filter(|fork| fork.is_before(moment));
+        let Some(fork) = passed.min_by_key(|fork| fork.shared) else {
+            return Ok(());
+        };
+        let ends = branches().map(|it| format!("{it} up to {}", it.end().unwrap_or_default()));
+        Err(Error::Unreachable(format!(
+            "{asked} is ambiguous, because timeline {trunk:032x} forks {}; choose one with \
+             --timeline: {}",
+            fork.place(),
+            Vec::from_iter(ends).join("; ")
+        )))
+    }
+
+    /// The end is no remedy for an earlier moment: it has the mistake that is to be undone.
+    fn remedy_outside(&self, runs: &[Run<'_>], moment: Moment) -> String {
+        let is_after = |point: &Point| match moment {
+            Moment::Time(time_ms) => point.time_ms > time_ms,
+            Moment::Exact(target) => point.index > target.index,
+            Moment::Latest => false,
+        };
+        if !runs.iter().any(|run| is_after(&run.to)) {
+            return "; name no moment to get its end".to_owned();
+        }
+        let starts = self.timelines.iter().filter_map(Timeline::earliest);
+        match starts.min_by_key(|point| point.time_ms).filter(is_after) {
+            Some(point) => format!("; the earliest moment is {point}"),
+            None => String::new(),
+        }
+    }
+
     /// The last entry that is not later than `time_ms`.
     fn index_at(&self, run: &Run<'_>, time_ms: u64) -> Result<u64, Error> {
         let begun = || run.pieces.iter().filter(|piece| piece.begin_ms <= time_ms);
-        let mut fault = None;
+        let (mut found, mut fault) = (None, None);
         for piece in begun().filter(|piece| piece.end_ms > time_ms) {
             match piece.entries(&self.store) {
                 Err(error) => fault = Some(run.timeline.unreadable(piece, error)),
@@ -171,11 +227,16 @@ impl Archive {
                         *now_ms = time_after(entry, *now_ms);
                         (*now_ms <= time_ms).then_some(())
                     });
-                    return Ok(piece.first + earlier.count() as u64);
+                    found = found.max(Some(piece.first + earlier.count() as u64));
                 }
             }
         }
-        let last = begun().map(|piece| piece.end()).max().unwrap_or(run.from);
+        let ended = begun().filter(|piece| piece.end_ms <= time_ms);
+        let last = ended.map(|piece| piece.end()).max().unwrap_or(run.from);
+        // Overlapping pieces agree, unless they conflict. The later entry then shows that.
+        if let Some(index) = found {
+            return Ok(index.max(last.index));
+        }
         let holds_next = |piece: &&Piece| match piece.kind {
             Kind::Base => piece.first == last.index + 1,
             _ => (piece.first..=piece.last).contains(&(last.index + 1)),

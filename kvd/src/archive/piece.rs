@@ -6,11 +6,11 @@ use bytes::Bytes;
 use lz4_flex::frame::{BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
 
 use super::Store;
+use super::folder::Folder;
 use super::store::{Fill, Object};
 use crate::raft::Entry;
+use crate::raft::apply::history::HistoryHash;
 use crate::raft::codec::{self, Reader};
-
-const MAGIC: &str = "kvd archive 1";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
@@ -23,22 +23,17 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    pub(crate) fn folder(self, cluster: u128) -> String {
+    pub(crate) fn path_in(self, folder: Folder) -> String {
         let name = match self {
             Kind::Base => "base",
             Kind::Log => "log",
             Kind::Gap => "gap",
         };
-        format!("{cluster:032x}/{name}")
+        format!("{folder}/{name}")
     }
 }
 
-pub(super) fn cluster_of(folder: &str) -> Option<u128> {
-    let cluster = u128::from_str_radix(folder, 16).ok()?;
-    (format!("{cluster:032x}") == folder).then_some(cluster)
-}
-
-/// One object. Only committed entries are archived, so its name determines its contents.
+/// One object. The name of a [hashed](Self::is_hashed) piece determines its contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Piece {
     pub(crate) first: u64,
@@ -47,7 +42,10 @@ pub(crate) struct Piece {
     pub(crate) begin_ms: u64,
     pub(crate) end_ms: u64,
     pub(crate) kind: Kind,
-    pub(crate) cluster: u128,
+    pub(crate) folder: Folder,
+    /// The history hash before the first entry, and after the last. A base has the latter twice.
+    pub(crate) before: HistoryHash,
+    pub(crate) after: HistoryHash,
     /// These two come from a listing. The writer of a large piece sets `bytes` to its body's size.
     pub(crate) bytes: u64,
     pub(crate) modified_ms: u64,
@@ -55,70 +53,72 @@ pub(crate) struct Piece {
 
 impl Piece {
     /// A piece that so far covers one entry.
-    pub(crate) fn at(cluster: u128, kind: Kind, index: u64, time_ms: u64) -> Self {
+    pub(crate) fn at(folder: Folder, kind: Kind, index: u64, time_ms: u64) -> Self {
         Piece {
             first: index,
             last: index,
             begin_ms: time_ms,
             end_ms: time_ms,
             kind,
-            cluster,
+            folder,
+            before: HistoryHash::NONE,
+            after: HistoryHash::NONE,
             bytes: 0,
             modified_ms: 0,
         }
     }
 
-    /// The pieces of one kind in order, except those that begin before entry `from`.
-    pub(crate) fn list(
-        store: &Store,
-        cluster: u128,
-        kind: Kind,
-        from: u64,
-    ) -> io::Result<Vec<Self>> {
-        let after = match from {
-            0 => String::new(),
-            _ => format!("{from:020}"),
-        };
-        let objects = store.list(&kind.folder(cluster), &after)?;
-        let parsed = objects
-            .iter()
-            .map(|found| Self::parse(cluster, kind, found));
-        let mut pieces = Vec::from_iter(parsed.flatten());
-        pieces.sort();
-        Ok(pieces)
+    /// Whether its name says which history it is of. Otherwise it has format 1.
+    pub(crate) fn is_hashed(&self) -> bool {
+        self.before != HistoryHash::NONE
     }
 
-    fn parse(cluster: u128, kind: Kind, object: &Object) -> Option<Self> {
-        let numbers = object.name.strip_suffix(".lz4")?.split('-');
-        let mut numbers = numbers.map(|text| text.parse::<i64>().ok().map(|n| n as u64));
+    /// The pieces among the objects of one kind, in order.
+    pub(super) fn among(objects: &[Object], folder: Folder, kind: Kind) -> Vec<Self> {
+        let parse = |object| Self::parse(folder, kind, object);
+        let mut pieces = Vec::from_iter(objects.iter().filter_map(parse));
+        pieces.sort();
+        pieces
+    }
+
+    fn parse(folder: Folder, kind: Kind, object: &Object) -> Option<Self> {
+        let mut fields = object.name.strip_suffix(".lz4")?.split('-');
+        let mut number = || fields.next()?.parse::<i64>().ok().map(|n| n as u64);
+        let (first, last, begin_ms, end_ms) = (number()?, number()?, number()?, number()?);
+        let mut hash = || u64::from_str_radix(fields.next().unwrap_or("0"), 16).ok();
         let piece = Piece {
-            first: numbers.next()??,
-            last: numbers.next()??,
-            begin_ms: numbers.next()??,
-            end_ms: numbers.next()??,
+            first,
+            last,
+            begin_ms,
+            end_ms,
             kind,
-            cluster,
+            folder,
+            before: HistoryHash(hash()?),
+            after: HistoryHash(hash()?),
             bytes: object.bytes,
             modified_ms: object.modified_ms,
         };
-        (piece.first <= piece.last && piece.name() == object.name).then_some(piece)
+        (first <= last && piece.name() == object.name).then_some(piece)
     }
 
     fn name(&self) -> String {
         let Piece { first, last, .. } = self;
-        format!(
-            "{first:020}-{last:020}-{}-{}.lz4",
-            self.begin_ms, self.end_ms
-        )
+        let span = format!("{first:020}-{last:020}-{}-{}", self.begin_ms, self.end_ms);
+        if self.is_hashed() {
+            format!("{span}-{}-{}.lz4", self.before, self.after)
+        } else {
+            format!("{span}.lz4")
+        }
     }
 
     pub(crate) fn path(&self) -> String {
-        format!("{}/{}", self.kind.folder(self.cluster), self.name())
+        format!("{}/{}", self.kind.path_in(self.folder), self.name())
     }
 
     /// The path is part of it, so that a file in the wrong place counts as damaged.
     fn header(&self) -> String {
-        format!("{MAGIC} {}\n", self.path())
+        let format = if self.is_hashed() { 2 } else { 1 };
+        format!("kvd archive {format} {}\n", self.path())
     }
 
     pub(crate) fn write(&self, store: &Store, body: Fill<'_>) -> io::Result<()> {
@@ -167,7 +167,22 @@ impl Piece {
             let payload = codec::read_payload(record.rest()).map_err(damaged)?;
             entries.push(Entry { log_id, payload });
         }
+        if self.is_hashed() && entries.iter().fold(self.before, HistoryHash::after) != self.after {
+            return Err(damaged("its entries are not those that its name promises"));
+        }
         Ok(entries)
+    }
+
+    /// As [`Self::entries`], with `None` for a piece that is damaged or gone.
+    pub(super) fn intact_entries(&self, store: &Store) -> io::Result<Option<Vec<Entry>>> {
+        match self.entries(store) {
+            Err(error) if is_damage(&error) => Ok(None),
+            entries => entries.map(Some),
+        }
+    }
+
+    pub(super) fn covers(&self, index: u64) -> bool {
+        (self.first..=self.last).contains(&index)
     }
 }
 
@@ -183,4 +198,13 @@ pub(crate) fn put_entry(body: &mut Vec<u8>, entry: &Entry) {
 
 pub(super) fn damaged(reason: impl ToString) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, reason.to_string())
+}
+
+/// Whether the piece is at fault, rather than the way to it.
+pub(super) fn is_damage(error: &io::Error) -> bool {
+    use ErrorKind::{InvalidData, InvalidInput, NotFound, UnexpectedEof};
+    matches!(
+        error.kind(),
+        InvalidData | InvalidInput | NotFound | UnexpectedEof
+    )
 }

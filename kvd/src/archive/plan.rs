@@ -7,10 +7,13 @@ use kvd_core::keyspace::snapshot;
 use kvd_core::storage::Mark;
 use openraft::EntryPayload;
 
-use super::piece::{Piece, damaged};
+use super::conflict::may_follow;
+use super::piece::{Kind, Piece, damaged, is_damage};
 use super::{Archive, Error, Moment, Point, Target, Timeline};
 use crate::progress::Bars;
+use crate::raft::apply::history::HistoryHash;
 use crate::raft::apply::inspect::first_batches;
+use crate::raft::apply::position::Position;
 use crate::raft::{Entry, entry};
 
 /// Small pieces are read side by side, since a bucket takes about as long for one as for many.
@@ -19,7 +22,8 @@ const SMALL_PIECE_BYTES: u64 = 64 << 10;
 
 /// The way to one moment.
 pub struct Plan {
-    pub cluster: u128,
+    /// The id of the timeline.
+    pub timeline: u128,
     pub target: Target,
     /// Damaged pieces that others replace.
     pub warnings: Vec<String>,
@@ -35,13 +39,51 @@ impl Plan {
     }
 }
 
-/// Whether the piece is at fault, rather than the way to it.
-fn is_damage(error: &io::Error) -> bool {
-    use ErrorKind::{InvalidData, InvalidInput, NotFound, UnexpectedEof};
-    matches!(
-        error.kind(),
-        InvalidData | InvalidInput | NotFound | UnexpectedEof
-    )
+/// The end of the part of a plan that has been verified.
+#[derive(Clone, Copy, Default)]
+struct Link {
+    next: u64,
+    history: HistoryHash,
+    /// `None` before the cluster's first entry.
+    term: Option<u64>,
+}
+
+impl Link {
+    fn after_base(mark: &Mark) -> Self {
+        let log_id = Position::from_mark(mark).ok().and_then(|it| it.log_id);
+        Link {
+            next: mark.index + 1,
+            history: Position::history_of(mark),
+            term: log_id.map(|id| id.leader_id.term),
+        }
+    }
+
+    /// The link after entry `last` of a piece or after its end; `None` if it continues another
+    /// history. Without hashes only the terms can show that.
+    fn through(mut self, piece: &Piece, entries: &[Entry], last: u64) -> Option<Self> {
+        let (known, new) = entries.split_at((self.next - piece.first) as usize);
+        let term_of = |entry: &Entry| entry.log_id.leader_id.term;
+        if known.iter().fold(piece.before, HistoryHash::after) != self.history
+            || known
+                .last()
+                .is_some_and(|it| Some(term_of(it)) != self.term)
+        {
+            return None;
+        }
+        for entry in new.iter().take_while(|entry| entry.log_id.index <= last) {
+            if self.history == HistoryHash::NONE
+                && self.term.is_some_and(|term| !may_follow(term, entry))
+            {
+                return None;
+            }
+            self = Link {
+                next: self.next + 1,
+                history: self.history.after(entry),
+                term: Some(term_of(entry)),
+            };
+        }
+        Some(self)
+    }
 }
 
 fn describe(piece: &Piece, error: &io::Error) -> String {
@@ -76,7 +118,8 @@ impl Timeline {
     pub(super) fn missing(&self, index: u64) -> Error {
         let mut holes = self.holes().into_iter();
         let hole = holes.find(|hole| (hole.first..=hole.last).contains(&index));
-        let folder = format!("{:032x}/log", self.cluster);
+        let next = self.logs.iter().find(|log| log.first > index);
+        let folder = Kind::Log.path_in(next.map_or(self.folder, |log| log.folder));
         let problem = match hole.map(|hole| (hole.first, hole.last, hole.is_recorded)) {
             Some((first, last, true)) => {
                 format!("entries {first} to {last} are in a gap: they were never archived")
@@ -132,7 +175,7 @@ impl Archive {
         bars: Bars,
     ) -> Result<Plan, Error> {
         let mut plan = Plan {
-            cluster: timeline.cluster,
+            timeline: timeline.id,
             target,
             warnings: Vec::new(),
             base: None,
@@ -141,7 +184,7 @@ impl Archive {
         let older = timeline
             .bases
             .iter()
-            .filter(|base| base.last <= newest_base);
+            .filter(|base| base.last <= newest_base && timeline.is_trusted(base));
         for base in older.rev() {
             match self.verify_base(base, &bars("verifying the base", None)) {
                 Ok(mark) => {
@@ -151,6 +194,16 @@ impl Archive {
                 Err(error) if is_damage(&error) => plan.warnings.push(describe(base, &error)),
                 Err(error) => return Err(error.into()),
             }
+        }
+        if let Some(conflict) = timeline.conflict
+            && target.index > conflict.last_shared.index
+            && !plan.base.as_ref().is_some_and(|(base, _)| base.is_hashed())
+        {
+            return Err(Error::Unreachable(format!(
+                "{conflict}; a copy of the cluster has written to this archive, and nothing tells \
+                 whose the later pieces are; choose a moment up to entry {}",
+                conflict.last_shared.index
+            )));
         }
         let has_start = plan.base.is_some() || timeline.logs.first().is_some_and(|l| l.first == 0);
         let verified = match (has_start, plan.warnings.is_empty()) {
@@ -169,38 +222,53 @@ impl Archive {
 
     fn verify_base(&self, base: &Piece, bar: &ProgressBar) -> io::Result<Mark> {
         match snapshot::verify(&mut bar.wrap_read(base.open(&self.store)?)) {
-            Ok(header) if header.mark.index == base.last => Ok(header.mark),
-            Ok(_) => Err(damaged("it ends at another entry")),
+            Ok(header) if header.mark.index != base.last => {
+                Err(damaged("it ends at another entry"))
+            }
+            Ok(header) if Position::history_of(&header.mark) != base.after => {
+                Err(damaged("it is of another history than its name says"))
+            }
+            Ok(header) => Ok(header.mark),
             Err(snapshot::StreamError::Io(error)) => Err(error),
             Err(error) => Err(damaged(error)),
         }
     }
 
     fn verify_logs(&self, timeline: &Timeline, plan: &mut Plan, bars: Bars) -> Result<(), Error> {
-        let (mut next, target) = (plan.first(), plan.target);
-        let (mut skipped, mut fault) = (Vec::new(), None);
-        while next <= target.index {
-            let chain = timeline.chain(next, target.index, &skipped);
+        let (base, target) = (plan.base.as_ref(), plan.target);
+        let mut link = base.map_or(Link::default(), |(_, mark)| Link::after_base(mark));
+        let (mut skipped, mut fault) = (Vec::new(), None::<(Piece, String)>);
+        while link.next <= target.index {
+            let chain = timeline.chain(link.next, target.index, &skipped);
             if chain.is_empty() {
                 return Err(match fault {
-                    Some((piece, error)) => timeline.unreadable(&piece, error),
-                    None => timeline.missing(next),
+                    Some((piece, problem)) => timeline.around(piece.first, &problem),
+                    None => timeline.missing(link.next),
                 });
             }
             let bytes = chain.iter().map(|piece| piece.bytes).sum();
             let bar = bars("verifying the log", Some(bytes));
             for (piece, entries) in self.read_logs(&chain) {
-                match entries {
-                    Ok(entries) => check_batches(&entries, target)?,
-                    Err(error) if is_damage(&error) => {
-                        fault = Some((*skipped.push_mut(*piece), error));
+                let linked = match entries {
+                    Ok(entries) => {
+                        check_batches(&entries, target)?;
+                        link.through(piece, &entries, target.index).ok_or_else(|| {
+                            format!("{} continues another history of the cluster", piece.path())
+                        })
+                    }
+                    Err(error) if is_damage(&error) => Err(describe(piece, &error)),
+                    Err(error) => return Err(error.into()),
+                };
+                match linked {
+                    Ok(linked) => link = linked,
+                    Err(problem) => {
+                        fault = Some((*skipped.push_mut(*piece), problem));
                         break;
                     }
-                    Err(error) => return Err(error.into()),
                 }
-                let replaced = fault.take().map(|(piece, error)| describe(&piece, &error));
-                plan.warnings.extend(replaced);
-                next = plan.logs.push_mut(*piece).last + 1;
+                plan.warnings
+                    .extend(fault.take().map(|(_, problem)| problem));
+                plan.logs.push(*piece);
                 bar.inc(piece.bytes);
             }
         }

@@ -1,16 +1,26 @@
-//! What the names of one cluster's pieces say: the recoverable ranges, the holes, and what has expired.
+//! What the names of one history's pieces say: the recoverable ranges, the holes, and what has expired.
 
-use std::{fmt, io};
+use std::fmt;
 
 use super::piece::{Kind, Piece};
-use super::{Point, Store};
+use super::{Conflict, Folder, Fork, Point};
 
-/// The pieces of one cluster id. Each list is in order; log pieces may overlap.
+/// The pieces of one history, with those that it shares with others. Each list is in order; log
+/// pieces may overlap.
 #[derive(Debug, Default)]
 pub struct Timeline {
-    pub cluster: u128,
-    /// The name of its shard. Only [`Archive::open`](super::Archive::open) reads it.
+    /// The cluster's id, unless the cluster has had several histories.
+    pub id: u128,
+    /// The name of its shard. Only [`Archive::open`](super::Archive::open) fills in this field and
+    /// the next three.
     pub shard: Option<String>,
+    /// Oldest first.
+    pub forks: Vec<Fork>,
+    pub conflict: Option<Conflict>,
+    /// The first of its forks for which the user has named no branch.
+    pub(super) undecided: Option<Fork>,
+    /// The folder of its last piece.
+    pub(crate) folder: Folder,
     pub(crate) bases: Vec<Piece>,
     pub(crate) logs: Vec<Piece>,
     pub(crate) gaps: Vec<Piece>,
@@ -50,22 +60,12 @@ impl Piece {
 
 impl fmt::Display for Timeline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "timeline {:032x}", self.cluster)?;
+        write!(f, "timeline {:032x}", self.id)?;
         (self.shard.as_ref()).map_or(Ok(()), |name| write!(f, " ({name})"))
     }
 }
 
 impl Timeline {
-    pub(crate) fn list(store: &Store, cluster: u128) -> io::Result<Self> {
-        Ok(Timeline {
-            cluster,
-            shard: None,
-            bases: Piece::list(store, cluster, Kind::Base, 0)?,
-            logs: Piece::list(store, cluster, Kind::Log, 0)?,
-            gaps: Piece::list(store, cluster, Kind::Gap, 0)?,
-        })
-    }
-
     /// The bases and the log pieces, in order.
     pub(super) fn pieces(&self) -> Vec<&Piece> {
         let mut pieces = Vec::from_iter(self.bases.iter().chain(&self.logs));
@@ -89,7 +89,7 @@ impl Timeline {
         let mut ranges = Vec::<Range>::new();
         // The last entry of the pieces so far, which may reach beyond the next base.
         let mut reach = Point::default();
-        for piece in self.pieces() {
+        for piece in self.pieces().into_iter().filter(|it| self.is_trusted(it)) {
             reach = reach.max(piece.end());
             match ranges.last_mut() {
                 Some(range) if piece.first <= range.to.index + 1 => range.to = reach,
@@ -100,7 +100,23 @@ impl Timeline {
                 _ => {}
             }
         }
+        // The piece in which a conflict lies is good up to there.
+        let conflict = self.conflict.map(|conflict| conflict.last_shared);
+        for (range, shared) in ranges.iter_mut().filter_map(|it| Some((it, conflict?))) {
+            if range.from.index <= shared.index && shared.index < range.to.index {
+                range.to = shared;
+            }
+        }
         ranges
+    }
+
+    /// After a conflict, only a base with a hash says which history it is of.
+    pub(super) fn is_trusted(&self, piece: &Piece) -> bool {
+        let Some(conflict) = self.conflict else {
+            return true;
+        };
+        let mut hashed = self.bases.iter().filter(|base| base.is_hashed());
+        piece.first <= conflict.last_shared.index || hashed.any(|base| base.last <= piece.last)
     }
 
     pub fn holes(&self) -> Vec<Hole> {
@@ -153,7 +169,10 @@ impl Timeline {
         let is_kept = |piece: &&&Piece| {
             piece.end_ms >= replicated || piece.modified_ms >= horizon(newest_written)
         };
-        let needs = pieces.iter().filter(is_kept).map(|piece| match piece.kind {
+        // Nothing proves that the two sides of a gap are one history, so a new gap keeps the old side.
+        let gaps = Vec::from_iter(&self.gaps);
+        let kept = pieces.iter().chain(&gaps).filter(is_kept);
+        let needs = kept.map(|piece| match piece.kind {
             Kind::Base => piece.first,
             _ => piece.first.saturating_sub(1),
         });

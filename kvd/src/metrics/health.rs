@@ -137,6 +137,7 @@ mod tests {
     /// `b` leads, and all archive without a problem.
     fn members() -> [Member; 3] {
         let archive = ArchiveStatus {
+            timeline: None,
             index: 7,
             lag_ms: 3000,
             gaps: 0,

@@ -95,6 +95,8 @@ pub struct Details {
 /// The continuous archive. A follower repeats what the leader last told it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct ArchiveStatus {
+    /// The id of the timeline that the cluster writes, once it is known.
+    pub timeline: Option<String>,
     /// The last archived entry.
     pub index: u64,
     /// How long the oldest entry that is not archived has been waiting.

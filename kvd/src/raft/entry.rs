@@ -448,6 +448,11 @@ pub enum DecodeError {
     Level(u16),
 }
 
+/// The feature level in an entry's stamp, without decoding the rest.
+pub(crate) fn level_of(bytes: &[u8]) -> Option<u16> {
+    Some(u16::from_le_bytes(*bytes.get(1..)?.first_chunk()?))
+}
+
 /// Decodes an entry; the batches stay slices of its bytes.
 ///
 /// # Errors

@@ -1,22 +1,7 @@
 //! Members whose data directory was wiped, restored from a copy, or swapped with another's.
 
-use std::path::Path;
-
 use kvd::resp::Reply;
-use kvd_tests::{Node, assert_equal_replicas, cluster, leader, shared, until};
-
-fn copy_folder(from: &Path, to: &Path) {
-    std::fs::create_dir_all(to).unwrap();
-    for entry in std::fs::read_dir(from).unwrap() {
-        let entry = entry.unwrap();
-        let target = to.join(entry.file_name());
-        if entry.file_type().unwrap().is_dir() {
-            copy_folder(&entry.path(), &target);
-        } else {
-            std::fs::copy(entry.path(), target).unwrap();
-        }
-    }
-}
+use kvd_tests::{Node, assert_equal_replicas, cluster, copy_folder, leader, shared, until};
 
 #[test]
 fn a_member_restored_from_an_old_copy_is_refused_however_often_it_starts() {

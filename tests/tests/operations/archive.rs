@@ -11,7 +11,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::dialogue::Dialogue as _;
 
-fn archiving(root: &Path, name: &str, flags: &[&str]) -> Node {
+pub(super) fn archiving(root: &Path, name: &str, flags: &[&str]) -> Node {
     let archive = root.join("archive");
     Node::new(root, name, "redb")
         .with(&["--archive", text(&archive), "--archive-max-lag=1s"])
@@ -25,7 +25,7 @@ fn started(root: &Path, flags: &[&str]) -> (Node, String) {
 }
 
 /// Waits until everything is archived, and returns the last index.
-fn archived(node: &Node) -> u64 {
+pub(super) fn archived(node: &Node) -> u64 {
     let applied = node.info_number("raft_applied_index");
     until("the archive has caught up", || {
         node.info_number("archive_index") >= applied
@@ -52,7 +52,7 @@ fn located(archive: &str, flags: &[&str]) -> (String, String) {
     (words.next().unwrap().into(), words.next().unwrap().into())
 }
 
-fn restored(root: &Path, backend: &str, moment: &[&str]) -> Node {
+pub(super) fn restored(root: &Path, backend: &str, moment: &[&str]) -> Node {
     let mut node = Node::new(root, "restored", backend);
     let archive = root.join("archive");
     let restore = [

@@ -23,6 +23,7 @@ pub(crate) mod settings;
 pub(crate) mod starting;
 pub(crate) mod status;
 pub(crate) mod supervision;
+pub(crate) mod timelines;
 pub(crate) mod tls;
 pub(crate) mod unix_socket;
 pub(crate) mod users;

@@ -81,11 +81,6 @@ impl Objects for Directory {
         Ok(objects)
     }
 
-    fn exists(&self, path: &str) -> io::Result<bool> {
-        let path = self.root.join(path);
-        path.try_exists().map_err(at(&path))
-    }
-
     fn read(&self, path: &str) -> io::Result<Box<dyn Read + '_>> {
         let path = self.root.join(path);
         let file = File::open(&path).map_err(at(&path))?;

@@ -30,7 +30,6 @@ pub trait Objects: Send + Sync {
     fn folders(&self) -> io::Result<Vec<String>>;
     /// The objects of a folder whose names sort after `after`, in any order.
     fn list(&self, folder: &str, after: &str) -> io::Result<Vec<Object>>;
-    fn exists(&self, path: &str) -> io::Result<bool>;
     fn read(&self, path: &str) -> io::Result<Box<dyn Read + '_>>;
     /// The object appears whole and durable, or not at all.
     fn write(&self, path: &str, fill: Fill<'_>) -> io::Result<()>;

@@ -128,6 +128,7 @@ impl Node {
             let base_time = status.last_base_ms.unwrap_or(0) / 1000;
             let health = if status.error.is_some() { "err" } else { "ok" };
             fields.extend([
+                ("archive_timeline", status.timeline.unwrap_or_default()),
                 ("archive_index", status.index.to_string()),
                 ("archive_lag_seconds", seconds(status.lag_ms)),
                 (

@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use super::batch::{GroupError, prefetch, resets_time, run_group};
 pub use super::batch::{META_DELETE, META_DIGEST, META_SET};
 use super::checkpoints::replay_work;
+use super::history::HistoryHash;
 use super::notify::{Authored, Notifications};
 use super::position::Position;
 use super::precomputed::{Computed, Precomputed};
@@ -78,6 +79,7 @@ pub struct Executor {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Progress {
     position: Position,
+    history: HistoryHash,
     /// Expired keys remain after the last batch of entries.
     due_left: bool,
     /// No key expires before this.
@@ -127,13 +129,9 @@ impl Executor {
     ///
     /// An engine error, or a mark of a newer version.
     pub fn new(store: Arc<Store>) -> Result<Self, Stop> {
-        let position = read_position(&store)?;
         Ok(Executor {
+            progress: Progress::read(&store)?,
             store,
-            progress: Progress {
-                position,
-                ..Progress::default()
-            },
             databases: None,
             on_asked: Box::new(|_, _| Ok(())),
             audience: Arc::default(),
@@ -249,12 +247,8 @@ impl Executor {
     ///
     /// As for [`new`](Self::new).
     pub fn reload(&mut self) -> Result<(), Stop> {
-        let position = read_position(&self.store)?;
-        self.progress = Progress {
-            stamped: position.index(),
-            position,
-            ..Progress::default()
-        };
+        self.progress = Progress::read(&self.store)?;
+        self.progress.stamped = self.position().index();
         self.databases = None;
         self.precomputed.discard_through(u64::MAX);
         self.publish_shard()?;
@@ -363,6 +357,8 @@ impl Executor {
         self.replay_work += computed.time;
         // It is shared while the next entry's scripts read it.
         let mut state = Arc::unwrap_or_clone(computed.state);
+        // The entries before it had no log id when it was computed.
+        state.progress.history = self.progress.history;
         state.progress.passed(entry);
         #[cfg(debug_assertions)]
         {
@@ -399,7 +395,7 @@ impl Executor {
         progress: Progress,
         outcomes: &[Outcome],
     ) -> Result<(), Stop> {
-        let mark = progress.position.to_mark();
+        let mark = progress.position.to_mark_with(progress.history);
         // First, so that no client reads the new state with older permissions.
         if let Some(Some(users)) = changes.memtable.get(system_key(USERS_KEY).as_slice()) {
             self.access.install(users.clone())?;
@@ -426,6 +422,19 @@ impl Executor {
 }
 
 impl Progress {
+    fn read(store: &Store) -> Result<Self, Stop> {
+        let mark = store.mark()?;
+        let position = Position::from_mark(&mark).map_err(|error| Stop::Entry {
+            index: mark.index,
+            reason: error.to_string(),
+        })?;
+        Ok(Progress {
+            position,
+            history: Position::history_of(&mark),
+            ..Progress::default()
+        })
+    }
+
     pub(super) fn at(position: Position, expired_ms: u64) -> Self {
         Progress {
             position,
@@ -482,6 +491,7 @@ impl Progress {
 
     fn passed(&mut self, entry: &Entry) {
         self.position.log_id = Some(entry.log_id);
+        self.history = self.history.after(entry);
         if matches!(entry.payload, EntryPayload::Normal(_)) {
             self.stamped = entry.log_id.index;
         }
@@ -491,14 +501,6 @@ impl Progress {
 /// Whether some client needs keyspace events.
 pub(super) fn wants_events(audience: &Audience) -> bool {
     audience.topics.hear_events() || audience.tracking.needs_authors()
-}
-
-fn read_position(store: &Store) -> Result<Position, Stop> {
-    let mark = store.mark()?;
-    Position::from_mark(&mark).map_err(|error| Stop::Entry {
-        index: mark.index,
-        reason: error.to_string(),
-    })
 }
 
 /// More than the entry can add, so that expiry keeps up with writes.

@@ -5,6 +5,7 @@ mod checkpoints;
 mod digests;
 pub mod executor;
 mod flusher;
+pub(crate) mod history;
 pub(crate) mod inspect;
 mod jobs;
 mod notify;

@@ -97,6 +97,13 @@ impl Bucket {
         Path::parse(format!("{}/{path}", self.prefix)).map_err(io::Error::other)
     }
 
+    fn exists(&self, path: &str) -> io::Result<bool> {
+        match self.client.wait(self.client.s3().head(&self.path(path)?)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            found => found.map(|_| true),
+        }
+    }
+
     fn list_folders(&self) -> io::Result<Vec<String>> {
         let root = Path::parse(&self.prefix).map_err(io::Error::other)?;
         let listing = self.client.s3().list_with_delimiter(Some(&root));
@@ -138,13 +145,6 @@ impl Objects for Bucket {
             modified_ms: meta.last_modified.timestamp_millis().max(0) as u64,
         });
         self.client.wait(objects.try_collect())
-    }
-
-    fn exists(&self, path: &str) -> io::Result<bool> {
-        match self.client.wait(self.client.s3().head(&self.path(path)?)) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-            found => found.map(|_| true),
-        }
     }
 
     fn read(&self, path: &str) -> io::Result<Box<dyn Read + '_>> {

@@ -57,7 +57,7 @@ pub(crate) enum ArchiveCommand {
 pub(crate) struct ArchiveFlags {
     /// Directory, or s3://BUCKET/PREFIX
     archive: Location,
-    /// Only the cluster whose id begins with this
+    /// Only the timeline whose id begins with this, and its branches
     #[arg(long, value_name = "ID")]
     timeline: Option<String>,
     /// Only the timelines of this shard
@@ -152,9 +152,9 @@ fn replay(rebuilt: &mut Rebuilt, archive: &Archive, plan: &Plan) -> Result<(), F
     rebuilt.replay(archive, plan)?;
     let batches = plan.target.batches;
     let part = batches.map(|count| format!(", before its batch {}", count + 1));
-    let (cluster, point) = (plan.cluster, rebuilt.point());
+    let (timeline, point) = (plan.timeline, rebuilt.point());
     say!(
-        "timeline {cluster:032x}, up to {point}{}",
+        "timeline {timeline:032x}, up to {point}{}",
         part.unwrap_or_default()
     );
     Ok(())
@@ -199,10 +199,19 @@ pub(crate) fn archive(command: ArchiveCommand) -> Result<(), Failed> {
     Ok(())
 }
 
+fn fork_lines(timeline: &Timeline) -> impl Iterator<Item = String> {
+    let forks = timeline.forks.iter();
+    let forks = forks.map(|fork| format!("forks from {:032x} {}", fork.parent, fork.place()));
+    forks.chain(timeline.conflict.map(|it| format!("fork: {it}")))
+}
+
 fn list(timeline: &Timeline) {
     let (bases, logs, bytes) = timeline.size();
     let bytes = HumanBytes(bytes);
     say!("{timeline}: bases {bases}, log pieces {logs}, {bytes}");
+    for line in fork_lines(timeline) {
+        say!("  {line}");
+    }
     let ranges = timeline.ranges().into_iter().map(|range| {
         let text = format!("recoverable from {} to {}", range.from, range.to);
         (range.from.index, text)
@@ -246,6 +255,9 @@ fn find(flags: &FindFlags) -> Result<(), Failed> {
         }
         let end = timeline.end().unwrap_or_default();
         say!("{timeline}, archived up to {end}");
+        for line in fork_lines(timeline) {
+            say!("{line}");
+        }
         for hole in timeline.holes() {
             say!("entries {} to {} are not archived", hole.first, hole.last);
         }

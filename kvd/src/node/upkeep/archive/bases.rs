@@ -2,17 +2,19 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
+use super::{Destination, Forked};
 use crate::archive::piece::{Kind, Piece};
-use crate::archive::{Store, Timeline, shard_name};
+use crate::archive::{Listing, shard_name};
 use crate::config::ArchiveSettings;
 use crate::env::Watched as _;
 use crate::node::Node;
 use crate::node::core::Core;
+use crate::raft::apply::history::HistoryHash;
+use crate::raft::apply::position::Position;
 use crate::raft::snapshot;
 use crate::routing::Table;
 
@@ -31,23 +33,23 @@ fn name_in(table: Option<&Table>) -> Option<&str> {
 
 impl Core {
     /// Lets an operator tell the timelines of shards apart.
-    async fn record_name(&self, store: &Arc<Store>, name: Option<String>) -> io::Result<()> {
+    async fn record_name(&self, to: &Destination, name: Option<String>) -> io::Result<()> {
         let Some(name) = name else { return Ok(()) };
-        let (store, cluster) = (store.clone(), self.cluster);
+        let to = to.clone();
         let index = self.machine.progress().current().index;
-        self.on_worker(move || shard_name::record(&store, cluster, index, &name))
+        self.on_worker(move || shard_name::record(&to.store, to.folder, index, &name))
             .await
     }
 }
 
 impl Node {
-    /// The leader's loop. Never ends.
+    /// The leader's loop.
     pub(super) async fn keep_bases(
         &self,
         core: &Core,
-        store: &Arc<Store>,
+        to: &Destination,
         settings: &ArchiveSettings,
-    ) {
+    ) -> Forked {
         let interval = settings.base_interval.min(settings.retention);
         let mut retry = PAUSE_MIN;
         loop {
@@ -56,8 +58,11 @@ impl Node {
                 sleep(PAUSE_MIN / 5).await;
             }
             let name = name_in(core.routing.table().as_deref()).map(str::to_owned);
-            let named = core.record_name(store, name.clone()).await;
-            let tended = named.and(self.tend(core, store, settings, interval).await);
+            let named = core.record_name(to, name.clone()).await;
+            let tended = match self.tend(core, to, settings, interval).await.transpose() {
+                Some(tended) => named.and(tended),
+                None => return Forked,
+            };
             core.archiver
                 .note(&tended, |progress| &mut progress.base_error);
             let pause = match tended {
@@ -81,25 +86,28 @@ impl Node {
         }
     }
 
-    /// Returns whether it took a base.
+    /// Returns whether it took a base; `None` if the folder is not this history's alone.
     async fn tend(
         &self,
         core: &Core,
-        store: &Arc<Store>,
+        to: &Destination,
         settings: &ArchiveSettings,
         interval: Duration,
-    ) -> io::Result<bool> {
-        let (listed, cluster) = (store.clone(), core.cluster);
-        let retention_ms = settings.retention.as_millis() as u64;
-        // Deleting comes first, since it makes room in a full archive.
-        let prune = move || {
-            let timeline = Timeline::list(&listed, cluster)?;
-            let expired = timeline.expired(retention_ms).into_iter().map(Piece::path);
-            let deleted = listed.delete(&Vec::from_iter(expired));
-            Ok((timeline, deleted))
+    ) -> io::Result<Option<bool>> {
+        let Destination { store, folder } = to.clone();
+        let listing = core
+            .on_worker(move || Listing::read(&store, folder))
+            .await?;
+        let judged = core.judge(&to.store, move |judge| judge.own_timeline(&listing));
+        let Some(timeline) = judged.await? else {
+            return Ok(None);
         };
-        let (timeline, deleted) = core.on_worker(prune).await?;
-        core.reopen_gap(store, &timeline).await;
+        // Deleting comes first, since it makes room in a full archive.
+        let expired = timeline.expired(settings.retention.as_millis() as u64);
+        let expired = Vec::from_iter(expired.into_iter().map(Piece::path));
+        let store = to.store.clone();
+        let deleted = core.on_worker(move || store.delete(&expired)).await;
+        core.reopen_gap(to, &timeline).await;
         let (applied, newest) = (core.machine.progress().current(), timeline.bases.last());
         let next = {
             let progress = &mut core.archiver.state().progress;
@@ -114,25 +122,29 @@ impl Node {
         let is_old = newest.is_some_and(|base| {
             Duration::from_millis(applied.time_ms.abs_diff(base.end_ms)) >= interval
         });
-        let is_due = is_old || timeline.lacks_base_for(next);
+        // Pieces without hashes may hide a fork, so later moments should not depend on them.
+        let is_unproven = newest.is_some_and(|base| !base.is_hashed())
+            && core.applied_cursor().await?.history != Some(HistoryHash::NONE);
+        let is_due = is_old || is_unproven || timeline.lacks_base_for(next);
         if is_due {
-            self.take_base(core, store.clone()).await?;
+            self.take_base(core, to.clone()).await?;
         }
-        deleted.map(|()| is_due)
+        deleted.map(|()| Some(is_due))
     }
 
-    async fn take_base(&self, core: &Core, store: Arc<Store>) -> io::Result<()> {
+    async fn take_base(&self, core: &Core, to: Destination) -> io::Result<()> {
         let (_, spool) = self.guarded_backup().await.map_err(|reply| match reply {
             kvd_core::resp::Reply::Error(text) => io::Error::other(text),
             other => io::Error::other(format!("{other:?}")),
         })?;
-        let cluster = core.cluster;
         let upload = move || {
             let (mark, time_ms, ..) = snapshot::describe(&spool.path)?;
-            let mut base = Piece::at(cluster, Kind::Base, mark.index, time_ms);
+            let mut base = Piece::at(to.folder, Kind::Base, mark.index, time_ms);
+            base.before = Position::history_of(&mark);
+            base.after = base.before;
             let mut file = File::open(&spool.path)?;
             base.bytes = file.metadata()?.len();
-            base.write(&store, &mut |out| io::copy(&mut file, out).map(drop))?;
+            base.write(&to.store, &mut |out| io::copy(&mut file, out).map(drop))?;
             drop(spool);
             Ok(base)
         };

@@ -1,36 +1,34 @@
 //! Copies applied entries to the archive.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::Cursor;
-use crate::archive::piece::{Kind, Piece, put_entry};
-use crate::archive::{Store, Timeline};
+use super::{Cursor, Destination, Forked};
+use crate::archive::piece::{Kind, Piece};
+use crate::archive::{Listing, PIECE_BYTES, Timeline};
 use crate::config::ArchiveSettings;
 use crate::env::Watched as _;
 use crate::node::core::Core;
-use crate::raft::apply::inspect::time_after;
-use crate::raft::log::LogStore;
+use crate::raft::apply::history::HistoryHash;
 
-/// A piece ends after this many bytes of entries.
-const PIECE_BYTES: usize = 8 << 20;
-
-/// The most that is read at once, because a read delays appends.
-const READ_BYTES: usize = 256 << 10;
-
-const POLL: Duration = Duration::from_millis(100);
-const RETRY: Duration = Duration::from_secs(1);
+pub(super) const POLL: Duration = Duration::from_millis(100);
+pub(super) const RETRY: Duration = Duration::from_secs(1);
 
 impl Core {
-    /// The leader's loop. Never ends.
-    pub(super) async fn copy_log(&self, store: &Arc<Store>, settings: &ArchiveSettings) {
-        let mut cursor = self.resume(store).await;
+    /// The leader's loop, which goes on after the piece `end`.
+    pub(super) async fn copy_log(
+        &self,
+        to: &Destination,
+        end: Option<Piece>,
+        settings: &ArchiveSettings,
+    ) -> Forked {
+        let mut cursor = self.resume(end).await;
         let (mut copied_bytes, mut is_behind) = (self.log.stats().appended_bytes, true);
-        let mut previous = None;
+        let mut newest = end.filter(|it| it.kind == Kind::Log && it.folder == to.folder);
+        let mut checked_at = Instant::now();
         // A burst must not reach the bound of the backlog while the archive waits for its time.
         let bytes_due = (settings.backlog_bytes_max / 4).min(PIECE_BYTES as u64);
         loop {
@@ -43,24 +41,41 @@ impl Core {
                     || appended - copied_bytes >= bytes_due
                     || self.archiver.is_flushing.load(Relaxed)
             };
+            // A copy of an idle cluster can continue its log, and only the original can tell.
+            if cursor.next > applied.index && now - checked_at >= settings.lag_max {
+                let checked = self.check_tail(to, cursor.next, &mut newest, None).await;
+                self.archiver
+                    .note(&checked, |progress| &mut progress.log_error);
+                if let Ok(Some(forked)) = checked {
+                    return forked;
+                }
+                checked_at = Instant::now();
+            }
             if !is_due {
                 sleep(POLL).await;
                 continue;
             }
             let copied = match self.has_purged(cursor.next) {
-                true => self.skip_gap(store, cursor).await,
-                false => self.copy_piece(store, cursor, applied.index).await,
+                true => self.skip_gap(to, cursor).await,
+                false => self.copy_piece(to, cursor, applied.index).await,
             };
             self.archiver
                 .note(&copied, |progress| &mut progress.log_error);
-            let Ok(piece) = copied else {
+            let Ok((piece, after)) = copied else {
                 sleep(RETRY).await;
                 continue;
             };
-            if let Some(previous) = previous.replace(piece) {
-                self.check_kept(store, previous).await;
+            // Of two histories that both write and then list, at least one sees the other.
+            let written = Some(piece).filter(|piece| piece.kind == Kind::Log);
+            let checked = self.check_tail(to, cursor.next, &mut newest, written).await;
+            if let Ok(Some(forked)) = checked {
+                return forked;
             }
-            (cursor, copied_bytes) = (after(&piece), appended);
+            if cursor.history == Some(HistoryHash::NONE) && after.history != cursor.history {
+                self.archiver.base_wanted.notify_one();
+            }
+            (cursor, copied_bytes) = (after, appended);
+            (newest, checked_at) = (written.or(newest), Instant::now());
             is_behind = cursor.next <= applied.index;
             let mut state = self.archiver.state();
             state.progress.next = cursor.next;
@@ -76,12 +91,31 @@ impl Core {
         }
     }
 
-    /// Notices an archive that was emptied or unmounted, which would still accept new pieces.
-    async fn check_kept(&self, store: &Arc<Store>, piece: Piece) {
-        let store = store.clone();
-        if let Ok(false) = self.on_worker(move || store.exists(&piece.path())).await {
+    /// Looks for pieces of another history from the `newest` that is known on, or else from entry
+    /// `next`. It also notices an archive that was emptied or unmounted, which would still accept
+    /// new pieces, and then forgets `newest`.
+    async fn check_tail(
+        &self,
+        to: &Destination,
+        next: u64,
+        newest: &mut Option<Piece>,
+        written: Option<Piece>,
+    ) -> io::Result<Option<Forked>> {
+        let Destination { store, folder } = to.clone();
+        let from = newest.map_or(next, |piece| piece.first);
+        let list = move || Listing::read_tail(&store, folder, from);
+        let mut tail = self.on_worker(list).await?;
+        let mut is_listed = |piece: Piece| {
+            let at = tail.logs.iter().position(|it| it.path() == piece.path());
+            at.map(|at| tail.logs.remove(at)).is_some()
+        };
+        if newest.take_if(|piece| !is_listed(*piece)).is_some() {
             self.archiver.base_wanted.notify_one();
         }
+        written.map(is_listed);
+        let is_own = tail.logs.is_empty() && tail.departures.is_empty()
+            || (self.judge(&to.store, move |judge| judge.accepts_tail(&tail))).await?;
+        Ok((!is_own).then_some(Forked))
     }
 
     fn has_purged(&self, index: u64) -> bool {
@@ -89,17 +123,18 @@ impl Core {
         purged > 0 && purged >= index
     }
 
-    /// Waits until there is something to archive, and finds where the archive ends.
-    async fn resume(&self, store: &Arc<Store>) -> Cursor {
-        // Asked even without data, so that wrong settings show at once.
-        let mut end = self.find_end(store).await;
-        while end.is_none() && !self.has_data().await {
+    /// Waits until there is something to archive, and finds the first entry to copy.
+    async fn resume(&self, end: Option<Piece>) -> Cursor {
+        let cursor = loop {
+            match end {
+                Some(end) => break after(&end),
+                None if !self.has_data().await => {}
+                None if !self.has_purged(0) => break Cursor::default(),
+                None if let Ok(cursor) = self.applied_cursor().await => break cursor,
+                None => {}
+            }
             sleep(POLL).await;
-        }
-        let cursor = end.take().unwrap_or_else(|| match self.has_purged(0) {
-            true => self.applied_cursor(),
-            false => Cursor::default(),
-        });
+        };
         let mut state = self.archiver.state();
         state.progress.next = cursor.next;
         // Otherwise the first piece comes first, or the record of a gap.
@@ -109,55 +144,17 @@ impl Core {
         cursor
     }
 
-    /// `None` if the timeline is empty. Retries until the archive answers.
-    async fn find_end(&self, store: &Arc<Store>) -> Option<Cursor> {
-        loop {
-            let (store, cluster) = (store.clone(), self.cluster);
-            let known = self.archiver.progress().newest_piece;
-            let find = move || {
-                for (kind, from) in [(Kind::Log, known), (Kind::Log, 0), (Kind::Base, 0)] {
-                    let pieces = Piece::list(&store, cluster, kind, from)?;
-                    if let Some(last) = pieces.into_iter().max_by_key(|piece| piece.last) {
-                        return Ok(Some(after(&last)));
-                    }
-                }
-                Ok(None)
-            };
-            let found = self.on_worker(find).await;
-            self.archiver
-                .note(&found, |progress| &mut progress.log_error);
-            if let Ok(end) = found {
-                return end;
-            }
-            if self.has_data().await {
-                self.archiver
-                    .state()
-                    .behind_since
-                    .get_or_insert(Instant::now());
-            }
-            sleep(RETRY).await;
-        }
-    }
-
-    fn applied_cursor(&self) -> Cursor {
-        let position = self.machine.position();
-        Cursor {
-            next: position.index() + 1,
-            time_ms: position.time_ms,
-        }
-    }
-
     /// Gives up the entries from `from` to the applied one, and records that.
-    async fn skip_gap(&self, store: &Arc<Store>, from: Cursor) -> io::Result<Piece> {
+    async fn skip_gap(&self, to: &Destination, from: Cursor) -> io::Result<(Piece, Cursor)> {
         // Only if the archive answers, so that an outage leaves one gap.
-        let (listed, cluster) = (store.clone(), self.cluster);
-        self.on_worker(move || Piece::list(&listed, cluster, Kind::Gap, from.next))
+        let Destination { store, folder } = to.clone();
+        self.on_worker(move || Listing::read_tail(&store, folder, from.next))
             .await?;
-        let (store, to) = (store.clone(), self.applied_cursor());
+        let (store, after) = (to.store.clone(), self.applied_cursor().await?);
         let gap = Piece {
-            last: to.next - 1,
-            end_ms: to.time_ms,
-            ..Piece::at(cluster, Kind::Gap, from.next, from.time_ms)
+            last: after.next - 1,
+            end_ms: after.time_ms,
+            ..Piece::at(folder, Kind::Gap, from.next, from.time_ms)
         };
         self.on_worker(move || gap.write(&store, &mut |_| Ok(())))
             .await?;
@@ -168,11 +165,11 @@ impl Core {
         );
         self.archiver.state().progress.gap = Some((from, gap.last));
         self.archiver.base_wanted.notify_one();
-        Ok(gap)
+        Ok((gap, after))
     }
 
     /// Lets this leader and its followers fill the newest gap, which an earlier leader may have left.
-    pub(super) async fn reopen_gap(&self, store: &Arc<Store>, timeline: &Timeline) {
+    pub(super) async fn reopen_gap(&self, to: &Destination, timeline: &Timeline) {
         let Some(hole) = timeline.holes().pop().filter(|hole| hole.is_recorded) else {
             return;
         };
@@ -181,30 +178,46 @@ impl Core {
             return;
         };
         self.archiver.state().progress.gap = Some((from, hole.last));
-        self.fill_gap(store, from, hole.last).await;
+        self.fill_gap(to, from, hole.last).await;
     }
 
     /// Copies the entries that the leader lacked, as after it was sent a snapshot. Returns `false`
     /// if that should be tried again.
-    pub(super) async fn fill_gap(&self, store: &Arc<Store>, mut from: Cursor, last: u64) -> bool {
+    pub(super) async fn fill_gap(&self, to: &Destination, mut from: Cursor, last: u64) -> bool {
         while from.next <= last && !self.has_purged(from.next) {
             if self.machine.progress().current().index < last {
                 return false;
             }
-            match self.copy_piece(store, from, last).await {
-                Ok(piece) => from = after(&piece),
+            match self.copy_piece(to, from, last).await {
+                Ok((_, after)) => from = after,
                 Err(_) => return false,
             }
         }
         true
     }
 
-    async fn copy_piece(&self, store: &Arc<Store>, from: Cursor, last: u64) -> io::Result<Piece> {
-        let (log, store, cluster) = (self.log.clone(), store.clone(), self.cluster);
+    async fn copy_piece(
+        &self,
+        to: &Destination,
+        from: Cursor,
+        last: u64,
+    ) -> io::Result<(Piece, Cursor)> {
+        let (mut source, Destination { store, folder }) = (self.source().await?, to.clone());
+        if let Some(history) = from.history {
+            source.remember(from.next, history);
+        }
         self.on_worker(move || {
-            let (piece, body) = read_piece(log, cluster, from, last)?;
+            // This drops the log, so that a slow archive does not keep it open.
+            let (piece, body) = source.cut(folder, from.next..=last, from.time_ms)?;
             piece.write(&store, &mut |out| out.write_all(&body))?;
-            Ok(piece)
+            let history = Some(piece.after);
+            Ok((
+                piece,
+                Cursor {
+                    history,
+                    ..after(&piece)
+                },
+            ))
         })
         .await
     }
@@ -214,38 +227,6 @@ fn after(piece: &Piece) -> Cursor {
     Cursor {
         next: piece.last + 1,
         time_ms: piece.end_ms,
+        history: None,
     }
-}
-
-/// Takes the log by value, so that a slow archive does not keep it open.
-fn read_piece(
-    log: LogStore,
-    cluster: u128,
-    from: Cursor,
-    last: u64,
-) -> io::Result<(Piece, Vec<u8>)> {
-    let mut piece = Piece::at(cluster, Kind::Log, from.next, from.time_ms);
-    let (mut body, mut next) = (Vec::new(), from.next);
-    while next <= last && body.len() < PIECE_BYTES {
-        let entries = log.read(next, last + 1, READ_BYTES)?;
-        if entries
-            .first()
-            .is_none_or(|entry| entry.log_id.index != next)
-        {
-            return Err(io::Error::other(format!("entry {next} has been purged")));
-        }
-        for entry in &entries {
-            let time_ms = time_after(entry, piece.end_ms);
-            if next == piece.first {
-                piece.begin_ms = time_ms;
-            } else if time_ms < piece.end_ms || piece.end_ms == 0 && time_ms > 0 {
-                // The names must show where time is reset, and where it begins.
-                return Ok((piece, body));
-            }
-            put_entry(&mut body, entry);
-            (piece.last, piece.end_ms) = (next, time_ms);
-            next += 1;
-        }
-    }
-    Ok((piece, body))
 }

@@ -2,10 +2,11 @@
 //! ask it how far it has come, and keep the later entries so that any of them can continue.
 //!
 //! Only applied entries are copied. They are the same on every member, so a deposed leader can add
-//! nothing but duplicates.
+//! nothing but duplicates. A rolled-back or copied cluster has other entries, and a folder of its own.
 
 mod backlog;
 mod bases;
+mod claim;
 mod log;
 
 use std::io;
@@ -20,12 +21,13 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(super) use self::backlog::Backlog;
-use crate::archive::{Location, Store};
+use crate::archive::{Folder, InnerHashes, Location, Store};
 use crate::config::ArchiveSettings;
 use crate::env::{self, Watched as _};
 use crate::metrics::status::ArchiveStatus;
 use crate::node::Node;
 use crate::node::core::{Core, Leadership};
+use crate::raft::apply::history::HistoryHash;
 
 /// How often a follower asks the leader.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,12 +42,30 @@ struct Cursor {
     next: u64,
     /// Replicated time before it.
     time_ms: u64,
+    /// The history hash before it, if this member has worked that out. No other's is trusted.
+    #[serde(skip)]
+    history: Option<HistoryHash>,
 }
+
+/// The folder that a member writes to.
+#[derive(Clone)]
+struct Destination {
+    store: Arc<Store>,
+    folder: Folder,
+}
+
+/// Another history has written to the folder, or has left it.
+struct Forked;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct TimelineId(#[serde(with = "crate::hex::u128")] u128);
 
 /// The progress of the archive, which the leader shares with the other members.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(in crate::node) struct Progress {
+    /// The id of the folder, once a leader has claimed one. The other fields are about that.
+    timeline: Option<TimelineId>,
     next: u64,
     /// The first entry of the newest log piece. A new leader lists the pieces from there.
     newest_piece: u64,
@@ -57,6 +77,12 @@ pub(in crate::node) struct Progress {
     base_ms: Option<u64>,
     log_error: Option<String>,
     base_error: Option<String>,
+}
+
+impl Progress {
+    fn folder(&self, cluster: u128) -> Option<Folder> {
+        self.timeline.map(|TimelineId(id)| Folder { cluster, id })
+    }
 }
 
 #[derive(Default)]
@@ -76,6 +102,7 @@ pub(in crate::node) struct Archiver {
     /// The node is stopping, so entries are copied without delay.
     is_flushing: std::sync::atomic::AtomicBool,
     base_wanted: Notify,
+    inner_hashes: Arc<InnerHashes>,
 }
 
 impl Archiver {
@@ -112,6 +139,7 @@ impl Core {
         let state = self.archiver.state();
         let progress = &state.progress;
         Some(ArchiveStatus {
+            timeline: progress.timeline.map(|TimelineId(id)| format!("{id:032x}")),
             index: progress.next.saturating_sub(1),
             lag_ms: state
                 .behind_since
@@ -153,7 +181,13 @@ impl Core {
             if let Some(Some((progress, _))) = &asked
                 && let Some((from, last)) = progress.gap.filter(|gap| Some(*gap) != filled)
             {
-                let is_done = self.fill_gap(store, from, last).await;
+                // A leader of release 0.3.0 names no folder.
+                let folder = progress.folder(self.cluster);
+                let to = Destination {
+                    store: store.clone(),
+                    folder: folder.unwrap_or(Folder::first_of(self.cluster)),
+                };
+                let is_done = self.fill_gap(&to, from, last).await;
                 filled = is_done.then_some((from, last));
             }
             let applied = self.machine.progress().current().index;
@@ -166,7 +200,14 @@ impl Core {
                 match asked {
                     Some(Some((mut progress, lag))) => {
                         // A new leader may not know yet how far the archive reaches.
-                        progress.next = progress.next.max(state.progress.next);
+                        progress.timeline = progress.timeline.or(state.progress.timeline);
+                        if state
+                            .progress
+                            .timeline
+                            .is_none_or(|it| Some(it) == progress.timeline)
+                        {
+                            progress.next = progress.next.max(state.progress.next);
+                        }
                         if let Some((from, _)) = progress.gap.filter(|gap| Some(*gap) != filled) {
                             progress.next = from.next;
                         }
@@ -205,13 +246,9 @@ impl Node {
         loop {
             let is_leader = |now: &Leadership| matches!(now, Leadership::Mine { .. });
             let leads = is_leader(&changes.current());
-            core.archiver.state().is_copying = false;
             let work = async {
                 match leads {
-                    true => tokio::select! {
-                        () = core.copy_log(&store, &settings) => {}
-                        () = self.keep_bases(&core, &store, &settings) => {}
-                    },
+                    true => self.lead_archive(&core, &store, &settings).await,
                     false => core.follow_archive(&store).await,
                 }
             };
@@ -227,6 +264,20 @@ impl Node {
                     return;
                 }
             }
+        }
+    }
+
+    /// Never ends.
+    async fn lead_archive(&self, core: &Core, store: &Arc<Store>, settings: &ArchiveSettings) {
+        let mut trusts_progress = true;
+        loop {
+            core.archiver.state().is_copying = false;
+            let (to, end) = core.claim_folder(store, trusts_progress).await;
+            let Forked = tokio::select! {
+                forked = core.copy_log(&to, end, settings) => forked,
+                forked = self.keep_bases(core, &to, settings) => forked,
+            };
+            trusts_progress = false;
         }
     }
 

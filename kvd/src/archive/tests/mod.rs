@@ -1,5 +1,7 @@
 //! Timelines that are written by hand, with one entry per second.
 
+mod forks;
+
 use openraft::EntryPayload;
 
 use super::piece::{Kind, Piece, put_entry};
@@ -17,7 +19,7 @@ fn piece(kind: Kind, first: u64, last: u64) -> Piece {
         last,
         end_ms: time_of(last),
         modified_ms: time_of(last),
-        ..Piece::at(1, kind, first, time_of(first))
+        ..Piece::at(Folder::first_of(1), kind, first, time_of(first))
     }
 }
 
@@ -30,11 +32,10 @@ fn timeline(bases: &[u64], logs: &[(u64, u64)], gaps: &[(u64, u64)]) -> Timeline
         )
     };
     Timeline {
-        shard: None,
-        cluster: 1,
         bases: Vec::from_iter(bases.iter().map(|index| piece(Kind::Base, *index, *index))),
         logs: pieces(Kind::Log, logs),
         gaps: pieces(Kind::Gap, gaps),
+        ..Timeline::default()
     }
 }
 
@@ -138,8 +139,8 @@ fn a_time_means_the_last_entry_that_is_not_later() {
     for (moment, reason) in [
         (Moment::Time(time_of(12)), "entries 10 to 14 are missing"),
         (Moment::Latest, "can be reached is entry 9 at"),
-        (Moment::Time(time_of(19) + 1), "does not reach"),
-        (Moment::Time(1), "does not reach"),
+        (Moment::Time(time_of(19) + 1), "name no moment"),
+        (Moment::Time(1), "the earliest moment is entry 0 at"),
         (Moment::Exact(Target::after(20)), "does not reach"),
         (Moment::Exact("5.3".parse().unwrap()), "no batch 3"),
     ] {
@@ -193,5 +194,6 @@ fn a_directory_leaves_its_reserve_free() {
     let store = Store::open(&Location::Directory(temp.path().to_owned()), u64::MAX).unwrap();
     let written = piece(Kind::Gap, 1, 2).write(&store, &mut |_| Ok(()));
     assert_eq!(written.unwrap_err().kind(), std::io::ErrorKind::StorageFull);
-    assert!(store.list(&Kind::Gap.folder(1), "").unwrap().is_empty());
+    let gaps = Kind::Gap.path_in(Folder::first_of(1));
+    assert!(store.list(&gaps, "").unwrap().is_empty());
 }
