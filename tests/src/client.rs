@@ -8,13 +8,19 @@ use std::time::Duration;
 use kvd::resp::{Protocol, Reply, ReplyDecoder};
 use rustls::{ClientConfig, ClientConnection};
 
+use crate::patience::Patience;
 use crate::{PATIENCE, tls};
+
+/// How often a read that still waits consults its [`Patience`].
+const READ_SLICE: Duration = Duration::from_secs(5);
 
 /// A connection that speaks RESP.
 pub struct Client {
     stream: TcpStream,
     session: Option<Box<ClientConnection>>,
     decoder: ReplyDecoder,
+    /// Whether the socket's own timeout ends a read.
+    has_fixed_timeout: bool,
 }
 
 impl Client {
@@ -29,12 +35,13 @@ impl Client {
         }
         let stream = TcpStream::connect(addr)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(READ_SLICE))?;
         stream.set_write_timeout(Some(PATIENCE))?;
         Ok(Client {
             stream,
             session: None,
             decoder: ReplyDecoder::default(),
+            has_fixed_timeout: false,
         })
     }
 
@@ -50,7 +57,7 @@ impl Client {
         Ok(client)
     }
 
-    /// Sets the reply timeout. The default is [`PATIENCE`].
+    /// Sets the reply timeout. The default is [`PATIENCE`], without the time spent waiting for a CPU.
     ///
     /// # Panics
     ///
@@ -58,6 +65,7 @@ impl Client {
     pub fn set_patience(&mut self, patience: Duration) {
         let set = self.stream.set_read_timeout(Some(patience));
         set.expect("a timeout can be set");
+        self.has_fixed_timeout = true;
     }
 
     /// Sends a command and waits for its reply.
@@ -117,7 +125,7 @@ impl Client {
     ///
     /// The connection was closed or timed out, or the reply is not valid RESP.
     pub fn receive(&mut self) -> io::Result<Reply> {
-        let mut chunk = [0; 64 * 1024];
+        let (mut chunk, mut patience) = ([0; 64 * 1024], Patience::new(PATIENCE));
         loop {
             if let Some(reply) = self.decoder.next().map_err(io::Error::other)? {
                 return Ok(reply);
@@ -126,9 +134,16 @@ impl Client {
                 Some(session) => rustls::Stream::new(session, &mut self.stream).read(&mut chunk),
                 None => self.stream.read(&mut chunk),
             };
-            match read? {
-                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
-                n => self.decoder.feed(&chunk[..n]),
+            match read {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(n) => self.decoder.feed(&chunk[..n]),
+                Err(error) => {
+                    let is_slice =
+                        error.kind() == io::ErrorKind::WouldBlock && !self.has_fixed_timeout;
+                    if !is_slice || patience.is_over() {
+                        return Err(error);
+                    }
+                }
             }
         }
     }

@@ -75,6 +75,15 @@ impl Writes {
     /// Checks that this node has every acknowledged write.
     fn check(&self, node: &Node) {
         let mut client = node.client();
+        // With a short `--hold`, a read is refused whenever its barrier is slow.
+        let mut read = |command: &[&str]| {
+            let mut reply = Reply::Null;
+            until("the node serves a read", || {
+                reply = client.call(command);
+                reply.error_prefix() != Some("CLUSTERDOWN")
+            });
+            reply
+        };
         let acknowledged: Vec<(String, String)> = {
             let acknowledged = self.acknowledged.lock().unwrap();
             let pair = |(key, value): (&String, &String)| (key.clone(), value.clone());
@@ -83,7 +92,7 @@ impl Writes {
         for some in acknowledged.chunks(500) {
             let keys = some.iter().map(|(key, _)| key.as_str());
             let command: Vec<&str> = std::iter::once("MGET").chain(keys).collect();
-            let Reply::Array(found) = client.call(&command) else {
+            let Reply::Array(found) = read(&command) else {
                 panic!("MGET answers an array");
             };
             assert_eq!(found.len(), some.len());
@@ -93,7 +102,7 @@ impl Writes {
             }
         }
         for key in &*self.refused.lock().unwrap() {
-            let found = client.call(&["GET", key]);
+            let found = read(&["GET", key]);
             assert_eq!(
                 found,
                 Reply::Null,
