@@ -80,7 +80,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }} is a restored or replaced shard, and serves no keys"
+          summary: "{{ $labels.job }} is fenced, and serves no keys; kvd shard list says why"
 
       - alert: KvdSlowFsync
         expr: histogram_quantile(0.99, rate(kvd_log_fsync_duration_seconds_bucket[5m])) > 0.1

@@ -3,14 +3,14 @@
 //! Connections use it to hold or redirect requests. It may be stale, so it never allows anything:
 //! apply and every read check the ownership in their own state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use kvd_core::keyspace::{Phase, SlotRange};
 use kvd_core::resp::Reply;
-use kvd_core::shards::{Member, Shard, ShardId, State};
+use kvd_core::shards::{Member, Shard, ShardId, State, Step};
 use kvd_core::wire_struct;
 use tokio::sync::watch;
 
@@ -20,17 +20,39 @@ use crate::env::Watched as _;
 const WAS_SHARED: u8 = 1;
 const REPLACING: u8 = 2;
 
+const FENCE_PREFIX: &str = "CLUSTERDOWN ";
+
 #[derive(Default)]
 pub struct Routing {
     /// [`WAS_SHARED`] and [`REPLACING`].
     doubts: AtomicU8,
-    /// The id of the cluster that the node is in.
-    cluster: Mutex<u128>,
+    /// Locked while a table is made from it.
+    own: Mutex<Own>,
     table: watch::Sender<Option<Arc<Table>>>,
     sightings: Mutex<BTreeMap<ShardId, Sighting>>,
+    /// The members of other shards at whose address another cluster has last answered.
+    displaced: Mutex<BTreeSet<u64>>,
     pub(crate) counters: Counters,
     /// The server has `cluster-enabled no`, so cluster clients cannot use it.
     pub(crate) is_standalone: AtomicBool,
+}
+
+/// What this node has found out about its cluster since it opened it.
+#[derive(Default)]
+struct Own {
+    cluster: u128,
+    /// The shards that have not answered yet; `None` until each has been asked.
+    unheard: Option<BTreeSet<ShardId>>,
+    /// With the generation of the shard that it is about, and the step that records it.
+    finding: Option<(Finding, u64, Step)>,
+}
+
+/// Why a cluster that has been a shard must not serve.
+#[derive(Debug, Clone)]
+pub(crate) enum Finding {
+    Replaced,
+    /// With the evidence.
+    Diverged(String),
 }
 
 /// A shard's state after some applied entry.
@@ -40,6 +62,23 @@ pub struct Table {
     pub(crate) fingerprint: u64,
     /// The error for requests on keys, if this cluster must not serve as that shard.
     pub(crate) fence: Option<Reply>,
+    /// The fence is for good, because another cluster is that shard now.
+    pub(crate) is_replaced: bool,
+    /// The step that makes this node's fence part of the state, until it is.
+    pub(crate) pending: Option<Step>,
+    has_asked: bool,
+}
+
+impl Table {
+    /// Whether requests on keys wait, because the node has yet to ask the other shards.
+    pub(crate) fn is_checking(&self) -> bool {
+        !self.has_asked && self.fence.is_none() && self.state.is_shared()
+    }
+
+    /// Whether it is fenced until SHARD REPLACE.
+    pub(crate) fn awaits_replace(&self) -> bool {
+        self.fence.is_some() && !self.is_replaced
+    }
 }
 
 /// Since the node has started. It counts the moves that it has led.
@@ -87,6 +126,8 @@ pub(crate) struct Sighting {
     pub(crate) report: Report,
     /// Whether the latest attempt got an answer. Otherwise the report is an earlier one.
     pub(crate) is_reachable: bool,
+    /// Why it serves no keys, by the latest answer.
+    pub(crate) fence: Option<String>,
 }
 
 impl Routing {
@@ -113,7 +154,10 @@ impl Routing {
 
     /// Forgets the table before a cluster's state is opened.
     pub(crate) fn reset(&self, cluster: u128) {
-        *self.cluster.lock().expect("no panic while held") = cluster;
+        *self.own() = Own {
+            cluster,
+            ..Own::default()
+        };
         self.install(None);
     }
 
@@ -137,20 +181,72 @@ impl Routing {
     }
 
     pub(crate) fn install(&self, state: Option<State>) {
-        let cluster = *self.cluster.lock().expect("no panic while held");
-        let table = state.map(|state| Table {
-            fence: fence(&state, cluster),
-            fingerprint: state.map.fingerprint(),
-            state,
-        });
+        self.publish(&self.own(), state);
+    }
+
+    fn publish(&self, own: &Own, state: Option<State>) {
+        let table = state.map(|state| own.table(state));
         if table.as_ref().is_some_and(|table| table.state.is_shared()) {
             self.expect_shards();
         }
-        self.table.send_replace(table.map(Arc::new));
+        let fence = table.as_ref().and_then(|table| table.fence.clone());
+        let before = self.table.send_replace(table.map(Arc::new));
+        if let Some(Reply::Error(text)) = &fence
+            && before.is_none_or(|before| before.fence != fence)
+        {
+            tracing::warn!("this cluster is fenced: {}", &text[FENCE_PREFIX.len()..]);
+        }
+    }
+
+    fn update(&self, change: impl FnOnce(&mut Own)) {
+        let mut own = self.own();
+        change(&mut own);
+        self.publish(&own, self.table().map(|table| table.state.clone()));
+    }
+
+    /// Fences this node at once. `step` does so for the whole cluster, but needs a quorum.
+    pub(crate) fn fence(&self, state: &State, finding: Finding, step: Step) {
+        self.update(|own| own.finding = Some((finding, state.own().generation, step)));
+    }
+
+    /// Lets requests on keys go on, now that every other shard has been asked.
+    pub(crate) fn end_check(&self, unheard: Vec<ShardId>) {
+        self.update(|own| own.unheard = Some(unheard.into_iter().collect()));
+    }
+
+    /// The shard's leader has answered, and its map has been judged.
+    pub(crate) fn note_heard(&self, id: ShardId) {
+        if let Some(unheard) = &mut self.own().unheard {
+            unheard.remove(&id);
+        }
+    }
+
+    pub(crate) fn has_heard(&self, id: ShardId) -> bool {
+        (self.own().unheard.as_ref()).is_some_and(|unheard| !unheard.contains(&id))
+    }
+
+    pub(crate) fn has_heard_all(&self) -> bool {
+        let table = self.table().filter(|table| table.fence.is_none());
+        table.is_some_and(|it| it.state.others().all(|shard| self.has_heard(shard.id)))
+    }
+
+    /// Records whether the member's own shard has answered at its address, or another cluster.
+    pub(crate) fn note_address(&self, member: u64, is_its_own: bool) {
+        let mut displaced = self.displaced.lock().expect("no panic while held");
+        match is_its_own {
+            true => displaced.remove(&member),
+            false => displaced.insert(member),
+        };
+    }
+
+    /// Where clients are sent for a member of another shard.
+    pub(crate) fn client_addr<'m>(&self, member: &'m Member, tls: bool) -> Option<&'m str> {
+        let displaced = self.displaced.lock().expect("no panic while held");
+        (member.client_addr(tls)).filter(|_| !displaced.contains(&member.id))
     }
 
     /// Records a shard's answer, or that it gave none.
-    pub(crate) fn record(&self, shard: &Shard, report: Option<Report>) {
+    pub(crate) fn record(&self, shard: &Shard, report: Option<Report>, fence: Option<String>) {
         let is_reachable = report.is_some();
         let report = report.or_else(|| Some(self.sighting(shard)?.report));
         let report = report.unwrap_or(Report {
@@ -160,6 +256,7 @@ impl Routing {
         let sighting = Sighting {
             report,
             is_reachable,
+            fence,
         };
         self.sightings().insert(shard.id, sighting);
     }
@@ -199,7 +296,7 @@ impl Routing {
         let run = state.map.run_at(slot);
         let owner = state.map.shard(run.owner).filter(|_| !run.is_lost);
         let contacts = owner.map_or(Vec::new(), |owner| self.contacts(owner));
-        let addr = contacts.iter().find_map(|member| member.client_addr(tls));
+        let addr = contacts.iter().find_map(|it| self.client_addr(it, tls));
         // Clients split at the last colon and do not expect brackets around an IPv6 host.
         Reply::error(match addr.and_then(kvd_core::address::parse) {
             Some((host, port)) => format!("MOVED {slot} {}:{port}", kvd_core::address::bare(host)),
@@ -207,21 +304,55 @@ impl Routing {
         })
     }
 
+    fn own(&self) -> MutexGuard<'_, Own> {
+        self.own.lock().expect("no panic while held")
+    }
+
     fn sightings(&self) -> MutexGuard<'_, BTreeMap<ShardId, Sighting>> {
         self.sightings.lock().expect("no panic while held")
     }
 }
 
-fn fence(state: &State, cluster: u128) -> Option<Reply> {
-    let name = &state.own().name;
-    let reason = if !state.is_shared() {
-        return None;
-    } else if state.is_copy_in(cluster) {
-        format!("this is a restored copy of {name}; it serves after 'kvd shard replace'")
-    } else if state.is_superseded() {
-        format!("{name} has been replaced by another cluster; stop this one")
-    } else {
-        return None;
-    };
-    Some(Reply::error(format!("CLUSTERDOWN {reason}")))
+impl Own {
+    fn table(&self, state: State) -> Table {
+        let recorded = match state.divergence() {
+            _ if state.is_superseded() => Some(Finding::Replaced),
+            evidence => evidence.map(|it| Finding::Diverged(it.to_owned())),
+        };
+        let found = (self.finding.as_ref()).filter(|(_, generation, _)| {
+            recorded.is_none() && *generation == state.own().generation
+        });
+        let finding = recorded.or(found.map(|(finding, ..)| finding.clone()));
+        let (name, is_copy) = (&state.own().name, state.is_copy_in(self.cluster));
+        let reason = match &finding {
+            _ if !state.is_shared() => None,
+            _ if state.is_stand_in() => Some(format!(
+                "this cluster is in the place of {name}, but is not that shard; it serves after \
+                 'kvd shard replace'"
+            )),
+            _ if is_copy => Some(format!(
+                "this is a restored copy of {name}; it serves after 'kvd shard replace'"
+            )),
+            Some(Finding::Replaced) => Some(format!(
+                "{name} has been replaced by another cluster; stop this one"
+            )),
+            Some(Finding::Diverged(evidence)) => Some(format!(
+                "this is an earlier state of {name}: {evidence}; it serves after 'kvd shard replace'"
+            )),
+            None => None,
+        };
+        Table {
+            is_replaced: reason.is_some() && !is_copy && matches!(finding, Some(Finding::Replaced)),
+            fence: reason.map(|reason| Reply::error(format!("{FENCE_PREFIX}{reason}"))),
+            pending: found.map(|(.., step)| step.clone()),
+            has_asked: self.unheard.is_some(),
+            fingerprint: state.map.fingerprint(),
+            state,
+        }
+    }
+}
+
+/// The error for a request that has waited too long for [`Table::is_checking`] to end.
+pub(crate) fn still_checking() -> Reply {
+    Reply::error("CLUSTERDOWN this node has yet to compare its slots with the other shards")
 }

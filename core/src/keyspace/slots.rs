@@ -11,6 +11,12 @@ use super::{Failure, View};
 /// The system key of the owned slots, as a [`SlotSet`].
 pub(super) const OWNED_KEY: &str = "shards:owned";
 
+/// The system key of the slots whose records stay although the shard does not own them.
+pub(super) const KEPT_KEY: &str = "shards:kept";
+
+/// While the slots are watched, a system key with this prefix names each range that was written.
+pub(super) const WRITTEN_PREFIX: &str = "shards:written:";
+
 const SET_BYTES: usize = SLOTS as usize / 8;
 
 /// Consecutive slots; at least one.
@@ -95,6 +101,10 @@ impl SlotSet {
         &self.0[..]
     }
 
+    fn add(&mut self, other: &SlotSet) {
+        (self.0.iter_mut().zip(&*other.0)).for_each(|(own, other)| *own |= other);
+    }
+
     /// The parts of `within` that are not in the set.
     fn gaps(&self, within: SlotRange) -> Vec<SlotRange> {
         let mut gaps: Vec<SlotRange> = Vec::new();
@@ -161,6 +171,10 @@ pub struct SlotState {
     pub version: u64,
     /// There are other shards, so commands are checked against the owned slots.
     pub is_shared: bool,
+    /// No write is applied, whatever the slot.
+    pub is_fenced: bool,
+    /// The slots that clients write to are noted; see [`View::written_slots`].
+    pub is_watched: bool,
     pub moving: Option<(Phase, SlotRange)>,
     /// The slots in this range that are not owned may have records, which no command sees.
     pub hidden: Option<SlotRange>,
@@ -173,18 +187,22 @@ impl SlotState {
         };
         [
             self.version,
-            self.is_shared.into(),
+            u64::from(self.is_shared)
+                | u64::from(self.is_fenced) << 1
+                | u64::from(self.is_watched) << 2,
             self.moving.map_or(0, |(phase, _)| phase as u64),
             range(self.moving.map(|(_, range)| range)),
             range(self.hidden),
         ]
     }
 
-    pub(super) fn decode([version, is_shared, phase, moving, hidden]: [u64; 5]) -> Option<Self> {
+    pub(super) fn decode([version, flags, phase, moving, hidden]: [u64; 5]) -> Option<Self> {
         let range = |number: u64| SlotRange::new((number - 1) >> 14, (number - 1) % (1 << 14));
         Some(SlotState {
             version,
-            is_shared: is_shared == 1,
+            is_shared: flags & 1 != 0,
+            is_fenced: flags & 2 != 0,
+            is_watched: flags & 4 != 0,
             moving: match moving {
                 0 => None,
                 _ => Some((Phase::from_code(phase)?, range(moving)?)),
@@ -237,6 +255,8 @@ impl Ownership {
                 .is_some_and(|it| it.contains(slot))
         };
         match wanted {
+            // The connection then answers with the reason.
+            SlotUse::Write(_) | SlotUse::Flush if self.state.is_fenced => Verdict::Hold,
             SlotUse::Flush if self.state.range_in(Phase::Ready).is_some() => Verdict::Hold,
             SlotUse::None | SlotUse::Flush => Verdict::Serve,
             SlotUse::Write(slot) if is_in(Phase::Frozen, slot) && !planted!("written_frozen") => {
@@ -287,8 +307,25 @@ impl View<'_> {
         let Some(hidden) = self.slot_state()?.hidden else {
             return Ok(Vec::new());
         };
-        let ownership = self.ownership()?;
-        Ok(ownership.map_or(Vec::new(), |it| it.owned.gaps(hidden)))
+        let Some(Ownership { mut owned, .. }) = self.ownership()? else {
+            return Ok(Vec::new());
+        };
+        if let Some(kept) = self.system(KEPT_KEY)? {
+            let kept = SlotSet::from_bytes(&kept);
+            owned.add(&kept.ok_or_else(|| Failure::corrupt("the kept slots are not readable"))?);
+        }
+        Ok(owned.gaps(hidden))
+    }
+
+    /// The slots that clients have written to since they are watched. The ranges may overlap.
+    pub(crate) fn written_slots(&self) -> Result<Vec<SlotRange>, Failure> {
+        let range = |name: &str| {
+            let (first, last) = name.strip_prefix(WRITTEN_PREFIX)?.split_once('-')?;
+            SlotRange::new(first.parse::<u16>().ok()?, last.parse::<u16>().ok()?)
+        };
+        let notes = self.systems(WRITTEN_PREFIX)?;
+        let ranges = Option::from_iter(notes.iter().map(|(name, _)| range(name)));
+        ranges.ok_or_else(|| Failure::corrupt("the written slots are not readable"))
     }
 }
 
@@ -313,6 +350,8 @@ mod tests {
             let state = SlotState {
                 version: 7,
                 is_shared: true,
+                is_fenced: phase.is_outgoing(),
+                is_watched: phase == Phase::Frozen,
                 moving: Some((phase, SlotRange { first: 0, last: 0 })),
                 hidden: Some(SlotRange::ALL),
             };

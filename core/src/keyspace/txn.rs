@@ -342,6 +342,7 @@ impl<'a> Txn<'a> {
     pub(crate) fn flush_database(&mut self) -> Result<(), Failure> {
         self.flushed = true;
         self.interrupt_move();
+        self.note_write_to_all();
         if !self.view().is_bare()? {
             self.note_all_removed()?;
             self.databases.flush(self.db);

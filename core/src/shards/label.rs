@@ -30,7 +30,8 @@ pub struct Label {
 impl Label {
     /// `None` unless there are other shards.
     pub fn of(view: &View<'_>) -> Result<Option<Label>, Failure> {
-        Ok(State::read(view)?.filter(State::is_shared).map(|state| {
+        let is_shard = |state: &State| state.is_shared() && !state.is_stand_in();
+        Ok(State::read(view)?.filter(is_shard).map(|state| {
             let own = state.own();
             Label {
                 name: own.name.clone(),
@@ -112,8 +113,8 @@ pub fn parse_ranges(text: &str) -> Option<Vec<SlotRange>> {
 }
 
 /// The few engine entries that a label is read from.
-#[derive(Default)]
-struct Excerpt(BTreeMap<Vec<u8>, Vec<u8>>);
+#[derive(Default, Clone)]
+pub(super) struct Excerpt(pub(super) BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl Read for Excerpt {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> storage::Result<bool> {

@@ -97,6 +97,24 @@ impl Wire for Map {
     }
 }
 
+/// The same slots in order, in as few ranges as possible.
+pub fn joined(ranges: impl IntoIterator<Item = SlotRange>) -> Vec<SlotRange> {
+    let mut ranges = Vec::from_iter(ranges);
+    ranges.sort_unstable();
+    ranges.dedup_by(|next, last| {
+        let touches = next.first <= last.last + 1;
+        if touches {
+            last.last = last.last.max(next.last);
+        }
+        touches
+    });
+    ranges
+}
+
+pub(super) fn overlap(a: SlotRange, b: SlotRange) -> bool {
+    a.first <= b.last && b.first <= a.last
+}
+
 impl Member {
     /// Where it serves TLS clients, or else plain ones.
     pub fn client_addr(&self, tls: bool) -> Option<&str> {
@@ -154,30 +172,40 @@ impl Map {
 
     /// The slots that a shard serves, or else those that it has lost, in as few ranges as possible.
     pub fn ranges_of(&self, id: ShardId, lost: bool) -> Vec<SlotRange> {
-        let mut ranges: Vec<SlotRange> = Vec::new();
-        for run in (self.runs.iter()).filter(|run| (run.owner, run.is_lost) == (id, lost)) {
-            match ranges.last_mut() {
-                Some(last) if last.last + 1 == run.range.first => last.last = run.range.last,
-                _ => ranges.push(run.range),
-            }
-        }
-        ranges
+        let runs = (self.runs.iter()).filter(|run| (run.owner, run.is_lost) == (id, lost));
+        joined(runs.map(|run| run.range))
     }
 
     pub fn slots_of(&self, id: ShardId) -> SlotSet {
         SlotSet::of(self.ranges_of(id, false))
     }
 
+    /// All slots, cut wherever a run of this map or one of `others` begins or ends.
+    pub(super) fn pieces(&self, others: impl IntoIterator<Item = SlotRange>) -> Vec<SlotRange> {
+        let ranges = self.runs.iter().map(|run| run.range).chain(others);
+        let mut cuts = Vec::from_iter(ranges.flat_map(|range| [range.first, range.last + 1]));
+        cuts.sort_unstable();
+        cuts.dedup();
+        let piece = |&[first, end]: &[u16; 2]| SlotRange {
+            first,
+            last: end - 1,
+        };
+        cuts.array_windows().map(piece).collect()
+    }
+
     /// The runs that have slots in `range`.
     pub fn runs_in(&self, range: SlotRange) -> impl Iterator<Item = &Run> {
-        let overlaps =
-            move |run: &&Run| run.range.first <= range.last && range.first <= run.range.last;
-        self.runs.iter().filter(overlaps)
+        (self.runs.iter()).filter(move |run| overlap(run.range, range))
     }
 
     /// An epoch above that of every slot in `range`.
     pub fn next_epoch(&self, range: SlotRange) -> u64 {
         self.runs_in(range).map(|run| run.epoch).fold(0, u64::max) + 1
+    }
+
+    /// Whether it says nothing about the slots; see [`stand_in_map`](super::stand_in_map).
+    pub fn is_of_stand_in(&self) -> bool {
+        self.runs.iter().all(|run| run.epoch == 0)
     }
 
     /// Equal for equal maps.

@@ -124,7 +124,9 @@ pub fn check_vacant(view: &View<'_>) -> Outcome {
             Some(_) => refusal("TRYAGAIN it is still deleting its former keys"),
             None => Ok(()),
         },
-        Some(state) if state.is_shared() => refusal("ERR it is a shard of another cluster"),
+        Some(state) if state.is_shared() && !state.is_stand_in() => {
+            refusal("ERR it is a shard of another cluster")
+        }
         _ if is_importing(view)? => refusal("ERR an import is in progress on it"),
         _ if has_data(view)? => {
             refusal("ERR it is not empty; a new shard has no keys or functions")
@@ -148,7 +150,8 @@ pub(super) fn found(set: u128, first: Shard, txn: &mut Txn<'_>) -> Outcome {
 }
 
 pub(super) fn enlist(id: ShardId, map: Map, endowment: &Endowment, txn: &mut Txn<'_>) -> Outcome {
-    let before = State::read(&txn.view())?.filter(|state| state.map.id == map.id);
+    let is_of_set = |state: &State| state.map.id == map.id && !state.is_stand_in();
+    let before = State::read(&txn.view())?.filter(is_of_set);
     if before
         .as_ref()
         .is_some_and(|state| state.map.shard(id).is_some())

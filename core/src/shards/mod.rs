@@ -11,26 +11,39 @@
 //! Every [`Step`] is one log entry, and does nothing when it is repeated or comes late. The first
 //! `Decide` in the source's log is the only decision. The source stops serving with it, and the target
 //! starts only once it has heard it, so no slot is ever served twice.
+//!
+//! An epoch orders the owners of a slot only within one history. A restore, a disk that is put back and
+//! an empty disk each begin another. `evidence` notices that, and `succession` decides which copy of
+//! each slot is served afterwards.
 
 mod copy;
+mod doubts;
+mod evidence;
 mod label;
 mod map;
 mod membership;
+#[cfg(test)]
+mod model;
 mod moves;
 mod replacement;
 mod state;
 mod step;
+mod stock;
+mod succession;
 #[cfg(test)]
 mod tests;
 pub mod wire;
 
 pub use self::copy::{Chunk, Copier, survey};
+pub use self::evidence::stand_in_map;
 pub use self::label::{Label, parse_ranges, show_ranges};
-pub use self::map::{Map, Member, Run, Shard, ShardId};
+pub use self::map::{Map, Member, Run, Shard, ShardId, joined};
 pub use self::membership::{Endowment, check_vacant, is_importing, libraries_digest};
-pub use self::replacement::{Holdings, reconcile};
+pub use self::replacement::{Admission, Resumption};
 pub use self::state::{Move, State};
 pub use self::step::{Handover, MoveId, Step};
+pub use self::stock::{Holdings, Stock};
+pub use self::succession::{Conflict, Plan, Running, Succession};
 use crate::command::Failure;
 use crate::resp::Reply;
 

@@ -6,6 +6,7 @@ use super::{
 };
 use crate::command::replicated::once;
 use crate::keyspace::{Phase, SlotRange, Txn};
+use crate::level::HISTORY_LEVEL;
 use crate::resp::Reply;
 
 /// The most records, and tokens with their replies, that one entry deletes.
@@ -34,6 +35,9 @@ impl State {
         if self.is_superseded() {
             return refusal(format!("ERR {name} has been replaced by another cluster"));
         }
+        if let Some(divergence) = self.divergence() {
+            return refusal(format!("ERR {name} is fenced: {divergence}"));
+        }
         match self.moving().is_some() || self.ownership.state.hidden.is_some() {
             true => refusal(format!("TRYAGAIN another move is in progress on {name}")),
             false => Ok(()),
@@ -45,7 +49,7 @@ impl State {
         (phase.is_outgoing() && details.number == number).then_some((phase, range))
     }
 
-    fn incoming(&self, id: MoveId) -> Option<(Phase, SlotRange)> {
+    pub(super) fn incoming(&self, id: MoveId) -> Option<(Phase, SlotRange)> {
         let (phase, range, details) = self.moving()?;
         let is_same = (details.peer_cluster, details.number) == (id.source, id.number);
         (!phase.is_outgoing() && is_same).then_some((phase, range))
@@ -55,6 +59,9 @@ impl State {
         self.check_idle(txn)?;
         if let Some(slot) = (range.slots()).find(|slot| !self.ownership.owned.contains(*slot)) {
             return refusal(format!("ERR {} does not own slot {slot}", self.own().name));
+        }
+        if let Some(doubt) = self.doubt_about(range) {
+            return Err(doubt.into());
         }
         let Some(target) = self.others().find(|it| it.id == to && !it.is_removed) else {
             return refusal("ERR the target is not one of the other shards");
@@ -89,8 +96,16 @@ impl State {
         libraries: u128,
         txn: &Txn<'_>,
     ) -> Outcome {
-        if self.incoming(id).is_some() {
-            return Ok(());
+        if let Some((phase, known)) = self.incoming(id) {
+            // A source that was put back in time numbers its moves again. Its own `Prepare` is
+            // repeated only before the copy, or else is late and nobody waits for the reply.
+            let details = self.local.details;
+            let is_repeated = (phase, known) == (Phase::Importing, range)
+                && (details.chunks, details.epoch) == (0, epoch);
+            return match is_repeated || txn.level() < HISTORY_LEVEL {
+                true => Ok(()),
+                false => is_over(),
+            };
         }
         let name = self.own().name.clone();
         let Some(source) = self.map.of_cluster(id.source).map(|source| source.id) else {

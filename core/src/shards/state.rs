@@ -3,17 +3,21 @@
 //! ```text
 //! shards:state   own id | cluster id | the move's details? | newest move of each source | discarded to
 //! shards:map:NN  the map, in pieces that fit any engine
+//! shards:lineage what restores and replacements have left to remember, if anything; from level 10
 //! shards:owned   the owned slots as bits, which commands are checked against
 //! ```
 //!
 //! The phase and range of the move are in the table of databases, where a flush can change them.
 
+use super::doubts::Doubts;
 use super::wire::Wire;
 use super::{Map, Outcome, Shard, ShardId, refusal};
-use crate::keyspace::{self, Ownership, Phase, SlotRange, SlotState, Txn, View};
+use crate::keyspace::{self, Ownership, Phase, SlotRange, SlotSet, SlotState, Txn, View};
+use crate::level::HISTORY_LEVEL;
 use crate::wire_struct;
 
 const STATE_KEY: &str = "shards:state";
+const LINEAGE_KEY: &str = "shards:lineage";
 const MAP_PREFIX: &str = "shards:map:";
 const MAP_PIECE_BYTES: usize = 16 << 10;
 
@@ -22,6 +26,19 @@ pub struct State {
     pub map: Map,
     pub ownership: Ownership,
     pub(super) local: Local,
+    pub(super) lineage: Lineage,
+}
+
+/// What the shard knows about breaks in its own history, and in those of the others.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Lineage {
+    /// What another shard knew of a later history of this one. The shard then serves no keys.
+    pub(super) divergence: Option<String>,
+    /// The cluster began empty and has taken keys outside the set. Lost slots keep them.
+    pub(super) has_strays: bool,
+    pub(super) doubts: Doubts,
+    /// For each replaced shard, the generation that was last admitted.
+    pub(super) admitted: Vec<(ShardId, u64)>,
 }
 
 /// What only this shard knows.
@@ -61,6 +78,12 @@ wire_struct!(Local {
     newest,
     discarded_to
 });
+wire_struct!(Lineage {
+    divergence,
+    has_strays,
+    doubts,
+    admitted
+});
 wire_struct!(Move {
     number,
     peer,
@@ -82,9 +105,14 @@ impl State {
         let local = view
             .system(STATE_KEY)?
             .and_then(|bytes| Local::decode(&bytes));
-        match Map::decode(&map).zip(local) {
-            Some((map, local)) if map.shard(local.id).is_some() => {
-                Ok(Some(State::new(map, local, slots)))
+        let lineage = (view.system(LINEAGE_KEY)?)
+            .map_or(Some(Lineage::default()), |bytes| Lineage::decode(&bytes));
+        match (Map::decode(&map), local, lineage) {
+            (Some(map), Some(local), Some(lineage)) if map.shard(local.id).is_some() => {
+                Ok(Some(State {
+                    lineage,
+                    ..State::new(map, local, slots)
+                }))
             }
             _ => Err(keyspace::Failure::corrupt(
                 "the shard's state is not readable",
@@ -98,6 +126,7 @@ impl State {
             map,
             ownership: Ownership { owned, state },
             local,
+            lineage: Lineage::default(),
         }
     }
 
@@ -132,6 +161,39 @@ impl State {
         txn.change_slots(|slots| {
             (slots.is_shared, slots.moving, slots.hidden) = (is_shared, moving, hidden);
         });
+        match txn.level() >= HISTORY_LEVEL {
+            true => self.write_lineage(txn),
+            false => Ok(()),
+        }
+    }
+
+    fn write_lineage(&self, txn: &mut Txn<'_>) -> Outcome {
+        let lineage = &self.lineage;
+        let encoded = (*lineage != Lineage::default()).then(|| lineage.encode());
+        if encoded.as_deref() != txn.view().system(LINEAGE_KEY)?.as_deref() || lineage.has_strays {
+            txn.set_system(LINEAGE_KEY, encoded.as_deref());
+            let lost = || SlotSet::of(self.map.ranges_of(self.local.id, true));
+            txn.set_kept(lineage.has_strays.then(lost).as_ref());
+        }
+        let is_fenced = self.divergence().is_some() || self.is_superseded() || self.is_stand_in();
+        let (before, is_watched) = (*txn.slot_state(), !lineage.doubts.is_empty());
+        if before.is_watched && !is_watched {
+            txn.forget_writes()?;
+        }
+        if is_fenced && !before.is_fenced {
+            // Blocked clients have to hear of it.
+            txn.note_handover();
+        }
+        txn.change_slots(|slots| (slots.is_fenced, slots.is_watched) = (is_fenced, is_watched));
+        Ok(())
+    }
+
+    /// Removes the state, so that the cluster is as one that never was a shard.
+    pub(super) fn erase(txn: &mut Txn<'_>) -> Outcome {
+        for (name, _) in txn.view().systems("shards:")? {
+            txn.set_system(&name, None);
+        }
+        txn.reset_slots();
         Ok(())
     }
 
@@ -164,6 +226,17 @@ impl State {
     /// Whether another cluster has taken this one's place.
     pub fn is_superseded(&self) -> bool {
         self.own().cluster != self.local.cluster
+    }
+
+    /// Why this shard's state is known to be an earlier one than it once had.
+    pub fn divergence(&self) -> Option<&str> {
+        self.lineage.divergence.as_deref()
+    }
+
+    /// Whether the cluster never was this shard, and has the state only as a fence; see
+    /// [`stand_in_map`](super::stand_in_map).
+    pub fn is_stand_in(&self) -> bool {
+        self.map.is_of_stand_in()
     }
 
     pub fn moving(&self) -> Option<(Phase, SlotRange, Move)> {

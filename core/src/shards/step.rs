@@ -1,7 +1,7 @@
 //! The logged steps that change a shard's state.
 
-use super::{Chunk, Endowment, Holdings, Map, Member, Outcome, Shard, ShardId, State};
-use super::{membership, replacement};
+use super::{Admission, Chunk, Endowment, Holdings, Map, Member, Outcome, Resumption, Shard};
+use super::{ShardId, State, evidence, membership, replacement};
 use crate::command::Failure;
 use crate::keyspace::{SlotRange, Txn};
 use crate::resp::Reply;
@@ -54,12 +54,25 @@ pub enum Step {
 
     /// Accepts another cluster in a shard's place, and settles a move with the old one.
     Replace(Shard, Holdings),
-    /// Makes a restored cluster this shard of a [reconciled](super::reconcile) map.
+    /// Makes a restored cluster this shard of a [planned](super::Plan) map.
     Rejoin(ShardId, Map),
     /// Serves lost slots again, empty.
     Claim(SlotRange),
     /// `Rejoin` for an empty cluster, which must not serve before it has the users.
     Refound(ShardId, Map, Endowment),
+
+    // These need `HISTORY_LEVEL`.
+    /// `Replace`, which also gives up the slots of which the replacement has the better copy.
+    Admit(Box<Admission>),
+    /// `Rejoin` or `Refound`, which remembers what the replacement cannot know yet.
+    Resume(Box<Resumption>),
+    /// Merges the map of this shard, unless it shows a later history of the own one. With a move that
+    /// the other shard no longer has.
+    Witness(ShardId, Map, Option<MoveId>),
+    /// Fences a cluster without shards as a stand-in for this shard. With whether it began empty.
+    Displace(ShardId, Map, bool),
+    /// Ends that fence.
+    Release,
 }
 
 wire_struct!(MoveId { source, number });
@@ -83,6 +96,11 @@ wire_enum!(Step {
     16 => Rejoin(id, map),
     17 => Claim(range),
     18 => Refound(id, map, endowment),
+    19 => Admit(admission),
+    20 => Resume(resumption),
+    21 => Witness(from, map, closed),
+    22 => Displace(id, map, is_blank),
+    23 => Release,
 });
 
 impl Step {
@@ -110,12 +128,23 @@ impl Step {
             Step::Refound(id, map, endowment) => {
                 return replacement::rejoin(id, map, Some(&endowment), txn).map(ok);
             }
+            Step::Resume(resumption) => return replacement::resume(*resumption, txn).map(ok),
+            Step::Displace(id, map, is_blank) => {
+                return evidence::displace(id, map, is_blank, txn).map(ok);
+            }
+            Step::Release => return evidence::release(txn).map(ok),
             _ => {}
         }
         let before = State::expect(txn)?;
         let mut state = before.clone();
         let reply = match self {
-            Step::Found(..) | Step::Enlist(..) | Step::Rejoin(..) | Step::Refound(..) => {
+            Step::Found(..)
+            | Step::Enlist(..)
+            | Step::Rejoin(..)
+            | Step::Refound(..)
+            | Step::Resume(_)
+            | Step::Displace(..)
+            | Step::Release => {
                 unreachable!("handled above")
             }
             Step::Learn(map) => state.learn(&map).map(ok),
@@ -134,7 +163,10 @@ impl Step {
             Step::Discard => state.discard(txn).map(ok),
             Step::Replace(shard, holdings) => state.replace(&shard, &holdings, txn).map(ok),
             Step::Claim(range) => state.claim(range, txn).map(ok),
+            Step::Admit(admission) => state.admit(&admission, txn).map(ok),
+            Step::Witness(from, map, closed) => state.witness(from, &map, closed).map(ok),
         }?;
+        state.prune_lineage();
         if state != before {
             state.write(txn)?;
         }

@@ -1,5 +1,7 @@
 //! Two shards on memory engines, with the steps delivered by hand.
 
+mod histories;
+
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
@@ -361,6 +363,26 @@ fn successor(id: u64) -> Shard {
     }
 }
 
+/// The cluster 77 of `copy` replaces its shard. The shards in `gone` do not answer.
+fn succession(copy: &Side, gone: &[ShardId]) -> Succession {
+    let (holdings, stock) = copy.read(|view| Stock::brought(view, false).unwrap());
+    let state = copy.state();
+    Succession {
+        own: state.own().succeeded_by(77, Vec::new()),
+        old_cluster: state.own().cluster,
+        holdings,
+        stock,
+        known: state.map,
+        awaited: gone.iter().map(|id| (*id, None)).collect(),
+        writes: None,
+        keeps_doubts: true,
+    }
+}
+
+fn running(side: &Side) -> Running {
+    side.read(|view| Running::read(view).unwrap())
+}
+
 #[test]
 fn a_replacement_settles_an_open_move_without_losing_the_only_copy() {
     // The target is replaced after the decision, by a backup from before the move.
@@ -383,9 +405,9 @@ fn a_replacement_settles_an_open_move_without_losing_the_only_copy() {
         let holdings = source.read(|view| Holdings::read(view).unwrap());
         target.step(Step::Replace(successor(0), holdings.clone()));
         assert!(target.try_step(&begin_of_old_cluster(id)).is_error());
-        let mut map = source.state().map;
-        map.merge(&target.state().map, None);
-        source.step(Step::Rejoin(0, reconcile(map, 0, &holdings, &[])));
+        let (succession, running) = (succession(&source, &[]), [running(&target)]);
+        let plan = succession.plan(&running).unwrap();
+        source.step(succession.conclusion(plan, None));
         let sizes = [source.run("DBSIZE"), target.run("DBSIZE")];
         assert_eq!(
             sizes,

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::command::session::shard::{Addition, MoveRequest, Replacement, Request};
+use crate::command::session::shard::{Addition, MoveRequest, Replacement, Request, Writes};
 use crate::keyspace::collection::{put_sized, put_varint, sized, varint};
 use crate::keyspace::{Phase, SlotRange, SlotSet};
 
@@ -143,6 +143,34 @@ impl<T: Wire> Wire for Option<T> {
     }
 }
 
+/// The last field of a released message, which earlier versions neither send nor expect. It takes no
+/// bytes while it is `None`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Appended<T>(pub Option<T>);
+
+impl<T: Wire> Wire for Appended<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.iter().for_each(|value| value.put(out));
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        match input.is_empty() {
+            true => Some(Appended(None)),
+            false => T::take(input).map(|value| Appended(Some(value))),
+        }
+    }
+}
+
+impl<T: Wire> Wire for Box<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        T::put(self, out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        T::take(input).map(Box::new)
+    }
+}
+
 impl<T: Wire> Wire for Vec<T> {
     fn put(&self, out: &mut Vec<u8>) {
         (self.len() as u64).put(out);
@@ -220,9 +248,24 @@ wire_struct!(MoveRequest {
     token,
     is_check
 });
-wire_struct!(Replacement {
-    name,
-    contacts,
-    gone,
-    is_check
-});
+wire_enum!(Writes { 1 => Keep, 2 => Discard });
+
+impl Wire for Replacement {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.name.put(out);
+        self.contacts.put(out);
+        self.gone.put(out);
+        self.is_check.put(out);
+        Appended(self.writes).put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        Some(Replacement {
+            name: Wire::take(input)?,
+            contacts: Wire::take(input)?,
+            gone: Wire::take(input)?,
+            is_check: Wire::take(input)?,
+            writes: Appended::take(input)?.0,
+        })
+    }
+}

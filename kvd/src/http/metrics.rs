@@ -78,7 +78,7 @@ const PER_DATABASE: Table = &[
 const SHARD_HEALTH: Table = &[
     ("kvd_shards_down", "shards_down", "Other shards that do not answer or have no leader"),
     ("kvd_shards_lost_slots", "shards_lost_slots", "Slots that no shard serves until they are claimed"),
-    ("kvd_shard_fenced", "shard_fenced", "Whether this is a restored or replaced shard that serves no keys"),
+    ("kvd_shard_fenced", "shard_fenced", "Whether this cluster is fenced as a shard, and so serves no keys"),
     ("kvd_shard_move_id", "shard_move_id", "Number of this shard's running move; 0 if none"),
 ];
 

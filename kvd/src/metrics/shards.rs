@@ -15,7 +15,7 @@ pub struct ShardsStatus {
     pub sharded: bool,
     /// The shard of the node that answered. It is not listed if it has been removed.
     pub own: String,
-    /// Why that shard serves no keys: it is a restored copy, or has been replaced.
+    /// Why that shard serves no keys: it is a restored copy, was put back in time, or has been replaced.
     pub fenced: Option<String>,
     /// Sorted by name.
     pub shards: Vec<ShardStatus>,
@@ -30,6 +30,9 @@ pub struct ShardStatus {
     pub lost_slots: Vec<Slots>,
     /// Whether a member has answered. Otherwise the following fields are from an earlier answer.
     pub reachable: bool,
+    /// Why it serves no keys, if it has answered so.
+    #[serde(default)]
+    pub fenced: Option<String>,
     pub leader: Option<String>,
     /// In all databases.
     pub keys: Option<u64>,
@@ -79,6 +82,7 @@ impl ShardsStatus {
             // A fenced cluster does not ask the others by itself.
             (true, false) => "unknown",
             (false, false) => "down",
+            (_, true) if shard.fenced.is_some() => "fenced",
             (_, true) if shard.leader.is_none() => "leaderless",
             (_, true) => "up",
         }
@@ -113,9 +117,10 @@ impl ShardsStatus {
         for shard in &self.shards {
             let name = &shard.name;
             if self.is_down(shard) {
-                problems.push(match shard.reachable {
-                    true => format!("{name} has no leader"),
-                    false => format!("{name} is down"),
+                problems.push(match (shard.reachable, &shard.fenced) {
+                    (true, Some(_)) => format!("{name} is fenced"),
+                    (true, None) => format!("{name} has no leader"),
+                    (false, _) => format!("{name} is down"),
                 });
             } else if *name != self.own {
                 let down = shard.members.iter().filter(|member| member.down);
@@ -141,9 +146,9 @@ impl ShardStatus {
         count(&self.lost_slots)
     }
 
-    /// Whether it has answered, and has a leader.
+    /// Whether it has answered, has a leader, and is not fenced.
     pub fn is_up(&self) -> bool {
-        self.reachable && self.leader.is_some()
+        self.reachable && self.leader.is_some() && self.fenced.is_none()
     }
 }
 
@@ -180,6 +185,7 @@ mod tests {
             slots: Vec::new(),
             lost_slots: Vec::new(),
             reachable: true,
+            fenced: None,
             leader: None,
             keys: None,
             moving: Some(MoveStatus {

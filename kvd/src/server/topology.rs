@@ -52,14 +52,16 @@ fn status_of(shard: &Shard, own: &Status, routing: &Routing, tls: bool) -> Statu
     let is_silent = sighting.as_ref().is_some_and(|it| !it.is_reachable);
     let report = sighting.map(|it| it.report).unwrap_or_default();
     let contacts = routing.contacts(shard);
-    let primary = contacts.iter().find(|it| it.client_addr(tls).is_some());
+    let primary = contacts
+        .iter()
+        .find(|it| routing.client_addr(it, tls).is_some());
     let primary = primary.or(contacts.first()).map(|member| member.id);
     let describe = |member: &kvd_core::shards::Member| MemberStatus {
         id: member.id,
         member: Member {
             name: member.name.clone(),
             raft_addr: member.raft_addr.clone(),
-            client_addr: member.client_addr(tls).map_or_else(
+            client_addr: routing.client_addr(member, tls).map_or_else(
                 || address::join(address::split(&member.raft_addr).0, 0),
                 str::to_owned,
             ),
@@ -69,7 +71,9 @@ fn status_of(shard: &Shard, own: &Status, routing: &Routing, tls: bool) -> Statu
         matched: Some(0),
         heard_ms: None,
         connected_ms: None,
-        is_down: is_silent || report.down.contains(&member.id) || member.client_addr(tls).is_none(),
+        is_down: is_silent
+            || report.down.contains(&member.id)
+            || routing.client_addr(member, tls).is_none(),
     };
     Status {
         cluster: shard.cluster,

@@ -4,6 +4,7 @@ mod chaos;
 mod cli;
 mod cli_replace;
 mod data;
+mod histories;
 mod monitoring;
 mod moves;
 mod ownership;

@@ -64,8 +64,8 @@ const SUBCOMMANDS: &[Spec] = &[
     ),
     row(
         ("shard|replace", -2, |args| parsed(replace(args))),
-        "[NAME name] [GONE shard [GONE shard ...]] [CHECK] [raft-address [raft-address ...]]",
-        "Makes this restored cluster take the place of a stopped shard",
+        "[NAME name] [GONE shard [GONE shard ...]] [KEEPWRITES | DISCARDWRITES] [CHECK] [raft-address [raft-address ...]]",
+        "Makes this restored or fenced cluster take the place of a stopped shard",
     ),
     row(
         ("shard|reserve", 4, |args| parsed(reserve(args))),
@@ -177,6 +177,14 @@ pub struct Replacement {
     /// Other shards that the operator declares stopped, and will replace too.
     pub gone: Vec<String>,
     pub is_check: bool,
+    pub writes: Option<Writes>,
+}
+
+/// The operator's choice for slots whose older copy has taken writes that the newer one lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Writes {
+    Keep,
+    Discard,
 }
 
 /// The forms of CLUSTER SETSLOT, with the id of a node.
@@ -214,8 +222,8 @@ fn range(args: &[&[u8]]) -> Result<SlotRange, Reply> {
 
 fn add(args: &[&[u8]]) -> Result<Request, Reply> {
     let (options, raft_addr) = (options(&args[3..])?, member_address(args[2])?);
-    match (&options.contacts[..], &options.gone[..]) {
-        ([], []) => Ok(Request::Add(Addition {
+    match (&options.contacts[..], &options.gone[..], options.writes) {
+        ([], [], None) => Ok(Request::Add(Addition {
             raft_addr,
             name: options.name,
             is_check: options.is_check,
@@ -228,13 +236,14 @@ fn replace(args: &[&[u8]]) -> Result<Request, Reply> {
     options(&args[2..]).map(Request::Replace)
 }
 
-/// `NAME name`, `GONE name`, `CHECK` and addresses, in any order.
+/// `NAME name`, `GONE name`, `KEEPWRITES` or `DISCARDWRITES`, `CHECK` and addresses, in any order.
 fn options(mut rest: &[&[u8]]) -> Result<Replacement, Reply> {
     let mut parsed = Replacement {
         name: None,
         contacts: Vec::new(),
         gone: Vec::new(),
         is_check: false,
+        writes: None,
     };
     while let Some(word) = rest.split_off_first() {
         if is_word(word, "NAME") {
@@ -243,6 +252,14 @@ fn options(mut rest: &[&[u8]]) -> Result<Replacement, Reply> {
             parsed.gone.push(name(take::<1>(&mut rest)?[0])?);
         } else if is_word(word, "CHECK") {
             parsed.is_check = true;
+        } else if is_word(word, "KEEPWRITES") || is_word(word, "DISCARDWRITES") {
+            let writes = match is_word(word, "KEEPWRITES") {
+                true => Writes::Keep,
+                false => Writes::Discard,
+            };
+            if parsed.writes.replace(writes).is_some() {
+                return Err(syntax_error());
+            }
         } else {
             parsed.contacts.push(member_address(word)?);
         }

@@ -80,6 +80,10 @@ impl Txn<'_> {
     ///
     /// An engine error, including an index that does not match the records.
     pub fn remove_due(&mut self, from_ms: u64, max: usize) -> Result<(usize, u64), Failure> {
+        self.unwatched(|txn| txn.remove_due_everywhere(from_ms, max))
+    }
+
+    fn remove_due_everywhere(&mut self, from_ms: u64, max: usize) -> Result<(usize, u64), Failure> {
         if self.databases.imports.phase.is_running() {
             return Ok((0, 0));
         }

@@ -12,6 +12,7 @@ impl Txn<'_> {
 
     /// Begins an import, or takes one over and discards its hidden spaces.
     pub(crate) fn begin_import(&mut self) {
+        self.note_write_to_all();
         self.databases.imports.begun += 1;
         self.unstage(ImportPhase::Open);
     }

@@ -157,6 +157,7 @@ impl Txn<'_> {
         if expires_at_ms.is_some_and(|at| at <= self.replicated_ms) {
             return self.remove(place, key, old);
         }
+        self.note_write(place);
         let expired = old.is_some_and(|old| self.tell_if_expired(&old, key));
         if expired && let Some(removed) = &mut self.removed {
             removed.push((self.db, place));
@@ -206,7 +207,9 @@ impl Txn<'_> {
     /// Removes the record `old`.
     pub(super) fn remove(&mut self, place: Place, key: &[u8], old: Option<Header>) {
         let Some(old) = old else { return };
-        self.tell_if_expired(&old, key);
+        if !self.tell_if_expired(&old, key) {
+            self.note_write(place);
+        }
         let space = self.space().id();
         self.change(encoding::record_key_at(space, place, key).as_slice(), None);
         if let Some(removed) = &mut self.removed {

@@ -5,7 +5,7 @@ use super::records::Value;
 use crate::keyspace::collection::{self, put_sized, put_varint, sized, varint};
 use crate::keyspace::encoding::{self, Place};
 use crate::keyspace::record::{FieldDeadlines, Header, Kind, Layout};
-use crate::keyspace::slots::OWNED_KEY;
+use crate::keyspace::slots::{KEPT_KEY, OWNED_KEY, WRITTEN_PREFIX};
 use crate::keyspace::transfer::{FIELDS, PAGE, PAGED, PAGES, RECORD, STRUCTURED};
 use crate::keyspace::{Db, Failure, Phase, SlotRange, SlotSet, SlotState, watch};
 use crate::storage::Flow;
@@ -33,8 +33,59 @@ impl Txn<'_> {
         self.databases.slots.version += 1;
     }
 
+    /// Makes the slots those of a cluster without shards.
+    pub(crate) fn reset_slots(&mut self) {
+        self.databases.slots = SlotState::default();
+    }
+
     pub(crate) fn set_owned(&mut self, owned: &SlotSet) {
         self.set_system(OWNED_KEY, Some(owned.as_bytes()));
+    }
+
+    /// Keeps the records of these slots visible, although they are not owned.
+    pub(crate) fn set_kept(&mut self, kept: Option<&SlotSet>) {
+        self.set_system(KEPT_KEY, kept.map(SlotSet::as_bytes));
+    }
+
+    /// Notes a client's write, if the slots are watched.
+    #[inline]
+    pub(super) fn note_write(&mut self, place: Place) {
+        if self.databases.slots.is_watched && !self.is_replica() {
+            let (first, last) = (place.slot(), place.slot());
+            self.note_written(SlotRange { first, last });
+        }
+    }
+
+    /// The same for a flush or an import.
+    pub(super) fn note_write_to_all(&mut self) {
+        if self.databases.slots.is_watched {
+            self.note_written(SlotRange::ALL);
+        }
+    }
+
+    #[cold]
+    pub(crate) fn note_written(&mut self, SlotRange { first, last }: SlotRange) {
+        self.set_system(&format!("{WRITTEN_PREFIX}{first:05}-{last:05}"), Some(&[1]));
+    }
+
+    pub(crate) fn forget_writes(&mut self) -> Result<(), Failure> {
+        for (name, _) in self.view().systems(WRITTEN_PREFIX)? {
+            self.set_system(&name, None);
+        }
+        Ok(())
+    }
+
+    /// Runs `work`, whose changes are no client's writes.
+    pub(super) fn unwatched<T>(&mut self, work: impl FnOnce(&mut Self) -> T) -> T {
+        let is_watched = std::mem::take(&mut self.databases.slots.is_watched);
+        let result = work(self);
+        self.databases.slots.is_watched = is_watched;
+        result
+    }
+
+    /// Lets the node be adopted by another cluster again; see [`Self::set_used`].
+    pub(crate) fn set_unused(&mut self) {
+        self.databases[Db::FIRST].state.used = false;
     }
 
     /// Notes that slots have changed hands or thawed, although no key has changed.

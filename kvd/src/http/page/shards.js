@@ -18,10 +18,11 @@ function rangesText(ranges) {
  * @param {Shard} shard
  * @param {ShardsStatus} status
  */
-function state({ name, reachable, leader }, { own, fenced }) {
+function state({ name, reachable, leader, fenced: reason }, { own, fenced }) {
   if (fenced && name === own) return "fenced";
   // A fenced cluster does not ask the others.
   if (!reachable) return fenced ? "unknown" : "down";
+  if (reason) return "fenced";
   return leader === null ? "leaderless" : "up";
 }
 

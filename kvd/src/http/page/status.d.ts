@@ -47,6 +47,7 @@ interface Shard {
   slots: Slots[];
   lost_slots: Slots[];
   reachable: boolean;
+  fenced?: string | null;
   leader: string | null;
   keys: number | null;
   moving: { from: string; to: string; slots: Slots; phase: string } | null;

@@ -54,7 +54,7 @@ impl Node {
         let core = self.shared.core().ok_or("no cluster")?;
         // A restored copy is fenced too, but waits for an operator who must be able to reach it.
         let table = core.routing.shared();
-        if table.is_some_and(|it| it.fence.is_some() && !it.state.is_copy_in(core.cluster)) {
+        if table.is_some_and(|it| it.is_replaced) {
             return Err("replaced");
         }
         core.status().leader.ok_or("no quorum")?;

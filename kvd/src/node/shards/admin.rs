@@ -1,7 +1,7 @@
-//! Adds and removes shards, and claims lost slots.
+//! Adds shards, and claims lost slots.
 
 use kvd_core::command::session::shard::Addition;
-use kvd_core::keyspace::{Phase, SlotRange};
+use kvd_core::keyspace::SlotRange;
 use kvd_core::resp::Reply;
 use kvd_core::shards::{Endowment, Map, Shard, Step};
 
@@ -38,7 +38,7 @@ impl ShardNode {
         if let Some(theirs) = new
             .map
             .as_ref()
-            .filter(|it| Some(it.id) == map.map(|map| map.id))
+            .filter(|it| Some(it.id) == map.map(|map| map.id) && !it.is_of_stand_in())
         {
             if new.is_copy {
                 return Err(cannot(
@@ -78,7 +78,7 @@ impl ShardNode {
             members: new.members,
         };
         map.learn_shard(&shard);
-        self.routing().record(&shard, Some(new.report));
+        self.routing().record(&shard, Some(new.report), None);
         let enlist = Step::Enlist(shard.id, map.clone(), self.read(Endowment::read).await?);
         let enlisted = self.send(&shard, enlist, None, self.core.settings.write_timeout);
         enlisted.await.map_err(|error| match error.error_prefix() {
@@ -108,57 +108,6 @@ impl ShardNode {
         self.announce().await?;
         let table = self.routing().table();
         table.map_or(refusal("ERR internal error"), |it| Ok(it.state.map.clone()))
-    }
-
-    pub(super) async fn remove(&self, name: &str) -> Outcome<Reply> {
-        self.catch_up().await?;
-        let was_removed = |map: &Map| {
-            map.named(name).is_none() && map.shards.iter().any(|shard| shard.name == name)
-        };
-        if self
-            .routing()
-            .table()
-            .is_some_and(|it| was_removed(&it.state.map))
-        {
-            return Ok(Reply::Ok);
-        }
-        self.serving_table().await?;
-        let silent = self.sync().await?;
-        let table = self.serving_table().await?;
-        // An owner that is down may have decided to move its slots to this shard.
-        let may_move = |other: &&Shard| other.name != name && table.state.map.has_slots(other.id);
-        if let Some(owner) =
-            (table.state.others().filter(may_move)).find(|it| silent.contains(&it.name))
-        {
-            return refusal(format!("TRYAGAIN {} does not answer", owner.name));
-        }
-        let Some(shard) = table.state.map.named(name) else {
-            return refusal(format!("ERR there is no shard named {name}"));
-        };
-        let moves_to_it = |other: &Shard| {
-            let moving = self
-                .routing()
-                .sighting(other)
-                .and_then(|it| it.report.moving);
-            moving.is_some_and(|(phase, (_, peer))| phase != Phase::Aborted && peer == shard.id)
-        };
-        if table.state.others().any(moves_to_it) {
-            return refusal(format!("TRYAGAIN {name} is part of a move"));
-        }
-        self.commit(&Step::Remove(shard.id)).await?;
-        tracing::info!(shard = name, "shard removed");
-        if shard.cluster != self.core.cluster {
-            // If it is down, it learns of its removal when it returns.
-            drop(self.exchange(shard, Depth::Glance).await);
-        }
-        self.sync().await?;
-        // A source may have decided a move before it learned of the removal.
-        match self.routing().table() {
-            Some(table) if table.state.map.has_slots(shard.id) => refusal(format!(
-                "ERR {name} has received slots during its removal; keep its nodes and their data"
-            )),
-            _ => Ok(Reply::Ok),
-        }
     }
 
     pub(super) async fn claim(&self, range: SlotRange) -> Outcome<Reply> {

@@ -7,15 +7,15 @@ use kvd_core::command::Failure;
 use kvd_core::keyspace::Phase;
 use kvd_core::level::SHARDS_LEVEL;
 use kvd_core::resp::Reply;
-use kvd_core::shards::wire::Wire as _;
-use kvd_core::shards::{self, Copier, Endowment, Holdings, MoveId, Step, libraries_digest};
+use kvd_core::shards::wire::{Appended, Wire as _};
+use kvd_core::shards::{self, Copier, Endowment, MoveId, Step, Stock, libraries_digest};
 use tokio::time::timeout;
 
-use super::link::{Call, Capacity, Contents, DefaultLogin, Depth, Description, Question};
+use super::link::{Call, Capacity, Contents, DefaultLogin, Depth, Description, Question, Standing};
 use super::{Outcome, ShardNode, reason, refusal};
 use crate::node::Node;
 use crate::node::peer::Response;
-use crate::routing::Report;
+use crate::routing::{Report, Table};
 
 impl Node {
     /// `from` is the cluster id that the caller has presented in its handshake.
@@ -44,6 +44,11 @@ impl Node {
                 Call::Step(to, step, digest) if to == shard.core.cluster => {
                     shard.take_step(from, step, digest).await
                 }
+                Call::Displace(to, id, map)
+                    if to == shard.core.cluster && map.of_cluster(from).is_some() =>
+                {
+                    shard.be_displaced(id, map).await.map(|()| Reply::Ok)
+                }
                 Call::Command(command) if from == shard.core.cluster => {
                     shard.execute_here(command).await
                 }
@@ -70,12 +75,15 @@ impl ShardNode {
         let table = self.routing().table();
         let state = table.as_ref().map(|table| &table.state);
         let mut report = self.report();
-        let (mut capacity, mut contents) = (None, None);
+        let is_copy = table.as_ref().is_some_and(|table| {
+            table.state.is_copy_in(self.core.cluster) || table.awaits_replace()
+        });
+        let (mut capacity, mut contents, mut stock) = (None, None, None);
         if let Some(time_ms) = time_ms {
             report.keys = self.count_keys().await;
             capacity = Some(self.capacity(time_ms).await?);
             if question.depth == Depth::Full {
-                contents = Some(self.contents().await?);
+                (contents, stock) = Some(self.contents(is_copy).await?).unzip();
             }
         }
         let differs = report.fingerprint != question.fingerprint;
@@ -83,10 +91,17 @@ impl ShardNode {
             report,
             members: self.members(&[]),
             place: state.map(|state| (state.map.id, state.own().id)),
-            is_copy: state.is_some_and(|state| state.is_copy_in(self.core.cluster)),
+            is_copy,
             map: state.filter(|_| differs).map(|state| state.map.clone()),
             capacity,
             contents,
+            standing: Appended(Some(Standing {
+                level: self.core.feature_level().into(),
+                fence: (table.as_ref().and_then(|it| it.fence.as_ref()))
+                    .map(|it| reason(it).into()),
+                has_heard_all: self.routing().has_heard_all(),
+                stock,
+            })),
         })
     }
 
@@ -105,18 +120,27 @@ impl ShardNode {
         })
     }
 
-    async fn contents(&self) -> Outcome<Contents> {
-        let read = self.read(|view| Ok((why_occupied(view)?, Holdings::read(view)?)));
-        let (mut occupied, holdings) = read.await?;
+    async fn contents(&self, is_copy: bool) -> Outcome<(Contents, Stock)> {
+        let read = self.read(move |view| {
+            let (holdings, brought) = Stock::brought(view, false)?;
+            let stock = if is_copy {
+                brought
+            } else {
+                Stock::doubted(view)?
+            };
+            Ok((why_occupied(view)?, holdings, stock))
+        });
+        let (mut occupied, holdings, stock) = read.await?;
         if self.routing().is_standalone.load(SeqCst) {
             let cause = "it runs with cluster-enabled no; restart it with --cluster-enabled yes";
             occupied.get_or_insert(cause.to_owned());
         }
-        Ok(Contents {
+        let contents = Contents {
             occupied,
             holdings,
             login: self.default_login(),
-        })
+        };
+        Ok((contents, stock))
     }
 
     pub(super) fn default_login(&self) -> DefaultLogin {
@@ -156,14 +180,22 @@ impl ShardNode {
     /// Commits a step of another cluster, if that cluster may ask for it.
     async fn take_step(&self, from: u128, step: Step, digest: Option<u128>) -> Outcome<Reply> {
         self.core.await_level("shard", SHARDS_LEVEL).await?;
+        self.await_check().await?;
         let table = self.routing().table();
-        if let Some(fence) = table.as_ref().and_then(|table| table.fence.as_ref()) {
+        let is_added = |it: &Table| it.state.is_stand_in() && matches!(step, Step::Enlist(..));
+        if let Some(table) = table.as_ref().filter(|table| !is_added(table))
+            && let Some(fence) = &table.fence
+        {
             return refusal(format!("ERR {}", reason(fence)));
         }
         let own = self.core.cluster;
         let is_allowed = match &step {
             Step::Enlist(id, map, _) => map.shard(*id).is_some_and(|it| it.cluster == own),
             Step::Replace(shard, _) => shard.cluster == from,
+            Step::Admit(admission) => admission.cluster() == from && self.keeps_history(),
+            Step::Remove(id) => table.is_some_and(|it| {
+                it.state.own().id == *id && it.state.map.of_cluster(from).is_some()
+            }),
             Step::Prepare(id, ..)
             | Step::Load(id, ..)
             | Step::Ready(id, _)
@@ -179,6 +211,7 @@ impl ShardNode {
             }
             Step::Prepare(..) => self.discard_leftovers().await?,
             Step::Ready(id, _) => self.verify(*id, digest).await?,
+            Step::Conclude(id, _) => Box::pin(self.end_overtaken_move(*id)).await?,
             _ => {}
         }
         self.commit(&step).await

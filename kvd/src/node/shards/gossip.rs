@@ -14,6 +14,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::link::{Depth, Description, Question};
 use super::{Outcome, ShardNode};
+use crate::routing::Table;
 
 /// It bounds how long a redirect may name a former leader.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -54,12 +55,23 @@ impl ShardNode {
                     asking.push(async move {
                         match shard.cluster == self.core.cluster {
                             true => drop(self.announce().await),
-                            false => drop(self.exchange(&shard, Depth::Glance).await),
+                            false => self.visit(&shard).await,
                         }
                         shard.id
                     });
                 }
             }
+        }
+    }
+
+    async fn visit(&self, shard: &Shard) {
+        let before = self.routing().table();
+        if let Ok(answer) = self.exchange(shard, Depth::Glance).await
+            && let Some(before) = before.filter(|it| self.leads() && !it.is_checking())
+            && !answer.has_move_to(before.state.own().id)
+        {
+            // The next visit tries again.
+            drop(Box::pin(self.end_forgotten_move(shard, &before.state)).await);
         }
     }
 
@@ -92,20 +104,26 @@ impl ShardNode {
         }
     }
 
-    /// Asks a shard. A leader also exchanges maps with it.
+    /// Asks a shard, and judges its map. A leader also exchanges maps with it.
     pub(super) async fn exchange(
         &self,
         shard: &Shard,
         depth: Depth,
     ) -> Result<Description, String> {
         let answer = self.sight(shard, &self.question(shard, depth)).await?;
-        if let Some(map) = answer
-            .map
-            .as_ref()
-            .filter(|_| self.leads() && !answer.is_copy)
-        {
-            // The next exchange tries again.
-            drop(self.learn(shard.cluster, map).await);
+        // The answer has no map if that is the same.
+        let table = self.routing().table();
+        let same = table.filter(|it| it.fingerprint == answer.report.fingerprint);
+        let map = (answer.map.as_ref()).or(same.as_ref().map(|it| &it.state.map));
+        if let Some(map) = map.filter(|_| !answer.is_copy) {
+            let heard = match self.leads() {
+                true => Box::pin(self.learn(shard.cluster, map)).await,
+                false => Box::pin(self.judge(shard.id, map)).await,
+            };
+            // Otherwise the next exchange tries again.
+            if heard.is_ok() && answer.is_from_leader() {
+                self.routing().note_heard(shard.id);
+            }
         }
         Ok(answer)
     }
@@ -120,11 +138,23 @@ impl ShardNode {
             let known = state.map.shard(claimed.id);
             known.is_none_or(|known| known.cluster == from || known.generation < claimed.generation)
         };
-        let is_trusted = map
-            .shards
-            .iter()
-            .any(|it| it.cluster == from && is_current(it));
-        if is_trusted && !state.is_copy_in(self.core.cluster) && state.would_learn(map) {
+        let senders = (map.shards.iter()).filter(|it| it.cluster == from && is_current(it));
+        // A cluster that was removed and added again is in the map twice.
+        let Some(sender) = senders.min_by_key(|it| it.is_removed) else {
+            return Ok(());
+        };
+        if state.is_copy_in(self.core.cluster) || state.map.id != map.id {
+            return Ok(());
+        }
+        self.judge(sender.id, map).await?;
+        let is_fenced = |table: &Table| table.fence.is_some() || table.pending.is_some();
+        if self.routing().table().is_none_or(|table| is_fenced(&table)) {
+            return Ok(());
+        }
+        if state.is_reassured_by(sender.id, map) {
+            self.commit(&Step::Witness(sender.id, map.clone(), None))
+                .await?;
+        } else if *map != state.map && state.would_learn(map) {
             self.commit(&Step::Learn(map.clone())).await?;
         }
         Ok(())

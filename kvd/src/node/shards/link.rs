@@ -3,15 +3,17 @@
 //! They use the peer port, whose handshake proves the cluster secret and the caller's cluster id. A
 //! step also names the cluster that it is meant for, since addresses are reused.
 
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvd_core::command::session::shard::Request as Command;
+use kvd_core::level::HISTORY_LEVEL;
 use kvd_core::resp::Reply;
-use kvd_core::shards::wire::Wire;
-use kvd_core::shards::{Endowment, Holdings, Map, Member, Shard, ShardId, Step};
+use kvd_core::shards::wire::{Appended, Wire};
+use kvd_core::shards::{Endowment, Holdings, Map, Member, Shard, ShardId, Step, Stock};
 use kvd_core::{wire_enum, wire_struct};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -30,6 +32,8 @@ pub(super) enum Call {
     Command(Command),
     /// The reply is an encoded [`Endowment`].
     Endow,
+    /// Tells this cluster, which has no shards, that it has the address of that shard of the map.
+    Displace(u128, ShardId, Map),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -58,12 +62,61 @@ pub(super) struct Description {
     pub(super) members: Vec<Member>,
     /// Its set of shards, and its id there.
     pub(super) place: Option<(u128, ShardId)>,
-    /// It is a restored copy of that shard.
+    /// It is a restored copy of that shard, or is otherwise fenced until it replaces it.
     pub(super) is_copy: bool,
     pub(super) map: Option<Map>,
     /// `None` without a quorum.
     pub(super) capacity: Option<Capacity>,
     pub(super) contents: Option<Contents>,
+    /// `None` from 0.3.0.
+    pub(super) standing: Appended<Standing>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Standing {
+    pub(super) level: u64,
+    /// Why it serves no keys.
+    pub(super) fence: Option<String>,
+    /// Every other shard has answered this member since its start, and none has fenced it.
+    pub(super) has_heard_all: bool,
+    /// With the contents: what a copy brings, or the doubted slots of a shard that serves.
+    pub(super) stock: Option<Stock>,
+}
+
+impl Description {
+    pub(super) fn is_from_leader(&self) -> bool {
+        self.report.leader == Some(self.report.reporter)
+    }
+
+    pub(super) fn has_move_to(&self, id: ShardId) -> bool {
+        (self.report.moving).is_some_and(|(phase, (_, peer))| phase.is_outgoing() && peer == id)
+    }
+
+    pub(super) fn keeps_history(&self) -> bool {
+        (self.standing.0.as_ref()).is_some_and(|it| it.level >= HISTORY_LEVEL.into())
+    }
+
+    /// Only an answer with the map tells.
+    pub(super) fn is_stand_in(&self) -> bool {
+        self.map.as_ref().is_some_and(Map::is_of_stand_in)
+    }
+
+    pub(super) fn stock(&self) -> Option<&Stock> {
+        self.standing.0.as_ref()?.stock.as_ref()
+    }
+
+    /// Whether it is from a cluster without shards that has both addresses of `member`, so that the
+    /// clients of that member reach it.
+    fn is_in_place_of(&self, member: &Member) -> bool {
+        let has_port = |own: &Member| {
+            let is_same = |tls| own.client_addr(tls) == member.client_addr(tls);
+            [false, true]
+                .into_iter()
+                .any(|tls| own.client_addr(tls).is_some() && is_same(tls))
+        };
+        let own = self.members.iter().find(|it| it.id == self.report.reporter);
+        self.place.is_none() && self.standing.0.is_some() && own.is_some_and(has_port)
+    }
 }
 
 /// What a source checks before it moves slots to a shard.
@@ -111,7 +164,7 @@ impl DefaultLogin {
     }
 }
 
-wire_enum!(Call { 1 => Describe(question), 2 => Step(to, step, digest), 3 => Command(command), 4 => Endow });
+wire_enum!(Call { 1 => Describe(question), 2 => Step(to, step, digest), 3 => Command(command), 4 => Endow, 5 => Displace(to, id, map) });
 wire_enum!(Depth { 1 => Glance, 2 => Current, 3 => Full });
 wire_struct!(Question {
     fingerprint,
@@ -125,7 +178,14 @@ wire_struct!(Description {
     is_copy,
     map,
     capacity,
-    contents
+    contents,
+    standing
+});
+wire_struct!(Standing {
+    level,
+    fence,
+    has_heard_all,
+    stock
 });
 wire_struct!(Capacity {
     level,
@@ -208,14 +268,28 @@ impl ShardNode {
         shard: &Shard,
         question: &Question,
     ) -> Result<Description, String> {
-        let ask = async |member: &Member| match self.describe(&member.raft_addr, question).await? {
-            answer if answer.report.cluster == shard.cluster => Ok(answer),
-            _ => Err(format!("another cluster answers at {}", member.raft_addr)),
+        let strangers = Mutex::new(Vec::new());
+        let ask = async |member: &Member| {
+            let answer = self.describe(&member.raft_addr, question).await?;
+            let is_shard = answer.report.cluster == shard.cluster;
+            self.routing().note_address(member.id, is_shard);
+            if answer.is_in_place_of(member) {
+                let stranger = (member.raft_addr.clone(), answer.report.cluster);
+                strangers
+                    .lock()
+                    .expect("no panic while held")
+                    .push(stranger);
+            }
+            if is_shard {
+                return Ok(answer);
+            }
+            // It may be that shard's replacement, and know of this shard's.
+            answer.map.iter().for_each(|map| self.judge_succession(map));
+            Err(format!("another cluster answers at {}", member.raft_addr))
         };
         let contacts = self.routing().contacts(shard);
         let mut best = Err("it has no members".to_owned());
-        let from_leader =
-            |answer: &Description| answer.report.leader == Some(answer.report.reporter);
+        let from_leader = Description::is_from_leader;
         // The others are asked only if the first is not the leader.
         for members in [contacts.get(..1), contacts.get(1..)].into_iter().flatten() {
             let mut answers = FuturesUnordered::new();
@@ -239,8 +313,32 @@ impl ShardNode {
             }
         }
         let report = best.as_ref().ok().map(|answer| answer.report.clone());
-        self.routing().record(shard, report);
+        let standing = best.as_ref().ok().and_then(|it| it.standing.0.as_ref());
+        let fence = standing.and_then(|it| it.fence.clone());
+        self.routing().record(shard, report, fence);
+        // While the shard has a member left, that member deals with one on an empty disk.
+        if !best.as_ref().is_ok_and(|answer| answer.place.is_some()) {
+            let strangers = std::mem::take(&mut *strangers.lock().expect("no panic while held"));
+            for (addr, cluster) in strangers {
+                Box::pin(self.displace(shard, &addr, cluster)).await;
+            }
+        }
         best
+    }
+
+    /// Has the cluster fence itself that answers in the place of a member of `shard`.
+    async fn displace(&self, shard: &Shard, addr: &str, cluster: u128) {
+        // Only a shard that serves is known to be up to date about the addresses.
+        let table = self.routing().shared().filter(|it| {
+            let is_current = it.state.others().any(|other| other == shard);
+            is_current && it.fence.is_none() && !it.is_checking() && !it.state.is_removed()
+        });
+        if let Some(table) = table.filter(|_| self.leads()) {
+            let call = Call::Displace(cluster, shard.id, table.state.map.clone());
+            let (request, patience) = (call.into_request().encode(), self.core.peer_timeout());
+            // The next contact tries again.
+            drop(self.call(addr, request, patience).await);
+        }
     }
 
     /// Has another shard apply a step, and repeats it until there is an outcome or `patience` ends.

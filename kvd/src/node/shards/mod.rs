@@ -8,10 +8,13 @@ mod answer;
 mod gossip;
 mod link;
 mod mover;
+mod remove;
 mod replace;
 mod settle;
 mod status;
+mod survey;
 mod target;
+mod witness;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -114,7 +117,12 @@ impl ShardNode {
             .await
             .is_ok();
         if is_shard {
-            tokio::join!(Box::pin(self.gossip()), Box::pin(self.run_settling()));
+            tokio::join!(
+                Box::pin(self.check_start()),
+                Box::pin(self.gossip()),
+                Box::pin(self.run_settling()),
+                Box::pin(self.record_fences()),
+            );
         }
     }
 
@@ -160,8 +168,8 @@ impl ShardNode {
             Command::Move(request) if request.is_check => self.check_move(request).await,
             Command::Move(request) => self.move_slots(request).await,
             Command::Measure(range) => self.measure(range).await,
-            Command::Remove(name) => self.remove(&name).await,
-            Command::Replace(replacement) => self.replace(replacement).await,
+            Command::Remove(name) => Box::pin(self.remove(&name)).await,
+            Command::Replace(replacement) => Box::pin(self.replace(replacement)).await,
             Command::Claim(range) => self.claim(range).await,
             Command::Reserve(token, time_ms) => self.reserve(token, time_ms).await,
         }

@@ -35,6 +35,8 @@ pub(in crate::node) struct Mover {
     command: tokio::sync::Mutex<()>,
     /// Held while a move is led or settled.
     pub(super) turn: tokio::sync::Mutex<()>,
+    /// Held by a SHARD REPLACE, so that a repeated one finds its outcome.
+    pub(super) replacing: tokio::sync::Mutex<()>,
     /// The measured speed of copies, in cost per second.
     rate: AtomicU64,
     /// A token and its end. It keeps two operators apart, and safety does not depend on it.
@@ -46,6 +48,7 @@ impl Default for Mover {
         Mover {
             command: Default::default(),
             turn: Default::default(),
+            replacing: Default::default(),
             rate: AtomicU64::new(FIRST_RATE),
             reservation: Mutex::default(),
         }

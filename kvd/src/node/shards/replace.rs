@@ -1,94 +1,157 @@
-//! SHARD REPLACE: this cluster, restored or empty, takes the place of a stopped shard.
+//! SHARD REPLACE: this cluster, restored, empty or fenced, takes the place of a shard.
+//!
+//! `kvd_core::shards::Succession` decides. This asks, and proposes its steps.
 
-use std::collections::BTreeSet;
-
-use futures_util::future::join_all;
 use kvd_core::command::session::shard::Replacement;
-use kvd_core::level::REFOUND_LEVEL;
+use kvd_core::keyspace::SlotRange;
+use kvd_core::level::{HISTORY_LEVEL, REFOUND_LEVEL};
 use kvd_core::resp::Reply;
-use kvd_core::shards::{Endowment, Holdings, Map, Shard, ShardId, State, Step, reconcile};
+use kvd_core::shards::{Conflict, Endowment, Holdings, Map, Plan, Shard, ShardId, Step, Stock};
+use kvd_core::shards::{Succession, is_importing, joined, show_ranges};
 use tokio::time::{Instant, sleep};
 
-use super::link::{DefaultLogin, Depth, Description, Question};
-use super::{Outcome, RETRY_AFTER, ShardNode, fields, reason, refusal};
-
-/// The merged map, and every answer.
-struct Survey {
-    map: Map,
-    answers: Vec<Description>,
-    /// The address and login of a member with a quorum; if possible, of a shard that serves.
-    sponsor: Option<(String, DefaultLogin)>,
-}
+use super::link::{Depth, Question};
+use super::survey::{Others, Survey, as_running};
+use super::{Outcome, RETRY_AFTER, ShardNode, reason, refusal};
+use crate::routing::Table;
 
 impl ShardNode {
     pub(super) async fn replace(&self, request: Replacement) -> Outcome<Reply> {
         self.await_own_addresses().await?;
+        let _one = self.core.mover.replacing.lock().await;
         self.catch_up().await?;
+        self.await_check().await?;
         let (table, cluster) = (self.routing().shared(), self.core.cluster);
+        if let Some(table) = table.as_ref().filter(|table| !table.awaits_replace()) {
+            return answer_again(table, request.name.as_deref());
+        }
         let state = table.as_ref().map(|table| &table.state);
-        if let Some(state) = state.filter(|state| !state.is_copy_in(cluster)) {
-            // The command is being repeated, or was sent to the wrong cluster.
-            let own = state.own();
-            let is_named = request.name.as_ref().is_none_or(|name| *name == own.name);
-            return match own.generation > 0 && !state.is_superseded() {
-                _ if own.is_removed => refusal(format!(
-                    "ERR this was {}, which has been removed; use a new cluster",
-                    own.name
-                )),
-                true if is_named => Ok(summary(&state.map, own)),
-                true => refusal(format!("ERR this cluster is {} already", own.name)),
-                false => refusal(format!("ERR this is the original {}, not a copy", own.name)),
-            };
-        }
+        let has_diverged = state.is_some_and(|state| !state.is_copy_in(cluster));
         let survey = self.survey(state, &request.contacts).await?;
-        let own = self.successor(&survey, state, request.name.as_deref())?;
-        let holdings = self.read(Holdings::read).await?;
-        let (mut map, mut running, mut waiting) = (survey.map.clone(), Vec::new(), Vec::new());
-        for shard in survey.map.live().filter(|shard| shard.id != own.id) {
-            match survey.holdings_of(shard, &request.gone)? {
-                Some(theirs) => waiting.push((shard.id, theirs)),
-                None => running.push(shard),
-            }
+        let old = survey.replaced(state, request.name.as_deref())?;
+        let mut others = survey.others(old.id, &request.gone)?;
+        let is_blank = self.is_blank_beside(old);
+        let brought = || self.read(move |view| Stock::brought(view, is_blank));
+        let (holdings, stock) = brought().await?;
+        let mut succession = Succession {
+            own: old.succeeded_by(cluster, self.members(&[])),
+            old_cluster: old.cluster,
+            holdings,
+            stock,
+            known: survey.map.clone(),
+            awaited: others.awaited.clone(),
+            writes: request.writes,
+            keeps_doubts: self.keeps_history(),
+        };
+        let mut endowment = self.endowment(&survey, &succession.holdings).await?;
+        let forecast = self.plan(&succession, &others, has_diverged).await?;
+        if request.is_check {
+            return Ok(report(&succession, &forecast, &forecast, has_diverged));
         }
-        let endowment = self.endowment(&survey, &holdings).await?;
-        for shard in running.into_iter().filter(|_| !request.is_check) {
-            let step = Step::Replace(own.clone(), holdings.clone());
+        if state.is_none() {
+            // The other shards redirect here as soon as they have admitted it.
+            self.stand_in(old.id, survey.map.clone()).await?;
+            (succession.holdings, succession.stock) = brought().await?;
+            endowment = self.endowment(&survey, &succession.holdings).await?;
+        }
+        let plan = self
+            .gain_admission(&succession, &mut others, has_diverged)
+            .await?;
+        let reply = report(&succession, &plan, &forecast, has_diverged);
+        self.commit(&succession.conclusion(plan, endowment)).await?;
+        tracing::info!(shard = old.name, "this cluster has replaced the shard");
+        if let Err(error) = self.sync().await {
+            tracing::warn!(
+                reason = reason(&error),
+                "the other shards learn the map later"
+            );
+        }
+        Ok(reply)
+    }
+
+    /// Has every running shard commit this cluster. Returns the final plan.
+    async fn gain_admission(
+        &self,
+        succession: &Succession,
+        others: &mut Others,
+        has_diverged: bool,
+    ) -> Outcome<Plan> {
+        let mut done = Vec::new();
+        loop {
+            let plan = self.plan(succession, others, has_diverged).await?;
+            let is_new = |shard: &&Shard| succession.known.shard(shard.id).is_none();
+            if let Some(new) = plan.map.live().find(is_new) {
+                return refusal(format!("TRYAGAIN {} has been added meanwhile", new.name));
+            }
+            let next = succession.next(&others.running, &done);
+            let Some(shard) = next.and_then(|it| succession.known.shard(it.id)) else {
+                return match plan.taken.is_empty() {
+                    true => Ok(plan),
+                    false => refusal("TRYAGAIN slots have changed hands meanwhile"),
+                };
+            };
+            let step = match others.old.contains(&shard.id) {
+                true => self.old_admission(succession, others, shard).await,
+                false => succession.admission(&others.running, &plan, shard.id),
+            };
             self.send(shard, step, None, self.core.settings.write_timeout)
                 .await?;
             // Only now is its map final about the old cluster.
-            let answer = self
-                .sight(shard, &Question::bare(Depth::Current))
-                .await
-                .ok();
-            let Some(theirs) = answer.and_then(|answer| answer.capacity.and(answer.map)) else {
+            let Ok(answer) = self.sight(shard, &Question::bare(Depth::Full)).await else {
                 return refusal(format!("TRYAGAIN {} does not answer", shard.name));
             };
-            map.merge(&theirs, None);
+            others.running.retain(|it| it.id != shard.id);
+            others.running.push(as_running(shard, &answer)?);
+            done.push(shard.id);
         }
-        if let Some(new) = map
-            .live()
-            .find(|shard| survey.map.shard(shard.id).is_none())
-        {
-            return refusal(format!("TRYAGAIN {} has been added meanwhile", new.name));
-        }
-        map.learn_shard(&own);
-        let map = reconcile(map, own.id, &holdings, &waiting);
-        let reply = summary(&map, &own);
-        if !request.is_check {
-            let step = match endowment {
-                Some(endowment) => Step::Refound(own.id, map, endowment),
-                None => Step::Rejoin(own.id, map),
+    }
+
+    /// The step for a shard below `HISTORY_LEVEL`. It has no room for the map, which goes first.
+    async fn old_admission(&self, succession: &Succession, others: &Others, shard: &Shard) -> Step {
+        if has_move_with(others, shard.id, succession.own.id) {
+            let mut map = succession.agreed(&others.running);
+            map.learn_shard(&succession.own);
+            let question = Question {
+                map: Some(map),
+                ..Question::bare(Depth::Glance)
             };
-            self.commit(&step).await?;
-            tracing::info!(shard = own.name, "this cluster has replaced the shard");
-            if let Err(error) = self.sync().await {
-                tracing::warn!(
-                    reason = reason(&error),
-                    "the other shards learn the map later"
-                );
-            }
+            drop(self.sight(shard, &question).await);
         }
-        Ok(reply)
+        Step::Replace(succession.own.clone(), succession.holdings.clone())
+    }
+
+    /// Refuses unless every cluster can take its part in the plan.
+    async fn plan(
+        &self,
+        succession: &Succession,
+        others: &Others,
+        has_diverged: bool,
+    ) -> Outcome<Plan> {
+        let plan = (succession.plan(&others.running)).map_err(|it| question(succession, &it))?;
+        for id in &others.old {
+            let taken = plan.taken.iter().filter(|(from, _)| from == id);
+            let cannot = match &joined(taken.map(|(_, run)| run.range))[..] {
+                [] if has_diverged && has_move_with(others, *id, succession.own.id) => {
+                    "end its move with this cluster".to_owned()
+                }
+                [] => continue,
+                taken => format!("give up its copy of the slots {}", show_ranges(taken)),
+            };
+            return refusal(format!(
+                "ERR {} needs feature level {HISTORY_LEVEL} to {cannot}; upgrade it first",
+                name_of(&succession.known, *id)
+            ));
+        }
+        if !succession.keeps_doubts && (has_diverged || !plan.strays.is_empty()) {
+            self.core
+                .await_level("shard|replace", HISTORY_LEVEL)
+                .await?;
+            return refusal("TRYAGAIN the feature level has risen meanwhile");
+        }
+        match self.read(is_importing).await? {
+            true => refusal("ERR an import is in progress"),
+            false => Ok(plan),
+        }
     }
 
     /// Checks the login against another shard's, and fetches what an empty cluster lacks.
@@ -134,125 +197,86 @@ impl ShardNode {
         }
         Ok(())
     }
+}
 
-    /// Asks the contacts, and every member in the maps that they lead to.
-    async fn survey(&self, own: Option<&State>, contacts: &[String]) -> Outcome<Survey> {
-        let (mut map, mut answers) = (own.map(|state| state.map.clone()), Vec::new());
-        let (question, mut asked) = (Question::bare(Depth::Full), BTreeSet::new());
-        let mut sponsor = None;
-        loop {
-            let members = map
-                .iter()
-                .flat_map(Map::live)
-                .flat_map(|shard| &shard.members);
-            let addrs = contacts
-                .iter()
-                .chain(members.map(|member| &member.raft_addr));
-            let new = Vec::from_iter(addrs.filter(|addr| asked.insert((*addr).clone())).cloned());
-            if new.is_empty() {
-                break;
-            }
-            let found = join_all(new.iter().map(|addr| self.describe(addr, &question))).await;
-            for (addr, answer) in new.iter().zip(found) {
-                let answer = match answer {
-                    Ok(answer) if answer.report.cluster != self.core.cluster => answer,
-                    Err(cause) if contacts.contains(addr) => {
-                        return refusal(format!("ERR cannot ask {addr}: {cause}"));
-                    }
-                    _ => continue,
-                };
-                match (&mut map, &answer.map) {
-                    (Some(map), Some(theirs)) if map.id == theirs.id => map.merge(theirs, None),
-                    (None, Some(theirs)) => map = Some(theirs.clone()),
-                    _ if contacts.contains(addr) => {
-                        return refusal(format!("ERR {addr} is not one of this cluster's shards"));
-                    }
-                    _ => continue,
-                }
-                if let Some(contents) = &answer.contents
-                    && (sponsor.is_none() || !answer.is_copy)
-                {
-                    sponsor = Some((addr.clone(), contents.login.clone()));
-                }
-                answers.push(answer);
-            }
-        }
-        match map {
-            Some(map) => Ok(Survey {
-                map,
-                answers,
-                sponsor,
-            }),
-            None => refusal("ERR this cluster has no map; give the address of another shard"),
-        }
-    }
+fn has_move_with(others: &Others, id: ShardId, peer: ShardId) -> bool {
+    let shard = others.running.iter().find(|it| it.id == id);
+    shard.is_some_and(|it| it.moving.is_some_and(|(_, (_, other))| other == peer))
+}
 
-    /// This cluster as the shard that it replaces, which must be stopped.
-    fn successor(
-        &self,
-        survey: &Survey,
-        own: Option<&State>,
-        name: Option<&str>,
-    ) -> Outcome<Shard> {
-        let old = match (own.map(State::own), name) {
-            (Some(own), Some(name)) if own.name != name => {
-                return refusal(format!("ERR this is a copy of {}, not of {name}", own.name));
-            }
-            (Some(own), _) => survey.map.live().find(|shard| shard.id == own.id),
-            (None, Some(name)) => survey.map.named(name),
-            (None, None) => {
-                return refusal("ERR this cluster is not a copy of a shard; name the shard");
-            }
-        };
-        let Some(old) = old else {
-            return refusal("ERR there is no such shard, or it has been removed");
-        };
-        if (survey.answers.iter()).any(|answer| answer.report.cluster == old.cluster) {
-            return refusal(format!(
-                "ERR {} is still running; stop all its members first",
-                old.name
-            ));
-        }
-        Ok(Shard {
-            cluster: self.core.cluster,
-            generation: old.generation + u64::from(old.cluster != self.core.cluster),
-            version: old.version + 1,
-            members: self.members(&[]),
-            ..old.clone()
-        })
+fn name_of(map: &Map, id: ShardId) -> &str {
+    map.shard(id).map_or("a shard", |shard| &shard.name)
+}
+
+/// The command is being repeated, or was sent to the wrong cluster.
+fn answer_again(table: &Table, name: Option<&str>) -> Outcome<Reply> {
+    let own = table.state.own();
+    match own.generation > 0 && !table.is_replaced {
+        _ if own.is_removed => refusal(format!(
+            "ERR this was {}, which has been removed; use a new cluster",
+            own.name
+        )),
+        true if name.is_none_or(|name| name == own.name) => Ok(summary(&table.state.map, own, [])),
+        true => refusal(format!("ERR this cluster is {} already", own.name)),
+        false => refusal(format!("ERR this is the original {}, not a copy", own.name)),
     }
 }
 
-impl Survey {
-    /// `None` for a shard that is running; otherwise what its own replacement will bring.
-    fn holdings_of(&self, shard: &Shard, gone: &[String]) -> Outcome<Option<Holdings>> {
-        let is_it =
-            |answer: &&Description| answer.place.map(|(_, id)| id) == Some::<ShardId>(shard.id);
-        let answers = || self.answers.iter().filter(is_it);
-        if answers().any(|answer| answer.report.cluster == shard.cluster && !answer.is_copy) {
-            return Ok(None);
-        }
-        let copy = answers().find_map(|answer| answer.contents.as_ref().filter(|_| answer.is_copy));
-        match copy {
-            Some(contents) => Ok(Some(contents.holdings.clone())),
-            None if gone.contains(&shard.name) => Ok(Some(Holdings::default())),
-            None => refusal(format!(
-                "ERR {} does not answer; start it, or give the address of its restored copy",
-                shard.name
-            )),
-        }
-    }
-}
-
-/// The slots that the shard serves and those that it has lost, as text.
-fn summary(map: &Map, own: &Shard) -> Reply {
-    let ranges = |lost| {
-        let ranges = map.ranges_of(own.id, lost).into_iter();
-        Reply::Array(ranges.map(|range| Reply::bulk(range.to_string())).collect())
+/// The refusal that asks the operator to choose.
+fn question(succession: &Succession, conflict: &Conflict) -> Reply {
+    let Succession { known, own, .. } = succession;
+    let Some((first, _)) = conflict.written.first() else {
+        return Reply::error(format!(
+            "ERR this cluster has taken keys in the slots {}, which are not those of {}; save them, \
+             then repeat with --discard-writes (DISCARDWRITES). The lost slots will be: {}",
+            show_ranges(&conflict.strays),
+            own.name,
+            show_ranges(&conflict.lost)
+        ));
     };
-    fields([
-        ("name", Reply::bulk(own.name.clone())),
-        ("slots", ranges(false)),
-        ("lost", ranges(true)),
-    ])
+    let mut names = Vec::from_iter(conflict.written.iter().map(|(id, _)| name_of(known, *id)));
+    names.sort_unstable();
+    names.dedup();
+    let slots = joined(conflict.written.iter().map(|(_, range)| *range));
+    let newer = match *first == own.id {
+        true => "another shard",
+        false => "this cluster",
+    };
+    Reply::error(format!(
+        "ERR {newer} has a newer copy of the slots {} than {}, which may have taken writes to them \
+         since; choose with --keep-writes (KEEPWRITES) to keep the older copy and those writes, or \
+         --discard-writes (DISCARDWRITES) to serve the newer copy",
+        show_ranges(&slots),
+        names.join(" and ")
+    ))
+}
+
+/// The summary, with what else the operator has to know.
+fn report(succession: &Succession, plan: &Plan, forecast: &Plan, has_diverged: bool) -> Reply {
+    // A restored copy has taken no writes, so it drops nothing that its backup lacks.
+    let dropped = plan.dropped.iter().filter(|_| has_diverged).copied();
+    let notes = [
+        ("taken", joined(forecast.taken.iter().map(|it| it.1.range))),
+        ("older", plan.older.clone()),
+        ("dropped", dropped.collect()),
+        ("kept", plan.strays.clone()),
+    ];
+    summary(&plan.map, &succession.own, notes)
+}
+
+/// The slots that the shard serves and those that it has lost, as text, and the notes that name slots.
+fn summary<const N: usize>(
+    map: &Map,
+    own: &Shard,
+    notes: [(&'static str, Vec<SlotRange>); N],
+) -> Reply {
+    let slots = [("slots", false), ("lost", true)];
+    let slots = slots.map(|(name, lost)| (name, map.ranges_of(own.id, lost)));
+    let notes = notes.into_iter().filter(|(_, ranges)| !ranges.is_empty());
+    let lists = slots.into_iter().chain(notes).map(|(name, ranges)| {
+        let ranges = ranges.iter().map(|range| Reply::bulk(range.to_string()));
+        (Reply::bulk(name), Reply::Array(ranges.collect()))
+    });
+    let name = (Reply::bulk("name"), Reply::bulk(own.name.clone()));
+    Reply::Map([name].into_iter().chain(lists).collect())
 }

@@ -58,29 +58,6 @@ impl ShardNode {
         drop(timeout(self.core.settings.hold / 50, join_all(told)).await);
     }
 
-    /// A source does not deliver an abort to a removed target. It does keep a handover until that is
-    /// acknowledged, so a move that it no longer has was aborted.
-    async fn drop_forgotten_copy(&self) -> Outcome {
-        let Some(table) = self.routing().table() else {
-            return Ok(());
-        };
-        let state = &table.state;
-        if let Some((Phase::Importing | Phase::Ready, _, details)) = state.moving()
-            && let Some(source) = state.map.shard(details.peer)
-            && source.cluster == details.peer_cluster
-            && let Ok(answer) = self.exchange(source, Depth::Current).await
-            && answer.capacity.is_some()
-            && (answer.report.moving).is_none_or(|(_, (_, peer))| peer != state.own().id)
-        {
-            let id = MoveId {
-                source: source.cluster,
-                number: details.number,
-            };
-            self.commit(&Step::Conclude(id, None)).await?;
-        }
-        Ok(())
-    }
-
     /// Deletes the records that a move has left, in bounded entries.
     pub(super) async fn discard_leftovers(&self) -> Outcome {
         while self
@@ -97,9 +74,11 @@ impl ShardNode {
         let mut changes = self.routing().changes();
         loop {
             let has_work = changes.wait_for(|table| {
-                let table = table.as_ref().filter(|table| table.fence.is_none());
+                let table = table
+                    .as_ref()
+                    .filter(|it| it.fence.is_none() && !it.is_checking());
                 table.is_some_and(|table| match table.state.moving() {
-                    Some((phase, ..)) => phase.is_outgoing() || table.state.is_removed(),
+                    Some((phase, ..)) => phase.is_outgoing(),
                     None => table.state.has_leftovers(),
                 })
             });
@@ -108,9 +87,7 @@ impl ShardNode {
             }
             if self.leads()
                 && let Ok(_turn) = self.core.mover.turn.try_lock()
-                && let Err(error) = (self.settle().await)
-                    .and(self.drop_forgotten_copy().await)
-                    .and(self.discard_leftovers().await)
+                && let Err(error) = (self.settle().await).and(self.discard_leftovers().await)
             {
                 tracing::debug!(reason = reason(&error), "a move is not settled yet");
             }

@@ -66,6 +66,14 @@ impl ShardNode {
             Some(table) => (&table.state.map, table.state.own()),
             None => (&Map::new(0, alone.clone()), &alone),
         };
+        let fenced = table.as_ref().and_then(|table| {
+            let reason = reason(table.fence.as_ref()?);
+            Some(match report.keys.filter(|_| table.state.is_stand_in()) {
+                Some(1) => format!("{reason}. It keeps the 1 key that it has taken"),
+                Some(keys @ 2..) => format!("{reason}. It keeps the {keys} keys that it has taken"),
+                _ => reason.to_owned(),
+            })
+        });
         let describe = |shard: &Shard| match shard.id == own.id {
             true => {
                 let current = Shard {
@@ -76,6 +84,7 @@ impl ShardNode {
                 let sighting = Sighting {
                     report: report.clone(),
                     is_reachable: true,
+                    fence: fenced.clone(),
                 };
                 describe(map, &current, Some(sighting))
             }
@@ -87,11 +96,10 @@ impl ShardNode {
             let stem = shard.name.trim_end_matches(|c: char| c.is_ascii_digit());
             (stem.to_owned(), shard.name.len(), shard.name.clone())
         });
-        let fence = table.as_ref().and_then(|table| table.fence.as_ref());
         ShardsStatus {
             sharded: table.as_ref().is_some_and(|table| table.state.is_shared()),
             own: own.name.clone(),
-            fenced: fence.map(|fence| reason(fence).to_owned()),
+            fenced,
             shards,
         }
     }
@@ -103,7 +111,7 @@ fn slots(range: SlotRange) -> Slots {
 
 fn describe(map: &Map, shard: &Shard, sighting: Option<Sighting>) -> ShardStatus {
     let reachable = sighting.as_ref().is_some_and(|it| it.is_reachable);
-    let report = sighting.map(|it| it.report).unwrap_or_default();
+    let (report, fenced) = sighting.map(|it| (it.report, it.fence)).unwrap_or_default();
     let ranges = |lost| {
         map.ranges_of(shard.id, lost)
             .into_iter()
@@ -140,6 +148,7 @@ fn describe(map: &Map, shard: &Shard, sighting: Option<Sighting>) -> ShardStatus
         slots: ranges(false),
         lost_slots: ranges(true),
         reachable,
+        fenced,
         leader: leader.map(|leader| leader.name.clone()),
         keys: report.keys,
         moving,

@@ -27,7 +27,10 @@ impl ShardNode {
             (Some(shard), _) if shard == state.own() => {
                 refusal(format!("ERR {to} has these slots already"))
             }
-            (Some(shard), None) => Ok(shard.clone()),
+            (Some(shard), None) => {
+                Box::pin(self.check_history(request.range)).await?;
+                Ok(shard.clone())
+            }
         }
     }
 

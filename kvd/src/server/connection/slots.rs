@@ -16,7 +16,7 @@ use super::batch::resolve;
 use super::reads::failed;
 use super::{Session, internal};
 use crate::node::Reading;
-use crate::routing::Table;
+use crate::routing::{Table, still_checking};
 use crate::server::request::Request;
 use crate::server::{Host, Shared};
 
@@ -43,19 +43,23 @@ impl Hold {
 type Need = (&'static Spec, Result<SlotUse, Reply>);
 
 impl<S: Host> Session<S> {
-    /// Waits while a move holds any of the requests. Then returns the reply of each that is not to be
-    /// executed here.
+    /// Waits while a move or the check at a start holds any of the requests. Then returns the reply of
+    /// each that is not to be executed here.
     async fn place(&self, needs: &[Need], hold: &mut Hold) -> Vec<Option<Reply>> {
         let routing = &self.shared.routing;
         let mut table = routing.shared();
         let is_held = |table: &Table| {
-            let mut wanted = needs.iter().filter_map(|(_, wanted)| wanted.as_ref().ok());
-            table.fence.is_none()
-                && wanted.any(|it| table.state.ownership.verdict(*it) == Verdict::Hold)
+            let is_held = |(spec, wanted): &Need| match table.is_checking() {
+                true => self.judge(table, spec, wanted) == Ok(Verdict::Hold),
+                false => wanted
+                    .as_ref()
+                    .is_ok_and(|it| table.state.ownership.verdict(*it) == Verdict::Hold),
+            };
+            table.fence.is_none() && needs.iter().any(is_held)
         };
         let mut is_late = false;
         if hold.retries > 0 || table.as_deref().is_some_and(is_held) {
-            if hold.until.is_none() {
+            if hold.until.is_none() && !table.as_deref().is_some_and(Table::is_checking) {
                 routing.counters.holds.fetch_add(1, Relaxed);
             }
             let until = *hold
@@ -76,6 +80,7 @@ impl<S: Host> Session<S> {
             let refusal = table
                 .as_ref()
                 .and_then(|table| match self.judge(table, spec, wanted) {
+                    Ok(Verdict::Hold) if table.is_checking() => Some(still_checking()),
                     Ok(Verdict::Hold) => Some(try_again()),
                     placed => placed.err(),
                 });
@@ -93,7 +98,7 @@ impl<S: Host> Session<S> {
     ) -> Result<Verdict, Reply> {
         let wanted = wanted.clone()?;
         let verdict = table.state.ownership.verdict(wanted);
-        if let Some(fence) = &table.fence {
+        if table.fence.is_some() || table.is_checking() {
             let is_allowed = match wanted {
                 // READONLY asks for stale data, which lets an operator look into a restored copy.
                 SlotUse::Read(_) => self.readonly && verdict == Verdict::Serve,
@@ -101,7 +106,11 @@ impl<S: Host> Session<S> {
                 SlotUse::None => self.readonly || !spec.has(Flags::INTERPRETED),
                 _ => false,
             };
-            return is_allowed.then_some(verdict).ok_or_else(|| fence.clone());
+            return match &table.fence {
+                _ if is_allowed => Ok(verdict),
+                Some(fence) => Err(fence.clone()),
+                None => Ok(Verdict::Hold),
+            };
         }
         match verdict {
             Verdict::Elsewhere(slot) => {

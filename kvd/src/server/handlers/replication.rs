@@ -68,7 +68,8 @@ impl<S: Host> Session<S> {
             drop(host.read(ReadLevel::Linearizable, 0).await);
             // Just after a start or an addition, it would have to guess a primary.
             let deadline = Instant::now() + self.settings.values.election_timeout;
-            while routing.has_unseen_shard() && Instant::now() < deadline {
+            let is_checking = || routing.shared().is_some_and(|table| table.is_checking());
+            while (routing.has_unseen_shard() || is_checking()) && Instant::now() < deadline {
                 sleep(SIGHTING_POLL).await;
             }
         }

@@ -143,7 +143,7 @@ impl<S: Host> Session<S> {
         let leaving = ownership.state.range_in(Phase::Moved);
         let stays =
             |slot| ownership.owned.contains(slot) || leaving.is_some_and(|it| it.contains(slot));
-        let moved = channels.filter(|name| table.state.is_superseded() || !stays(slot(name)));
+        let moved = channels.filter(|name| table.fence.is_some() || !stays(slot(name)));
         match Vec::from_iter(moved.cloned()) {
             names if names.is_empty() => Vec::new(),
             names => self.unsubscribe(Family::Shard, names),

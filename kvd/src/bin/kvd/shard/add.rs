@@ -211,6 +211,7 @@ fn imagined(name: String) -> ShardStatus {
         slots: Vec::new(),
         lost_slots: Vec::new(),
         reachable: true,
+        fenced: None,
         keys: Some(0),
         moving: None,
         members: Vec::new(),

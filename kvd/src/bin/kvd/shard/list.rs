@@ -29,8 +29,8 @@ pub(super) fn list(seed: &Endpoint, json: bool) -> Result {
     Ok(())
 }
 
-/// A table of the shards, then a line for each move and for each shard's lost slots. There is no
-/// final newline.
+/// A table of the shards, then a line for each move, each shard's lost slots and each other shard's
+/// fence. There is no final newline.
 pub(crate) fn render(status: &ShardsStatus) -> String {
     let rows = status.shards.iter().map(|shard| row(status, shard));
     let mut lines = vec![output::table(HEADINGS, rows)];
@@ -39,6 +39,10 @@ pub(crate) fn render(status: &ShardsStatus) -> String {
     for shard in status.shards.iter().filter(|it| !it.lost_slots.is_empty()) {
         let (name, lost) = (printable(&shard.name), Slots::of(&shard.lost_slots));
         lines.push(format!("{name} has lost {}; {CLAIM_HINT}", lost.phrase()));
+    }
+    for shard in status.shards.iter().filter(|it| it.name != status.own) {
+        let fence = shard.fenced.iter();
+        lines.extend(fence.map(|it| printable(&format!("{} is fenced: {it}", shard.name))));
     }
     lines.join("\n")
 }

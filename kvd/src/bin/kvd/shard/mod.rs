@@ -83,7 +83,7 @@ enum ShardCommand {
         #[command(flatten)]
         pace: PaceFlags,
     },
-    /// Let restored or empty clusters take the place of stopped shards
+    /// Let restored, empty or fenced clusters take the place of shards
     Replace(replace::ReplaceFlags),
     /// Serve the slots that were lost in a replacement again, empty
     Claim {

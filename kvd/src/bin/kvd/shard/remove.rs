@@ -13,8 +13,8 @@ pub(super) fn remove(seed: &Endpoint, name: &str, pace: PaceFlags, is_dry: bool)
     retry(GRACE, || shards.refresh())?;
     if let Err(unknown) = shards.find(name) {
         // For a name that is not listed, this only tells whether there ever was such a shard.
-        let removed = shards.call_any(&["SHARD", "REMOVE", name]);
-        removed.map_err(|_| unknown)?;
+        let removed = retry(GRACE, || shards.call_any(&["SHARD", "REMOVE", name]));
+        removed.map_err(|error| if error.is_transient { error } else { unknown })?;
         say!("{name} has been removed already");
         return Ok(());
     }

@@ -26,7 +26,41 @@ pub(super) struct ReplaceFlags {
     /// Another shard that is stopped for good, and will be replaced later; repeatable
     #[arg(long, value_name = "SHARD", value_delimiter = ',')]
     gone: Vec<String>,
+    /// Where an older copy of some slots has taken writes, keep it and drop the newer copy
+    #[arg(long, conflicts_with = "discard_writes")]
+    keep_writes: bool,
+    /// Drop such writes and serve the newer copy; also drop the keys that a cluster has taken in the
+    /// slots of other shards
+    #[arg(long)]
+    discard_writes: bool,
 }
+
+/// The fields that a reply has only if they name slots, and the words around those.
+const NOTES: [(&str, [&str; 2], &str); 4] = [
+    (
+        "taken",
+        ["takes", "would take"],
+        " from shards that served another copy",
+    ),
+    (
+        "older",
+        ["serves an old copy of", "would serve an old copy of"],
+        "; a shard that is gone had them later",
+    ),
+    (
+        "dropped",
+        ["deletes its keys of", "would delete its keys of"],
+        ", which had moved away, with any writes to them since it was put back",
+    ),
+    (
+        "kept",
+        [
+            "keeps the keys that it has taken in",
+            "would keep the keys that it has taken in",
+        ],
+        "; they are served after the claim",
+    ),
+];
 
 /// A cluster that takes part in a replacement.
 struct Cluster {
@@ -60,7 +94,7 @@ pub(super) fn replace(seed: &Endpoint, flags: &ReplaceFlags, is_dry: bool) -> Re
     clusters.sort_by_key(|cluster| !cluster.has_map);
     // All are checked first, so that a refusal changes nothing.
     for at in 0..clusters.len() {
-        let command = command_of(&clusters, at, contact.as_deref(), &flags.gone, true);
+        let command = command_of(&clusters, at, contact.as_deref(), flags, true);
         let link = &mut clusters[at].link;
         let reply = send(link, &command)?;
         if is_dry {
@@ -68,11 +102,18 @@ pub(super) fn replace(seed: &Endpoint, flags: &ReplaceFlags, is_dry: bool) -> Re
         }
     }
     for at in (0..clusters.len()).filter(|_| !is_dry) {
-        let command = command_of(&clusters, at, contact.as_deref(), &flags.gone, false);
+        let command = command_of(&clusters, at, contact.as_deref(), flags, false);
         let cluster = &mut clusters[at];
         let reply = send(&mut cluster.link, &command)?;
         report(&mut cluster.link, &reply, false)?;
         cluster.has_map = true;
+    }
+    if !flags.gone.is_empty() {
+        let gone = printable(&flags.gone.join(" and "));
+        say!(
+            "a backup of {gone} may have newer copies of some slots; replace that next, if possible \
+             before clients write"
+        );
     }
     Ok(())
 }
@@ -133,12 +174,14 @@ fn command_of(
     clusters: &[Cluster],
     at: usize,
     contact: Option<&str>,
-    gone: &[String],
+    flags: &ReplaceFlags,
     is_check: bool,
 ) -> Vec<String> {
     let mut command = vec!["SHARD", "REPLACE"];
     command.extend(clusters[at].name.iter().flat_map(|name| ["NAME", name]));
-    command.extend(gone.iter().flat_map(|name| ["GONE", name]));
+    command.extend(flags.gone.iter().flat_map(|name| ["GONE", name]));
+    command.extend(flags.keep_writes.then_some("KEEPWRITES"));
+    command.extend(flags.discard_writes.then_some("DISCARDWRITES"));
     command.extend(contact);
     for other in clusters.iter().filter(|other| other.id != clusters[at].id) {
         match &other.name {
@@ -180,6 +223,12 @@ fn report(link: &mut Link, reply: &Reply, is_dry: bool) -> Result {
     if !lost.is_empty() {
         let verb = if is_dry { "would lose" } else { "has lost" };
         say!("{name} {verb} {}; {CLAIM_HINT}", lost.phrase());
+    }
+    for (note, [does, would], rest) in NOTES {
+        if field(reply, note).is_ok() {
+            let verb = if is_dry { would } else { does };
+            say!("{name} {verb} {}{rest}", slots_in(note)?.phrase());
+        }
     }
     Ok(())
 }

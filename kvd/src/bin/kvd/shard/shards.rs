@@ -127,6 +127,7 @@ impl Shards {
         let shard = &self.status.shards[at];
         let problem = match (shard.reachable, shard.is_up()) {
             (_, true) => return Ok(()),
+            (true, false) if shard.fenced.is_some() => "is fenced",
             (true, false) => "has no quorum",
             (false, false) => "is down",
         };

@@ -27,7 +27,9 @@ const RECOUNT_AFTER: Duration = Duration::from_secs(5);
 
 /// The name of a shard that has others.
 fn name_in(table: Option<&Table>) -> Option<&str> {
-    let state = &table.filter(|table| table.state.is_shared())?.state;
+    let state = &table
+        .filter(|it| it.state.is_shared() && !it.state.is_stand_in())?
+        .state;
     Some(&state.own().name)
 }
 
