@@ -423,7 +423,14 @@ fn a_disk_that_is_put_back_is_fenced_or_harmless() {
         rollbacks: 1,
         ..NOTHING
     };
-    holds(quick, Bound { moves: 2, ..quick });
+    holds(
+        quick,
+        Bound {
+            writes: 2,
+            halves: 2,
+            ..quick
+        },
+    );
 }
 
 #[test]
