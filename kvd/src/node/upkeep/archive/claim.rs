@@ -25,15 +25,16 @@ impl Core {
         trusts_progress: bool,
     ) -> (Destination, Option<Piece>) {
         let claim = loop {
+            // First, since a store that hangs takes long to fail.
+            if self.has_data().await {
+                let mut state = self.archiver.state();
+                state.behind_since.get_or_insert(Instant::now());
+            }
             let claimed = self.try_claim(store, trusts_progress).await;
             self.archiver
                 .note(&claimed, |progress| &mut progress.log_error);
             if let Ok(claim) = claimed {
                 break claim;
-            }
-            if self.has_data().await {
-                let mut state = self.archiver.state();
-                state.behind_since.get_or_insert(Instant::now());
             }
             sleep(RETRY).await;
         };
