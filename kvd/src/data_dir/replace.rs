@@ -13,6 +13,9 @@ use super::{DataDirError, Identity, Stage, at, has_only, lock, make, sync_dir};
 /// The beginning of the name of a folder with a replaced node's files.
 pub(super) const REPLACED: &str = "replaced-";
 
+/// Gets its number only once it has all of a node's files, so a numbered folder always starts.
+const PARTIAL: &str = "replaced-partial";
+
 /// A node's files, in the order in which they are moved.
 const NAMES: [&str; 3] = ["NODE", "FENCED", "groups"];
 
@@ -53,7 +56,7 @@ pub(super) fn is_ready_for_restore(path: &Path) -> io::Result<bool> {
     if has_restored_part(path) {
         return Ok(true);
     }
-    let was_replaced = last_replaced(path).is_some() || path.join(MARKER).exists();
+    let was_replaced = last_number(path).is_some() || path.join(MARKER).exists();
     has_only(path, |entry| {
         match &*entry.file_name().unwrap_or_default().to_string_lossy() {
             "NODE" | "groups" => false,
@@ -68,9 +71,26 @@ fn last_number(path: &Path) -> Option<u32> {
     numbers.max()
 }
 
-/// The folder with the node that was replaced last.
+fn has(folder: &Path, name: &str) -> bool {
+    folder.join(name).exists()
+}
+
+fn has_files(folder: &Path) -> bool {
+    has(folder, "NODE") || has(folder, "groups")
+}
+
+/// The folder with the node that was replaced last; `None` while that node is half moved.
 pub fn last_replaced(path: &Path) -> Option<PathBuf> {
-    last_number(path).map(|number| path.join(format!("{REPLACED}{number}")))
+    let number = last_number(path).filter(|_| !has_files(&path.join(PARTIAL)))?;
+    Some(path.join(format!("{REPLACED}{number}")))
+}
+
+fn number_partial(path: &Path) -> Result<PathBuf, DataDirError> {
+    let number = u64::from(last_number(path).unwrap_or(0)) + 1;
+    let (partial, folder) = (path.join(PARTIAL), path.join(format!("{REPLACED}{number}")));
+    fs::rename(&partial, &folder).map_err(at(&partial))?;
+    sync_dir(path).map_err(at(path))?;
+    Ok(folder)
 }
 
 /// Moves a stopped node's files into a new folder in its directory, which is then
@@ -78,23 +98,23 @@ pub fn last_replaced(path: &Path) -> Option<PathBuf> {
 ///
 /// After an interruption no node starts in the directory, and a second call moves the rest.
 pub fn set_aside(path: &Path) -> Result<Option<PathBuf>, DataDirError> {
-    let has = |folder: &Path, name: &str| folder.join(name).exists();
-    let has_node = || (has(path, "NODE") || has(path, "groups")) && !has_restored_part(path);
-    if !has_node() {
+    let (partial, has_node) = (
+        path.join(PARTIAL),
+        has_files(path) && !has_restored_part(path),
+    );
+    let clashes = |folder: &Path| NAMES.iter().any(|it| has(folder, it) && has(path, it));
+    let is_whole = has_files(&partial) && (!has_node || clashes(&partial));
+    let _lock = (has_node || is_whole).then(|| lock(path)).transpose()?;
+    if is_whole {
+        number_partial(path)?;
+    }
+    if !has_node {
         return Ok(last_replaced(path).filter(|_| is_half_restored(path)));
     }
-    let _lock = lock(path)?;
-    let is_unfinished = |folder: &PathBuf| {
-        let clashes = |name: &&str| has(folder, name) && has(path, name);
-        !has(folder, "groups") && !NAMES.iter().any(clashes)
-    };
-    let folder = last_replaced(path)
-        .filter(is_unfinished)
-        .unwrap_or_else(|| {
-            let number = u64::from(last_number(path).unwrap_or(0)) + 1;
-            path.join(format!("{REPLACED}{number}"))
-        });
-    make(&folder)?;
+    // Release 0.3.0 numbered the folder first.
+    let unfinished = last_replaced(path).filter(|it| !has(it, "groups") && !clashes(it));
+    let folder = unfinished.as_ref().unwrap_or(&partial);
+    make(folder)?;
     let marker = path.join(MARKER);
     if !marker.exists() {
         File::create_new(&marker).map_err(at(&marker))?;
@@ -104,10 +124,12 @@ pub fn set_aside(path: &Path) -> Result<Option<PathBuf>, DataDirError> {
     for name in NAMES.into_iter().filter(|name| has(path, name)) {
         let from = path.join(name);
         fs::rename(&from, folder.join(name)).map_err(at(&from))?;
-        for changed in [&folder, path] {
+        for changed in [folder, path] {
             sync_dir(changed).map_err(at(changed))?;
         }
         crash_point!("aside_moved");
     }
-    Ok(Some(folder))
+    unfinished
+        .map_or_else(|| number_partial(path), Ok)
+        .map(Some)
 }

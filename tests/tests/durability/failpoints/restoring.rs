@@ -78,13 +78,16 @@ fn a_restore_in_place_can_be_repeated_after_a_crash_at_each_step() {
             _ => ["archive", "restore", &archive, text(&dir), "--replace"],
         };
         crash(&restore, point);
+        // A folder that lacks some of the node's files must not pass for the old node.
+        let is_moved = !point.0.starts_with("aside_");
+        assert_eq!(old.exists(), is_moved, "{point:?}");
         if point != ("aside_marked", 0) {
             copy.spawn();
             until("the start is refused", || copy.exited().is_some());
             assert_eq!(copy.exited().unwrap().code(), Some(exit::CONFIG));
             let said = copy.log();
             assert!(
-                said.contains("repeat the restore") && said.contains(text(&old)),
+                said.contains("repeat the restore") && said.contains(text(&old)) == is_moved,
                 "{said}"
             );
             assert!(!said.contains("remove"), "{said}");
@@ -95,7 +98,7 @@ fn a_restore_in_place_can_be_repeated_after_a_crash_at_each_step() {
         assert!(done(&restore).contains(text(&old)), "{point:?}");
         assert_eq!([keys_in(&dir), keys_in(&old)], ["1", "2"], "{point:?}");
         assert!(Path::new(&backup).exists() && old.join("FENCED").exists());
-        for name in ["replaced-2", "FENCED", "RESTORING"] {
+        for name in ["replaced-2", "replaced-partial", "FENCED", "RESTORING"] {
             assert!(!dir.join(name).exists(), "{point:?}: {name}");
         }
     }
