@@ -8,13 +8,12 @@ use super::piece::Piece;
 use super::{Point, Store, Timeline};
 use crate::raft::Entry;
 use crate::raft::apply::history::entry_hash;
-use crate::raft::apply::inspect::time_after;
 
 /// Two pieces that differ at one entry. Nothing tells which later pieces belong to which of them.
 #[derive(Debug, Clone, Copy)]
 pub struct Conflict {
     pub last_shared: Point,
-    pieces: [Piece; 2],
+    pub(super) pieces: [Piece; 2],
 }
 
 impl fmt::Display for Conflict {
@@ -67,10 +66,12 @@ impl Timeline {
         };
         let previous = self.logs.iter().find(|log| log.last + 1 == earlier.first);
         let before_ms = previous.map_or(0, |log| log.end_ms);
-        let equal = ours[..start + at].iter();
         Ok(Some(Point {
             index: (later.first + at as u64).saturating_sub(1),
-            time_ms: equal.fold(before_ms, |time_ms, entry| time_after(entry, time_ms)),
+            time_ms: earlier
+                .times(&ours[..start + at])
+                .last()
+                .unwrap_or(before_ms),
         }))
     }
 }

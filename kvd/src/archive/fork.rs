@@ -10,7 +10,6 @@ use super::trace::ancestry;
 use super::{Moment, Point, Store, Timeline};
 use crate::raft::Entry;
 use crate::raft::apply::history::entry_hash;
-use crate::raft::apply::inspect::time_after;
 
 /// The place where one timeline became several. Nothing tells an original from its copy, so none of
 /// them keeps the old id.
@@ -73,11 +72,8 @@ impl Timeline {
         let Some(log) = self.logs.iter().find(|log| log.covers(index)) else {
             return Ok(Vec::new());
         };
-        let entries = log.intact_entries(store)?.into_iter().flatten();
-        let timed = entries.scan(log.begin_ms, |time_ms, entry| {
-            *time_ms = time_after(&entry, *time_ms);
-            Some((entry, *time_ms))
-        });
+        let entries = log.intact_entries(store)?.unwrap_or_default();
+        let timed = entries.iter().cloned().zip(log.times(&entries));
         Ok(timed.skip((index - log.first) as usize).collect())
     }
 
@@ -122,7 +118,11 @@ pub(super) fn find_forks(
     let routes = Vec::from_iter(timelines.iter().map(|timeline| {
         let departures = ancestry(listings, timeline.folder).into_iter().rev();
         let folders = departures.map(|departure| departure.from);
-        Vec::from_iter(folders.chain([timeline.folder]))
+        let mut route = Vec::from_iter(folders.chain([timeline.folder]));
+        // A deleted folder takes its departures with it, but its branches still have one root.
+        route.insert(0, Folder::first_of(timeline.folder.cluster));
+        route.dedup();
+        route
     }));
     let cluster = Cluster {
         store,
@@ -189,6 +189,8 @@ impl Cluster<'_> {
         let has_timeline = |to: &Folder| self.routes.iter().any(|route| route.contains(to));
         let silent = departures.iter().filter(|it| !has_timeline(&it.to));
         points.extend(silent.map(|departure| recorded(departure.next)));
+        let conflict = timeline.conflict.filter(|it| it.pieces[0].folder == folder);
+        points.extend(conflict.map(|conflict| Some(conflict.last_shared)));
         let shared = match points.into_iter().min() {
             Some(point) => point,
             None => first_departure.and_then(recorded),

@@ -106,7 +106,6 @@ fn read_cluster(store: &Store, folders: &[Folder]) -> io::Result<Vec<Timeline>> 
     let listings = folders.iter().map(|folder| Listing::read(store, *folder));
     let listings = listings.collect::<io::Result<Vec<_>>>()?;
     let mut timelines = trace::timelines(store, &listings, &InnerHashes::default())?;
-    fork::find_forks(store, &listings, &mut timelines)?;
     for timeline in &mut timelines {
         timeline.conflict = timeline.find_conflict(store)?;
         let parents = trace::ancestry(&listings, timeline.folder).into_iter();
@@ -114,5 +113,6 @@ fn read_cluster(store: &Store, folders: &[Folder]) -> io::Result<Vec<Timeline>> 
         let mut names = folders.filter_map(|folder| shard_name::read(store, folder).transpose());
         timeline.shard = names.next().transpose()?;
     }
+    fork::find_forks(store, &listings, &mut timelines)?;
     Ok(timelines)
 }

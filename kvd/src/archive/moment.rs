@@ -5,7 +5,6 @@ use std::{fmt, str};
 use super::piece::{Kind, Piece};
 use super::{Archive, Error, Timeline};
 use crate::date::iso;
-use crate::raft::apply::inspect::time_after;
 
 /// The state after an entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -223,10 +222,10 @@ impl Archive {
             match piece.entries(&self.store) {
                 Err(error) => fault = Some(run.timeline.unreadable(piece, error)),
                 Ok(entries) => {
-                    let earlier = entries[1..].iter().scan(piece.begin_ms, |now_ms, entry| {
-                        *now_ms = time_after(entry, *now_ms);
-                        (*now_ms <= time_ms).then_some(())
-                    });
+                    let earlier = piece
+                        .times(&entries)
+                        .skip(1)
+                        .take_while(|it| *it <= time_ms);
                     found = found.max(Some(piece.first + earlier.count() as u64));
                 }
             }

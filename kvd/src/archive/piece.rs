@@ -10,6 +10,7 @@ use super::folder::Folder;
 use super::store::{Fill, Object};
 use crate::raft::Entry;
 use crate::raft::apply::history::HistoryHash;
+use crate::raft::apply::inspect::time_after;
 use crate::raft::codec::{self, Reader};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -179,6 +180,14 @@ impl Piece {
             Err(error) if is_damage(&error) => Ok(None),
             entries => entries.map(Some),
         }
+    }
+
+    /// Replicated time after each of its entries.
+    pub(crate) fn times<'a>(&self, entries: &'a [Entry]) -> impl Iterator<Item = u64> + use<'a> {
+        entries.iter().scan(self.begin_ms, |time_ms, entry| {
+            *time_ms = time_after(entry, *time_ms);
+            Some(*time_ms)
+        })
     }
 
     pub(super) fn covers(&self, index: u64) -> bool {

@@ -311,6 +311,34 @@ fn a_branch_keeps_its_id_when_its_writer_moves_to_a_new_folder() {
 }
 
 #[test]
+fn branches_stay_apart_when_their_parent_is_deleted() {
+    let mut world = World::new(1);
+    let mut original = world.bootstrap(HISTORY_LEVEL);
+    let mut leader = world.started(&mut original, 1);
+    let mut copy = original.clone();
+    world.write(&mut original, 1);
+    world.tend(&original, &mut leader, u64::MAX);
+    let mut other = world.started(&mut copy, 1);
+    world.tend(&original, &mut leader, u64::MAX);
+    world.write(&mut copy, 2);
+    world.tend(&copy, &mut other, u64::MAX);
+    let parent = Folder::first_of(CLUSTER).to_string();
+    std::fs::remove_dir_all(world.root.path().join(parent)).unwrap();
+
+    // Only the copy reaches this time.
+    let moment = Moment::Time(world.now_ms);
+    for timeline in [None, Some(CLUSTER)] {
+        let error = world.restore(timeline, moment).map(drop).unwrap_err();
+        assert!(error.contains("forks at an unknown entry"), "{error}");
+    }
+    for (cluster, leader) in [(&original, leader), (&copy, other)] {
+        let restored = world.restore(Some(leader.folder.id), Moment::Latest);
+        assert!(restored == Ok(state_of(&cluster.executed())));
+        assert_eq!(world.claim(cluster, None).folder, leader.folder);
+    }
+}
+
+#[test]
 fn a_departure_without_pieces_is_a_fork_and_is_taken_up_again() {
     let mut world = World::new(1);
     let mut old = world.bootstrap(HISTORY_LEVEL);
@@ -347,6 +375,8 @@ fn without_hashes_only_the_moments_after_a_visible_fork_are_refused() {
     let upgraded = world.started(&mut original, 2).folder.id;
     let restored = world.restore(Some(upgraded), Moment::Latest);
     assert!(restored == Ok(state_of(&original.executed())));
+    let error = world.restore(None, Moment::Latest).map(drop).unwrap_err();
+    assert!(error.contains("forks after entry 6 at"), "{error}");
 }
 
 #[test]

@@ -8,7 +8,7 @@ use kvd_core::resp::glob;
 use super::{Error, Rebuilt};
 use crate::archive::{self, Archive, Point, Target, Timeline};
 use crate::progress::Bars;
-use crate::raft::apply::inspect::{Logged, for_each_command, time_after};
+use crate::raft::apply::inspect::{Logged, for_each_command};
 
 /// The most arguments of a command that are kept, and the most bytes of each.
 const ARGS_SHOWN: usize = 8;
@@ -130,9 +130,7 @@ impl Archive {
                 warn(format!("{} cannot be read: {error}", piece.path()));
                 Vec::new()
             });
-            let mut time_ms = piece.begin_ms;
-            for entry in &entries {
-                time_ms = time_after(entry, time_ms);
+            for (entry, time_ms) in entries.iter().zip(piece.times(&entries)) {
                 let index = entry.log_id.index;
                 if index < next || !filter.time_ms.contains(&time_ms) {
                     continue;

@@ -105,14 +105,13 @@ impl Core {
         let from = newest.map_or(next, |piece| piece.first);
         let list = move || Listing::read_tail(&store, folder, from);
         let mut tail = self.on_worker(list).await?;
-        let mut is_listed = |piece: Piece| {
-            let at = tail.logs.iter().position(|it| it.path() == piece.path());
-            at.map(|at| tail.logs.remove(at)).is_some()
-        };
-        if newest.take_if(|piece| !is_listed(*piece)).is_some() {
+        let is_same = |one: &Piece, other: &Piece| one.path() == other.path();
+        let is_listed = |piece: &Piece| tail.logs.iter().any(|it| is_same(it, piece));
+        if newest.take_if(|piece| !is_listed(piece)).is_some() {
             self.archiver.base_wanted.notify_one();
         }
-        written.map(is_listed);
+        let known = [*newest, written];
+        (tail.logs).retain(|log| !known.iter().flatten().any(|it| is_same(it, log)));
         let is_own = tail.logs.is_empty() && tail.departures.is_empty()
             || (self.judge(&to.store, move |judge| judge.accepts_tail(&tail))).await?;
         Ok((!is_own).then_some(Forked))
