@@ -282,6 +282,8 @@ fn a_backup_from_before_there_were_shards_is_still_a_copy_at_the_old_address() {
     until("it is fenced", || status(&first).fenced.is_some());
     let replaced = shard(&second, &format!("replace shard0={}", first.addr()));
     assert!(!replaced.contains("lost"), "{replaced}");
+    // It served all slots until it was fenced, so it may have taken writes to these.
+    says(&replaced, "deletes its keys of slot 15495");
     assert_eq!(values([&second], "b"), ["kept"]);
 }
 

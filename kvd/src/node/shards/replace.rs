@@ -7,7 +7,7 @@ use kvd_core::keyspace::SlotRange;
 use kvd_core::level::{HISTORY_LEVEL, REFOUND_LEVEL};
 use kvd_core::resp::Reply;
 use kvd_core::shards::{Conflict, Endowment, Holdings, Map, Plan, Shard, ShardId, Step, Stock};
-use kvd_core::shards::{Succession, is_importing, joined, show_ranges};
+use kvd_core::shards::{State, Succession, is_importing, joined, show_ranges};
 use tokio::time::{Instant, sleep};
 
 use super::link::{Depth, Question};
@@ -27,6 +27,8 @@ impl ShardNode {
         }
         let state = table.as_ref().map(|table| &table.state);
         let has_diverged = state.is_some_and(|state| !state.is_copy_in(cluster));
+        // Only a restored copy of a shard is fenced from its first start.
+        let has_served = has_diverged || state.is_none_or(State::is_stand_in);
         let survey = self.survey(state, &request.contacts).await?;
         let old = survey.replaced(state, request.name.as_deref())?;
         let mut others = survey.others(old.id, &request.gone)?;
@@ -46,7 +48,7 @@ impl ShardNode {
         let mut endowment = self.endowment(&survey, &succession.holdings).await?;
         let forecast = self.plan(&succession, &others, has_diverged).await?;
         if request.is_check {
-            return Ok(report(&succession, &forecast, &forecast, has_diverged));
+            return Ok(report(&succession, &forecast, &forecast, has_served));
         }
         if state.is_none() {
             // The other shards redirect here as soon as they have admitted it.
@@ -57,7 +59,7 @@ impl ShardNode {
         let plan = self
             .gain_admission(&succession, &mut others, has_diverged)
             .await?;
-        let reply = report(&succession, &plan, &forecast, has_diverged);
+        let reply = report(&succession, &plan, &forecast, has_served);
         self.commit(&succession.conclusion(plan, endowment)).await?;
         tracing::info!(shard = old.name, "this cluster has replaced the shard");
         if let Err(error) = self.sync().await {
@@ -252,9 +254,9 @@ fn question(succession: &Succession, conflict: &Conflict) -> Reply {
 }
 
 /// The summary, with what else the operator has to know.
-fn report(succession: &Succession, plan: &Plan, forecast: &Plan, has_diverged: bool) -> Reply {
-    // A restored copy has taken no writes, so it drops nothing that its backup lacks.
-    let dropped = plan.dropped.iter().filter(|_| has_diverged).copied();
+fn report(succession: &Succession, plan: &Plan, forecast: &Plan, has_served: bool) -> Reply {
+    // A copy that has taken no writes drops nothing that its backup lacks.
+    let dropped = plan.dropped.iter().filter(|_| has_served).copied();
     let notes = [
         ("taken", joined(forecast.taken.iter().map(|it| it.1.range))),
         ("older", plan.older.clone()),
