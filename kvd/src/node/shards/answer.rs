@@ -8,7 +8,7 @@ use kvd_core::keyspace::Phase;
 use kvd_core::level::SHARDS_LEVEL;
 use kvd_core::resp::Reply;
 use kvd_core::shards::wire::{Appended, Wire as _};
-use kvd_core::shards::{self, Copier, Endowment, MoveId, Step, Stock, libraries_digest};
+use kvd_core::shards::{self, Copier, Endowment, MoveId, Shard, Step, Stock, libraries_digest};
 use tokio::time::timeout;
 
 use super::link::{Call, Capacity, Contents, DefaultLogin, Depth, Description, Question, Standing};
@@ -65,6 +65,9 @@ impl ShardNode {
         if let Some(map) = &question.map {
             drop(timeout(patience, self.learn(from, map)).await);
         }
+        if question.depth == Depth::Current {
+            drop(timeout(patience / 2, self.look_at_fence_again(from)).await);
+        }
         let time_ms = match question.depth {
             Depth::Glance => None,
             _ => timeout(patience, self.catch_up())
@@ -103,6 +106,22 @@ impl ShardNode {
                 stock,
             })),
         })
+    }
+
+    /// A replacement calls every shard once it serves, and their status must not call it fenced
+    /// after that.
+    async fn look_at_fence_again(&self, cluster: u128) {
+        let table = self.routing().shared();
+        let caller = table
+            .as_ref()
+            .and_then(|it| it.state.map.of_cluster(cluster));
+        let was_fenced = |shard: &&Shard| {
+            let sighting = self.routing().sighting(shard);
+            sighting.is_some_and(|it| it.fence.is_some())
+        };
+        if let Some(shard) = caller.filter(was_fenced) {
+            drop(self.sight(shard, &Question::bare(Depth::Glance)).await);
+        }
     }
 
     pub(super) async fn capacity(&self, time_ms: u64) -> Outcome<Capacity> {
