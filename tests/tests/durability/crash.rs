@@ -241,8 +241,10 @@ fn acknowledged_writes_survive_crashes_on_mixed_engines() {
 fn a_definitely_refused_write_is_never_applied() {
     let _shared = shared();
     let temp = tempfile::tempdir().unwrap();
+    // A writer that is disconnected goes on to a paused node, and is never refused there.
+    let flags = ["--hold", "50", "--disconnect-when-cut-off", "no"];
     let mut nodes: Vec<Node> = (0..3)
-        .map(|n| Node::new(temp.path(), &format!("node{n}"), "redb").with(&["--hold", "50"]))
+        .map(|n| Node::new(temp.path(), &format!("node{n}"), "redb").with(&flags))
         .collect();
     join(&mut nodes);
     let writes = Writes::default();
