@@ -44,6 +44,16 @@ impl State {
         }
     }
 
+    /// Whether the slots that this source has handed over have all gone on to other shards. Only the
+    /// target can have done that, so the move needs no acknowledgement, which a target that was put
+    /// back in time would refuse.
+    pub fn is_handover_overtaken(&self) -> bool {
+        self.moving().is_some_and(|(phase, range, details)| {
+            let has_left = |run: &Run| run.epoch > details.epoch && run.owner != details.peer;
+            phase == Phase::Moved && self.map.runs_in(range).all(has_left)
+        })
+    }
+
     fn outgoing(&self, number: u64) -> Option<(Phase, SlotRange)> {
         let (phase, range, details) = self.moving()?;
         (phase.is_outgoing() && details.number == number).then_some((phase, range))

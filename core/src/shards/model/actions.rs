@@ -169,6 +169,9 @@ impl<'c> Scene<'c> {
         let target = self
             .serving(to)
             .filter(|it| it.id() == details.peer_cluster)?;
+        if source.state.is_handover_overtaken() && self.clusters.level >= HISTORY_LEVEL {
+            return self.commit(from, Step::Close(number));
+        }
         let id = MoveId {
             source: source.id(),
             number,

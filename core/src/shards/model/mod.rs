@@ -15,7 +15,7 @@ use self::actions::{Action, Place, Places, Scene};
 use self::clusters::{ClusterAt, Clusters, HALVES, WriteSet};
 use super::{ShardId, Step, stand_in_map};
 use crate::command::session::shard::Writes;
-use crate::keyspace::SlotUse;
+use crate::keyspace::{Phase, SlotUse};
 use crate::level::{HISTORY_LEVEL, REFOUND_LEVEL};
 
 /// How often each thing may still happen. Backups, exchanges of maps and claims have no limit.
@@ -327,8 +327,14 @@ impl Search {
         let scene = Scene::new(&mut self.clusters, world.places);
         let up = [0, 1, 2].map(|shard| scene.up(shard));
         for (shard, cluster) in up.iter().enumerate() {
+            // A ready target cannot tell whether it has forgotten the handover, or its source has.
+            let moving = cluster.as_ref().and_then(|it| it.state.moving());
+            let cannot_tell = moving.is_some_and(|(phase, _, details)| {
+                phase == Phase::Ready && world.is_rolled_back[details.peer as usize]
+            });
             if let Some(reason) = cluster.as_ref().and_then(|it| it.state.divergence())
                 && !world.is_rolled_back[shard]
+                && !cannot_tell
             {
                 return Err(format!("shard{shard} is healthy, but fenced: {reason}"));
             }
@@ -387,10 +393,13 @@ const NOTHING: Bound = Bound {
     halves: 1,
 };
 
-/// Explores the first bound, and in a soak test also the second.
-fn holds(quick: Bound, soak: Bound) {
+/// Explores the first bound, and in a soak test also the others.
+fn holds(quick: Bound, soak: &[Bound]) {
     let is_soak = std::env::var_os("KVD_SOAK").is_some();
-    for bound in [quick].into_iter().chain(is_soak.then_some(soak)) {
+    for bound in [quick]
+        .into_iter()
+        .chain(soak.iter().copied().filter(|_| is_soak))
+    {
         match explore(HISTORY_LEVEL, bound) {
             Ok(states) => println!("{states} states within {bound:?}"),
             Err(fault) => panic!("within {bound:?}, {fault}"),
@@ -406,31 +415,23 @@ const TWO_LOSSES: Bound = Bound {
 
 #[test]
 fn restores_in_any_order_leave_one_owner_and_every_write() {
-    holds(
-        TWO_LOSSES,
-        Bound {
-            writes: 1,
-            ..TWO_LOSSES
-        },
-    );
+    let larger = [(1, 1), (2, 0)].map(|(moves, writes)| Bound {
+        moves,
+        writes,
+        ..TWO_LOSSES
+    });
+    holds(TWO_LOSSES, &larger);
 }
 
 #[test]
 fn a_disk_that_is_put_back_is_fenced_or_harmless() {
     let quick = Bound {
-        moves: 1,
+        moves: 2,
         writes: 1,
         rollbacks: 1,
         ..NOTHING
     };
-    holds(
-        quick,
-        Bound {
-            writes: 2,
-            halves: 2,
-            ..quick
-        },
-    );
+    holds(quick, &[Bound { halves: 2, ..quick }]);
 }
 
 #[test]
@@ -443,7 +444,7 @@ fn a_removal_or_an_interrupted_replacement_loses_nothing() {
         interruptions: 1,
         ..NOTHING
     };
-    holds(quick, Bound { halves: 2, ..quick });
+    holds(quick, &[Bound { halves: 2, ..quick }]);
 }
 
 #[test]

@@ -29,6 +29,10 @@ impl ShardNode {
             let Some(target) = target.filter(|shard| shard.cluster == details.peer_cluster) else {
                 return refusal("TRYAGAIN the target of an earlier move is being replaced");
             };
+            if self.keeps_history() && table.state.is_handover_overtaken() {
+                self.commit(&Step::Close(details.number)).await?;
+                continue;
+            }
             let id = MoveId {
                 source: self.core.cluster,
                 number: details.number,
