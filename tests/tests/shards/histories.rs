@@ -4,12 +4,13 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 use kvd::exit;
 use kvd::resp::Reply;
 use kvd_tests::http::{get, listening};
 use kvd_tests::shards::{Follower, add, even, move_slots, start, status};
-use kvd_tests::{Node, shared, until};
+use kvd_tests::{Node, pause, shared, until};
 
 use super::cli::{refuses, says, shard};
 use super::replacement::copy_of;
@@ -377,4 +378,44 @@ fn a_removal_that_races_with_a_move_either_succeeds_or_changes_nothing() {
         }
         owner.client().asks("GET a", "1");
     }
+}
+
+#[test]
+fn a_removal_never_succeeds_for_a_shard_that_has_received_slots_meanwhile() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let [owner, remover, target, slow] =
+        [0, 1, 2, 3].map(|n| start(temp.path(), n, 1, &[]).remove(0));
+    for node in [&remover, &target, &slow] {
+        add(&owner, node);
+    }
+    for node in [&owner, &remover, &target] {
+        node.client().asks("SHARD SYNC", "[]");
+    }
+    owner.client().asks("SET a 1", "OK");
+    slow.pause();
+    let mut removal = remover.client();
+    removal.say("SHARD REMOVE shard2");
+    pause(
+        "the remover has seen no move, and waits for the slow shard",
+        Duration::from_millis(200),
+    );
+    remover.pause();
+    slow.resume();
+    for node in [&owner, &target] {
+        until("no news reaches the remover", || {
+            !status(node).named("shard1").is_some_and(|it| it.reachable)
+        });
+    }
+    let moved = owner
+        .client()
+        .call(&["SHARD", "MOVE", "15495", "15495", "shard2"]);
+    [&owner, &target, &slow].into_iter().for_each(Node::pause);
+    remover.resume();
+    let removed = removal.receive().unwrap();
+    assert!(
+        moved.is_error() || removed.is_error(),
+        "{moved:?} {removed:?}"
+    );
+    [&owner, &target, &slow].into_iter().for_each(Node::resume);
+    assert_eq!(values([&owner], "a"), ["1"]);
 }
