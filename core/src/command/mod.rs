@@ -39,7 +39,7 @@ pub use self::data::key::database::selected;
 pub use self::replicated::ingest::fuzz_rdb;
 pub use self::replicated::once::{Attempt, REPLY_BYTES_MAX as ONCE_REPLY_BYTES_MAX, unwrapped};
 pub use self::reply::bounded_array::too_long;
-pub use self::reply::range_reply::run_range;
+pub use self::reply::range_reply::{ReplySink, run_range, run_streamed, stream_reply};
 pub use self::session::client::ExtraFilters;
 pub use self::session::effect::Effect;
 pub use self::session::server::time_reply;

@@ -42,9 +42,23 @@ use crate::resp::number;
 
 /// The payload of DUMP, if the key exists. It fails above `bytes_max`.
 pub fn dump(view: &keyspace::View<'_>, key: &[u8], bytes_max: usize) -> Result<Option<Vec<u8>>> {
-    let mut body = Vec::new();
-    let version = encode(view, key, &mut Output::new(&mut body, bytes_max))?;
-    Ok(version.map(|version| seal(body, version)))
+    let mut payload = Vec::new();
+    Ok(dump_to(view, key, bytes_max, &mut payload)?.then_some(payload))
+}
+
+/// As [`dump`], into `writer`. Returns whether the key exists.
+pub(crate) fn dump_to(
+    view: &keyspace::View<'_>,
+    key: &[u8],
+    bytes_max: usize,
+    writer: &mut dyn io::Write,
+) -> Result<bool> {
+    let mut sealing = format::Sealing::new(writer);
+    let Some(version) = encode(view, key, &mut Output::new(&mut sealing, bytes_max))? else {
+        return Ok(false);
+    };
+    sealing.finish(version)?;
+    Ok(true)
 }
 
 /// XNACK of Redis 8.8 leaves pending entries without an owner. In items and in older formats they

@@ -69,6 +69,13 @@ impl OutputBuffer {
         Self::default()
     }
 
+    pub(crate) fn with_capacity(bytes: usize) -> Self {
+        OutputBuffer {
+            tail: BytesMut::with_capacity(bytes),
+            ..Self::default()
+        }
+    }
+
     /// How many bytes wait to be sent.
     pub fn len(&self) -> usize {
         self.chained_len + self.tail.len()
@@ -122,6 +129,24 @@ impl OutputBuffer {
         }
         self.chained_len += bytes.len();
         self.chained.push_back(bytes.clone());
+    }
+
+    /// Appends the contents of `other`, sharing its long chunks.
+    #[doc(hidden)]
+    pub fn append(&mut self, other: OutputBuffer) {
+        for chunk in &other.chained {
+            self.put_shared(chunk);
+        }
+        if other.tail.len() < CHAIN_LEN_MIN {
+            self.put(&other.tail);
+        } else {
+            self.put_shared(&other.tail.freeze());
+        }
+    }
+
+    /// Appends the header of a bulk string, whose `len` bytes and line end must follow.
+    pub(crate) fn put_bulk_header(&mut self, len: usize) {
+        self.put_length(b'$', len);
     }
 
     /// Appends a bulk string: one copy of `value`, whatever its length.

@@ -12,7 +12,9 @@ use kvd_core::storage;
 use crate::access::Access;
 use crate::config::Tuning;
 use crate::metrics::Metrics;
-use crate::node::{ConfigLimits, Early, JoinRequest, Node, ReadLevel, Reading, Status, Written};
+use crate::node::{
+    ConfigLimits, Early, JoinRequest, Node, ReadLevel, Reading, ReplySpool, Status, Written,
+};
 use crate::push::Audience;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
@@ -222,6 +224,14 @@ macro_rules! forward {
                 if let Some(node) = self.0.as_node() {
                     node.set_budgets(maxmemory, recovery_target);
                 }
+            }
+
+            fn memory_budget(&self) -> usize {
+                self.0.as_node().map_or(usize::MAX, Node::memory_budget)
+            }
+
+            fn reply_spool(&self) -> Option<ReplySpool> {
+                self.0.as_node().map(Node::reply_spool)
             }
 
             fn sentinel_addr(&self, id: NodeId, member: &Member) -> Option<String> {

@@ -39,6 +39,7 @@ pub use self::membership::JOIN_INTENTS;
 #[doc(hidden)]
 pub use self::peer::fuzz_requests;
 use self::peer::port::PeerPort;
+pub(crate) use self::read::spool::{ReplySpool, SpooledPiece};
 pub use self::types::{
     ConfigLimits, Early, JoinRequest, MemberStatus, ReadLevel, Reading, RedirectMode, Role, Status,
     Written,

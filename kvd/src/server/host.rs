@@ -12,7 +12,9 @@ use kvd_core::storage;
 use crate::access::Access;
 use crate::config::Tuning;
 use crate::metrics::Metrics;
-use crate::node::{ConfigLimits, Early, JoinRequest, Node, ReadLevel, Reading, Status, Written};
+use crate::node::{
+    ConfigLimits, Early, JoinRequest, Node, ReadLevel, Reading, ReplySpool, Status, Written,
+};
 use crate::push::Audience;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
@@ -83,6 +85,10 @@ pub trait Host: Clone + Send + Sync + 'static {
     fn set_backend_option(&self, option: &str) -> Result<(), String>;
     /// Changes the memory budget and the recovery target.
     fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration);
+    /// The memory budget in effect, in bytes.
+    fn memory_budget(&self) -> usize;
+    /// The disk space for replies that exceed their share of it. The server asks once.
+    fn reply_spool(&self) -> Option<ReplySpool>;
     /// The lines of INFO's `# Raft`.
     fn raft_info(&self) -> Vec<(String, String)>;
     /// The archive's fields of INFO's `# Persistence`.
@@ -331,6 +337,14 @@ impl Host for Node {
 
     fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration) {
         Node::set_budgets(self, maxmemory, recovery_target);
+    }
+
+    fn memory_budget(&self) -> usize {
+        Node::memory_budget(self)
+    }
+
+    fn reply_spool(&self) -> Option<ReplySpool> {
+        Some(Node::reply_spool(self))
     }
 
     fn raft_info(&self) -> Vec<(String, String)> {

@@ -16,6 +16,7 @@ mod info;
 mod listener;
 mod logins;
 mod pause;
+mod replies;
 mod request;
 mod sentinel;
 mod settings;
@@ -40,6 +41,7 @@ use self::clients::ClientEntry;
 use self::connection::LastClient;
 pub(crate) use self::host::Host;
 use self::pause::Pause;
+use self::replies::ReplyStore;
 use self::sentinel::Sentinel;
 use self::settings::LiveSettings;
 pub use self::settings::ServerSettings;
@@ -99,6 +101,7 @@ struct Shared<S> {
     sentinel: Sentinel,
     blocked: Mutex<BlockedClients>,
     worker_reads: WorkerReads,
+    replies: Arc<ReplyStore>,
     last_client: LastClient,
     /// The sockets of clients that sent SHUTDOWN, kept open until the process exits.
     shutdown_waiters: Mutex<Vec<Stream>>,
@@ -148,6 +151,11 @@ impl<S: Host> RespServer<S> {
         run_id.truncate(40);
         let scripts = host.scripts();
         settings.configure(host.audience(), &scripts);
+        let replies = ReplyStore::new(
+            host.reply_spool(),
+            host.memory_budget(),
+            env.workers.clone(),
+        );
         let server = RespServer {
             shared: Arc::new(Shared {
                 set_log_level,
@@ -173,6 +181,7 @@ impl<S: Host> RespServer<S> {
                 sentinel: Sentinel::default(),
                 blocked: Mutex::default(),
                 worker_reads: WorkerReads::default(),
+                replies: Arc::new(replies),
                 last_client: LastClient::default(),
                 shutdown_waiters: Mutex::default(),
                 backup_open: Arc::default(),
@@ -272,6 +281,7 @@ impl<S: Host> Shared<S> {
         changed.configure(self.host.audience(), &self.scripts);
         self.host
             .set_budgets(changed.values.maxmemory, changed.values.recovery_target);
+        self.replies.set_budget(self.host.memory_budget());
         self.configure_access(&changed);
         *self.settings.lock().expect("no panic while held") = changed.into();
         self.settings_changes.fetch_add(1, SeqCst);

@@ -5,14 +5,19 @@ use kvd_tests::{
     Client, Node, alone, assert_equal_replicas, cluster, join, leader, request, shared,
 };
 
-/// Asserts that the node's resident memory has never exceeded `bound_mib`.
-#[track_caller]
-fn assert_peak_memory(node: &Node, what: &str, bound_mib: u64) {
+/// The most resident memory that the node has had.
+pub(super) fn peak_memory_mib(node: &Node) -> u64 {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid().unwrap())).unwrap();
     let mut words = status
         .split_whitespace()
         .skip_while(|word| *word != "VmHWM:");
-    let peak_mib = words.nth(1).unwrap().parse::<u64>().unwrap() >> 10;
+    words.nth(1).unwrap().parse::<u64>().unwrap() >> 10
+}
+
+/// Asserts that the node's resident memory has never exceeded `bound_mib`.
+#[track_caller]
+fn assert_peak_memory(node: &Node, what: &str, bound_mib: u64) {
+    let peak_mib = peak_memory_mib(node);
     eprintln!("{what}: peak memory {peak_mib} MiB");
     assert!(peak_mib <= bound_mib, "{what}: more than {bound_mib} MiB");
 }

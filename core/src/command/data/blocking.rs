@@ -13,12 +13,15 @@ use super::stream;
 use crate::command::args::{count, owned, timeout_seconds};
 use crate::command::data::wait_queue::{Interest, Queue};
 use crate::command::replicated::once;
-use crate::command::{Call, Failure, Spec, run_read, unwrapped};
+use crate::command::{Call, Failure, REPLY_BYTES_MAX, Spec, run_read, unwrapped};
 use crate::keyspace;
 use crate::keyspace::collection::Tree;
 use crate::keyspace::types::stream::Stream;
 use crate::keyspace::{Db, Kind, View};
 use crate::resp::Reply;
+
+/// An XREAD whose first reply is longer than this executes as an ordinary read.
+const FIRST_REPLY_BYTES_MAX: usize = 256 << 10;
 
 /// A request that may wait.
 pub struct Blocking {
@@ -54,7 +57,7 @@ pub(crate) enum Form {
 pub enum Step {
     Wait,
     Reply(Reply),
-    /// Propose this request.
+    /// Propose this request. If it is a read, which only a first step gives, execute it.
     Attempt(Vec<Bytes>),
 }
 
@@ -188,11 +191,15 @@ impl Blocking {
             // The reply may be stored already, and the token must be renewed.
             _ if self.is_once() => true,
             Form::Read => {
-                let step = self.read(&args, view)?;
-                if matches!(step, Step::Wait) {
-                    self.args = stream::resolve_ids(&args, view)?;
+                match self.read(&args, view, FIRST_REPLY_BYTES_MAX)? {
+                    Step::Wait => {
+                        self.args = stream::resolve_ids(&args, view)?;
+                        false
+                    }
+                    // The ordinary read has the full limit, and repeats any other error.
+                    Step::Reply(reply) if reply.is_error() => true,
+                    step => return Ok(step),
                 }
-                return Ok(step);
             }
             Form::GroupRead(_) => {
                 stream::deliverable(&args, view)? > 0 || stream::is_unseen(&args, view)?
@@ -232,7 +239,7 @@ impl Blocking {
             }
             let args = self.narrowed(at);
             if self.form == Form::Read {
-                match self.read(&slices(&args), view)? {
+                match self.read(&slices(&args), view, REPLY_BYTES_MAX)? {
                     Step::Wait => continue,
                     step => return Ok(step),
                 }
@@ -330,9 +337,13 @@ impl Blocking {
         Step::Attempt([&self.once, args].concat())
     }
 
-    fn read(&self, args: &[&[u8]], view: &View<'_>) -> Result<Step, Failure> {
+    fn read(&self, args: &[&[u8]], view: &View<'_>, room: usize) -> Result<Step, Failure> {
+        let call = Call {
+            room,
+            ..Call::new(args, 0)
+        };
         Ok(
-            match run_read(self.spec, &Call::new(args, 0), view).map_err(Failure::Engine)? {
+            match run_read(self.spec, &call, view).map_err(Failure::Engine)? {
                 Reply::NullArray => Step::Wait,
                 reply => Step::Reply(reply),
             },

@@ -1,4 +1,4 @@
-//! Replies that are bounded in size, or encoded straight into an output buffer.
+//! Replies that are bounded in size, or written piece by piece.
 
 pub(super) mod bounded_array;
 pub(super) mod range_reply;

@@ -1,7 +1,7 @@
 //! CLUSTER and its subcommands, for Redis Cluster clients.
 
 use crate::command::args::{error, integer, is_word, printable, syntax_error};
-use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::reply::range_reply::{Heading, RangeReply, Written, streamed_read};
 use crate::command::session::effect::{Cluster, Effect, Successor, ok};
 use crate::command::session::shard;
 use crate::command::table::container;
@@ -71,7 +71,7 @@ const CLUSTER: &[Spec] = &[
             "slot",
             "Returns how many keys this node holds in a slot",
         ),
-    Spec::read("cluster|getkeysinslot", 4, cluster_getkeysinslot)
+    streamed_read!("cluster|getkeysinslot", 4, cluster_getkeysinslot)
         .flags(Flags::STALE.with(Flags::LOCAL).with(COSTLY))
         .check(check_getkeysinslot)
         .complexity("O(N) with a count of N")
@@ -213,15 +213,15 @@ fn check_getkeysinslot(args: &[&[u8]]) -> Result<(), Reply> {
     slot_and_count(args).map(|_| ())
 }
 
-fn cluster_getkeysinslot(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
-    let (slot, count) = slot_and_count(call.args)?;
-    let mut keys = BoundedArray::new(call);
-    let mut left = count;
-    if count > 0 {
-        view.keys_in_slot(slot, |key| {
-            left -= 1;
-            keys.push(Reply::bulk_from(key)) && left > 0
-        })?;
-    }
-    keys.finish()
+fn cluster_getkeysinslot(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
+    let (slot, mut left) = slot_and_count(call.args)?;
+    reply.listing(|keys| {
+        if left > 0 {
+            view.keys_in_slot(slot, |key| {
+                left -= 1;
+                keys.bulk(key) && left > 0
+            })?;
+        }
+        Ok(Heading::Array)
+    })
 }

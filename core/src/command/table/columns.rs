@@ -7,7 +7,7 @@ use super::behaviour::Behaviour;
 use super::key_flags::KeyAccess;
 use crate::command::args::is_word;
 use crate::command::data::blocking::Form;
-use crate::command::reply::range_reply::RangeFn;
+use crate::command::reply::range_reply::Streamed;
 use crate::command::{Flags, Group, Spec};
 use crate::level::DATA_TYPES_LEVEL;
 use crate::resp::{Reply, number};
@@ -18,7 +18,7 @@ pub(crate) struct Traits {
     family: Option<Family>,
     pub(crate) movable_keys: Option<MovableKeys>,
     shape: Shape,
-    pub(crate) range: Option<RangeFn>,
+    pub(crate) streamed: Option<Streamed>,
     pub(super) access: KeyAccess,
     pub(super) behaviour: Behaviour,
 }
@@ -41,7 +41,7 @@ impl Traits {
         family: None,
         movable_keys: None,
         shape: Shape::Plain,
-        range: None,
+        streamed: None,
         access: KeyAccess::DEFAULT,
         behaviour: Behaviour::DEFAULT,
     };

@@ -14,6 +14,7 @@
 //! openraft's own ReadIndex is not used: it can credit a late acknowledgement to a later request.
 
 pub(super) mod replicas;
+pub(super) mod spool;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -22,12 +22,26 @@ use crate::node::{ReadLevel, Reading};
 use crate::raft::entry::Group;
 use crate::server::blocked::{Served, Ticket, Waiter};
 use crate::server::clients::unblocked_error;
+use crate::server::replies::HeldReply;
 use crate::server::request::Request;
 use crate::server::{Host, Shared, blocked};
 
 /// The time that a half-closed client gets to reach its first attempt. It is
 /// short, because a client that gave up during a failover looks the same and must take nothing.
 pub(super) const ARRIVAL_GRACE: Duration = Duration::from_millis(100);
+
+/// How a blocking command goes on.
+enum Outcome {
+    Served(Served),
+    /// An XREAD has a long reply at once, so it executes as an ordinary read.
+    Read,
+}
+
+impl From<Reply> for Outcome {
+    fn from(reply: Reply) -> Self {
+        Outcome::Served(reply.into())
+    }
+}
 
 impl<S: Host> Connection<S> {
     pub(super) async fn execute_blocking(
@@ -41,22 +55,36 @@ impl<S: Host> Connection<S> {
         let (mut command, mut hold) = (Some(command), Hold::default());
         let arrived = Instant::now();
         let mut started = arrived;
-        let Served { reply, index } = loop {
+        let reply: HeldReply = loop {
             if let Err(reply) = self.place_blocking(&request, &mut hold).await {
                 self.batch.push_reply(reply);
                 return Ok(());
             }
             let command = command.take().or_else(|| request.blocking());
             let (command, waited_from) = (command.expect("the request may wait"), started);
-            let Some(served) = self
+            let Some(outcome) = self
                 .serve_blocking(&request, command, arrived, &mut started)
                 .await
             else {
                 self.session.closing = true;
                 return Ok(());
             };
-            if !is_misplaced(&served.reply) {
-                break served;
+            match outcome {
+                Outcome::Served(Served { reply, .. }) if is_misplaced(&reply) => {}
+                Outcome::Served(Served { reply, index }) => {
+                    self.session.last_write = self.session.last_write.max(index);
+                    break request.shaped(reply, self.session.protocol).into();
+                }
+                Outcome::Read => {
+                    let read = self.session.read_some(vec![request.clone()], true);
+                    match Box::pin(read).await.1.map(|mut held| held.remove(0)) {
+                        // The entries have gone meanwhile, so the client waits after all.
+                        Ok(held) if held.is_null_array(self.session.protocol) => continue,
+                        Ok(held) => break held,
+                        Err(reply) if is_misplaced(&reply) => {}
+                        Err(reply) => break reply.into(),
+                    }
+                }
             }
             // The time that it was blocked does not count as held.
             if started != waited_from {
@@ -64,14 +92,12 @@ impl<S: Host> Connection<S> {
             }
             hold.back_off().await;
         };
-        self.session.last_write = self.session.last_write.max(index);
         self.session.count_if(
             std::slice::from_ref(&request),
             |_| reply.is_error(),
             started,
         );
-        self.put(&request.shaped(reply, self.session.protocol));
-        self.socket.flush_if_large().await
+        self.send_held(reply).await
     }
 
     /// `Err` sends the client to another shard, or to the leader.
@@ -93,7 +119,7 @@ impl<S: Host> Connection<S> {
         command: Blocking,
         arrived: Instant,
         started: &mut Instant,
-    ) -> Option<Served> {
+    ) -> Option<Outcome> {
         let shared = self.session.shared.clone();
         let ticket = Ticket::take(&shared, command.awaited_keys(self.session.db));
         let level = if request.spec.is_read() {
@@ -121,12 +147,13 @@ impl<S: Host> Connection<S> {
         match step {
             Step::Wait => {}
             Step::Reply(reply) => return Some(reply.into()),
+            Step::Attempt(_) if request.spec.is_read() => return Some(Outcome::Read),
             Step::Attempt(args) => {
                 self.unless_gone(ticket.yield_to_older(&waiter), ARRIVAL_GRACE)
                     .await?;
                 let served = self.attempt(waiter.batch(&args)).await?;
                 if !matches!(served.reply, Reply::Null | Reply::NullArray) {
-                    return Some(served);
+                    return Some(Outcome::Served(served));
                 }
             }
         }
@@ -142,9 +169,10 @@ impl<S: Host> Connection<S> {
         if waiter.command.is_once() && served.reply == Reply::NullArray {
             self.wait_with_grace(shared.pause.over(true), Duration::ZERO)
                 .await?;
-            return self.attempt(waiter.batch(&request.args.slices())).await;
+            let batch = waiter.batch(&request.args.slices());
+            return self.attempt(batch).await.map(Outcome::Served);
         }
-        Some(served)
+        Some(Outcome::Served(served))
     }
 
     async fn attempt(&mut self, batch: Group) -> Option<Served> {

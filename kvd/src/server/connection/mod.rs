@@ -1,7 +1,7 @@
 //! One client connection and its event loop. The state that commands set is in `session`.
 //!
 //! The loop reads input (`socket`), parses and checks requests (`pipeline`, `authorization`), collects
-//! them (`batch`, `transaction`), executes them (`reads`, `writes`, `blocking` or the server's `handlers`) and
+//! them (`batch`, `transaction`), executes them (`inline_reads`, `reads`, `writes`, `blocking` or the server's `handlers`) and
 //! writes the replies in request order.
 
 mod affinity;
@@ -9,6 +9,8 @@ mod authorization;
 mod batch;
 mod blocking;
 mod cut_off;
+mod held_replies;
+mod inline_reads;
 mod pause;
 mod permissions;
 mod pipeline;

@@ -7,13 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kvd_core::command::replicated::eval::{ScriptOperation, caching_command};
-use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::command::slots::{is_misplaced, misplaced};
-use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX, Role};
+use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX};
 use kvd_core::keyspace::{Db, Lookups};
 use kvd_core::level::CACHING_LEVEL;
-use kvd_core::resp::Reply;
-use kvd_core::{command, keyspace, resp, storage};
+use kvd_core::resp::{Protocol, Reply};
+use kvd_core::{command, keyspace, storage};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -26,39 +25,25 @@ use crate::node::{ReadLevel, Reading};
 use crate::raft::entry::{GroupBuilder, Rule};
 use crate::scripting::ScriptContext;
 use crate::server::connection::{Connection, Session, internal};
+use crate::server::replies::{Collector, HeldReply, OWN_BYTES};
 use crate::server::request::Request;
 use crate::server::{Host, Shared};
 use crate::{env, scripting};
 
-/// Once the replies reach this size, they are written before the rest of the batch executes.
-const READ_BYTES_MAX: usize = 16 << 20;
 /// A pipeline whose scripts have run for this long gives up its view and its permit.
 const SCRIPTS_TIME_MAX: Duration = Duration::from_millis(100);
 /// The most reads that execute at once on an I/O thread.
-const INLINE_READS_MAX: usize = 64;
-/// A range read with a longer reply starts again on a worker.
-const INLINE_RANGE_BYTES_MAX: usize = 128 << 10;
+pub(super) const INLINE_READS_MAX: usize = 64;
 /// How often a read that finds expired keys advances replicated time and retries.
 pub(super) const TICKS_MAX: usize = 4;
 
-/// The part of a batch that has been answered.
-struct Answered {
-    requests: usize,
-    /// Reply slots, including those whose reply was already known.
-    order: usize,
-}
-
-/// The statistics of reads that were encoded directly into the output.
-#[derive(Default)]
-struct Ran {
-    requests: usize,
-    order: usize,
-    lookups: Lookups,
-    /// One bit for each request.
-    failed: u64,
-    /// Error prefixes.
-    errors: Vec<String>,
-    met_due: bool,
+/// How the reads of one view relate.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Mode {
+    /// All execute, and their replies are built in memory.
+    Transaction,
+    /// At least one executes, and as many as fit in memory.
+    Pipeline { needs_worker: bool },
 }
 
 impl<S: Host> Connection<S> {
@@ -67,13 +52,18 @@ impl<S: Host> Connection<S> {
         let started = Instant::now();
         let (mut next, mut hold) = (0, Hold::default());
         while !requests.is_empty() {
-            if let Some(answered) = self.read_inline(&requests, &order[next..], started).await {
+            let (may_inline, pending) = (self.may_read_inline(&requests), self.socket.out.len());
+            if may_inline
+                && let Some(answered) = self.read_inline(&requests, &order[next..], started).await
+            {
                 next += answered.order;
                 requests.drain(..answered.requests);
+                let leased = (self.socket.out.len() - pending).checked_sub(OWN_BYTES);
+                let _lease = leased.map(|bytes| self.session.shared.replies.lease(bytes));
                 self.socket.flush_if_large().await?;
                 continue;
             }
-            let (mut left, replies) = self.session.read(requests, Watched::new(), false).await;
+            let (mut left, replies) = self.session.read_some(requests, may_inline).await;
             if replies.as_ref().is_err_and(is_misplaced) {
                 Box::pin(hold.back_off()).await;
                 Box::pin(
@@ -84,10 +74,13 @@ impl<S: Host> Connection<S> {
                 requests = left;
                 continue;
             }
-            let replies = replies.unwrap_or_else(|error| vec![error; left.len()]);
-            let done = replies.len();
-            self.session.count(&left[..done], &replies, started);
-            for (request, reply) in left.drain(..done).zip(replies) {
+            let replies =
+                replies.unwrap_or_else(|error| left.iter().map(|_| error.clone().into()).collect());
+            let has_failed = |n: usize| replies[n].is_error();
+            self.session
+                .count_if(&left[..replies.len()], has_failed, started);
+            left.drain(..replies.len());
+            for reply in replies {
                 // Known replies that precede this read.
                 while let Some(answer) = order.get(next) {
                     next += 1;
@@ -96,8 +89,7 @@ impl<S: Host> Connection<S> {
                         None => break,
                     }
                 }
-                self.put(&request.shaped(reply, self.session.protocol));
-                self.socket.flush_if_large().await?;
+                self.send_held(reply).await?;
             }
             requests = left;
         }
@@ -106,178 +98,9 @@ impl<S: Host> Connection<S> {
         }
         self.socket.flush_if_large().await
     }
-
-    /// Executes cheap reads on this thread, copying each value once, from the engine into the
-    /// output. Returns `None`, having done nothing, if the reads do not qualify.
-    async fn read_inline(
-        &mut self,
-        requests: &[Request],
-        order: &[Option<Reply>],
-        started: Instant,
-    ) -> Option<Answered> {
-        let quick = |request: &Request| {
-            request.spec.is_range_read()
-                || request.spec.is_cheap(request.args.len()) && !request.spec.has(Flags::LOCAL)
-        };
-        let here = self.session.reply_mode == ReplyMode::On
-            && requests.len() <= INLINE_READS_MAX
-            && requests.iter().all(quick)
-            && !self.session.settings.events.has_misses()
-            && self.session.shared.host.reads_are_fast();
-        if !here {
-            return None;
-        }
-        let level = self.session.read_level();
-        for attempt in 0.. {
-            let reading = match self
-                .session
-                .shared
-                .host
-                .read(level, self.session.last_write)
-                .await
-            {
-                Ok(reading) => reading,
-                Err(reply) => return Some(self.refuse(requests, order, &reply, started)),
-            };
-            // The barrier may have brought a change of the user, which the general path handles.
-            if self.session.login_is_outdated() || requests[0].grant != self.session.login.grant() {
-                return None;
-            }
-            let uses = requests.iter().map(Request::slot_use);
-            if self.session.shared.serves(&reading, uses) != Ok(true) {
-                return None;
-            }
-            let mark = self.socket.out.mark();
-            let ran = self.answer_from(&reading, requests, order);
-            drop(reading);
-            match ran {
-                Ok(ran)
-                    if ran.met_due && level == ReadLevel::Linearizable && attempt < TICKS_MAX =>
-                {
-                    self.socket.out.roll_back(&mark);
-                    if let Err(reply) = Box::pin(self.session.shared.host.tick()).await {
-                        return Some(self.refuse(requests, order, &reply, started));
-                    }
-                }
-                Ok(ran) if ran.order == 0 => return None,
-                Ok(ran) => return Some(self.session.note(requests, &ran, started)),
-                Err(error) => {
-                    self.session.shared.host.engine_failed(&error);
-                    self.socket.out.roll_back(&mark);
-                    return Some(self.refuse(requests, order, &internal(), started));
-                }
-            }
-        }
-        unreachable!("the attempts are bounded")
-    }
-
-    fn answer_from(
-        &mut self,
-        reading: &Reading,
-        requests: &[Request],
-        order: &[Option<Reply>],
-    ) -> Result<Ran, storage::Error> {
-        let view = reading.database(self.session.db).map_err(failed)?;
-        if requests.len() > 1 {
-            let with_key = requests.iter().filter(|request| request.args.len() > 1);
-            view.prefetch(with_key.map(|request| &request.args[1][..]));
-        }
-        let mut ran = Ran::default();
-        let begin = self.socket.out.len();
-        let mut left = requests.iter();
-        for answer in order {
-            if ran.requests > 0 && self.socket.out.len() - begin >= READ_BYTES_MAX {
-                break;
-            }
-            ran.order += 1;
-            if let Some(answer) = answer {
-                ran.errors.extend(answer.error_prefix().map(str::to_owned));
-                resp::write(answer, self.session.protocol, &mut self.socket.out);
-                continue;
-            }
-            let Some(request) = left.next() else { break };
-            let reply = if request.spec.is(Role::Get) {
-                let out = &mut self.socket.out;
-                match command::run_get(request.spec, &request.args[1], &view, &mut |value| {
-                    out.put_value(value);
-                })? {
-                    Ok(true) => {
-                        ran.requests += 1;
-                        continue;
-                    }
-                    Ok(false) => Reply::Null,
-                    Err(reply) => reply,
-                }
-            } else {
-                let mut call = Call {
-                    args: &request.args.slices(),
-                    seed: self.session.shared.env.random.next(),
-                    room: REPLY_BYTES_MAX,
-                };
-                if request.spec.is_range_read() {
-                    call.room = INLINE_RANGE_BYTES_MAX;
-                    let (lookups, out) = (view.lookups(), &mut self.socket.out);
-                    if command::run_range(request.spec, &call, &view, self.session.protocol, out)? {
-                        ran.requests += 1;
-                        continue;
-                    }
-                    return Ok(Ran {
-                        order: ran.order - 1,
-                        lookups,
-                        met_due: view.met_due(),
-                        ..ran
-                    });
-                }
-                let reply = command::run_read(request.spec, &call, &view)?;
-                request.shaped(reply, self.session.protocol)
-            };
-            if let Some(prefix) = reply.error_prefix() {
-                ran.errors.push(prefix.to_owned());
-                ran.failed |= 1 << ran.requests;
-            }
-            ran.requests += 1;
-            resp::write(&reply, self.session.protocol, &mut self.socket.out);
-        }
-        (ran.lookups, ran.met_due) = (view.lookups(), view.met_due());
-        Ok(ran)
-    }
-
-    /// Gives all reads the same error.
-    fn refuse(
-        &mut self,
-        requests: &[Request],
-        order: &[Option<Reply>],
-        reply: &Reply,
-        started: Instant,
-    ) -> Answered {
-        let replies = vec![reply.clone(); requests.len()];
-        self.session.count(requests, &replies, started);
-        for answer in order {
-            self.put(answer.as_ref().unwrap_or(reply));
-        }
-        Answered {
-            requests: requests.len(),
-            order: order.len(),
-        }
-    }
 }
 
 impl<S: Host> Session<S> {
-    /// Records the statistics of inline reads.
-    fn note(&self, requests: &[Request], ran: &Ran, started: Instant) -> Answered {
-        let done = &requests[..ran.requests];
-        self.count_if(done, |n| ran.failed >> n & 1 == 1, started);
-        let metrics = &self.shared.metrics;
-        metrics.looked_up(ran.lookups);
-        for prefix in &ran.errors {
-            metrics.error(prefix);
-        }
-        Answered {
-            requests: ran.requests,
-            order: ran.order,
-        }
-    }
-
     pub(super) fn read_level(&self) -> ReadLevel {
         if self.readonly {
             ReadLevel::Local
@@ -286,15 +109,42 @@ impl<S: Host> Session<S> {
         }
     }
 
-    /// Executes reads on one view: all of them if `together`, otherwise at least one and as many as
-    /// fit [`READ_BYTES_MAX`]. Returns the requests and their replies. An error is the outcome of all
-    /// of them: a null array if a watched key has changed, or [`misplaced`].
-    pub(super) async fn read(
+    /// Executes the reads of a transaction.
+    pub(super) async fn read_together(
+        &mut self,
+        requests: Vec<Request>,
+        watched: Watched,
+    ) -> (Vec<Request>, Result<Vec<Reply>, Reply>) {
+        let built = |held| match held {
+            HeldReply::Built(reply, _) => reply,
+            HeldReply::Encoded(_) => unreachable!("a transaction has no collector"),
+        };
+        let (requests, replies) = self.read(requests, watched, Mode::Transaction).await;
+        (
+            requests,
+            replies.map(|held| held.into_iter().map(built).collect()),
+        )
+    }
+
+    /// Executes the first reads of a pipeline. Their replies have the shape of the protocol.
+    pub(super) async fn read_some(
+        &mut self,
+        requests: Vec<Request>,
+        needs_worker: bool,
+    ) -> (Vec<Request>, Result<Vec<HeldReply>, Reply>) {
+        self.read(requests, Watched::new(), Mode::Pipeline { needs_worker })
+            .await
+    }
+
+    /// Executes reads on one view. Returns the requests and their replies. An error is the outcome
+    /// of all of them: a null array if a watched key has changed, or [`misplaced`].
+    async fn read(
         &mut self,
         mut requests: Vec<Request>,
         mut watched: Watched,
-        together: bool,
-    ) -> (Vec<Request>, Result<Vec<Reply>, Reply>) {
+        mode: Mode,
+    ) -> (Vec<Request>, Result<Vec<HeldReply>, Reply>) {
+        let together = mode == Mode::Transaction;
         // A local read in a transaction must not weaken the consistency of the others.
         let mut specs = requests.iter().map(|request| request.spec);
         let local = !requests.is_empty() && specs.all(|spec| spec.has(Flags::LOCAL));
@@ -307,7 +157,8 @@ impl<S: Host> Session<S> {
         } else {
             self.read_level()
         };
-        let cheap = requests.len() <= INLINE_READS_MAX
+        let mut cheap = mode != (Mode::Pipeline { needs_worker: true })
+            && requests.len() <= INLINE_READS_MAX
             && requests
                 .iter()
                 .all(|request| request.spec.is_cheap(request.args.len()));
@@ -336,6 +187,8 @@ impl<S: Host> Session<S> {
                 caller: self.script_caller(requests.iter()),
                 seed: self.shared.env.random.next(),
                 together,
+                protocol: self.protocol,
+                may_block: !inline,
                 lists_misses: self.settings.events.has_misses(),
                 may_log: level == ReadLevel::Linearizable,
                 has_cached,
@@ -365,12 +218,18 @@ impl<S: Host> Session<S> {
                         return (requests, Err(reply));
                     }
                 }
+                Ok(seen) if seen.needs_worker => cheap = false,
                 Ok(seen) if seen.needs_log => {
                     let count = if together { requests.len() } else { 1 };
                     let logged = &requests[..count];
                     let has_level = self.shared.host.require_level("eval_ro", CACHING_LEVEL);
                     if Box::pin(has_level).await.is_err() {
                         let replies = Box::pin(self.propose(logged.iter(), &watched)).await;
+                        let held = |(request, reply): (&Request, Reply)| match mode {
+                            Mode::Transaction => reply.into(),
+                            Mode::Pipeline { .. } => request.shaped(reply, self.protocol).into(),
+                        };
+                        let replies = replies.map(|all| logged.iter().zip(all).map(held).collect());
                         return (requests, replies);
                     }
                     Box::pin(self.cache_scripts(logged)).await;
@@ -389,7 +248,9 @@ impl<S: Host> Session<S> {
                     }
                     let checked = requests.iter().zip(seen.replies);
                     let replies = checked
-                        .map(|(request, reply)| self.recheck(request).err().unwrap_or(reply))
+                        .map(|(request, reply)| {
+                            self.recheck(request).err().map_or(reply, HeldReply::from)
+                        })
                         .collect();
                     return (requests, Ok(replies));
                 }
@@ -445,9 +306,11 @@ struct Seen {
     aborted: bool,
     /// The first request, or the transaction, has to cache a script.
     needs_log: bool,
+    /// The reply of the first request has to be spooled.
+    needs_worker: bool,
     script_has_read: bool,
     missed: Vec<(Db, Bytes)>,
-    replies: Vec<Reply>,
+    replies: Vec<HeldReply>,
     lookups: Lookups,
     met_due: bool,
 }
@@ -456,6 +319,9 @@ struct ReadOptions {
     caller: Option<Arc<Caller>>,
     seed: u64,
     together: bool,
+    protocol: Protocol,
+    /// This is not an I/O thread.
+    may_block: bool,
     /// The client depends on a leader anyway.
     may_log: bool,
     /// The script of the first request, or those of the transaction, have been sent to the cache.
@@ -472,6 +338,8 @@ fn run_reads(
         caller,
         seed,
         together,
+        protocol,
+        may_block,
         may_log,
         has_cached,
         lists_misses,
@@ -487,19 +355,26 @@ fn run_reads(
     if seen.aborted {
         return Ok(seen);
     }
-    let (mut bytes, mut scripts_began) = (0, None);
+    let mut collector = Collector::new(&shared.replies, reading, protocol, may_block);
+    let (mut transaction_bytes, mut scripts_began) = (0, None);
     for (n, request) in requests.iter().enumerate() {
         let view = reading.database(request.db).map_err(failed)?;
         let call = Call {
             args: &request.args.slices(),
             seed: seed.wrapping_add(n as u64),
-            room: match together {
-                true => REPLY_BYTES_MAX.saturating_sub(bytes),
-                false => REPLY_BYTES_MAX,
-            },
+            room: REPLY_BYTES_MAX.saturating_sub(transaction_bytes),
         };
-        let reply = if !request.spec.has(Flags::INTERPRETED) {
-            command::run_read(request.spec, &call, &view)?
+        let mut keep = |reply: Reply| {
+            if together {
+                transaction_bytes += reply.bytes();
+                return Some(reply.into());
+            }
+            collector.keep(request.shaped(reply, protocol))
+        };
+        let held = if request.spec.is_streamed() && !together {
+            collector.stream(request.spec, &call, &view)?
+        } else if !request.spec.has(Flags::INTERPRETED) {
+            keep(command::run_read(request.spec, &call, &view)?)
         } else if may_log
             && !(has_cached && (together || n == 0))
             && scripting::adds_script(request.spec, call.args, &view)?
@@ -515,10 +390,13 @@ fn run_reads(
             };
             let (reply, has_read) = shared.scripts.read(request.spec, &call, context, &view)?;
             seen.script_has_read |= has_read;
-            reply
+            keep(reply)
         };
-        bytes += reply.bytes();
-        seen.replies.push(reply);
+        let Some(held) = held else {
+            seen.needs_worker = n == 0;
+            break;
+        };
+        seen.replies.push(held);
         seen.lookups.hits += view.lookups().hits;
         seen.lookups.misses += view.lookups().misses;
         seen.met_due |= view.met_due();
@@ -528,7 +406,7 @@ fn run_reads(
                 .extend(keys.map(|key| (request.db, Bytes::copy_from_slice(key))));
         }
         let is_slow = scripts_began.is_some_and(|at| at.elapsed() >= SCRIPTS_TIME_MAX);
-        if (bytes >= READ_BYTES_MAX || is_slow) && !together {
+        if (collector.is_full() || is_slow) && !together {
             break;
         }
     }

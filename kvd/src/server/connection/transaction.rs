@@ -284,7 +284,7 @@ impl<S: Host> Session<S> {
                 let replies = self.propose(requests.iter(), &watched).await;
                 (requests, replies)
             } else if watches || !requests.is_empty() {
-                self.read(requests, watched.clone(), true).await
+                self.read_together(requests, watched.clone()).await
             } else {
                 (requests, Ok(Vec::new()))
             };

@@ -187,6 +187,8 @@ impl<'a, S: Host> Info<'a, S> {
         if let Some(count) = self.cached_scripts {
             self.field("number_of_cached_scripts", count);
         }
+        self.field("reply_memory_bytes", self.shared.replies.leased_bytes());
+        self.field("reply_spool_bytes", self.shared.replies.spooled_bytes());
         self.field("maxmemory_policy", "noeviction");
         // `used_memory` is the resident size, so the ratio is 1 by definition.
         self.field("mem_fragmentation_ratio", "1.00");

@@ -11,7 +11,7 @@ mod tests;
 use crate::command::args::scan::ScanOptions;
 use crate::command::args::{pairs, scan};
 use crate::command::reply::bounded_array::BoundedArray;
-use crate::command::reply::range_reply::{RangeReply, range_read};
+use crate::command::reply::range_reply::{Heading, RangeReply, Written, range_read, streamed_read};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, FAST, GROWS, ONE_EDIT};
 use crate::command::table::key_flags::KeyFlags;
@@ -77,7 +77,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Returns a field's value",
         )
         .complexity("O(log N)"),
-    Spec::read("hmget", -3, hmget)
+    streamed_read!("hmget", -3, hmget)
         .keys(1, 1, 1)
         .flags(FAST)
         .about(
@@ -132,7 +132,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Lists the fields of a hash with their values",
         )
         .complexity("O(N)"),
-    Spec::read("hscan", -3, hscan)
+    streamed_read!("hscan", -3, hscan)
         .keys(1, 1, 1)
         .flags(COSTLY)
         .about(
@@ -216,11 +216,13 @@ fn hget(call: &Call<'_>, view: &View<'_>) -> Answer {
     Ok(value_or_null(hash.get(call.args[2])?))
 }
 
-fn hmget(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let hash = Hash::open(view, call.args[1])?;
-    per_field(call, &call.args[2..], |name| {
-        Ok(value_or_null(hash.get(name)?))
-    })
+fn hmget(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
+    let (hash, names) = (Hash::open(view, call.args[1])?, &call.args[2..]);
+    reply.array(names.len() as u64)?;
+    for name in names {
+        reply.element(value_or_null(hash.get(name)?))?;
+    }
+    Ok(())
 }
 
 fn hexists(call: &Call<'_>, view: &View<'_>) -> Answer {
@@ -257,30 +259,32 @@ fn hgetall(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Resu
     })
 }
 
-fn hscan(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn hscan(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
     let cursor = scan::cursor(call.args[2])?;
     let hash = Hash::open(view, call.args[1])?;
     if !hash.index().exists() {
-        return Ok(scan::reply(0, Reply::Array(Vec::new())));
+        return reply.element(scan::reply(0, Reply::Array(Vec::new())));
     }
     let options = ScanOptions::parse(&call.args[3..], &["NOVALUES"])?;
     let (ranks, next) = hash.index().scan_step(cursor, options.count)?;
-    let mut found = BoundedArray::new(call);
-    if options.names_only {
-        for name in hash.names(ranks) {
-            let name = name?;
-            if options.matches(&name) {
-                found.add(name)?;
+    reply.listing(|found| {
+        if options.names_only {
+            for name in hash.names(ranks) {
+                let name = name?;
+                if options.matches(&name) && !found.bulk(&name) {
+                    break;
+                }
+            }
+        } else {
+            for field in hash.fields(ranks) {
+                let (name, field) = field?;
+                if options.matches(&name)
+                    && !(found.bulk(&name) && found.element(field.value.into()))
+                {
+                    break;
+                }
             }
         }
-    } else {
-        for field in hash.fields(ranks) {
-            let (name, field) = field?;
-            if options.matches(&name) {
-                found.add(name)?;
-                found.add(field.value)?;
-            }
-        }
-    }
-    Ok(scan::reply(next, found.finish()?))
+        Ok(Heading::Scan(next))
+    })
 }

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use super::Answer;
 use crate::command::data::random::{Random, Sample};
-use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::reply::range_reply::{RangeReply, Written, streamed_read};
 use crate::command::table::columns::{Family, Shape};
 use crate::command::table::flag_sets::COSTLY;
 use crate::command::{Call, Failure, Spec};
@@ -13,7 +12,7 @@ use crate::keyspace::collection::{Tree, damaged};
 use crate::keyspace::types::hash::Hash;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[Spec::read("hrandfield", -2, hrandfield)
+pub(crate) const ROWS: &[Spec] = &[streamed_read!("hrandfield", -2, hrandfield)
     .keys(1, 1, 1)
     .flags(COSTLY)
     .shape(Shape::FlatPairs)
@@ -28,21 +27,25 @@ pub(crate) const ROWS: &[Spec] = &[Spec::read("hrandfield", -2, hrandfield)
 /// Reading one random field costs about as much as reading this many in order.
 const PROBE_COST: u64 = 8;
 
-fn hrandfield(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn hrandfield(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
     let (sample, with_values) = Sample::parse_with(&call.args[2..], "WITHVALUES")?;
     let hash = Hash::open(view, call.args[1])?;
     let ranks = draw(&hash, sample.unwrap_or(Sample::ONE), Random::new(call.seed))?;
-    let mut picks = ranks.into_iter().map(|rank| {
-        if !with_values {
-            return Ok(hash.index().member_at(rank)?.into());
-        }
-        let (name, field) = hash.field_at(rank)?.ok_or_else(damaged)?;
-        Ok(Reply::Array(vec![name.into(), field.value.into()]))
-    });
     match sample {
-        Some(_) => BoundedArray::collect(call, picks),
-        None => picks.next().unwrap_or(Ok(Reply::Null)),
+        None if ranks.is_empty() => return reply.element(Reply::Null),
+        None => {}
+        Some(_) if with_values => reply.pair_array(ranks.len() as u64)?,
+        Some(_) => reply.array(ranks.len() as u64)?,
     }
+    for rank in ranks {
+        if with_values {
+            let (name, field) = hash.field_at(rank)?.ok_or_else(damaged)?;
+            reply.pair(&name, field.value.into())?;
+        } else {
+            reply.element(hash.index().member_at(rank)?.into())?;
+        }
+    }
+    Ok(())
 }
 
 /// The index ranks of a sample of the live fields. At worst it costs two passes over the index.

@@ -1,6 +1,7 @@
 //! DUMP and RESTORE, in Redis's RDB serialization format.
 
 use crate::command::args::{error, integer, is_word, syntax_error};
+use crate::command::reply::range_reply::{RangeReply, Written, streamed_read};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Flags, Group, Spec};
@@ -13,7 +14,7 @@ use crate::resp::Reply;
 use crate::result_limit::{RESULT_BYTES_MAX, RESULT_ELEMENTS_MAX, ResultSize};
 
 pub(crate) const ROWS: &[Spec] = &[
-    Spec::read("dump", 2, dump)
+    streamed_read!("dump", 2, dump)
         .keys(1, 1, 1)
         .flags(COSTLY)
         .complexity("O(N) with N bytes of value")
@@ -51,8 +52,8 @@ const fn restore_row(name: &'static str, since: &'static str, summary: &'static 
 
 type Answer = Result<Reply, Failure>;
 
-fn dump(call: &Call<'_>, view: &View<'_>) -> Answer {
-    Ok(rdb::dump(view, call.args[1], call.room)?.map_or(Reply::Null, Reply::bulk))
+fn dump(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
+    reply.serialized(|writer| Ok(rdb::dump_to(view, call.args[1], call.room, writer)?))
 }
 
 /// The options of RESTORE.

@@ -7,7 +7,7 @@ pub(crate) mod object;
 
 use crate::command::args::scan::ScanOptions;
 use crate::command::args::{is_word, scan};
-use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::reply::range_reply::{Heading, RangeReply, Written, streamed_read};
 use crate::command::table::flag_sets::{COSTLY, FAST};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Flags, Group, Spec};
@@ -68,7 +68,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "key",
             "Returns the type of a key's value",
         ),
-    Spec::read("keys", 2, keys)
+    streamed_read!("keys", 2, keys)
         .flags(COSTLY.with(Flags::DANGEROUS))
         .complexity("O(N) with N keys in the store")
         .docs(
@@ -77,7 +77,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "pattern",
             "Returns all keys that match a pattern",
         ),
-    Spec::read("scan", -2, scan)
+    streamed_read!("scan", -2, scan)
         .flags(COSTLY)
         .check(check_scan)
         .complexity("O(N) with a count of N")
@@ -140,20 +140,21 @@ fn type_of(call: &Call<'_>, view: &View<'_>) -> Answer {
 /// How many keys KEYS asks the view for at a time.
 const KEYS_STEP: usize = 1024;
 
-fn keys(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn keys(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
     let pattern = call.args[1];
-    let mut found = BoundedArray::new(call);
-    let (mut cursor, mut room) = (0, true);
-    loop {
-        cursor = view.scan(cursor, KEYS_STEP, |key, _| {
-            if glob::matches(pattern, key, false) {
-                room = found.push(Reply::bulk_from(key));
+    reply.listing(|found| {
+        let (mut cursor, mut room) = (0, true);
+        loop {
+            cursor = view.scan(cursor, KEYS_STEP, |key, _| {
+                if glob::matches(pattern, key, false) {
+                    room = found.bulk(key);
+                }
+            })?;
+            if cursor == 0 || !room {
+                return Ok(Heading::Array);
             }
-        })?;
-        if cursor == 0 || !room {
-            return found.finish();
         }
-    }
+    })
 }
 
 fn parse_scan<'a>(args: &[&'a [u8]]) -> Result<(u64, ScanOptions<'a>), Reply> {
@@ -167,19 +168,20 @@ fn check_scan(args: &[&[u8]]) -> Result<(), Reply> {
     parse_scan(args).map(|_| ())
 }
 
-fn scan(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn scan(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
     let (cursor, options) = parse_scan(call.args)?;
-    let mut found = BoundedArray::new(call);
-    let cursor = view.scan(cursor, options.count as usize, |key, meta| {
-        if options
-            .kind
-            .is_none_or(|name| is_word(name, meta.kind.name()))
-            && options.matches(key)
-        {
-            found.push(Reply::bulk_from(key));
-        }
-    })?;
-    Ok(scan::reply(cursor, found.finish()?))
+    reply.listing(|found| {
+        let cursor = view.scan(cursor, options.count as usize, |key, meta| {
+            if options
+                .kind
+                .is_none_or(|name| is_word(name, meta.kind.name()))
+                && options.matches(key)
+            {
+                found.bulk(key);
+            }
+        })?;
+        Ok(Heading::Scan(cursor))
+    })
 }
 
 fn randomkey(call: &Call<'_>, view: &View<'_>) -> Answer {

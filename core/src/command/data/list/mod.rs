@@ -251,7 +251,7 @@ fn elements(
     while let Some(row) = rows.next_row()? {
         match row.value()? {
             Cow::Borrowed(element) => reply.bulk(element)?,
-            Cow::Owned(element) => reply.owned_bulk(element)?,
+            Cow::Owned(element) => reply.element(Reply::bulk(element.into_boxed_slice()))?,
         }
     }
     Ok(())

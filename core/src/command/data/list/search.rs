@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::{Answer, End, length};
 use crate::command::args::{at_least, error, integer, is_word, syntax_error};
-use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::reply::range_reply::{Heading, RangeReply, Written, streamed_read};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::table::key_flags::KeyFlags;
@@ -39,7 +39,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Removes occurrences of an element",
         )
         .complexity("O(N + M log N) for M removed elements"),
-    Spec::read("lpos", -3, lpos)
+    streamed_read!("lpos", -3, lpos)
         .keys(1, 1, 1)
         .flags(COSTLY)
         .about(
@@ -189,7 +189,7 @@ fn check_negatable(count: i64, view: &View<'_>) -> Result<i64, Reply> {
     Ok(count)
 }
 
-fn lpos(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn lpos(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
     let options = PositionOptions::parse(&call.args[3..])?;
     check_negatable(options.rank, view)?;
     let list = view.collection(call.args[1], Kind::List)?;
@@ -202,11 +202,14 @@ fn lpos(call: &Call<'_>, view: &View<'_>) -> Answer {
     }
     let index = |at: u64| Reply::Int(from.ranks(&list, at..at + 1).start as i64);
     let Some(count) = options.count else {
-        return Ok(found.next().transpose()?.map_or(Reply::Null, index));
+        return reply.element(found.next().transpose()?.map_or(Reply::Null, index));
     };
-    let mut indexes = BoundedArray::new(call);
-    for distance in found.take(unlimited_if_zero(count) as usize) {
-        indexes.add(index(distance?))?;
-    }
-    indexes.finish()
+    reply.listing(|indexes| {
+        for distance in found.take(unlimited_if_zero(count) as usize) {
+            if !indexes.element(index(distance?)) {
+                break;
+            }
+        }
+        Ok(Heading::Array)
+    })
 }

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Answer, members, ordered};
+use super::{Answer, OrderedListing, members};
 use crate::command::args::{at_least, error, is_word, syntax_error};
+use crate::command::reply::range_reply::{Heading, RangeReply, Written, streamed_read};
 use crate::command::table::columns::{Family, MovableKeys};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::table::key_flags::KeyFlags;
@@ -16,16 +17,21 @@ use crate::resp::Reply;
 use crate::result_limit::ResultSize;
 
 pub(crate) const ROWS: &[Spec] = &[
-    Spec::read("sinter", -2, |call, view| list(call, view, intersection))
-        .keys(1, -1, 1)
-        .flags(COSTLY)
-        .about(
-            Family::Set,
-            "1.0.0",
-            "key [key ...]",
-            "Lists the members that all sets have",
-        )
-        .complexity("O(K M log N) for K sets, the smallest with M members"),
+    streamed_read!("sinter", -2, |call, view, reply| list(
+        call,
+        view,
+        reply,
+        intersection
+    ))
+    .keys(1, -1, 1)
+    .flags(COSTLY)
+    .about(
+        Family::Set,
+        "1.0.0",
+        "key [key ...]",
+        "Lists the members that all sets have",
+    )
+    .complexity("O(K M log N) for K sets, the smallest with M members"),
     Spec::write("sinterstore", -3, |call, txn| {
         store(call, txn, intersection, "sinterstore")
     })
@@ -49,16 +55,18 @@ pub(crate) const ROWS: &[Spec] = &[
             "Counts the members that all sets have",
         )
         .complexity("O(K M log N) for K sets, the smallest with M members"),
-    Spec::read("sunion", -2, |call, view| list(call, view, union))
-        .keys(1, -1, 1)
-        .flags(COSTLY)
-        .about(
-            Family::Set,
-            "1.0.0",
-            "key [key ...]",
-            "Lists the members that any of the sets has",
-        )
-        .complexity("O(N log N) for N members in all sets"),
+    streamed_read!("sunion", -2, |call, view, reply| list(
+        call, view, reply, union
+    ))
+    .keys(1, -1, 1)
+    .flags(COSTLY)
+    .about(
+        Family::Set,
+        "1.0.0",
+        "key [key ...]",
+        "Lists the members that any of the sets has",
+    )
+    .complexity("O(N log N) for N members in all sets"),
     Spec::write("sunionstore", -3, |call, txn| {
         store(call, txn, union, "sunionstore")
     })
@@ -72,16 +80,18 @@ pub(crate) const ROWS: &[Spec] = &[
         "Stores the members that any of the sets has",
     )
     .complexity("O(N log N) for N members in all sets"),
-    Spec::read("sdiff", -2, |call, view| list(call, view, difference))
-        .keys(1, -1, 1)
-        .flags(COSTLY)
-        .about(
-            Family::Set,
-            "1.0.0",
-            "key [key ...]",
-            "Lists the members that only the first set has",
-        )
-        .complexity("O(N log N) for N members in all sets"),
+    streamed_read!("sdiff", -2, |call, view, reply| list(
+        call, view, reply, difference
+    ))
+    .keys(1, -1, 1)
+    .flags(COSTLY)
+    .about(
+        Family::Set,
+        "1.0.0",
+        "key [key ...]",
+        "Lists the members that only the first set has",
+    )
+    .complexity("O(N log N) for N members in all sets"),
     Spec::write("sdiffstore", -3, |call, txn| {
         store(call, txn, difference, "sdiffstore")
     })
@@ -100,7 +110,7 @@ pub(crate) const ROWS: &[Spec] = &[
 /// An intersection reopens the other sets for each batch of candidates of about this many bytes.
 const BATCH_BYTES: usize = 4096;
 
-type Operation = fn(Sources<'_>, &[&[u8]]) -> Result<Combined, Failure>;
+type Operation = fn(Sources<'_>, &[&[u8]], &mut Combined<'_>) -> Result<(), Failure>;
 
 /// Opens the inputs. The sorted set commands share these operations, and accept both types.
 #[derive(Clone, Copy)]
@@ -122,19 +132,34 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// The distinct members of a result, within the result limit.
-#[derive(Default)]
-pub(in crate::command) struct Combined {
-    pub(in crate::command) members: Vec<Bytes>,
+/// Takes the distinct members of a result, within the result limit.
+pub(in crate::command) struct Combined<'v> {
+    visit: &'v mut dyn FnMut(Bytes),
     size: ResultSize,
 }
 
-impl Combined {
+impl Combined<'_> {
     fn add(&mut self, member: Bytes) -> Result<(), Reply> {
         self.size.add(member.len())?;
-        self.members.push(member);
+        (self.visit)(member);
         Ok(())
     }
+}
+
+/// The members of an operation's result, and their size.
+pub(in crate::command) fn collect(
+    operation: Operation,
+    sources: Sources<'_>,
+    keys: &[&[u8]],
+) -> Result<(Vec<Bytes>, ResultSize), Failure> {
+    let mut members = Vec::new();
+    let mut result = Combined {
+        visit: &mut |member| members.push(member),
+        size: ResultSize::default(),
+    };
+    operation(sources, keys, &mut result)?;
+    let size = result.size;
+    Ok((members, size))
 }
 
 /// An input set. An absent key is an empty one.
@@ -154,15 +179,27 @@ fn operands<'k>(sources: Sources<'_>, keys: &[&'k [u8]]) -> Result<Vec<Operand<'
     Ok(operands)
 }
 
-fn list(call: &Call<'_>, view: &View<'_>, operation: Operation) -> Answer {
-    let members = operation(Sources::sets(view), &call.args[1..])?
-        .members
-        .into_iter();
-    Ok(Reply::Set(ordered(members.map(Reply::Bulk).collect())))
+/// Goes on after the reply has failed, because the result limit takes precedence over the reply's.
+fn list(
+    call: &Call<'_>,
+    view: &View<'_>,
+    reply: &mut RangeReply<'_>,
+    operation: Operation,
+) -> Written {
+    reply.listing(|listing| {
+        let mut members = OrderedListing::new(listing);
+        let mut result = Combined {
+            visit: &mut |member| _ = members.add(&member),
+            size: ResultSize::default(),
+        };
+        operation(Sources::sets(view), &call.args[1..], &mut result)?;
+        members.finish();
+        Ok(Heading::Set)
+    })
 }
 
 fn store(call: &Call<'_>, txn: &mut Txn<'_>, operation: Operation, event: &'static str) -> Answer {
-    let Combined { members, size } = operation(Sources::sets(&txn.view()), &call.args[2..])?;
+    let (members, size) = collect(operation, Sources::sets(&txn.view()), &call.args[2..])?;
     size.charge(txn)?;
     let (mut set, len) = (txn.view().new_collection(Kind::Set), members.len());
     for member in members {
@@ -177,19 +214,20 @@ fn store(call: &Call<'_>, txn: &mut Txn<'_>, operation: Operation, event: &'stat
 pub(in crate::command) fn intersection(
     sources: Sources<'_>,
     keys: &[&[u8]],
-) -> Result<Combined, Failure> {
+    result: &mut Combined<'_>,
+) -> Result<(), Failure> {
     let operands = operands(sources, keys)?;
     if let [only] = &operands[..] {
         ResultSize::new(only.len, 0)?;
     }
     let smallest = sources.open(operands[0].key)?;
-    let (mut candidates, mut result) = (members(&smallest), Combined::default());
+    let mut candidates = members(&smallest);
     while let Some(common) = intersect_batch(sources, &mut candidates, &operands[1..])? {
         common
             .into_iter()
             .try_for_each(|member| result.add(member))?;
     }
-    Ok(result)
+    Ok(())
 }
 
 /// Takes a batch of candidates and returns those that all `others` have. `None` at the end.
@@ -263,7 +301,8 @@ fn cardinality_limit(options: &[&[u8]]) -> Result<u64, Reply> {
     Ok(if limit == 0 { u64::MAX } else { limit })
 }
 
-fn union(sources: Sources<'_>, keys: &[&[u8]]) -> Result<Combined, Failure> {
+/// Holds the whole result in memory, to sort it.
+fn union(sources: Sources<'_>, keys: &[&[u8]], result: &mut Combined<'_>) -> Result<(), Failure> {
     let (mut seen, mut size) = (BTreeSet::new(), ResultSize::default());
     // The largest set comes first, because its size alone may exceed the limit.
     for operand in operands(sources, keys)?.iter().rev() {
@@ -276,19 +315,19 @@ fn union(sources: Sources<'_>, keys: &[&[u8]]) -> Result<Combined, Failure> {
             }
         }
     }
-    let members = seen.into_iter().collect();
-    Ok(Combined { members, size })
+    Ok(seen.into_iter().try_for_each(|member| result.add(member))?)
 }
 
 pub(in crate::command) fn difference(
     sources: Sources<'_>,
     keys: &[&[u8]],
-) -> Result<Combined, Failure> {
+    result: &mut Combined<'_>,
+) -> Result<(), Failure> {
     let first = sources.open(keys[0])?;
     let others = operands(sources, &keys[1..])?;
-    let (len, mut result) = (first.len(Tree::MAIN), Combined::default());
+    let len = first.len(Tree::MAIN);
     if keys[1..].contains(&keys[0]) {
-        return Ok(result);
+        return Ok(());
     }
     let removable = others.iter().map(|other| other.len).sum();
     ResultSize::new(len.saturating_sub(removable), 0)?;
@@ -302,7 +341,7 @@ pub(in crate::command) fn difference(
             result.add(member)?;
         }
     }
-    Ok(result)
+    Ok(())
 }
 
 /// Marks the ranks of `first` whose members `other` has too. Iterates the smaller of the two.

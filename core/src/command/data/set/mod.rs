@@ -14,7 +14,9 @@ use bytes::Bytes;
 use crate::command::args::scan;
 use crate::command::args::scan::ScanOptions;
 use crate::command::reply::bounded_array::BoundedArray;
-use crate::command::reply::range_reply::{RangeReply, range_read};
+use crate::command::reply::range_reply::{
+    Heading, Listing, RangeReply, Written, range_read, streamed_read,
+};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, FAST, GROWS, ONE_EDIT};
 use crate::command::table::key_flags::KeyFlags;
@@ -87,7 +89,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .keys(1, 1, 1)
         .about(Family::Set, "1.0.0", "key", "Lists the members of a set")
         .complexity("O(N)"),
-    Spec::read("sscan", -3, sscan)
+    streamed_read!("sscan", -3, sscan)
         .keys(1, 1, 1)
         .flags(COSTLY)
         .about(
@@ -210,22 +212,65 @@ fn ordered(mut members: Vec<Reply>) -> Vec<Reply> {
     members
 }
 
-fn sscan(call: &Call<'_>, view: &View<'_>) -> Answer {
+/// Lists members as [`ordered`] does. It holds them back while they are a few integers.
+struct OrderedListing<'l, 'r, 'o> {
+    listing: &'l mut Listing<'r, 'o>,
+    integers: Option<Vec<i64>>,
+}
+
+impl<'l, 'r, 'o> OrderedListing<'l, 'r, 'o> {
+    fn new(listing: &'l mut Listing<'r, 'o>) -> Self {
+        let integers = Some(Vec::new());
+        OrderedListing { listing, integers }
+    }
+
+    /// Returns false once the reply has failed.
+    fn add(&mut self, member: &[u8]) -> bool {
+        if let Some(integers) = &mut self.integers
+            && (integers.len() as u64) < ORDERED_INTEGERS_MAX
+            && let Some(integer) = number::parse_int(member)
+        {
+            integers.push(integer);
+            return true;
+        }
+        self.release();
+        self.listing.bulk(member)
+    }
+
+    fn release(&mut self) {
+        let mut digits = itoa::Buffer::new();
+        for integer in self.integers.take().into_iter().flatten() {
+            self.listing.bulk(digits.format(integer).as_bytes());
+        }
+    }
+
+    fn finish(mut self) {
+        if let Some(integers) = &mut self.integers {
+            integers.sort_unstable();
+        }
+        self.release();
+    }
+}
+
+fn sscan(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
     let cursor = scan::cursor(call.args[2])?;
     let set = view.collection(call.args[1], Kind::Set)?;
     if !set.exists() {
-        return Ok(scan::reply(0, Reply::Array(Vec::new())));
+        return reply.element(scan::reply(0, Reply::Array(Vec::new())));
     }
     let options = ScanOptions::parse(&call.args[3..], &[])?;
     let (ranks, next) = scan_step(&set, cursor, options.count)?;
-    let mut found = BoundedArray::new(call);
-    for entry in set.members(ranks) {
-        let member = entry?.key;
-        if options.matches(&member) {
-            found.add(member)?;
+    reply.listing(|listing| {
+        let mut found = OrderedListing::new(listing);
+        for entry in set.members(ranks) {
+            let member = entry?.key;
+            if options.matches(&member) && !found.add(&member) {
+                break;
+            }
         }
-    }
-    Ok(scan::reply(next, ordered(found.into_parts()?).into()))
+        found.finish();
+        Ok(Heading::Scan(next))
+    })
 }
 
 /// As [`Collection::scan_step`], but a set that has a numeric order comes whole.

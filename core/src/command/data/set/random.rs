@@ -6,7 +6,7 @@ use super::{Answer, members, ordered, write_members};
 use crate::command::args::{count, optional};
 use crate::command::data::random::{Random, Sample};
 use crate::command::reply::bounded_array::BoundedArray;
-use crate::command::reply::range_reply::RangeReply;
+use crate::command::reply::range_reply::{RangeReply, Written, streamed_read};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, FAST};
 use crate::command::table::key_flags::KeyFlags;
@@ -29,7 +29,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Pops random members from a set",
         )
         .complexity("O(log N) per member"),
-    Spec::read("srandmember", -2, srandmember)
+    streamed_read!("srandmember", -2, srandmember)
         .keys(1, 1, 1)
         .flags(COSTLY)
         .about(
@@ -110,20 +110,22 @@ fn pop_most(call: &Call<'_>, set: &mut Collection<'_>, count: u64) -> Answer {
     Ok(Reply::Set(ordered(popped.into_parts()?)))
 }
 
-fn srandmember(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn srandmember(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
     let sample = optional(call.args, Sample::parse)?;
     let set = view.collection(call.args[1], Kind::Set)?;
     let (len, mut random) = (set.len(Tree::MAIN), Random::new(call.seed));
-    let member = |rank| Ok(Reply::Bulk(set.member_at(rank)?));
     match sample {
-        None if len == 0 => Ok(Reply::Null),
-        None => member(random.below(len)),
-        Some(sample) if sample.is_all(len) => RangeReply::build(call, |reply| {
+        None if len == 0 => reply.element(Reply::Null),
+        None => reply.element(set.member_at(random.below(len))?.into()),
+        Some(sample) if sample.is_all(len) => {
             reply.array(len)?;
             write_members(&set, reply)
-        }),
+        }
         Some(sample) => {
-            BoundedArray::collect(call, sample.ranks(random, len)?.into_iter().map(member))
+            let ranks = sample.ranks(random, len)?;
+            reply.array(ranks.len() as u64)?;
+            let write = |rank| reply.element(set.member_at(rank)?.into());
+            ranks.into_iter().try_for_each(write)
         }
     }
 }

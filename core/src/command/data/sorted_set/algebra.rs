@@ -281,10 +281,10 @@ impl<'a> Query<'a> {
         let mut result = match self.operation {
             Operation::Union => self.union(),
             Operation::Intersection => {
-                self.scored(sets::intersection(self.sources, self.keys)?.members)
+                self.scored(sets::collect(sets::intersection, self.sources, self.keys)?.0)
             }
             Operation::Difference => {
-                self.scored(sets::difference(self.sources, self.keys)?.members)
+                self.scored(sets::collect(sets::difference, self.sources, self.keys)?.0)
             }
         }?;
         result.sort_by(|a, b| {

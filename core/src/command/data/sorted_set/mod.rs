@@ -14,6 +14,7 @@ use crate::command::args::scan::ScanOptions;
 use crate::command::args::{is_word, scan, syntax_error, wrong_arity_of};
 use crate::command::data::random::{Random, Sample};
 use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::reply::range_reply::{Heading, RangeReply, Written, streamed_read};
 use crate::command::table::columns::{Family, Shape};
 use crate::command::table::flag_sets::{COSTLY, FAST};
 use crate::command::table::key_flags::KeyFlags;
@@ -73,7 +74,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "key member [WITHSCORE]",
             "Returns the rank of a member, counted from the highest score",
         ),
-    Spec::read("zrandmember", -2, zrandmember)
+    streamed_read!("zrandmember", -2, zrandmember)
         .keys(1, 1, 1)
         .shape(Shape::FlatPairs)
         .flags(COSTLY)
@@ -84,7 +85,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "key [count [WITHSCORES]]",
             "Returns random members, with repetitions if the count is negative",
         ),
-    Spec::read("zscan", -3, zscan)
+    streamed_read!("zscan", -3, zscan)
         .keys(1, 1, 1)
         .flags(COSTLY)
         .complexity("O(log N + count) for each call")
@@ -137,59 +138,63 @@ fn rank(call: &Call<'_>, view: &View<'_>, reverse: bool) -> Result<Reply, Failur
     })
 }
 
-fn zrandmember(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+fn zrandmember(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
     let (sample, with_scores) = Sample::parse_with(&call.args[2..], "WITHSCORES")?;
     let set = SortedSet::open(view, call.args[1])?;
     let (len, mut random) = (set.len(), Random::new(call.seed));
     match sample {
-        None if len == 0 => Ok(Reply::Null),
-        None => Ok(set.at(random.below(len))?.member.into()),
+        None if len == 0 => reply.element(Reply::Null),
+        None => reply.element(set.at(random.below(len))?.member.into()),
         // Redis returns a whole set from its highest score down.
         Some(sample) if sample.is_all(len) => {
-            output::array(call, len, set.range(0..len, true), with_scores)
+            output::begin(reply, len, with_scores)?;
+            set.for_each(0..len, true, |member, score| {
+                output::write(reply, member, score, with_scores)
+            })
         }
         Some(sample) => {
-            let picks = sample
-                .ranks(random, len)?
-                .into_iter()
-                .map(|rank| set.at(rank));
-            output::array(call, picks.len() as u64, picks, with_scores)
+            let ranks = sample.ranks(random, len)?;
+            output::begin(reply, ranks.len() as u64, with_scores)?;
+            for rank in ranks {
+                let Scored { member, score } = set.at(rank)?;
+                output::write(reply, &member, score, with_scores)?;
+            }
+            Ok(())
         }
     }
 }
 
-fn zscan(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
+fn zscan(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
     let cursor = scan::cursor(call.args[2])?;
     let set = SortedSet::open(view, call.args[1])?;
     if set.len() == 0 {
-        return Ok(scan::reply(0, Reply::Array(Vec::new())));
+        return reply.element(scan::reply(0, Reply::Array(Vec::new())));
     }
     let options = ScanOptions::parse(&call.args[3..], &["NOSCORES"])?;
-    let mut found = BoundedArray::new(call);
-    let mut visit = |Scored { member, score }| -> Result<(), Reply> {
-        if options.matches(&member) {
-            found.add(member)?;
-            if !options.names_only {
-                // A string in RESP3 too.
-                found.add(Reply::bulk(number::format_double(score)))?;
+    let (ranks, next) = set.index().scan_step(cursor, options.count)?;
+    reply.listing(|found| {
+        // Returns false once the reply has failed. The score is a string in RESP3 too.
+        let mut visit = |member: &[u8], score| {
+            !options.matches(member)
+                || found.bulk(member)
+                    && (options.names_only || found.bulk(number::format_double(score).as_bytes()))
+        };
+        if ranks == (0..set.len()) {
+            // A set that comes whole is in the order of its scores, as a small one is in Redis.
+            for scored in set.range(ranks, false) {
+                let Scored { member, score } = scored?;
+                if !visit(&member, score) {
+                    break;
+                }
+            }
+        } else {
+            for entry in set.index().members(ranks) {
+                let entry = entry?;
+                if !visit(&entry.key, decode_score(&entry.value)?) {
+                    break;
+                }
             }
         }
-        Ok(())
-    };
-    let (ranks, next) = set.index().scan_step(cursor, options.count)?;
-    if ranks == (0..set.len()) {
-        // A set that comes whole is in the order of its scores, as a small one is in Redis.
-        for scored in set.range(ranks, false) {
-            visit(scored?)?;
-        }
-    } else {
-        for entry in set.index().members(ranks) {
-            let entry = entry?;
-            visit(Scored {
-                score: decode_score(&entry.value)?,
-                member: entry.key,
-            })?;
-        }
-    }
-    Ok(scan::reply(next, found.finish()?))
+        Ok(Heading::Scan(next))
+    })
 }

@@ -1,6 +1,7 @@
 //! The two destinations of a sequence of members: a reply or a key.
 
 use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::reply::range_reply::{RangeReply, Written};
 use crate::command::{Call, Failure};
 use crate::keyspace;
 use crate::keyspace::collection::{Collection, Edit};
@@ -32,6 +33,29 @@ pub(super) fn array(
         array.add(element(scored?, with_scores))?;
     }
     array.finish()
+}
+
+/// Begins the same array as [`array()`], for `len` calls of [`write()`].
+pub(super) fn begin(reply: &mut RangeReply<'_>, len: u64, with_scores: bool) -> Written {
+    if with_scores {
+        reply.pair_array(len)
+    } else {
+        reply.array(len)
+    }
+}
+
+#[inline]
+pub(super) fn write(
+    reply: &mut RangeReply<'_>,
+    member: &[u8],
+    score: f64,
+    with_score: bool,
+) -> Written {
+    if with_score {
+        reply.pair(member, Reply::Double(score))
+    } else {
+        reply.bulk(member)
+    }
 }
 
 /// Fills an empty collection within the result limit.

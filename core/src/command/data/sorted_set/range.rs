@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::interval::{By, Interval};
+use super::output;
 use super::output::NewSet;
 use crate::command::args::window::Window;
 use crate::command::args::{error, integer, is_word, syntax_error};
@@ -197,15 +198,10 @@ fn range(
     let query = Query::parse(&call.args[2..], form)?;
     let set = SortedSet::open(view, call.args[1])?;
     let ranks = query.ranks(&set)?;
-    if query.with_scores {
-        reply.scored_array(ranks.end - ranks.start)?;
-        set.for_each(ranks, query.reverse, |member, score| {
-            reply.scored(member, score)
-        })
-    } else {
-        reply.array(ranks.end - ranks.start)?;
-        set.for_each(ranks, query.reverse, |member, _| reply.bulk(member))
-    }
+    output::begin(reply, ranks.end - ranks.start, query.with_scores)?;
+    set.for_each(ranks, query.reverse, |member, score| {
+        output::write(reply, member, score, query.with_scores)
+    })
 }
 
 fn zrangestore(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {

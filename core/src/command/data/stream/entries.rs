@@ -272,13 +272,23 @@ fn range(
     }
     let stream = Stream::open(view, call.args[1])?;
     if stream.exists() && count == 0 {
-        return reply.null_array();
+        return reply.element(Reply::NullArray);
     }
     let Range { start, end } = stream.ranks(ids)?;
     let len = count.min(end - start);
     let first = if reverse { end - len } else { start };
-    reply.array(len)?;
-    stream.for_each(first..first + len, reverse, |id, fields| {
+    write_entries(&stream, first..first + len, reverse, reply)
+}
+
+/// Writes the array of the entries with these ranks.
+pub(super) fn write_entries(
+    stream: &Stream<'_>,
+    ranks: Range<u64>,
+    reverse: bool,
+    reply: &mut RangeReply<'_>,
+) -> Result<(), Failure> {
+    reply.array(ranks.end - ranks.start)?;
+    stream.for_each(ranks, reverse, |id, fields| {
         reply.array(2)?;
         reply.bulk(id.format(&mut [0; _]))?;
         reply.array(fields.len() as u64)?;

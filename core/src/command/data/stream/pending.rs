@@ -2,9 +2,10 @@
 
 use std::ops::RangeInclusive;
 
-use super::{Answer, clamped, ids, list, number, open_group};
+use super::{Answer, clamped, ids, number, open_group};
 use crate::command::args::{is_word, syntax_error};
 use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::reply::range_reply::{Heading, RangeReply, Written, streamed_read};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, FAST};
 use crate::command::table::key_flags::KeyFlags;
@@ -25,7 +26,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "key group id [id ...]",
             "Acknowledges entries, so that they are no longer pending",
         ),
-    Spec::read("xpending", -3, xpending)
+    streamed_read!("xpending", -3, xpending)
         .keys(1, 1, 1)
         .flags(COSTLY)
         .complexity("O(M log N) with N pending entries and M entries or consumers visited")
@@ -78,25 +79,32 @@ impl<'a> Filter<'a> {
     }
 }
 
-fn xpending(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn xpending(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
     let (group, filter) = (call.args[2], Filter::parse(&call.args[3..])?);
     let (stream, _) = open_group(view, call.args[1], group, "")?;
     let Some(filter) = filter else {
-        return summary(call, &stream, group);
+        return reply.element(summary(call, &stream, group)?);
     };
     let is_recent = |pending: &Pending| pending.idle_ms(view.now_ms()) < filter.idle_ms_min;
     let matching = stream
         .pending_range(group, filter.consumer, filter.ids, false)?
         .filter(|pending| !pending.as_ref().is_ok_and(is_recent))
         .take(filter.count);
-    list(BoundedArray::new(call), matching, |pending| {
-        let idle_ms = pending.idle_ms(view.now_ms());
-        Reply::Array(vec![
-            pending.id.into(),
-            pending.consumer.into(),
-            number(idle_ms),
-            number(pending.deliveries),
-        ])
+    reply.listing(|found| {
+        for pending in matching {
+            let pending = pending?;
+            let idle_ms = pending.idle_ms(view.now_ms());
+            let parts = vec![
+                pending.id.into(),
+                pending.consumer.into(),
+                number(idle_ms),
+                number(pending.deliveries),
+            ];
+            if !found.element(Reply::Array(parts)) {
+                break;
+            }
+        }
+        Ok(Heading::Array)
     })
 }
 

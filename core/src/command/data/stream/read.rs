@@ -5,10 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::delivery::Delivery;
+use super::entries::write_entries;
 use super::{Answer, clamped, ids, list};
 use crate::command::args::{error, is_word, owned, syntax_error};
 use crate::command::data::blocking::Form;
 use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::reply::range_reply::{RangeReply, Written};
 use crate::command::table::columns::{Family, MovableKeys, Shape};
 use crate::command::table::flag_sets::COSTLY;
 use crate::command::table::key_flags::KeyFlags;
@@ -21,6 +23,7 @@ use crate::resp::{Reply, number};
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::read("xread", -4, xread)
+        .streamed(write_unread)
         .blocks(Form::Read)
         .movable_keys(MovableKeys::Streams)
         .flags(COSTLY)
@@ -311,6 +314,29 @@ fn xread(call: &Call<'_>, view: &View<'_>) -> Answer {
             .then(|| list(array, entries, Reply::from))
             .transpose()
     })
+}
+
+/// The reply of [`xread`]. The error of a later stream precedes the limit here, so this function
+/// cannot serve a logged command.
+fn write_unread(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
+    let (request, mut unread) = (Request::parse(call.args)?, Vec::new());
+    for (key, id) in request.streams() {
+        let stream = Stream::open(view, key)?;
+        let ranks = stream.ranks(ids::after(read_after(&stream, id)?))?;
+        if !ranks.is_empty() {
+            let len = request.count().min(ranks.end - ranks.start);
+            unread.push((key, stream, ranks.start..ranks.start + len));
+        }
+    }
+    if unread.is_empty() {
+        return reply.element(Reply::NullArray);
+    }
+    reply.map_as_pairs(unread.len() as u64)?;
+    for (key, stream, ranks) in unread {
+        reply.pair_key(key)?;
+        write_entries(&stream, ranks, false, reply)?;
+    }
+    Ok(())
 }
 
 fn xreadgroup(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {

@@ -14,16 +14,18 @@ use self::compare::Comparison;
 use self::options::{Condition, SetOptions, expiry_option};
 use crate::command::args::{Unit, deadline, error, integer, is_word, pairs, syntax_error};
 use crate::command::data::key::expire;
-use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::reply::range_reply::{RangeReply, Written, streamed_read};
 use crate::command::table::columns::{Family, MovableKeys};
 use crate::command::table::flag_sets::{FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Flags, Group, Role, Spec};
+use crate::keyspace;
 use crate::keyspace::{Expire, Txn, View};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
     Spec::read("get", 2, get)
+        .streamed(write_value)
         .role(Role::Get)
         .keys(1, 1, 1)
         .flags(FAST)
@@ -104,7 +106,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "key",
             "Returns the value of a key and deletes it",
         ),
-    Spec::read("mget", -2, mget)
+    streamed_read!("mget", -2, mget)
         .keys(1, -1, 1)
         .flags(FAST)
         .complexity("O(N) with N keys")
@@ -189,19 +191,25 @@ fn get(call: &Call<'_>, view: &View<'_>) -> Answer {
     bulk_of(view, call.args[1])
 }
 
+fn write_value(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
+    if !reply.string(view, call.args[1], |len| 0..len)?? {
+        reply.element(Reply::Null)?;
+    }
+    Ok(())
+}
+
 /// MGET answers nil for keys of other types, as Redis does.
-fn mget(call: &Call<'_>, view: &View<'_>) -> Answer {
-    let mut values = BoundedArray::new(call);
-    for key in &call.args[1..] {
-        let room = values.push(match bulk_of(view, key) {
-            Err(Failure::Answer(_)) => Reply::Null,
-            other => other?,
-        });
-        if !room {
-            break;
+fn mget(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
+    let keys = &call.args[1..];
+    reply.array(keys.len() as u64)?;
+    for key in keys {
+        match reply.string(view, key, |len| 0..len)? {
+            Ok(true) => {}
+            Ok(false) | Err(keyspace::Failure::WrongType) => reply.element(Reply::Null)?,
+            Err(failure) => return Err(failure.into()),
         }
     }
-    values.finish()
+    Ok(())
 }
 
 fn check_set(args: &[&[u8]]) -> Result<(), Reply> {

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use crate::command::args::{error, integer};
+use crate::command::reply::range_reply::{RangeReply, Written, streamed_read};
 use crate::command::table::flag_sets::{FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Group, Spec, args};
@@ -31,7 +32,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "key",
             "Returns the length of a key's value in bytes",
         ),
-    Spec::read("getrange", 4, getrange)
+    streamed_read!("getrange", 4, getrange)
         .keys(1, 1, 1)
         .check(check_getrange)
         .complexity("O(N) with N bytes of the reply")
@@ -41,7 +42,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "key start end",
             "Returns a part of a key's value",
         ),
-    Spec::read("substr", 4, getrange)
+    streamed_read!("substr", 4, getrange)
         .keys(1, 1, 1)
         .check(check_getrange)
         .complexity("O(N) with N bytes of the reply")
@@ -96,10 +97,12 @@ fn check_getrange(args: &[&[u8]]) -> Result<(), Reply> {
     Ok(())
 }
 
-fn getrange(call: &Call<'_>, view: &View<'_>) -> Answer {
+fn getrange(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
     let (start, end) = (integer(call.args[2])?, integer(call.args[3])?);
-    let part = view.substring(call.args[1], |length| byte_range(start, end, length))?;
-    Ok(Reply::bulk(part.unwrap_or_default()))
+    if !reply.string(view, call.args[1], |length| byte_range(start, end, length))?? {
+        reply.bulk(b"")?;
+    }
+    Ok(())
 }
 
 fn byte_range(start: i64, end: i64, length: usize) -> Range<usize> {

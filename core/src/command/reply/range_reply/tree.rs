@@ -22,6 +22,8 @@ pub(super) struct TreeBuilder {
     chunk: BytesMut,
     /// The bytes copied into chunks so far.
     copied: usize,
+    /// The start of a string that comes in pieces.
+    bulk: Vec<u8>,
 }
 
 struct Open {
@@ -40,6 +42,29 @@ impl TreeBuilder {
             0 => self.push(aggregate.close()),
             _ => self.open.push(aggregate),
         }
+    }
+
+    /// Begins an aggregate that lasts until [`Self::end_listing`].
+    pub(super) fn begin_listing(&mut self) {
+        self.open.push(Open {
+            kind: Aggregate::Array,
+            len: usize::MAX,
+            parts: Vec::new(),
+        });
+    }
+
+    pub(super) fn end_listing(&mut self, wrap: impl FnOnce(Vec<Reply>) -> Reply) {
+        let listing = self.open.pop().expect("a listing has begun");
+        self.push(wrap(listing.parts));
+    }
+
+    pub(super) fn extend_bulk(&mut self, bytes: &[u8]) {
+        self.bulk.extend_from_slice(bytes);
+    }
+
+    pub(super) fn end_bulk(&mut self) {
+        let bytes = std::mem::take(&mut self.bulk);
+        self.push(Reply::bulk(bytes.into_boxed_slice()));
     }
 
     /// Adds an element, and closes the aggregates that it completes.

@@ -1,0 +1,146 @@
+//! Decides where the replies of one batch of reads are held.
+
+use std::sync::Arc;
+
+use kvd_core::command::{self, Call, ReplySink};
+use kvd_core::keyspace::View;
+use kvd_core::resp::{OutputBuffer, Protocol, Reply};
+use kvd_core::storage;
+
+use super::{
+    BATCH_BYTES_MAX, BUDGET_DIVISOR, HeldReply, Lease, OWN_BYTES, Piece, Pieces, ReplyStore,
+    WITHOUT_SPOOL_DIVISOR,
+};
+use crate::node::Reading;
+
+/// Collects the replies of reads on one view. Its methods return `None` for a reply that needs the
+/// spool, on a thread that must not block.
+pub(in crate::server) struct Collector<'a> {
+    store: &'a Arc<ReplyStore>,
+    reading: &'a Reading,
+    protocol: Protocol,
+    may_block: bool,
+    has_refused_to_block: bool,
+    /// The size of the replies so far.
+    bytes: usize,
+    /// What is left of the connection's own memory.
+    own_bytes: usize,
+    /// The reply that is being written.
+    pieces: Pieces,
+}
+
+impl<'a> Collector<'a> {
+    pub(in crate::server) fn new(
+        store: &'a Arc<ReplyStore>,
+        reading: &'a Reading,
+        protocol: Protocol,
+        may_block: bool,
+    ) -> Self {
+        Collector {
+            store,
+            reading,
+            protocol,
+            may_block,
+            has_refused_to_block: false,
+            bytes: 0,
+            own_bytes: OWN_BYTES,
+            pieces: Pieces::default(),
+        }
+    }
+
+    /// Whether to send the replies before the next read, so that a pipeline needs no spool.
+    pub(in crate::server) fn is_full(&self) -> bool {
+        self.bytes >= OWN_BYTES / 2 && self.bytes >= self.store.room().min(BATCH_BYTES_MAX)
+    }
+
+    /// Executes a streamed read.
+    pub(in crate::server) fn stream(
+        &mut self,
+        spec: &command::Spec,
+        call: &Call<'_>,
+        view: &View<'_>,
+    ) -> Result<Option<HeldReply>, storage::Error> {
+        let written = command::run_streamed(spec, call, view, self.protocol, self)?;
+        Ok(self.finish(written.map_err(HeldReply::from)))
+    }
+
+    /// Takes a reply that was built in memory, and has the shape of the protocol.
+    pub(in crate::server) fn keep(&mut self, reply: Reply) -> Option<HeldReply> {
+        let bytes = reply.bytes();
+        if let Some(lease) = self.reserve(bytes) {
+            self.bytes += bytes;
+            return Some(HeldReply::Built(reply, lease));
+        }
+        let is_written =
+            !reply.is_error() && command::stream_reply(&reply, self.protocol, self).is_ok();
+        if is_written {
+            return self.finish(Ok(()));
+        }
+        // It is in memory anyway, so an error would save little.
+        self.bytes += bytes;
+        self.finish(Err(HeldReply::Built(reply, Some(self.store.lease(bytes)))))
+    }
+
+    /// Ends the reply that is being written. An error replaces it.
+    fn finish(&mut self, written: Result<(), HeldReply>) -> Option<HeldReply> {
+        let mut pieces = std::mem::take(&mut self.pieces);
+        pieces.list.reverse();
+        match written {
+            _ if self.has_refused_to_block => None,
+            Ok(()) => Some(HeldReply::Encoded(pieces)),
+            Err(replacement) => Some(replacement),
+        }
+    }
+
+    /// Finds memory for `bytes`: the connection's own, or a lease.
+    fn reserve(&mut self, bytes: usize) -> Option<Option<Lease>> {
+        if let Some(left) = self.own_bytes.checked_sub(bytes) {
+            self.own_bytes = left;
+            return Some(None);
+        }
+        self.store.lease_within(bytes, BUDGET_DIVISOR).map(Some)
+    }
+
+    fn spool(&mut self, piece: OutputBuffer) -> Result<Piece, Reply> {
+        let Some(spool) = &self.store.spool else {
+            return Ok(Piece::Memory(piece, None));
+        };
+        if !self.may_block {
+            self.has_refused_to_block = true;
+            return Err(Reply::error("ERR the reply needs a worker"));
+        }
+        self.reading.become_long();
+        let error = match spool.write(&piece) {
+            Ok(spooled) => {
+                let workers = &self.store.workers;
+                self.pieces.workers.get_or_insert_with(|| workers.clone());
+                return Ok(Piece::Spooled(spooled));
+            }
+            Err(error) => error,
+        };
+        match self.store.lease_within(piece.len(), WITHOUT_SPOOL_DIVISOR) {
+            Some(lease) => Ok(Piece::Memory(piece, Some(lease))),
+            None => Err(Reply::error(format!(
+                "ERR the reply fits neither in memory nor on disk: {error}; read less at a time, \
+                 or raise the memory budget (maxmemory)"
+            ))),
+        }
+    }
+}
+
+impl ReplySink for Collector<'_> {
+    fn append(&mut self, piece: OutputBuffer) -> Result<(), Reply> {
+        self.bytes += piece.len();
+        let piece = match self.reserve(piece.len()) {
+            Some(lease) => Piece::Memory(piece, lease),
+            None => self.spool(piece)?,
+        };
+        self.pieces.list.push(piece);
+        Ok(())
+    }
+
+    fn prepend(&mut self, header: OutputBuffer) {
+        self.bytes += header.len();
+        self.pieces.list.insert(0, Piece::Memory(header, None));
+    }
+}
