@@ -448,7 +448,8 @@ fn a_followers_stalled_engine_does_not_block_writes() {
     let temp = tempfile::tempdir().unwrap();
     let mut nodes = [
         Node::new(temp.path(), "leader", "memory"),
-        node_with("stand still in write", temp.path()),
+        // On a slow machine, the default target would stop it before its memory is full.
+        node_with("stand still in write", temp.path()).with(&["--recovery-target", "3600"]),
     ];
     join(&mut nodes);
     let mut client = nodes[0].client();
