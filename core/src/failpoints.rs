@@ -139,6 +139,11 @@ mod points {
         "store_dropped",
         "engine_sync_before",
         "engine_sync_after",
+        "delta_piece_after",
+        "delta_write_before",
+        "delta_write_after",
+        "merge_before",
+        "merge_after",
         "sweep_before",
         "sweep_after",
         // Snapshots: build, send, receive, install and removal.

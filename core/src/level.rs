@@ -43,6 +43,9 @@ pub const REFOUND_LEVEL: u16 = 9;
 /// A state proves which history it continues, so that restores, rollbacks and copies are noticed.
 pub const HISTORY_LEVEL: u16 = 10;
 
+/// An engine may hold deltas, which an earlier version would not see.
+pub const DELTAS_LEVEL: u16 = 10;
+
 /// A release of Redis whose behaviour kvd follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Redis {

@@ -18,6 +18,12 @@ pub const RESERVE_BYTES: &str = "kvd.disk.reserve.bytes";
 /// engine lists [`RESERVE_BYTES`].
 pub const REUSABLE_BYTES: &str = "kvd.disk.reusable.bytes";
 
+/// Property: a listed number that asks kvd to store a batch of at least this many small changes as a
+/// *delta*: a few large values, which it merges into the real keys later. That suits an engine that
+/// rewrites a page for each scattered change. It needs `DURABLE` and `VIEW`, and is read once.
+/// 0 asks for none.
+pub const DELTA_CHANGES_MIN: &str = "kvd.delta.changes.min";
+
 /// A [`CheckedFeed`] checks the free space after this many bytes.
 const CHECK_INTERVAL_BYTES: usize = 512 << 10;
 

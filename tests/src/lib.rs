@@ -308,6 +308,15 @@ impl Node {
         self
     }
 
+    /// On redb, stores nearly every checkpoint as a delta, as a large node would.
+    #[must_use]
+    pub fn with_deltas(self) -> Self {
+        match self.backend.as_str() {
+            "redb" => self.with(&["--backend-opt", "delta_changes=4"]),
+            _ => self,
+        }
+    }
+
     /// Writes its log file to another directory.
     #[must_use]
     pub fn log_in(mut self, dir: &Path) -> Self {

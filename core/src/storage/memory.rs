@@ -5,6 +5,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
+use kvd_plugin_api::space::DELTA_CHANGES_MIN;
 
 use super::{
     Caps, Engine, EngineView, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, Range, Read, Result,
@@ -17,6 +18,7 @@ type Map = BTreeMap<Bytes, Bytes>;
 /// A write copies the map while a view is open, so it suits only small data sets.
 pub struct MemoryEngine {
     caps: Caps,
+    delta_changes_min: Option<usize>,
     state: Mutex<State>,
 }
 
@@ -45,6 +47,7 @@ impl MemoryEngine {
     pub fn with_caps(caps: Caps) -> Self {
         MemoryEngine {
             caps,
+            delta_changes_min: None,
             state: Mutex::new(State {
                 map: Arc::default(),
                 mark: Mark::default(),
@@ -52,6 +55,14 @@ impl MemoryEngine {
                 undo: caps.contains(Caps::DURABLE).then(Vec::new),
             }),
         }
+    }
+
+    /// Asks for a delta for each flush of at least this many changes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_deltas(mut self, changes_min: usize) -> Self {
+        self.delta_changes_min = Some(changes_min);
+        self
     }
 
     /// Simulates a power failure: reverts to the state of the last sync.
@@ -233,11 +244,17 @@ impl Engine for MemoryEngine {
     }
 
     fn property(&self, name: &str) -> Option<String> {
-        (name == "kvd.entries").then(|| self.len().to_string())
+        match name {
+            "kvd.entries" => Some(self.len().to_string()),
+            DELTA_CHANGES_MIN => Some(self.delta_changes_min?.to_string()),
+            _ => None,
+        }
     }
 
     fn properties(&self) -> Vec<String> {
-        vec!["kvd.entries".to_owned()]
+        let mut names = vec!["kvd.entries".to_owned()];
+        names.extend(self.delta_changes_min.map(|_| DELTA_CHANGES_MIN.to_owned()));
+        names
     }
 
     fn compact(&self) -> Result<()> {

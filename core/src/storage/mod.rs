@@ -6,6 +6,7 @@
 
 mod before_images;
 mod call_stats;
+mod deltas;
 mod key_count;
 mod key_filter;
 mod memory;
@@ -23,6 +24,7 @@ mod tests;
 
 pub use before_images::KEPT_BYTES_MAX;
 pub use call_stats::{Call, Cost, Costs, READS_PER_SAMPLE, Stopwatch};
+pub use deltas::{DeltaCounts, DeltaLimits};
 pub use key_count::KeyCount;
 pub use kvd_plugin_api::{Caps, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, Range, Result};
 pub use memory::MemoryEngine;

@@ -41,6 +41,7 @@ const FIELDS: Table = &[
     ("kvd_disk_available_bytes", "backend_disk_available_bytes", "Room for the data to grow"),
     ("kvd_engine_disk_bytes", "backend_disk_bytes", "Size of the engine's files"),
     ("kvd_engine_compactions_total", "backend_compactions", "Completed compactions"),
+    ("kvd_engine_delta_bytes", "backend_delta_bytes", "Flushed changes not yet merged into their keys"),
     ("kvd_memtable_bytes", "backend_waiting_bytes", "Changes not yet flushed to the engine"),
     ("kvd_table_bytes", "backend_table_bytes", "Memory of cached values and unflushed changes"),
     ("kvd_memory_budget_bytes", "backend_memory_budget_bytes", "Memory budget"),

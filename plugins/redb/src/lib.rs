@@ -52,6 +52,15 @@ const QUIET_PAUSE: Duration = Duration::from_millis(1);
 const RESERVE_BYTES_MAX: u64 = 48 << 20;
 const COPIED_BYTES_PER_KEY: u64 = 8 << 10;
 
+const DELTA_CHANGES: OptionSpec = OptionSpec {
+    name: "delta_changes",
+    kind: OptionKind::Int,
+    // A smaller checkpoint is quick even if each change rewrites a page.
+    default: "16384",
+    help: "a checkpoint of at least this many changes is stored as a delta and merged later; 0 for \
+           none",
+};
+
 /// The engine.
 pub struct RedbBackend {
     settings: Settings,
@@ -66,6 +75,8 @@ struct Settings {
     cache_bytes: usize,
     /// The largest file that is checked on open.
     checked_bytes_max: u64,
+    /// The value of [`DELTA_CHANGES`].
+    delta_changes: u64,
 }
 
 struct Writer {
@@ -170,6 +181,7 @@ impl Backend for RedbBackend {
                    least 1MiB",
         },
         CHECK_ON_OPEN,
+        DELTA_CHANGES,
     ];
     type View = RedbView;
 
@@ -181,6 +193,7 @@ impl Backend for RedbBackend {
             cache_bytes: usize::try_from((cache_bytes / 5 * 4).max(CACHE_BYTES_MIN))
                 .unwrap_or(usize::MAX),
             checked_bytes_max: checked_bytes_max(cx.options)?,
+            delta_changes: cx.options.int(DELTA_CHANGES.name),
         };
         RedbBackend::open_with(cx.dir, settings)
     }
@@ -251,6 +264,7 @@ impl Backend for RedbBackend {
                 let copied = state.len().ok()?.saturating_mul(COPIED_BYTES_PER_KEY);
                 Some(copied.min(file_bytes).min(RESERVE_BYTES_MAX).to_string())
             }
+            space::DELTA_CHANGES_MIN => Some(self.settings.delta_changes.to_string()),
             "kvd.disk.bytes" => Some(
                 std::fs::metadata(state.store().path())
                     .ok()?
@@ -265,6 +279,7 @@ impl Backend for RedbBackend {
 
     fn properties(&self) -> Vec<&'static str> {
         vec![
+            space::DELTA_CHANGES_MIN,
             "kvd.disk.bytes",
             space::RESERVE_BYTES,
             "kvd.keys",

@@ -22,6 +22,7 @@ fn open(dir: &Path) -> Result<RedbBackend> {
         Settings {
             cache_bytes: 4 << 20,
             checked_bytes_max: 0,
+            delta_changes: 0,
         },
     )
 }

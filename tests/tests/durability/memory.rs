@@ -4,7 +4,7 @@ use kvd::resp::Reply;
 use kvd_tests::{Node, request, shared, until};
 
 /// Sends the commands in pipelines of 500, and expects no error.
-fn pipeline(node: &Node, commands: impl Iterator<Item = Vec<String>>) {
+pub(super) fn pipeline(node: &Node, commands: impl Iterator<Item = Vec<String>>) {
     let (mut client, commands) = (node.client(), commands.collect::<Vec<_>>());
     for chunk in commands.chunks(500) {
         let bytes: Vec<u8> = chunk.iter().flat_map(|args| request(args)).collect();

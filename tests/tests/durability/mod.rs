@@ -2,6 +2,7 @@
 
 pub(crate) mod compaction;
 pub(crate) mod crash;
+pub(crate) mod deltas;
 pub(crate) mod disk;
 pub(crate) mod failpoints;
 pub(crate) mod io_errors;

@@ -115,16 +115,24 @@ impl Store {
             (writer.current.table.clone(), writer.filter_bytes_max())
         };
         filters.advance(&*self.engine, &table, lookups, bytes_max)?;
+        let filter_bytes = filters.memory() + self.deltas.counts().memory;
         loop {
             let mut writer = self.shared.writer();
             writer.set_filter(filters.complete());
-            writer.filter_bytes = filters.memory();
+            writer.filter_bytes = filter_bytes;
             let more = writer.trim(STEP_VERSIONS);
             self.shared.publish(&writer);
             if !more {
                 return Ok(());
             }
         }
+    }
+
+    /// Merges one key range of the deltas if that is due, or with `all` if there is any. Returns
+    /// whether it did.
+    #[doc(hidden)]
+    pub fn merge_deltas(&self, all: bool) -> Result<bool> {
+        self.deltas.merge(all)
     }
 
     fn filters(&self) -> MutexGuard<'_, Filters> {

@@ -19,14 +19,17 @@ pub use self::read::{Latest, ReadView};
 use self::writer::Writer;
 pub use self::writer::{Amount, Budget};
 use super::before_images::KEPT_BYTES_MAX;
+use super::deltas::DeltaEngine;
 use super::key_filter::Filters;
 use super::snapshot::Snapshot;
 use super::table::CacheCounts;
-use super::{Caps, Engine, Mark, Result};
+use super::{Caps, DeltaCounts, DeltaLimits, Engine, Mark, Result};
 
 /// An engine with its write-back table, shared by many readers.
 pub struct Store {
+    /// The same object as `deltas`.
     engine: Arc<dyn Engine>,
+    deltas: Arc<DeltaEngine>,
     shared: Arc<Shared>,
     /// Used only by the flusher.
     filters: Mutex<Filters>,
@@ -69,7 +72,7 @@ pub struct Counters {
     /// How many changes were ever applied, and how many of them have been flushed.
     pub changes: u64,
     pub flushed_changes: u64,
-    /// The memory of the table and the key filter.
+    /// The memory of the table, the key filter and the deltas' indexes.
     pub memory: usize,
 }
 
@@ -113,8 +116,10 @@ impl Store {
             readers: BTreeMap::new(),
             replacing: false,
         };
+        let deltas = Arc::new(DeltaEngine::new(engine));
         Store {
-            engine,
+            engine: deltas.clone(),
+            deltas,
             shared: Arc::new(Shared {
                 writer: Mutex::new(writer),
                 state: Mutex::new(state),
@@ -140,6 +145,17 @@ impl Store {
         writer.set_budget(budget);
         writer.trim(0);
         self.shared.publish(&writer);
+    }
+
+    /// Allows deltas within these limits. Until this is called, a flush begins none.
+    #[doc(hidden)]
+    pub fn set_delta_limits(&self, limits: DeltaLimits) {
+        self.deltas.set_limits(limits);
+    }
+
+    #[doc(hidden)]
+    pub fn delta_counts(&self) -> DeltaCounts {
+        self.deltas.counts()
     }
 
     /// The read cache's statistics.

@@ -27,6 +27,7 @@ use crate::node::timeouts::raft_config;
 use crate::node::upkeep::compaction::Compaction;
 use crate::node::upkeep::disk::DiskGuard;
 use crate::node::upkeep::maintain::Maintenance;
+use crate::node::upkeep::merge::Merger;
 use crate::node::write::Proposer;
 use crate::node::{Node, Settings, Shared, StartError};
 use crate::raft::apply::executor::Executor;
@@ -252,6 +253,7 @@ impl Shared {
             self.spawn(Barrier::run_freshness(core.clone())),
             self.spawn(core.clone().run_users()),
             self.spawn(DiskGuard::run(core.clone())),
+            self.spawn(Merger::new(core.machine.clone(), core.disk.clone()).run()),
             self.spawn(Compaction::run(core.clone(), self.tuning.auto_compact)),
         ];
         self.scope

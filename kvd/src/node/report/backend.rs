@@ -40,6 +40,10 @@ impl Node {
         line("backend_waiting_bytes", waiting.bytes.to_string());
         line("backend_waiting_changes", waiting.changes.to_string());
         line("backend_waiting_layers", waiting.layers.to_string());
+        let deltas = core.machine.store().delta_counts();
+        line("backend_deltas", deltas.deltas.to_string());
+        line("backend_delta_changes", deltas.changes.to_string());
+        line("backend_delta_bytes", deltas.bytes.to_string());
         let (disk, compaction) = (core.disk.budget(), &core.compaction);
         for (name, value) in [
             ("backend_disk_bytes", disk.engine),

@@ -1,4 +1,4 @@
-//! Background work: checkpoints, log purges, compaction, disk space, exports and the archive.
+//! Background work: checkpoints, merges, log purges, compaction, disk space, exports and the archive.
 
 pub(super) mod archive;
 pub(super) mod budgets;
@@ -6,3 +6,4 @@ pub(super) mod compaction;
 pub(super) mod disk;
 pub(super) mod export;
 pub(super) mod maintain;
+pub(super) mod merge;

@@ -36,6 +36,10 @@ enum Job {
     Sweep {
         done: oneshot::Sender<bool>,
     },
+    Merge {
+        all: bool,
+        done: oneshot::Sender<bool>,
+    },
     Compact {
         done: oneshot::Sender<io::Result<()>>,
     },
@@ -177,6 +181,14 @@ impl Flusher {
         wait.await.unwrap_or(false)
     }
 
+    /// Merges one key range of the deltas if that is due, or with `all` if there is any; returns
+    /// whether it did.
+    pub(super) async fn merge(&self, all: bool) -> bool {
+        let (done, wait) = oneshot::channel();
+        self.worker.submit(Job::Merge { all, done });
+        wait.await.unwrap_or(false)
+    }
+
     /// Compacts the engine. Changes accumulate in the table meanwhile.
     pub(super) async fn compact(&self) -> io::Result<()> {
         let (done, wait) = oneshot::channel();
@@ -263,6 +275,13 @@ impl FlushWorker {
                 Err(error) => self.engine_failed(&error),
             },
             Job::Sweep { done } => self.sweep(SWEEP_STEPS, done),
+            Job::Merge { all, done } => match self.store.merge_deltas(all) {
+                Ok(merged) => {
+                    let _ = done.send(merged);
+                    true
+                }
+                Err(error) => self.engine_failed(&error),
+            },
             Job::Compact { done } => self.compact(done),
             Job::Sync { done } => match self.store_all() {
                 Ok(()) => self.sync(Some(done)),

@@ -291,6 +291,12 @@ impl StateMachine {
         while self.inner.flusher.sweep().await {}
     }
 
+    /// Merges one key range of the deltas if that is due, or with `all` if there is any; returns
+    /// whether it did.
+    pub(crate) async fn merge_deltas(&self, all: bool) -> bool {
+        self.inner.flusher.merge(all).await
+    }
+
     /// Returns dead space to the file system. For a volatile engine that means a new snapshot file.
     pub(crate) async fn compact(&self) -> io::Result<()> {
         match self.inner.store.engine().caps().contains(Caps::DURABLE) {

@@ -85,7 +85,7 @@ impl<'a> Cluster<'a> {
         let disk = self.root.join(format!("disk{n}"));
         fs::create_dir(&disk).unwrap();
         self.mounts.extend(Mount::over(&disk));
-        let node = Node::new(&disk, &format!("node{n}"), backend);
+        let node = Node::new(&disk, &format!("node{n}"), backend).with_deltas();
         let id = Arc::<Mutex<Id>>::default();
         let proxy = self.wires.proxy(node.raft_port, id.clone()).unwrap();
         let addr = format!("127.0.0.1:{proxy}");

@@ -1,6 +1,7 @@
 //! Crashes kvd at each failpoint and restarts it. Acknowledged writes must survive, the replicas
 //! must be equal, and the interrupted operation must be complete or have no effect.
 
+mod deltas;
 mod first_start;
 mod membership;
 mod migrating;
@@ -208,6 +209,8 @@ fn every_failpoint_has_a_crash_test() {
         writing::LEADING,
         writing::VOTING,
         writing::SWEEPING,
+        deltas::WRITING,
+        deltas::MERGING,
         writing::CHUNK_CLOSED,
         writing::TRUNCATING,
         writing::STOPPING,

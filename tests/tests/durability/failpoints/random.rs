@@ -6,7 +6,7 @@ use kvd_tests::{Client, Node, env_number, rounds, shared, until};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use super::{Cluster, Point, arm, end_of, first_start, snapshots, writing};
+use super::{Cluster, Point, arm, deltas, end_of, first_start, snapshots, writing};
 
 /// The failpoints that members reach without a membership change.
 const TABLES: &[&[Point]] = &[
@@ -14,6 +14,8 @@ const TABLES: &[&[Point]] = &[
     writing::FOLLOWING,
     writing::STORING,
     writing::SYNCING,
+    deltas::WRITING,
+    deltas::MERGING,
     writing::VOTING,
     snapshots::CUTTING,
     snapshots::KEEPING,
@@ -52,12 +54,9 @@ fn writes_survive_crashes_at_random_failpoints() {
     let mut below = |end: usize| random.next_u64() as usize % end;
     let temp = tempfile::tempdir().unwrap();
     let node = |(n, backend)| {
-        Node::new(temp.path(), &format!("node{n}"), backend).with(&[
-            "--max-log-bytes",
-            "65536",
-            "--maxmemory",
-            "256kb",
-        ])
+        Node::new(temp.path(), &format!("node{n}"), backend)
+            .with_deltas()
+            .with(&["--max-log-bytes", "65536", "--maxmemory", "256kb"])
     };
     let backends = ["redb", "sled", "memory"];
     let mut cluster = Cluster::over(backends.into_iter().enumerate().map(node).collect());

@@ -64,7 +64,7 @@ impl Shard {
         let (mut nodes, mut ids, mut addrs) = (Vec::new(), Vec::new(), Vec::new());
         for (n, engine) in ENGINES.into_iter().enumerate() {
             let (name, id) = (format!("node{n}"), Arc::<Mutex<Id>>::default());
-            let node = Node::new(dir, &name, engine).with(&FLAGS);
+            let node = Node::new(dir, &name, engine).with_deltas().with(&FLAGS);
             let addr = format!(
                 "127.0.0.1:{}",
                 wires.proxy(node.raft_port, id.clone()).unwrap()

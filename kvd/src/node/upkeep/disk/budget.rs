@@ -87,7 +87,7 @@ impl Budget {
     }
 
     /// How many changes the engine can take between two syncs without going below the floor.
-    pub(super) fn unsynced_changes_max(&self) -> u64 {
+    pub(in crate::node) fn unsynced_changes_max(&self) -> u64 {
         let room = self
             .free
             .saturating_add(self.reusable)

@@ -1,0 +1,262 @@
+//! One delta: its index and filter in memory, and the engine writes that create and shorten it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::DeltaCounts;
+use super::filter::{self, DeltaFilter};
+use super::format::{self, CHUNK_BYTES, ChunkInfo, EngineKey, KeyChange, Kind, damaged};
+use crate::storage::{Flow, Op, Range, Read, Result};
+
+/// The sorted changes of one flush, less those that have been merged.
+pub(super) struct Delta {
+    /// A higher id is newer.
+    pub(super) id: u64,
+    /// In ascending key order.
+    pub(super) chunks: Vec<Arc<ChunkInfo>>,
+    pub(super) counts: DeltaCounts,
+    /// Also holds the keys that have been merged.
+    filter: Arc<DeltaFilter>,
+}
+
+/// Puts and deletions of the deltas' own engine keys.
+#[derive(Default)]
+pub(super) struct DeltaRows {
+    rows: Vec<(EngineKey, Option<Vec<u8>>)>,
+    /// The size of the values.
+    pub(super) bytes: usize,
+}
+
+impl DeltaRows {
+    fn put(&mut self, key: EngineKey, value: Vec<u8>) {
+        self.bytes += value.len();
+        self.rows.push((key, Some(value)));
+    }
+
+    fn delete(&mut self, key: EngineKey) {
+        self.rows.push((key, None));
+    }
+
+    /// In ascending key order.
+    pub(super) fn ops(&mut self) -> impl Iterator<Item = Op<'_>> {
+        self.rows.sort_unstable_by_key(|(key, _)| *key);
+        self.rows.iter().map(|(key, value)| match value {
+            Some(value) => Op::Put(key, value),
+            None => Op::Delete(key),
+        })
+    }
+}
+
+impl Delta {
+    fn new(id: u64, chunks: Vec<Arc<ChunkInfo>>, filter: Arc<DeltaFilter>) -> Self {
+        let mut counts = DeltaCounts {
+            deltas: 1,
+            memory: filter.memory(),
+            ..DeltaCounts::default()
+        };
+        for chunk in &chunks {
+            counts.changes += chunk.changes as usize;
+            counts.deletions += chunk.deletions as usize;
+            counts.bytes += u64::from(chunk.bytes);
+            counts.memory += chunk.memory();
+        }
+        Delta {
+            id,
+            chunks,
+            counts,
+            filter,
+        }
+    }
+
+    /// Reads the index and the filter of every delta, oldest first. It reads no chunk.
+    pub(super) fn load_all(engine: &dyn Read) -> Result<Vec<Arc<Delta>>> {
+        let mut found = BTreeMap::<u64, Vec<Arc<ChunkInfo>>>::new();
+        let (from, to) = (Kind::Index.key(0, 0), Kind::Index.end());
+        scan_rows(engine, &from, &to, |id, number, row| {
+            let chunk = ChunkInfo::decode(number, row).ok_or_else(damaged)?;
+            found.entry(id).or_default().push(Arc::new(chunk));
+            Ok(())
+        })?;
+        let load = |(id, chunks)| {
+            let (from, to) = (Kind::Filter.key(id, 0), Kind::Filter.key(id, u32::MAX));
+            let mut bytes = Vec::new();
+            scan_rows(engine, &from, &to, |_, number, piece| {
+                if number as usize * CHUNK_BYTES != bytes.len() {
+                    return Err(damaged());
+                }
+                bytes.extend_from_slice(piece);
+                Ok(())
+            })?;
+            let filter = DeltaFilter::decode(&bytes).ok_or_else(damaged)?;
+            Ok(Arc::new(Delta::new(id, chunks, Arc::new(filter))))
+        };
+        found.into_iter().map(load).collect()
+    }
+
+    /// About the number of changes that it had when it was written.
+    pub(super) fn original_changes(&self) -> usize {
+        self.filter.room()
+    }
+
+    /// The chunk that may hold a key with this [`filter::hash`].
+    pub(super) fn chunk_for(&self, hash: u64, key: &[u8]) -> Option<&ChunkInfo> {
+        if !self.filter.may_hold(hash) {
+            return None;
+        }
+        let at = self.chunks.partition_point(|chunk| chunk.last() < key);
+        let chunk = self.chunks.get(at)?;
+        (chunk.first() <= key).then_some(chunk)
+    }
+
+    /// The positions of the chunks that may hold keys in `from..to`.
+    pub(super) fn overlapping(&self, from: &[u8], to: &[u8]) -> std::ops::Range<usize> {
+        let start = self.chunks.partition_point(|chunk| chunk.last() < from);
+        let count = self.chunks[start..].partition_point(|chunk| chunk.first() < to);
+        start..start + count
+    }
+
+    /// Maps the bytes of one of its chunks through `f`.
+    pub(super) fn read<T>(
+        &self,
+        engine: &dyn Read,
+        chunk: &ChunkInfo,
+        mut f: impl FnMut(&[u8]) -> Result<T>,
+    ) -> Result<T> {
+        let mut result = None;
+        engine.get(&Kind::Chunk.key(self.id, chunk.number), &mut |bytes| {
+            if bytes.len() == chunk.bytes as usize {
+                result = Some(f(bytes));
+            }
+        })?;
+        result.ok_or_else(damaged)?
+    }
+
+    /// This delta without the keys in `from..to`, or `None` if nothing is left. Adds the writes that
+    /// make it so to `rows`.
+    pub(super) fn without(
+        self: &Arc<Self>,
+        engine: &dyn Read,
+        (from, to): (&[u8], &[u8]),
+        rows: &mut DeltaRows,
+    ) -> Result<Option<Arc<Delta>>> {
+        let overlapping = self.overlapping(from, to);
+        if overlapping.is_empty() {
+            return Ok(Some(self.clone()));
+        }
+        let mut chunks = self.chunks[..overlapping.start].to_vec();
+        for chunk in &self.chunks[overlapping.clone()] {
+            let mut rest = Vec::new();
+            if chunk.first() < from || chunk.last() >= to {
+                self.read(engine, chunk, |bytes| {
+                    for change in format::changes(bytes) {
+                        let change = change?;
+                        if change.key < from || change.key >= to {
+                            change.append_to(&mut rest);
+                        }
+                    }
+                    Ok(())
+                })?;
+            }
+            let key = |kind: Kind| kind.key(self.id, chunk.number);
+            if rest.is_empty() {
+                rows.delete(key(Kind::Chunk));
+                rows.delete(key(Kind::Index));
+            } else if rest.len() == chunk.bytes as usize {
+                chunks.push(chunk.clone());
+            } else {
+                let shorter = ChunkInfo::of(chunk.number, &rest)?;
+                rows.put(key(Kind::Index), shorter.encode());
+                rows.put(key(Kind::Chunk), rest);
+                chunks.push(Arc::new(shorter));
+            }
+        }
+        chunks.extend_from_slice(&self.chunks[overlapping.end..]);
+        if chunks.is_empty() {
+            for number in 0..self.filter.memory().div_ceil(CHUNK_BYTES) {
+                rows.delete(Kind::Filter.key(self.id, number as u32));
+            }
+            return Ok(None);
+        }
+        let shorter = Delta::new(self.id, chunks, self.filter.clone());
+        Ok(Some(Arc::new(shorter)))
+    }
+}
+
+fn scan_rows(
+    engine: &dyn Read,
+    from: &[u8],
+    to: &[u8],
+    mut out: impl FnMut(u64, u32, &[u8]) -> Result<()>,
+) -> Result<()> {
+    let range = Range {
+        from,
+        to: Some(to),
+        reverse: false,
+    };
+    let mut result = Ok(());
+    engine.scan(range, &mut |key, value| {
+        result = format::split_key(key).and_then(|(id, number)| out(id, number, value));
+        if result.is_ok() {
+            Flow::Continue
+        } else {
+            Flow::Stop
+        }
+    })?;
+    result
+}
+
+/// Builds a delta from changes in ascending key order.
+pub(super) struct DeltaBuilder {
+    id: u64,
+    chunks: Vec<Arc<ChunkInfo>>,
+    filter: DeltaFilter,
+    open: Vec<u8>,
+    /// Finished chunks. The caller may write them ahead: they mean nothing without the index.
+    pub(super) rows: DeltaRows,
+}
+
+impl DeltaBuilder {
+    pub(super) fn new(id: u64, changes: usize) -> Self {
+        DeltaBuilder {
+            id,
+            chunks: Vec::new(),
+            filter: DeltaFilter::with_room_for(changes),
+            open: Vec::with_capacity(CHUNK_BYTES),
+            rows: DeltaRows::default(),
+        }
+    }
+
+    pub(super) fn push(&mut self, change: KeyChange<'_>) -> Result<()> {
+        if self.open.len() + change.bytes() > CHUNK_BYTES {
+            self.end_chunk()?;
+        }
+        self.filter.insert(filter::hash(change.key));
+        change.append_to(&mut self.open);
+        Ok(())
+    }
+
+    fn end_chunk(&mut self) -> Result<()> {
+        if !self.open.is_empty() {
+            let bytes = std::mem::replace(&mut self.open, Vec::with_capacity(CHUNK_BYTES));
+            let number = self.chunks.len() as u32;
+            self.chunks.push(Arc::new(ChunkInfo::of(number, &bytes)?));
+            self.rows.put(Kind::Chunk.key(self.id, number), bytes);
+        }
+        Ok(())
+    }
+
+    /// The delta, and the remaining writes, which make it part of the state.
+    pub(super) fn finish(mut self) -> Result<(Delta, DeltaRows)> {
+        self.end_chunk()?;
+        for (number, piece) in (0..).zip(self.filter.encode().chunks(CHUNK_BYTES)) {
+            let key = Kind::Filter.key(self.id, number);
+            self.rows.put(key, piece.to_vec());
+        }
+        for chunk in &self.chunks {
+            let key = Kind::Index.key(self.id, chunk.number);
+            self.rows.put(key, chunk.encode());
+        }
+        let delta = Delta::new(self.id, self.chunks, Arc::new(self.filter));
+        Ok((delta, self.rows))
+    }
+}

@@ -1,0 +1,96 @@
+//! Decides how large the deltas may grow before they are merged.
+
+use super::view::DeltaView;
+
+/// The deltas hold at most this many flushes' worth of changes. A delta is half merged on average, so
+/// a page of the tree takes the changes of twice as many flushes at once.
+const FLUSHES_HELD: usize = 12;
+
+/// They hold no more changes than the tree has keys, but always this many flushes' worth.
+const FLUSHES_HELD_MIN: usize = 2;
+
+/// A scan reads a chunk of each delta. A merge is due at the first number, and a flush waits for it at
+/// the second.
+const DELTAS_DUE: usize = 36;
+pub(super) const DELTAS_MAX: usize = 48;
+
+/// Scans must skip deletions. This many are merged if they are most of the changes.
+const DELETIONS_MAX: usize = 3 << 16;
+
+/// A merge step ends at this many times the changes of the smallest first delta.
+const STEP_FACTOR: usize = 2;
+
+/// What the node has room for. A merge is due at either size, and a flush waits for it at twice that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DeltaLimits {
+    /// The disk space of the deltas. With 0, none is written.
+    pub bytes: u64,
+    /// The memory of their indexes and filters.
+    pub memory: usize,
+    /// The disk space that merges may take for good.
+    pub free_bytes: u64,
+    /// The most changes that a merge may write between two syncs.
+    pub step_changes: usize,
+}
+
+/// The size of the deltas.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DeltaCounts {
+    pub deltas: usize,
+    /// A key counts once in each delta that has it.
+    pub changes: usize,
+    /// The deletions among the changes.
+    pub deletions: usize,
+    /// The size of the chunks.
+    pub bytes: u64,
+    /// The memory of the indexes and filters.
+    pub memory: usize,
+}
+
+impl DeltaLimits {
+    /// For a tool, and for a node until it has measured its disk: existing deltas are continued.
+    pub(super) const CONTINUED: Self = DeltaLimits {
+        bytes: u64::MAX,
+        memory: usize::MAX,
+        free_bytes: u64::MAX,
+        step_changes: usize::MAX,
+    };
+
+    /// Whether a merge should run, given the number of the engine's own keys.
+    pub(super) fn is_merge_due(&self, view: &DeltaView, engine_keys: usize) -> bool {
+        let counts = view.counts();
+        let flushes = view.deltas.iter().map(|delta| delta.original_changes());
+        // Without a delta, only the chunks of an interrupted flush are left.
+        let Some(flush) = flushes.max() else {
+            return true;
+        };
+        counts.changes > engine_keys.clamp(FLUSHES_HELD_MIN * flush, FLUSHES_HELD * flush)
+            || counts.deltas >= DELTAS_DUE
+            || counts.bytes > self.bytes
+            || counts.memory > self.memory
+            || is_mostly_deletions(counts.deletions, counts.changes)
+    }
+
+    /// Whether the disk has room for a merge. A B-tree's pages are a third empty, so new keys take
+    /// half as much space again as in a delta.
+    pub(super) fn can_merge(&self, counts: &DeltaCounts) -> bool {
+        counts.bytes / 2 <= self.free_bytes
+    }
+
+    /// Whether a flush must merge before it adds a delta.
+    pub(super) fn is_exceeded(&self, counts: &DeltaCounts) -> bool {
+        counts.deltas >= DELTAS_MAX
+            || counts.bytes / 2 > self.bytes
+            || counts.memory / 2 > self.memory
+    }
+
+    /// The changes of one merge step, for an engine that asks for deltas from `changes_min` on.
+    pub(super) fn step(&self, changes_min: usize) -> usize {
+        let step = changes_min.saturating_mul(STEP_FACTOR);
+        step.min(self.step_changes).max(1)
+    }
+}
+
+pub(super) fn is_mostly_deletions(deletions: usize, changes: usize) -> bool {
+    deletions > DELETIONS_MAX.max(changes / 2)
+}

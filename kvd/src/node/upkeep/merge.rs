@@ -1,0 +1,84 @@
+//! Sets the limits of the engine's deltas, and has the flusher merge them between checkpoints.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvd_core::level::DELTAS_LEVEL;
+use kvd_core::storage::DeltaLimits;
+use tokio::time::{Instant, sleep};
+
+use super::disk::DiskGuard;
+use crate::raft::apply::state_machine::StateMachine;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// All deltas are merged once there have been fewer changes than this in one period. That makes
+/// uncached reads cheaper, and frees the deltas' space.
+const BUSY_CHANGES: u64 = 10_000;
+const QUIET_PERIOD: Duration = Duration::from_secs(5);
+
+/// Such a merge is not urgent, so each step is followed by a pause of this many times its duration.
+const REST_FACTOR: u32 = 3;
+
+/// The deltas get the free space divided by this. A merge may need more space than it frees.
+const DISK_PART: u64 = 8;
+
+/// A disk that has room for fewer unsynced changes takes no deltas.
+const ROOMY_CHANGES: u64 = 3 << 16;
+
+/// The smallest merge step that a full disk may impose.
+const STEP_MIN: u64 = 256;
+
+/// Their indexes get the limit of the unflushed changes divided by this.
+const MEMORY_PART: usize = 8;
+
+/// The task that merges deltas.
+pub(in crate::node) struct Merger {
+    machine: StateMachine,
+    disk: Arc<DiskGuard>,
+}
+
+impl Merger {
+    pub(in crate::node) fn new(machine: StateMachine, disk: Arc<DiskGuard>) -> Self {
+        Merger { machine, disk }
+    }
+
+    pub(in crate::node) async fn run(self) {
+        let store = self.machine.store();
+        let (mut busy_changes, mut busy_at) = (store.changes(), Instant::now());
+        loop {
+            store.set_delta_limits(self.limits());
+            let started = Instant::now();
+            if store.changes() - busy_changes >= BUSY_CHANGES {
+                (busy_changes, busy_at) = (store.changes(), started);
+            }
+            let mut pause = POLL_INTERVAL;
+            if store.delta_counts().deltas > 0 {
+                if self.machine.merge_deltas(false).await {
+                    continue;
+                }
+                if busy_at.elapsed() >= QUIET_PERIOD {
+                    let started = Instant::now();
+                    self.machine.merge_deltas(true).await;
+                    pause = pause.max(started.elapsed() * REST_FACTOR);
+                }
+            }
+            sleep(pause).await;
+        }
+    }
+
+    fn limits(&self) -> DeltaLimits {
+        let (disk, store) = (self.disk.budget(), self.machine.store());
+        let changes_max = disk.unsynced_changes_max();
+        // An earlier version refuses a mark of this level, and would not see the deltas.
+        let level = self.machine.durable().map_or(0, |durable| durable.level);
+        let is_allowed = level >= DELTAS_LEVEL && !disk.is_low() && changes_max >= ROOMY_CHANGES;
+        let room = disk.free.saturating_sub(disk.floor);
+        DeltaLimits {
+            bytes: if is_allowed { room / DISK_PART } else { 0 },
+            memory: store.counters().unflushed_bytes_max / MEMORY_PART,
+            free_bytes: disk.free.saturating_sub(disk.floor / 4),
+            step_changes: usize::try_from(changes_max.max(STEP_MIN)).unwrap_or(usize::MAX),
+        }
+    }
+}
