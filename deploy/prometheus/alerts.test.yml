@@ -43,6 +43,17 @@ tests:
         exp_samples:
           - { labels: '{alertname="KvdArchiveGap"}', value: 1 }
 
+  - name: lasting throttling raises an alert, and a burst does not
+    interval: 1m
+    input_series:
+      - { series: 'kvd_write_throttled_seconds_total{instance="a"}', values: 0+20x20 }
+      - { series: 'kvd_write_throttled_seconds_total{instance="b"}', values: 0x14 50+50x2 150x2 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 19m
+        exp_samples:
+          - { labels: '{alertname="KvdWritesThrottled"}', value: 1 }
+
   - name: only a scheduled backup is overdue, and only a certificate near its end expires
     interval: 1m
     input_series:

@@ -98,6 +98,14 @@ groups:
         annotations:
           summary: "The p99 of commits on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
 
+      - alert: KvdWritesThrottled
+        expr: rate(kvd_write_throttled_seconds_total[5m]) > 0.1
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Writes on {{ $labels.instance }} wait for the engine {{ $value | humanizePercentage }} of the time; kvd status names the remedy"
+
       - alert: KvdDiskFillingUp
         expr: predict_linear(kvd_disk_available_bytes[6h], 24 * 3600) < 0
         for: 1h

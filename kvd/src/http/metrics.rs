@@ -42,6 +42,8 @@ const FIELDS: Table = &[
     ("kvd_engine_disk_bytes", "backend_disk_bytes", "Size of the engine's files"),
     ("kvd_engine_compactions_total", "backend_compactions", "Completed compactions"),
     ("kvd_engine_delta_bytes", "backend_delta_bytes", "Flushed changes not yet merged into their keys"),
+    ("kvd_write_throttled_seconds_total", "backend_throttled_seconds", "Time that writes waited for the engine"),
+    ("kvd_write_throttled_ratio", "backend_throttled_share", "Share of the last minute that writes waited for the engine"),
     ("kvd_memtable_bytes", "backend_waiting_bytes", "Changes not yet flushed to the engine"),
     ("kvd_table_bytes", "backend_table_bytes", "Memory of cached values and unflushed changes"),
     ("kvd_memory_budget_bytes", "backend_memory_budget_bytes", "Memory budget"),
@@ -128,6 +130,7 @@ pub(super) async fn render(node: &Node, server: &RespServer<Node>) -> String {
     plain(&mut out, &info, FIELDS);
     process(&mut out, &info);
     backup_age(&mut out, &info);
+    throttle(&mut out, &info);
     labelled(&mut out, &info, PER_COMMAND, "cmdstat_", "cmd");
     labelled(&mut out, &info, PER_DATABASE, "db", "db");
     shards(&mut out, &info);
@@ -187,6 +190,16 @@ fn backup_age(out: &mut Exposition, info: &Info<'_>) {
     };
     let help = "Age of the newest backup, or the uptime if there is none";
     out.family("kvd_backup_age_seconds", help).number(&[], age);
+}
+
+fn throttle(out: &mut Exposition, info: &Info<'_>) {
+    let labels = [
+        ("limit", info.text("backend_throttle_limit")),
+        ("remedy", info.text("backend_throttle_remedy")),
+    ];
+    let help = "The limit that throttled writes in the last minute, if any, and its remedy";
+    out.family("kvd_write_throttle_info", help)
+        .number(&labels, 1);
 }
 
 fn plain(out: &mut Exposition, info: &Info<'_>, metrics: Table) {

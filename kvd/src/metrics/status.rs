@@ -88,6 +88,8 @@ pub struct Details {
     pub archive_max_lag_ms: Option<u64>,
     /// Why its last backup failed, or that the running one is overdue.
     pub backup_error: Option<String>,
+    /// `None` before release 0.4.0.
+    pub throttling: Option<Throttling>,
     #[serde(flatten)]
     pub gauges: Gauges,
 }
@@ -109,6 +111,20 @@ pub struct ArchiveStatus {
     pub failures: u64,
     /// Why the last attempt failed, if it did.
     pub error: Option<String>,
+}
+
+/// How much a member's writes wait for its engine.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Throttling {
+    /// The share of the last minute in which writes were throttled or stopped, from 0 to 1.
+    pub share: f64,
+    /// That time since the start.
+    pub total_ms: u64,
+    /// What caused most of the share: `memory`, `recovery-target` or `disk-space`.
+    pub limit: Option<String>,
+    /// What an operator can do about that limit.
+    pub remedy: Option<String>,
 }
 
 /// Figures that are up to a second old.

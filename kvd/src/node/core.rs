@@ -25,6 +25,7 @@ use super::time::Timekeeper;
 use super::upkeep::archive::Archiver;
 use super::upkeep::compaction::Compaction;
 use super::upkeep::disk::DiskGuard;
+use super::upkeep::turns::Turns;
 use super::write::Proposer;
 use super::{NodeMetrics, OnFatal, Settings};
 use crate::access::Access;
@@ -111,6 +112,7 @@ pub(super) struct Core {
     pub(super) raft_state: ServerMetricsWatch,
     pub(super) disk: Arc<DiskGuard>,
     pub(super) compaction: Compaction,
+    pub(super) turns: Turns,
     pub(super) archiver: Archiver,
     /// Ends the process.
     pub(super) fatal: OnFatal,

@@ -1,5 +1,6 @@
 //! Crashes, power loss, failing or full disks, and checkpoints.
 
+pub(crate) mod checkpoints;
 pub(crate) mod compaction;
 pub(crate) mod crash;
 pub(crate) mod deltas;

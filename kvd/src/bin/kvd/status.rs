@@ -118,11 +118,24 @@ fn render(status: &ClusterStatus, json: bool) -> String {
         let (index, seconds) = (archive.index, archive.lag_ms / 1000);
         table += &format!("\n\nArchive: up to entry {index}, {seconds} s behind");
     }
+    let throttled: Vec<String> = status.members.iter().filter_map(throttling).collect();
+    if !throttled.is_empty() {
+        table += &format!("\n\n{}", throttled.join("\n"));
+    }
     let Some(shards) = &status.shards else {
         return format!("{summary}\n{facts}\n\n{table}");
     };
     let (own, all) = (output::printable(&shards.own), shard::render(shards));
     format!("{summary}\n{facts} of {own}\n\n{table}\n\n{all}")
+}
+
+fn throttling(member: &Member) -> Option<String> {
+    let throttling = member.details.throttling.as_ref()?;
+    let (name, remedy) = (&member.name, throttling.remedy.as_ref()?);
+    let percent = (throttling.share * 100.0).max(0.1);
+    Some(output::printable(&format!(
+        "{name} throttled writes for {percent:.1}% of the last minute: {remedy}."
+    )))
 }
 
 fn row(member: &Member) -> [String; HEADINGS.len()] {

@@ -32,6 +32,14 @@ function memberRow(member) {
   return tableRow(Object.entries(COLUMNS).map(([title, content]) => [title, content(member)]));
 }
 
+/** @param {Member} member */
+function throttlingNotes({ name, throttling }) {
+  if (!throttling?.remedy) return [];
+  const percent = Math.max(0.1, throttling.share * 100).toFixed(1);
+  const text = ` throttled writes for ${percent}% of the last minute: ${throttling.remedy}.`;
+  return [html("p", {}, html("b", {}, name), text)];
+}
+
 /** @param {ClusterStatus["elections"][number]} election */
 function electionItem({ time_ms, leader, term }) {
   const text = html("span", {}, html("b", {}, leader), ` became leader in term ${term}`);
@@ -66,6 +74,7 @@ function showStatus(status) {
   update(byId("backup"), backup ? `${seconds(Math.max(0, Math.floor((Date.now() - backup) / 1000)))} ago` : "none");
   update(byId("archive"), archiveText(counted));
   update(byId("members"), ...status.members.map(memberRow));
+  update(byId("throttling"), ...status.members.flatMap(throttlingNotes));
   update(byId("elections"), ...status.elections.map(electionItem));
   addSample(status.members);
   updated = new Date();

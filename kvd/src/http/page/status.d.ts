@@ -30,6 +30,7 @@ interface Member {
   last_backup_ms: number | null;
   archive: { lag_ms: number; gaps: number; error: string | null } | null;
   disk: { used_bytes: number; free_bytes: number; low: boolean } | null;
+  throttling: { share: number; remedy: string | null } | null;
   commands: Record<"read" | "write" | "other", number[]> | null;
 }
 

@@ -226,6 +226,7 @@ impl Shared {
             raft_state: raft.server_metrics(),
             disk: self.disk.clone(),
             compaction: Default::default(),
+            turns: Default::default(),
             archiver: Default::default(),
             fatal: self.fatal.clone(),
             offers: Mutex::default(),

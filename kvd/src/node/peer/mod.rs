@@ -41,8 +41,8 @@ pub(super) enum Request {
     Adopt { cluster: u128, name: String },
     /// Asks for the engine's size limits.
     Limits,
-    /// Asks whether the member is compacting its engine; the reply is 1 or 0.
-    Compacting,
+    /// Asks for the member's place in the queue for turns; see `upkeep::turns`.
+    Ticket(Chore),
     /// SCRIPT KILL or FUNCTION KILL, for a script that runs on the receiver.
     KillScript { function: bool },
     /// Asks the leader for the users, if their version is above `known`.
@@ -75,6 +75,14 @@ pub(super) enum Request {
     Publish { messages: Vec<Message> },
     /// A call from another shard, or a SHARD command for the leader; see `shards::link`.
     Shard(Bytes),
+}
+
+/// Background work at which members take turns. Each kind has its own queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Chore {
+    Compaction,
+    /// A checkpoint, or other work of the flusher that is as short.
+    Checkpoint,
 }
 
 /// The response to a request.
@@ -139,6 +147,9 @@ const SHARD: u8 = 30;
 /// [`Request::Status`] travels as a `Stand` for this term. Release 0.1.0 answers that quietly, but
 /// logs a warning for each request of an unknown kind.
 const STATUS_TERM: u64 = u64::MAX;
+
+/// The same for the ticket of [`Chore::Checkpoint`], which releases before 0.4.0 do not know.
+const CHECKPOINT_TERM: u64 = u64::MAX - 1;
 
 const DONE: u8 = 1;
 const REFUSED: u8 = 2;
@@ -209,7 +220,11 @@ impl Request {
                 out.push(SHARD);
                 codec::put_blob(&mut out, call);
             }
-            Request::Compacting => out.push(COMPACTING),
+            Request::Ticket(Chore::Compaction) => out.push(COMPACTING),
+            Request::Ticket(Chore::Checkpoint) => {
+                let term = CHECKPOINT_TERM;
+                return Request::Stand { term }.encode();
+            }
             Request::KillScript { function } => out.extend([KILL_SCRIPT, u8::from(*function)]),
             Request::Removed => out.push(REMOVED),
             Request::FetchUsers { known } => {
@@ -269,6 +284,7 @@ impl Request {
             },
             STAND => match r.u64("request")? {
                 STATUS_TERM => Request::Status,
+                CHECKPOINT_TERM => Request::Ticket(Chore::Checkpoint),
                 term => Request::Stand { term },
             },
             JOIN => Request::Join(JoinRequest {
@@ -303,7 +319,7 @@ impl Request {
                 Request::Publish { messages }
             }
             SHARD => Request::Shard(r.blob("request")?),
-            COMPACTING => Request::Compacting,
+            COMPACTING => Request::Ticket(Chore::Compaction),
             KILL_SCRIPT => Request::KillScript {
                 function: r.u8("request")? != 0,
             },
@@ -539,7 +555,8 @@ mod tests {
                 name: "node1".to_owned(),
             },
             Request::Limits,
-            Request::Compacting,
+            Request::Ticket(Chore::Compaction),
+            Request::Ticket(Chore::Checkpoint),
             Request::Shard("call".into()),
             Request::KillScript { function: true },
             Request::Removed,

@@ -491,9 +491,7 @@ async fn answer(core: &Arc<Core>, asker: NodeId, request: Request) -> Response {
                 None => Response::Refused,
             }
         }
-        Request::Compacting => Response::Reply(Reply::Int(
-            core.compaction.claimed.load(Ordering::SeqCst).into(),
-        )),
+        Request::Ticket(chore) => core.answer_ticket(chore),
         Request::KillScript { function } => core
             .scripts
             .running

@@ -32,6 +32,23 @@ impl Node {
         if let Some(time) = core.machine.replay_time() {
             line("backend_replay_estimate_ms", time.as_millis().to_string());
         }
+        let throttling = core.throttling();
+        let seconds = throttling.total_ms as f64 / 1e3;
+        line(
+            "backend_throttled_share",
+            format!("{:.4}", throttling.share),
+        );
+        line("backend_throttled_seconds", format!("{seconds:.3}"));
+        line(
+            "backend_throttle_limit",
+            throttling.limit.unwrap_or_default(),
+        );
+        line(
+            "backend_throttle_remedy",
+            throttling.remedy.unwrap_or_default(),
+        );
+        let checkpointing = u8::from(core.machine.is_checkpointing());
+        line("backend_checkpointing", checkpointing.to_string());
         let budgets = *self.shared.budgets.lock().expect("no panic while held");
         line("backend_memory_budget_bytes", budgets.memory().to_string());
         let counters = core.machine.store().counters();

@@ -258,6 +258,7 @@ impl Core {
                 backup_error: (clients.backup_error.lock())
                     .expect("no panic while held")
                     .clone(),
+                throttling: Some(self.throttling()),
                 gauges: *clients.gauges.lock().expect("no panic while held"),
             },
             committed: status.committed.max(status.applied),

@@ -6,3 +6,4 @@ pub(super) mod health;
 pub(super) mod info;
 mod shards;
 pub(super) mod status;
+mod throttling;

@@ -7,16 +7,20 @@ use std::time::Duration;
 
 use kvd_core::storage::Caps;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 
 use super::archive::Backlog;
 use super::budgets::Budgets;
+use super::turns::Turn;
 use crate::config::LOG_BYTES;
-use crate::env::{DescriptorBudget, Watched as _};
+use crate::env::{BoxFuture, DescriptorBudget, Watched as _};
 use crate::node::core::Core;
 use crate::node::membership::CAUGHT_UP_LAG_MAX;
+use crate::node::peer::Chore;
 use crate::raft::log::HELD_LOGS_MAX;
 use crate::raft::{LogId, NodeId, log};
+
+const TICK: Duration = Duration::from_millis(250);
 
 /// A trickle of writes is flushed after this long, so that the engine sees deletes and FLUSHALL.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(15);
@@ -28,6 +32,11 @@ const TRICKLE_KEYS_MAX: usize = 1 << 14;
 /// unusable; longer intervals write each page less often.
 const SYNC_INTERVAL_IDLE: Duration = Duration::from_secs(2);
 const SYNC_INTERVAL_BUSY: Duration = Duration::from_secs(60);
+
+/// Voters apply the same log, so their checkpoints would come due together. Each therefore asks for
+/// a turn at this share of any trigger. One that is still waiting at the trigger goes ahead, so the
+/// wait takes nothing from the room that writes have during a checkpoint.
+const EARLY_SHARE: f64 = 0.75;
 
 /// How long Raft may take to learn of an existing snapshot; on timeout the log is purged only up to
 /// the previous one.
@@ -47,6 +56,24 @@ fn default_log_bytes_max(recovery_target: Duration) -> u64 {
     wanted.clamp(LOG_BYTES, log::bytes_of_files(files / 3))
 }
 
+/// Waits for the next tick, or until the turn that is `queued` for has come.
+async fn tick_or_turn<'a>(
+    every: &mut Interval,
+    queued: &mut Option<BoxFuture<'a, Turn<'a>>>,
+) -> Option<Turn<'a>> {
+    let Some(waiting) = queued else {
+        every.tick().await;
+        return None;
+    };
+    let turn = tokio::select! {
+        biased;
+        turn = waiting => turn,
+        _ = every.tick() => return None,
+    };
+    *queued = None;
+    Some(turn)
+}
+
 /// The task that requests checkpoints and purges the log.
 pub(in crate::node) struct Maintenance {
     core: Arc<Core>,
@@ -58,10 +85,10 @@ impl Maintenance {
         Maintenance { core, budgets }
     }
 
-    /// Keeps the engine durable and the log short. Under load the flusher begins most checkpoints
-    /// by itself.
+    /// Keeps the engine durable and the log short. The flusher begins a checkpoint by itself when
+    /// the backlog makes one due.
     pub(in crate::node) async fn run(self) {
-        let mut every = interval(Duration::from_millis(250));
+        let mut every = interval(TICK);
         every.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let durable_engine = self
             .core
@@ -84,8 +111,11 @@ impl Maintenance {
         let (mut last_purge, mut held_back) = (0, None::<u64>);
         // `archive_holds` means that the last purge left entries for the archive.
         let (mut backlog, mut archive_holds) = (Backlog::new(&stats), false);
+        let mut queued = None;
         loop {
-            every.tick().await;
+            let turn = tick_or_turn(&mut every, &mut queued).await;
+            let is_engine_busy = self.core.machine.is_checkpointing()
+                || self.core.compaction.running.load(Ordering::Relaxed);
             let applied = self.core.machine.progress().current().index;
             let durable = self.durable_index();
             let mut checkpointed = durable > synced.0;
@@ -118,20 +148,44 @@ impl Maintenance {
             let purgeable = self.purgeable(&mut backlog);
             let gives_way = archive_holds && disk.is_low() && purgeable >= last_purge;
             let purge_due = short || hold_released || reclaim || gives_way || log_bytes > bytes_max;
-            let idle = applied == applied_before.0;
-            if !idle {
+            if applied != applied_before.0 {
                 applied_before = (applied, Instant::now());
             }
+            // A turn may come right after a tick, which is too soon to call the node idle.
+            let idle = applied_before.1.elapsed() >= TICK / 2;
             let is_trickle = self.core.machine.store().waiting().changes <= TRICKLE_KEYS_MAX;
             let paused = idle && (is_trickle || applied_before.1.elapsed() >= SYNC_INTERVAL_IDLE);
-            let interval = match paused {
+            let takes_turns = durable_engine && self.core.takes_turns(Chore::Checkpoint);
+            // A small checkpoint during a pause disturbs nobody, and needs no turn.
+            let is_in_turn = takes_turns && !is_trickle;
+            let interval = match paused && !is_in_turn {
                 true => SYNC_INTERVAL_IDLE,
                 false => SYNC_INTERVAL_BUSY,
             };
             let sync_due = durable_engine && (synced.1.elapsed() >= interval || disk.needs_sync());
-            if applied > durable && (sync_due || purge_due) {
+            let purge_near =
+                (is_in_turn || log_waits) && log_bytes as f64 > bytes_max as f64 * EARLY_SHARE;
+            let sync_near = synced.1.elapsed() >= SYNC_INTERVAL_BUSY.mul_f64(EARLY_SHARE)
+                || paused && is_in_turn
+                || self.core.machine.backlog_has_reached(EARLY_SHARE);
+            let wants_turn = takes_turns
+                && applied > durable
+                && !is_engine_busy
+                && !checkpointed
+                && (sync_near || purge_near);
+            let turn = turn.filter(|_| wants_turn);
+            if !wants_turn {
+                queued = None;
+            } else if turn.is_none() && queued.is_none() {
+                let turn = self.core.take_turn(Chore::Checkpoint, SYNC_INTERVAL_BUSY);
+                queued = Some(Box::pin(turn));
+            }
+            let purge_due = purge_due || purge_near && turn.is_some();
+            if applied > durable && (sync_due || purge_due || turn.is_some()) {
+                queued = None;
                 self.core.disk.sync_begins();
                 let kept = self.core.machine.make_durable().await;
+                drop(turn);
                 self.core.disk.sync_ended(&self.core).await;
                 if let Err(error) = kept {
                     if durable_engine {

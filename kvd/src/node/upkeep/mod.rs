@@ -7,3 +7,4 @@ pub(super) mod disk;
 pub(super) mod export;
 pub(super) mod maintain;
 pub(super) mod merge;
+pub(super) mod turns;

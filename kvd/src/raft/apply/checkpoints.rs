@@ -42,6 +42,18 @@ pub(super) fn replay_work(apply_time: Duration, log_bytes: usize) -> Duration {
     apply_time + LOG_KIB_TIME.mul_f64(log_bytes as f64 / 1024.0)
 }
 
+/// What bounds the backlog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Limit {
+    Memory,
+    RecoveryTarget,
+    DiskSpace,
+}
+
+impl Limit {
+    pub(super) const ALL: [Limit; 3] = [Limit::Memory, Limit::RecoveryTarget, Limit::DiskSpace];
+}
+
 /// Tracks what a crash would lose from the engine.
 pub(super) struct Checkpoints {
     store: Arc<Store>,
@@ -69,6 +81,7 @@ struct State {
 
 /// A quantity that makes a checkpoint due, and stops writes at its limit.
 struct Gauge {
+    limit: Limit,
     now: f64,
     due: f64,
     max: f64,
@@ -78,9 +91,8 @@ impl Gauge {
     /// Adjusts for a backlog that existed at startup, which alone must not stop writes.
     fn after(self, inherited: f64) -> Self {
         Gauge {
-            now: self.now,
-            due: self.due,
             max: self.max.max(inherited + self.max * AFTER_REPLAY_SHARE),
+            ..self
         }
     }
 
@@ -166,6 +178,7 @@ impl Checkpoints {
 
     fn gauges(&self, counters: &Counters) -> impl Iterator<Item = Gauge> + use<> {
         let memory = Gauge {
+            limit: Limit::Memory,
             now: counters.unflushed.bytes as f64,
             due: counters.flush_bytes as f64,
             max: counters.unflushed_bytes_max as f64,
@@ -173,12 +186,14 @@ impl Checkpoints {
         let state = *self.lock();
         let limit = state.target.as_secs_f64() * REPLAY_SHARE;
         let time = Gauge {
+            limit: Limit::RecoveryTarget,
             now: state.replay_time(counters).as_secs_f64(),
             due: limit * DUE_SHARE,
             max: limit,
         };
         let room = state.changes_max;
         let disk = Gauge {
+            limit: Limit::DiskSpace,
             now: counters.changes.saturating_sub(state.synced_changes) as f64,
             due: (room / 2).max(room.min(LIMITED_CHANGES)) as f64,
             max: room as f64,
@@ -192,9 +207,23 @@ impl Checkpoints {
     }
 
     pub(super) fn is_due(&self) -> bool {
+        self.has_reached(1.0)
+    }
+
+    /// Whether the backlog has reached this share of what makes a checkpoint due.
+    pub(super) fn has_reached(&self, share: f64) -> bool {
         let counters = self.store.counters();
-        counters.deletions > DELETIONS_MAX.max(counters.unflushed.changes / 2)
-            || self.gauges(&counters).any(|gauge| gauge.now >= gauge.due)
+        let deletions_max = (DELETIONS_MAX as f64 * share) as usize;
+        counters.deletions > deletions_max.max(counters.unflushed.changes / 2)
+            || (self.gauges(&counters)).any(|gauge| gauge.now >= gauge.due * share)
+    }
+
+    /// The limit that causes the [`pressure`](Self::pressure), or else is the closest to being due.
+    pub(super) fn tightest(&self) -> Limit {
+        let rank = |gauge: &Gauge| gauge.pressure() + (gauge.now / gauge.due).min(1.0);
+        let gauges = self.gauges(&self.store.counters());
+        let tightest = gauges.max_by(|a, b| rank(a).total_cmp(&rank(b)));
+        tightest.map_or(Limit::Memory, |gauge| gauge.limit)
     }
 
     /// 0 until a checkpoint is due, and 1 when applying must wait for it.

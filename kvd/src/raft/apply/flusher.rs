@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::checkpoints::Checkpoints;
 use super::position::Position;
 use super::progress::{Observer, Shared};
+use super::stalls::{Stalled, Stalls};
 use super::throttle::Throttle;
 use crate::env::{Env, Worker};
 use crate::exit_code;
@@ -61,6 +62,8 @@ enum Job {
 pub(super) struct Flusher {
     worker: Worker<Job>,
     asked: Arc<AtomicBool>,
+    checkpointing: Arc<AtomicBool>,
+    stalls: Arc<Stalls>,
     store: Arc<Store>,
     throttle: Arc<Throttle>,
     room: Room,
@@ -79,6 +82,7 @@ struct FlushWorker {
     throttle: Arc<Throttle>,
     room: Room,
     checkpoints: Arc<Checkpoints>,
+    checkpointing: Arc<AtomicBool>,
     sweeper: Sweeper,
 }
 
@@ -93,6 +97,7 @@ impl Flusher {
     ) -> Self {
         let room = Room::new(false);
         let asked = Arc::new(AtomicBool::new(false));
+        let checkpointing = Arc::new(AtomicBool::new(false));
         let throttle = Arc::<Throttle>::default();
         let checkpoints = Arc::new(Checkpoints::new(store.clone(), replayed));
         let mut state = FlushWorker {
@@ -103,6 +108,7 @@ impl Flusher {
             throttle: throttle.clone(),
             room: room.clone(),
             checkpoints: checkpoints.clone(),
+            checkpointing: checkpointing.clone(),
             sweeper: Sweeper::default(),
         };
         let again = asked.clone();
@@ -123,6 +129,8 @@ impl Flusher {
         let flusher = Flusher {
             worker,
             asked,
+            checkpointing,
+            stalls: Arc::new(Stalls::new()),
             store,
             throttle,
             room,
@@ -157,14 +165,29 @@ impl Flusher {
             if pressure < 1.0 {
                 let storing = self.store.being_stored();
                 if let Some(pause) = self.throttle.pause(pressure, storing, Instant::now()) {
+                    let _stall = self.stalls.begin(self.checkpoints.tightest());
                     sleep(pause).await;
                 }
                 return Ok(());
             }
             self.wake();
+            let _stall = self.stalls.begin(self.checkpoints.tightest());
             // `self` keeps the sender alive, so this cannot fail.
             drop(changes.changed().await);
         }
+    }
+
+    /// The time spent waiting in [`room`](Self::room).
+    pub(super) fn stalled(&self) -> Stalled {
+        self.stalls.report()
+    }
+
+    pub(super) fn is_checkpointing(&self) -> bool {
+        self.checkpointing.load(Ordering::Acquire)
+    }
+
+    pub(super) fn backlog_has_reached(&self, share: f64) -> bool {
+        self.checkpoints.has_reached(share)
     }
 
     /// Flushes everything and runs one sweep step; returns whether more is left to sweep.
@@ -265,11 +288,7 @@ impl FlushWorker {
         match job {
             // The previous job has flushed these changes already.
             Job::Checkpoint if !self.checkpoints.is_due() => true,
-            Job::Checkpoint => match self.store_all() {
-                Ok(()) if self.store.engine().caps().contains(Caps::DURABLE) => self.sync(None),
-                Ok(()) => true,
-                Err(error) => self.engine_failed(&error),
-            },
+            Job::Checkpoint => self.checkpoint(None),
             Job::FlushAll { done } => match self.store_all() {
                 Ok(()) => self.sweep(1, done),
                 Err(error) => self.engine_failed(&error),
@@ -283,14 +302,7 @@ impl FlushWorker {
                 Err(error) => self.engine_failed(&error),
             },
             Job::Compact { done } => self.compact(done),
-            Job::Sync { done } => match self.store_all() {
-                Ok(()) => self.sync(Some(done)),
-                Err(error) => {
-                    self.engine_failed(&error);
-                    drop(done.send(Err(io::Error::other(error.to_string()))));
-                    false
-                }
-            },
+            Job::Sync { done } => self.checkpoint(Some(done)),
             Job::Install { spool, own, done } => {
                 crash_point!("install_before");
                 match snapshot::install_beyond(own, &spool.path, &self.store) {
@@ -324,6 +336,26 @@ impl FlushWorker {
                 false
             }
         }
+    }
+
+    /// Flushes everything, and syncs a durable engine. `done` gets the result of the sync.
+    fn checkpoint(&self, done: Option<oneshot::Sender<io::Result<Position>>>) -> bool {
+        let keys = self.store.waiting().changes;
+        self.checkpointing.store(true, Ordering::Release);
+        tracing::debug!(keys, "checkpoint started");
+        let is_durable = self.store.engine().caps().contains(Caps::DURABLE);
+        let alive = match self.store_all() {
+            Ok(()) if is_durable || done.is_some() => self.sync(done),
+            Ok(()) => true,
+            Err(error) => {
+                self.engine_failed(&error);
+                drop(done.map(|done| done.send(Err(io::Error::other(error.to_string())))));
+                false
+            }
+        };
+        tracing::debug!(keys, "checkpoint finished");
+        self.checkpointing.store(false, Ordering::Release);
+        alive
     }
 
     /// Syncs the engine and reports the result to `done`.

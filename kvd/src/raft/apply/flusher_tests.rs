@@ -11,7 +11,7 @@ use kvd_core::storage::{Budget, Caps, Engine as _, Error, ErrorKind, MemoryEngin
 use openraft::storage::{EntryResponder, RaftStateMachine as _};
 use openraft::{EntryPayload, RaftSnapshotBuilder as _};
 
-use super::checkpoints::Checkpoints;
+use super::checkpoints::{Checkpoints, Limit};
 use super::executor::Executor;
 use super::replay::replay;
 use super::state_machine::{Observer, StateMachine};
@@ -178,13 +178,20 @@ async fn apply_blocks_at_the_unflushed_limit_until_a_flush_ends() {
     }
     assert!(machine.store().waiting().bytes < UNFLUSHED_MAX + (2 << 20));
     tokio::task::block_in_place(|| barrier.wait_for_one());
+    let watched = machine.clone();
     let mut applying = Box::pin(apply(&mut machine, set(index + 1, "last", "1")));
     for _ in 0..1000 {
         assert!((&mut applying).now_or_never().is_none());
         tokio::task::yield_now().await;
     }
+    // The stall is reported while it lasts.
+    let before = watched.stalled().total;
+    assert!(watched.is_checkpointing());
+    assert!(watched.stalled().total > before);
+    assert_eq!(watched.stalled().limit, Some(Limit::Memory));
     barrier.open();
     applying.await;
+    assert_eq!(watched.stalled().total, watched.stalled().total);
     let seen = observer.waiting.lock().unwrap().clone();
     assert_eq!(seen.len() as u64, index + 1);
     assert!(seen[seen.len() - 1] < UNFLUSHED_MAX);
@@ -373,7 +380,9 @@ fn the_recovery_target_decides_when_a_checkpoint_is_due() {
     let checkpoints = checkpoints(Duration::ZERO);
     checkpoints.add(Duration::from_secs(4));
     assert!(!checkpoints.is_due() && checkpoints.pressure() == 0.0);
+    assert!(checkpoints.has_reached(0.75) && !checkpoints.has_reached(0.8));
     checkpoints.set_target(Duration::from_secs(6));
+    assert_eq!(checkpoints.tightest(), Limit::RecoveryTarget);
     assert!(checkpoints.is_due() && checkpoints.pressure() < 1.0);
     // Work that arrives during the checkpoint stops at the target, and is left after it.
     let covered = checkpoints.applied();

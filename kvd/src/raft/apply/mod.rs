@@ -16,6 +16,7 @@ mod progress;
 mod recovery;
 pub(crate) mod rehearsal;
 pub mod replay;
+mod stalls;
 pub mod state_machine;
 mod throttle;
 

@@ -16,6 +16,7 @@ use openraft::{OptionalSend, RaftSnapshotBuilder};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
+pub(crate) use super::checkpoints::Limit;
 use super::digests::Digests;
 use super::executor::Executor;
 use super::flusher::Flusher;
@@ -25,6 +26,7 @@ use super::precomputed::Precomputed;
 use super::progress::Shared;
 pub use super::progress::{Observer, Progress};
 pub use super::recovery::recover;
+use super::stalls::Stalled;
 use crate::env::{BoxFuture, Env, Worker};
 use crate::raft::log::{Hold, LogStore};
 use crate::raft::snapshot::spool::{SnapshotData, SnapshotMeta, SnapshotSource, Spool};
@@ -317,6 +319,21 @@ impl StateMachine {
     /// The estimated time of a replay after a crash now; `None` for a volatile engine.
     pub(crate) fn replay_time(&self) -> Option<std::time::Duration> {
         self.inner.flusher.replay_time()
+    }
+
+    /// How much writes have been throttled or stopped because the engine was behind.
+    pub(crate) fn stalled(&self) -> Stalled {
+        self.inner.flusher.stalled()
+    }
+
+    /// Whether a checkpoint is running. Its [durable position](Self::durable) is set before it ends.
+    pub(crate) fn is_checkpointing(&self) -> bool {
+        self.inner.flusher.is_checkpointing()
+    }
+
+    /// Whether the backlog has reached this share of what makes the flusher begin a checkpoint.
+    pub(crate) fn backlog_has_reached(&self, share: f64) -> bool {
+        self.inner.flusher.backlog_has_reached(share)
     }
 
     /// Removes received snapshot files that the log has moved past.

@@ -1,9 +1,6 @@
 //! Compaction: returns the engine's dead space to the file system, automatically or on demand.
 //!
-//! Compaction is local and writes nothing to the log. Members take turns: each raises a flag, asks
-//! the others for theirs, and backs off if one is raised. Of two members that reach each other, at
-//! least one sees the other's flag. Only latency depends on this, so an unreachable member, or one
-//! too old to know the request, counts as idle.
+//! Compaction is local and writes nothing to the log. Members take [turns](super::turns).
 
 mod policy;
 
@@ -11,18 +8,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use kvd_core::keyspace::{Failure, estimate_live_bytes, measure_live_bytes};
 use kvd_core::resp::Reply;
 use kvd_core::storage::{Caps, Read};
 use tokio::sync::{Mutex, Notify, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use self::policy::{DEAD_BYTES_MIN, Policy, space_needed};
 use crate::env;
 use crate::node::Node;
 use crate::node::core::{Core, Leadership};
-use crate::node::peer::{Request, Response};
+use crate::node::peer::Chore;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -35,25 +31,18 @@ const BUSY_CHANGES: u64 = 2000;
 const SCAN_REST_FACTOR: u32 = 50;
 const COMPACTION_REST_FACTOR: u32 = 10;
 
-const PEER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// A member waits one to two times this before it asks for its turn again.
-const TURN_RETRY_MS: u64 = 200;
-
 /// With more live data a leader transfers leadership first: its memtables could fill up during the
 /// copy, and stall every write.
 const LEADER_COPY_BYTES_MAX: u64 = 256 << 20;
 
 const STOPPING: &str = "the node is stopping";
 
-/// The state that the compaction task shares with clients, peers and the upkeep task.
+/// The state that the compaction task shares with clients and the upkeep task.
 #[derive(Default)]
 pub(in crate::node) struct Compaction {
     /// Clients waiting in COMPACT.
     requests: Mutex<Vec<oneshot::Sender<Reply>>>,
     requested: Notify,
-    /// This member is compacting or asking for its turn.
-    pub(in crate::node) claimed: AtomicBool,
     pub(in crate::node) running: AtomicBool,
     pub(in crate::node) completed: AtomicU64,
     /// The latest estimate or measurement.
@@ -168,7 +157,7 @@ impl Compaction {
         live: u64,
     ) -> (Result<(), String>, Duration) {
         let flushed = core.machine.store().stored_changes();
-        self.claim_turn(core).await;
+        let turn = core.take_turn(Chore::Compaction, Duration::MAX).await;
         let leads = matches!(core.leadership(), Leadership::Mine { .. });
         if live > LEADER_COPY_BYTES_MAX
             && leads
@@ -187,7 +176,7 @@ impl Compaction {
             Ok(()) => tracing::info!(before, after, ?took, "compaction finished"),
             Err(reason) => tracing::warn!(%reason, "compaction failed"),
         }
-        self.claimed.store(false, Ordering::SeqCst);
+        drop(turn);
         // The ratio of the two sizes means nothing if a flush came between, or a view pins old files.
         if result.is_ok() && after <= before && flushed == core.machine.store().stored_changes() {
             policy.calibrate(live, after);
@@ -214,27 +203,6 @@ impl Compaction {
         result.map_err(|error| error.to_string())?;
         self.completed.fetch_add(1, Ordering::Relaxed);
         Ok(())
-    }
-
-    async fn claim_turn(&self, core: &Core) {
-        loop {
-            self.claimed.store(true, Ordering::SeqCst);
-            let mut peers = core.members();
-            peers.retain(|(id, _)| *id != core.id);
-            let deadline = Instant::now() + PEER_TIMEOUT;
-            let asked = peers.into_iter().map(|(id, member)| async move {
-                let answer = core.ask(id, &member, &Request::Compacting, deadline).await;
-                matches!(answer, Ok(Response::Reply(Reply::Int(1))))
-            });
-            if !join_all(asked).await.contains(&true) {
-                return;
-            }
-            self.claimed.store(false, Ordering::SeqCst);
-            sleep(Duration::from_millis(
-                TURN_RETRY_MS + core.env.random.next() % TURN_RETRY_MS,
-            ))
-            .await;
-        }
     }
 
     async fn live_bytes(

@@ -1,0 +1,87 @@
+//! Reports how much the engine slows writes down, and what would help.
+
+use kvd_core::storage::Caps;
+
+use crate::metrics::status::Throttling;
+use crate::node::core::Core;
+use crate::raft::apply::state_machine::Limit;
+
+/// The engine whose checkpoints write only the changes.
+const LSM_ENGINE: &str = "fjall";
+
+/// A volatile engine, or one without views, gets no larger backlog than this from any budget.
+const SMALL_BACKLOG_BYTES_MAX: usize = 160 << 20;
+
+impl Core {
+    pub(super) fn throttling(&self) -> Throttling {
+        let (stalled, store) = (self.machine.stalled(), self.machine.store());
+        let (engine, backlog_bytes_max) = (store.engine(), store.counters().unflushed_bytes_max);
+        let remedy = |limit| remedy(limit, engine.name(), engine.caps(), backlog_bytes_max);
+        Throttling {
+            share: stalled.share,
+            total_ms: stalled.total.as_millis() as u64,
+            limit: stalled.limit.map(|limit| name(limit).to_owned()),
+            remedy: stalled.limit.map(remedy),
+        }
+    }
+}
+
+fn name(limit: Limit) -> &'static str {
+    match limit {
+        Limit::Memory => "memory",
+        Limit::RecoveryTarget => "recovery-target",
+        Limit::DiskSpace => "disk-space",
+    }
+}
+
+/// Has no commas, since clients split INFO's values at them.
+fn remedy(limit: Limit, engine: &str, caps: Caps, backlog_bytes_max: usize) -> String {
+    let budget_helps = caps.contains(Caps::DURABLE.with(Caps::VIEW))
+        || backlog_bytes_max < SMALL_BACKLOG_BYTES_MAX;
+    let faster = match engine {
+        _ if !caps.contains(Caps::DURABLE) => "use a faster engine".to_owned(),
+        LSM_ENGINE => "use a faster disk".to_owned(),
+        _ => format!("use {LSM_ENGINE} or a faster disk"),
+    };
+    match limit {
+        Limit::DiskSpace => "free disk space or enlarge the volume".to_owned(),
+        Limit::RecoveryTarget => format!("raise --recovery-target or {faster}"),
+        Limit::Memory if budget_helps => format!("raise --maxmemory or {faster}"),
+        Limit::Memory => faster,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_remedy_names_only_what_helps_this_engine() {
+        let full = Caps::DURABLE.with(Caps::VIEW);
+        let words = [
+            "--maxmemory",
+            "--recovery-target",
+            "space",
+            "fjall",
+            "faster disk",
+        ];
+        for (limit, engine, caps, named) in [
+            (Limit::Memory, "redb", full, "--maxmemory,fjall,faster disk"),
+            (Limit::Memory, "fjall", full, "--maxmemory,faster disk"),
+            (Limit::Memory, "sled", Caps::DURABLE, "fjall,faster disk"),
+            (Limit::Memory, "memory", Caps::VIEW, ""),
+            (
+                Limit::RecoveryTarget,
+                "fjall",
+                full,
+                "--recovery-target,faster disk",
+            ),
+            (Limit::DiskSpace, "redb", full, "space"),
+        ] {
+            let remedy = remedy(limit, engine, caps, SMALL_BACKLOG_BYTES_MAX);
+            let found: Vec<_> = words.into_iter().filter(|it| remedy.contains(it)).collect();
+            assert_eq!(found.join(","), named, "{remedy}");
+        }
+        assert!(remedy(Limit::Memory, "sled", Caps::DURABLE, 1 << 20).contains("--maxmemory"));
+    }
+}

@@ -1,0 +1,167 @@
+//! Accounts for the time that applying waits for the engine, by the limit that caused the wait.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::checkpoints::Limit;
+
+/// The share covers this many whole seconds, and the current one.
+const WINDOW_SECONDS: u64 = 60;
+
+/// How much writes have been throttled or stopped.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Stalled {
+    /// Since the start.
+    pub(crate) total: Duration,
+    /// The share of the last minute, or of a shorter uptime, from 0 to 1.
+    pub(crate) share: f64,
+    /// The limit that caused most of that share; `None` if it is 0.
+    pub(crate) limit: Option<Limit>,
+}
+
+/// The waits of the one task that applies entries.
+pub(super) struct Stalls(Mutex<State>);
+
+struct State {
+    started: Instant,
+    total: Duration,
+    /// The running wait, and the uptime until which it has been counted.
+    running: Option<(Limit, Duration)>,
+    /// The waits for each of [`Limit::ALL`] by second of uptime, oldest first.
+    seconds: VecDeque<(u64, [Duration; Limit::ALL.len()])>,
+}
+
+/// A wait, which ends when this is dropped.
+pub(super) struct Stall<'a>(&'a Stalls);
+
+impl Stalls {
+    pub(super) fn new() -> Self {
+        Stalls(Mutex::new(State {
+            started: Instant::now(),
+            total: Duration::ZERO,
+            running: None,
+            seconds: VecDeque::new(),
+        }))
+    }
+
+    /// The state with the running wait counted up to now, and the uptime.
+    fn current(&self) -> (MutexGuard<'_, State>, Duration) {
+        let mut state = self.0.lock().expect("no panic while held");
+        let uptime = state.started.elapsed();
+        state.advance(uptime);
+        (state, uptime)
+    }
+
+    pub(super) fn begin(&self, limit: Limit) -> Stall<'_> {
+        let (mut state, uptime) = self.current();
+        state.running = Some((limit, uptime));
+        Stall(self)
+    }
+
+    /// Includes a wait that has not ended.
+    pub(super) fn report(&self) -> Stalled {
+        let (state, uptime) = self.current();
+        let waits = Limit::ALL.map(|limit| {
+            let seconds = state.seconds.iter();
+            let waited: Duration = seconds.map(|(_, waits)| waits[limit as usize]).sum();
+            (waited, limit)
+        });
+        let waited: Duration = waits.iter().map(|(waited, _)| *waited).sum();
+        let window = (uptime - window_start(uptime)).max(Duration::from_secs(1));
+        let longest = waits.into_iter().max_by_key(|(waited, _)| *waited);
+        Stalled {
+            total: state.total,
+            share: waited.div_duration_f64(window),
+            limit: longest
+                .filter(|_| !waited.is_zero())
+                .map(|(_, limit)| limit),
+        }
+    }
+}
+
+impl Drop for Stall<'_> {
+    fn drop(&mut self) {
+        self.0.current().0.running = None;
+    }
+}
+
+fn window_start(uptime: Duration) -> Duration {
+    Duration::from_secs(uptime.as_secs().saturating_sub(WINDOW_SECONDS))
+}
+
+impl State {
+    fn advance(&mut self, uptime: Duration) {
+        let start = window_start(uptime);
+        self.seconds
+            .retain(|(second, _)| *second >= start.as_secs());
+        let Some((limit, counted)) = self.running else {
+            return;
+        };
+        self.running = Some((limit, uptime));
+        self.total += uptime - counted;
+        let mut from = counted.max(start);
+        while from < uptime {
+            let second = from.as_secs();
+            let to = Duration::from_secs(second + 1).min(uptime);
+            if self.seconds.back().is_none_or(|(last, _)| *last < second) {
+                self.seconds.push_back((second, Default::default()));
+            }
+            let (_, waits) = self.seconds.back_mut().expect("it has this second");
+            waits[limit as usize] += to - from;
+            from = to;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    fn stalled(total_s: u64, share: f64, limit: Option<Limit>) -> Stalled {
+        Stalled {
+            total: Duration::from_secs(total_s),
+            share,
+            limit,
+        }
+    }
+
+    async fn pass(seconds: u64) {
+        advance(Duration::from_secs(seconds)).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_running_wait_counts_and_leaves_the_share_after_a_minute() {
+        let stalls = Stalls::new();
+        assert_eq!(stalls.report(), stalled(0, 0.0, None));
+        pass(10).await;
+        let stall = stalls.begin(Limit::DiskSpace);
+        pass(10).await;
+        assert_eq!(stalls.report(), stalled(10, 0.5, Some(Limit::DiskSpace)));
+        pass(1000).await;
+        assert_eq!(stalls.report(), stalled(1010, 1.0, Some(Limit::DiskSpace)));
+        drop(stall);
+        pass(45).await;
+        assert_eq!(stalls.report(), stalled(1010, 0.25, Some(Limit::DiskSpace)));
+        pass(15).await;
+        assert_eq!(stalls.report(), stalled(1010, 0.0, None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_limit_with_the_longest_recent_waits_is_named() {
+        let stalls = Stalls::new();
+        for (limit, seconds, named) in [
+            (Limit::Memory, 40, Limit::Memory),
+            (Limit::RecoveryTarget, 20, Limit::Memory),
+            (Limit::RecoveryTarget, 15, Limit::RecoveryTarget),
+        ] {
+            let _stall = stalls.begin(limit);
+            pass(seconds).await;
+            assert_eq!(stalls.report().limit, Some(named));
+        }
+    }
+}
