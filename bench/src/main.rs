@@ -40,8 +40,8 @@ use self::systems::Kind;
 /// Benchmarks kvd against Redis or Valkey and etcd on this machine, and prints the ratios
 #[derive(Debug, Parser)]
 struct Args {
-    /// Rows and sets of rows: table, capacity, operations, layout, more, sustained, tails, scale, commands,
-    /// scripts, sizes, queues, all
+    /// Rows and sets of rows: table, capacity, keys, larger, replicated, operations, shards, layout, more,
+    /// sustained, tails, scale, commands, scripts, sizes, queues, all
     #[arg(long, value_delimiter = ',', default_value = "table")]
     rows: Vec<String>,
     /// Print the names of all rows and exit
@@ -53,6 +53,9 @@ struct Args {
     /// The server to compare with [default: the faster of redis-server and valkey-server]
     #[arg(long, value_name = "PROGRAM")]
     peer: Option<String>,
+    /// A folder with another kvd and its plugins, which takes the peer's place
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["peer", "merge", "ratios", "plot"])]
+    baseline: Option<PathBuf>,
     /// Rounds per row
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
@@ -62,13 +65,13 @@ struct Args {
     /// Duration of a round of pipelined writes, in seconds; other writes take 0.6 of it, reads half
     #[arg(long, default_value_t = 2.5, value_parser = seconds)]
     seconds: f64,
-    /// Duration of a round in the sustained rows, in seconds
+    /// Duration of a round in the sustained rows, and of all rounds of keys-set, in seconds
     #[arg(long, default_value_t = 60.0, value_parser = seconds)]
     long: f64,
     /// Duration of a measurement in the tails rows, in seconds
     #[arg(long, default_value_t = 600.0, value_parser = seconds)]
     tail: f64,
-    /// Number of keys in the tail, scale and keys rows; also scales the budget, sizes and queues
+    /// Number of keys in the tail, scale and keys rows; also scales the budget, larger, sizes and queues
     #[arg(long, default_value_t = MANY_KEYS, value_parser = clap::value_parser!(u64).range(1..=1 << 32))]
     keys: u64,
     /// Requests per round in the commands and scripts rows; also scales the layout and TLS rows
@@ -168,22 +171,28 @@ fn benchmark(args: &Args) -> Result<bool> {
         None => Report::default(),
     };
     cleanup::on_signals()?;
-    let built = match &args.built {
-        Some(built) => fs::canonicalize(built).with_context(|| built.display().to_string())?,
-        None => programs::build()?,
+    let folder = |built: &Path| {
+        let built = fs::canonicalize(built).with_context(|| built.display().to_string())?;
+        ensure!(
+            programs::has_engine(&built, &args.engine),
+            "there is no plugin for {} in {}",
+            args.engine,
+            built.display()
+        );
+        Ok(built)
     };
-    ensure!(
-        programs::has_engine(&built, &args.engine),
-        "there is no plugin for {} in {}",
-        args.engine,
-        built.display()
-    );
+    let baseline = args.baseline.as_deref().map(folder).transpose()?;
+    let built = folder(&args.built.clone().map_or_else(programs::build, Ok)?)?;
+    if baseline.is_some() {
+        rows = rows.into_iter().map(Row::against_baseline_build).collect();
+    }
     rows.retain(|row| has_plugin(row, &built));
     let parent = args.dir.clone().map_or_else(programs::target, Ok)?;
     fs::create_dir_all(&parent)?;
     let dir = RunDir::new(&fs::canonicalize(parent)?)?;
     let mut setup = Setup {
         built,
+        baseline,
         dir: dir.path().to_owned(),
         engine: args.engine.clone(),
         peer: programs::REDIS.to_owned(),
@@ -227,7 +236,12 @@ fn prepare(args: &Args, rows: &[Row], setup: &mut Setup) -> Result<Report> {
             .fold("kvd-bench".to_owned(), |line, arg| line + " " + &arg),
         ..Report::default()
     };
-    if needs(|kind| matches!(kind, Kind::Peer(_))) {
+    if let Some(baseline) = &setup.baseline {
+        report.peer = programs::first_line(baseline.join("kvd"), &["--version"])
+            .with_context(|| format!("there is no kvd in {}", baseline.display()))?;
+        let choice = format!("the peer is {} (set by --baseline)", report.peer);
+        report.versions.push(choice);
+    } else if needs(Kind::is_peer) {
         let (program, reason) = match args.peer.as_deref() {
             Some(program) => (program, "set by --peer".to_owned()),
             None => peer::choose(setup)?,

@@ -12,7 +12,7 @@ use crate::template::Template;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The pipeline depth for loading data.
-const PIPELINE: u64 = 1000;
+pub(crate) const PIPELINE: u64 = 1000;
 
 /// The longest accepted bulk string.
 const BULK_BYTES_MAX: usize = 1 << 20;

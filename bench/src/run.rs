@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::Result;
 
 use crate::methods::{
-    budget, engine_share, import, latency, many_keys, memory, queue, rates, ready, restore, shards,
-    size,
+    budget, engine_share, import, large_reply, larger, latency, many_keys, memory, queue, rates,
+    ready, restore, shards, size,
 };
 use crate::report::Outcome;
-use crate::rows::{Method, Row};
+use crate::rows::{Many, Method, Row};
 use crate::setup::Setup;
 use crate::steal::CpuTimes;
 use crate::systems::Pool;
@@ -61,8 +61,12 @@ fn measure(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
         Method::Tail(engine) => latency::measure_long(row, engine, setup),
         Method::EngineShare(engine) => engine_share::measure(row, engine, setup),
         Method::Memory => memory::measure(row, setup),
-        Method::Resident => memory::measure_with_defaults(row, setup),
-        Method::Load => many_keys::measure_load(row, pool, setup),
+        Method::Resident(baseline) => memory::measure_with_defaults(row, baseline, setup),
+        Method::Many(Many::Load, baseline) => many_keys::measure_load(row, baseline, pool, setup),
+        Method::Many(Many::WorstSecond, _) => many_keys::measure_worst_second(row, pool, setup),
+        Method::Many(Many::Ready, baseline) => ready::measure_many(row, baseline, pool, setup),
+        Method::Larger(engine) => larger::measure(row, engine, setup),
+        Method::LargeReply => large_reply::measure(row, setup),
         Method::Budget(value_bytes) => budget::measure(row, value_bytes, setup),
         Method::Ready => ready::measure(row, setup),
         Method::Scale => many_keys::measure(row, setup),

@@ -1,8 +1,12 @@
 //! One measurement of one system, with the servers' resource use.
 
+use std::fmt;
+
+use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
-use crate::usage::Usage;
+use crate::report::table::grouped;
+use crate::usage::{self, Usage};
 
 /// One run of a load generator. A latency that it does not report is zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -26,6 +30,29 @@ impl Load {
     pub(crate) fn extend(&mut self, other: &Load) {
         self.count += other.count;
         self.seconds += other.seconds;
+    }
+}
+
+/// The measurement of loading data.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Loading {
+    /// The keys or elements that were loaded.
+    pub count: u64,
+    /// The rate in the slowest second; the mean if the load took less than one.
+    pub worst_rate: f64,
+    pub sample: Sample,
+}
+
+impl fmt::Display for Loading {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{}/s, {} in the worst second, {} MiB written, {} MiB resident at the peak",
+            grouped(self.sample.rate),
+            grouped(self.worst_rate),
+            (self.sample.written_bytes * self.count as f64) as u64 >> 20,
+            self.sample.peak_resident_bytes >> 20
+        )
     }
 }
 
@@ -58,6 +85,8 @@ pub(crate) struct Sample {
     pub written_bytes: f64,
     /// Resident memory of all nodes after the last round.
     pub resident_bytes: u64,
+    /// The sum of their peaks since they started.
+    pub peak_resident_bytes: u64,
     /// The time from the last reply until the system was idle.
     pub settle_seconds: f64,
     /// The rounds in which a checkpoint completed; kvd's writes only.
@@ -96,6 +125,12 @@ impl Sample {
             rate: total.rate(),
             ..Sample::median_of(rounds)
         }
+    }
+
+    pub(crate) fn set_memory(&mut self, processes: &[u32]) -> Result<()> {
+        self.resident_bytes = usage::resident_bytes(processes)?;
+        self.peak_resident_bytes = usage::peak_resident_bytes(processes)?;
+        Ok(())
     }
 
     pub(crate) fn set_cost(&mut self, used: Usage, requests: u64) {

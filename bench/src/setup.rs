@@ -11,6 +11,8 @@ pub(crate) const MANY_KEYS: u64 = 10_000_000;
 pub(crate) struct Setup {
     /// The folder with kvd and its plugins.
     pub built: PathBuf,
+    /// The same for the build that takes the peer's place, if any.
+    pub baseline: Option<PathBuf>,
     /// Where the servers keep their data.
     pub dir: PathBuf,
     /// The engine of the rows that name none.

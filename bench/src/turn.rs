@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use crate::sample::{Load, Sample};
 use crate::setup::Setup;
 use crate::systems::System;
-use crate::usage::{self, Usage};
+use crate::usage::Usage;
 use crate::work::{Effect, Work};
 
 /// How long a turn is.
@@ -94,7 +94,7 @@ pub(crate) fn take(
         false => Sample::median_of(&loads[1..]),
     };
     sample.checkpoints = checkpoints(&runs);
-    sample.resident_bytes = usage::resident_bytes(&processes)?;
+    sample.set_memory(&processes)?;
 
     let ended = Instant::now();
     if work.writes() {

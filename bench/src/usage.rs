@@ -89,6 +89,14 @@ pub(crate) fn peak_resident_bytes(processes: &[u32]) -> Result<u64> {
     memory_bytes(processes, "VmHWM:")
 }
 
+/// Lowers each process's peak to its present resident memory.
+pub(crate) fn reset_peak(processes: &[u32]) -> Result<()> {
+    processes.iter().try_for_each(|process| {
+        let path = format!("/proc/{process}/clear_refs");
+        std::fs::write(&path, "5").with_context(|| path)
+    })
+}
+
 fn memory_bytes(processes: &[u32], name: &str) -> Result<u64> {
     processes.iter().try_fold(0, |sum, process| {
         let kib: u64 = field(&read(*process, "status")?, name)

@@ -36,6 +36,10 @@ pub(crate) enum Requests {
     Command(&'static str),
     /// EVALSHA of this script on a random counter, sent by redis-benchmark.
     Script(&'static str),
+    /// SET on random keys, from the benchmark's own generator.
+    Set,
+    /// The same, and each pipeline ends with `WAITAOF 1 1 0`, which is not counted as a request.
+    AwaitedSet,
     /// GET or SET with equal probability, on Zipf-distributed keys.
     ZipfMix,
     /// The templates of a push and a pop in alternation, with consecutive numbers.
@@ -159,6 +163,8 @@ impl fmt::Display for Work {
         match self.requests {
             Requests::Test(command) | Requests::Command(command) => f.write_str(&name(command)),
             Requests::Script(_) => f.write_str("EVALSHA"),
+            Requests::Set => f.write_str("SET"),
+            Requests::AwaitedSet => f.write_str("SET+WAITAOF"),
             Requests::ZipfMix => f.write_str("GET+SET"),
             Requests::Queue(push, pop) => write!(f, "{}+{}", name(push), name(pop)),
             Requests::Jobs => f.write_str("jobs"),

@@ -28,6 +28,8 @@ pub(crate) trait Caller {
 pub(crate) struct Schedule {
     calls: u64,
     interval: Option<Duration>,
+    /// No call begins after this long.
+    limit: Duration,
 }
 
 impl Schedule {
@@ -36,6 +38,15 @@ impl Schedule {
         Schedule {
             calls,
             interval: None,
+            limit: Duration::MAX,
+        }
+    }
+
+    /// A closed loop that lasts for `limit`.
+    pub(crate) fn timed(limit: Duration) -> Self {
+        Schedule {
+            limit,
+            ..Schedule::closed(u64::MAX)
         }
     }
 
@@ -45,6 +56,7 @@ impl Schedule {
         Schedule {
             calls: (rate * time.as_secs_f64()).ceil() as u64,
             interval: Some(Duration::from_secs_f64(1.0 / rate)),
+            limit: Duration::MAX,
         }
     }
 
@@ -91,7 +103,9 @@ pub(crate) async fn drive<C: Caller + 'static>(
         let (latencies, permits) = (latencies.clone(), permits.clone());
         let (claimed, started) = (claimed.clone(), started.clone());
         let calls = async move {
-            while claimed.replace(claimed.get() + 1) < schedule.calls {
+            while claimed.replace(claimed.get() + 1) < schedule.calls
+                && began.elapsed() < schedule.limit
+            {
                 if let Some(permits) = &permits {
                     permits.acquire().await?.forget();
                 }

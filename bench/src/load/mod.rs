@@ -2,6 +2,7 @@
 
 pub(crate) mod driver;
 pub(crate) mod jobs;
+pub(crate) mod pace;
 pub(crate) mod pipeline;
 mod redis_benchmark;
 
@@ -39,6 +40,12 @@ pub(crate) fn send(
             pipeline::run(port, work, schedule, move |out, index| {
                 let mut random = Random(earlier + index);
                 commands[random.below(2) as usize].put(out, zipf.sample(&mut random));
+            })
+        }
+        Requests::Set | Requests::AwaitedSet => {
+            let set = encode(SET);
+            pipeline::run(port, work, schedule, move |out, index| {
+                set.put(out, Random(earlier + index).below(keys));
             })
         }
         Requests::Queue(push, pop) => {

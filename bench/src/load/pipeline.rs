@@ -8,7 +8,10 @@ use tokio::net::TcpStream;
 
 use super::driver::{self, Caller, Schedule};
 use crate::sample::Load;
-use crate::work::Work;
+use crate::work::{Requests, Work};
+
+/// Waits until the primary and one replica have synced the connection's writes.
+const WAITAOF: &[u8] = b"*4\r\n$7\r\nWAITAOF\r\n$1\r\n1\r\n$1\r\n1\r\n$1\r\n0\r\n";
 
 /// Sends one pipeline per call of the schedule. `put` appends the command with the given index.
 pub(crate) fn run(
@@ -26,6 +29,7 @@ pub(crate) fn run(
             clients.push(Connection {
                 stream,
                 depth,
+                is_awaited: work.requests == Requests::AwaitedSet,
                 put: put.clone(),
                 buffer: Vec::with_capacity(16 << 10),
             });
@@ -39,6 +43,7 @@ pub(crate) fn run(
 struct Connection<F> {
     stream: TcpStream,
     depth: u64,
+    is_awaited: bool,
     put: Rc<F>,
     buffer: Vec<u8>,
 }
@@ -49,13 +54,18 @@ impl<F: Fn(&mut Vec<u8>, u64)> Caller for Connection<F> {
         for n in 0..self.depth {
             (self.put)(&mut self.buffer, index * self.depth + n);
         }
+        if self.is_awaited {
+            self.buffer.extend_from_slice(WAITAOF);
+        }
         self.stream.write_all(&self.buffer).await?;
         self.buffer.clear();
         let (mut parsed, mut replies) = (0, 0);
-        while replies < self.depth {
+        while replies < self.depth || self.is_awaited && !is_synced(&self.buffer[parsed..])? {
             let read = self.stream.read_buf(&mut self.buffer).await?;
             ensure!(read > 0, "the connection was closed");
-            while let Some(bytes) = reply_bytes(&self.buffer[parsed..])? {
+            while replies < self.depth
+                && let Some(bytes) = reply_bytes(&self.buffer[parsed..])?
+            {
                 parsed += bytes;
                 replies += 1;
             }
@@ -79,6 +89,17 @@ fn reply_bytes(input: &[u8]) -> Result<Option<usize>> {
     Ok((bytes <= input.len()).then_some(bytes))
 }
 
+/// Whether the reply to [`WAITAOF`] is complete. Fails if it reports fewer syncs than were asked for.
+fn is_synced(input: &[u8]) -> Result<bool> {
+    const REPLIES: [&[u8]; 2] = [b"*2\r\n:1\r\n:1\r\n", b"*2\r\n:1\r\n:2\r\n"];
+    ensure!(
+        REPLIES.iter().any(|reply| reply.starts_with(input)),
+        "unexpected reply to WAITAOF: {}",
+        input.escape_ascii()
+    );
+    Ok(REPLIES.contains(&input))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -91,6 +112,15 @@ mod tests {
                 let expected = (end >= reply.len()).then_some(reply.len());
                 assert_eq!(reply_bytes(&input[..end]).unwrap(), expected);
             }
+        }
+    }
+
+    #[test]
+    fn a_write_counts_only_once_a_replica_has_synced_it() {
+        assert!(is_synced(b"*2\r\n:1\r\n:2\r\n").unwrap());
+        assert!(!is_synced(b"*2\r\n:1\r\n:1").unwrap() && !is_synced(b"").unwrap());
+        for reply in ["*2\r\n:1\r\n:0\r\n", "*2\r\n:0\r\n:2\r\n", "-ERR no\r\n"] {
+            assert!(is_synced(reply.as_bytes()).is_err(), "{reply}");
         }
     }
 

@@ -24,7 +24,7 @@ pub(crate) fn measure(row: &Row, value_bytes: u32, setup: &Setup) -> Result<Outc
         ..Spec::kvd(1, Profile::Budget(BUDGET_MIB))
     };
     let mut system = System::start(spec, &setup)?;
-    let mut sides = vec![system.loading()];
+    let mut sides = vec![system.loading_side()];
     let extent = Extent::Checkpoint(setup.sizes.short, setup.sizes.extra_rounds);
     for work in [Work::SET.values(value_bytes), Work::GET] {
         let turn = turn::take(&mut system, &work.pipeline(16), &extent, &setup)?;

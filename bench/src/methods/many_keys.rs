@@ -1,4 +1,4 @@
-//! A large data set against a small one: load time, throughput, memory, disk use and restart time.
+//! A large data set: load time, throughput, memory, disk use and restart time.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
@@ -26,13 +26,30 @@ const WORKS: [Work; 4] = [
     Work::GET.pipeline(16),
 ];
 
-/// Compares how fast two single nodes were loaded. The next rows use them.
-pub(crate) fn measure_load(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
+/// Compares how fast a node and the baseline were loaded. The next rows use them.
+pub(crate) fn measure_load(
+    row: &Row,
+    baseline: Spec,
+    pool: &mut Pool,
+    setup: &Setup,
+) -> Result<Outcome> {
     // A repetition of this row must load again.
     pool.clear();
-    let few = pool.get(Spec::KVD, setup)?.loading();
-    let many = pool.get(Spec::KVD_MANY, setup)?.loading();
-    Ok(Outcome::of_rates(row, &[many.1.rate], many, few))
+    let mut load = |spec| {
+        let system = pool.get(spec, setup)?;
+        let note = format!("{}: {}", system.name, system.loading);
+        anyhow::Ok((system.loading_side(), note))
+    };
+    let ((ours, our_note), (theirs, their_note)) = (load(Spec::KVD_MANY)?, load(baseline)?);
+    let outcome = Outcome::of_rates(row, &[ours.1.rate], ours, theirs);
+    Ok(outcome.with_note(our_note).with_note(their_note))
+}
+
+/// The rate in the worst second of kvd's load, over its mean.
+pub(crate) fn measure_worst_second(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
+    let loading = &pool.get(Spec::KVD_MANY, setup)?.loading;
+    let figure = loading.worst_rate / loading.sample.rate;
+    Ok(Outcome::new(row, vec![figure], Vec::new()))
 }
 
 /// Fills three nodes with few keys and measures, fills them with many and measures again.

@@ -35,10 +35,10 @@ pub(crate) fn measure(row: &Row, setup: &Setup) -> Result<Outcome> {
 }
 
 /// Runs once, on new servers with default flags, which are loaded, then written and read at random.
-pub(crate) fn measure_with_defaults(row: &Row, setup: &Setup) -> Result<Outcome> {
+pub(crate) fn measure_with_defaults(row: &Row, baseline: Spec, setup: &Setup) -> Result<Outcome> {
     let mut outcome = Outcome::new(row, Vec::new(), Vec::new());
     let extent = Extent::Counts(vec![setup.sizes.keys; 2]);
-    for spec in [Spec::KVD, Spec::PEER] {
+    for spec in [Spec::KVD, baseline] {
         let mut system = System::start(spec, setup)?;
         turn::take(&mut system, &Work::SET.pipeline(16), &extent, setup)?;
         let turn = turn::take(&mut system, &Work::GET.pipeline(16), &extent, setup)?;

@@ -3,6 +3,8 @@
 pub(crate) mod budget;
 pub(crate) mod engine_share;
 pub(crate) mod import;
+pub(crate) mod large_reply;
+pub(crate) mod larger;
 pub(crate) mod latency;
 pub(crate) mod many_keys;
 pub(crate) mod memory;

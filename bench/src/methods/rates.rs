@@ -33,6 +33,7 @@ pub(crate) fn measure(
             Extent::Checkpoint(sizes.short, LIGHT_LOAD_FACTOR * sizes.extra_rounds)
         }
         Round::Sustained => Extent::Time(sizes.long),
+        Round::Long => Extent::Time(sizes.long / sizes.rounds),
         Round::Requests(factor) => {
             let count = (sizes.requests as f64 * factor) as u64;
             Extent::Counts(vec![count; sizes.rounds as usize + 1])
@@ -45,11 +46,11 @@ pub(crate) fn measure(
         turn::take(system, work, extent, &setup.with_keys(spec.keys(setup)))
     };
     let ours = take(kvd, &work, &extent)?;
-    // Equal counts keep the peer's data like kvd's from row to row. etcd would take too long, and
-    // another kvd needs a checkpoint of its own.
-    let extent = match baseline.kind {
-        Kind::Peer(_) => Extent::Counts(ours.counts),
-        Kind::Etcd(_) | Kind::Kvd(..) => extent,
+    // Equal counts keep the peer's data like kvd's from row to row. etcd and a replicated peer may
+    // take too long, and a kvd with other settings needs a checkpoint of its own.
+    let extent = match matches!(baseline.kind, Kind::Peer(_)) || baseline.is_baseline_build {
+        true => Extent::Counts(ours.counts),
+        false => extent,
     };
     let theirs = take(baseline, &their_work, &extent)?;
     Ok(Outcome::of_rates(

@@ -11,9 +11,9 @@ const DETAILS_HEADER: &str = "\
 Latencies are in ms. CPU time and bytes written are per request, and include the background work \
 until the system has settled. They and the resident memory are sums over all nodes.
 
-| row | system | /s | p50 | p99 | max | CPU, µs | bytes | MiB | settled, s | checkpoints | \
+| row | system | /s | p50 | p99 | max | CPU, µs | bytes | MiB | peak MiB | settled, s | checkpoints | \
 commands/entry | entries/sync |
-| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |";
+| --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- | --- |";
 
 /// The targets for the main table's ratios against the peer: their geometric mean, and the lowest of
 /// those that have a target.
@@ -60,7 +60,7 @@ fn result(outcome: &Outcome) -> String {
     let shows_rates = row.is_some_and(|row| {
         !matches!(
             row.method,
-            Method::Memory | Method::Resident | Method::Budget(_)
+            Method::Memory | Method::Resident(_) | Method::Budget(_) | Method::Larger(_)
         )
     });
     let side = |side: usize| outcome.sides.get(side).filter(|_| shows_rates);
@@ -113,6 +113,7 @@ fn details(outcome: &Outcome) -> String {
             measured(sample.cpu_us, 1),
             measured(sample.written_bytes, 0),
             measured((sample.resident_bytes >> 20) as f64, 0),
+            measured((sample.peak_resident_bytes >> 20) as f64, 0),
             measured(sample.settle_seconds, 1),
             sample
                 .checkpoints
@@ -141,6 +142,9 @@ fn against_peer(report: &Report) -> String {
         return String::new();
     }
     let judged = |figure: f64, goal: Goal| {
+        if outcomes.iter().all(|outcome| outcome.goal.is_none()) {
+            return format!("**{}**", short(figure));
+        }
         let verdict = verdict(goal.is_met_by(figure));
         format!("**{}** (target {}, {verdict})", short(figure), goal.target)
     };

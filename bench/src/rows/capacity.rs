@@ -1,7 +1,9 @@
 //! Rows for memory, for large data sets, and for the deferred cost of extending TTLs.
 
-use super::{Comparison, Method, Row};
+use super::table::RECOVERY_TARGET_SECONDS;
+use super::{Comparison, Many, Method, Round, Row};
 use crate::methods::budget::BUDGET_MIB;
+use crate::methods::larger;
 use crate::systems::Spec;
 use crate::work::Requests::Command;
 use crate::work::Work;
@@ -10,12 +12,28 @@ use crate::work::Work;
 pub(super) const ROWS: &[Row] = &[
     Comparison::new(Spec::KVD.empty(), Spec::PEER.empty(), SLIDING)
         .row("sliding-p16", "SET EX 2, P=16, 10,000 keys"),
-    Row::new("resident", "resident memory, default flags", "peer", Method::Resident).at_most(1.5),
-    Row::new("keys-load", "load, 10 million keys", FEWER, Method::Load).at_least(0.6),
-    many("keys-set", "SET, P=16, 10 million keys", Work::SET).at_least(0.6),
-    many("keys-get", "GET, P=16, 10 million keys", Work::GET).at_least(0.8),
+    Row::new("resident", "resident memory, default flags", "peer", Method::Resident(Spec::PEER)).at_most(1.5),
     budget("budget-100", "peak resident MiB, `--maxmemory 128mb`, 100 B values", 100),
     budget("budget-1k", "peak resident MiB, `--maxmemory 128mb`, 1 kB values", 1000),
+    Row::new("budget-reply", "peak resident MiB, `--maxmemory 128mb`, LRANGE of 300 MB", "-",
+        Method::LargeReply).at_most(200.0),
+];
+
+/// These share one node and one peer.
+#[rustfmt::skip]
+pub(super) const KEYS: &[Row] = &[
+    of_many("keys-load", "load, 10 million keys", "peer", Many::Load).at_least(0.6),
+    of_many("keys-stall", "that load's worst second", "its mean", Many::WorstSecond).at_least(0.25),
+    many(Work::SET).round(Round::Long).row("keys-set", "SET, P=16, 10 million keys").at_least(0.6),
+    many(Work::GET).row("keys-get", "GET, P=16, 10 million keys").at_least(0.8),
+    of_many("keys-ready", "seconds to the first reply after kill -9, 10 million keys", "-",
+        Many::Ready).at_most(RECOVERY_TARGET_SECONDS),
+];
+
+#[rustfmt::skip]
+pub(super) const LARGER: &[Row] = &[
+    larger("larger-redb", "peak resident MiB, `--maxmemory 1gb`, 50 million keys, redb", "redb"),
+    larger("larger-fjall", "peak resident MiB, `--maxmemory 1gb`, 50 million keys, fjall", "fjall"),
 ];
 
 /// With so few keys, nearly every TTL is extended before it ends.
@@ -23,12 +41,16 @@ const SLIDING: Work = Work::write(Command("SET key:__rand_int__ <value> EX 2"))
     .hundredth_of_keys()
     .pipeline(16);
 
-const FEWER: &str = "1 million keys";
+const fn many(work: Work) -> Comparison {
+    Comparison::new(Spec::KVD_MANY, Spec::PEER_MANY, work.pipeline(16))
+}
 
-const fn many(id: &'static str, what: &'static str, work: Work) -> Row {
-    Comparison::new(Spec::KVD_MANY, Spec::KVD, work.pipeline(16))
-        .row(id, what)
-        .against(FEWER)
+const fn of_many(id: &'static str, what: &'static str, against: &'static str, many: Many) -> Row {
+    Row::new(id, what, against, Method::Many(many, Spec::PEER_MANY))
+}
+
+const fn larger(id: &'static str, what: &'static str, engine: &'static str) -> Row {
+    Row::new(id, what, "-", Method::Larger(engine)).at_most(1.25 * larger::BUDGET_MIB as f64)
 }
 
 const fn budget(id: &'static str, what: &'static str, value_bytes: u32) -> Row {

@@ -20,6 +20,9 @@ pub(crate) const TABLE: &[Row] = table::ROWS;
 pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("table", TABLE),
     ("capacity", capacity::ROWS),
+    ("keys", capacity::KEYS),
+    ("larger", capacity::LARGER),
+    ("replicated", strings::REPLICATED),
     ("operations", strings::OPERATIONS),
     ("shards", shards::ROWS),
     ("layout", data_types::LAYOUT),
@@ -72,10 +75,14 @@ pub(crate) enum Method {
     EngineShare(&'static str),
     /// Resident memory against Redis's.
     Memory,
-    /// The same with default flags and after writes, against the peer's.
-    Resident,
-    /// The rate of loading a large data set against a small one's.
-    Load,
+    /// The same with default flags and after writes, against this baseline's.
+    Resident(Spec),
+    /// A figure of one node with the large data set, beside this baseline.
+    Many(Many, Spec),
+    /// One node with far more data than its budget.
+    Larger(&'static str),
+    /// Peak memory during a reply that exceeds the budget.
+    LargeReply,
     /// Peak memory under `--maxmemory`, with values of this many bytes.
     Budget(u32),
     /// The time from a start after `kill -9` to the first reply.
@@ -94,6 +101,17 @@ pub(crate) enum Method {
     Rebalance(u8, Figure),
     /// CPU time per command with several shards against one.
     ShardsCpu,
+}
+
+/// What is measured on the large data set, besides rates.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Many {
+    /// The rate of loading it.
+    Load,
+    /// The load's slowest second against its mean.
+    WorstSecond,
+    /// The time from a start after `kill -9` to the first reply.
+    Ready,
 }
 
 /// The two sides of a throughput row. Sides with equal specs use one server.
@@ -115,6 +133,8 @@ pub(crate) enum Round {
     UntilCheckpoint,
     /// `--long`.
     Sustained,
+    /// All rounds together take `--long`.
+    Long,
     /// This multiple of `--requests`.
     Requests(f64),
 }
@@ -137,6 +157,26 @@ impl Row {
 
     const fn against(self, against: &'static str) -> Self {
         Row { against, ..self }
+    }
+
+    /// The row with the kvd of `--baseline` in the peer's place, set up and driven like the other.
+    /// A target that refers to the peer is dropped.
+    pub(crate) fn against_baseline_build(mut self) -> Self {
+        match &mut self.method {
+            Method::Rates(rates) if rates.theirs.0.kind.is_peer() => {
+                rates.theirs = (rates.ours.0.of_baseline_build(), rates.ours.1);
+            }
+            Method::Resident(baseline) => *baseline = Spec::KVD.of_baseline_build(),
+            Method::Many(_, baseline) => *baseline = Spec::KVD_MANY.of_baseline_build(),
+            _ => return self,
+        }
+        if !matches!(
+            self.method,
+            Method::Many(Many::WorstSecond | Many::Ready, _)
+        ) {
+            self.goal = None;
+        }
+        self
     }
 
     const fn at_least(mut self, target: f64) -> Self {
@@ -185,6 +225,7 @@ impl Comparison {
         let against = match self.theirs.0.kind {
             Kind::Kvd(..) => "kvd",
             Kind::Peer(_) => "peer",
+            Kind::ReplicatedPeer => "peer, 2 replicas",
             Kind::Etcd(_) => "etcd",
         };
         Row::new(id, what, against, Method::Rates(self))
@@ -197,7 +238,7 @@ impl Method {
         match self {
             Method::Rates(rates) if !rates.new_servers => vec![rates.ours.0, rates.theirs.0],
             Method::Latency => vec![Spec::KVD3, Spec::ETCD3],
-            Method::Load => vec![Spec::KVD_MANY, Spec::KVD],
+            Method::Many(_, baseline) => vec![Spec::KVD_MANY, *baseline],
             _ => Vec::new(),
         }
     }
@@ -207,7 +248,9 @@ impl Method {
         match *self {
             Method::Rates(rates) => rates.ours.0.engine,
             Method::Tail(engine) => engine,
-            Method::EngineShare(engine) | Method::Queue(engine) => Some(engine),
+            Method::EngineShare(engine) | Method::Queue(engine) | Method::Larger(engine) => {
+                Some(engine)
+            }
             _ => None,
         }
     }
@@ -217,7 +260,8 @@ impl Method {
         match self {
             Method::Rates(rates) => Some(rates.theirs.0.kind),
             Method::Latency | Method::Tail(_) => Some(Spec::ETCD3.kind),
-            Method::Memory | Method::Resident => Some(Spec::PEER.kind),
+            Method::Memory => Some(Spec::PEER.kind),
+            Method::Resident(baseline) | Method::Many(_, baseline) => Some(baseline.kind),
             _ => None,
         }
     }
@@ -287,6 +331,22 @@ mod tests {
         assert!(
             table.contains(&"get-p16") && !table.contains(&"tail") && !table.contains(&"set-sled")
         );
+    }
+
+    #[test]
+    fn a_baseline_build_replaces_the_peer_with_the_same_settings() {
+        for row in all() {
+            let changed = row.against_baseline_build();
+            let peer_is_left = changed.method.baseline().is_some_and(Kind::is_peer);
+            assert_eq!(peer_is_left, row.id == "memory", "{}", row.id);
+            if let (Method::Rates(before), Method::Rates(after)) = (row.method, changed.method) {
+                let expected = match before.theirs.0.kind.is_peer() {
+                    true => (before.ours.0.of_baseline_build(), before.ours.1.requests),
+                    false => (before.theirs.0, before.theirs.1.requests),
+                };
+                assert_eq!((after.theirs.0, after.theirs.1.requests), expected);
+            }
+        }
     }
 
     #[test]

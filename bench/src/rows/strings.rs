@@ -2,7 +2,7 @@
 
 use super::{Comparison, Method, Round, Row};
 use crate::systems::{Kind, Profile, Spec};
-use crate::work::{Route, SHORT_VALUE_BYTES, Work};
+use crate::work::{Requests, Route, SHORT_VALUE_BYTES, Work};
 
 const KVD: Spec = Spec::KVD.short_values();
 const KVD3: Spec = Spec::KVD3.short_values();
@@ -43,6 +43,13 @@ pub(super) const SUSTAINED: &[Row] = &[
     share("share-fjall", "SET, P=16, sustained, fjall", "fjall"),
 ];
 
+/// Both sides acknowledge a write once it is on two of three disks.
+#[rustfmt::skip]
+pub(super) const REPLICATED: &[Row] = &[
+    replicated(1).round(Round::UntilCheckpoint).row("waitaof", "SET, 3 nodes"),
+    replicated(16).row("waitaof-p16", "SET, P=16, 3 nodes"),
+];
+
 #[rustfmt::skip]
 pub(super) const TAILS: &[Row] = &[
     tail("tail", "p99 and p99.9 of SET, 3 nodes, 10 million keys", None),
@@ -78,6 +85,12 @@ const fn against(id: &'static str, name: &'static str, baseline: Kind) -> Row {
 
 const fn sustained(kvd: Spec, baseline: Spec) -> Comparison {
     Comparison::new(kvd, baseline, SET.pipeline(16)).round(Round::Sustained)
+}
+
+const fn replicated(pipeline: u32) -> Comparison {
+    let set = Work::write(Requests::Set).pipeline(pipeline);
+    Comparison::new(Spec::KVD3, Spec::new(Kind::ReplicatedPeer), set)
+        .baseline_runs(Work::write(Requests::AwaitedSet).pipeline(pipeline))
 }
 
 const fn share(id: &'static str, what: &'static str, engine: &'static str) -> Row {

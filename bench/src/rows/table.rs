@@ -46,7 +46,7 @@ pub(super) const ROWS: &[Row] = &[
 ];
 
 /// kvd's default.
-const RECOVERY_TARGET_SECONDS: f64 = 10.0;
+pub(super) const RECOVERY_TARGET_SECONDS: f64 = 10.0;
 
 // TTLs outlast the run, so that no row pays for the expiry of another's keys.
 const SET_WITH_TTL: &str = "SET key:__rand_int__ <value> EX 86400";

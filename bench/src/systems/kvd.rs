@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail};
 
 use super::ports::free_port;
-use super::until;
+use super::{until, until_within};
 use crate::cleanup::Process;
 use crate::resp::Client;
 use crate::sample::LogCounters;
@@ -20,6 +20,9 @@ use crate::work::{SET, VALUE_BYTES};
 
 /// How long a clean shutdown may take.
 const STOP_TIME: Duration = Duration::from_secs(30);
+
+/// How long the last checkpoint may take: on a large B-tree it rewrites gigabytes.
+const DRAIN_TIME: Duration = Duration::from_secs(600);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -102,13 +105,18 @@ impl Kvd {
     pub(crate) fn drain(&self) -> Result<()> {
         let last = self.leader()?.info()?.number("raft_last_log_index")?;
         for node in &self.nodes {
-            until("a node has flushed all writes", POLL_INTERVAL, || {
-                let info = node.info()?;
-                let durable = info.durable_index()?.unwrap_or(u64::MAX);
-                let stored = info.number("raft_applied_index")?.min(durable);
-                let compacting = info.text("backend_compacting") == Some("1");
-                Ok((stored >= last && !compacting).then_some(()))
-            })?;
+            until_within(
+                DRAIN_TIME,
+                "a node has flushed all writes",
+                POLL_INTERVAL,
+                || {
+                    let info = node.info()?;
+                    let durable = info.durable_index()?.unwrap_or(u64::MAX);
+                    let stored = info.number("raft_applied_index")?.min(durable);
+                    let compacting = info.text("backend_compacting") == Some("1");
+                    Ok((stored >= last && !compacting).then_some(()))
+                },
+            )?;
         }
         Ok(())
     }

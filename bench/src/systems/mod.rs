@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 
 use self::etcd::Etcd;
 pub(crate) use self::kvd::{Kvd, Node};
@@ -20,10 +20,11 @@ pub(crate) use self::pool::Pool;
 pub(crate) use self::redis::Redis;
 pub(crate) use self::spec::{Kind, Profile, Spec};
 use crate::load::driver::Schedule;
+use crate::load::pace::Pace;
 use crate::load::{self, pipeline};
 use crate::random::Random;
-use crate::resp::Client;
-use crate::sample::{Load, LogCounters, Sample};
+use crate::resp::{Client, PIPELINE};
+use crate::sample::{Load, Loading, LogCounters, Sample};
 use crate::setup::Setup;
 use crate::template::Template;
 use crate::usage::{self, Usage};
@@ -39,7 +40,7 @@ pub(crate) struct System {
     /// How many requests of each kind it has had.
     sent: HashMap<Requests, u64>,
     /// The measurement of loading its initial keys.
-    loading: Sample,
+    pub loading: Loading,
 }
 
 enum Server {
@@ -57,22 +58,29 @@ impl System {
             Kind::Kvd(nodes, profile) => {
                 let (engine, tls_port) =
                     (spec.engine.unwrap_or(&setup.engine), ports::free_port()?);
+                let mut setup = setup.clone();
+                if spec.is_baseline_build {
+                    setup.built = setup.baseline.clone().context("there is no --baseline")?;
+                }
                 let kvd = Kvd::start(
-                    setup,
+                    &setup,
                     nodes,
                     engine,
-                    &profile.flags(engine, tls_port, setup)?,
+                    &profile.flags(engine, tls_port, &setup)?,
                 )?;
                 Server::Kvd { kvd, tls_port }
             }
             Kind::Peer(fsync) => Server::Redis(Redis::start(&setup.peer, fsync, &setup.dir)?),
+            Kind::ReplicatedPeer => {
+                Server::Redis(Redis::start_replicated(&setup.peer, &setup.dir)?)
+            }
             Kind::Etcd(nodes) => Server::Etcd(Etcd::start(setup, nodes)?),
         };
         let mut system = System {
             name,
             server,
             sent: HashMap::new(),
-            loading: Sample::default(),
+            loading: Loading::default(),
         };
         match (&mut system.server, spec.value_bytes) {
             (_, None) => {}
@@ -100,24 +108,56 @@ impl System {
     }
 
     /// The name and the measurement of loading its initial keys.
-    pub(crate) fn loading(&self) -> (String, Sample) {
-        (format!("{}: load", self.name), self.loading.clone())
+    pub(crate) fn loading_side(&self) -> (String, Sample) {
+        (format!("{}: load", self.name), self.loading.sample.clone())
     }
 
-    /// The rate counts until the last reply, and the cost until the system has settled.
-    fn load(&self, command: &str, value_bytes: u32, numbers: Range<u64>) -> Result<Sample> {
+    /// Sends the command once for each number. The rate counts until the last reply, and the cost
+    /// until the system has settled.
+    pub(crate) fn load(
+        &self,
+        command: &str,
+        value_bytes: u32,
+        numbers: Range<u64>,
+    ) -> Result<Loading> {
+        self.load_within(command, value_bytes, numbers, Duration::MAX)
+    }
+
+    /// The same, but stops after `limit`.
+    pub(crate) fn load_within(
+        &self,
+        command: &str,
+        value_bytes: u32,
+        numbers: Range<u64>,
+        limit: Duration,
+    ) -> Result<Loading> {
         if numbers.is_empty() {
-            return Ok(Sample::default());
+            return Ok(Loading::default());
         }
-        let (count, processes) = (numbers.end - numbers.start, self.processes());
+        let (template, processes) = (Template::new(command, value_bytes), self.processes());
         let mut client = Client::connect(self.port(Route::Leader)?)?;
         let (before, began) = (Usage::of_all(&processes)?, Instant::now());
-        client.fill(&Template::new(command, value_bytes), numbers)?;
+        let (mut at, mut pace) = (numbers.start, Pace::default());
+        while at < numbers.end && began.elapsed() < limit {
+            let end = numbers.end.min(at + PIPELINE);
+            client.fill(&template, at..end)?;
+            pace.note(began.elapsed(), end - at);
+            at = end;
+        }
+        let count = at - numbers.start;
         let mut sample = Sample::of_rate(count as f64 / began.elapsed().as_secs_f64());
-        sample.resident_bytes = usage::resident_bytes(&processes)?;
+        sample.set_memory(&processes)?;
+        let ended = Instant::now();
         self.settle()?;
+        sample.settle_seconds = ended.elapsed().as_secs_f64();
         sample.set_cost(Usage::of_all(&processes)? - before, count);
-        Ok(sample)
+        Ok(Loading {
+            count,
+            worst_rate: pace
+                .worst_second()
+                .map_or(sample.rate, |worst| worst as f64),
+            sample,
+        })
     }
 
     /// The port for a route. Sets the read level of a kvd follower to match.
@@ -201,6 +241,13 @@ impl System {
         }
     }
 
+    pub(crate) fn redis(&mut self) -> Option<&mut Redis> {
+        match &mut self.server {
+            Server::Redis(redis) => Some(redis),
+            _ => None,
+        }
+    }
+
     /// The index of the leader's last checkpoint; `None` unless it is kvd on a durable engine.
     pub(crate) fn durable_index(&self) -> Result<Option<u64>> {
         match &self.server {
@@ -220,8 +267,17 @@ fn uniform(keys: u64, earlier: u64) -> impl Fn(u64) -> u64 + Copy {
 }
 
 /// Polls until `ask` returns a value, for at most [`TIMEOUT`].
-fn until<T>(what: &str, pause: Duration, mut ask: impl FnMut() -> Result<Option<T>>) -> Result<T> {
-    let deadline = Instant::now() + TIMEOUT;
+fn until<T>(what: &str, pause: Duration, ask: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    until_within(TIMEOUT, what, pause, ask)
+}
+
+fn until_within<T>(
+    limit: Duration,
+    what: &str,
+    pause: Duration,
+    mut ask: impl FnMut() -> Result<Option<T>>,
+) -> Result<T> {
+    let deadline = Instant::now() + limit;
     loop {
         let last = ask();
         if let Ok(Some(answer)) = last {

@@ -3,9 +3,9 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 
 use super::ports::free_port;
 use super::until;
@@ -13,8 +13,12 @@ use crate::cleanup::Process;
 use crate::resp::Client;
 use crate::usage::field;
 
-/// One server.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// One server, and its replicas.
 pub(crate) struct Redis {
+    command: Command,
+    replicas: Vec<Redis>,
     process: Process,
     port: u16,
     dir: PathBuf,
@@ -40,16 +44,66 @@ impl Redis {
         };
         let mut redis = Redis {
             process: Process::start(&mut command)?,
+            command,
+            replicas: Vec::new(),
             port,
             dir,
         };
-        until("redis answers", Duration::from_millis(5), || {
-            if let Some(status) = redis.process.ended()? {
-                bail!("{program} exited with {status}");
-            }
-            Client::connect(port)?.call(&["PING"])
-        })?;
+        redis.ready()?;
         Ok(redis)
+    }
+
+    /// Starts a primary and two replicas that sync every write, and waits until WAITAOF counts both.
+    pub(crate) fn start_replicated(program: &str, parent: &Path) -> Result<Self> {
+        let mut primary = Redis::start(program, Some("always"), parent)?;
+        let mut client = Client::connect(primary.port)?;
+        ensure!(
+            client.call(&["WAITAOF", "0", "0", "1"]).is_ok(),
+            "{program} has no WAITAOF: this row needs Valkey, or Redis 7.2 or newer; name one with --peer"
+        );
+        client.call(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"])?;
+        // A replica that falls behind during a load must not be dropped.
+        client.call(&[
+            "CONFIG",
+            "SET",
+            "client-output-buffer-limit",
+            "replica 0 0 0",
+        ])?;
+        for _ in 0..2 {
+            let replica = Redis::start(program, Some("always"), parent)?;
+            let port = primary.port.to_string();
+            Client::connect(replica.port)?.call(&["REPLICAOF", "127.0.0.1", &port])?;
+            primary.replicas.push(replica);
+        }
+        primary.settle()?;
+        Ok(primary)
+    }
+
+    /// Waits until it has loaded its data.
+    fn ready(&mut self) -> Result<()> {
+        let ended = until("redis answers", POLL_INTERVAL, || {
+            if let Some(status) = self.process.ended()? {
+                return Ok(Some(Some(status)));
+            }
+            Client::connect(self.port)?.call(&["DBSIZE"])?;
+            Ok(Some(None))
+        })?;
+        match ended {
+            Some(status) => bail!(
+                "{} exited with {status}",
+                self.command.get_program().display()
+            ),
+            None => Ok(()),
+        }
+    }
+
+    /// `kill -9`. Returns the time from the next start until it answers.
+    pub(crate) fn crash(&mut self) -> Result<Duration> {
+        self.process.kill();
+        let began = Instant::now();
+        self.process = Process::start(&mut self.command)?;
+        self.ready()?;
+        Ok(began.elapsed())
     }
 
     /// Writes an RDB file and returns its path.
@@ -58,9 +112,19 @@ impl Redis {
         Ok(self.dir.join("dump.rdb"))
     }
 
-    /// Waits until no AOF rewrite is running or scheduled.
+    /// Waits until the replicas have synced all writes, and no AOF rewrite is running or scheduled.
     pub(crate) fn settle(&self) -> Result<()> {
         let mut client = Client::connect(self.port)?;
+        if !self.replicas.is_empty() {
+            let all = self.replicas.len().to_string();
+            until("the replicas have synced", POLL_INTERVAL, || {
+                // WAITAOF waits only for the writes of its own connection.
+                client.call(&["SET", "settled", "1"])?;
+                let synced = client.call(&["WAITAOF", "1", &all, "1000"])?;
+                Ok(synced.filter(|synced| *synced == all))
+            })?;
+            self.replicas.iter().try_for_each(Redis::settle)?;
+        }
         until(
             "redis has rewritten its log",
             Duration::from_millis(20),
@@ -79,8 +143,9 @@ impl Redis {
         self.port
     }
 
-    /// Its process.
+    /// Its process, and those of its replicas.
     pub(crate) fn processes(&self) -> Vec<u32> {
-        vec![self.process.id()]
+        let all = [self].into_iter().chain(&self.replicas);
+        all.map(|server| server.process.id()).collect()
     }
 }

@@ -19,6 +19,8 @@ pub(crate) struct Spec {
     pub value_bytes: Option<u32>,
     /// Whether it has the large data set.
     pub many_keys: bool,
+    /// Whether it runs the kvd of `--baseline`.
+    pub is_baseline_build: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,8 +29,16 @@ pub(crate) enum Kind {
     Kvd(u8, Profile),
     /// Redis or Valkey with this `appendfsync`, or without an AOF.
     Peer(Option<&'static str>),
+    /// A primary and two replicas of the peer, all with `appendfsync always`.
+    ReplicatedPeer,
     /// etcd on this many nodes.
     Etcd(u8),
+}
+
+impl Kind {
+    pub(crate) fn is_peer(self) -> bool {
+        matches!(self, Kind::Peer(_) | Kind::ReplicatedPeer)
+    }
 }
 
 /// kvd's settings.
@@ -55,6 +65,10 @@ impl Spec {
     };
     pub(crate) const KVD3: Spec = Spec::kvd(3, Profile::Default);
     pub(crate) const PEER: Spec = Spec::new(Kind::Peer(Some("always")));
+    pub(crate) const PEER_MANY: Spec = Spec {
+        many_keys: true,
+        ..Spec::PEER
+    };
     pub(crate) const ETCD3: Spec = Spec::new(Kind::Etcd(3));
 
     pub(crate) const fn new(kind: Kind) -> Self {
@@ -63,6 +77,7 @@ impl Spec {
             engine: None,
             value_bytes: Some(VALUE_BYTES),
             many_keys: false,
+            is_baseline_build: false,
         }
     }
 
@@ -85,6 +100,11 @@ impl Spec {
         self
     }
 
+    pub(crate) const fn of_baseline_build(mut self) -> Self {
+        self.is_baseline_build = true;
+        self
+    }
+
     /// The number of keys that it is loaded with, and that its clients use.
     pub(crate) fn keys(&self, setup: &Setup) -> u64 {
         match self.many_keys {
@@ -97,11 +117,15 @@ impl Spec {
         let engine = self.engine.unwrap_or(&setup.engine);
         let program = setup.peer.rsplit('/').next().unwrap_or_default();
         let peer = program.trim_end_matches("-server");
+        let kvd = match self.is_baseline_build {
+            true => "baseline kvd",
+            false => "kvd",
+        };
         match self.kind {
-            Kind::Kvd(1, _) if self.many_keys => format!("kvd, {engine}, many keys"),
-            Kind::Kvd(1, Profile::Archive) => format!("kvd, {engine}, archiving"),
-            Kind::Kvd(1, _) => format!("kvd, {engine}"),
-            Kind::Kvd(nodes, _) => format!("kvd, {engine}, {nodes} nodes"),
+            Kind::Kvd(1, Profile::Archive) => format!("{kvd}, {engine}, archiving"),
+            Kind::Kvd(1, _) => format!("{kvd}, {engine}"),
+            Kind::Kvd(nodes, _) => format!("{kvd}, {engine}, {nodes} nodes"),
+            Kind::ReplicatedPeer => format!("{peer}, always, 2 replicas"),
             Kind::Peer(Some(fsync)) => format!("{peer}, {fsync}"),
             Kind::Peer(None) => format!("{peer} without AOF"),
             Kind::Etcd(1) => "etcd".to_owned(),
