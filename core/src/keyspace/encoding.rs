@@ -217,7 +217,7 @@ pub fn tally(epoch: u32) -> KeyCount {
     }
 }
 
-/// The key of a page. It fits the 16 bytes that memtables compare inline.
+/// The key of a page. It fits the 16 bytes that sorted runs compare as a number.
 pub(super) fn page_key(collection: u64, page: u64) -> [u8; 15] {
     let mut key = [PAGE; 15];
     key[1..9].copy_from_slice(&collection.to_be_bytes());

@@ -21,7 +21,7 @@ use super::source::Source;
 use super::view::View;
 use super::watch::History;
 use super::{Databases, Db, Failure, Limits, What, encoding, record, watch};
-use crate::storage::{Memtable, MemtableKey, Read};
+use crate::storage::{Memtable, Read, Undo};
 
 /// How setting a value affects the key's expiry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,11 +73,6 @@ pub struct Txn<'a> {
     resumed_expiry: bool,
 }
 
-struct Undo {
-    key: MemtableKey,
-    old: Option<Option<Bytes>>,
-}
-
 /// A position that a [`Txn`] can roll back to, within one entry.
 #[derive(Debug, Clone, Copy)]
 pub struct Savepoint {
@@ -115,7 +110,7 @@ pub struct Finished {
 impl Finished {
     /// The keys that were removed, then the others in the order of their last writes.
     pub fn changed_keys(&self) -> Vec<(Db, Vec<u8>)> {
-        let changes = self.memtable.points().filter_map(|(key, value)| {
+        let changes = self.memtable.unsorted_points().filter_map(|(key, value)| {
             let (space, _, key) = encoding::split_record(key)?;
             let version =
                 value.and_then(|value| Some(record::decode(value).ok()?.0.meta.version()));
@@ -132,11 +127,12 @@ impl Finished {
 
     /// The names of the system keys that were set.
     pub fn written_system_keys(&self) -> Vec<Vec<u8>> {
-        let names = self
-            .memtable
-            .points()
-            .filter_map(|(key, value)| value.and(key.strip_prefix(encoding::SYSTEM_PREFIX)));
-        names.map(<[u8]>::to_vec).collect()
+        let points = self.memtable.unsorted_points();
+        let names =
+            points.filter_map(|(key, value)| value.and(key.strip_prefix(encoding::SYSTEM_PREFIX)));
+        let mut names: Vec<_> = names.map(<[u8]>::to_vec).collect();
+        names.sort_unstable();
+        names
     }
 }
 
@@ -412,7 +408,7 @@ impl<'a> Txn<'a> {
         );
         while self.undo.len() > savepoint.undo {
             let undo = self.undo.pop().expect("longer than the savepoint");
-            self.layer.restore(undo.key, undo.old);
+            self.layer.undo(undo);
         }
         self.pages.rollback(savepoint.pages);
         if let Some(events) = &mut self.events {
@@ -505,9 +501,7 @@ impl<'a> Txn<'a> {
     }
 
     fn change(&mut self, key: &[u8], value: Option<Bytes>) {
-        let key = MemtableKey::from(key);
-        let old = self.layer.set(key.clone(), value);
-        self.undo.push(Undo { key, old });
+        self.undo.push(self.layer.set(key, value));
     }
 }
 

@@ -16,7 +16,7 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 
-use super::{Engine, Flow, Memtable, MemtableKey, Op, Range, Read, Result, Stack};
+use super::{Engine, Flow, Memtable, Op, Range, Read, Result, Stack};
 
 /// A scan's turn ends after this many entries, which lets the flusher write.
 pub(super) const TURN_ENTRIES: usize = 1024;
@@ -112,14 +112,14 @@ impl BeforeImages {
         let mut bytes = 0;
         for (key, value) in found {
             bytes += KEPT_OVERHEAD + key.len() + value.as_ref().map_or(0, Bytes::len);
-            kept.set(key, value);
+            kept.set(&key, value);
         }
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 }
 
 /// A key and its old value, `None` if it was absent.
-type Kept = (MemtableKey, Option<Bytes>);
+type Kept = (Vec<u8>, Option<Bytes>);
 
 /// Saves the readers' before-images, then runs `write` between their turns.
 pub(super) fn write_under<T>(

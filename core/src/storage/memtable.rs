@@ -1,11 +1,13 @@
 //! A memtable: an ordered set of puts, tombstones and range tombstones.
 
-use std::collections::{BTreeMap, btree_map};
-use std::ops::Bound;
+use std::collections::BTreeMap;
+use std::ops::Bound::{Included, Unbounded};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::memtable_key::{Key, MemtableKey, SearchKey};
+use super::memtable_points::{Points, Undo};
+use super::runs::{Keys, Run, head_of};
 use super::{Engine, KeyCount, Mark, Op, Range, Read, Result, Stack};
 
 /// An ordered set of puts, tombstones and range tombstones.
@@ -17,9 +19,7 @@ pub struct Memtable {
     points: Points,
     /// Range tombstones, half-open, disjoint and not adjacent. A point entry within one is newer
     /// than it.
-    ranges: BTreeMap<MemtableKey, MemtableKey>,
-    /// The size of the keys and values in `points`.
-    bytes: usize,
+    ranges: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The key ranges that are counted, in ascending order.
     counts: Vec<KeyCount>,
 }
@@ -40,54 +40,40 @@ impl Memtable {
     pub fn apply(&mut self, op: Op<'_>) {
         match op {
             Op::Put(key, value) => {
-                self.set(key.into(), Some(Bytes::copy_from_slice(value)));
+                self.set(key, Some(Bytes::copy_from_slice(value)));
             }
             Op::Delete(key) => {
-                self.set(key.into(), None);
+                self.set(key, None);
             }
             Op::DeleteRange(from, to) => self.delete_range(from, to),
         }
     }
 
-    /// Sets a value or tombstone and returns the previous point entry.
-    pub(crate) fn set(&mut self, key: MemtableKey, value: Option<Bytes>) -> Option<Option<Bytes>> {
-        let key_bytes = key.len();
-        self.bytes += key_bytes + value.as_ref().map_or(0, Bytes::len);
-        let old = self.points.insert(key, value);
-        if let Some(old) = &old {
-            self.bytes -= key_bytes + old.as_ref().map_or(0, Bytes::len);
-        }
-        old
+    /// Sets a value or tombstone.
+    pub(crate) fn set(&mut self, key: &[u8], value: Option<Bytes>) -> Undo {
+        self.points.set(key, value)
     }
 
-    /// Undoes a [`Self::set`], given its return value.
-    pub(crate) fn restore(&mut self, key: MemtableKey, old: Option<Option<Bytes>>) {
-        match old {
-            Some(old) => {
-                self.set(key, old);
-            }
-            None => {
-                if let Some(value) = self.points.remove(&key) {
-                    self.bytes -= key.len() + value.map_or(0, |value| value.len());
-                }
-            }
-        }
+    pub(crate) fn undo(&mut self, undo: Undo) {
+        self.points.undo(undo);
     }
 
-    /// Removes and returns the puts and tombstones in `from..to`.
-    pub(crate) fn take_points(
-        &mut self,
-        from: &[u8],
-        to: &[u8],
-    ) -> Vec<(MemtableKey, Option<Bytes>)> {
-        let points = between(&self.points, from, Some(to));
-        let taken: Vec<_> = points
-            .map(|(key, value)| (key.clone(), value.clone()))
-            .collect();
-        for (key, _) in &taken {
-            self.restore(key.clone(), None);
-        }
-        taken
+    /// The [number](Undo::key_number) that the next new key gets.
+    pub(crate) fn next_key_number(&self) -> usize {
+        self.points.next_number()
+    }
+
+    /// Removes the puts and tombstones in `from..to`.
+    pub(crate) fn take_points(&mut self, from: &[u8], to: &[u8]) -> Vec<Undo> {
+        let range = Range {
+            from,
+            to: Some(to),
+            reverse: false,
+        };
+        let mut runs = Vec::new();
+        self.add_runs(range, &mut runs);
+        let keys = Keys::new(&runs, range);
+        keys.filter_map(|key| self.points.take(key)).collect()
     }
 
     fn delete_range(&mut self, from: &[u8], to: &[u8]) {
@@ -95,11 +81,10 @@ impl Memtable {
             return;
         }
         self.take_points(from, to);
-        let mut from: MemtableKey = from.into();
-        let mut to: MemtableKey = to.into();
+        let (mut from, mut to) = (from.to_vec(), to.to_vec());
         // Merge with an earlier range that reaches this one, then with those that start in it.
         if let Some((start, end)) = self.ranges.range(..=from.clone()).next_back()
-            && **end >= *from
+            && *end >= from
         {
             let start = start.clone();
             to = to.max(end.clone());
@@ -115,22 +100,16 @@ impl Memtable {
     }
 
     /// Adds all changes of a later memtable.
-    pub fn absorb(&mut self, mut later: Memtable) {
+    pub fn absorb(&mut self, later: Memtable) {
         for (from, to) in &later.ranges {
             self.delete_range(from, to);
+        }
+        for (key, value) in later.unsorted_points() {
+            self.set(key, value.cloned());
         }
         if !later.counts.is_empty() {
             self.counts = later.counts;
         }
-        // Insert a few keys individually; merge trees of similar size in one pass.
-        if later.points.len() < self.points.len() / 16 {
-            for (key, value) in later.points {
-                self.set(key, value);
-            }
-            return;
-        }
-        self.points.append(&mut later.points);
-        self.bytes = bytes_of(&self.points);
     }
 
     /// Counts the keys that `tally` selects, replacing the previous selection.
@@ -151,8 +130,8 @@ impl Memtable {
     /// The net change of the count `tally` relative to `before`, the state below this memtable.
     pub(super) fn added(&self, tally: &KeyCount, before: &dyn Read) -> Result<i64> {
         let mut added = 0;
-        let points = between(&self.points, &tally.prefix, None);
-        for (key, value) in points.take_while(|(key, _)| key.starts_with(&tally.prefix)) {
+        let points = self.unsorted_points();
+        for (key, value) in points.filter(|(key, _)| key.starts_with(&tally.prefix)) {
             let was_there = before.get(key, &mut |_| {})?;
             added += i64::from(value.is_some()) - i64::from(was_there);
         }
@@ -161,10 +140,12 @@ impl Memtable {
 
     /// The entry for `key`: none, a tombstone or a value.
     pub fn get(&self, key: &[u8]) -> Option<Option<&Bytes>> {
-        match self.points.get::<dyn Key>(&SearchKey::new(key)) {
-            Some(value) => Some(value.as_ref()),
-            None => self.covering(key).map(|_| None),
-        }
+        self.point(key).or_else(|| self.covering(key).map(|_| None))
+    }
+
+    /// The same without the range tombstones.
+    pub(super) fn point(&self, key: &[u8]) -> Option<Option<&Bytes>> {
+        self.points.get(key)
     }
 
     /// The range tombstone that covers `key`.
@@ -172,17 +153,22 @@ impl Memtable {
         if self.ranges.is_empty() {
             return None;
         }
-        let up_to: (Bound<&dyn Key>, Bound<&dyn Key>) =
-            (Bound::Unbounded, Bound::Included(&SearchKey::new(key)));
-        let (from, to) = self.ranges.range::<dyn Key, _>(up_to).next_back()?;
+        let up_to = (Unbounded, Included(key));
+        let (from, to) = self.ranges.range::<[u8], _>(up_to).next_back()?;
         (key < &**to).then_some((&**from, &**to))
     }
 
     /// The point entries in ascending key order, with `None` for a tombstone.
     pub fn points(&self) -> impl DoubleEndedIterator<Item = (&[u8], Option<&Bytes>)> {
-        self.points
-            .iter()
-            .map(|(key, value)| (&**key, value.as_ref()))
+        let points = self.unsorted_points();
+        let mut points: Vec<_> = points.map(|point| (head_of(point.0), point)).collect();
+        points.sort_unstable_by_key(|(head, (key, _))| (*head, *key));
+        points.into_iter().map(|(_, point)| point)
+    }
+
+    /// The point entries in the order of their first writes, which costs no sorting.
+    pub(crate) fn unsorted_points(&self) -> impl Iterator<Item = (&[u8], Option<&Bytes>)> {
+        self.points.iter()
     }
 
     /// The half-open range tombstones in ascending order.
@@ -225,7 +211,7 @@ impl Memtable {
 
     /// Whether there is no change.
     pub fn is_empty(&self) -> bool {
-        self.points.is_empty() && self.ranges.is_empty()
+        self.len() == 0
     }
 
     /// The number of point entries and range tombstones.
@@ -235,35 +221,11 @@ impl Memtable {
 
     /// The size of the point entries' keys and values, in bytes.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.points.bytes()
     }
 
-    pub(super) fn in_range(
-        &self,
-        range: Range<'_>,
-    ) -> btree_map::Range<'_, MemtableKey, Option<Bytes>> {
-        between(&self.points, range.from, range.to)
+    /// Adds sorted runs to `out` that hold at least the keys of the point entries in `range`.
+    pub(super) fn add_runs(&self, range: Range<'_>, out: &mut Vec<Arc<Run>>) {
+        self.points.add_runs(range, out);
     }
-}
-
-fn bytes_of(points: &Points) -> usize {
-    let bytes = |(key, value): (&MemtableKey, &Option<Bytes>)| {
-        key.len() + value.as_ref().map_or(0, Bytes::len)
-    };
-    points.iter().map(bytes).sum()
-}
-
-type Points = BTreeMap<MemtableKey, Option<Bytes>>;
-
-fn between<'p>(
-    points: &'p Points,
-    from: &[u8],
-    to: Option<&[u8]>,
-) -> btree_map::Range<'p, MemtableKey, Option<Bytes>> {
-    let (from, to) = (SearchKey::new(from), to.map(SearchKey::new));
-    let end = match &to {
-        Some(to) => Bound::Excluded(to as &dyn Key),
-        None => Bound::Unbounded,
-    };
-    points.range::<dyn Key, _>((Bound::Included(&from as &dyn Key), end))
 }

@@ -1,4 +1,4 @@
-//! Sorted runs of keys, which give scans and flushes the order that the table lacks.
+//! Sorted runs of keys, which give scans and flushes the order that hash tables lack.
 //!
 //! A key enters a run when it first changes in a generation, so overwriting it costs nothing here.
 
@@ -16,16 +16,19 @@ const FAN_IN: usize = 8;
 const MERGED_KEYS_MAX: usize = 1 << 16;
 
 /// Keys in ascending order.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct Run {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
 impl Run {
-    pub(super) fn new(keys: &[&[u8]]) -> Self {
-        let bytes = keys.iter().map(|key| key.len()).sum();
-        Self::collect(keys.iter().copied(), keys.len(), bytes)
+    /// A run of distinct keys that come in any order.
+    pub(super) fn sorted<'k>(keys: impl Iterator<Item = &'k [u8]>) -> Self {
+        let mut keys: Vec<_> = keys.map(|key| (head_of(key), key)).collect();
+        keys.sort_unstable();
+        let bytes = keys.iter().map(|(_, key)| key.len()).sum();
+        Self::collect(keys.iter().map(|(_, key)| *key), keys.len(), bytes)
     }
 
     fn collect<'k>(keys: impl Iterator<Item = &'k [u8]>, count: usize, bytes: usize) -> Self {
@@ -67,6 +70,15 @@ impl Run {
     }
 }
 
+/// The start of `key` as a number that sorts like it. It decides most comparisons.
+pub(super) fn head_of(key: &[u8]) -> u128 {
+    u128::from_be_bytes(key.first_chunk().copied().unwrap_or_else(|| {
+        let mut padded = [0; 16];
+        padded[..key.len()].copy_from_slice(key);
+        padded
+    }))
+}
+
 /// Merges the newest runs while enough are of one size, so that a scan searches few.
 pub(super) fn merge_newest(runs: &mut Vec<Arc<Run>>) {
     let class = |run: &Run| run.len().max(1).ilog(FAN_IN);
@@ -92,7 +104,6 @@ pub(super) struct Keys<'a>(BinaryHeap<Cursor<'a>>);
 
 /// A position in one run. The greatest cursor has the next key.
 struct Cursor<'a> {
-    /// The start of `key` as a number, which decides most comparisons.
     head: u128,
     key: &'a [u8],
     run: &'a Run,
@@ -159,11 +170,7 @@ impl Cursor<'_> {
         };
         let Some(next) = next else { return false };
         self.key = self.run.key(next);
-        self.head = u128::from_be_bytes(self.key.first_chunk().copied().unwrap_or_else(|| {
-            let mut padded = [0; 16];
-            padded[..self.key.len()].copy_from_slice(self.key);
-            padded
-        }));
+        self.head = head_of(self.key);
         true
     }
 }

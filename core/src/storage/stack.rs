@@ -1,12 +1,8 @@
 //! Reads through a stack of memtables over a base: point lookups and a merging scan.
 
-use std::cmp::Ordering;
-use std::collections::binary_heap::PeekMut;
-use std::collections::{BinaryHeap, btree_map};
-
 use bytes::Bytes;
 
-use super::memtable_key::{MemtableKey, SearchKey};
+use super::runs::Keys;
 use super::{Flow, KeyCount, Memtable, Range, Read, Result, ShortKey};
 
 /// How many entries of the base a range tombstone may hide in a row before the scan seeks past it.
@@ -57,8 +53,16 @@ impl<L: AsRef<Memtable>> Read for Stack<'_, L> {
         if range.to.is_some_and(|to| range.from >= to) {
             return Ok(());
         }
-        let mut merge = Merge::new(self.layers, range);
-        if merge.layers.is_empty() {
+        let (mut runs, mut layers) = (Vec::new(), self.layers.iter().map(AsRef::as_ref));
+        for layer in layers.clone() {
+            layer.add_runs(range, &mut runs);
+        }
+        let mut merge = Merge {
+            layers: self.layers,
+            changed: Keys::new(&runs, range),
+            reverse: range.reverse,
+        };
+        if merge.changed.peek().is_none() && !layers.any(Memtable::removes_ranges) {
             return self.base.scan(range, out);
         }
         let mut rest = range;
@@ -67,10 +71,9 @@ impl<L: AsRef<Memtable>> Read for Stack<'_, L> {
             let mut hidden = 0;
             let mut seek = None;
             self.base.scan(rest, &mut |key, value| {
-                let sought = SearchKey::new(key);
-                let flow = match merge.emit_before(Some(&sought), out) {
+                let flow = match merge.emit_before(Some(key), out) {
                     Flow::Stop => Flow::Stop,
-                    Flow::Continue => match merge.take(&sought) {
+                    Flow::Continue => match merge.take(key) {
                         Lookup::Nothing => out(key, value),
                         Lookup::Put(value) => out(key, value),
                         Lookup::Removed => Flow::Continue,
@@ -127,110 +130,30 @@ enum Lookup<'a> {
     Put(&'a Bytes),
 }
 
-/// The next entry of one memtable. The greatest is visited first; for equal keys, that is the
-/// newest.
-struct Next<'a> {
-    key: &'a MemtableKey,
-    value: Option<&'a Bytes>,
-    layer: usize,
+/// The memtables of one scan, oldest first, and the keys of theirs that it has not reached yet.
+struct Merge<'a, L> {
+    layers: &'a [L],
+    changed: Keys<'a>,
     reverse: bool,
 }
 
-impl Ord for Next<'_> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        let by_key = match self.reverse {
-            true => self.key.cmp(other.key),
-            false => other.key.cmp(self.key),
-        };
-        by_key.then(self.layer.cmp(&other.layer))
-    }
-}
-
-impl PartialOrd for Next<'_> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Next<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
-    }
-}
-
-impl Eq for Next<'_> {}
-
-/// The changes of one memtable that a scan has not reached yet.
-struct Rest<'a> {
-    points: btree_map::Range<'a, MemtableKey, Option<Bytes>>,
-    layer: usize,
-    reverse: bool,
-}
-
-impl<'a> Iterator for Rest<'a> {
-    type Item = Next<'a>;
-
-    fn next(&mut self) -> Option<Next<'a>> {
-        let next = match self.reverse {
-            true => self.points.next_back(),
-            false => self.points.next(),
-        };
-        let (key, value) = next?;
-        Some(Next {
-            key,
-            value: value.as_ref(),
-            layer: self.layer,
-            reverse: self.reverse,
-        })
-    }
-}
-
-/// The memtables of one scan, oldest first.
-struct Merge<'a> {
-    layers: Vec<&'a Memtable>,
-    rest: Vec<Rest<'a>>,
-    next: BinaryHeap<Next<'a>>,
-    /// Whether any memtable has range tombstones.
-    covers: bool,
-    reverse: bool,
-}
-
-impl<'a> Merge<'a> {
-    fn new<L: AsRef<Memtable>>(layers: &'a [L], range: Range<'_>) -> Self {
-        let layers = layers.iter().map(AsRef::as_ref);
-        let layers: Vec<_> = layers.filter(|layer| !layer.is_empty()).collect();
-        let rest = layers.iter().enumerate().map(|(n, layer)| Rest {
-            points: layer.in_range(range),
-            layer: n,
-            reverse: range.reverse,
-        });
-        let mut rest: Vec<_> = rest.collect();
-        Merge {
-            next: rest.iter_mut().filter_map(Iterator::next).collect(),
-            covers: layers.iter().any(|layer| layer.removes_ranges()),
-            layers,
-            rest,
-            reverse: range.reverse,
-        }
-    }
-
+impl<'a, L: AsRef<Memtable>> Merge<'a, L> {
     /// Emits the memtables' puts before `bound`, or all remaining ones.
     fn emit_before(
         &mut self,
-        bound: Option<&SearchKey<'_>>,
+        bound: Option<&[u8]>,
         out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
     ) -> Flow {
-        let until = match self.reverse {
-            true => Ordering::Greater,
-            false => Ordering::Less,
-        };
-        while let Some(Next { key, .. }) = self.next.peek() {
-            if bound.is_some_and(|bound| key.cmp_to(bound) != until) {
+        while let Some(key) = self.changed.peek() {
+            let is_due = |bound| match self.reverse {
+                true => key > bound,
+                false => key < bound,
+            };
+            if !bound.is_none_or(is_due) {
                 break;
             }
-            let key = SearchKey::from(*key);
-            if let Lookup::Put(value) = self.take(&key)
-                && out(key.bytes(), value) == Flow::Stop
+            if let Lookup::Put(value) = self.take(key)
+                && out(key, value) == Flow::Stop
             {
                 return Flow::Stop;
             }
@@ -239,31 +162,16 @@ impl<'a> Merge<'a> {
     }
 
     /// Returns the entry for `key` and advances past it.
-    fn take(&mut self, key: &SearchKey<'_>) -> Lookup<'a> {
-        let mut newest = None;
-        while let Some(mut next) = self.next.peek_mut()
-            && next.key.cmp_to(key) == Ordering::Equal
-        {
-            newest = newest.or(Some((next.layer, next.value)));
-            match self.rest[next.layer].next() {
-                Some(behind) => *next = behind,
-                None => drop(PeekMut::pop(next)),
+    fn take(&mut self, key: &[u8]) -> Lookup<'a> {
+        let is_changed = self.changed.peek() == Some(key) && self.changed.next().is_some();
+        for layer in self.layers.iter().rev().map(AsRef::as_ref) {
+            if is_changed && let Some(value) = layer.point(key) {
+                return value.map_or(Lookup::Removed, Lookup::Put);
             }
-        }
-        if self.covers {
-            let later = newest.map_or(0, |(layer, _)| layer + 1);
-            let layers = self.layers[later..].iter().rev();
-            if let Some((from, to)) = layers
-                .filter_map(|layer| layer.covering(key.bytes()))
-                .next()
-            {
+            if let Some((from, to)) = layer.covering(key) {
                 return Lookup::Covered(from, to);
             }
         }
-        match newest {
-            Some((_, Some(value))) => Lookup::Put(value),
-            Some((_, None)) => Lookup::Removed,
-            None => Lookup::Nothing,
-        }
+        Lookup::Nothing
     }
 }

@@ -187,25 +187,48 @@ proptest! {
         prop_assert_eq!(collect(&engine, ALL, usize::MAX), all);
     }
 
-    /// `restore` undoes a `set`, given its return value.
+    /// Scans see each change and each undoing at once, although keys are sorted late.
     #[test]
-    fn restore_undoes_set(changes in prop::collection::vec(change(), 0..40), later in prop::collection::vec((key(), prop::option::of(any::<u8>())), 1..20)) {
-        let mut layer = Memtable::new();
+    fn changes_are_undone_between_scans(
+        changes in prop::collection::vec(change(), 0..40),
+        steps in prop::collection::vec((0..6, key(), key(), any::<bool>()), 1..80),
+    ) {
+        let (mut layers, mut model) = ([Memtable::new()], Model::new());
         for change in &changes {
-            layer.apply(change.op());
+            layers[0].apply(change.op());
+            change.apply(&mut model);
         }
-        let before = layer.clone();
-        let mut undo = Vec::new();
-        for (key, value) in &later {
-            let key: MemtableKey = key.as_slice().into();
-            let value = value.map(|value| bytes::Bytes::from(vec![value]));
-            undo.push((key.clone(), layer.set(key, value)));
+        let (before, nothing, mut log) = (layers[0].clone(), MemoryEngine::new(), Vec::new());
+        let undo = |layer: &mut Memtable, model: &mut Model, (undo, old): (Vec<Undo>, Model)| {
+            undo.into_iter().rev().for_each(|undo| layer.undo(undo));
+            *model = old;
+        };
+        for (step, key, other, scans) in steps {
+            let ([layer], old) = (&mut layers, model.clone());
+            match step {
+                0 | 1 => {
+                    log.push((vec![layer.set(&key, Some(other.clone().into()))], old));
+                    model.insert(key, other);
+                }
+                2 => {
+                    log.push((vec![layer.set(&key, None)], old));
+                    model.remove(&key);
+                }
+                3 if key < other => {
+                    log.push((layer.take_points(&key, &other), old));
+                    model.retain(|kept, _| !(&key..&other).contains(&kept));
+                }
+                _ => log.pop().into_iter().for_each(|last| undo(layer, &mut model, last)),
+            }
+            if scans {
+                let found = collect(&Stack::new(&nothing, &layers), ALL, usize::MAX);
+                prop_assert_eq!(found, expected(&model, ALL, usize::MAX));
+            }
         }
-        for (key, old) in undo.into_iter().rev() {
-            layer.restore(key, old);
-        }
+        let [mut layer] = layers;
+        log.into_iter().rev().for_each(|last| undo(&mut layer, &mut model, last));
         prop_assert_eq!(layer.ops(), before.ops());
-        prop_assert_eq!(layer.bytes(), before.bytes());
+        prop_assert_eq!((layer.len(), layer.bytes()), (before.len(), before.bytes()));
     }
 }
 

@@ -1,9 +1,8 @@
 //! The pages of collections that a transaction has changed, with their undo log.
 //!
 //! Commands on one collection rewrite the same few pages again and again. Here that costs a hash
-//! lookup, and only a page's last version enters the ordered memtable, when the transaction ends.
+//! lookup, and only a page's last version enters the memtable, when the transaction ends.
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
 
@@ -108,14 +107,10 @@ impl ChangedPages {
 
     /// Moves the changes into `memtable`. All savepoints are void afterwards.
     pub(super) fn drain_into(&mut self, memtable: &mut Memtable) {
-        // A B-tree inserts descending keys fastest, as it searches each node from the left.
-        for (collection, pages) in std::mem::take(self).by_collection.into_iter().rev() {
-            let mut pages: Vec<_> = pages.into_iter().collect();
-            pages.sort_unstable_by_key(|(number, _)| Reverse(*number));
+        for (collection, pages) in std::mem::take(self).by_collection {
             for (number, page) in pages {
                 let key: [u8; KEY_BYTES] = encoding::page_key(collection, number);
-                let page = page.map(|page| page.into_boxed_slice().into());
-                memtable.set(key[..].into(), page);
+                memtable.set(&key, page.map(Into::into));
             }
         }
     }

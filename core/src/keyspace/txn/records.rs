@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use super::{Txn, Undo};
+use super::Txn;
 use crate::keyspace::collection::{self, Edit};
 use crate::keyspace::encoding::{self, Place};
 use crate::keyspace::record::{self, Header, Kind, Layout, Row};
@@ -238,12 +238,7 @@ impl Txn<'_> {
             self.disown(header);
             self.pages.discard(id);
             let (from, to) = (encoding::page_key(id, 0), encoding::page_key(id + 1, 0));
-            for (key, page) in self.layer.take_points(&from, &to) {
-                self.undo.push(Undo {
-                    key,
-                    old: Some(page),
-                });
-            }
+            self.undo.extend(self.layer.take_points(&from, &to));
             self.change(
                 encoding::garbage_key(self.databases.discarded, id).as_slice(),
                 Some(Bytes::new()),

@@ -2,6 +2,7 @@
 
 use super::Store;
 use super::writer::FLUSH_OVERHEAD;
+use crate::storage::runs::head_of;
 use crate::storage::snapshot::Snapshot;
 use crate::storage::table::Change;
 use crate::storage::{Flow, KeyCount, Mark, Memtable, Op, Range, Read, Result};
@@ -32,10 +33,10 @@ impl Store {
                 value: Some(number),
                 is_new: false,
             };
-            match changes.binary_search_by(|other| other.key.cmp(key)) {
-                Ok(at) => changes[at] = change,
-                Err(at) => changes.insert(at, change),
+            if layer.get(key).is_some() {
+                changes.retain(|other| other.key != *key);
             }
+            changes.push(change);
         }
         drop(before);
         let bytes = layer.bytes() + changes.len() * FLUSH_OVERHEAD;
@@ -61,15 +62,17 @@ impl Store {
         let (table, counts) = (&before.table, layer.counts());
         let mut added = vec![0; counts.len()];
         let mut changes = Vec::with_capacity(layer.len() + counts.len());
-        for (key, value) in layer.points() {
+        // The counted keys that only the engine knows, each with its count and its change.
+        let mut unknown = Vec::new();
+        for (key, value) in layer.unsorted_points() {
             let hash = table.hash(key);
-            let count = counts.iter().position(|of| key.starts_with(&of.prefix));
             let known = table.peek(hash, key, before.sequence(), |old| old.value().is_some());
-            let is_new = known.is_none()
-                && (before.excludes(hash)
-                    || count.is_some() && !self.shared.get(&*self.engine, key, &mut |_| {})?);
-            if let Some(count) = count {
-                added[count] += i64::from(value.is_some()) - i64::from(known.unwrap_or(!is_new));
+            let is_new = known.is_none() && before.excludes(hash);
+            if let Some(count) = counts.iter().position(|of| key.starts_with(&of.prefix)) {
+                added[count] += i64::from(value.is_some()) - i64::from(known == Some(true));
+                if known.is_none() && !is_new {
+                    unknown.push((head_of(key), count, changes.len()));
+                }
             }
             changes.push(Change {
                 hash,
@@ -77,6 +80,13 @@ impl Store {
                 value: value.map(|value| &value[..]),
                 is_new,
             });
+        }
+        // In key order, neighbours share the engine's pages.
+        unknown.sort_unstable();
+        for (_, count, at) in unknown {
+            let change = &mut changes[at];
+            change.is_new = !self.shared.get(&*self.engine, change.key, &mut |_| {})?;
+            added[count] -= i64::from(!change.is_new);
         }
         Ok((changes, added))
     }
@@ -112,8 +122,8 @@ impl Store {
                 Flow::Continue
             })?;
         }
-        for (key, value) in layer.points() {
-            points.set(key.into(), value.cloned());
+        for (key, value) in layer.unsorted_points() {
+            points.set(key, value.cloned());
         }
         points.count_all(layer.counts().to_vec());
         Ok(points)

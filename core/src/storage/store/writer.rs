@@ -194,7 +194,7 @@ impl Writer {
         counters
     }
 
-    /// Writes a batch of about `bytes`, in ascending key order, and takes a snapshot after it.
+    /// Writes a batch of about `bytes`, with distinct keys, and takes a snapshot after it.
     pub(super) fn write(&mut self, changes: &[Change<'_>], bytes: usize, mark: Mark) {
         if self.is_small() && self.open.bytes + bytes > SMALL_GENERATION_MAX {
             self.seal();
@@ -208,7 +208,7 @@ impl Writer {
         open.bytes = open.bytes + written.added_bytes - written.removed_bytes;
         open.deletions += changes.iter().filter(|one| one.value.is_none()).count();
         if !written.keys.is_empty() {
-            let run = Run::new(&written.keys);
+            let run = Run::sorted(written.keys.into_iter());
             open.bytes += run.memory() + run.len() * FLUSH_OVERHEAD;
             open.keys += run.len();
             open.runs.push(Arc::new(run));

@@ -89,7 +89,7 @@ pub(super) struct Written<'a> {
 }
 
 /// hashbrown takes the bucket from a hash's low bits, and a tag from its top seven.
-fn spread(hash: u32) -> u64 {
+pub(super) fn spread(hash: u32) -> u64 {
     u64::from(hash).wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 

@@ -226,7 +226,7 @@ fn concurrent_readers_see_one_state_under_a_small_budget() {
             for round in 1..=ROUNDS {
                 let mut layer = Memtable::new();
                 for n in (0..KEYS).filter(|n| written(*n, round)) {
-                    layer.set(key_of(n)[..].into(), value_at(n, round).map(Into::into));
+                    layer.set(&key_of(n), value_at(n, round).map(Into::into));
                 }
                 store.apply(layer, mark(round)).unwrap();
                 std::thread::yield_now();
