@@ -1,7 +1,9 @@
 //! The apply path: moves a memtable into the table, and keeps the key counts.
 
-use super::Store;
-use super::writer::FLUSH_OVERHEAD;
+use std::sync::{Arc, MutexGuard};
+
+use super::writer::{FLUSH_OVERHEAD, Writer};
+use super::{Shared, State, Store};
 use crate::storage::runs::head_of;
 use crate::storage::snapshot::Snapshot;
 use crate::storage::table::Change;
@@ -12,6 +14,10 @@ const TRIM_EFFORT_MIN: usize = 1024;
 
 /// The size of the smallest version, by which a batch's bytes are turned into trimming effort.
 const VERSION_BYTES_MIN: usize = 64;
+
+/// The largest batch that new readers may wait for. It takes a few milliseconds at most.
+const EXCLUSIVE_CHANGES_MAX: usize = 4096;
+const EXCLUSIVE_BYTES_MAX: usize = 4 << 20;
 
 impl Store {
     /// Makes a memtable and its mark visible, and returns its size in bytes. Only the apply thread
@@ -41,11 +47,30 @@ impl Store {
         drop(before);
         let bytes = layer.bytes() + changes.len() * FLUSH_OVERHEAD;
         let mut writer = self.shared.writer();
-        writer.write(&changes, bytes, mark);
+        writer.make_room(bytes);
+        let is_short = changes.len() <= EXCLUSIVE_CHANGES_MAX && bytes <= EXCLUSIVE_BYTES_MAX;
+        let exclusive = is_short
+            .then(|| self.exclude_readers(&mut writer))
+            .flatten();
+        writer.write(&changes, mark);
         writer.count_changes(applied);
-        self.shared.publish(&writer);
+        Shared::publish_in(exclusive.unwrap_or_else(|| self.shared.lock()), &writer);
         writer.trim(TRIM_EFFORT_MIN + bytes / VERSION_BYTES_MIN);
         Ok(bytes)
+    }
+
+    /// Ends the current snapshot early if nobody reads it, so that a short batch can overwrite its
+    /// versions in place. New readers wait for the returned lock, and then get the next snapshot.
+    fn exclude_readers(&self, writer: &mut Writer) -> Option<MutexGuard<'_, State>> {
+        let state = self.shared.lock();
+        // Only the holders of these two locks can add a first reader.
+        let is_unread = Arc::ptr_eq(&state.current, &writer.current)
+            && Arc::strong_count(&state.current) == 2
+            && Arc::strong_count(&state.current.lease) == 1;
+        is_unread.then(|| {
+            writer.retention.end_newest();
+            state
+        })
     }
 
     /// Merges small runs, so that scans search few. The apply thread calls this after replying.

@@ -91,10 +91,12 @@ impl Shared {
 
     /// Publishes the writer's snapshot and counters to readers.
     fn publish(&self, writer: &Writer) {
-        let (current, counters) = (writer.current.clone(), writer.counters());
-        let mut state = self.lock();
-        state.counters = counters;
-        let before = std::mem::replace(&mut state.current, current);
+        Self::publish_in(self.lock(), writer);
+    }
+
+    fn publish_in(mut state: MutexGuard<'_, State>, writer: &Writer) {
+        state.counters = writer.counters();
+        let before = std::mem::replace(&mut state.current, writer.current.clone());
         drop(state);
         drop(before);
     }

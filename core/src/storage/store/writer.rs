@@ -194,11 +194,15 @@ impl Writer {
         counters
     }
 
-    /// Writes a batch of about `bytes`, with distinct keys, and takes a snapshot after it.
-    pub(super) fn write(&mut self, changes: &[Change<'_>], bytes: usize, mark: Mark) {
+    /// Seals the open generation if a batch of about `bytes` would make it too large.
+    pub(super) fn make_room(&mut self, bytes: usize) {
         if self.is_small() && self.open.bytes + bytes > SMALL_GENERATION_MAX {
             self.seal();
         }
+    }
+
+    /// Writes a batch with distinct keys, and takes a snapshot after it.
+    pub(super) fn write(&mut self, changes: &[Change<'_>], mark: Mark) {
         let (table, sequence) = (&self.current.table, self.current.sequence() + 1);
         let written = table.write(&mut self.retention, changes, self.sealed_sequence);
         let open = &mut self.open;

@@ -188,51 +188,55 @@ impl Table {
         let (mut written, mut unclean) = (Written::default(), 0);
         let sequence = retention.next_sequence();
         for change in changes {
-            let (hash, key) = (change.hash as u32, change.key);
-            let mut version = Version::written(hash, key, change.value, sequence);
-            let bytes = version.memory();
+            let (hash, key, value) = (change.hash as u32, change.key, change.value);
             let shard = &mut *self.shard(hash);
             let old = self.resizing(&mut shard.newest, |newest| {
                 let entry = entry(newest, hash, key);
                 let (is_listed, is_fresh) = match &entry {
                     Entry::Occupied(old) if old.get().sequence() > sealed => {
+                        written.removed_bytes += old.get().memory();
                         (true, old.get().is_fresh())
                     }
-                    Entry::Occupied(_) => (false, false),
+                    Entry::Occupied(old) => {
+                        if !old.get().is_dirty() {
+                            unclean += old.get().memory() as isize;
+                        }
+                        (false, false)
+                    }
                     Entry::Vacant(_) => (false, change.is_new),
                 };
-                if is_fresh && change.value.is_none() {
+                if is_fresh && value.is_none() {
                     // A key created and deleted within one generation needs no tombstone.
                     return match entry {
                         Entry::Occupied(old) => Some(old.remove().0),
                         Entry::Vacant(_) => None,
                     };
                 }
+                let (new, mut old) = (|| Version::written(hash, key, value, sequence), None);
+                let version = match entry {
+                    Entry::Occupied(entry) => {
+                        let version = entry.into_mut();
+                        match retention.needs(version) {
+                            true => old = Some(std::mem::replace(version, new())),
+                            false => version.overwrite(value, sequence),
+                        }
+                        version.set_used();
+                        version
+                    }
+                    Entry::Vacant(vacant) => vacant.insert(new()).into_mut(),
+                };
                 if is_fresh {
                     version.set_fresh();
                 }
                 if !is_listed {
                     written.keys.push(key);
                 }
-                written.added_bytes += bytes;
-                match entry {
-                    Entry::Occupied(mut old) => {
-                        version.set_used();
-                        Some(std::mem::replace(old.get_mut(), version))
-                    }
-                    Entry::Vacant(vacant) => {
-                        vacant.insert(version);
-                        None
-                    }
-                }
+                written.added_bytes += version.memory();
+                old
             });
-            let Some(old) = old else { continue };
-            if old.sequence() > sealed {
-                written.removed_bytes += old.memory();
-            } else if !old.is_dirty() {
-                unclean += old.memory() as isize;
+            if let Some(old) = old {
+                retention.offer(self, shard, old);
             }
-            retention.offer(self, shard, old);
         }
         self.add_clean(-unclean);
         written

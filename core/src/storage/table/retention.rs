@@ -26,6 +26,8 @@ pub(in crate::storage) struct Retention {
     /// The versions of ended leases, until they are passed on or freed.
     orphans: Vec<Retained>,
     bytes: usize,
+    /// See [`Self::end_newest`].
+    has_newest_ended: bool,
     /// The shard that the eviction clock visits next.
     pub(super) next_shard: usize,
 }
@@ -51,6 +53,7 @@ impl Retention {
     /// it until it begins the next.
     pub(in crate::storage) fn lease(&mut self, sequence: u64, flushed: u64) -> Arc<Lease> {
         let lease = Arc::new(Lease { sequence, flushed });
+        self.has_newest_ended = false;
         self.holders.push(Holder {
             lease: Arc::downgrade(&lease),
             sequence,
@@ -58,6 +61,12 @@ impl Retention {
             retained: Vec::new(),
         });
         lease
+    }
+
+    /// Retains nothing more for the newest lease. Nobody may read with it again, and the next must
+    /// begin.
+    pub(in crate::storage) fn end_newest(&mut self) {
+        self.has_newest_ended = true;
     }
 
     /// The memory of the retained versions.
@@ -87,15 +96,26 @@ impl Retention {
         }
     }
 
-    /// Lists a version under the newest lease that needs it, and returns whether there is one.
+    /// Whether [`Self::offer`] would retain a version.
+    pub(super) fn needs(&self, version: &Version) -> bool {
+        let holder = || self.holder_for(version.sequence(), self.next_sequence());
+        version.is_written() && holder().is_some()
+    }
+
+    /// The newest lease that needs a version which was current in the batches `sequence..until`.
+    fn holder_for(&self, sequence: u64, until: u64) -> Option<usize> {
+        let holders = &self.holders[..self.holders.len() - usize::from(self.has_newest_ended)];
+        let end =
+            holders.partition_point(|holder| holder.flushed < sequence && holder.sequence < until);
+        end.checked_sub(1)
+            .filter(|newest| holders[*newest].sequence >= sequence)
+    }
+
+    /// Lists a version under that lease, and returns whether there is one.
     fn assign(&mut self, version: Retained) -> bool {
-        let end = self.holders.partition_point(|holder| {
-            holder.flushed < version.sequence && holder.sequence < version.until
-        });
-        let newest = self.holders[..end].last_mut();
-        let needing = newest.filter(|holder| holder.sequence >= version.sequence);
-        needing
-            .map(|holder| holder.retained.push(version))
+        let holder = self.holder_for(version.sequence, version.until);
+        holder
+            .map(|at| self.holders[at].retained.push(version))
             .is_some()
     }
 

@@ -24,6 +24,10 @@ pub(in crate::storage) struct Version {
     key_bytes: u32,
 }
 
+fn written_stamp(value: Option<&[u8]>, sequence: u64) -> u64 {
+    sequence << FLAG_BITS | WRITTEN | DIRTY | if value.is_none() { TOMBSTONE } else { 0 }
+}
+
 impl Version {
     fn new(hash: u32, key: &[u8], value: &[u8], stamp: u64) -> Self {
         // Collecting an iterator of known length allocates once.
@@ -42,9 +46,22 @@ impl Version {
 
     /// The change that the batch `sequence` makes.
     pub(super) fn written(hash: u32, key: &[u8], value: Option<&[u8]>, sequence: u64) -> Self {
-        let flags = WRITTEN | DIRTY | if value.is_none() { TOMBSTONE } else { 0 };
-        let stamp = sequence << FLAG_BITS | flags;
+        let stamp = written_stamp(value, sequence);
         Self::new(hash, key, value.unwrap_or_default(), stamp)
+    }
+
+    /// Becomes [`Self::written`] for its key. It keeps its allocation if that has the right size and
+    /// no clone shares it.
+    pub(super) fn overwrite(&mut self, value: Option<&[u8]>, sequence: u64) {
+        let (key_bytes, new) = (self.key_bytes as usize, value.unwrap_or_default());
+        if self.len() == key_bytes + new.len()
+            && let Some(bytes) = Arc::get_mut(&mut self.bytes)
+        {
+            bytes[key_bytes..].copy_from_slice(new);
+            self.stamp = written_stamp(value, sequence);
+        } else {
+            *self = Self::written(self.hash, self.key(), value, sequence);
+        }
     }
 
     /// A value that the engine has held since the batch `sequence` or longer.

@@ -98,6 +98,33 @@ fn overwritten_versions_stay_only_for_their_readers() {
 }
 
 #[test]
+fn a_value_is_overwritten_in_place_only_if_nothing_reads_it() {
+    let bench = Bench::with_views(64 << 20);
+    let address_after = |new: &[u8]| {
+        bench.write(0..1, Some(new));
+        let mut address = 0;
+        let mut note = |value: &[u8]| address = value.as_ptr().addr();
+        assert!(bench.store.latest().get(&key_of(0), &mut note).unwrap());
+        assert_eq!(value(&bench.store.latest(), &key_of(0)).unwrap(), new);
+        address
+    };
+    let first = address_after(b"1");
+    assert_eq!(address_after(b"2"), first);
+
+    let reader = bench.store.read().unwrap();
+    let second = address_after(b"3");
+    assert_ne!(second, first);
+    assert_eq!(address_after(b"4"), second);
+    assert_eq!(value(&reader, &key_of(0)).unwrap(), b"2");
+
+    // A reader of an earlier batch needs the version too.
+    let reader = bench.store.read().unwrap();
+    bench.write(1..2, Some(b"other"));
+    assert_ne!(address_after(b"5"), second);
+    assert_eq!(value(&reader, &key_of(0)).unwrap(), b"4");
+}
+
+#[test]
 fn counting_a_full_table_reads_no_engine_key() {
     for caps in [Caps::DURABLE.with(Caps::VIEW), Caps::DURABLE] {
         let bench = Bench::new(caps, 64 << 20);
