@@ -2,7 +2,7 @@
 
 use super::collection::Edit;
 use super::txn::ChangedPages;
-use crate::storage::{Flow, KeyCount, Memtable, Range, Read, Result, ShortKey, Stack};
+use crate::storage::{Flow, KeyCount, Memtable, Range, Read, Result, SharedValue, ShortKey, Stack};
 
 /// A base, optionally overlaid with a transaction's changes.
 ///
@@ -51,6 +51,10 @@ impl Read for Source<'_> {
 
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         self.stack.get(key, out)
+    }
+
+    fn share(&self, key: &[u8]) -> Option<SharedValue> {
+        self.stack.share(key)
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {

@@ -33,7 +33,7 @@ pub(crate) use memtable_points::Undo;
 pub use plugin::{Calls, Origin, PluginEngine};
 pub use stack::Stack;
 pub use store::{Amount, Budget, Counters, Latest, ReadView, Store};
-pub use table::CacheCounts;
+pub use table::{CacheCounts, SharedValue};
 
 /// An engine key that usually needs no allocation.
 pub(crate) type ShortKey = smallvec::SmallVec<[u8; 64]>;
@@ -60,6 +60,12 @@ pub trait Read {
     /// A hint that these keys are about to be read or written. It has no visible effect.
     #[doc(hidden)]
     fn prefetch(&self, _keys: &mut dyn Iterator<Item = ShortKey>) {}
+
+    /// The value of `key` without a copy, if that is at hand. `None` leaves the answer to `get`.
+    #[doc(hidden)]
+    fn share(&self, _key: &[u8]) -> Option<SharedValue> {
+        None
+    }
 
     /// The number of keys that `tally` counts.
     ///

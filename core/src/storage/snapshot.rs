@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use super::key_filter::KeyFilter;
 use super::runs::{Keys, Run};
 use super::table::{Lease, PREFETCH_KEYS, Table, Version};
-use super::{Flow, Mark, Range, Read, Result, ShortKey};
+use super::{Flow, Mark, Range, Read, Result, SharedValue, ShortKey};
 
 /// Every reader of one state shares its snapshot.
 pub(super) struct Snapshot {
@@ -39,6 +39,10 @@ impl Snapshot {
     fn version(&self, key: &[u8]) -> Option<Version> {
         let hash = self.table.hash(key);
         self.table.peek(hash, key, self.sequence(), Version::clone)
+    }
+
+    pub(super) fn share(&self, key: &[u8]) -> Option<SharedValue> {
+        self.table.share(key, self.sequence())
     }
 
     pub(super) fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::runs::Keys;
-use super::{Flow, KeyCount, Memtable, Range, Read, Result, ShortKey};
+use super::{Flow, KeyCount, Memtable, Range, Read, Result, SharedValue, ShortKey};
 
 /// How many entries of the base a range tombstone may hide in a row before the scan seeks past it.
 const HIDDEN_RUN_MAX: u32 = 16;
@@ -47,6 +47,14 @@ impl<L: AsRef<Memtable>> Read for Stack<'_, L> {
 
     fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
         self.base.prefetch(keys);
+    }
+
+    fn share(&self, key: &[u8]) -> Option<SharedValue> {
+        let is_unchanged = self
+            .layers
+            .iter()
+            .all(|layer| layer.as_ref().get(key).is_none());
+        is_unchanged.then(|| self.base.share(key))?
     }
 
     fn scan(&self, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) -> Result<()> {

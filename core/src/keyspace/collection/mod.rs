@@ -35,7 +35,7 @@ use super::{Failure, View};
 /// The maximum size of a page or of a collection's record.
 pub const ENGINE_VALUE_BYTES: u64 = 32 << 10;
 
-/// The most room to grow that a page gets when it is copied for a write.
+/// The room to grow that a root gets when it is copied, and the most that a changed page keeps.
 pub(super) const SPARE_BYTES_MAX: usize = 160;
 
 /// The number of a tree within its collection. A tree that was never written is empty.

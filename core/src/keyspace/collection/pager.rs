@@ -3,20 +3,64 @@
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::hint::black_box;
+use std::ops::{Deref, Range};
 
 use bytes::Bytes;
 
 use super::page::{self, Field, INLINE_BYTES_MAX, PREFIX_BYTES, damaged};
 use crate::keyspace::source::Source;
 use crate::keyspace::{Failure, encoding};
-use crate::storage::Read;
+use crate::storage::{Read, SharedValue};
 
 /// The size of a full overflow page. With its key it stays below a power of two.
 const OVERFLOW_BYTES: usize = super::ENGINE_VALUE_BYTES as usize - 64;
 
 /// Changed pages by number; `None` is a freed page.
 pub(in crate::keyspace) type DirtyPages = BTreeMap<u64, Option<Vec<u8>>>;
+
+/// The bytes of a page, which are copied only for a change.
+pub(super) enum Page<'p> {
+    Borrowed(&'p [u8]),
+    Shared(SharedValue),
+    Owned(Vec<u8>),
+}
+
+impl Default for Page<'_> {
+    fn default() -> Self {
+        Page::Borrowed(&[])
+    }
+}
+
+impl Deref for Page<'_> {
+    type Target = [u8];
+
+    #[inline(always)]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Page::Borrowed(page) => page,
+            Page::Shared(page) => page,
+            Page::Owned(page) => page,
+        }
+    }
+}
+
+impl Page<'_> {
+    /// The bytes for a change. A copy gets room to grow by `spare` bytes.
+    pub(super) fn edit(&mut self, spare: usize) -> &mut Vec<u8> {
+        if !matches!(self, Page::Owned(_)) {
+            *self = Page::Owned(page::copy(self, spare));
+        }
+        let Page::Owned(page) = self else {
+            unreachable!("it was copied")
+        };
+        page
+    }
+
+    pub(super) fn into_vec(mut self) -> Vec<u8> {
+        std::mem::take(self.edit(0))
+    }
+}
 
 pub(super) struct Pager<'a> {
     pub(super) source: Source<'a>,
@@ -43,19 +87,26 @@ impl<'a> Pager<'a> {
         }
     }
 
-    /// A page that has to be copied gets room to grow by `spare` bytes.
-    fn read(&self, number: u64, spare: usize) -> Result<Cow<'_, [u8]>, Failure> {
-        if let Some(page) = self.dirty.get(&number) {
-            return page.as_deref().map(Cow::Borrowed).ok_or_else(damaged);
+    fn read(&self, number: u64) -> Result<Page<'_>, Failure> {
+        match self.dirty.get(&number) {
+            Some(page) => page.as_deref().map(Page::Borrowed).ok_or_else(damaged),
+            None => self.stored(number),
         }
+    }
+
+    /// A page as it was before this command.
+    fn stored(&self, number: u64) -> Result<Page<'a>, Failure> {
         let id = self.id.ok_or_else(damaged)?;
-        let mut page = Cow::Borrowed(&[][..]);
+        let (key, mut page) = (encoding::page_key(id, number), Page::default());
         if let Some(changed) = self.source.changed_page(id, number) {
-            page = Cow::Borrowed(changed.unwrap_or_default());
+            page = Page::Borrowed(changed.unwrap_or_default());
+        } else if let Some(shared) = self.source.share(&key) {
+            // A search would wait for each cache line in turn. These loads overlap.
+            black_box(shared.iter().step_by(64).fold(0, |sum, byte| sum ^ byte));
+            page = Page::Shared(shared);
         } else {
-            let mut copy = |bytes: &[u8]| page = Cow::Owned(page::copy(bytes, spare));
-            self.source
-                .get(&encoding::page_key(id, number), &mut copy)?;
+            let mut copy = |bytes: &[u8]| page = Page::Owned(bytes.to_vec());
+            self.source.get(&key, &mut copy)?;
         }
         if page.is_empty() {
             return Err(Failure::corrupt("a page of a collection is missing"));
@@ -64,34 +115,29 @@ impl<'a> Pager<'a> {
     }
 
     /// Reads a child of `parent`.
-    pub(super) fn child(&self, parent: &[u8], number: u64) -> Result<Cow<'_, [u8]>, Failure> {
-        let page = self.read(number, 0)?;
+    pub(super) fn child(&self, parent: &[u8], number: u64) -> Result<Page<'_>, Failure> {
+        let page = self.read(number)?;
         check_height(parent, &page)?;
         Ok(page)
     }
 
     /// Frees a child of `parent` and returns its contents. [`Self::put`] may then reuse the number.
     pub(super) fn take(&mut self, parent: &[u8], number: u64) -> Result<Vec<u8>, Failure> {
-        let (page, _) = self.check_out(parent, number, 0)?;
+        let (page, _) = self.check_out(parent, number)?;
         self.release(number);
-        Ok(page)
+        Ok(page.into_vec())
     }
 
     /// Takes a child of `parent` for editing, and says whether this command has changed it before.
-    /// [`Self::put`], [`Self::put_unchanged`] or [`Self::release`] must follow. A copy gets room
-    /// to grow by `spare` bytes.
+    /// [`Self::put`], [`Self::put_unchanged`] or [`Self::release`] must follow.
     pub(super) fn check_out(
         &mut self,
         parent: &[u8],
         number: u64,
-        spare: usize,
-    ) -> Result<(Vec<u8>, bool), Failure> {
+    ) -> Result<(Page<'a>, bool), Failure> {
         let (page, dirty) = match self.dirty.get_mut(&number) {
-            Some(page) => (page.take().ok_or_else(damaged)?, true),
-            None => match self.read(number, spare)? {
-                Cow::Borrowed(page) => (page::copy(page, spare), false),
-                Cow::Owned(page) => (page, false),
-            },
+            Some(page) => (Page::Owned(page.take().ok_or_else(damaged)?), true),
+            None => (self.stored(number)?, false),
         };
         check_height(parent, &page)?;
         self.subtract(page.len())?;
@@ -164,7 +210,7 @@ impl<'a> Pager<'a> {
     fn read_overflow(&self, field: Field<'_>) -> Result<Vec<u8>, Failure> {
         let mut bytes = field.inline.to_vec();
         for number in overflow_pages(field) {
-            bytes.extend_from_slice(&self.read(number, 0)?);
+            bytes.extend_from_slice(&self.read(number)?);
         }
         if bytes.len() == field.len {
             Ok(bytes)
@@ -183,12 +229,12 @@ impl<'a> Pager<'a> {
 
     /// Compares `field` with `key`, reading only the overflow pages that matter.
     pub(super) fn compare(&self, field: Field<'_>, key: &[u8]) -> Result<Ordering, Failure> {
-        let (mut part, mut key) = (Cow::Borrowed(field.inline), key);
+        let (mut part, mut key) = (Page::Borrowed(field.inline), key);
         for number in overflow_pages(field) {
             let Some(rest) = key.strip_prefix(&*part) else {
                 break;
             };
-            (part, key) = (self.read(number, 0)?, rest);
+            (part, key) = (self.read(number)?, rest);
         }
         Ok((*part).cmp(key))
     }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::page::{self, Cell, FIRST_CELL, Field, damaged};
-use super::pager::Pager;
+use super::pager::{Page, Pager};
 use super::search::Target;
 use super::{Collection, Entry, Tree};
 use crate::keyspace::Failure;
@@ -29,7 +29,7 @@ pub(crate) struct Entries<'c> {
 /// A page with the cells that a scan has yet to visit.
 #[derive(Default)]
 struct Cursor<'c> {
-    page: Cow<'c, [u8]>,
+    page: Page<'c>,
     /// The offset of the next cell of a forward scan.
     next: usize,
     /// The offsets of the cells of a reverse scan, since a page can only be parsed forwards.
@@ -96,7 +96,7 @@ impl<'c> Entries<'c> {
 
     fn next_leaf(&mut self) -> Result<(), Failure> {
         if let Some((root, entries, rank)) = self.start.take() {
-            return self.descend(Cow::Borrowed(root), entries, rank);
+            return self.descend(Page::Borrowed(root), entries, rank);
         }
         let reverse = self.reverse;
         while self.path.pop_if(|inner| inner.is_done(reverse)).is_some() {}
@@ -110,7 +110,7 @@ impl<'c> Entries<'c> {
     /// Extends the path from `page`, which has `entries` below it, to the entry at `rank` in it.
     fn descend(
         &mut self,
-        mut page: Cow<'c, [u8]>,
+        mut page: Page<'c>,
         mut entries: u64,
         mut rank: u64,
     ) -> Result<(), Failure> {

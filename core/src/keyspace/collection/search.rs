@@ -1,12 +1,11 @@
 //! Reads of a counted B+tree: descent by key or rank.
 
-use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use bytes::Bytes;
 
 use super::page::{self, Cell, Child, FIRST_CELL, damaged};
-use super::pager::Pager;
+use super::pager::{Page, Pager};
 use super::{Collection, Entry, Tree};
 use crate::keyspace::Failure;
 
@@ -164,12 +163,8 @@ impl Pager<'_> {
 
 impl Collection<'_> {
     /// The leaf of a target, and its slot there.
-    fn descend(
-        &self,
-        tree: Tree,
-        mut target: Target<'_>,
-    ) -> Result<(Cow<'_, [u8]>, Slot), Failure> {
-        let (mut page, mut entries) = (Cow::Borrowed(self.root(tree)), self.len(tree));
+    fn descend(&self, tree: Tree, mut target: Target<'_>) -> Result<(Page<'_>, Slot), Failure> {
+        let (mut page, mut entries) = (Page::Borrowed(self.root(tree)), self.len(tree));
         while !page::is_leaf(&page) {
             let branch = self.pager.branch(&page, entries, target)?;
             (target, entries) = (branch.target, branch.child.entries);
@@ -203,7 +198,7 @@ impl Collection<'_> {
     /// The number of keys below `key` in a sorted tree.
     pub(crate) fn rank(&self, tree: Tree, key: &[u8]) -> Result<u64, Failure> {
         let (mut page, mut entries, mut before) =
-            (Cow::Borrowed(self.root(tree)), self.len(tree), 0);
+            (Page::Borrowed(self.root(tree)), self.len(tree), 0);
         while !page::is_leaf(&page) {
             let Branch { start, child, .. } =
                 self.pager.branch(&page, entries, Target::Key(key))?;

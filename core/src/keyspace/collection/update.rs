@@ -11,7 +11,7 @@ use super::page::{
     self, Cell, Child, EMPTY_FIELD, EMPTY_LEAF, FIRST_CELL, PAGE_BYTES, ROOT_LEAF_BYTES, damaged,
     splice,
 };
-use super::pager::Pager;
+use super::pager::{Page, Pager};
 use super::search::{Branch, Slot, Target};
 use super::{Collection, Root, SPARE_BYTES_MAX, Tree};
 use crate::keyspace::Failure;
@@ -53,7 +53,7 @@ impl Change {
     }
 }
 
-type LeafWrite<'w> = dyn FnMut(&mut Pager<'_>, &mut Vec<u8>, Slot) -> Result<Change, Failure> + 'w;
+type LeafWrite<'w> = dyn FnMut(&mut Pager<'_>, &mut Page<'_>, Slot) -> Result<Change, Failure> + 'w;
 
 impl Collection<'_> {
     /// Sets `key` in a sorted tree and returns its old value.
@@ -67,7 +67,6 @@ impl Collection<'_> {
         self.update(
             tree,
             Target::Key(key),
-            cell_bytes(key, value),
             &mut |pager, leaf, slot| match slot.found {
                 true => pager.replace_value(leaf, slot, value, old.insert(Bytes::new())),
                 false => Ok(pager.insert_cell(leaf, slot, key, value)),
@@ -79,7 +78,7 @@ impl Collection<'_> {
     /// Removes `key` from a sorted tree and returns its value.
     pub(crate) fn remove(&mut self, tree: Tree, key: &[u8]) -> Result<Option<Bytes>, Failure> {
         let mut old = None;
-        self.update(tree, Target::Key(key), 0, &mut |pager, leaf, slot| {
+        self.update(tree, Target::Key(key), &mut |pager, leaf, slot| {
             if !slot.found {
                 return Ok(Change::NONE);
             }
@@ -98,12 +97,9 @@ impl Collection<'_> {
         value: &[u8],
     ) -> Result<(), Failure> {
         assert!(rank <= self.len(tree), "the rank is in the tree");
-        self.update(
-            tree,
-            Target::Rank(rank),
-            cell_bytes(key, value),
-            &mut |pager, leaf, slot| Ok(pager.insert_cell(leaf, slot, key, value)),
-        )
+        self.update(tree, Target::Rank(rank), &mut |pager, leaf, slot| {
+            Ok(pager.insert_cell(leaf, slot, key, value))
+        })
     }
 
     /// Sets the value at `rank`, which must exist, and returns the old one.
@@ -115,7 +111,7 @@ impl Collection<'_> {
     ) -> Result<Bytes, Failure> {
         assert!(rank < self.len(tree), "the rank is in the tree");
         let mut old = Bytes::new();
-        self.update(tree, Target::Rank(rank), 0, &mut |pager, leaf, slot| {
+        self.update(tree, Target::Rank(rank), &mut |pager, leaf, slot| {
             pager.replace_value(leaf, slot, value, &mut old)
         })?;
         Ok(old)
@@ -125,7 +121,7 @@ impl Collection<'_> {
     pub(crate) fn take(&mut self, tree: Tree, rank: u64) -> Result<Bytes, Failure> {
         assert!(rank < self.len(tree), "the rank is in the tree");
         let mut value = Bytes::new();
-        self.update(tree, Target::Rank(rank), 0, &mut |pager, leaf, slot| {
+        self.update(tree, Target::Rank(rank), &mut |pager, leaf, slot| {
             value = pager.load(Cell::at(leaf, slot.start)?.value)?;
             pager.remove_cells(leaf, slot, 1)
         })?;
@@ -137,22 +133,18 @@ impl Collection<'_> {
         let kept = self.len(tree) - ranks.end.min(self.len(tree)).saturating_sub(ranks.start);
         while self.len(tree) > kept {
             let left = self.len(tree) - kept;
-            self.update(
-                tree,
-                Target::Rank(ranks.start),
-                0,
-                &mut |pager, leaf, slot| pager.remove_cells(leaf, slot, left),
-            )?;
+            self.update(tree, Target::Rank(ranks.start), &mut |pager, leaf, slot| {
+                pager.remove_cells(leaf, slot, left)
+            })?;
         }
         Ok(())
     }
 
-    /// Applies `write`, which is expected to add up to `growth` bytes, to the leaf of `target`.
+    /// Applies `write` to the leaf of `target`.
     fn update(
         &mut self,
         tree: Tree,
         target: Target<'_>,
-        growth: usize,
         write: &mut LeafWrite<'_>,
     ) -> Result<(), Failure> {
         while self.roots.len() <= tree.0 {
@@ -162,12 +154,13 @@ impl Collection<'_> {
             });
         }
         let (root, changed) = (&mut self.roots[tree.0], &mut self.changed);
-        let mut write = |pager: &mut Pager<'_>, leaf: &mut Vec<u8>, slot| {
+        let mut write = |pager: &mut Pager<'_>, leaf: &mut Page<'_>, slot| {
             write(pager, leaf, slot).inspect(|change| *changed |= change.rewritten)
         };
-        let change = self
-            .pager
-            .update(&mut root.page, root.entries, target, growth, &mut write)?;
+        let mut page = Page::Owned(mem::take(&mut root.page));
+        let change = (self.pager).update(&mut page, root.entries, target, &mut write);
+        root.page = page.into_vec();
+        let change = change?;
         if change.rewritten {
             root.entries = root
                 .entries
@@ -180,10 +173,11 @@ impl Collection<'_> {
 }
 
 impl Pager<'_> {
-    fn insert_cell(&mut self, leaf: &mut Vec<u8>, slot: Slot, key: &[u8], value: &[u8]) -> Change {
-        let end = leaf.len();
+    fn insert_cell(&mut self, leaf: &mut Page<'_>, slot: Slot, key: &[u8], value: &[u8]) -> Change {
+        let (end, growth) = (leaf.len(), cell_bytes(key, value));
+        let leaf = leaf.edit(growth);
         // Doubling would make a large command hold twice its pages.
-        leaf.reserve_exact(cell_bytes(key, value));
+        leaf.reserve_exact(growth);
         self.put_field(leaf, key);
         self.put_field(leaf, value);
         leaf[slot.start..].rotate_left(end - slot.start);
@@ -200,7 +194,7 @@ impl Pager<'_> {
 
     fn replace_value(
         &mut self,
-        leaf: &mut Vec<u8>,
+        leaf: &mut Page<'_>,
         slot: Slot,
         value: &[u8],
         old: &mut Bytes,
@@ -216,14 +210,15 @@ impl Pager<'_> {
             Vec::with_capacity(page::field_bytes(value)),
         );
         self.put_field(&mut field, value);
-        splice(leaf, span, &field);
+        let growth = field.len().saturating_sub(span.len());
+        splice(leaf.edit(growth), span, &field);
         Ok(Change::of(0))
     }
 
     /// Removes at least one cell and at most `max`.
     fn remove_cells(
         &mut self,
-        leaf: &mut Vec<u8>,
+        leaf: &mut Page<'_>,
         slot: Slot,
         max: u64,
     ) -> Result<Change, Failure> {
@@ -234,17 +229,16 @@ impl Pager<'_> {
             self.free_field(cell.value)?;
             (end, removed) = (cell.end, removed + 1);
         }
-        leaf.drain(slot.start..end);
+        leaf.edit(0).drain(slot.start..end);
         Ok(Change::of(-(removed as i64)))
     }
 
     /// Applies `write` below `page`. The caller balances `page` itself.
     fn update(
         &mut self,
-        page: &mut Vec<u8>,
+        page: &mut Page<'_>,
         entries: u64,
         target: Target<'_>,
-        growth: usize,
         write: &mut LeafWrite<'_>,
     ) -> Result<Change, Failure> {
         if page::is_leaf(page) {
@@ -253,25 +247,14 @@ impl Pager<'_> {
         }
         let mut branch = self.branch(page, entries, target)?;
         let number = branch.child.page;
-        let is_above_leaves = page[0] == 1;
-        let spare = if is_above_leaves {
-            growth.min(SPARE_BYTES_MAX)
-        } else {
-            0
-        };
-        let (mut child, was_dirty) = self.check_out(page, number, spare)?;
+        let (mut child, was_dirty) = self.check_out(page, number)?;
         let old_bytes = child.len();
-        let mut change = self.update(
-            &mut child,
-            branch.child.entries,
-            branch.target,
-            growth,
-            write,
-        )?;
+        let mut change = self.update(&mut child, branch.child.entries, branch.target, write)?;
         if !change.rewritten && !was_dirty {
             self.put_unchanged(&child);
             return Ok(change);
         }
+        let child = child.into_vec();
         branch.child.entries = branch
             .child
             .entries
@@ -286,21 +269,25 @@ impl Pager<'_> {
         }
         if branch.child.entries == 0 {
             self.release(number);
-            self.remove_child(page, branch.start)?;
+            self.remove_child(page.edit(0), branch.start)?;
         } else if child.len() < old_bytes.min(MERGE_BYTES) && !(is_first && is_last) {
-            self.merge(page, &branch, child)?;
+            self.merge(page.edit(0), &branch, child)?;
         } else if child.len() <= PAGE_BYTES {
             self.put(number, child);
             if change.added == 0 {
                 change.rewritten = false;
             } else {
-                splice(page, value_start..end, branch.child.encode(&mut [0; _]));
+                splice(
+                    page.edit(0),
+                    value_start..end,
+                    branch.child.encode(&mut [0; _]),
+                );
             }
         } else {
             let mut links = Vec::with_capacity(64);
             self.store(branch.child, child, change.side, &mut links)?;
             change.rewritten = page[value_start..end] != links;
-            splice(page, value_start..end, &links);
+            splice(page.edit(links.len()), value_start..end, &links);
         }
         Ok(change)
     }

@@ -7,7 +7,7 @@ use super::pins::{Kind, Pin};
 use super::{Shared, Store};
 use crate::storage::before_images::SHORT_GETS;
 use crate::storage::snapshot::Snapshot;
-use crate::storage::{Engine, EngineView, Flow, Mark, Range, Read, Result, ShortKey};
+use crate::storage::{Engine, EngineView, Flow, Mark, Range, Read, Result, SharedValue, ShortKey};
 
 /// The versions that a reader may evict to make room.
 const TRIM_EFFORT: usize = 1024;
@@ -144,6 +144,10 @@ impl Read for Latest<'_> {
         self.snapshot.prefetch(keys);
     }
 
+    fn share(&self, key: &[u8]) -> Option<SharedValue> {
+        self.snapshot.share(key)
+    }
+
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         let Store { engine, shared, .. } = self.store;
         shared.get_through(&self.snapshot, &**engine, key, out)
@@ -193,6 +197,14 @@ impl Read for ReadView {
     fn prefetch(&self, keys: &mut dyn Iterator<Item = ShortKey>) {
         if let Source::View(snapshot, _) | Source::Pinned { snapshot, .. } = &self.source {
             snapshot.prefetch(keys);
+        }
+    }
+
+    fn share(&self, key: &[u8]) -> Option<SharedValue> {
+        match &self.source {
+            Source::View(snapshot, _) => snapshot.share(key),
+            // A pinned reader must count its reads, and the other has no table.
+            _ => None,
         }
     }
 

@@ -20,6 +20,7 @@ use hashbrown::hash_table::Entry;
 
 pub(super) use self::prefetch::PREFETCH_KEYS;
 pub(super) use self::retention::{Lease, Retention};
+pub use self::version::SharedValue;
 pub(super) use self::version::Version;
 
 /// With many shards, resizing one causes only a short pause.
@@ -137,6 +138,18 @@ impl Table {
             None => shard.misses += 1,
         }
         found
+    }
+
+    /// The same if it has a value. Otherwise it counts nothing, since a [`Self::get`] follows.
+    pub(super) fn share(&self, key: &[u8], sequence: u64) -> Option<SharedValue> {
+        let hash = self.hash(key) as u32;
+        let mut shard = self.shard(hash);
+        let version = shard.find(hash, key, sequence)?;
+        version.value()?;
+        version.set_used();
+        let shared = SharedValue(version.clone());
+        shard.hits += 1;
+        Some(shared)
     }
 
     /// Maps the same version through `f`, which runs under the shard's lock. Not a use.

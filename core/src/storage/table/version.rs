@@ -1,5 +1,6 @@
 //! One value of one key, as the table holds it.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 /// The size of an `Arc`'s reference counts.
@@ -22,6 +23,18 @@ pub(in crate::storage) struct Version {
     stamp: u64,
     hash: u32,
     key_bytes: u32,
+}
+
+/// A value of the table that is read in place. It keeps its memory alive, outside the budget.
+pub struct SharedValue(pub(super) Version);
+
+impl Deref for SharedValue {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        &self.0.bytes[self.0.key_bytes as usize..]
+    }
 }
 
 fn written_stamp(value: Option<&[u8]>, sequence: u64) -> u64 {

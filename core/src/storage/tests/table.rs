@@ -125,6 +125,25 @@ fn a_value_is_overwritten_in_place_only_if_nothing_reads_it() {
 }
 
 #[test]
+fn a_shared_value_is_the_newest_and_outlives_a_write() {
+    let bench = Bench::with_views(64 << 20);
+    bench.write(0..3, Some(b"old"));
+    bench.store.store_all().unwrap();
+    bench.write(1..2, None);
+    let mut layers = [Memtable::new()];
+    layers[0].apply(Op::Put(&key_of(2), b"new"));
+    let latest = bench.store.latest();
+    let [kept, deleted, replaced] =
+        [0, 1, 2].map(|n| Stack::new(&latest, &layers).share(&key_of(n)));
+    assert!(deleted.is_none() && replaced.is_none());
+    drop(latest);
+    bench.write(0..1, Some(b"new"));
+    assert_eq!(kept.as_deref(), Some(&b"old"[..]));
+    let newest = bench.store.read().unwrap().share(&key_of(0));
+    assert_eq!(newest.as_deref(), Some(&b"new"[..]));
+}
+
+#[test]
 fn counting_a_full_table_reads_no_engine_key() {
     for caps in [Caps::DURABLE.with(Caps::VIEW), Caps::DURABLE] {
         let bench = Bench::new(caps, 64 << 20);
