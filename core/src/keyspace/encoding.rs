@@ -309,7 +309,9 @@ pub fn slot(key: &[u8]) -> u16 {
 }
 
 fn crc16(bytes: &[u8]) -> u16 {
-    static CRC: crc::Crc<u16> = crc::Crc::<u16>::new(&crc::CRC_16_XMODEM);
+    // Sixteen bytes a step. With one, each load would wait for the last.
+    type Crc = crc::Crc<u16, crc::Table<16>>;
+    static CRC: Crc = Crc::new(&crc::CRC_16_XMODEM);
     CRC.checksum(bytes)
 }
 
