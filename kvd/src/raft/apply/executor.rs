@@ -73,6 +73,8 @@ pub struct Executor {
     precomputed: Arc<Precomputed>,
     /// See [`Self::take_replay_work`].
     replay_work: Duration,
+    /// See [`Self::take_rehearsed`].
+    rehearsed: Duration,
 }
 
 /// How far entries were applied.
@@ -140,6 +142,7 @@ impl Executor {
             applied_bytes: 0,
             precomputed: Arc::default(),
             replay_work: Duration::ZERO,
+            rehearsed: Duration::ZERO,
         })
     }
 
@@ -205,6 +208,11 @@ impl Executor {
     /// The time that a replay would take for the entries that were applied since the last call.
     pub(super) fn take_replay_work(&mut self) -> Duration {
         std::mem::take(&mut self.replay_work)
+    }
+
+    /// The time that the scripts took whose results were published since the last call.
+    pub(super) fn take_rehearsed(&mut self) -> Duration {
+        std::mem::take(&mut self.rehearsed)
     }
 
     /// The applied position.
@@ -355,6 +363,7 @@ impl Executor {
         // Notifications compare with the state before the entry.
         self.databases()?;
         self.replay_work += computed.time;
+        self.rehearsed += computed.time;
         // It is shared while the next entry's scripts read it.
         let mut state = Arc::unwrap_or_clone(computed.state);
         // The entries before it had no log id when it was computed.

@@ -109,7 +109,9 @@ fn apply(
         _ => false,
     });
     let outcomes = match has_scripts {
-        true => shared.timing.measure(|| executor.apply(entries))?,
+        true => shared
+            .timing
+            .measure(|| (executor.apply(entries), executor.take_rehearsed()))?,
         false => executor.apply(entries)?,
     };
     let expired: usize = outcomes.iter().map(|outcome| outcome.expired).sum();

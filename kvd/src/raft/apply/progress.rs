@@ -70,6 +70,10 @@ const LONG_APPLY: Duration = Duration::from_secs(1);
 /// The flush of a long apply may hold up later entries for this multiple of its duration.
 const FLUSH_FACTOR: u32 = 4;
 
+/// A rehearsal counts as part of its apply, up to this multiple of it. A script that is slow but
+/// changes little causes no long flush.
+const REHEARSAL_FACTOR: u32 = 8;
+
 /// Times the entries with scripts, to tell a long apply, which is worth waiting for, from a stalled
 /// engine.
 #[derive(Default)]
@@ -83,12 +87,14 @@ struct Timing {
 }
 
 impl ApplyTiming {
-    pub(super) fn measure<T>(&self, apply: impl FnOnce() -> T) -> T {
+    /// `apply` also returns the time that its entries took before their append.
+    pub(super) fn measure<T>(&self, apply: impl FnOnce() -> (T, Duration)) -> T {
         let began = Instant::now();
         self.0.lock().expect("no panic while held").running_since = Some(began);
-        let result = apply();
+        let (result, rehearsed) = apply();
         let (took, mut timing) = (began.elapsed(), self.0.lock().expect("no panic while held"));
         timing.running_since = None;
+        let took = took + rehearsed.min(REHEARSAL_FACTOR * took);
         if took >= LONG_APPLY {
             timing.flushed_by = Some(Instant::now() + FLUSH_FACTOR * took);
         }
@@ -147,5 +153,25 @@ impl Shared {
             due_left: executor.due_left(),
             expiring: executor.expiring(),
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_rehearsal_counts_only_if_its_result_is_large() {
+        for (publishing_ms, is_long) in [(1, false), (300, true)] {
+            let timing = ApplyTiming::default();
+            timing.measure(|| {
+                // The clock moves at the first poll.
+                tokio::time::advance(Duration::from_millis(publishing_ms)).now_or_never();
+                ((), Duration::from_secs(2))
+            });
+            assert_eq!(timing.is_long(Duration::MAX), is_long);
+        }
     }
 }

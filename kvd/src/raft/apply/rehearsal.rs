@@ -31,10 +31,6 @@ use crate::scripting::{Allowance, Effects, ScriptContext, Scripts};
 /// After this time, the batches not yet started wait for the next entry.
 const ENTRY_TIME: Duration = Duration::from_millis(50);
 
-/// The result of a longer rehearsal is not kept. Its entry must be executed at apply, since the time of
-/// that tells how long its flush may hold up other writes.
-const KEPT_TIME_MAX: Duration = Duration::from_millis(500);
-
 /// The least [`batch_time`], so that a short limit for one script still allows long pipelines.
 const BATCH_TIME_MIN: Duration = Duration::from_secs(7);
 
@@ -222,7 +218,7 @@ impl Rehearsal<'_> {
                 break;
             }
         }
-        if is_exact && began.elapsed() < KEPT_TIME_MAX {
+        if is_exact {
             progress.end_entry(&mut txn);
             let changes = txn.end();
             prepared.computed = Some(Computed {
