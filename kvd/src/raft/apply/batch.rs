@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod tests;
 
+use kvd_core::command::replicated::eval::is_interpreted;
 use kvd_core::command::{self, Call, Flags, REPLY_BYTES_MAX, Spec, slots};
 use kvd_core::keyspace::{Failure, Step, Txn};
 use kvd_core::resp::Reply;
@@ -193,16 +194,21 @@ fn is_served(group: &Group, txn: &Txn<'_>) -> Result<bool, GroupError> {
     Ok(true)
 }
 
-/// Hints at the keys of an entry's commands. The first argument is nearly always one.
-pub(super) fn prefetch(groups: &[Group], txn: &mut Txn<'_>) {
+/// Hints at the keys of an entry's commands. The first argument is nearly always one, and for a
+/// script the one after the number of keys.
+pub(super) fn prefetch(groups: &[Group], has_scripts: bool, txn: &mut Txn<'_>) {
     for groups in groups.chunk_by(|a, b| a.db == b.db) {
         let (mut all, mut args) = (groups.iter().map(Group::commands), Vec::new());
         let mut commands = all.next();
         let keys = std::iter::from_fn(|| {
             loop {
                 match commands.as_mut()?.next_into(&mut args) {
-                    Ok(true) if args.len() > 1 => return Some(args[1]),
-                    Ok(true) => {}
+                    Ok(true) => {
+                        let is_script = has_scripts && is_interpreted(&args);
+                        if let Some(key) = args.get(if is_script { 3 } else { 1 }) {
+                            return Some(*key);
+                        }
+                    }
                     _ => commands = all.next(),
                 }
             }

@@ -558,7 +558,7 @@ fn apply(
         |guard| guard.expiry_limit,
     );
     outcome.expired = progress.begin_entry(txn, index, stamp, limit)?;
-    prefetch(&groups, txn);
+    prefetch(&groups, false, txn);
     for (ordinal, group) in groups.iter().enumerate() {
         let first_event = txn.event_count();
         let replies = run(

@@ -19,7 +19,7 @@ use kvd_core::resp::Reply;
 use kvd_core::storage::{Stack, Store};
 use tokio::time::Instant;
 
-use super::batch::{GroupError, known_row, run_command, run_group};
+use super::batch::{GroupError, known_row, prefetch, run_command, run_group};
 use super::executor::{Outcome, Progress, Stop, expiry_limit, group_seed, wants_events};
 use super::position::Position;
 use super::precomputed::{Computed, Overlay};
@@ -190,6 +190,7 @@ impl Rehearsal<'_> {
         };
         let (mut outcome, entry_began) = (Outcome::new(), Instant::now());
         outcome.expired = progress.begin_entry(&mut txn, index, self.stamp, guard.expiry_limit)?;
+        prefetch(groups, true, &mut txn);
 
         let mut prepared = Prepared {
             groups: Vec::with_capacity(groups.len() + 1),
