@@ -58,6 +58,22 @@ pub(crate) fn crash(engine: &MemoryEngine) {
         .expect("a write to memory cannot fail");
 }
 
+/// Whether the engine has a key with the deltas' first byte.
+pub(crate) fn has_deltas(engine: &MemoryEngine) -> bool {
+    let theirs = Range {
+        from: &[0xff],
+        to: None,
+        reverse: false,
+    };
+    let mut found = false;
+    let read = engine.scan(theirs, &mut |_, _| {
+        found = true;
+        Flow::Stop
+    });
+    read.expect("a read from memory cannot fail");
+    found
+}
+
 /// An injected bug: a record disappears as soon as it has expired by the node's own clock.
 struct OwnClock {
     engine: Arc<MemoryEngine>,

@@ -248,7 +248,10 @@ async fn live(seed: u64) -> Result<String, String> {
     }
     watch.abort();
     let mut world = world.lock().await;
-    let mut exercised = String::new();
+    let mut exercised = format!(
+        " {EXERCISED}crash-with-deltas={}",
+        world.crashes_with_deltas
+    );
     if let Some(collections) = &collections {
         let member = usize::from(world.outside == Some(0));
         for (workload, count) in collections.check(&wires.at(ADMIN), member).await? {

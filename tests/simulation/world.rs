@@ -84,6 +84,8 @@ pub(crate) struct World {
     /// The node that is currently not a member.
     pub(crate) outside: Option<usize>,
     pub(crate) faults: u64,
+    /// The power losses after which an engine held deltas.
+    pub(crate) crashes_with_deltas: u64,
     /// See [`Tasks::job_time`].
     pub(crate) job_time: Duration,
     /// The member that was last reconnected or resumed. It may still believe that it leads.
@@ -171,6 +173,7 @@ impl World {
             applied: BTreeMap::new(),
             outside: None,
             faults: 0,
+            crashes_with_deltas: 0,
             job_time: Duration::ZERO,
             back: watch::Sender::new(0),
             _temp: temp,
@@ -285,6 +288,7 @@ impl World {
             running.node.abandon();
             drop(running);
             engine::crash(&member.engine);
+            self.crashes_with_deltas += u64::from(engine::has_deltas(&member.engine));
             member.log.lock().unwrap().crash(&self.random);
         }
     }
