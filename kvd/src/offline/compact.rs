@@ -3,13 +3,16 @@
 use std::path::Path;
 
 use kvd_core::keyspace::Sweeper;
-use kvd_core::storage::Caps;
-use kvd_plugin_api::space::allocated_bytes;
+use kvd_core::storage::{Caps, DeltaLimits};
+use kvd_plugin_api::space::{allocated_bytes, volume};
 
 use super::{Error, State, engine_failed, fits, read_log};
 use crate::data_dir::DataDir;
 use crate::node::OpenEngine;
 use crate::raft::log;
+
+/// A merge step of this size copies at most 16 MiB of pages, which suits a nearly full volume.
+const MERGE_STEP_CHANGES: usize = 2048;
 
 /// The disk space of a data directory around a compaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +58,13 @@ pub fn compact_data(path: &Path, open_engine: &OpenEngine) -> Result<Compacted, 
             // Makes the freed pages reusable, which a full volume depends on.
             engine.sync()?;
         }
+        state.store.set_delta_limits(DeltaLimits {
+            bytes: 0,
+            memory: usize::MAX,
+            free_bytes: volume(path).map_or(u64::MAX, |volume| volume.free_bytes),
+            step_changes: MERGE_STEP_CHANGES,
+        });
+        state.store.merge_all_deltas()?;
         engine.compact()?;
     }
     state.close()?;

@@ -133,7 +133,9 @@ fn a_disk_that_fills_up_under_deltas_refuses_growth_and_takes_deletions() {
     });
     for_keys(&node, 2, "DEL", &[]);
     checkpoint(&node);
-    assert_eq!(node.info_number("backend_deltas"), 0);
+    until("the deltas are merged", || {
+        node.info_number("backend_deltas") == 0
+    });
     node.kill();
     node.start();
     let left = Reply::Int(KEYS as i64 / 2 + 1);

@@ -8,7 +8,7 @@ use super::filter::{self, DeltaFilter};
 use super::format::{self, CHUNK_BYTES, ChunkInfo, EngineKey, KeyChange, Kind, damaged};
 use crate::storage::{Flow, Op, Range, Read, Result};
 
-/// The sorted changes of one flush, less those that have been merged.
+/// The sorted changes of one flush, less those that have been merged or cut.
 pub(super) struct Delta {
     /// A higher id is newer.
     pub(super) id: u64,
@@ -131,32 +131,31 @@ impl Delta {
         result.ok_or_else(damaged)?
     }
 
-    /// This delta without the keys in `from..to`, or `None` if nothing is left. Adds the writes that
-    /// make it so to `rows`.
+    /// This delta without the keys of `cut`, or `None` if nothing is left. Adds the writes that make
+    /// it so to `rows`.
     pub(super) fn without(
         self: &Arc<Self>,
         engine: &dyn Read,
-        (from, to): (&[u8], &[u8]),
+        cut: &Cut,
         rows: &mut DeltaRows,
     ) -> Result<Option<Arc<Delta>>> {
-        let overlapping = self.overlapping(from, to);
-        if overlapping.is_empty() {
+        let may_hold = |range: &&KeyRange| {
+            let is_one_key = range.end.strip_prefix(&range.start[..]) == Some(&[0]);
+            !is_one_key || self.filter.may_hold(filter::hash(&range.start))
+        };
+        let ranges = cut.0.iter().filter(may_hold);
+        let touched = ranges.flat_map(|range| self.overlapping(&range.start, &range.end));
+        let mut touched: Vec<usize> = touched.collect();
+        touched.dedup();
+        if touched.is_empty() {
             return Ok(Some(self.clone()));
         }
-        let mut chunks = self.chunks[..overlapping.start].to_vec();
-        for chunk in &self.chunks[overlapping.clone()] {
-            let mut rest = Vec::new();
-            if chunk.first() < from || chunk.last() >= to {
-                self.read(engine, chunk, |bytes| {
-                    for change in format::changes(bytes) {
-                        let change = change?;
-                        if change.key < from || change.key >= to {
-                            change.append_to(&mut rest);
-                        }
-                    }
-                    Ok(())
-                })?;
-            }
+        let (mut chunks, mut copied) = (Vec::with_capacity(self.chunks.len()), 0);
+        for at in touched {
+            chunks.extend_from_slice(&self.chunks[copied..at]);
+            copied = at + 1;
+            let chunk = &self.chunks[at];
+            let rest = self.rest_of(engine, chunk, cut)?;
             let key = |kind: Kind| kind.key(self.id, chunk.number);
             if rest.is_empty() {
                 rows.delete(key(Kind::Chunk));
@@ -170,7 +169,7 @@ impl Delta {
                 chunks.push(Arc::new(shorter));
             }
         }
-        chunks.extend_from_slice(&self.chunks[overlapping.end..]);
+        chunks.extend_from_slice(&self.chunks[copied..]);
         if chunks.is_empty() {
             for number in 0..self.filter.memory().div_ceil(CHUNK_BYTES) {
                 rows.delete(Kind::Filter.key(self.id, number as u32));
@@ -179,6 +178,50 @@ impl Delta {
         }
         let shorter = Delta::new(self.id, chunks, self.filter.clone());
         Ok(Some(Arc::new(shorter)))
+    }
+
+    /// The bytes of a chunk without the keys of `cut`.
+    fn rest_of(&self, engine: &dyn Read, chunk: &ChunkInfo, cut: &Cut) -> Result<Vec<u8>> {
+        let mut rest = Vec::new();
+        let first_range = cut.range_of(chunk.first());
+        if first_range.is_none_or(|range| chunk.last() >= &range.end[..]) {
+            self.read(engine, chunk, |bytes| {
+                for change in format::changes(bytes) {
+                    let change = change?;
+                    if cut.range_of(change.key).is_none() {
+                        change.append_to(&mut rest);
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        Ok(rest)
+    }
+}
+
+pub(super) type KeyRange = std::ops::Range<Vec<u8>>;
+
+/// The keys to remove from deltas, as ascending and disjoint ranges.
+pub(super) struct Cut(Vec<KeyRange>);
+
+impl Cut {
+    pub(super) fn new(ranges: impl IntoIterator<Item = KeyRange>) -> Self {
+        let ranges = ranges.into_iter().filter(|range| !range.is_empty());
+        let mut ranges: Vec<_> = ranges.collect();
+        ranges.sort_by(|a, b| a.start.cmp(&b.start));
+        ranges.dedup_by(|next, earlier| {
+            let joins = next.start <= earlier.end;
+            if joins && next.end > earlier.end {
+                earlier.end.clone_from(&next.end);
+            }
+            joins
+        });
+        Cut(ranges)
+    }
+
+    fn range_of(&self, key: &[u8]) -> Option<&KeyRange> {
+        let at = self.0.partition_point(|range| &range.end[..] <= key);
+        self.0.get(at).filter(|range| &range.start[..] <= key)
     }
 }
 
@@ -245,9 +288,12 @@ impl DeltaBuilder {
         Ok(())
     }
 
-    /// The delta, and the remaining writes, which make it part of the state.
-    pub(super) fn finish(mut self) -> Result<(Delta, DeltaRows)> {
+    /// The delta unless it is empty, and the remaining writes, which make it part of the state.
+    pub(super) fn finish(mut self) -> Result<(Option<Delta>, DeltaRows)> {
         self.end_chunk()?;
+        if self.chunks.is_empty() {
+            return Ok((None, self.rows));
+        }
         for (number, piece) in (0..).zip(self.filter.encode().chunks(CHUNK_BYTES)) {
             let key = Kind::Filter.key(self.id, number);
             self.rows.put(key, piece.to_vec());
@@ -257,6 +303,6 @@ impl DeltaBuilder {
             self.rows.put(key, chunk.encode());
         }
         let delta = Delta::new(self.id, self.chunks, Arc::new(self.filter));
-        Ok((delta, self.rows))
+        Ok((Some(delta), self.rows))
     }
 }

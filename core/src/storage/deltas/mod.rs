@@ -10,6 +10,7 @@
 mod delta;
 mod filter;
 mod format;
+mod merge;
 mod policy;
 #[cfg(test)]
 mod tests;
@@ -81,21 +82,14 @@ impl DeltaEngine {
         }
     }
 
-    /// Merges one key range if the deltas have outgrown their limits or their use, or with `all` if
-    /// there is any. Returns whether it did.
-    pub(super) fn merge(&self, all: bool) -> Result<bool> {
-        let Some(view) = self.delta_view()? else {
-            return Ok(false);
-        };
-        let keys = self.engine.property("kvd.keys");
-        let keys = keys.and_then(|keys| keys.parse().ok()).unwrap_or(0);
-        let limits = self.limits_in_force()?;
-        let runs = limits.can_merge(&view.counts()) && (all || limits.is_merge_due(&view, keys));
-        drop(view);
-        if runs {
-            self.merge_step()?;
+    fn limits_in_force(&self) -> Result<DeltaLimits> {
+        let has_deltas = self.delta_view()?.is_some();
+        let set = *self.limits.lock().expect("no panic while held");
+        let mut limits = set.unwrap_or(DeltaLimits::CONTINUED);
+        if self.changes_min.is_none() || set.is_none() && !has_deltas {
+            limits.bytes = 0;
         }
-        Ok(runs)
+        Ok(limits)
     }
 
     /// The contents, which are never `Unknown`. While the guard lives, no first delta begins.
@@ -231,8 +225,13 @@ impl Engine for DeltaEngine {
     }
 
     fn compact(&self) -> Result<()> {
-        self.merge_all()?;
-        self.engine.compact()
+        self.engine.compact()?;
+        // The view would keep the old files.
+        if let Some(view) = self.delta_view()? {
+            let (engine, deltas) = (self.engine.view()?, view.deltas.clone());
+            self.publish(Contents::Deltas(Arc::new(DeltaView { engine, deltas })));
+        }
+        Ok(())
     }
 
     fn verify(&self) -> Result<()> {

@@ -12,20 +12,25 @@ const FLUSHES_HELD_MIN: usize = 2;
 /// A scan reads a chunk of each delta. A merge is due at the first number, and a flush waits for it at
 /// the second.
 const DELTAS_DUE: usize = 36;
-pub(super) const DELTAS_MAX: usize = 48;
+const DELTAS_MAX: usize = 48;
 
 /// Scans must skip deletions. This many are merged if they are most of the changes.
 const DELETIONS_MAX: usize = 3 << 16;
 
+/// Cutting a key rewrites its chunks, so a flush with more such keys becomes a delta. The second limit
+/// holds while a delta is unwelcome, and bounds the memory of the chunks.
+const CUTS_FEW: usize = 64;
+const CUTS_MAX: usize = 2048;
+
 /// A merge step ends at this many times the changes of the smallest first delta.
 const STEP_FACTOR: usize = 2;
 
-/// What the node has room for. A merge is due at either size, and a flush waits for it at twice that.
+/// What the node has room for. A merge is due at either size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DeltaLimits {
-    /// The disk space of the deltas. With 0, none is written.
+    /// The disk space of the deltas. With 0, none is begun.
     pub bytes: u64,
-    /// The memory of their indexes and filters.
+    /// The memory of their indexes and filters. A flush waits for a merge at twice this.
     pub memory: usize,
     /// The disk space that merges may take for good.
     pub free_bytes: u64,
@@ -79,9 +84,16 @@ impl DeltaLimits {
 
     /// Whether a flush must merge before it adds a delta.
     pub(super) fn is_exceeded(&self, counts: &DeltaCounts) -> bool {
-        counts.deltas >= DELTAS_MAX
-            || counts.bytes / 2 > self.bytes
-            || counts.memory / 2 > self.memory
+        counts.deltas >= DELTAS_MAX || counts.memory / 2 > self.memory
+    }
+
+    /// The most keys that a flush cuts from the deltas rather than add another.
+    pub(super) fn cuts_max(&self, counts: &DeltaCounts) -> usize {
+        if counts.bytes < self.bytes && counts.deltas < DELTAS_DUE {
+            CUTS_FEW
+        } else {
+            CUTS_MAX
+        }
     }
 
     /// The changes of one merge step, for an engine that asks for deltas from `changes_min` on.

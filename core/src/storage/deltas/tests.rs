@@ -94,6 +94,10 @@ fn fill(deltas: &DeltaEngine, keys: std::ops::Range<usize>, index: u64) {
     deltas.write(&ops(&changes), &mark(index)).unwrap();
 }
 
+fn merge_all(deltas: &DeltaEngine) {
+    while deltas.merge(true).unwrap() {}
+}
+
 fn scanned(read: &dyn Read, range: Range<'_>, limit: usize) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut found = Vec::new();
     let mut collect = |key: &[u8], value: &[u8]| {
@@ -143,6 +147,10 @@ fn random_changes(random: &mut StdRng, index: u64) -> Changes {
     let count = 1 << random.random_range(0..9);
     let width = random.random_range(1..=KEYS);
     let first = random.random_range(0..=KEYS - width);
+    if random.random_bool(0.15) {
+        let deleted = (first..first + width).filter(|_| random.random_bool(0.99));
+        return deleted.map(|n| (key(n), None)).collect();
+    }
     let change = |_| {
         let bytes = match random.random_range(0..200) {
             0 => Some(70_000),
@@ -217,7 +225,8 @@ fn random_writes_merges_and_crashes_match_a_model() {
             }
         }
         bench.writes_left.store(usize::MAX, SeqCst);
-        deltas.merge_all().unwrap();
+        deltas.set_limits(ROOMY);
+        merge_all(&deltas);
         check(&*bench.engine, &model, random);
     }
     assert!(
@@ -241,7 +250,7 @@ fn chunks_that_were_written_ahead_of_a_crash_are_invisible_and_get_deleted() {
         let deltas = bench.open();
         assert_eq!(deltas.mark().unwrap(), mark(1));
         assert_eq!(scanned(&deltas, ALL, usize::MAX), before);
-        fill(&deltas, 0..1, 3);
+        fill(&deltas, 0..CHANGES_MIN, 3);
         assert!(bench.engine.memory.len() < 10);
     }
 }
@@ -260,15 +269,11 @@ fn a_key_that_changes_in_every_flush_is_rarely_written_to_its_page() {
 
 #[test]
 fn a_flush_merges_when_the_deltas_have_reached_a_limit() {
-    let few_bytes = DeltaLimits {
-        bytes: 20_000,
-        ..ROOMY
-    };
     let little_memory = DeltaLimits {
         memory: 1000,
         ..ROOMY
     };
-    for limits in [ROOMY, few_bytes, little_memory] {
+    for limits in [ROOMY, little_memory] {
         let deltas = Bench::new().open();
         deltas.set_limits(limits);
         for index in 1..100 {
@@ -276,7 +281,7 @@ fn a_flush_merges_when_the_deltas_have_reached_a_limit() {
             let counts = deltas.counts();
             assert!((1..=48).contains(&counts.deltas));
             // Twice the limit, and the new delta.
-            assert!(counts.bytes / 3 <= limits.bytes && counts.memory / 3 <= limits.memory);
+            assert!(counts.memory / 3 <= limits.memory);
         }
     }
 }
@@ -295,7 +300,7 @@ fn a_delta_is_begun_only_if_the_engine_asks_and_the_node_allows_it() {
     fill(&bench.open(), 0..CHANGES_MIN, 3);
     // A start or a tool continues the deltas that it finds.
     let deltas = DeltaEngine::new(bench.engine.clone());
-    fill(&deltas, 0..1, 4);
+    fill(&deltas, 0..CHANGES_MIN, 4);
     assert_eq!(deltas.counts().deltas, 2);
     deltas.set_limits(DeltaLimits { bytes: 0, ..ROOMY });
     fill(&deltas, 0..KEYS, 5);
@@ -313,10 +318,42 @@ fn a_disk_without_room_for_a_merge_gets_only_the_keys_that_change() {
         ..ROOMY
     });
     assert!(!deltas.merge(true).unwrap());
-    fill(&deltas, 0..KEYS, 2);
-    deltas.write(&[Op::Delete(&key(7))], &mark(3)).unwrap();
-    assert_eq!(bench.own_writes.load(SeqCst), 1);
-    assert_eq!(scanned(&deltas, ALL, usize::MAX).len(), KEYS - 1);
+    let writes_left = bench.writes_left.load(SeqCst);
+    let changes: Changes = (0..KEYS / 2).map(|n| (key(2 * n), None)).collect();
+    deltas.write(&ops(&changes), &mark(2)).unwrap();
+    assert_eq!(bench.writes_left.load(SeqCst), writes_left - 1);
+    assert_eq!(bench.own_writes.load(SeqCst), 0);
+    assert_eq!(deltas.counts().changes, KEYS / 2);
+}
+
+#[test]
+fn a_sweep_or_a_small_flush_takes_one_write_and_adds_no_delta() {
+    let bench = Bench::new();
+    let deltas = bench.open();
+    fill(&deltas, 0..KEYS, 1);
+    let writes_left = bench.writes_left.load(SeqCst);
+    let ranges: Vec<_> = (0..100).map(|n| (key(4 * n), key(4 * n + 2))).collect();
+    let batch = ranges.iter().map(|(from, to)| Op::DeleteRange(from, to));
+    deltas.write(&batch.collect::<Vec<_>>(), &mark(1)).unwrap();
+    fill(&deltas, 500..510, 2);
+    assert_eq!(bench.writes_left.load(SeqCst), writes_left - 2);
+    let counts = deltas.counts();
+    assert_eq!((counts.deltas, counts.changes), (1, KEYS - 210));
+}
+
+#[test]
+fn deletions_that_empty_a_range_leave_nothing_for_scans_to_skip() {
+    let deltas = Bench::new().open();
+    fill(&deltas, 0..KEYS, 1);
+    let change = |n| (key(n), (n >= 400).then(|| vec![2]));
+    let changes: Changes = (0..KEYS).map(change).collect();
+    deltas.write(&ops(&changes), &mark(2)).unwrap();
+    let counts = deltas.counts();
+    assert_eq!((counts.changes, counts.deletions), (400, 0));
+    // These have survivors between them.
+    let changes: Changes = (200..300).map(|n| (key(2 * n), None)).collect();
+    deltas.write(&ops(&changes), &mark(3)).unwrap();
+    assert_eq!(deltas.counts().deletions, 100);
 }
 
 #[test]
@@ -363,11 +400,10 @@ fn a_reader_beside_the_flusher_sees_whole_flushes() {
         });
         for index in 2..200 {
             fill(&deltas, 0..100, index);
-            let merged = match index % 3 {
-                0 => deltas.merge_all(),
-                _ => deltas.merge_step(),
-            };
-            merged.unwrap();
+            match index % 3 {
+                0 => merge_all(&deltas),
+                _ => deltas.merge_step().unwrap(),
+            }
         }
         is_done.store(true, SeqCst);
     });

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use super::delta::Delta;
+use super::delta::{Cut, Delta, DeltaRows};
 use super::format::{self, ChunkInfo, KeyChange, PREFIX};
 use super::{DeltaCounts, filter};
 use crate::storage::{EngineView, Flow, Mark, Range, Read, Result};
@@ -32,6 +32,19 @@ impl DeltaView {
     pub(super) fn may_hold(&self, key: &[u8]) -> bool {
         let (hash, mut deltas) = (filter::hash(key), self.deltas.iter());
         deltas.any(|delta| delta.chunk_for(hash, key).is_some())
+    }
+
+    /// The deltas without the keys of `cut`. Adds the writes that make them so to `rows`.
+    pub(super) fn deltas_without(
+        &self,
+        cut: &Cut,
+        rows: &mut DeltaRows,
+    ) -> Result<Vec<Arc<Delta>>> {
+        let mut deltas = Vec::new();
+        for delta in &self.deltas {
+            deltas.extend(delta.without(&*self.engine, cut, rows)?);
+        }
+        Ok(deltas)
     }
 
     /// Visits the newest change of each key in `from..to`, in slices that are never empty. `out` may

@@ -135,6 +135,13 @@ impl Store {
         self.deltas.merge(all)
     }
 
+    /// Merges all deltas, unless the disk has no room for that.
+    #[doc(hidden)]
+    pub fn merge_all_deltas(&self) -> Result<()> {
+        while self.deltas.merge(true)? {}
+        Ok(())
+    }
+
     fn filters(&self) -> MutexGuard<'_, Filters> {
         self.filters.lock().expect("no panic while held")
     }

@@ -443,6 +443,9 @@ impl FlushWorker {
     }
 
     fn compact(&self, done: oneshot::Sender<io::Result<()>>) -> bool {
+        if let Err(error) = self.store.merge_all_deltas() {
+            return self.engine_failed(&error);
+        }
         if !self.sync(None) {
             return false;
         }

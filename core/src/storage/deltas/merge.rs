@@ -1,0 +1,65 @@
+//! Merges: a step moves one key range of all deltas into the engine's own keys. It leaves the state
+//! and the mark as they are.
+//!
+//! The steps go round and round the key space, so each range has collected the changes of a whole round.
+
+use super::DeltaEngine;
+use super::delta::{Cut, DeltaRows};
+use super::format::{self, KeyChange, PREFIX};
+use crate::storage::{Flow, Result};
+
+/// The most bytes of keys and values in one step.
+const STEP_BYTES_MAX: usize = 4 << 20;
+
+impl DeltaEngine {
+    /// Runs a step if the deltas have outgrown their limits or their use, or with `all` if there is
+    /// any. Returns whether it did; it does not on a disk without room.
+    pub(in crate::storage) fn merge(&self, all: bool) -> Result<bool> {
+        let Some(view) = self.delta_view()? else {
+            return Ok(false);
+        };
+        let keys = self.engine.property("kvd.keys");
+        let keys = keys.and_then(|keys| keys.parse().ok()).unwrap_or(0);
+        let limits = self.limits_in_force()?;
+        let runs = limits.can_merge(&view.counts()) && (all || limits.is_merge_due(&view, keys));
+        drop(view);
+        if runs {
+            self.merge_step()?;
+        }
+        Ok(runs)
+    }
+
+    /// Also syncs the engine, so that it can reuse the freed pages.
+    pub(super) fn merge_step(&self) -> Result<()> {
+        let Some(view) = self.delta_view()? else {
+            return Ok(());
+        };
+        let mut hand = self.hand.lock().expect("no panic while held");
+        let changes_min = self.changes_min.unwrap_or(usize::MAX);
+        let mut room = self.limits_in_force()?.step(changes_min);
+        let (mut taken, mut next) = (Vec::new(), None);
+        view.for_each_slice((&hand, PREFIX), false, |slice| {
+            for change in slice {
+                if room == 0 || taken.len() >= STEP_BYTES_MAX {
+                    next = Some(change.key.to_vec());
+                    return Ok(Flow::Stop);
+                }
+                change.append_to(&mut taken);
+                room -= 1;
+            }
+            Ok(Flow::Continue)
+        })?;
+        let end = next.clone().unwrap_or_else(|| PREFIX.to_vec());
+        let start = std::mem::replace(&mut *hand, next.unwrap_or_default());
+        let mut rows = DeltaRows::default();
+        let deltas = view.deltas_without(&Cut::new(std::iter::once(start..end)), &mut rows)?;
+        let mark = view.engine.mark().clone();
+        drop(view);
+        let ops = format::changes(&taken).map(|change| change.map(KeyChange::op));
+        let batch = ops.collect::<Result<Vec<_>>>()?;
+        crash_point!("merge_before");
+        self.commit(batch, rows, deltas, &mark)?;
+        crash_point!("merge_after");
+        self.engine.sync().map(drop)
+    }
+}
