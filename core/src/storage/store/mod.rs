@@ -40,6 +40,9 @@ pub struct Store {
 struct Shared {
     /// Held while the table changes. Lock it before `state`; readers only try it.
     writer: Mutex<Writer>,
+    /// Held while waiting for `writer`. A mutex is not fair, so without this the flusher would take it
+    /// again after each step, before the waiting apply thread has woken up.
+    next_writer: Mutex<()>,
     state: Mutex<State>,
     /// Signalled when readers of an engine without views stop blocking flushes, or a replacement
     /// ends.
@@ -86,6 +89,7 @@ impl Shared {
     }
 
     fn writer(&self) -> MutexGuard<'_, Writer> {
+        let _next = self.next_writer.lock().expect("no panic while held");
         self.writer.lock().expect("no panic while held")
     }
 
@@ -124,6 +128,7 @@ impl Store {
             deltas,
             shared: Arc::new(Shared {
                 writer: Mutex::new(writer),
+                next_writer: Mutex::default(),
                 state: Mutex::new(state),
                 changed: Condvar::new(),
                 absent_lookups: 0.into(),
