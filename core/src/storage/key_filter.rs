@@ -28,6 +28,9 @@ const ENTRY_BYTES_MIN: usize = 128;
 /// The limit of one scan step, since flushes wait for it.
 const STEP_BYTES_MAX: i64 = 256 << 20;
 
+/// The limit while a full filter still serves, so that its successor is not urgent.
+const SUCCESSOR_STEP_BYTES_MAX: i64 = 24 << 20;
+
 /// After a scan that overflowed the largest filter, lookups pay this many times its cost before the
 /// next.
 const OVERFLOW_PENALTY: i64 = 32;
@@ -131,7 +134,11 @@ impl Filters {
             return Ok(());
         };
         let words_max = 1 << words_max;
-        while self.credit > 0 && self.complete.as_ref().is_none_or(|filter| filter.is_full()) {
+        let mut room = match self.complete {
+            Some(_) => SUCCESSOR_STEP_BYTES_MAX,
+            None => STEP_BYTES_MAX,
+        };
+        while self.credit.min(room) > 0 && self.complete.as_ref().is_none_or(|it| it.is_full()) {
             let mut scan = match self.scan.take() {
                 Some(scan) => scan,
                 None => match self.begin(engine, words_max) {
@@ -140,7 +147,8 @@ impl Filters {
                 },
             };
             let before = scan.bytes;
-            let ended = scan.step(engine, table, self.credit)?;
+            let ended = scan.step(engine, table, self.credit.min(room))?;
+            room -= scan.bytes - before;
             self.credit -= scan.bytes - before;
             self.keys = scan.keys;
             if !scan.filter.is_full() {
