@@ -17,7 +17,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const BUSY_CHANGES: u64 = 10_000;
 const QUIET_PERIOD: Duration = Duration::from_secs(5);
 
-/// Such a merge is not urgent, so each step is followed by a pause of this many times its duration.
+/// Such a merge is not urgent. After a step beside this many reads, it pauses for this many times the
+/// step's duration.
+const BUSY_READS: u64 = 1000;
 const REST_FACTOR: u32 = 3;
 
 /// The deltas get the free space divided by this. A merge may need more space than it frees.
@@ -48,23 +50,26 @@ impl Merger {
         let (mut busy_changes, mut busy_at) = (store.changes(), Instant::now());
         loop {
             store.set_delta_limits(self.limits());
-            let started = Instant::now();
             if store.changes() - busy_changes >= BUSY_CHANGES {
-                (busy_changes, busy_at) = (store.changes(), started);
+                (busy_changes, busy_at) = (store.changes(), Instant::now());
             }
-            let mut pause = POLL_INTERVAL;
-            if store.delta_counts().deltas > 0 {
-                if self.machine.merge_deltas(false).await {
-                    continue;
-                }
-                if busy_at.elapsed() >= QUIET_PERIOD {
-                    let started = Instant::now();
-                    self.machine.merge_deltas(true).await;
-                    pause = pause.max(started.elapsed() * REST_FACTOR);
-                }
+            let has_deltas = store.delta_counts().deltas > 0;
+            if has_deltas && self.machine.merge_deltas(false).await {
+                continue;
             }
-            sleep(pause).await;
+            let (started, reads) = (Instant::now(), has_deltas.then(|| self.reads()));
+            let is_quiet = busy_at.elapsed() >= QUIET_PERIOD;
+            if !(has_deltas && is_quiet && self.machine.merge_deltas(true).await) {
+                sleep(POLL_INTERVAL).await;
+            } else if reads.is_some_and(|before| self.reads() >= before + BUSY_READS) {
+                sleep(started.elapsed() * REST_FACTOR).await;
+            }
         }
+    }
+
+    fn reads(&self) -> u64 {
+        let cache = self.machine.store().cache_counts();
+        cache.hits + cache.misses
     }
 
     fn limits(&self) -> DeltaLimits {
