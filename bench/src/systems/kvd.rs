@@ -101,7 +101,7 @@ impl Kvd {
     }
 
     /// Waits until every node has applied all acknowledged writes and, if its engine is durable,
-    /// synced them. Also waits for a running compaction.
+    /// synced them. Also waits for a running compaction, and for the merge of all deltas.
     pub(crate) fn drain(&self) -> Result<()> {
         let last = self.leader()?.info()?.number("raft_last_log_index")?;
         for node in &self.nodes {
@@ -114,7 +114,8 @@ impl Kvd {
                     let durable = info.durable_index()?.unwrap_or(u64::MAX);
                     let stored = info.number("raft_applied_index")?.min(durable);
                     let compacting = info.text("backend_compacting") == Some("1");
-                    Ok((stored >= last && !compacting).then_some(()))
+                    let merged = matches!(info.text("backend_deltas"), None | Some("0"));
+                    Ok((stored >= last && merged && !compacting).then_some(()))
                 },
             )?;
         }
