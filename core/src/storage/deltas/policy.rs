@@ -4,7 +4,7 @@ use super::view::DeltaView;
 
 /// The deltas hold at most this many flushes' worth of changes. A delta is half merged on average, so
 /// a page of the tree takes the changes of twice as many flushes at once.
-const FLUSHES_HELD: usize = 12;
+const FLUSHES_HELD: usize = 16;
 
 /// They hold no more changes than the tree has keys, but always this many flushes' worth.
 const FLUSHES_HELD_MIN: usize = 2;

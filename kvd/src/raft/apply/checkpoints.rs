@@ -24,6 +24,12 @@ const AFTER_REPLAY_SHARE: f64 = 0.1;
 /// A replay starts with an empty table, so it reads each key from the engine once.
 const COLD_KEY_TIME: Duration = Duration::from_nanos(2500);
 
+/// Among millions of keys and deltas, such a read misses the engine's cache at several levels. It then
+/// takes this much longer for each million entries beyond the first two, up to the limit.
+const COLD_TIME_PER_MILLION: Duration = Duration::from_nanos(700);
+const CACHED_MILLIONS: usize = 2;
+const COLD_KEY_TIME_MAX: Duration = Duration::from_micros(10);
+
 /// A start reads each byte of the log to check it, and again to replay it.
 const LOG_KIB_TIME: Duration = Duration::from_nanos(2000);
 
@@ -40,6 +46,18 @@ const UNSYNCED_MIN: u64 = 256;
 /// The time that it would take to replay entries of `log_bytes` with a warm table.
 pub(super) fn replay_work(apply_time: Duration, log_bytes: usize) -> Duration {
     apply_time + LOG_KIB_TIME.mul_f64(log_bytes as f64 / 1024.0)
+}
+
+/// Without deltas, more frequent checkpoints of a large tree would stop writes nearly altogether.
+fn cold_key_time(store: &Store) -> Duration {
+    let in_deltas = store.delta_counts().changes;
+    if in_deltas == 0 {
+        return COLD_KEY_TIME;
+    }
+    let keys = store.engine().property("kvd.keys");
+    let keys: usize = keys.and_then(|keys| keys.parse().ok()).unwrap_or(0);
+    let millions = ((keys + in_deltas) / 1_000_000).saturating_sub(CACHED_MILLIONS);
+    (COLD_KEY_TIME + COLD_TIME_PER_MILLION.mul_f64(millions as f64)).min(COLD_KEY_TIME_MAX)
 }
 
 /// What bounds the backlog.
@@ -69,6 +87,8 @@ struct State {
     applied: Duration,
     flushed: Duration,
     synced: Duration,
+    /// The time of a replay's first read of a key, as of the last sync.
+    cold_key_time: Duration,
     /// The keys that were flushed since the last sync.
     flushed_keys: usize,
     /// The total number of synced changes, and how many more the disk has room for.
@@ -111,6 +131,7 @@ impl Checkpoints {
         let mut state = State {
             target: Tuning::default().recovery_target,
             applied: replayed,
+            cold_key_time: cold_key_time(&store),
             synced_changes: counters.flushed_changes,
             changes_max: u64::MAX,
             inherited_changes: counters.changes - counters.flushed_changes,
@@ -162,7 +183,9 @@ impl Checkpoints {
     /// Records that everything flushed is now durable.
     pub(super) fn set_synced(&self) {
         let synced_changes = self.store.stored_changes();
+        let cold_key_time = cold_key_time(&self.store);
         let mut state = self.lock();
+        state.cold_key_time = cold_key_time;
         if synced_changes >= state.synced_changes + state.inherited_changes {
             (state.inherited, state.inherited_changes) = (Duration::ZERO, 0);
         }
@@ -236,6 +259,6 @@ impl Checkpoints {
 impl State {
     fn replay_time(&self, counters: &Counters) -> Duration {
         let keys = counters.unflushed.changes + self.flushed_keys;
-        self.applied - self.synced + COLD_KEY_TIME.mul_f64(keys as f64)
+        self.applied - self.synced + self.cold_key_time.mul_f64(keys as f64)
     }
 }

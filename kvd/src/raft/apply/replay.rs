@@ -2,9 +2,9 @@
 //!
 //! openraft would do so a few entries at a time, and no faster than the engine stores them. Here they
 //! go into the table, which is flushed while the node already serves. The slow part is reading from a
-//! cold engine, so workers prefetch the keys of the next entries, in the engine's order.
+//! cold engine, so workers first read the keys of many entries in the engine's order, which visits
+//! each of its pages once.
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
@@ -23,8 +23,14 @@ use crate::raft::types::{Entry, LogId};
 /// The bytes of entries per batch.
 const LAYER_BYTES: usize = 1 << 20;
 
-/// The number of batches prefetched ahead.
-const AHEAD: usize = 2;
+/// The entries whose keys are read together take the limit of the unflushed changes divided by this,
+/// and at most this many bytes.
+const WINDOW_PART: usize = 16;
+const WINDOW_BYTES_MAX: usize = 96 << 20;
+
+/// This many workers share the keys, so that a disk gets several requests at once.
+const READERS: usize = 8;
+const READER_KEYS_MIN: usize = 256;
 
 /// Why the replay failed.
 #[derive(Debug, thiserror::Error)]
@@ -52,27 +58,36 @@ pub async fn replay(
     let begin = next_of(executor.position().log_id);
     let end = next_of(log.committed());
     let store = executor.store().clone();
-    let (mut next, mut ahead) = (begin, VecDeque::new());
-    loop {
-        while next < end && ahead.len() <= AHEAD {
-            let entries = Arc::new(log.read(next, end, LAYER_BYTES)?);
+    let window_bytes = store.counters().unflushed_bytes_max / WINDOW_PART;
+    let window_bytes = window_bytes.clamp(LAYER_BYTES, WINDOW_BYTES_MAX);
+    let mut next = begin;
+    while next < end {
+        let (mut window, first) = (Vec::new(), next);
+        while next < end && window.len() < window_bytes / LAYER_BYTES {
+            let entries = log.read(next, end, LAYER_BYTES)?;
             next = check(&entries, next)?;
-            let prefetched = prefetch(workers, store.clone(), entries.clone());
-            ahead.push_back((entries, prefetched));
+            let is_large = entries.iter().any(|entry| bytes_of(entry) > LAYER_BYTES);
+            window.push(entries);
+            if is_large {
+                break;
+            }
         }
-        let Some((entries, prefetched)) = ahead.pop_front() else {
-            break;
-        };
-        // Without the worker this is only slower.
-        let _ = prefetched.await;
-        executor.apply(entries.iter())?;
-        store.tidy();
-        // The rest of the budget is for the writes that come during the first checkpoint.
-        let counters = store.counters();
-        if counters.unflushed.bytes > counters.unflushed_bytes_max / 8 * 7 {
-            store.sync().map_err(Stop::Engine)?;
-        } else {
+        // This may build the key filter, which does not pay for a short replay.
+        if first > begin {
             store.tend().map_err(Stop::Engine)?;
+        }
+        // Without views a reader delays the writer.
+        if !store.views_block_stores() {
+            prefetch(workers, &store, &window).await;
+        }
+        for entries in window {
+            executor.apply(entries.iter())?;
+            store.tidy();
+            // The rest of the budget is for the writes that come during the first checkpoint.
+            let counters = store.counters();
+            if counters.unflushed.bytes > counters.unflushed_bytes_max / 8 * 7 {
+                store.sync().map_err(Stop::Engine)?;
+            }
         }
     }
     Ok(next - begin.min(next))
@@ -89,37 +104,49 @@ fn check(entries: &[Entry], first: u64) -> io::Result<u64> {
     }
 }
 
-/// Reads the keys that `entries` name on a worker, so that they are cached when they are applied.
-fn prefetch(
-    workers: &dyn Workers,
-    store: Arc<Store>,
-    entries: Arc<Vec<Entry>>,
-) -> oneshot::Receiver<()> {
-    let (done, wait) = oneshot::channel();
-    workers.run(Box::new(move || {
-        // Without views a reader delays the writer.
-        if !store.views_block_stores() {
-            look_up(&store, &entries);
-        }
-        // The replay may have failed meanwhile.
-        let _ = done.send(());
-    }));
-    wait
+fn bytes_of(entry: &Entry) -> usize {
+    match &entry.payload {
+        EntryPayload::Normal(proposal) => proposal.bytes.len(),
+        _ => 0,
+    }
 }
 
-/// Errors are ignored: they recur when the entries are applied.
-fn look_up(store: &Store, entries: &[Entry]) {
-    let Ok(view) = store.read() else { return };
-    let Ok(databases) = Databases::read(&view) else {
+/// Reads the keys that the entries name, so that they are cached when these are applied. Errors are
+/// ignored: they recur then.
+async fn prefetch(workers: &dyn Workers, store: &Arc<Store>, window: &[Vec<Entry>]) {
+    let Ok(databases) = Databases::read(&store.latest()) else {
         return;
     };
+    let keys = Arc::new(keys_of(&databases, window));
+    let share = keys.len().div_ceil(READERS).max(READER_KEYS_MIN);
+    let mut readers = Vec::new();
+    for first in (0..keys.len()).step_by(share) {
+        let (store, keys, (done, wait)) = (store.clone(), keys.clone(), oneshot::channel());
+        readers.push(wait);
+        workers.run(Box::new(move || {
+            if let Ok(view) = store.read() {
+                let mut own = keys[first..].iter().take(share);
+                own.all(|key| view.get(key, &mut |_| {}).is_ok());
+            }
+            // The replay may have been cancelled meanwhile.
+            let _ = done.send(());
+        }));
+    }
+    for reader in readers {
+        // Without the worker this is only slower.
+        let _ = reader.await;
+    }
+}
+
+/// The engine keys of the records that the entries name, in ascending order.
+fn keys_of(databases: &Databases, window: &[Vec<Entry>]) -> Vec<Vec<u8>> {
     let mut named = Vec::new();
-    for entry in entries {
+    for entry in window.iter().flatten() {
         let EntryPayload::Normal(proposal) = &entry.payload else {
             continue;
         };
         let Ok((_, groups)) = entry::decode(proposal.bytes.clone()) else {
-            return;
+            break;
         };
         for group in groups.iter().filter(|group| !group.is_internal()) {
             let (mut commands, mut args) = (group.commands(), Vec::new());
@@ -130,16 +157,12 @@ fn look_up(store: &Store, entries: &[Entry]) {
                         state = databases.state(db);
                     }
                     let keys = spec.keys_of(&args);
-                    named.extend(keys.map(|key| encoding::record_key(state.epoch, key)));
+                    named.extend(keys.map(|key| encoding::record_key(state.epoch, key).into_vec()));
                 }
             }
         }
     }
-    named.sort_unstable_by(|a, b| a.as_slice().cmp(b.as_slice()));
-    named.dedup_by(|a, b| a.as_slice() == b.as_slice());
-    for key in &named {
-        if view.get(key.as_slice(), &mut |_| {}).is_err() {
-            return;
-        }
-    }
+    named.sort_unstable();
+    named.dedup();
+    named
 }
