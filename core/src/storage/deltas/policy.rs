@@ -17,9 +17,9 @@ const DELTAS_MAX: usize = 48;
 /// Scans must skip deletions. This many are merged if they are most of the changes.
 const DELETIONS_MAX: usize = 3 << 16;
 
-/// Cutting a key rewrites its chunks, so a flush with more such keys becomes a delta. The second limit
-/// holds while a delta is unwelcome, and bounds the memory of the chunks.
-const CUTS_FEW: usize = 64;
+/// Cutting a key rewrites a chunk in each delta that has it. A flush with more such cuts becomes a
+/// delta. The second limit holds while a delta is unwelcome, and bounds the memory of the chunks.
+const CUTS_FEW: usize = 256;
 const CUTS_MAX: usize = 2048;
 
 /// A merge step ends at this many times the changes of the smallest first delta.
@@ -87,7 +87,7 @@ impl DeltaLimits {
         counts.deltas >= DELTAS_MAX || counts.memory / 2 > self.memory
     }
 
-    /// The most keys that a flush cuts from the deltas rather than add another.
+    /// The most cuts that a flush makes rather than add a delta.
     pub(super) fn cuts_max(&self, counts: &DeltaCounts) -> usize {
         if counts.bytes < self.bytes && counts.deltas < DELTAS_DUE {
             CUTS_FEW

@@ -342,6 +342,16 @@ fn a_sweep_or_a_small_flush_takes_one_write_and_adds_no_delta() {
 }
 
 #[test]
+fn a_small_flush_of_keys_that_many_deltas_have_becomes_a_delta() {
+    let deltas = Bench::new().open();
+    for index in 1..=30 {
+        fill(&deltas, 0..CHANGES_MIN, index);
+    }
+    fill(&deltas, 0..10, 31);
+    assert_eq!(deltas.counts().deltas, 31);
+}
+
+#[test]
 fn deletions_that_empty_a_range_leave_nothing_for_scans_to_skip() {
     let deltas = Bench::new().open();
     fill(&deltas, 0..KEYS, 1);

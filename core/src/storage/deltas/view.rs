@@ -28,10 +28,17 @@ impl DeltaView {
         sum
     }
 
+    /// The number of deltas that may have the key.
+    pub(super) fn holders(&self, key: &[u8]) -> usize {
+        let (hash, deltas) = (filter::hash(key), self.deltas.iter());
+        deltas
+            .filter_map(|delta| delta.chunk_for(hash, key))
+            .count()
+    }
+
     /// `false` means that no delta has the key.
     pub(super) fn may_hold(&self, key: &[u8]) -> bool {
-        let (hash, mut deltas) = (filter::hash(key), self.deltas.iter());
-        deltas.any(|delta| delta.chunk_for(hash, key).is_some())
+        self.holders(key) > 0
     }
 
     /// The deltas without the keys of `cut`. Adds the writes that make them so to `rows`.

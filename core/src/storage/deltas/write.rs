@@ -47,10 +47,11 @@ impl DeltaEngine {
         let pays = self.changes_min.is_some_and(|min| small.changes >= min)
             && !is_mostly_deletions(small.deletions, small.changes);
         let has_many_cuts = |view: Arc<DeltaView>| {
-            let changes = batch.iter().filter_map(KeyChange::of);
-            let mut hidden = changes.filter(|change| view.may_hold(change.key));
-            let cuts_max = limits.cuts_max(&view.counts());
-            hidden.nth(cuts_max).is_some()
+            let (cuts_max, mut cuts) = (limits.cuts_max(&view.counts()), 0);
+            batch.iter().filter_map(KeyChange::of).any(|change| {
+                cuts += view.holders(change.key);
+                cuts > cuts_max
+            })
         };
         Ok((is_allowed && pays || view.is_some_and(has_many_cuts)) && is_ascending(batch))
     }
