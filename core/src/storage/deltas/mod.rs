@@ -82,6 +82,11 @@ impl DeltaEngine {
         }
     }
 
+    /// Whether a large flush would become a delta.
+    pub(super) fn takes_deltas(&self) -> bool {
+        self.limits_in_force().is_ok_and(|limits| limits.bytes > 0)
+    }
+
     fn limits_in_force(&self) -> Result<DeltaLimits> {
         let has_deltas = self.delta_view()?.is_some();
         let set = *self.limits.lock().expect("no panic while held");

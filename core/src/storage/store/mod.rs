@@ -160,6 +160,12 @@ impl Store {
         self.deltas.set_limits(limits);
     }
 
+    /// Whether a large flush would become a delta.
+    #[doc(hidden)]
+    pub fn takes_deltas(&self) -> bool {
+        self.deltas.takes_deltas()
+    }
+
     #[doc(hidden)]
     pub fn delta_counts(&self) -> DeltaCounts {
         self.deltas.counts()

@@ -50,10 +50,10 @@ pub(super) fn replay_work(apply_time: Duration, log_bytes: usize) -> Duration {
 
 /// Without deltas, more frequent checkpoints of a large tree would stop writes nearly altogether.
 fn cold_key_time(store: &Store) -> Duration {
-    let in_deltas = store.delta_counts().changes;
-    if in_deltas == 0 {
+    if !store.takes_deltas() {
         return COLD_KEY_TIME;
     }
+    let in_deltas = store.delta_counts().changes;
     let keys = store.engine().property("kvd.keys");
     let keys: usize = keys.and_then(|keys| keys.parse().ok()).unwrap_or(0);
     let millions = ((keys + in_deltas) / 1_000_000).saturating_sub(CACHED_MILLIONS);
