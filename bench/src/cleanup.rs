@@ -282,7 +282,7 @@ mod tests {
         assert_eq!(shell("echo out", timeout).unwrap().stdout, b"out\n");
         let error = shell("echo why >&2; exit 3", timeout).unwrap_err();
         assert!(error.to_string().contains("why"), "{error}");
-        let error = shell("sleep 1000", Duration::ZERO).unwrap_err();
+        let error = shell("exec sleep 1000", Duration::ZERO).unwrap_err();
         assert!(error.to_string().contains("took longer"), "{error}");
     }
 }
