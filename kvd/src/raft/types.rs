@@ -73,6 +73,14 @@ impl fmt::Display for Proposal {
     }
 }
 
+/// The size of an entry's proposal; 0 for an entry without one.
+pub(crate) fn proposal_bytes(entry: &Entry) -> usize {
+    match &entry.payload {
+        openraft::EntryPayload::Normal(proposal) => proposal.bytes.len(),
+        _ => 0,
+    }
+}
+
 /// The replies of one applied entry.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Applied {

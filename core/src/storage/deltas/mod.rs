@@ -23,7 +23,7 @@ use kvd_plugin_api::space::DELTA_CHANGES_MIN;
 
 use self::delta::Delta;
 use self::format::{END, ENGINE_VALUE_BYTES, PREFIX};
-pub use self::policy::{DeltaCounts, DeltaLimits};
+pub use self::policy::{DELETIONS_MAX, DeltaCounts, DeltaLimits};
 use self::view::DeltaView;
 use super::{
     Caps, Costs, Engine, EngineView, Feed, Flow, Limits, Mark, Op, Origin, Range, Read, Result,

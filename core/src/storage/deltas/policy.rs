@@ -14,8 +14,9 @@ const FLUSHES_HELD_MIN: usize = 2;
 const DELTAS_DUE: usize = 36;
 const DELTAS_MAX: usize = 48;
 
-/// Scans must skip deletions. This many are merged if they are most of the changes.
-const DELETIONS_MAX: usize = 3 << 16;
+/// Scans must skip the deletions in the table and in deltas. This many are flushed or merged, if they
+/// are most of the changes.
+pub const DELETIONS_MAX: usize = 3 << 16;
 
 /// Cutting a key rewrites a chunk in each delta that has it. A flush with more such cuts becomes a
 /// delta. The second limit holds while a delta is unwelcome, and bounds the memory of the chunks.

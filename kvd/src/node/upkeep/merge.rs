@@ -8,12 +8,13 @@ use kvd_core::storage::DeltaLimits;
 use tokio::time::{Instant, sleep};
 
 use super::disk::DiskGuard;
+use crate::raft::apply::checkpoints::{LIMITED_CHANGES, UNSYNCED_MIN};
 use crate::raft::apply::state_machine::StateMachine;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// All deltas are merged once there have been fewer changes than this in one period. That makes
-/// uncached reads cheaper, and frees the deltas' space.
+/// The node is quiet while the next this many changes take longer than the period. All deltas are
+/// merged then, which makes uncached reads cheaper and frees the deltas' space.
 const BUSY_CHANGES: u64 = 10_000;
 const QUIET_PERIOD: Duration = Duration::from_secs(5);
 
@@ -24,12 +25,6 @@ const REST_FACTOR: u32 = 3;
 
 /// The deltas get the free space divided by this. A merge may need more space than it frees.
 const DISK_PART: u64 = 8;
-
-/// A disk that has room for fewer unsynced changes takes no deltas.
-const ROOMY_CHANGES: u64 = 3 << 16;
-
-/// The smallest merge step that a full disk may impose.
-const STEP_MIN: u64 = 256;
 
 /// Their indexes get the limit of the unflushed changes divided by this.
 const MEMORY_PART: usize = 8;
@@ -77,13 +72,13 @@ impl Merger {
         let changes_max = disk.unsynced_changes_max();
         // An earlier version refuses a mark of this level, and would not see the deltas.
         let level = self.machine.durable().map_or(0, |durable| durable.level);
-        let is_allowed = level >= DELTAS_LEVEL && !disk.is_low() && changes_max >= ROOMY_CHANGES;
+        let is_allowed = level >= DELTAS_LEVEL && !disk.is_low() && changes_max >= LIMITED_CHANGES;
         let room = disk.free.saturating_sub(disk.floor);
         DeltaLimits {
             bytes: if is_allowed { room / DISK_PART } else { 0 },
             memory: store.counters().unflushed_bytes_max / MEMORY_PART,
             free_bytes: disk.free.saturating_sub(disk.floor / 4),
-            step_changes: usize::try_from(changes_max.max(STEP_MIN)).unwrap_or(usize::MAX),
+            step_changes: usize::try_from(changes_max.max(UNSYNCED_MIN)).unwrap_or(usize::MAX),
         }
     }
 }

@@ -7,7 +7,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use kvd_core::storage::{Caps, Counters, Store};
+use kvd_core::storage::{Caps, Counters, DELETIONS_MAX, Store};
 
 use crate::config::Tuning;
 
@@ -33,15 +33,11 @@ const COLD_KEY_TIME_MAX: Duration = Duration::from_micros(10);
 /// A start reads each byte of the log to check it, and again to replay it.
 const LOG_KIB_TIME: Duration = Duration::from_nanos(2000);
 
-/// Scans must skip unflushed deletions. This many cause a checkpoint, if they are most of the
-/// backlog.
-const DELETIONS_MAX: usize = 3 << 16;
-
 /// A disk that allows fewer unsynced changes is short of space.
-const LIMITED_CHANGES: u64 = 3 << 16;
+pub(crate) const LIMITED_CHANGES: u64 = 3 << 16;
 
 /// The lowest limit that a full disk may impose, so that deletes still make progress.
-const UNSYNCED_MIN: u64 = 256;
+pub(crate) const UNSYNCED_MIN: u64 = 256;
 
 /// The time that it would take to replay entries of `log_bytes` with a warm table.
 pub(super) fn replay_work(apply_time: Duration, log_bytes: usize) -> Duration {
@@ -56,7 +52,11 @@ fn cold_key_time(store: &Store) -> Duration {
     let in_deltas = store.delta_counts().changes;
     let keys = store.engine().property("kvd.keys");
     let keys: usize = keys.and_then(|keys| keys.parse().ok()).unwrap_or(0);
-    let millions = ((keys + in_deltas) / 1_000_000).saturating_sub(CACHED_MILLIONS);
+    cold_key_time_among(keys + in_deltas)
+}
+
+fn cold_key_time_among(entries: usize) -> Duration {
+    let millions = (entries / 1_000_000).saturating_sub(CACHED_MILLIONS);
     (COLD_KEY_TIME + COLD_TIME_PER_MILLION.mul_f64(millions as f64)).min(COLD_KEY_TIME_MAX)
 }
 
@@ -260,5 +260,19 @@ impl State {
     fn replay_time(&self, counters: &Counters) -> Duration {
         let keys = counters.unflushed.changes + self.flushed_keys;
         self.applied - self.synced + self.cold_key_time.mul_f64(keys as f64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cold_key_costs_more_among_many_entries_up_to_a_limit() {
+        assert_eq!(cold_key_time_among(0), COLD_KEY_TIME);
+        assert_eq!(cold_key_time_among(2_999_999), COLD_KEY_TIME);
+        let among_ten_million = cold_key_time_among(10_000_000);
+        assert!(COLD_KEY_TIME < among_ten_million && among_ten_million < COLD_KEY_TIME_MAX);
+        assert_eq!(cold_key_time_among(usize::MAX), COLD_KEY_TIME_MAX);
     }
 }

@@ -29,7 +29,7 @@ use crate::access::Access;
 use crate::push::Audience;
 use crate::raft::entry;
 use crate::raft::entry::{Group, Stamp};
-use crate::raft::types::{Applied, Entry, StoredMembership};
+use crate::raft::types::{Applied, Entry, StoredMembership, proposal_bytes};
 use crate::routing::Routing;
 
 /// The most expired keys that one entry removes, so that a wave of expiries cannot make an entry
@@ -282,11 +282,7 @@ impl Executor {
     ) -> Result<Vec<Outcome>, Stop> {
         let (began, mut log_bytes) = (Instant::now(), 0);
         let mut entries = entries
-            .inspect(|entry| {
-                if let EntryPayload::Normal(proposal) = &entry.payload {
-                    log_bytes += proposal.bytes.len();
-                }
-            })
+            .inspect(|entry| log_bytes += proposal_bytes(entry))
             .peekable();
         let mut outcomes = Vec::new();
         while let Some(&entry) = entries.peek() {

@@ -191,7 +191,10 @@ async fn apply_blocks_at_the_unflushed_limit_until_a_flush_ends() {
     assert_eq!(watched.stalled().limit, Some(Limit::Memory));
     barrier.open();
     applying.await;
-    assert_eq!(watched.stalled().total, watched.stalled().total);
+    // It stops growing once it has ended.
+    let at_the_end = watched.stalled().total;
+    tokio::task::yield_now().await;
+    assert_eq!(watched.stalled().total, at_the_end);
     let seen = observer.waiting.lock().unwrap().clone();
     assert_eq!(seen.len() as u64, index + 1);
     assert!(seen[seen.len() - 1] < UNFLUSHED_MAX);

@@ -1,7 +1,7 @@
 //! The apply path: committed entries become memtables, and the flusher writes those to the engine.
 
 pub(crate) mod batch;
-mod checkpoints;
+pub(crate) mod checkpoints;
 mod digests;
 pub mod executor;
 mod flusher;

@@ -18,13 +18,14 @@ use super::executor::{Executor, Stop};
 use crate::env::Workers;
 use crate::raft::entry;
 use crate::raft::log::LogStore;
-use crate::raft::types::{Entry, LogId};
+use crate::raft::types::{Entry, LogId, proposal_bytes};
 
 /// The bytes of entries per batch.
 const LAYER_BYTES: usize = 1 << 20;
 
 /// The entries whose keys are read together take the limit of the unflushed changes divided by this,
-/// and at most this many bytes.
+/// and at most this many bytes. They use the part of the budget that is kept for new writes, which
+/// come only after the replay.
 const WINDOW_PART: usize = 16;
 const WINDOW_BYTES_MAX: usize = 96 << 20;
 
@@ -66,7 +67,9 @@ pub async fn replay(
         while next < end && window.len() < window_bytes / LAYER_BYTES {
             let entries = log.read(next, end, LAYER_BYTES)?;
             next = check(&entries, next)?;
-            let is_large = entries.iter().any(|entry| bytes_of(entry) > LAYER_BYTES);
+            let is_large = entries
+                .iter()
+                .any(|entry| proposal_bytes(entry) > LAYER_BYTES);
             window.push(entries);
             if is_large {
                 break;
@@ -101,13 +104,6 @@ fn check(entries: &[Entry], first: u64) -> io::Result<u64> {
             io::ErrorKind::InvalidData,
             format!("committed entry {first} is missing"),
         )),
-    }
-}
-
-fn bytes_of(entry: &Entry) -> usize {
-    match &entry.payload {
-        EntryPayload::Normal(proposal) => proposal.bytes.len(),
-        _ => 0,
     }
 }
 
@@ -165,4 +161,48 @@ fn keys_of(databases: &Databases, window: &[Vec<Entry>]) -> Vec<Vec<u8>> {
     named.sort_unstable();
     named.dedup();
     named
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_core::keyspace::Db;
+    use kvd_core::level::FEATURE_LEVEL;
+    use kvd_core::storage::MemoryEngine;
+    use openraft::vote::leader_id_std::CommittedLeaderId;
+
+    use super::*;
+    use crate::raft::entry::{GroupBuilder, Rule, Stamp};
+    use crate::raft::types::Proposal;
+
+    fn entry_of(index: u64, commands: &[&[&str]]) -> Entry {
+        let mut group = GroupBuilder::new(Rule::Each);
+        commands.iter().for_each(|args| group.command(args));
+        let stamp = Stamp {
+            level: FEATURE_LEVEL,
+            time_ms: 1000,
+            seed: 7,
+            limits: Default::default(),
+        };
+        Entry {
+            log_id: LogId::new(CommittedLeaderId::new(1), index),
+            payload: EntryPayload::Normal(Proposal::new(entry::encode(stamp, &[group.finish()]))),
+        }
+    }
+
+    #[test]
+    fn the_keys_of_a_window_are_read_once_and_in_the_engines_order() {
+        let store = Arc::new(Store::new(Arc::new(MemoryEngine::new())));
+        let first = entry_of(1, &[&["MSET", "c", "1", "a", "2"], &["INCR", "b"]]);
+        let second = entry_of(2, &[&["INCR", "c"], &["DEL", "b", "d"]]);
+        let window = [vec![first], vec![second]];
+        let mut executor = Executor::new(store.clone()).unwrap();
+        executor.apply(window.iter().flatten()).unwrap();
+        let databases = Databases::read(&store.latest()).unwrap();
+        let epoch = databases.state(Db::FIRST).epoch;
+        let record = |key: &str| encoding::record_key(epoch, key.as_bytes()).into_vec();
+        assert!(store.latest().get(&record("a"), &mut |_| {}).unwrap());
+        let mut expected = ["a", "b", "c", "d"].map(record);
+        expected.sort();
+        assert_eq!(keys_of(&databases, &window), expected);
+    }
 }

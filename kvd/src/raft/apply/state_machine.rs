@@ -31,7 +31,7 @@ use crate::env::{BoxFuture, Env, Worker};
 use crate::raft::log::{Hold, LogStore};
 use crate::raft::snapshot::spool::{SnapshotData, SnapshotMeta, SnapshotSource, Spool};
 use crate::raft::snapshot::{SnapshotDir, meta_of};
-use crate::raft::types::{LogId, NodeId, StoredMembership, TypeConfig};
+use crate::raft::types::{LogId, NodeId, StoredMembership, TypeConfig, proposal_bytes};
 
 /// Most entries that are applied as one batch.
 pub const ENTRIES_PER_BATCH_MAX: usize = 1024;
@@ -390,7 +390,7 @@ impl StateMachine {
     {
         let mut more = true;
         while more && let Some(first) = entries.try_next().await? {
-            let mut bytes = size(&first);
+            let mut bytes = proposal_bytes(&first.0);
             let mut batch = vec![first];
             let bytes_max = match self.inner.flusher.is_limited() {
                 true => LIMITED_BATCH_BYTES_MAX,
@@ -400,7 +400,7 @@ impl StateMachine {
                 match entries.next().now_or_never() {
                     Some(Some(next)) => {
                         let next = next?;
-                        bytes += size(&next);
+                        bytes += proposal_bytes(&next.0);
                         batch.push(next);
                     }
                     Some(None) => {
@@ -525,12 +525,5 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
         crash_point!("snapshot_build_after");
         let durable = self.durable().ok_or_else(ended)?;
         Ok(self.snapshot_of(&durable))
-    }
-}
-
-fn size((entry, _): &EntryResponder<TypeConfig>) -> usize {
-    match &entry.payload {
-        openraft::EntryPayload::Normal(proposal) => proposal.bytes.len(),
-        _ => 0,
     }
 }
