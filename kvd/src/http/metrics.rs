@@ -21,6 +21,8 @@ const FIELDS: Table = &[
     ("kvd_connections_rejected_total", "rejected_connections", "Clients turned away"),
     ("kvd_net_input_bytes_total", "total_net_input_bytes", "Bytes read from clients"),
     ("kvd_net_output_bytes_total", "total_net_output_bytes", "Bytes written to clients"),
+    ("kvd_reply_memory_bytes", "reply_memory_bytes", "Memory of large replies that are not sent yet"),
+    ("kvd_reply_spool_bytes", "reply_spool_bytes", "Disk space of large replies that are not sent yet"),
     ("kvd_error_replies_total", "total_error_replies", "Error replies"),
     ("kvd_keyspace_hits_total", "keyspace_hits", "Reads that found their key"),
     ("kvd_keyspace_misses_total", "keyspace_misses", "Reads that did not find their key"),
