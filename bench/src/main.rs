@@ -1,6 +1,6 @@
 //! Benchmarks kvd against Redis or Valkey and etcd on this machine, and prints the ratios.
 //!
-//! `docs/benchmarks.md` has the method and the current result.
+//! `bench/README.md` has the method, and `docs/benchmarks.md` the current result.
 
 mod certificates;
 mod cleanup;

@@ -305,7 +305,7 @@ mod tests {
 
     #[test]
     fn benchmark_docs_list_every_row() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/benchmarks.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
         let page = std::fs::read_to_string(page).unwrap();
         for row in all() {
             assert!(
