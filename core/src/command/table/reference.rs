@@ -10,7 +10,8 @@ const INTRODUCTION: &str = "\
 # Commands
 
 This page is generated from the command table.
-Redis commands have the semantics, replies and errors of Redis 7.
+Redis commands have the semantics, replies and errors of Redis 7.4, with
+[some differences](../develop/compatibility.md) and some later commands.
 
 *Read* commands are linearizable on every node, unless the connection or the server selects local
 reads. *Write* commands go through the Raft log and are on a majority's disks before the reply.
