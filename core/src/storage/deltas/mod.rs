@@ -82,9 +82,10 @@ impl DeltaEngine {
         }
     }
 
-    /// Whether a large flush would become a delta.
+    /// Whether a large flush would become a delta. Before the limits are set, they are taken to allow it.
     pub(super) fn takes_deltas(&self) -> bool {
-        self.limits_in_force().is_ok_and(|limits| limits.bytes > 0)
+        let set = *self.limits.lock().expect("no panic while held");
+        self.changes_min.is_some() && set.is_none_or(|limits| limits.bytes > 0)
     }
 
     fn limits_in_force(&self) -> Result<DeltaLimits> {

@@ -418,3 +418,12 @@ fn a_reader_beside_the_flusher_sees_whole_flushes() {
         is_done.store(true, SeqCst);
     });
 }
+
+#[test]
+fn an_engine_that_asks_for_deltas_takes_them_until_the_limits_forbid_it() {
+    let deltas = DeltaEngine::new(Bench::new().engine);
+    assert!(deltas.takes_deltas());
+    deltas.set_limits(DeltaLimits { bytes: 0, ..ROOMY });
+    assert!(!deltas.takes_deltas());
+    assert!(!DeltaEngine::new(Arc::new(MemoryEngine::new())).takes_deltas());
+}
