@@ -200,8 +200,10 @@ fn throttle(out: &mut Exposition, info: &Info<'_>) {
         ("remedy", info.text("backend_throttle_remedy")),
     ];
     let help = "The limit that throttled writes in the last minute, if any, and its remedy";
-    out.family("kvd_write_throttle_info", help)
-        .number(&labels, 1);
+    let family = out.family("kvd_write_throttle_info", help);
+    if !labels[0].1.is_empty() {
+        family.number(&labels, 1);
+    }
 }
 
 fn plain(out: &mut Exposition, info: &Info<'_>, metrics: Table) {

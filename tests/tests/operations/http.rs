@@ -67,7 +67,12 @@ fn metrics_count_commands_and_reveal_no_data() {
     // A metric would be empty if its INFO field were renamed.
     for name in declared(&metrics) {
         let optional = name.starts_with("kvd_raft_peer_") || name.starts_with("kvd_tls_");
-        assert!(optional || metrics.contains(&format!("\n{name}")), "{name}");
+        let has_series = metrics.contains(&format!("\n{name}"));
+        if name == "kvd_write_throttle_info" {
+            assert!(!has_series, "no write was throttled");
+        } else {
+            assert!(optional || has_series, "{name}");
+        }
     }
     assert!(!(metrics + &get(port, "/v1/status").body).contains("private"));
 }
