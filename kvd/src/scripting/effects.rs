@@ -7,6 +7,8 @@
 //! bytes  = length u32 | u8*
 //! ```
 
+use std::time::Duration;
+
 use bytes::Buf as _;
 use kvd_core::command::Call;
 use kvd_core::keyspace::Db;
@@ -31,6 +33,8 @@ pub(crate) struct Effects {
     /// Something was rolled back that is not logged. That leaves traces in the transaction, such as
     /// used version numbers, so its bytes may differ from those that applying the effects gives.
     pub(crate) has_rolled_back: bool,
+    /// How long its write commands took. A replay repeats those, and nothing else of the script.
+    pub(crate) write_time: Duration,
 }
 
 impl Effects {

@@ -5,6 +5,7 @@ use kvd_core::command::{Action, Call, Effect, Failure, Flags, Kind, Spec, slots}
 use kvd_core::keyspace::Verdict;
 use kvd_core::level::Redis;
 use kvd_core::resp::{Protocol, Reply};
+use tokio::time::Instant;
 
 use super::budget::{Aborted, MEMORY_BYTES_MAX};
 use super::execution::{Data, Execution};
@@ -110,7 +111,7 @@ impl Execution<'_, '_> {
         if required > txn.level() {
             return Err(command::needs_level(required).into());
         }
-        let before = txn.savepoint();
+        let (before, began) = (txn.savepoint(), Instant::now());
         let reply = command::run_write(spec, call, txn).map_err(Failure::Engine)?;
         if reply.is_error() {
             // It is not logged, so nothing of it may stay.
@@ -118,6 +119,7 @@ impl Execution<'_, '_> {
             self.effects.has_rolled_back = true;
         } else {
             self.effects.command(txn.db(), call);
+            self.effects.write_time += began.elapsed();
             self.grows |= spec.has(Flags::DENYOOM);
         }
         Ok(reply)

@@ -36,10 +36,6 @@ use crate::routing::Routing;
 /// slow.
 pub const REMOVED_PER_ENTRY_MAX: usize = 256;
 
-/// A replay executes a script's effects but not its Lua, so a rehearsal counts for at most this much.
-const REHEARSAL_REPLAY_BASE: Duration = Duration::from_millis(100);
-const REHEARSAL_REPLAY_PER_CHANGE: Duration = Duration::from_micros(50);
-
 /// Receives the state after an entry that requested a digest.
 pub type OnAsked = Box<dyn FnMut(&Position, &Store) -> storage::Result<()> + Send>;
 
@@ -362,10 +358,7 @@ impl Executor {
     ) -> Result<(Finished, Progress), Stop> {
         // Notifications compare with the state before the entry.
         self.databases()?;
-        let changes = computed.state.changes.memtable.len();
-        let replay_max =
-            REHEARSAL_REPLAY_BASE + REHEARSAL_REPLAY_PER_CHANGE.mul_f64(changes as f64);
-        self.replay_work += computed.time.min(replay_max);
+        self.replay_work += computed.time.saturating_sub(computed.unlogged_time);
         self.rehearsed += computed.time;
         // It is shared while the next entry's scripts read it.
         let mut state = Arc::unwrap_or_clone(computed.state);

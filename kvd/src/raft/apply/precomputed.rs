@@ -24,8 +24,10 @@ pub(crate) struct Computed {
     pub(super) outcome: Outcome,
     /// Whether keyspace events were collected.
     pub(super) has_events: bool,
-    /// How long it took, with Lua: an upper bound for its replay.
+    /// How long it took.
     pub(super) time: Duration,
+    /// The part of that which a replay is spared: the scripts' Lua and their reads.
+    pub(super) unlogged_time: Duration,
 }
 
 /// The changes of one entry.

@@ -122,6 +122,8 @@ struct Rewritten {
     replies: Vec<Reply>,
     /// The transaction is exactly as if it had been applied.
     is_exact: bool,
+    /// See [`Computed::unlogged_time`].
+    unlogged_time: Duration,
 }
 
 /// A batch that is being rewritten.
@@ -135,6 +137,7 @@ struct Rewrite {
     has_read: Option<bool>,
     /// See [`Effects::has_rolled_back`].
     has_rolled_back: bool,
+    unlogged_time: Duration,
 }
 
 /// Whether any of the batches needs the interpreter.
@@ -200,6 +203,7 @@ impl Rehearsal<'_> {
             computed: None,
         };
         let (began, mut bytes, mut is_exact) = (Instant::now(), 0, true);
+        let mut unlogged_time = Duration::ZERO;
         for (ordinal, group) in groups.iter().enumerate() {
             if !self.control.start_batch() {
                 break;
@@ -212,6 +216,7 @@ impl Rehearsal<'_> {
                 return Ok(prepared);
             }
             is_exact &= batch.is_exact;
+            unlogged_time += batch.unlogged_time;
             outcome.add(&batch.group, batch.replies, first_event..txn.event_count());
             prepared.groups.push(batch.group);
             prepared.messages.extend(batch.messages);
@@ -231,6 +236,7 @@ impl Rehearsal<'_> {
                 outcome,
                 has_events,
                 time: entry_began.elapsed(),
+                unlogged_time,
             });
         }
         Ok(prepared)
@@ -249,6 +255,7 @@ impl Rehearsal<'_> {
             began: Instant::now(),
             has_read: None,
             has_rolled_back: false,
+            unlogged_time: Duration::ZERO,
         };
         let mut asks_for_digest = false;
         let mut execute = |call: &Call<'_>, txn: &mut Txn<'_>| {
@@ -289,6 +296,7 @@ impl Rehearsal<'_> {
             messages: rewrite.messages,
             replies,
             is_exact: !rewrite.has_rolled_back && !asks_for_digest,
+            unlogged_time: rewrite.unlogged_time,
         })
     }
 
@@ -313,7 +321,7 @@ impl Rehearsal<'_> {
             bytes: rewrite.room,
             ..self.allowance
         };
-        let mut effects = None;
+        let (mut effects, began) = (None, Instant::now());
         let reply = within_once(once, txn, |txn| {
             let has_time = rewrite.began.elapsed() < batch_time(self.scripts.time_limit);
             let (reply, recorded) = match has_time && !self.control.is_cancelled() {
@@ -356,6 +364,7 @@ impl Rehearsal<'_> {
         rewrite.room = rewrite.room.saturating_sub(used);
         *rewrite.has_read.get_or_insert(false) |= effects.has_read;
         rewrite.has_rolled_back |= effects.has_rolled_back;
+        rewrite.unlogged_time += began.elapsed().saturating_sub(effects.write_time);
         rewrite.messages.extend(effects.messages);
         Ok(reply)
     }

@@ -172,3 +172,32 @@ async fn the_leader_publishes_the_kept_result() {
     leader.precomputed().add(bytes.clone(), computed.unwrap());
     assert_eq!(place(&apply(&mut leader, &bytes)), kept);
 }
+
+#[test]
+fn only_the_writes_of_a_script_count_towards_its_replay() {
+    let write_time = |body: &str| {
+        let leader = executor();
+        let state = leader.store().latest();
+        let mut txn = Txn::begin(&state, Databases::read(&state).unwrap(), 0, 1000);
+        txn.begin_entry(1, 1000, 7);
+        let args = [b"EVAL", body.as_bytes(), b"0"];
+        let context = ScriptContext {
+            audience: &Default::default(),
+            access: &Default::default(),
+            caller: None,
+        };
+        let allowance = Allowance {
+            bytes: 1 << 20,
+            reserve: &|_| true,
+            cancelled: None,
+        };
+        let (spec, call) = (command::lookup(&args).unwrap(), Call::new(&args, 1));
+        let scripts = Scripts::new(Duration::from_secs(60));
+        let written = scripts.write(spec, &call, context, &mut txn, allowance);
+        let (reply, effects) = written.unwrap();
+        assert!(!reply.is_error(), "{reply:?}");
+        effects.write_time
+    };
+    assert!(write_time("for i = 1, 100 do redis.call('get', 'n') end").is_zero());
+    assert!(!write_time("for i = 1, 100 do redis.call('incr', 'n') end").is_zero());
+}
