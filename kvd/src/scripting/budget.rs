@@ -1,7 +1,7 @@
 //! The limits of one script, and the reason for which it was aborted.
 
 use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,6 +17,31 @@ pub(super) const MEMORY_BYTES_MAX: usize = 256 << 20;
 #[derive(Debug)]
 pub(super) struct Aborted;
 
+/// Set once the proposer no longer wants the results of its scripts.
+#[derive(Default)]
+pub(crate) struct Cancellation {
+    is_requested: AtomicBool,
+    /// For scripts on the proposer's own thread, which cannot request it meanwhile.
+    deadline: Option<Instant>,
+}
+
+impl Cancellation {
+    pub(crate) fn at(deadline: Instant) -> Self {
+        Cancellation {
+            is_requested: AtomicBool::new(false),
+            deadline: Some(deadline),
+        }
+    }
+
+    pub(crate) fn set(&self) {
+        self.is_requested.store(true, SeqCst);
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        self.is_requested.load(SeqCst) || self.deadline.is_some_and(|at| at <= Instant::now())
+    }
+}
+
 pub(super) struct Budget {
     began: Instant,
     time_limit: Duration,
@@ -24,8 +49,8 @@ pub(super) struct Budget {
     subject: &'static str,
     /// Never cleared, so that a script cannot catch an abort.
     abort: OnceLock<Reply>,
-    /// The proposer's flag, for a script that may write.
-    cancelled: Option<Arc<AtomicBool>>,
+    /// `None` for a read-only script.
+    cancelled: Option<Arc<Cancellation>>,
 }
 
 impl Budget {
@@ -39,7 +64,7 @@ impl Budget {
         }
     }
 
-    pub(super) fn cancelled_by(self, cancelled: Option<Arc<AtomicBool>>) -> Self {
+    pub(super) fn cancelled_by(self, cancelled: Option<Arc<Cancellation>>) -> Self {
         Budget { cancelled, ..self }
     }
 
@@ -49,9 +74,7 @@ impl Budget {
     }
 
     pub(super) fn is_cancelled(&self) -> bool {
-        self.cancelled
-            .as_ref()
-            .is_some_and(|flag| flag.load(Relaxed))
+        self.cancelled.as_ref().is_some_and(|it| it.is_set())
     }
 
     pub(super) fn elapsed(&self) -> Duration {

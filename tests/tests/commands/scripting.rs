@@ -225,6 +225,26 @@ fn a_follower_kills_a_script_on_the_leader() {
 }
 
 #[test]
+fn a_sole_member_kills_an_endless_script_that_follows_short_ones() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let node = start(temp.path(), 1, &[]).remove(0);
+    let (mut client, mut operator) = (node.client(), node.client());
+    operator.asks("CONFIG SET lua-time-limit 50", "OK");
+    let body = "local n = redis.call('incr', 'n') while n > 50 do end return n";
+    let sha = load(&mut client, body);
+    for n in 1..=50 {
+        assert_eq!(client.call(&["EVALSHA", &sha, "0"]), Reply::Int(n));
+    }
+    client.say(&format!("EVALSHA {sha} 0"));
+    until("the write is refused", || {
+        shown(&operator.call(&["SET", "k", "1"])) == "-BUSY"
+    });
+    operator.asks("SCRIPT KILL", "OK");
+    assert_error(client.receive().unwrap(), "killed by user");
+    assert_eq!(operator.call(&["GET", "n"]), Reply::bulk("50"));
+}
+
+#[test]
 fn a_full_disk_refuses_only_scripts_that_grow_the_data() {
     let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
     let mut node = start(temp.path(), 1, &[]).remove(0);

@@ -20,7 +20,7 @@ mod pipeline;
 mod scripts;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -151,6 +151,8 @@ pub(super) struct Proposer {
     in_flight: InFlight,
     parked: Parked,
     scripts: ScriptClock,
+    /// The scripts of the last entry that had any were short enough for the Raft thread.
+    has_short_scripts: AtomicBool,
     pipeline: Pipeline,
 }
 
@@ -202,6 +204,7 @@ impl Proposer {
             in_flight: InFlight::default(),
             parked: Parked::default(),
             scripts: ScriptClock::default(),
+            has_short_scripts: AtomicBool::new(false),
             pipeline: Pipeline::default(),
         }
     }

@@ -7,6 +7,7 @@
 //! after it return to the queue. If others depend on its end, it is cancelled and starts again alone.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kvd_core::planted;
@@ -28,6 +29,11 @@ use crate::scripting::{Allowance, ScriptContext};
 
 /// A batch that still runs this long after its entry began is slow.
 const SLOW_AFTER: Duration = Duration::from_millis(250);
+
+/// A sole member runs scripts on the Raft thread while those of one entry take less than the first
+/// time. That saves two wake-ups. After the second time they start again on a worker.
+const SHORT_TIME: Duration = Duration::from_millis(1);
+const IN_PLACE_TIME_MAX: Duration = Duration::from_millis(5);
 
 /// When the scripts of the next entry began, while they run.
 #[derive(Default)]
@@ -121,7 +127,7 @@ impl Proposer {
         began.elapsed()
     }
 
-    /// Runs the scripts on a worker. Leaves in `jobs` those that are in the entry, and requeues or
+    /// Runs the scripts. Leaves in `jobs` those that are in the entry, and requeues or
     /// answers the others. Also returns how long the scripts took. After that, `turn` is complete.
     pub(super) async fn prepare(
         &self,
@@ -244,7 +250,7 @@ impl Core {
         batch_time(limit) + 2 * limit
     }
 
-    /// Also returns how long the worker took to start and finish. `None` if it has panicked.
+    /// Also returns how long that took. `None` if the worker has panicked.
     async fn rehearse(
         &self,
         stamp: Stamp,
@@ -263,7 +269,9 @@ impl Core {
             self.machine.expiry_floor(),
             script_bytes_max(self.settings.limits.group_bytes_max),
         );
-        env::blocking(&*self.env.workers, move || {
+        let count = groups.len();
+        let run = move |control: &Control| {
+            let started = Instant::now();
             let allowance = Allowance {
                 bytes,
                 reserve: &|bytes| disk.spend(bytes),
@@ -279,15 +287,32 @@ impl Core {
                 stamp,
                 allowance,
                 entry_bytes: ENTRY_BYTES_MAX,
-                control: &control,
+                control,
             };
             let base = Base {
                 store: &store,
                 expiry_floor,
                 overlays: &overlays,
             };
-            (rehearsal.prepare(&base, &groups), began.elapsed())
-        })
-        .await
+            let prepared = rehearsal.prepare(&base, &groups);
+            (prepared, started.elapsed() < SHORT_TIME)
+        };
+        let has_short_scripts = &self.proposer.has_short_scripts;
+        // MONITOR would show the commands of a script twice if it started again.
+        let is_in_place = has_short_scripts.load(Relaxed)
+            && self.machine.applies_in_place()
+            && !self.audience.monitors().any();
+        let in_place = is_in_place
+            .then(|| run(&Control::until(began + IN_PLACE_TIME_MAX)))
+            .filter(|(prepared, _)| prepared.as_ref().is_ok_and(|it| it.groups.len() == count));
+        let (prepared, is_short) = match in_place {
+            Some(done) => done,
+            None => {
+                has_short_scripts.store(false, Relaxed);
+                env::blocking(&*self.env.workers, move || run(&control)).await?
+            }
+        };
+        has_short_scripts.store(is_short, Relaxed);
+        Some((prepared, began.elapsed()))
     }
 }

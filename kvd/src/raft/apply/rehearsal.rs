@@ -4,8 +4,6 @@
 //! that its effects will meet. The transaction usually ends as exactly what applying the entry gives,
 //! and is then kept for that (see `precomputed`).
 
-use std::sync::atomic::AtomicBool;
-use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -26,7 +24,7 @@ use super::precomputed::{Computed, Overlay};
 use super::prepared::{Guard, put_effects, within_once};
 use crate::access::Caller;
 use crate::raft::entry::{Group, GroupBuilder, Rule, Stamp};
-use crate::scripting::{Allowance, Effects, ScriptContext, Scripts};
+use crate::scripting::{Allowance, Cancellation, Effects, ScriptContext, Scripts};
 
 /// After this time, the batches not yet started wait for the next entry.
 const ENTRY_TIME: Duration = Duration::from_millis(50);
@@ -57,10 +55,18 @@ pub(crate) struct Control {
     /// How many batches have been started, and whether no further one may be.
     started: Mutex<(usize, bool)>,
     /// Aborts the running script. Its batch is left out of the result.
-    pub(crate) cancelled: Arc<AtomicBool>,
+    pub(crate) cancelled: Arc<Cancellation>,
 }
 
 impl Control {
+    /// One that cancels itself at `deadline`.
+    pub(crate) fn until(deadline: Instant) -> Self {
+        Control {
+            started: Mutex::default(),
+            cancelled: Arc::new(Cancellation::at(deadline)),
+        }
+    }
+
     /// Lets no batch start but the first. Returns how many take part.
     pub(crate) fn close(&self) -> usize {
         let mut started = self.started.lock().expect("no panic while held");
@@ -69,11 +75,11 @@ impl Control {
     }
 
     pub(crate) fn cancel(&self) {
-        self.cancelled.store(true, SeqCst);
+        self.cancelled.set();
     }
 
     pub(crate) fn is_cancelled(&self) -> bool {
-        self.cancelled.load(SeqCst)
+        self.cancelled.is_set()
     }
 
     /// Returns whether the next batch may run.

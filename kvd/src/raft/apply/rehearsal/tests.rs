@@ -201,3 +201,35 @@ fn only_the_writes_of_a_script_count_towards_its_replay() {
     assert!(write_time("for i = 1, 100 do redis.call('get', 'n') end").is_zero());
     assert!(!write_time("for i = 1, 100 do redis.call('incr', 'n') end").is_zero());
 }
+
+#[test]
+fn an_endless_script_is_left_out_at_the_deadline_of_its_rehearsal() {
+    let (leader, control) = (
+        executor(),
+        Control::until(Instant::now() + Duration::from_millis(5)),
+    );
+    let rehearsal = Rehearsal {
+        scripts: &Scripts::new(Duration::from_secs(20)),
+        context: ScriptContext {
+            audience: &Default::default(),
+            access: &Default::default(),
+            caller: None,
+        },
+        stamp: stamp(),
+        allowance: Allowance {
+            bytes: 1 << 20,
+            reserve: &|_| true,
+            cancelled: Some(&control.cancelled),
+        },
+        entry_bytes: 1 << 20,
+        control: &control,
+    };
+    let base = Base {
+        store: leader.store(),
+        expiry_floor: (0, 0),
+        overlays: &[],
+    };
+    let prepared = rehearsal.prepare(&base, &[script("while true do end")]);
+    let prepared = prepared.unwrap();
+    assert!(prepared.groups.is_empty() && prepared.computed.is_none());
+}
