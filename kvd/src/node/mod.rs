@@ -1,15 +1,19 @@
 //! A running member: owns its components, and handles proposals, reads, membership and shutdown.
 //!
-//! This is the server's only interface to consensus.
+//! [`Node`] is the server's only interface to consensus. It passes each call to a part of `services`.
 
 mod core;
+mod disk;
 pub(crate) mod error;
 mod lifecycle;
 mod membership;
 mod peer;
+mod port;
 mod read;
 mod report;
 mod scripts;
+mod services;
+mod setup;
 mod shards;
 mod time;
 mod timeouts;
@@ -18,204 +22,52 @@ mod upkeep;
 mod users;
 mod write;
 
-use std::path::Path;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::Arc;
 use std::time::Duration;
 
+use kvd_core::command::session::shard;
 use kvd_core::pubsub::Message;
+use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
-use kvd_core::storage::{Caps, Engine};
-use kvd_core::{crash_point, storage};
+use kvd_core::storage::{self, Caps};
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
-use self::core::{Core, Leadership};
+use self::core::Leadership;
 pub use self::error::StartError;
-use self::lifecycle::announce::Moved;
-use self::lifecycle::fence::Fence;
-use self::lifecycle::startup::Running;
+use self::lifecycle::Lifecycle;
 pub use self::membership::JOIN_INTENTS;
 #[doc(hidden)]
 pub use self::peer::fuzz_requests;
-use self::peer::port::PeerPort;
+use self::port::PeerPort;
 pub(crate) use self::read::spool::{ReplySpool, SpooledPiece};
+use self::services::{Resources, Services};
+pub use self::setup::{
+    ELECTION, HEARTBEAT, NodeMetrics, OnFatal, OpenEngine, OpenLog, Parts, Settings,
+};
 pub use self::types::{
     ConfigLimits, Early, JoinRequest, MemberStatus, ReadLevel, Reading, RedirectMode, Role, Status,
     Written,
 };
-use self::upkeep::budgets::Budgets;
-use self::upkeep::disk::DiskGuard;
 use crate::access::Access;
 use crate::config::Tuning;
-use crate::data_dir::{Addresses, DataDir, Stage};
-use crate::env::{Env, NodeScope};
+use crate::env::Watched as _;
 use crate::metrics::Metrics;
+use crate::metrics::shards::ShardsStatus;
+use crate::metrics::status::ClusterStatus;
+use crate::metrics::timing::Histogram;
 use crate::outcome;
 use crate::push::Audience;
 use crate::raft::entry::Group;
-use crate::raft::log::LogStore;
-use crate::raft::snapshot::spool::{SnapshotSource as _, Spool};
-use crate::raft::{Member, NodeId, log, transport};
+use crate::raft::snapshot::spool::Spool;
+use crate::raft::{Member, NodeId};
 use crate::routing::Routing;
 use crate::scripting::Scripts;
-
-/// The default interval between a leader's heartbeats.
-pub const HEARTBEAT: Duration = Tuning::HEARTBEAT;
-
-/// The default range of election timeouts.
-pub const ELECTION: (Duration, Duration) = (
-    Tuning::ELECTION_TIMEOUT,
-    Tuning::ELECTION_TIMEOUT.saturating_mul(2),
-);
-
-/// A node's settings.
-#[derive(Debug, Clone)]
-pub struct Settings {
-    /// The announced client address.
-    pub client_addr: String,
-    /// The announced Raft address.
-    pub raft_addr: String,
-    /// The node's name, until a cluster assigns another.
-    pub name: String,
-    /// How long commands wait for a leader.
-    pub hold: Duration,
-    /// How long an appended write may take to commit before its outcome counts as unknown.
-    pub write_timeout: Duration,
-    /// Size limits, checked before a command enters the log.
-    pub limits: ConfigLimits,
-    /// The bytes appended to the log that trigger a purge.
-    pub log_bytes_max: u64,
-    /// The size of the read cache, in bytes.
-    pub read_cache_bytes: usize,
-    /// The staleness bound of local reads, if any.
-    pub staleness_max: Option<Duration>,
-    /// Commands that grow the data are refused below this much free disk space. `None` means a
-    /// fraction of the disk's size.
-    pub free_bytes_min: Option<u64>,
-    /// The Raft addresses that a node without a cluster asks to join.
-    pub join: Vec<String>,
-}
-
-impl Settings {
-    fn addresses(&self) -> Addresses {
-        Addresses {
-            raft: self.raft_addr.clone(),
-            client: self.client_addr.clone(),
-        }
-    }
-
-    fn member(&self) -> Member {
-        Member {
-            name: self.name.clone(),
-            raft_addr: self.raft_addr.clone(),
-            client_addr: self.client_addr.clone(),
-        }
-    }
-}
-
-/// Opens the engine in a directory.
-pub type OpenEngine = Arc<dyn Fn(&Path) -> storage::Result<Arc<dyn Engine>> + Send + Sync>;
-
-/// Opens the log in a directory. This is [`LogStore::open`] except in simulations.
-pub type OpenLog = Arc<
-    dyn Fn(&Path, log::Identity, log::OnFatal) -> Result<LogStore, log::OpenError> + Send + Sync,
->;
-
-/// Called once when the node cannot continue: an exit code and one line.
-pub type OnFatal = Arc<dyn Fn(i32, &str) + Send + Sync>;
-
-/// A node's counters.
-#[derive(Debug, Default)]
-pub struct NodeMetrics {
-    entries: AtomicU64,
-    commands: AtomicU64,
-    leader_changes: AtomicU64,
-    clients: Arc<Metrics>,
-}
-
-impl NodeMetrics {
-    pub(in crate::node) fn entry(&self, commands: u64) {
-        self.entries.fetch_add(1, Ordering::Relaxed);
-        self.commands.fetch_add(commands, Ordering::Relaxed);
-    }
-}
 
 /// A running node; cheap to clone.
 #[derive(Clone)]
 pub struct Node {
-    shared: Arc<Shared>,
-}
-
-struct Shared {
-    tuning: Tuning,
-    budgets: Arc<Mutex<Budgets>>,
-    /// The newest feature level that the engine can store, once it has been opened.
-    storable_level: std::sync::OnceLock<u16>,
-    settings: Settings,
-    env: Env,
-    scope: Arc<NodeScope>,
-    runtime: tokio::runtime::Handle,
-    io: tokio::runtime::Handle,
-    open_engine: OpenEngine,
-    open_log: OpenLog,
-    fatal: OnFatal,
-    metrics: Arc<NodeMetrics>,
-    dir: Mutex<DataDir>,
-    fence: Fence,
-    disk: Arc<DiskGuard>,
-    /// The disk space needed by the last snapshot that did not fit, and when it was refused.
-    lacking: Mutex<Option<(u64, Instant)>>,
-    /// Announced addresses that the membership does not have yet.
-    moved: Arc<Moved>,
-    tls_addrs: peer::client_addrs::PeerAddrs,
-    sentinel_addrs: peer::client_addrs::PeerAddrs,
-    /// This node's subscribers and tracking clients.
-    audience: Arc<Audience>,
-    scripts: Arc<Scripts>,
-    access: Arc<Access>,
-    routing: Arc<Routing>,
-    /// Held while a peer's Pub/Sub messages are delivered.
-    publishing: Arc<tokio::sync::Mutex<()>>,
-    /// Held while an RDB file is written.
-    exporting: tokio::sync::Mutex<()>,
-    /// `None` while the node belongs to no cluster or is being adopted by one.
-    running: RwLock<Option<Running>>,
-    /// Gives the transport access to Raft.
-    slot: transport::RaftSlot,
-    auth: Arc<dyn transport::Auth>,
-    wire: transport::Limits,
-    /// A client's batch may have been proposed, so no other cluster may adopt the node.
-    used: AtomicBool,
-    /// Serializes lifecycle changes.
-    life: tokio::sync::Mutex<()>,
-    stopping: watch::Sender<bool>,
-    /// Raft has stopped, or is about to.
-    stopped: watch::Sender<bool>,
-}
-
-/// A node's settings and components.
-pub struct Parts {
-    /// Its settings.
-    pub settings: Settings,
-    /// Its locked data directory.
-    pub dir: DataDir,
-    /// Its environment.
-    pub doors: Env,
-    /// Raft's runtime, which nothing else may block.
-    pub raft_runtime: tokio::runtime::Handle,
-    /// The runtime for everything else.
-    pub io_runtime: tokio::runtime::Handle,
-    /// The state shared by its tasks.
-    pub scope: Arc<NodeScope>,
-    /// Opens its engine.
-    pub open_engine: OpenEngine,
-    /// Opens its log.
-    pub open_log: OpenLog,
-    /// Proves and checks the cluster's secret.
-    pub auth: Arc<dyn transport::Auth>,
-    /// Called when it cannot continue.
-    pub fatal: OnFatal,
+    lifecycle: Arc<Lifecycle>,
 }
 
 impl Node {
@@ -242,166 +94,67 @@ impl Node {
         tuning: Tuning,
         listener: Box<dyn crate::env::Listener>,
     ) -> Result<Self, StartError> {
-        let disk = DiskGuard::new(
-            parts.dir.path(),
-            parts.dir.engine(),
-            parts.settings.free_bytes_min,
-        );
-        let audience = Arc::<Audience>::default();
-        let shared = Arc::new(Shared {
-            scripts: Arc::new(Scripts::new(tuning.script_time_limit)),
-            access: Arc::default(),
-            routing: Arc::default(),
-            wire: timeouts::transport_limits(&tuning),
-            budgets: Arc::new(Mutex::new(Budgets::new(
-                &tuning,
-                parts.settings.read_cache_bytes,
-            ))),
-            tuning,
-            storable_level: Default::default(),
-            settings: parts.settings,
-            env: parts.doors,
-            scope: parts.scope,
-            runtime: parts.raft_runtime,
-            io: parts.io_runtime,
-            open_engine: parts.open_engine,
-            open_log: parts.open_log,
-            fatal: parts.fatal,
-            metrics: Arc::default(),
-            fence: Fence::load(parts.dir.path()),
-            dir: Mutex::new(parts.dir),
-            disk: Arc::new(disk),
-            lacking: Mutex::default(),
-            moved: Arc::default(),
-            tls_addrs: Default::default(),
-            sentinel_addrs: Default::default(),
-            audience,
-            publishing: Arc::default(),
-            exporting: Default::default(),
-            running: RwLock::new(None),
-            slot: transport::RaftSlot::default(),
-            auth: parts.auth,
-            used: AtomicBool::new(false),
-            life: tokio::sync::Mutex::new(()),
-            stopping: watch::Sender::new(false),
-            stopped: watch::Sender::new(false),
-        });
-        let sampler = Metrics::sample_rates(Arc::downgrade(&shared.metrics.clients));
-        shared.scope.spawn_on(&shared.io, sampler);
-        let node = Node { shared };
-        if node.identity().addresses.is_none() {
-            let addresses = node.shared.settings.addresses();
-            node.shared
-                .dir
-                .lock()
-                .expect("no panic while held")
-                .update(|identity| identity.addresses = Some(addresses))?;
-        }
-        let identity = node.identity();
-        crash_point!("addresses_noted");
-        let member_of_one = identity.cluster != 0 && identity.stage != Stage::Removed;
-        if let Some(reason) = node.shared.fence.reason() {
-            tracing::error!("{reason}");
-        } else if member_of_one {
-            node.open().await?;
-        } else {
-            let then = match identity.stage {
-                Stage::Removed => "it was removed from its cluster; start it on an empty directory",
-                _ => "it serves nothing until it joins one",
-            };
-            tracing::warn!("this node belongs to no cluster: {then}");
-        }
-        node.serve_peers(listener);
-        if identity.stage == Stage::Joining && !node.shared.settings.join.is_empty() {
-            let members = node.shared.settings.join.clone();
-            let asking = node.clone().ask_to_join(members);
-            node.shared.scope.spawn_on(&node.shared.io, asking);
-        } else if identity.stage == Stage::Joining && !node.tuning().bootstrap_peers.is_empty() {
-            let members = node.tuning().bootstrap_peers.clone();
-            let bootstrap = node.clone().bootstrap_with(members);
-            node.shared.scope.spawn_on(&node.shared.io, bootstrap);
-        }
-        Ok(node)
+        let lifecycle = Arc::new(Lifecycle::new(parts, tuning));
+        let (setup, metrics) = (&lifecycle.setup, &lifecycle.resources.metrics);
+        let sampler = Metrics::sample_rates(Arc::downgrade(&metrics.clients));
+        setup.scope.spawn_on(&setup.io_runtime, sampler);
+        let port = Arc::new(PeerPort::new(lifecycle.clone()));
+        lifecycle.start(listener, port).await?;
+        Ok(Node { lifecycle })
     }
 
     /// Begins a graceful stop; [`stopping`](Self::stopping) notifies all waiters.
     pub fn shutdown(&self) {
-        self.shared.stopping.send_replace(true);
+        self.lifecycle.stopping.send_replace(true);
     }
 
     /// Becomes true when a shutdown is requested.
     pub fn stopping(&self) -> watch::Receiver<bool> {
-        self.shared.stopping.subscribe()
+        self.lifecycle.stopping.subscribe()
     }
 
     /// Transfers leadership to another member, if this one leads and there is one.
     pub async fn step_down(&self) {
-        let Ok(core) = self.core() else { return };
-        if matches!(core.leadership(), Leadership::Mine { .. }) && core.status().members.len() > 1 {
-            match core.hand_over(None).await {
-                Ok(()) => tracing::info!("leadership handed over"),
-                Err(reason) => tracing::warn!(%reason, "leadership transfer failed"),
-            }
+        if let Some(core) = self.lifecycle.core() {
+            core.step_down().await;
         }
     }
 
     /// Simulates a crash: drops everything without syncing, after the tasks have ended.
     pub fn abandon(&self) {
-        let running = self.shared.running.write();
-        drop(running.expect("no panic while held").take());
-        self.shared.slot.set(None);
+        self.lifecycle.abandon();
     }
 
     /// Makes everything durable, and stops Raft.
     pub async fn stop(&self) {
-        let running = self
-            .shared
-            .running
-            .write()
-            .expect("no panic while held")
-            .take();
-        self.shared.stopped.send_replace(true);
-        self.shared.scripts.running.abort_all();
-        if let Some(running) = running
-            && let Err(error) = running.end().await
-        {
-            tracing::error!(%error, "cannot sync the engine at shutdown");
-        }
-        // A lifecycle change may still be running.
-        if let Ok(_one) = self.shared.life.try_lock() {
-            { self.shared.dir.lock().expect("no panic while held") }.let_go();
-        }
+        self.lifecycle.stop().await;
     }
 
     /// The tuning that the node was started with.
     pub fn tuning(&self) -> &Tuning {
-        &self.shared.tuning
+        &self.lifecycle.setup.tuning
     }
 
     /// The most clients that leave enough file descriptors for the log, the engine and peers.
     pub(crate) fn client_capacity(&self) -> usize {
-        let log_files = crate::raft::log::open_files_max(self.shared.settings.log_bytes_max);
+        let log_files =
+            crate::raft::log::open_files_max(self.lifecycle.setup.settings.log_bytes_max);
         crate::env::DescriptorBudget::current().clients(log_files)
     }
 
     /// The counters of this node's server.
     pub(crate) fn client_metrics(&self) -> &Arc<Metrics> {
-        &self.shared.metrics.clients
+        &self.resources().metrics.clients
     }
 
     /// This node's identity.
     pub fn identity(&self) -> crate::data_dir::Identity {
-        self.shared
-            .dir
-            .lock()
-            .expect("no panic while held")
-            .identity()
-            .clone()
+        self.lifecycle.identity()
     }
 
     /// Sizes that are checked before a command enters the log.
     pub fn limits(&self) -> ConfigLimits {
-        self.shared.settings.limits
+        self.lifecycle.setup.settings.limits
     }
 
     /// Proposes a batch. A follower forwards it, and it is held while there is no leader. `early`
@@ -411,14 +164,11 @@ impl Node {
     ///
     /// One error for every command of the batch; its prefix gives the outcome.
     pub async fn propose(&self, group: Group, early: Option<Early>) -> Result<Written, Reply> {
-        // Set this before looking up the core: adoption checks the flag after it has withdrawn the
-        // core.
         if !group.is_internal() {
-            self.core()?.check_commands(&group)?;
-            self.shared.used.store(true, Ordering::SeqCst);
+            self.serving()?.levels.check_commands(&group)?;
+            self.lifecycle.mark_used();
         }
-        let core = self.core()?;
-        let written = core.proposer.propose(&core, group).await?;
+        let written = self.serving()?.proposer.propose(group).await?;
         if let Some(early) = early {
             early(&written.replies);
         }
@@ -427,7 +177,7 @@ impl Node {
 
     /// Refuses the command `name` unless the cluster has feature level `level`.
     pub(crate) async fn await_level(&self, name: &str, level: u16) -> Result<(), Reply> {
-        self.core()?.await_level(name, level).await
+        self.serving()?.levels.await_level(name, level).await
     }
 
     /// A consistent view at the freshness of `level`. A local view includes at least entry `after`.
@@ -436,8 +186,7 @@ impl Node {
     ///
     /// `CLUSTERDOWN` when no leader confirms in time, `LOADING`, `NOCLUSTER`.
     pub async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {
-        let core = self.core()?;
-        let reading = core.barrier.read(&core, level, after).await;
+        let reading = self.serving()?.barrier.read(level, after).await;
         reading.map_err(|error| match level {
             ReadLevel::Linearizable if error == outcome::cluster_down() => {
                 outcome::no_read_quorum()
@@ -449,8 +198,8 @@ impl Node {
     /// Waits until a majority confirms a leader, or this node belongs to no cluster.
     pub(crate) async fn await_quorum(&self) {
         // The node may join another cluster meanwhile.
-        while let Ok(core) = self.core()
-            && timeout(core.peer_timeout(), core.barrier.round(&core))
+        while let Ok(services) = self.serving()
+            && timeout(services.core.peer_timeout(), services.barrier.round())
                 .await
                 .is_err()
         {}
@@ -462,29 +211,29 @@ impl Node {
     ///
     /// As for [`propose`](Self::propose).
     pub async fn tick(&self) -> Result<(), Reply> {
-        self.core()?.tick().await
+        self.serving()?.ticker.tick().await
     }
 
     /// This node's subscribers and tracking clients.
     pub fn audience(&self) -> &Audience {
-        &self.shared.audience
+        &self.resources().audience
     }
 
     /// Publishes a message on all members without waiting for them. Returns the number of local
     /// receivers.
     pub fn publish(&self, message: Message) -> usize {
-        let heard = self.shared.audience.topics.publish(&message);
-        if let Ok(core) = self.core()
-            && (core.has_peers() || core.routing.any())
+        let heard = self.resources().audience.topics.publish(&message);
+        if let Ok(services) = self.serving()
+            && (services.core.has_peers() || self.routing().any())
         {
-            core.published.add(message);
+            services.publisher.add(message);
         }
         heard
     }
 
     /// Whether a point read may run on an I/O thread.
     pub fn reads_are_fast(&self) -> bool {
-        self.core().is_ok_and(|core| {
+        self.lifecycle.core().is_some_and(|core| {
             let store = core.machine.store();
             store.engine().caps().contains(Caps::FAST_READ)
         })
@@ -492,22 +241,30 @@ impl Node {
 
     /// Raft's runtime, if this node is the leader.
     pub fn leading_runtime(&self) -> Option<tokio::runtime::Handle> {
-        let core = self.core().ok()?;
-        matches!(core.leadership(), Leadership::Mine { .. }).then(|| core.runtime.clone())
+        let core = self.lifecycle.core()?;
+        matches!(core.leadership(), Leadership::Mine { .. })
+            .then(|| self.lifecycle.setup.raft_runtime.clone())
     }
 
     /// The leader, when that is another node.
     pub fn redirect(&self) -> Option<Member> {
-        Some(self.other_leader()?.1)
+        Some(self.lifecycle.core()?.other_leader()?.1)
     }
 
-    fn other_leader(&self) -> Option<(NodeId, Member)> {
-        let core = self.core().ok()?;
-        match core.leadership() {
-            // Do not redirect to a dead leader; wait for the next one.
-            Leadership::Other { term, id, member } if core.hears_leader(term) => Some((id, member)),
-            _ => None,
-        }
+    /// The leader's [client address](Self::client_addr), when that is known to be another node.
+    pub(crate) fn redirect_addr(&self, tls: bool) -> Option<String> {
+        let (id, member) = self.lifecycle.core()?.other_leader()?;
+        self.client_addr(id, &member, tls)
+    }
+
+    /// Where a member serves TLS clients, or else plain ones; `None` if it has no such port.
+    pub(crate) fn client_addr(&self, id: NodeId, member: &Member, tls: bool) -> Option<String> {
+        self.resources().addrs.client_addr(id, member, tls)
+    }
+
+    /// Where a member serves as a Sentinel; `None` if it has no such port.
+    pub(crate) fn sentinel_addr(&self, id: NodeId, member: &Member) -> Option<String> {
+        self.resources().addrs.sentinel_addr(id, member)
     }
 
     /// The node's status, with the leader's view of the members.
@@ -516,78 +273,78 @@ impl Node {
     ///
     /// `CLUSTERDOWN` when there is no leader for `hold`, `NOCLUSTER`.
     pub async fn topology(&self, hold: Duration) -> Result<Status, Reply> {
-        let core = self.core()?;
+        let core = &self.serving()?.core;
         let status = core
             .topology(hold)
             .await
             .ok_or_else(outcome::cluster_down)?;
-        self.learn_addrs(&core, &status).await;
+        self.resources().addrs.learn_addrs(core, &status).await;
         Ok(status)
     }
 
     /// The cluster's feature level, as far as this node has applied the log.
     pub(crate) fn feature_level(&self) -> u16 {
-        self.shared
+        self.lifecycle
             .core()
             .map_or(kvd_core::level::FIRST_LEVEL, |core| core.feature_level())
     }
 
     /// The members that the leader cannot reach; `None` if it does not answer.
     pub(crate) async fn absent_members(&self) -> Option<Vec<NodeId>> {
-        let core = self.core().ok()?;
+        let core = self.lifecycle.core()?;
         core.leaders_absent(&core.status()).await
     }
 
     /// Reports a failed engine read, which may stop the node.
     pub fn engine_failed(&self, error: &storage::Error) {
-        if let Ok(core) = self.core() {
+        if let Some(core) = self.lifecycle.core() {
             core.engine_failed(error);
         }
     }
 
     /// Sets replicated time to the voters' wall clocks, even backwards.
     pub(crate) async fn reset_time(&self) -> Reply {
-        let reset = async { self.core()?.reset_time().await };
+        let reset = async { self.serving()?.ticker.reset_time().await };
         reset.await.err().unwrap_or(Reply::Ok)
     }
 
     /// Adds a member.
     pub async fn join(&self, request: JoinRequest) -> Reply {
-        match self.core() {
-            Ok(core) => core.join(request).await,
+        match self.serving() {
+            Ok(services) => services.membership.join(request).await,
             Err(reply) => reply,
         }
     }
 
     /// Removes a member.
     pub async fn leave(&self, name: String) -> Reply {
-        match self.core() {
-            Ok(core) => core.leave(name).await,
+        match self.serving() {
+            Ok(services) => services.membership.leave(name).await,
             Err(reply) => reply,
         }
     }
 
     /// Compares all members' contents after one entry of the log.
     pub async fn compare(&self) -> Reply {
-        match self.core() {
-            Ok(core) => core.compare().await,
+        match self.serving() {
+            Ok(services) => report::compare::compare(&services.core, &services.proposer).await,
             Err(reply) => reply,
         }
     }
 
     /// Transfers leadership to a member, or to the most suitable one.
     pub async fn transfer(&self, to: Option<NodeId>) -> Reply {
-        match self.core() {
-            Ok(core) => core.transfer(to).await,
+        match self.serving() {
+            Ok(services) => services.membership.transfer(to).await,
             Err(reply) => reply,
         }
     }
 
     /// Waits up to `patience` until `wanted` members besides the leader have the entry at `index`,
-    /// and returns how many do; `None` if this node belongs to no cluster.
+    /// and returns how many do; 0 if this node belongs to no cluster.
     pub async fn replicas(&self, index: u64, wanted: u64, patience: Option<Duration>) -> u64 {
-        match self.core() {
-            Ok(core) => core.replicas(index, wanted, patience).await,
+        match self.serving() {
+            Ok(services) => read::replicas::replicas(&services.core, index, wanted, patience).await,
             Err(_) => 0,
         }
     }
@@ -598,29 +355,19 @@ impl Node {
     ///
     /// `CLUSTERDOWN` if no leader confirms in time, or an error if the disk failed.
     pub async fn backup(&self) -> Result<(u64, Spool), Reply> {
-        let core = self.core()?;
-        drop(core.barrier.read(&core, ReadLevel::Linearizable, 0).await?);
-        match core.machine.spool().await {
-            Ok((meta, spool)) => Ok((meta.last_log_id.map_or(0, |id| id.index), spool)),
-            Err(error) => {
-                tracing::error!(%error, "a backup could not be written");
-                Err(Reply::error(format!(
-                    "ERR the backup could not be written: {error}"
-                )))
-            }
-        }
+        self.serving()?.exporter.backup().await
     }
 
     /// The node's state.
     pub fn status(&self) -> Status {
-        match self.core() {
-            Ok(core) => core.status(),
+        match self.serving() {
+            Ok(services) => services.core.status(),
             Err(_) => {
                 let identity = self.identity();
                 Status {
                     id: identity.node,
                     cluster: identity.cluster,
-                    member: self.shared.settings.member(),
+                    member: self.lifecycle.setup.settings.member(),
                     role: Role::Outside,
                     leader: None,
                     term: 0,
@@ -631,7 +378,7 @@ impl Node {
                     snapshot: 0,
                     purged: 0,
                     loading: false,
-                    disk_full: self.shared.disk.is_below(),
+                    disk_full: self.resources().disk.is_below(),
                     expired: 0,
                 }
             }
@@ -647,71 +394,180 @@ impl Node {
         let (name, value) = option
             .split_once('=')
             .ok_or_else(|| "argument must be name=value".to_owned())?;
-        let core = self
-            .core()
-            .map_err(|_| "the engine is not open".to_owned())?;
+        let core = self.lifecycle.core().ok_or("the engine is not open")?;
         let engine = core.machine.store().engine().clone();
         engine
             .set_option(name, value)
             .map_err(|error| error.to_string())
     }
 
-    fn core(&self) -> Result<Arc<Core>, Reply> {
-        self.shared.core().ok_or_else(|| {
-            if let Some(reason) = self.shared.fence.reason() {
-                return Reply::error(format!("NOCLUSTER {reason}"));
-            }
-            let dir = self.shared.dir.lock().expect("no panic while held");
-            match dir.identity().stage {
-                Stage::Removed => outcome::removed(),
-                _ => outcome::no_cluster(),
-            }
+    /// Bootstraps a cluster of one on a node that has no cluster, and replies with its id.
+    pub async fn found(&self) -> Reply {
+        self.lifecycle.bootstrap().await
+    }
+
+    /// Asks the members at these Raft addresses to add this node, if it has no cluster. Returns the
+    /// first definite reply.
+    pub async fn enter(&self, members: Vec<String>) -> Reply {
+        self.lifecycle.enter(members).await
+    }
+
+    /// The lines of INFO's `# Backend`.
+    pub fn backend_info(&self) -> Vec<(String, String)> {
+        self.serving().map_or(Vec::new(), |services| {
+            report::backend::backend_info(&services.core, &services.compactor, self.memory_budget())
         })
     }
 
-    /// Opens the log and the state, and starts Raft on them.
-    async fn open(&self) -> Result<(), StartError> {
-        let gate = Arc::new(PeerPort { node: self.clone() });
-        let running = self.shared.open(gate).await?;
-        *self.shared.running.write().expect("no panic while held") = Some(running);
-        self.impose_budgets();
-        Ok(())
-    }
-
-    fn serve_peers(&self, listener: Box<dyn crate::env::Listener>) {
-        let shared = self.shared.clone();
-        let port = Arc::new(PeerPort { node: self.clone() });
-        let context = Arc::new(shared.context(port.clone()));
-        let service = transport::Service::new(context, shared.slot.clone(), port.clone(), port);
-        // Serve until Raft has stopped, not only until shutdown begins: a leader that transfers
-        // leadership must hear from its successor.
-        let mut stopped = self.shared.stopped.subscribe();
-        // A socket is bound to the runtime that accepted it.
-        shared.scope.spawn_on(&shared.runtime, async move {
-            let stop = async {
-                // The node owns the sender, so this cannot fail.
-                drop(stopped.wait_for(|stopped| *stopped).await);
-            };
-            transport::serve(service, listener, stop).await;
-        });
-    }
-}
-
-impl Shared {
-    fn core(&self) -> Option<Arc<Core>> {
-        let running = self.running.read().expect("no panic while held");
-        running.as_ref().map(|running| running.core.clone())
-    }
-
-    fn context(&self, gate: Arc<PeerPort>) -> transport::Context {
-        transport::Context {
-            net: self.env.net.clone(),
-            gate,
-            auth: self.auth.clone(),
-            limits: self.wire.clone(),
-            io: self.io.clone(),
-            raft: self.runtime.clone(),
-            workers: self.env.workers.clone(),
+    /// The lines of INFO's `# Raft`.
+    pub fn raft_info(&self) -> Vec<(String, String)> {
+        let Resources {
+            disk,
+            addrs,
+            metrics,
+            ..
+        } = self.resources();
+        let mut lines = report::info::raft_info(&self.status(), disk, addrs, metrics);
+        if let Ok(services) = self.serving() {
+            lines.extend(report::info::member_info(&services.core, &services.levels));
         }
+        lines
+    }
+
+    /// The archive's fields of INFO's `# Persistence`.
+    pub(crate) fn archive_info(&self) -> Vec<(&'static str, String)> {
+        let services = self.lifecycle.services();
+        let status = services.and_then(|it| Some(it.archiver.as_ref()?.status()));
+        report::info::archive_info(self.tuning().archive.as_ref(), status)
+    }
+
+    /// The fields of INFO's `# Shards`; none in a cluster without shards.
+    pub(crate) fn shards_info(&self) -> Vec<(String, String)> {
+        let info = |status| report::shards::shards_info(&status, self.routing());
+        self.shards_status().map_or(Vec::new(), info)
+    }
+
+    /// From what the node has last heard; `None` without shards.
+    pub(crate) fn shards_status(&self) -> Option<ShardsStatus> {
+        self.lifecycle.services()?.shard.last_status()
+    }
+
+    /// Checks that a linearizable read would succeed now. The error reveals no names or addresses.
+    pub(crate) async fn check_ready(&self) -> Result<(), &'static str> {
+        if self.lifecycle.stopping.current() {
+            return Err("stopping");
+        }
+        let services = self.lifecycle.services().ok_or("no cluster")?;
+        // A restored copy is fenced too, but waits for an operator who must be able to reach it.
+        if self.routing().shared().is_some_and(|it| it.is_replaced) {
+            return Err("replaced");
+        }
+        services.reporter.check_ready().await
+    }
+
+    /// Asks all members for their state. Takes at most three seconds.
+    pub(crate) async fn cluster_status(&self) -> ClusterStatus {
+        match self.serving() {
+            Ok(services) => services.reporter.cluster_status(self.shards_status()).await,
+            Err(_) => report::health::without_cluster(self.identity()),
+        }
+    }
+
+    /// The latencies of the write phases fsync, quorum, apply and engine.
+    pub(crate) fn phase_latencies(&self) -> [Histogram; 4] {
+        self.lifecycle.core().map_or_else(Default::default, |core| {
+            let phases = core.log.phases();
+            [&phases.fsync, &phases.quorum, &phases.apply, &phases.engine].map(Histogram::of)
+        })
+    }
+
+    #[doc(hidden)]
+    pub fn routing(&self) -> &Arc<Routing> {
+        &self.resources().routing
+    }
+
+    /// Executes a SHARD command. It goes on if the client disconnects.
+    pub(crate) async fn shard(&self, command: shard::Request) -> Reply {
+        let shard = match self.serving() {
+            Ok(services) => services.shard.clone(),
+            Err(reply) => return reply,
+        };
+        let work = async move { shard.execute(command).await };
+        self.lifecycle.detached(work).await
+    }
+
+    pub(crate) fn scripts(&self) -> Arc<Scripts> {
+        self.resources().scripts.clone()
+    }
+
+    pub(crate) async fn kill_script(&self, function: bool) -> Reply {
+        let core = self.lifecycle.core();
+        scripts::kill_script(core.as_deref(), &self.resources().scripts, function).await
+    }
+
+    pub(crate) fn access(&self) -> Arc<Access> {
+        self.resources().access.clone()
+    }
+
+    pub(crate) async fn confirm_users(&self) -> Result<(), Reply> {
+        self.serving()?.users.confirm_in_time().await
+    }
+
+    pub(crate) async fn refresh_users(&self) {
+        if let Ok(services) = self.serving() {
+            services.users.refresh().await;
+        }
+    }
+
+    pub(crate) async fn spread_users(&self, index: u64) {
+        if let Ok(services) = self.serving() {
+            services.users.spread(index).await;
+        }
+    }
+
+    pub(crate) async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply> {
+        self.serving()?.exporter.export(options).await
+    }
+
+    pub(crate) async fn guarded_backup(&self) -> Result<(u64, Spool), Reply> {
+        self.serving()?.exporter.guarded_backup().await
+    }
+
+    pub(crate) async fn compact_engine(&self) -> Reply {
+        match self.serving() {
+            Ok(services) => services.compactor.compact().await,
+            Err(reply) => reply,
+        }
+    }
+
+    /// Gives the archive of a stopping leader a moment to catch up.
+    #[doc(hidden)]
+    pub async fn flush_archive(&self) {
+        if let Some(archiver) = self.lifecycle.services().and_then(|it| it.archiver.clone()) {
+            archiver.flush().await;
+        }
+    }
+
+    pub(crate) fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration) {
+        self.resources().budgets().set(maxmemory, recovery_target);
+        self.lifecycle.impose_budgets();
+    }
+
+    /// The memory budget in effect, in bytes.
+    pub(crate) fn memory_budget(&self) -> usize {
+        self.resources().budgets().memory()
+    }
+
+    pub(crate) fn reply_spool(&self) -> ReplySpool {
+        let Resources { dir, disk, .. } = self.resources();
+        ReplySpool::new(dir.lock().path().to_owned(), disk.clone())
+    }
+
+    fn serving(&self) -> Result<Arc<Services>, Reply> {
+        self.lifecycle.serving()
+    }
+
+    fn resources(&self) -> &Resources {
+        &self.lifecycle.resources
     }
 }

@@ -1,18 +1,15 @@
-//! Heartbeats, and the timeouts that follow from the election timeout.
+//! The timeouts that follow from the election timeout.
 //!
 //! openraft drops a heartbeat's reply that takes longer than its heartbeat interval, so a short
 //! interval limits the round trip between members. kvd therefore gives openraft the longest interval
 //! that it accepts, as the deadline, and triggers heartbeats at the configured interval itself.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use kvd_core::planted;
 use openraft::{Config, SnapshotPolicy};
-use tokio::time::sleep;
 
-use super::StartError;
-use super::core::{Core, Leadership};
+use super::error::StartError;
 use crate::config::Tuning;
 use crate::raft::transport;
 
@@ -59,39 +56,6 @@ pub(super) fn transport_limits(tuning: &Tuning) -> transport::Limits {
     }
 }
 
-fn peer_timeout(tuning: &Tuning) -> Duration {
+pub(super) fn peer_timeout(tuning: &Tuning) -> Duration {
     (4 * tuning.election_timeout).max(Duration::from_secs(1))
-}
-
-impl Core {
-    /// How long a member may take to answer a small request, connecting included.
-    pub(super) fn peer_timeout(&self) -> Duration {
-        peer_timeout(&self.tuning)
-    }
-
-    /// How long a leader counts as alive after its last contact.
-    pub(super) fn leader_lease(&self) -> Duration {
-        2 * self.tuning.election_timeout
-    }
-
-    /// Whether the apply worker is behind because of the writes of a slow script.
-    pub(super) fn is_in_long_apply(&self) -> bool {
-        self.machine.is_in_long_apply(self.script_wait_max())
-    }
-
-    /// The longest round trip that leaves a vote time for its fsync within the election timeout.
-    pub(super) fn round_trip_max(&self) -> Duration {
-        self.tuning.election_timeout * 3 / 4
-    }
-
-    /// Sends heartbeats while this node leads other members.
-    pub(super) async fn run_heartbeats(self: Arc<Self>) {
-        loop {
-            sleep(self.tuning.heartbeat).await;
-            let leads = matches!(self.leadership(), Leadership::Mine { .. });
-            if leads && self.has_peers() && self.raft.trigger().heartbeat().await.is_err() {
-                return;
-            }
-        }
-    }
 }

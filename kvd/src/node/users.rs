@@ -5,6 +5,7 @@
 //! that may have missed one fetches the users from the leader.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -14,9 +15,9 @@ use kvd_core::level::OPERATIONS_LEVEL;
 use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Node;
 use super::core::{Core, Leadership};
 use super::peer::{Request, Response};
+use super::read::Barrier;
 use crate::access::{Access, Freshness};
 use crate::outcome;
 use crate::raft::{Member, NodeId};
@@ -32,72 +33,81 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-impl Node {
-    pub(crate) fn access(&self) -> Arc<Access> {
-        self.shared.access.clone()
+/// Keeps `access` current.
+pub(super) struct Users {
+    core: Arc<Core>,
+    barrier: Arc<Barrier>,
+    access: Arc<Access>,
+    /// The last attempt to confirm the users has timed out.
+    is_unavailable: AtomicBool,
+}
+
+impl Users {
+    pub(super) fn new(core: Arc<Core>, barrier: Arc<Barrier>, access: Arc<Access>) -> Self {
+        Users {
+            core,
+            barrier,
+            access,
+            is_unavailable: AtomicBool::new(false),
+        }
     }
 
     /// Waits, as a write waits for a leader, until the users include every acknowledged change.
-    pub(crate) async fn confirm_users(&self) -> Result<(), Reply> {
-        let core = self.core()?;
-        timeout(core.settings.hold, core.confirm_users())
+    pub(super) async fn confirm_in_time(&self) -> Result<(), Reply> {
+        timeout(self.core.settings.hold, self.confirm())
             .await
             .map_err(|_| outcome::cluster_down())
     }
 
     /// Tries briefly to confirm the users. After a failure, no call waits until a leader is back.
-    pub(crate) async fn refresh_users(&self) {
-        let Ok(core) = self.core() else { return };
-        let patience = match core.access.directory().freshness {
+    pub(super) async fn refresh(&self) {
+        let patience = match self.access.directory().freshness {
             Freshness::Current => REFRESH_TIME,
-            _ if core.users_unavailable.load(Relaxed) => return,
+            _ if self.is_unavailable.load(Relaxed) => return,
             _ => REFRESH_TIME_WITHOUT_CONTACT,
         };
-        if timeout(patience, core.confirm_users()).await.is_err() {
-            core.users_unavailable.store(true, Relaxed);
-            core.access.set_freshness(Freshness::Stale);
+        if timeout(patience, self.confirm()).await.is_err() {
+            self.is_unavailable.store(true, Relaxed);
+            self.access.set_freshness(Freshness::Stale);
         }
     }
 
     /// Waits until the reachable members enforce the change at `index`, and would after a restart.
-    pub(crate) async fn spread_users(&self, index: u64) {
-        let Ok(core) = self.core() else { return };
-        if !core.persist_commit(index).await {
-            self.refresh_users().await;
+    pub(super) async fn spread(&self, index: u64) {
+        if !self.persist_commit(index).await {
+            self.refresh().await;
         }
-        let members = core.members();
-        let others = members.iter().filter(|(id, _)| *id != core.id);
-        join_all(others.map(|(id, member)| core.push_users(*id, member, index))).await;
+        let members = self.core.members();
+        let others = members.iter().filter(|(id, _)| *id != self.core.id);
+        join_all(others.map(|(id, member)| self.push(*id, member, index))).await;
     }
-}
 
-impl Core {
     /// Confirms the users at startup, and after each loss of the leader.
-    pub(super) async fn run_users(self: Arc<Self>) {
+    pub(super) async fn run(self: Arc<Self>) {
         loop {
             self.access.notice_pause();
-            self.renew_users();
-            if !self.has_leader() {
+            self.renew();
+            if !self.core.has_leader() {
                 self.access.set_freshness(Freshness::Stale);
             }
             if self.access.directory().freshness != Freshness::Current {
-                self.confirm_users().await;
+                self.confirm().await;
             }
             sleep(CHECK_INTERVAL).await;
         }
     }
 
     /// A change is acknowledged without this node only after it has been silent for the peer timeout.
-    fn renew_users(&self) {
-        self.access.renew(self.peer_timeout() * 3 / 4);
+    fn renew(&self) {
+        self.access.renew(self.core.peer_timeout() * 3 / 4);
     }
 
     /// Retries until a leader answers.
-    pub(super) async fn confirm_users(&self) {
-        let mut leadership = self.leadership_changes();
+    pub(super) async fn confirm(&self) {
+        let mut leadership = self.core.leadership_changes();
         loop {
             let attempt = async {
-                let fetched = self.fetch_users().await;
+                let fetched = self.fetch().await;
                 if fetched.is_none() {
                     sleep(RETRY_AFTER).await;
                 }
@@ -109,18 +119,18 @@ impl Core {
                 _ = leadership.changed() => {}
             }
         }
-        self.users_unavailable.store(false, Relaxed);
-        self.renew_users();
+        self.is_unavailable.store(false, Relaxed);
+        self.renew();
         self.access.set_freshness(Freshness::Current);
     }
 
-    async fn fetch_users(&self) -> Option<()> {
-        let Leadership::Other { id, member, .. } = self.leadership() else {
+    async fn fetch(&self) -> Option<()> {
+        let Leadership::Other { id, member, .. } = self.core.leadership() else {
             return self.catch_up_as_leader().await;
         };
         // An older leader would not understand the request, and its cluster cannot have users.
-        if self.feature_level() < OPERATIONS_LEVEL {
-            let leader = self.peers.identify(id, &member.raft_addr).await.ok()?;
+        if self.core.feature_level() < OPERATIONS_LEVEL {
+            let leader = self.core.peers.identify(id, &member.raft_addr).await.ok()?;
             if leader.feature_level < OPERATIONS_LEVEL.into() {
                 return Some(());
             }
@@ -128,8 +138,8 @@ impl Core {
         let request = Request::FetchUsers {
             known: self.access.directory().users.version,
         };
-        let deadline = Instant::now() + self.settings.write_timeout;
-        match self.ask(id, &member, &request, deadline).await.ok()? {
+        let deadline = Instant::now() + self.core.settings.write_timeout;
+        match self.core.ask(id, &member, &request, deadline).await.ok()? {
             Response::Reply(Reply::Null) => Some(()),
             Response::Reply(Reply::Bulk(stored)) => self.access.install(stored).ok(),
             _ => None,
@@ -137,8 +147,9 @@ impl Core {
     }
 
     async fn catch_up_as_leader(&self) -> Option<()> {
-        let point = self.barrier.confirm(self, None).await?;
-        self.applied(point.index, Instant::now() + self.peer_timeout())
+        let point = self.barrier.confirm(None).await?;
+        self.core
+            .applied(point.index, Instant::now() + self.core.peer_timeout())
             .await
             .map(drop)
     }
@@ -153,19 +164,20 @@ impl Core {
     }
 
     /// Sends the users, if there are any. A member that misses them fetches them later.
-    pub(super) async fn push_users(&self, id: NodeId, member: &Member, index: u64) {
+    pub(super) async fn push(&self, id: NodeId, member: &Member, index: u64) {
         let stored = self.access.directory().users.stored.clone();
         if !stored.is_empty() {
-            let deadline = Instant::now() + self.peer_timeout();
+            let deadline = Instant::now() + self.core.peer_timeout();
             drop(
-                self.ask(id, member, &Request::PushUsers { index, stored }, deadline)
+                self.core
+                    .ask(id, member, &Request::PushUsers { index, stored }, deadline)
                     .await,
             );
         }
     }
 
     /// Answers [`Request::PushUsers`].
-    pub(super) async fn receive_users(&self, index: u64, stored: Bytes) -> Response {
+    pub(super) async fn receive(&self, index: u64, stored: Bytes) -> Response {
         match self.access.install(stored).is_ok() && self.persist_commit(index).await {
             true => Response::Reply(Reply::Ok),
             false => Response::Unknown,
@@ -175,7 +187,7 @@ impl Core {
     /// Makes a restart replay the entry at `index` even without a quorum. The commit index otherwise
     /// reaches the disk only with the next entry.
     async fn persist_commit(&self, index: u64) -> bool {
-        let deadline = Instant::now() + self.peer_timeout();
-        self.applied(index, deadline).await.is_some() && self.log.sync().await.is_ok()
+        let deadline = Instant::now() + self.core.peer_timeout();
+        self.core.applied(index, deadline).await.is_some() && self.core.log.sync().await.is_ok()
     }
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep};
 
+use super::Lifecycle;
 use crate::data_dir::{Stage, new_ids};
 use crate::node::membership::CHANGE_TIMEOUT;
-use crate::node::peer::port::PeerPort;
 use crate::node::peer::{Request, Response};
-use crate::node::{JoinRequest, Node};
+use crate::node::types::JoinRequest;
 use crate::outcome::Fate;
 use crate::raft::transport::{CallError, RequestClient};
 use crate::{exit_code, outcome};
@@ -22,18 +22,18 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 /// How often the other initial members are asked whether they have a cluster.
 const CONFIRM_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
-impl Node {
+impl Lifecycle {
     /// Bootstraps a cluster of one on a node that has no cluster, and replies with its id.
-    pub async fn found(&self) -> Reply {
-        let node = self.clone();
+    pub(in crate::node) async fn bootstrap(self: &Arc<Self>) -> Reply {
+        let this = self.clone();
         // Spawned, so that it finishes even if the client disconnects.
-        let founded = crate::env::spawn(async move { node.bootstrap_here().await });
-        founded.await.unwrap_or_else(|_| internal())
+        let bootstrapped = crate::env::spawn(async move { this.bootstrap_here().await });
+        bootstrapped.await.unwrap_or_else(|_| internal())
     }
 
     /// Asks the members at these Raft addresses to add this node, if it has no cluster. Returns the
     /// first definite reply.
-    pub async fn enter(&self, members: Vec<String>) -> Reply {
+    pub(in crate::node) async fn enter(self: &Arc<Self>, members: Vec<String>) -> Reply {
         // A leader may have adopted it and then refused it.
         if self.identity().stage != Stage::Joining {
             return self.unready();
@@ -69,7 +69,7 @@ impl Node {
     }
 
     /// Asks the members at these addresses to add this node, until one has.
-    pub(in crate::node) async fn ask_to_join(self, members: Vec<String>) {
+    pub(super) async fn ask_to_join(self: Arc<Self>, members: Vec<String>) {
         let peers = self.peers_to_ask();
         // Each member's last refusal, so that it is logged once.
         let mut said = BTreeMap::new();
@@ -94,7 +94,7 @@ impl Node {
 
     /// Bootstraps a cluster once all the other initial members confirm that they have none. If one
     /// has a cluster, this node has lost its disk, and asks to join instead.
-    pub(in crate::node) async fn bootstrap_with(self, members: Vec<String>) {
+    pub(super) async fn bootstrap_with(self: Arc<Self>, members: Vec<String>) {
         let peers = self.peers_to_ask();
         let mut logged = Vec::new();
         while self.identity().cluster == 0 {
@@ -124,14 +124,13 @@ impl Node {
         self.ask_to_join(members).await;
     }
 
-    fn peers_to_ask(&self) -> RequestClient {
-        let gate = Arc::new(PeerPort { node: self.clone() });
-        RequestClient::new(Arc::new(self.shared.context(gate)))
+    fn peers_to_ask(self: &Arc<Self>) -> RequestClient {
+        RequestClient::new(self.context(self.gate()))
     }
 
     /// Sends a JOIN for this node to one member.
     async fn ask_for_entry(&self, peers: &RequestClient, addr: &str) -> Result<Reply, CallError> {
-        let settings = &self.shared.settings;
+        let settings = &self.setup.settings;
         let request = Request::Join(JoinRequest {
             name: settings.name.clone(),
             raft_addr: settings.raft_addr.clone(),
@@ -147,24 +146,23 @@ impl Node {
         })
     }
 
-    async fn bootstrap_here(&self) -> Reply {
-        let shared = &self.shared;
-        let _one = shared.life.lock().await;
+    async fn bootstrap_here(self: &Arc<Self>) -> Reply {
+        let _one = self.changing.lock().await;
         let identity = self.identity();
         if identity.stage != Stage::Joining || identity.cluster != 0 {
             return self.unready();
         }
-        let (_, cluster) = new_ids(&shared.env.random);
-        let noted = { shared.dir.lock().expect("no panic while held") }.update(|identity| {
+        let (_, cluster) = new_ids(&self.setup.env.random);
+        let noted = self.resources.dir.lock().update(|identity| {
             identity.cluster = cluster;
             identity.stage = Stage::Founding;
         });
         if let Err(error) = noted {
-            (shared.fatal)(exit_code::of_data_dir(&error), &error.to_string());
+            (self.setup.fatal)(exit_code::of_data_dir(&error), &error.to_string());
             return internal();
         }
         if let Err(error) = self.open().await {
-            (shared.fatal)(crate::node::error::of_start(&error), &error.to_string());
+            (self.setup.fatal)(crate::node::error::of_start(&error), &error.to_string());
             return internal();
         }
         Reply::simple(format!("OK {cluster:032x}"))

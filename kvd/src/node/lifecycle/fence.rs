@@ -6,10 +6,11 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::Lifecycle;
 use crate::data_dir::Stage;
-use crate::node::peer::port::PeerPort;
 use crate::raft::NodeId;
 use crate::raft::transport::Hello;
 use crate::{env, exit_code, fs};
@@ -20,20 +21,20 @@ const REASON: &str = "this node has stopped serving: another cluster knows its a
     cluster, delete the file FENCED in its data directory and restart it";
 
 /// Whether this node is fenced.
-pub(in crate::node) struct Fence {
+pub(super) struct Fence {
     file: PathBuf,
     raised: AtomicBool,
 }
 
 impl Fence {
-    pub(in crate::node) fn load(data_dir: &Path) -> Self {
+    pub(super) fn load(data_dir: &Path) -> Self {
         let file = data_dir.join("FENCED");
         let raised = AtomicBool::new(file.exists());
         Fence { file, raised }
     }
 
     /// Why the node does not serve, and the remedy; `None` unless it is fenced.
-    pub(in crate::node) fn reason(&self) -> Option<&'static str> {
+    pub(super) fn reason(&self) -> Option<&'static str> {
         self.raised.load(Ordering::Acquire).then_some(REASON)
     }
 
@@ -43,33 +44,30 @@ impl Fence {
     }
 }
 
-impl PeerPort {
+impl Lifecycle {
     /// A member of another cluster expects one of its own members at this node's address.
-    pub(in crate::node) fn suspect_loss(&self, hello: &Hello) {
-        let port = PeerPort {
-            node: self.node.clone(),
-        };
+    pub(super) fn suspect_loss(self: &Arc<Self>, hello: &Hello) {
+        let this = self.clone();
         let (peer, expected) = (hello.sender.name.clone(), hello.target);
         env::spawn(async move {
-            if let Err(error) = port.stop_second_cluster(&peer, expected).await {
-                (port.node.shared.fatal)(exit_code::IO, &error.to_string());
+            if let Err(error) = this.stop_second_cluster(&peer, expected).await {
+                (this.setup.fatal)(exit_code::IO, &error.to_string());
             }
         });
     }
 
     async fn stop_second_cluster(&self, peer: &str, expected: NodeId) -> io::Result<()> {
-        let shared = &self.node.shared;
         // The peer dials again.
-        let Ok(_one) = shared.life.try_lock() else {
+        let Ok(_one) = self.changing.try_lock() else {
             return Ok(());
         };
-        let identity = self.node.identity();
+        let identity = self.identity();
         if !matches!(identity.stage, Stage::Founding | Stage::Founded) {
             return Ok(());
         }
         if self.give_up_own_cluster(&identity.name).await.is_ok() {
-            let mut dir = shared.dir.lock().expect("no panic while held");
-            dir.adopt(0, &identity.name, shared.settings.addresses())
+            let mut dir = self.resources.dir.lock();
+            dir.adopt(0, &identity.name, self.setup.settings.addresses())
                 .map_err(io::Error::other)?;
             tracing::error!(
                 %peer,
@@ -80,11 +78,11 @@ impl PeerPort {
         }
         // Only a cluster that still has its first membership can be an accident. One that an operator
         // has grown, recovered or restored must survive the members that it replaced.
-        if shared
+        if self
             .core()
             .is_some_and(|core| core.changed_at() == 0 && identity.member)
         {
-            shared.fence.raise()?;
+            self.fence.raise()?;
             tracing::error!(%peer, expected = %format!("{expected:016x}"), "{REASON}");
             self.withdraw().await;
         }

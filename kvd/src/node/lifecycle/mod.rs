@@ -1,6 +1,245 @@
-//! Starting a node, forming or joining a cluster, and announcing its addresses.
+//! A node's way into and out of clusters: its start, bootstrap, adoption, removal and stop.
 
-pub(super) mod announce;
-pub(super) mod bootstrap;
-pub(super) mod fence;
-pub(super) mod startup;
+mod adoption;
+mod bootstrap;
+mod fence;
+mod gate;
+mod opener;
+mod startup;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, RwLock, RwLockWriteGuard};
+
+use kvd_core::crash_point;
+use kvd_core::resp::Reply;
+use tokio::sync::{Mutex, watch};
+
+use self::fence::Fence;
+use self::gate::PeerGate;
+use self::opener::Opener;
+use self::startup::Running;
+use super::core::Core;
+use super::error::StartError;
+use super::services::{Resources, Services};
+use super::setup::{Parts, Setup};
+use super::timeouts::transport_limits;
+use crate::config::Tuning;
+use crate::data_dir::{Identity, Stage};
+use crate::env::Listener;
+use crate::outcome;
+use crate::raft::transport;
+
+/// Owns the running member, and replaces it when the node changes clusters.
+pub(super) struct Lifecycle {
+    pub(super) setup: Setup,
+    pub(super) resources: Resources,
+    opener: Opener,
+    fence: Fence,
+    /// `None` while the node belongs to no cluster or is being adopted by one.
+    running: RwLock<Option<Running>>,
+    /// Gives the transport access to Raft.
+    slot: transport::RaftSlot,
+    /// A client's batch may have been proposed, so no other cluster may adopt the node.
+    used: AtomicBool,
+    /// Serializes lifecycle changes.
+    changing: Mutex<()>,
+    /// A graceful stop has been requested.
+    pub(super) stopping: watch::Sender<bool>,
+    /// Raft has stopped, or is about to.
+    stopped: watch::Sender<bool>,
+}
+
+impl Lifecycle {
+    pub(super) fn new(parts: Parts, tuning: Tuning) -> Self {
+        Lifecycle {
+            fence: Fence::load(parts.dir.path()),
+            resources: Resources::new(parts.dir, &parts.settings, &tuning),
+            opener: Opener::new(parts.open_engine, parts.open_log),
+            setup: Setup {
+                settings: parts.settings,
+                tuning,
+                env: parts.doors,
+                scope: parts.scope,
+                raft_runtime: parts.raft_runtime,
+                io_runtime: parts.io_runtime,
+                auth: parts.auth,
+                fatal: parts.fatal,
+            },
+            running: RwLock::new(None),
+            slot: transport::RaftSlot::default(),
+            used: AtomicBool::new(false),
+            changing: Mutex::new(()),
+            stopping: watch::Sender::new(false),
+            stopped: watch::Sender::new(false),
+        }
+    }
+
+    /// Opens the member if the node is one, and lets `handler` answer the peers on `listener`.
+    pub(super) async fn start(
+        self: &Arc<Self>,
+        listener: Box<dyn Listener>,
+        handler: Arc<dyn transport::RequestHandler>,
+    ) -> Result<(), StartError> {
+        if self.identity().addresses.is_none() {
+            let addresses = self.setup.settings.addresses();
+            self.resources
+                .dir
+                .lock()
+                .update(|identity| identity.addresses = Some(addresses))?;
+        }
+        let identity = self.identity();
+        crash_point!("addresses_noted");
+        let member_of_one = identity.cluster != 0 && identity.stage != Stage::Removed;
+        if let Some(reason) = self.fence.reason() {
+            tracing::error!("{reason}");
+        } else if member_of_one {
+            self.open().await?;
+        } else {
+            let then = match identity.stage {
+                Stage::Removed => "it was removed from its cluster; start it on an empty directory",
+                _ => "it serves nothing until it joins one",
+            };
+            tracing::warn!("this node belongs to no cluster: {then}");
+        }
+        self.serve_peers(listener, handler);
+        if identity.stage == Stage::Joining && !self.setup.settings.join.is_empty() {
+            let members = self.setup.settings.join.clone();
+            let asking = self.clone().ask_to_join(members);
+            self.setup.scope.spawn_on(&self.setup.io_runtime, asking);
+        } else if identity.stage == Stage::Joining && !self.setup.tuning.bootstrap_peers.is_empty()
+        {
+            let members = self.setup.tuning.bootstrap_peers.clone();
+            let bootstrap = self.clone().bootstrap_with(members);
+            self.setup.scope.spawn_on(&self.setup.io_runtime, bootstrap);
+        }
+        Ok(())
+    }
+
+    fn serve_peers(
+        self: &Arc<Self>,
+        listener: Box<dyn Listener>,
+        handler: Arc<dyn transport::RequestHandler>,
+    ) {
+        let gate = self.gate();
+        let service =
+            transport::Service::new(self.context(gate.clone()), self.slot.clone(), handler, gate);
+        // Serve until Raft has stopped, not only until shutdown begins: a leader that transfers
+        // leadership must hear from its successor.
+        let mut stopped = self.stopped.subscribe();
+        // A socket is bound to the runtime that accepted it.
+        self.setup
+            .scope
+            .spawn_on(&self.setup.raft_runtime, async move {
+                let stop = async {
+                    // The node owns the sender, so this cannot fail.
+                    drop(stopped.wait_for(|stopped| *stopped).await);
+                };
+                transport::serve(service, listener, stop).await;
+            });
+    }
+
+    /// Simulates a crash: drops everything without syncing, after the tasks have ended.
+    pub(super) fn abandon(&self) {
+        drop(self.running_mut().take());
+        self.slot.set(None);
+    }
+
+    /// Makes everything durable, and stops Raft.
+    pub(super) async fn stop(&self) {
+        let running = self.running_mut().take();
+        self.stopped.send_replace(true);
+        self.resources.scripts.running.abort_all();
+        if let Some(running) = running
+            && let Err(error) = running.end().await
+        {
+            tracing::error!(%error, "cannot sync the engine at shutdown");
+        }
+        // A lifecycle change may still be running.
+        if let Ok(_one) = self.changing.try_lock() {
+            self.resources.dir.lock().let_go();
+        }
+    }
+
+    pub(super) fn identity(&self) -> Identity {
+        self.resources.dir.identity()
+    }
+
+    /// `None` while the node belongs to no cluster.
+    pub(super) fn services(&self) -> Option<Arc<Services>> {
+        let running = self.running.read().expect("no panic while held");
+        running.as_ref().map(|running| running.services.clone())
+    }
+
+    /// The same, with the error for a client.
+    pub(super) fn serving(&self) -> Result<Arc<Services>, Reply> {
+        self.services().ok_or_else(|| {
+            if let Some(reason) = self.fence.reason() {
+                return Reply::error(format!("NOCLUSTER {reason}"));
+            }
+            match self.resources.dir.lock().identity().stage {
+                Stage::Removed => outcome::removed(),
+                _ => outcome::no_cluster(),
+            }
+        })
+    }
+
+    pub(super) fn core(&self) -> Option<Arc<Core>> {
+        let running = self.running.read().expect("no panic while held");
+        running
+            .as_ref()
+            .map(|running| running.services.core.clone())
+    }
+
+    /// Keeps other clusters from adopting the node. Call it before [`Self::serving`]: an adoption
+    /// checks the flag after it has withdrawn the member.
+    pub(super) fn mark_used(&self) {
+        self.used.store(true, Ordering::SeqCst);
+    }
+
+    /// Passes the budgets to the state machine, if there is one.
+    pub(super) fn impose_budgets(&self) {
+        if let Some(core) = self.core() {
+            self.resources.budgets().impose(&core.machine);
+        }
+    }
+
+    /// Runs `work` off the Raft thread, until it ends or the node stops. It goes on without its caller.
+    pub(super) async fn detached(
+        &self,
+        work: impl Future<Output = Result<Reply, Reply>> + Send + 'static,
+    ) -> Reply {
+        let mut stopped = self.stopped.subscribe();
+        let task = self
+            .setup
+            .scope
+            .spawn_on(&self.setup.io_runtime, async move {
+                tokio::select! {
+                    biased;
+                    _ = stopped.wait_for(|stopped| *stopped) => outcome::leadership_changed(),
+                    done = Box::pin(work) => done.unwrap_or_else(|error| error),
+                }
+            });
+        task.await.unwrap_or_else(|_| outcome::leadership_changed())
+    }
+
+    fn running_mut(&self) -> RwLockWriteGuard<'_, Option<Running>> {
+        self.running.write().expect("no panic while held")
+    }
+
+    fn gate(self: &Arc<Self>) -> Arc<PeerGate> {
+        Arc::new(PeerGate::new(self.clone()))
+    }
+
+    fn context(&self, gate: Arc<PeerGate>) -> Arc<transport::Context> {
+        let setup = &self.setup;
+        Arc::new(transport::Context {
+            net: setup.env.net.clone(),
+            gate,
+            auth: setup.auth.clone(),
+            limits: transport_limits(&setup.tuning),
+            io: setup.io_runtime.clone(),
+            raft: setup.raft_runtime.clone(),
+            workers: setup.env.workers.clone(),
+        })
+    }
+}

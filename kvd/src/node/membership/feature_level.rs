@@ -16,18 +16,18 @@ use kvd_core::resp::Reply;
 use kvd_core::{command, storage};
 use tokio::time::{sleep, timeout};
 
+use super::Membership;
 use crate::config::{ReadLevel, Tuning};
 use crate::env::Watched as _;
 use crate::node::core::{Core, Leadership};
+use crate::node::read::Barrier;
+use crate::node::write::Proposer;
 use crate::raft::NodeId;
 use crate::raft::apply::batch::logged_row;
 use crate::raft::entry::Group;
 
 /// How often members are asked for their offers, while the level can still rise.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The level that each reachable member offered in the last survey.
-pub(in crate::node) type Offers = Mutex<BTreeMap<NodeId, u16>>;
 
 /// The newest level whose data an engine with these limits can store.
 pub(in crate::node) fn storable(engine: &storage::Limits) -> u16 {
@@ -45,10 +45,30 @@ pub(in crate::node) fn offered(tuning: &Tuning, storable: u16) -> u16 {
         .clamp(FIRST_LEVEL, storable)
 }
 
-impl Core {
-    /// The cluster's level, as far as this node has applied.
-    pub(in crate::node) fn feature_level(&self) -> u16 {
-        self.machine.level().max(FIRST_LEVEL)
+/// Raises the cluster's level, and refuses the commands above it.
+pub(in crate::node) struct Levels {
+    core: Arc<Core>,
+    barrier: Arc<Barrier>,
+    proposer: Arc<Proposer>,
+    membership: Arc<Membership>,
+    /// The level that each reachable member offered in the last survey.
+    offers: Mutex<BTreeMap<NodeId, u16>>,
+}
+
+impl Levels {
+    pub(in crate::node) fn new(
+        core: Arc<Core>,
+        barrier: Arc<Barrier>,
+        proposer: Arc<Proposer>,
+        membership: Arc<Membership>,
+    ) -> Self {
+        Levels {
+            core,
+            barrier,
+            proposer,
+            membership,
+            offers: Mutex::default(),
+        }
     }
 
     /// Refuses a client's commands unless every member can apply them.
@@ -73,35 +93,36 @@ impl Core {
         name: &str,
         required: u16,
     ) -> Result<(), Reply> {
-        let reached = || self.feature_level() >= required;
+        let reached = || self.core.feature_level() >= required;
         if !reached() {
-            self.barrier.read(self, ReadLevel::Linearizable, 0).await?;
+            self.barrier.read(ReadLevel::Linearizable, 0).await?;
         }
         if reached() {
             return Ok(());
         }
         let rise = async {
             if self
+                .core
                 .members()
                 .iter()
                 .any(|(id, _)| self.offer_of(*id).is_none())
             {
                 self.survey().await;
             }
-            let mut progress = self.machine.progress();
+            let mut progress = self.core.machine.progress();
             while !reached()
                 && self.members_below(required).is_empty()
                 && progress.changed().await.is_ok()
             {}
         };
         // After a timeout the refusal says why.
-        let _ = timeout(SURVEY_INTERVAL + self.settings.hold, rise).await;
+        let _ = timeout(SURVEY_INTERVAL + self.core.settings.hold, rise).await;
         self.require_level(name, required)
     }
 
     /// Refuses the command `name` below the level `required`, naming the members that are not ready.
     pub(in crate::node) fn require_level(&self, name: &str, required: u16) -> Result<(), Reply> {
-        if required == FIRST_LEVEL || required <= self.feature_level() {
+        if required == FIRST_LEVEL || required <= self.core.feature_level() {
             return Ok(());
         }
         let remedy = match &self.members_below(required)[..] {
@@ -113,16 +134,16 @@ impl Core {
         };
         Err(Reply::error(format!(
             "ERR '{name}' needs feature level {required} and the cluster is at {}; {remedy}",
-            self.feature_level()
+            self.core.feature_level()
         )))
     }
 
     /// The names of the members that keep the cluster from rising to `level`.
     pub(in crate::node) fn members_below(&self, level: u16) -> Vec<String> {
-        if self.feature_level() >= level {
+        if self.core.feature_level() >= level {
             return Vec::new();
         }
-        let members = self.members().into_iter();
+        let members = self.core.members().into_iter();
         let below = members.filter(|(id, _)| self.offer_of(*id) < Some(level));
         let mut names: Vec<String> = below.map(|(_, member)| member.name).collect();
         names.sort();
@@ -130,12 +151,12 @@ impl Core {
     }
 
     /// Runs until the cluster has reached the newest level of this version.
-    pub(in crate::node) async fn run_feature_level(self: Arc<Self>) {
-        while self.feature_level() < FEATURE_LEVEL {
-            self.raise_feature_level().await;
+    pub(in crate::node) async fn run(self: Arc<Self>) {
+        while self.core.feature_level() < FEATURE_LEVEL {
+            self.raise().await;
             sleep(SURVEY_INTERVAL).await;
         }
-        if offered(&self.tuning, FEATURE_LEVEL) < FEATURE_LEVEL {
+        if offered(&self.core.tuning, FEATURE_LEVEL) < FEATURE_LEVEL {
             tracing::warn!(
                 feature_level = FEATURE_LEVEL,
                 "--max-feature-level has no effect: the level has risen already"
@@ -144,9 +165,9 @@ impl Core {
     }
 
     /// Surveys the members and, on the leader, raises the level as far as all of them offer.
-    pub(in crate::node) async fn raise_feature_level(&self) {
+    pub(in crate::node) async fn raise(&self) {
         self.survey().await;
-        let mut leadership = self.leadership_changes();
+        let mut leadership = self.core.leadership_changes();
         let Leadership::Mine { term } = *leadership.borrow_and_update() else {
             return;
         };
@@ -154,11 +175,11 @@ impl Core {
             return;
         };
         // Held until the raise is applied, so that no JOIN is checked against the old level.
-        let _one = self.change.lock().await;
+        let _one = self.membership.exclude_changes().await;
         // The wait may have been long enough for a member to be added or rolled back.
         self.survey().await;
-        let settled = self.configurations() == 1
-            && self.changed_at() <= self.machine.progress().current().index;
+        let settled = self.core.configurations() == 1
+            && self.core.changed_at() <= self.core.machine.progress().current().index;
         if !settled || self.next_level() != Some(level) {
             return;
         }
@@ -175,15 +196,21 @@ impl Core {
 
     /// The lowest offer, if every member has made one and it is above the cluster's level.
     fn next_level(&self) -> Option<u16> {
-        let offers = self.members().into_iter().map(|(id, _)| self.offer_of(id));
-        offers.min()?.filter(|level| *level > self.feature_level())
+        let offers = self
+            .core
+            .members()
+            .into_iter()
+            .map(|(id, _)| self.offer_of(id));
+        offers
+            .min()?
+            .filter(|level| *level > self.core.feature_level())
     }
 
     fn offer_of(&self, id: NodeId) -> Option<u16> {
-        if id == self.id {
+        if id == self.core.id {
             return Some(offered(
-                &self.tuning,
-                storable(&self.machine.store().engine().limits()),
+                &self.core.tuning,
+                storable(&self.core.machine.store().engine().limits()),
             ));
         }
         self.offers
@@ -194,9 +221,13 @@ impl Core {
     }
 
     async fn survey(&self) {
-        let others = self.members().into_iter().filter(|(id, _)| *id != self.id);
+        let others = self
+            .core
+            .members()
+            .into_iter()
+            .filter(|(id, _)| *id != self.core.id);
         let asked = others.map(|(id, member)| async move {
-            let peer = self.peers.identify(id, &member.raft_addr).await.ok()?;
+            let peer = self.core.peers.identify(id, &member.raft_addr).await.ok()?;
             Some((id, u16::try_from(peer.feature_level).ok()?))
         });
         let answers = futures_util::future::join_all(asked).await;

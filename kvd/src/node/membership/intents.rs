@@ -8,11 +8,11 @@ use kvd_core::resp::Reply;
 use openraft::ChangeMembers;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{CHANGE_TIMEOUT, ChangeError, JOIN_INTENTS};
+use super::{CHANGE_TIMEOUT, ChangeError, JOIN_INTENTS, Membership};
 use crate::env;
 use crate::env::Watched as _;
-use crate::node::core::{Core, Leadership};
-use crate::node::{JoinRequest, Reading};
+use crate::node::core::Leadership;
+use crate::node::types::{JoinRequest, Reading};
 use crate::raft::apply::executor::META_DELETE;
 use crate::raft::entry::GroupBuilder;
 
@@ -28,10 +28,10 @@ pub(super) fn intended(raft_addr: &str, voter: bool) -> String {
     format!("{raft_addr}{suffix}")
 }
 
-impl Core {
+impl Membership {
     /// On the leader, finishes changes that a predecessor began or that outlasted their client.
     pub(in crate::node) async fn run_intents(self: Arc<Self>) {
-        let mut changes = self.leadership_changes();
+        let mut changes = self.core.leadership_changes();
         let mut told = BTreeSet::new();
         loop {
             let leads = matches!(*changes.borrow_and_update(), Leadership::Mine { .. });
@@ -59,12 +59,12 @@ impl Core {
         if !*open {
             return;
         }
-        let last = self.log.stats().last_index;
+        let last = self.core.log.stats().last_index;
         let Ok(intents) = self.intents().await else {
             return;
         };
         // An uncommitted intent may still be in the log.
-        *open = !intents.is_empty() || self.machine.progress().current().index < last;
+        *open = !intents.is_empty() || self.core.machine.progress().current().index < last;
         drop(open);
         told.retain(|name| intents.iter().any(|request| request.name == *name));
         for request in &intents {
@@ -91,14 +91,14 @@ impl Core {
     /// Leaves a joint configuration that an earlier leader entered. Until then every decision needs
     /// both majorities.
     async fn finish_change_of_voters(&self) {
-        if self.configurations() <= 1 {
+        if self.core.configurations() <= 1 {
             return;
         }
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         let finish = async {
             let _one = self.change.lock().await;
             self.settled().await?;
-            if self.configurations() <= 1 {
+            if self.core.configurations() <= 1 {
                 return Ok(());
             }
             // Moves to the target voters, and removes the former ones from the membership.
@@ -120,7 +120,7 @@ impl Core {
     /// The pending JOINs, on the leader.
     pub(super) async fn intents(&self) -> Result<Vec<JoinRequest>, ChangeError> {
         let index = self.settled().await?;
-        let mut progress = self.machine.progress();
+        let mut progress = self.core.machine.progress();
         let applied = progress.wait_for(|progress| progress.index >= index);
         applied.await.map_err(|_| ChangeError::NotLeader)?;
         self.applied_intents().await
@@ -133,8 +133,8 @@ impl Core {
     }
 
     async fn applied_intents(&self) -> Result<Vec<JoinRequest>, ChangeError> {
-        let store = self.machine.store().clone();
-        let found = env::blocking(&*self.env.workers, move || {
+        let store = self.core.machine.store().clone();
+        let found = env::blocking(&*self.core.env.workers, move || {
             // Metadata does not expire, so the times are irrelevant.
             let reading = Reading::new(store.read()?, 0, 0);
             reading.view()?.systems(JOIN_INTENTS)
@@ -177,7 +177,7 @@ impl Core {
 
     pub(super) async fn bookkeep(&self, group: GroupBuilder) -> Result<(), ChangeError> {
         self.proposer
-            .propose(self, group.finish())
+            .propose(group.finish())
             .await
             .map_err(ChangeError::Refused)?;
         Ok(())

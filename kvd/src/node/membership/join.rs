@@ -9,18 +9,18 @@ use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use openraft::{ChangeMembers, RaftMetrics};
 
 use super::intents::intended;
-use super::{CAUGHT_UP_LAG_MAX, CHANGE_TIMEOUT, ChangeError, JOIN_INTENTS, removed_error};
+use super::{CHANGE_TIMEOUT, ChangeError, JOIN_INTENTS, Membership, removed_error};
 use crate::config::{is_loopback, is_wildcard, reachable};
 use crate::env;
-use crate::node::JoinRequest;
-use crate::node::core::{AskError, Core};
+use crate::node::core::{AskError, CAUGHT_UP_LAG_MAX};
 use crate::node::peer::{Request, Response};
+use crate::node::types::JoinRequest;
 use crate::raft::apply::executor::META_SET;
 use crate::raft::entry::GroupBuilder;
 use crate::raft::transport::{CallError, RefusalCode};
 use crate::raft::{Member, NodeId, TypeConfig};
 
-impl Core {
+impl Membership {
     /// Adds a node, on the leader. Other membership changes may run while it catches up.
     pub(super) async fn join_here(
         &self,
@@ -73,7 +73,7 @@ impl Core {
         let _one = self.change.lock().await;
         let intents = self.intents().await?;
         // Every acknowledged change is applied here by now.
-        if !self.machine.position().has_member(id) {
+        if !self.core.machine.position().has_member(id) {
             return Err(ChangeError::because(format_args!(
                 "'{name}' was removed while it caught up"
             )));
@@ -99,7 +99,8 @@ impl Core {
 
     async fn next_step(&self, request: &JoinRequest) -> Result<bool, ChangeError> {
         let known = self.find(&request.name).map(|(id, _)| id);
-        let Some(learner) = known.filter(|id| *id != self.id && !self.is_voter(*id)) else {
+        let Some(learner) = known.filter(|id| *id != self.core.id && !self.core.is_voter(*id))
+        else {
             if self.has_joined(request).await? {
                 self.forget_intent(&request.name).await?;
                 return Ok(true);
@@ -109,9 +110,9 @@ impl Core {
             return Ok(false);
         };
         // Do not contact the learner: it may be down for a long time.
-        let added = self.changed_at();
+        let added = self.core.changed_at();
         let is_caught_up = {
-            let metrics = self.raft.metrics();
+            let metrics = self.core.raft.metrics();
             let metrics = metrics.borrow_watched();
             is_caught_up(&metrics, learner, added)?
         };
@@ -161,7 +162,7 @@ impl Core {
             voter,
         } = request;
         let Some((id, member)) = self.find(name) else {
-            let mut members = self.members().into_iter();
+            let mut members = self.core.members().into_iter();
             return match members.find(|(_, member)| member.raft_addr == *raft_addr) {
                 Some((_, member)) => Err(ChangeError::because(format_args!(
                     "{raft_addr} is the member '{}' already",
@@ -176,19 +177,19 @@ impl Core {
                 member.raft_addr
             )));
         }
-        if (self.is_voter(id) || id == self.id) && !voter {
+        if (self.core.is_voter(id) || id == self.core.id) && !voter {
             return Err(ChangeError::because(format_args!(
                 "'{name}' is a voter already; LEAVE it first"
             )));
         }
-        if id == self.id {
+        if id == self.core.id {
             // The node is the leader, so it has joined. Its predecessor died during joint
             // consensus.
             self.change_until_uniform(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
                 .await?;
             return Ok(true);
         }
-        if self.is_voter(id) != *voter || !self.is_itself(id, name, raft_addr).await? {
+        if self.core.is_voter(id) != *voter || !self.is_itself(id, name, raft_addr).await? {
             return Ok(false);
         }
         // No entry is committed on this path, so confirm that the membership is current.
@@ -218,7 +219,7 @@ impl Core {
     /// Refuses a remote node while a member's address is only valid locally: the node could not
     /// reach that member as its leader.
     async fn can_be_reached_from(&self, raft_addr: &str) -> Result<(), ChangeError> {
-        let members = self.members().into_iter().map(|(_, member)| member);
+        let members = self.core.members().into_iter().map(|(_, member)| member);
         let mut hidden = members
             .filter(|member| is_loopback(&member.raft_addr) || is_wildcard(&member.raft_addr));
         let Some(Member {
@@ -230,7 +231,7 @@ impl Core {
             return Ok(());
         };
         let target = raft_addr.to_owned();
-        let here = env::blocking(&*self.env.workers, move || is_here(&target));
+        let here = env::blocking(&*self.core.env.workers, move || is_here(&target));
         if here.await.unwrap_or(true) {
             return Ok(());
         }
@@ -243,12 +244,13 @@ impl Core {
     /// Asks the node to adopt this cluster's id.
     async fn adopt(&self, name: &str, raft_addr: &str) -> Result<Response, ChangeError> {
         let request = Request::Adopt {
-            cluster: self.cluster,
+            cluster: self.core.cluster,
             name: name.to_owned(),
         };
         // The node may have to wipe its own cluster first.
         let patience = CHANGE_TIMEOUT / 2;
         let answer = self
+            .core
             .peers
             .call(0, raft_addr, request.encode(), patience)
             .await;
@@ -271,7 +273,7 @@ impl Core {
             let text = format!("ERR cannot add the node at {raft_addr}: {}", &why[at..]);
             return Err(ChangeError::Away(Reply::error(text)));
         }
-        self.understand(answer).map_err(|error| match error {
+        self.core.understand(answer).map_err(|error| match error {
             AskError::NotSent => ChangeError::away(raft_addr),
             // The node may already have dropped its own cluster.
             AskError::Lost => ChangeError::StillPending,
@@ -282,20 +284,20 @@ impl Core {
     /// stop it, at every start.
     async fn can_hold_all(&self, name: &str, raft_addr: &str) -> Result<(), ChangeError> {
         let (request, patience) = (Request::Limits.encode(), CHANGE_TIMEOUT / 2);
-        let answer = self.peers.call(0, raft_addr, request, patience).await;
-        let engine = match self.understand(answer) {
+        let answer = self.core.peers.call(0, raft_addr, request, patience).await;
+        let engine = match self.core.understand(answer) {
             Ok(Response::Limits(engine)) => engine,
             // An older version, which does not know the request.
             Ok(_) => return Ok(()),
             Err(_) => return Err(ChangeError::StillPending),
         };
-        let level = self.feature_level();
+        let level = self.core.feature_level();
         if crate::node::membership::feature_level::storable(&engine) < level {
             return Err(ChangeError::because(format_args!(
                 "the engine of '{name}' has too low a value_bytes_max for feature level {level}"
             )));
         }
-        let limits = self.settings.limits.keyspace();
+        let limits = self.core.settings.limits.keyspace();
         limits.fit(&engine).map_err(|misfit| {
             ChangeError::because(format_args!(
                 "the engine of '{name}' {misfit}, by this cluster's --max-entry-bytes"
@@ -320,12 +322,12 @@ impl Core {
             _ => return Err(ChangeError::away(raft_addr)),
         };
         crash_point!("join_adopted");
-        if id == self.id {
+        if id == self.core.id {
             return Err(ChangeError::because(format_args!(
                 "{raft_addr} is this node itself"
             )));
         }
-        let agreed = self.feature_level();
+        let agreed = self.core.feature_level();
         if level < agreed {
             return Err(ChangeError::because(format_args!(
                 "'{name}' runs an older version than the cluster has agreed on: it supports feature \
@@ -333,7 +335,7 @@ impl Core {
             )));
         }
         self.can_hold_all(name, raft_addr).await?;
-        let mut members = self.members().into_iter();
+        let mut members = self.core.members().into_iter();
         if let Some((_, known)) = members.find(|(known, _)| *known == id)
             && known.name != name
         {
@@ -342,7 +344,7 @@ impl Core {
                 known.name
             )));
         }
-        let is_member = || self.members().iter().any(|(known, _)| *known == id);
+        let is_member = || self.core.members().iter().any(|(known, _)| *known == id);
         if was_member && !is_member() {
             // It may have been added by a later leader.
             self.settled().await?;
@@ -362,16 +364,16 @@ impl Core {
         (member.name, member.raft_addr) = (name.to_owned(), raft_addr.to_owned());
         member.client_addr = reachable(&member.client_addr, raft_addr);
         // It must not stay open to clients while it catches up.
-        self.push_users(id, &member, 0).await;
+        self.users.push(id, &member, 0).await;
         self.proposer.wait_for_scripts().await;
-        let learner = self.raft.add_learner(id, member, false).await?;
+        let learner = self.core.raft.add_learner(id, member, false).await?;
         crash_point!("join_learner");
         Ok((id, learner.log_id.index))
     }
 
     /// Waits until the member added at index `added` has caught up or was removed.
     async fn wait_caught_up(&self, id: NodeId, added: u64) -> Result<(), ChangeError> {
-        let mut metrics = self.raft.metrics();
+        let mut metrics = self.core.raft.metrics();
         loop {
             if is_caught_up(&metrics.borrow_watched(), id, added)? {
                 return Ok(());

@@ -7,12 +7,11 @@ use openraft::ChangeMembers;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::Instant;
 
-use super::{ChangeError, NOBODY};
-use crate::node::core::Core;
+use super::{ChangeError, Membership, NOBODY};
 use crate::node::peer::Request;
 use crate::raft::NodeId;
 
-impl Core {
+impl Membership {
     /// Removes a member, on the leader.
     pub(super) async fn leave_here(
         &self,
@@ -26,7 +25,7 @@ impl Core {
             Some((now, _)) if id == NOBODY => now,
             _ => id,
         };
-        let mut members = self.members().into_iter();
+        let mut members = self.core.members().into_iter();
         let Some((_, member)) = members.find(|(known, _)| *known == id) else {
             if id == NOBODY {
                 *begun = true;
@@ -36,6 +35,7 @@ impl Core {
             return Ok(());
         };
         let voters: BTreeSet<NodeId> = self
+            .core
             .raft
             .server_metrics()
             .borrow_watched()
@@ -47,9 +47,12 @@ impl Core {
                 "'{name}' is the last member and cannot leave"
             )));
         }
-        if id == self.id {
+        if id == self.core.id {
             // A leader does not remove itself; its successor does.
-            self.hand_over(None).await.map_err(ChangeError::because)?;
+            self.core
+                .hand_over(None)
+                .await
+                .map_err(ChangeError::because)?;
             return Err(ChangeError::NotLeader);
         }
         // An unfinished JOIN would add the member again.
@@ -61,8 +64,9 @@ impl Core {
         tracing::info!(member = %name, "member left");
         // Raft does not notify a removed node. An unreachable one finds out when it greets its
         // peers.
-        let deadline = Instant::now() + self.settings.hold;
+        let deadline = Instant::now() + self.core.settings.hold;
         if self
+            .core
             .ask(id, &member, &Request::Removed, deadline)
             .await
             .is_err()
@@ -76,7 +80,7 @@ impl Core {
     /// Demotes a member, then removes it. Idempotent.
     pub(super) async fn remove_member(&self, id: NodeId) -> Result<(), ChangeError> {
         let known = |voters_only: bool| {
-            let metrics = self.raft.server_metrics();
+            let metrics = self.core.raft.server_metrics();
             let metrics = metrics.borrow_watched();
             let membership = &metrics.membership_config;
             match voters_only {

@@ -3,6 +3,7 @@
 //! A JOIN first replicates its intent. Every leader resumes it until the node is added or refused,
 //! however long the catch-up takes and even if no client waits. Each step is idempotent.
 
+pub(super) mod announce;
 pub(super) mod feature_level;
 mod intents;
 mod join;
@@ -15,20 +16,20 @@ use std::time::Duration;
 use kvd_core::resp::Reply;
 use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::type_config::async_runtime::watch::WatchReceiver as _;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::core::{AskError, Core, Leadership};
 use super::peer::{Request, Response};
+use super::read::Barrier;
 use super::types::{JoinRequest, ReadLevel};
+use super::users::Users;
+use super::write::Proposer;
 use crate::outcome::{self, Fate};
 use crate::raft::{Member, NodeId, TypeConfig};
 
 /// How long a client waits for a membership change. Catching up may take longer.
 pub(super) const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A learner has caught up when it lacks at most this many entries.
-pub(super) const CAUGHT_UP_LAG_MAX: u64 = 1024;
 
 /// The name prefix of JOIN intents in the cluster's metadata.
 pub const JOIN_INTENTS: &str = "join:";
@@ -132,17 +133,47 @@ impl Change {
     }
 }
 
-impl Core {
+/// Adds and removes members, and transfers leadership.
+pub(super) struct Membership {
+    core: Arc<Core>,
+    barrier: Arc<Barrier>,
+    proposer: Arc<Proposer>,
+    users: Arc<Users>,
+    /// Serializes membership changes. The value is whether an unfinished JOIN may exist.
+    change: Mutex<bool>,
+}
+
+impl Membership {
+    pub(super) fn new(
+        core: Arc<Core>,
+        barrier: Arc<Barrier>,
+        proposer: Arc<Proposer>,
+        users: Arc<Users>,
+    ) -> Self {
+        Membership {
+            core,
+            barrier,
+            proposer,
+            users,
+            change: Mutex::new(true),
+        }
+    }
+
+    /// Keeps other changes of the membership from beginning.
+    async fn exclude_changes(&self) -> MutexGuard<'_, bool> {
+        self.change.lock().await
+    }
+
     /// JOIN, on any node.
-    pub(super) async fn join(self: &Arc<Self>, request: JoinRequest) -> Reply {
+    pub(super) async fn join(&self, request: JoinRequest) -> Reply {
         self.run_change(Change::Join(request)).await
     }
 
     /// LEAVE, on any node.
-    pub(super) async fn leave(self: &Arc<Self>, name: String) -> Reply {
+    pub(super) async fn leave(&self, name: String) -> Reply {
         let meant = self.find(&name);
         // This node may not have applied an acknowledged change yet.
-        if let Err(down) = self.barrier.read(self, ReadLevel::Linearizable, 0).await {
+        if let Err(down) = self.barrier.read(ReadLevel::Linearizable, 0).await {
             return down;
         }
         match (meant, self.find(&name)) {
@@ -156,24 +187,24 @@ impl Core {
     }
 
     /// Removes the member `id`, from any node.
-    pub(super) async fn leave_as(self: &Arc<Self>, id: NodeId, name: String) -> Reply {
+    pub(super) async fn leave_as(&self, id: NodeId, name: String) -> Reply {
         self.run_change(Change::Leave { id, name }).await
     }
 
     /// Runs a change on the leader, following leadership changes.
-    async fn run_change(self: &Arc<Self>, change: Change) -> Reply {
+    async fn run_change(&self, change: Change) -> Reply {
         let mut begun = false;
         let reply = self.attempt(&change, &mut begun).await;
         change.answer(begun, reply)
     }
 
     /// Sets `begun` once this node has made part of the change.
-    async fn attempt(self: &Arc<Self>, change: &Change, begun: &mut bool) -> Reply {
+    async fn attempt(&self, change: &Change, begun: &mut bool) -> Reply {
         let mut deadline = Instant::now() + CHANGE_TIMEOUT;
         loop {
             // The leader's deadline starts later than this node's, and the leader responds when it
             // expires.
-            let answered_by = deadline + self.settings.hold + self.script_wait_max();
+            let answered_by = deadline + self.core.settings.hold + self.core.script_wait_max();
             if let Some(reply) = self.at_leader(&change.request(), answered_by).await {
                 return reply;
             }
@@ -200,12 +231,12 @@ impl Core {
 
     /// Forwards a request to the leader and returns its reply; `None` if this node is the leader.
     async fn at_leader(&self, request: &Request, deadline: Instant) -> Option<Reply> {
-        let hold_until = Instant::now() + self.settings.hold;
+        let hold_until = Instant::now() + self.core.settings.hold;
         loop {
-            match self.leadership() {
+            match self.core.leadership() {
                 Leadership::Mine { .. } => return None,
                 Leadership::Other { id, member, .. } => {
-                    match self.ask(id, &member, request, deadline).await {
+                    match self.core.ask(id, &member, request, deadline).await {
                         Ok(Response::Reply(reply)) => return Some(reply),
                         Ok(Response::Refused) | Err(AskError::NotSent) => {}
                         Ok(_) | Err(AskError::Lost) => {
@@ -228,22 +259,14 @@ impl Core {
         loop {
             let point = self
                 .barrier
-                .confirm(self, None)
+                .confirm(None)
                 .await
                 .ok_or(ChangeError::NotLeader)?;
-            if self.changed_at() <= point.index {
+            if self.core.changed_at() <= point.index {
                 return Ok(point.index);
             }
             sleep(RETRY_AFTER).await;
         }
-    }
-
-    /// The index of the current membership's entry.
-    pub(super) fn changed_at(&self) -> u64 {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        let id = metrics.membership_config.log_id();
-        id.as_ref().map_or(0, |id| id.index)
     }
 
     async fn change_until_uniform(
@@ -253,8 +276,13 @@ impl Core {
     ) -> Result<(), ChangeError> {
         loop {
             self.proposer.wait_for_scripts().await;
-            match self.raft.change_membership(change.clone(), retain).await {
-                Ok(_) if self.configurations() <= 1 => return Ok(()),
+            match self
+                .core
+                .raft
+                .change_membership(change.clone(), retain)
+                .await
+            {
+                Ok(_) if self.core.configurations() <= 1 => return Ok(()),
                 Ok(_) => {}
                 // An earlier leader's change is not committed yet.
                 Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
@@ -266,34 +294,11 @@ impl Core {
         }
     }
 
-    /// The number of voter sets: two during joint consensus.
-    pub(super) fn configurations(&self) -> usize {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.membership_config.get_joint_config().len()
-    }
-
-    pub(super) fn members(&self) -> Vec<(NodeId, Member)> {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        metrics
-            .membership_config
-            .nodes()
-            .map(|(id, member)| (*id, member.clone()))
-            .collect()
-    }
-
     fn find(&self, name: &str) -> Option<(NodeId, Member)> {
-        self.members()
+        self.core
+            .members()
             .into_iter()
             .find(|(_, member)| member.name == name)
-    }
-
-    fn is_voter(&self, id: NodeId) -> bool {
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow_watched();
-        let mut voters = metrics.membership_config.voter_ids();
-        voters.any(|voter| voter == id) && metrics.membership_config.get_joint_config().len() <= 1
     }
 }
 

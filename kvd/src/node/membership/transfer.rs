@@ -1,21 +1,19 @@
-//! Leadership transfer to a voter that has caught up.
+//! A client's request to transfer leadership.
 
-use kvd_core::crash_point;
 use kvd_core::resp::Reply;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use super::{CAUGHT_UP_LAG_MAX, RETRY_AFTER};
-use crate::node::core::{Core, Leadership};
+use super::Membership;
 use crate::node::peer::Request;
 use crate::raft::NodeId;
 
-impl Core {
+impl Membership {
     /// Transfers leadership to `to`, or to the most suitable member. Works on any node.
     pub(in crate::node) async fn transfer(&self, to: Option<NodeId>) -> Reply {
         let request = Request::Transfer {
             to: to.unwrap_or(0),
         };
-        let deadline = Instant::now() + self.settings.hold;
+        let deadline = Instant::now() + self.core.settings.hold;
         match self.at_leader(&request, deadline).await {
             Some(reply) => reply,
             None => self.transfer_here(to).await,
@@ -24,71 +22,20 @@ impl Core {
 
     pub(in crate::node) async fn transfer_here(&self, to: Option<NodeId>) -> Reply {
         if let Some(to) = to {
-            if to == self.id {
+            if to == self.core.id {
                 return Reply::Ok;
             }
-            if !self.is_voter(to) {
+            if !self.core.is_voter(to) {
                 return Reply::error("ERR invalid target node id");
             }
         }
-        match self.hand_over(to).await {
+        match self.core.hand_over(to).await {
             Ok(()) => {
                 // The successor sends its first entries before its own status shows that it leads.
-                drop(timeout(self.peer_timeout(), self.barrier.round(self)).await);
+                drop(timeout(self.core.peer_timeout(), self.barrier.round()).await);
                 Reply::Ok
             }
             Err(reason) => Reply::error(format!("ERR {reason}")),
         }
-    }
-
-    /// Transfers leadership to a member that holds nearly the whole log and was heard recently.
-    pub(in crate::node) async fn hand_over(&self, to: Option<NodeId>) -> Result<(), String> {
-        // A new leader does not know its followers' progress yet.
-        let deadline = Instant::now() + self.peer_timeout();
-        let next = loop {
-            match self.successor(to) {
-                Some(next) => break next,
-                None if Instant::now() < deadline => sleep(RETRY_AFTER).await,
-                None => {
-                    return Err(match to {
-                        Some(_) => "the member has not caught up enough to lead".to_owned(),
-                        None => "no other member has caught up enough to lead".to_owned(),
-                    });
-                }
-            }
-        };
-        crash_point!("transfer_before");
-        self.raft
-            .trigger()
-            .transfer_leader(next)
-            .await
-            .map_err(|error| error.to_string())?;
-        crash_point!("transfer_after");
-        let mut changes = self.leadership_changes();
-        let moved = changes.wait_for(|now| matches!(now, Leadership::Other { .. }));
-        match timeout(self.settings.hold.min(2 * self.peer_timeout()), moved).await {
-            Ok(Ok(now)) => match (&*now, to) {
-                (Leadership::Other { id, .. }, Some(to)) if *id != to => {
-                    Err("different node elected leader".to_owned())
-                }
-                _ => Ok(()),
-            },
-            _ => Err("transfer timed out".to_owned()),
-        }
-    }
-
-    /// The most suitable next leader, or `to` if it is eligible.
-    fn successor(&self, to: Option<NodeId>) -> Option<NodeId> {
-        let status = self.status();
-        let recent_ms = self.peer_timeout().as_millis() as u64;
-        let candidates = status
-            .members
-            .iter()
-            .filter(|member| member.voter && member.id != self.id)
-            .filter(|member| to.is_none_or(|to| to == member.id))
-            .filter(|member| member.heard_ms.is_some_and(|ms| ms < recent_ms))
-            .filter_map(|member| Some((member.matched?, member.id)))
-            .filter(|(matched, _)| matched + CAUGHT_UP_LAG_MAX >= status.last_log);
-        candidates.max().map(|(_, id)| id)
     }
 }

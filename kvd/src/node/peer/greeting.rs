@@ -5,12 +5,14 @@
 //! was down also learns that here, since no member contacts it any more.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
 use super::{Request, Response};
 use crate::node::core::Core;
+use crate::node::read::Barrier;
 use crate::node::types::ReadLevel;
 use crate::raft::{Member, NodeId};
 
@@ -49,21 +51,31 @@ struct Greeted {
     slow_in_a_row: u32,
 }
 
-impl Core {
+/// Greets the other members, and answers their greetings.
+pub(in crate::node) struct Greeter {
+    core: Arc<Core>,
+    barrier: Arc<Barrier>,
+}
+
+impl Greeter {
+    pub(in crate::node) fn new(core: Arc<Core>, barrier: Arc<Barrier>) -> Self {
+        Greeter { core, barrier }
+    }
+
     /// Greets the other members until one answers that this node was removed.
-    pub(in crate::node) async fn run_greetings(&self, was_member: impl Fn() -> bool) {
+    pub(in crate::node) async fn run(&self, was_member: impl Fn() -> bool) {
         let mut known: BTreeMap<NodeId, Greeted> = BTreeMap::new();
         loop {
-            let members = self.members();
+            let members = self.core.members();
             known.retain(|id, _| members.iter().any(|(member, _)| member == id));
             let due = members.into_iter().filter(|(id, _)| {
                 let next = known.get(id).and_then(|greeted| greeted.next);
-                *id != self.id && next.is_none_or(|next| next <= Instant::now())
+                *id != self.core.id && next.is_none_or(|next| next <= Instant::now())
             });
             let answers = due.map(|(id, member)| {
                 let was_member = was_member();
                 async move {
-                    let answer = self.greet(id, &member, was_member).await;
+                    let answer = greet(&self.core, id, &member, was_member).await;
                     (id, member, answer)
                 }
             });
@@ -96,7 +108,7 @@ impl Core {
             );
         }
         greeted.clocks_differ = differ;
-        if round_trip <= self.round_trip_max() {
+        if round_trip <= self.core.round_trip_max() {
             greeted.slow_in_a_row = 0;
             greeted.next = Some(Instant::now() + GREET_AGAIN_AFTER);
             return;
@@ -106,58 +118,54 @@ impl Core {
             tracing::warn!(
                 member = %member.name,
                 round_trip_ms = round_trip.as_millis(),
-                election_timeout_ms = self.tuning.election_timeout.as_millis(),
+                election_timeout_ms = self.core.tuning.election_timeout.as_millis(),
                 "the round trip to a member does not fit the election timeout; set \
                  --election-timeout to at least twice the round trip on every member"
             );
         }
     }
 
-    /// Greets one member. Only a node that says it `was_member` can be notified of its removal.
-    pub(in crate::node) async fn greet(
-        &self,
-        id: NodeId,
-        member: &Member,
-        was_member: bool,
-    ) -> Answer {
-        let sent = Instant::now();
-        let deadline = sent + 2 * self.peer_timeout();
-        let request = Request::Greet { member: was_member };
-        match self.ask(id, member, &request, deadline).await {
-            Ok(Response::Greeting { wall_ms }) => {
-                // The member read its clock at some point during the round trip.
-                let (after, round_trip) = (self.env.clock.wall_ms(), sent.elapsed());
-                let before = after.saturating_sub(round_trip.as_millis() as u64 + 1);
-                let ahead_ms = outside(wall_ms, before, after);
-                Answer::Greeting {
-                    wall_ms: after.saturating_add_signed(ahead_ms),
-                    ahead_ms,
-                    round_trip,
-                }
-            }
-            Ok(Response::TakenOut) => Answer::Removed,
-            _ => Answer::Nothing,
-        }
-    }
-
     /// Answers a node's greeting.
-    pub(in crate::node) async fn greeted(&self, from: NodeId, was_member: bool) -> Response {
-        let wall_ms = self.env.clock.wall_ms();
-        let unknown = self.members().iter().all(|(id, _)| *id != from);
+    pub(in crate::node) async fn answer(&self, from: NodeId, was_member: bool) -> Response {
+        let wall_ms = self.core.env.clock.wall_ms();
+        let unknown = self.core.members().iter().all(|(id, _)| *id != from);
         // A newer leader may have added the node. After a read barrier, the applied state includes
         // every acknowledged change.
         if unknown
             && was_member
-            && self
-                .barrier
-                .read(self, ReadLevel::Linearizable, 0)
-                .await
-                .is_ok()
-            && !self.machine.position().has_member(from)
+            && self.barrier.read(ReadLevel::Linearizable, 0).await.is_ok()
+            && !self.core.machine.position().has_member(from)
         {
-            return Response::TakenOut;
+            return Response::Removed;
         }
         Response::Greeting { wall_ms }
+    }
+}
+
+/// Greets one member. Only a node that says it `was_member` can be notified of its removal.
+pub(in crate::node) async fn greet(
+    core: &Core,
+    id: NodeId,
+    member: &Member,
+    was_member: bool,
+) -> Answer {
+    let sent = Instant::now();
+    let deadline = sent + 2 * core.peer_timeout();
+    let request = Request::Greet { member: was_member };
+    match core.ask(id, member, &request, deadline).await {
+        Ok(Response::Greeting { wall_ms }) => {
+            // The member read its clock at some point during the round trip.
+            let (after, round_trip) = (core.env.clock.wall_ms(), sent.elapsed());
+            let before = after.saturating_sub(round_trip.as_millis() as u64 + 1);
+            let ahead_ms = outside(wall_ms, before, after);
+            Answer::Greeting {
+                wall_ms: after.saturating_add_signed(ahead_ms),
+                ahead_ms,
+                round_trip,
+            }
+        }
+        Ok(Response::Removed) => Answer::Removed,
+        _ => Answer::Nothing,
     }
 }
 

@@ -8,8 +8,8 @@
 
 pub(super) mod client_addrs;
 pub(super) mod greeting;
-pub(super) mod port;
 pub(super) mod publish;
+pub(super) mod status;
 
 use bytes::Bytes;
 use kvd_core::pubsub::Message;
@@ -114,9 +114,9 @@ pub(super) enum Response {
     /// The wall clock.
     Greeting { wall_ms: u64 },
     /// The asking node was removed.
-    TakenOut,
+    Removed,
     /// The member addresses known to a node that is not the leader.
-    Whereabouts(Vec<(NodeId, String)>),
+    MemberAddrs(Vec<(NodeId, String)>),
     /// The members that the leader cannot reach.
     Absent(Vec<NodeId>),
     /// The messages were delivered.
@@ -158,8 +158,8 @@ const BARRIER_AT: u8 = 4;
 const REPLY: u8 = 5;
 const ADOPTED: u8 = 6;
 const GREETING: u8 = 7;
-const WHEREABOUTS: u8 = 8;
-const TAKEN_OUT: u8 = 9;
+const MEMBER_ADDRS: u8 = 8;
+const WAS_REMOVED: u8 = 9;
 const STANDS: u8 = 10;
 const ABSENT_ARE: u8 = 11;
 const LIMITS_ARE: u8 = 12;
@@ -413,14 +413,14 @@ impl Response {
                     out.extend_from_slice(&limit.to_le_bytes());
                 }
             }
-            Response::TakenOut => out.push(TAKEN_OUT),
+            Response::Removed => out.push(WAS_REMOVED),
             Response::Published => out.push(PUBLISHED),
             Response::Greeting { wall_ms } => {
                 out.push(GREETING);
                 out.extend_from_slice(&wall_ms.to_le_bytes());
             }
-            Response::Whereabouts(members) => {
-                out.push(WHEREABOUTS);
+            Response::MemberAddrs(members) => {
+                out.push(MEMBER_ADDRS);
                 out.extend_from_slice(&(members.len() as u32).to_le_bytes());
                 for (id, addr) in members {
                     out.extend_from_slice(&id.to_le_bytes());
@@ -479,7 +479,7 @@ impl Response {
                 };
                 r.finish("response").map(|()| Response::Limits(limits))
             }
-            TAKEN_OUT => r.finish("response").map(|()| Response::TakenOut),
+            WAS_REMOVED => r.finish("response").map(|()| Response::Removed),
             PUBLISHED => r.finish("response").map(|()| Response::Published),
             GREETING => {
                 let wall_ms = r.u64("response")?;
@@ -493,13 +493,13 @@ impl Response {
                 }
                 r.finish("response").map(|()| Response::Absent(members))
             }
-            WHEREABOUTS => {
+            MEMBER_ADDRS => {
                 let mut members = Vec::new();
                 for _ in 0..r.u32("response")? {
                     members.push((r.u64("response")?, r.text("response")?));
                 }
                 r.finish("response")
-                    .map(|()| Response::Whereabouts(members))
+                    .map(|()| Response::MemberAddrs(members))
             }
             _ => Err(Malformed("response: unknown kind")),
         }
@@ -619,10 +619,10 @@ mod tests {
                 value_bytes_max: 2,
                 batch_bytes_max: u64::MAX,
             }),
-            Response::TakenOut,
+            Response::Removed,
             Response::Published,
             Response::Greeting { wall_ms: 7 },
-            Response::Whereabouts(vec![(7, "h:1".to_owned()), (8, "h:2".to_owned())]),
+            Response::MemberAddrs(vec![(7, "h:1".to_owned()), (8, "h:2".to_owned())]),
         ] {
             assert_eq!(Response::decode(response.encode()), Ok(response));
         }

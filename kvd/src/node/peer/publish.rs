@@ -15,7 +15,9 @@ use tokio::time::{Instant, sleep};
 
 use super::Request;
 use crate::node::core::{AskError, Core};
+use crate::push::Audience;
 use crate::raft::{Member, NodeId};
+use crate::routing::Routing;
 
 /// The size limit of one request, unless a single message is larger.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -29,14 +31,31 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// The delay before an unsent request is retried.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-/// Messages published here that are not in the outboxes yet.
-#[derive(Default)]
-pub(in crate::node) struct Published {
+/// Sends the messages that are published on this node to the others.
+pub(in crate::node) struct Publisher {
+    core: Arc<Core>,
+    audience: Arc<Audience>,
+    routing: Arc<Routing>,
+    /// Those that are not in the outboxes yet.
     messages: Mutex<Vec<Message>>,
     wake: Notify,
 }
 
-impl Published {
+impl Publisher {
+    pub(in crate::node) fn new(
+        core: Arc<Core>,
+        audience: Arc<Audience>,
+        routing: Arc<Routing>,
+    ) -> Self {
+        Publisher {
+            core,
+            audience,
+            routing,
+            messages: Mutex::default(),
+            wake: Notify::new(),
+        }
+    }
+
     pub(in crate::node) fn add(&self, message: Message) {
         let mut messages = self.messages.lock().expect("no panic while held");
         messages.push(message);
@@ -90,12 +109,12 @@ impl Outbox {
     }
 }
 
-impl Core {
+impl Publisher {
     /// Publishes the messages of committed scripts on all members.
     pub(in crate::node) fn publish_all(&self, messages: Vec<Message>) {
         for message in messages {
             self.audience.topics.publish(&message);
-            self.published.add(message);
+            self.add(message);
         }
     }
 
@@ -115,8 +134,8 @@ impl Core {
     }
 
     /// Forwards published messages until the node stops.
-    pub(in crate::node) async fn run_publishing(self: Arc<Self>) {
-        let core = &*self;
+    pub(in crate::node) async fn run(self: Arc<Self>) {
+        let core = &*self.core;
         let mut outboxes: BTreeMap<NodeId, Outbox> = BTreeMap::new();
         let mut sending = FuturesUnordered::new();
         loop {
@@ -129,13 +148,13 @@ impl Core {
                     }
                 }
                 // Yield, to batch further messages and let other tasks run.
-                () = core.published.wake.notified() => tokio::task::yield_now().await,
+                () = self.wake.notified() => tokio::task::yield_now().await,
             }
-            let messages = core.published.take();
+            let messages = self.take();
             let mut members = core.members();
             members.retain(|(id, _)| *id != core.id);
             let own = members.len();
-            members.extend(core.members_of_other_shards());
+            members.extend(self.members_of_other_shards());
             outboxes.retain(|id, _| members.iter().any(|(member, _)| member == id));
             for (position, (id, member)) in members.into_iter().enumerate() {
                 let (outbox, is_own) = (outboxes.entry(id).or_default(), position < own);

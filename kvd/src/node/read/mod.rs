@@ -24,20 +24,17 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use kvd_core::resp::Reply;
-use kvd_core::storage::{self, ErrorKind};
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::core::{Core, Leadership};
 use super::peer::{Request, Response};
+use super::time::Timekeeper;
 use super::types::{ReadLevel, Reading};
-use crate::env::Watched as _;
 use crate::raft::apply::position::Position;
-use crate::raft::apply::state_machine::Progress;
-use crate::raft::entry::GroupBuilder;
 use crate::raft::{Member, NodeId};
-use crate::{env, exit_code, outcome};
+use crate::{env, outcome};
 
 /// The limit on overlapping rounds.
 const ROUNDS_IN_FLIGHT_MAX: usize = 4;
@@ -60,6 +57,8 @@ pub(super) struct ReadPoint {
 
 /// The read barrier: the reads waiting for the next round.
 pub(super) struct Barrier {
+    core: Arc<Core>,
+    time: Arc<Timekeeper>,
     waiting: Mutex<Vec<Reader>>,
     /// The barrier has shut down.
     over: AtomicBool,
@@ -80,8 +79,10 @@ struct Reader {
 }
 
 impl Barrier {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(core: Arc<Core>, time: Arc<Timekeeper>) -> Self {
         Barrier {
+            core,
+            time,
             waiting: Mutex::default(),
             over: AtomicBool::new(false),
             wake: Notify::new(),
@@ -133,24 +134,19 @@ impl Drop for Served<'_> {
 
 impl Barrier {
     /// A consistent view at the freshness of `level` that includes at least entry `after`.
-    pub(super) async fn read(
-        &self,
-        core: &Core,
-        level: ReadLevel,
-        after: u64,
-    ) -> Result<Reading, Reply> {
+    pub(super) async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {
         match level {
-            ReadLevel::Linearizable => self.read_linearizable(core).await,
-            ReadLevel::Local => self.read_local(core, after).await,
+            ReadLevel::Linearizable => self.read_linearizable().await,
+            ReadLevel::Local => self.read_local(after).await,
         }
     }
 
-    async fn read_linearizable(&self, core: &Core) -> Result<Reading, Reply> {
-        if let Some(point) = core.point_alone().await {
-            let deadline = Instant::now() + core.settings.hold;
-            let applied = core.readable(point.index, deadline).await;
+    async fn read_linearizable(&self) -> Result<Reading, Reply> {
+        if let Some(point) = self.point_alone().await {
+            let deadline = Instant::now() + self.core.settings.hold;
+            let applied = self.core.readable(point.index, deadline).await;
             applied.ok_or_else(outcome::cluster_down)?;
-            return core.reading(point.time_ms);
+            return self.reading(point.time_ms);
         }
         let (done, wait) = oneshot::channel();
         let since = Instant::now();
@@ -159,23 +155,23 @@ impl Barrier {
         wait.await.unwrap_or_else(|_| Err(outcome::cluster_down()))
     }
 
-    async fn read_local(&self, core: &Core, after: u64) -> Result<Reading, Reply> {
-        if core.is_loading() {
+    async fn read_local(&self, after: u64) -> Result<Reading, Reply> {
+        if self.core.is_loading() {
             return Err(outcome::loading());
         }
-        if self.is_stale(core) {
+        if self.is_stale() {
             return Err(outcome::stale());
         }
-        let deadline = Instant::now() + core.settings.hold;
-        let progress = core.readable(after, deadline).await;
+        let deadline = Instant::now() + self.core.settings.hold;
+        let progress = self.core.readable(after, deadline).await;
         let progress = progress.ok_or_else(outcome::cluster_down)?;
         let now_ms = progress.time_ms + progress.at.elapsed().as_millis() as u64;
-        core.reading(now_ms)
+        self.reading(now_ms)
     }
 
     /// Whether a local read could exceed `--max-staleness`.
-    fn is_stale(&self, core: &Core) -> bool {
-        let Some(limit) = core.settings.staleness_max else {
+    fn is_stale(&self) -> bool {
+        let Some(limit) = self.core.settings.staleness_max else {
             return false;
         };
         let fresh_at = *self.fresh_at.lock().expect("no panic while held");
@@ -184,81 +180,80 @@ impl Barrier {
 
     /// Runs periodic barriers to bound staleness: once a barrier's index is applied, the state is
     /// no older than the start of that barrier.
-    pub(super) async fn run_freshness(core: Arc<Core>) {
-        let barrier = &core.barrier;
-        let Some(limit) = core.settings.staleness_max else {
+    pub(super) async fn run_freshness(self: Arc<Self>) {
+        let Some(limit) = self.core.settings.staleness_max else {
             return;
         };
         loop {
             let began = Instant::now();
             let fresh = async {
-                let point = barrier.round(&core).await;
-                let mut progress = core.machine.progress();
+                let point = self.round().await;
+                let mut progress = self.core.machine.progress();
                 let applied = progress.wait_for(|progress| progress.index >= point.index);
                 applied.await.is_ok()
             };
             if let Ok(true) = timeout_at(began + limit, fresh).await {
-                *barrier.fresh_at.lock().expect("no panic while held") = Some(began);
+                *self.fresh_at.lock().expect("no panic while held") = Some(began);
             }
             sleep(limit / 4).await;
         }
     }
 
     /// Serves the barrier until the node stops.
-    pub(super) async fn run(core: Arc<Core>) {
-        let Served(barrier) = &Served(&core.barrier);
-        let hold = core.settings.hold;
+    pub(super) async fn run(self: Arc<Self>) {
+        let _served = Served(&self);
+        let hold = self.core.settings.hold;
         loop {
-            barrier.wake.notified().await;
-            let first = barrier.waiting().iter().map(|reader| reader.since).min();
+            self.wake.notified().await;
+            let first = self.waiting().iter().map(|reader| reader.since).min();
             let Some(first) = first else { continue };
-            let rounds = barrier.rounds.clone();
+            let rounds = self.rounds.clone();
             let Ok(permit) = timeout_at(first + hold, rounds.acquire_owned()).await else {
-                let readers = std::mem::take(&mut *barrier.waiting());
-                barrier.refuse(readers, hold);
+                let readers = std::mem::take(&mut *self.waiting());
+                self.refuse(readers, hold);
                 continue;
             };
             let permit = permit.expect("never closed");
-            let ended = barrier.ended.notified();
-            if barrier.rounds.available_permits() + 1 < ROUNDS_IN_FLIGHT_MAX {
+            let ended = self.ended.notified();
+            if self.rounds.available_permits() + 1 < ROUNDS_IN_FLIGHT_MAX {
                 // After the timeout the rounds overlap.
                 drop(timeout(ROUND_PATIENCE, ended).await);
             }
-            let readers = std::mem::take(&mut *barrier.waiting());
-            let core = core.clone();
+            let readers = std::mem::take(&mut *self.waiting());
+            let this = self.clone();
             env::spawn(async move {
-                let point = timeout_at(first + hold, core.barrier.round(&core)).await;
+                let point = timeout_at(first + hold, this.round()).await;
                 drop(permit);
-                core.barrier.ended.notify_waiters();
+                this.ended.notify_waiters();
                 let applied = match &point {
-                    Ok(point) => core.readable(point.index, first + hold).await,
+                    Ok(point) => this.core.readable(point.index, first + hold).await,
                     Err(_) => None,
                 };
                 match (point, applied) {
-                    (Ok(point), Some(_)) => give(readers, &core.reading(point.time_ms)),
-                    _ => core.barrier.refuse(readers, hold),
+                    (Ok(point), Some(_)) => give(readers, &this.reading(point.time_ms)),
+                    _ => this.refuse(readers, hold),
                 }
             });
         }
     }
 
     /// Runs one round, retrying until a leader confirms it.
-    pub(super) async fn round(&self, core: &Core) -> ReadPoint {
-        let mut leadership = core.leadership_changes();
+    pub(super) async fn round(&self) -> ReadPoint {
+        let mut leadership = self.core.leadership_changes();
         loop {
-            match core.leadership() {
+            match self.core.leadership() {
                 Leadership::Mine { .. } => {
-                    if let Some(point) = self.confirm(core, None).await {
+                    if let Some(point) = self.confirm(None).await {
                         return point;
                     }
                 }
                 Leadership::Other { id, member, .. } => {
-                    let deadline = Instant::now() + core.settings.hold;
-                    let term = core.log.standing().term();
+                    let deadline = Instant::now() + self.core.settings.hold;
+                    let term = self.core.log.standing().term();
                     let request = Request::Barrier { term };
                     let answer = tokio::select! {
                         biased;
-                        answer = core.ask(id, &member, &request, deadline) => answer,
+                        answer = self.core.ask(id, &member, &request, deadline) => answer,
                         // A dead leader never responds, so retry with its successor.
                         _ = leadership.changed() => continue,
                     };
@@ -274,20 +269,16 @@ impl Barrier {
 
     /// Confirms this node's leadership with a majority. `asker` is the requesting member, with the
     /// highest term that it has voted in.
-    pub(super) async fn confirm(
-        &self,
-        core: &Core,
-        asker: Option<(NodeId, u64)>,
-    ) -> Option<ReadPoint> {
-        if let Some(point) = core.point_alone().await {
+    pub(super) async fn confirm(&self, asker: Option<(NodeId, u64)>) -> Option<ReadPoint> {
+        if let Some(point) = self.point_alone().await {
             return Some(point);
         }
-        let Leadership::Mine { term } = core.leadership() else {
+        let Leadership::Mine { term } = self.core.leadership() else {
             return None;
         };
         // A new leader waits here until it has committed an entry of its own term.
-        let time_ms = core.time.leader_time(core, term).await?;
-        let standing = core.log.standing();
+        let time_ms = self.time.leader_time(term).await?;
+        let standing = self.core.log.standing();
         // Taken before the votes are checked: these reads need not see later commits.
         let index = standing.committed_in(term)?.index;
         if asker.is_some() {
@@ -298,7 +289,7 @@ impl Barrier {
             return None;
         }
         let point = ReadPoint { index, time_ms };
-        let mut stand = BTreeSet::from([core.id]);
+        let mut stand = BTreeSet::from([self.core.id]);
         if let Some((asker, voted)) = asker
             && voted <= term
         {
@@ -306,7 +297,12 @@ impl Barrier {
         }
         // This may lag Raft by one uncommitted change. The majorities of the two memberships
         // intersect.
-        let membership = core.raft_state.borrow_watched().membership_config.clone();
+        let membership = self
+            .core
+            .raft_state
+            .borrow_watched()
+            .membership_config
+            .clone();
         let membership = membership.membership();
         let is_majority = |stand: &BTreeSet<NodeId>| {
             membership.get_joint_config().iter().all(|voters| {
@@ -317,10 +313,13 @@ impl Barrier {
         if is_majority(&stand) {
             return Some(point);
         }
-        let deadline = Instant::now() + core.peer_timeout();
+        let deadline = Instant::now() + self.core.peer_timeout();
         let request = &Request::Stand { term };
         let ask = |(voter, member): (NodeId, Member)| async move {
-            (voter, core.ask(voter, &member, request, deadline).await)
+            (
+                voter,
+                self.core.ask(voter, &member, request, deadline).await,
+            )
         };
         let mut voters: Vec<(NodeId, Member)> = membership
             .voter_ids()
@@ -357,74 +356,24 @@ impl Barrier {
             }
         }
     }
-}
 
-impl Core {
     /// The read point of a sole voter, which needs no round.
     async fn point_alone(&self) -> Option<ReadPoint> {
-        let term = self.alone()?;
-        let time_ms = self.time.leader_time(self, term).await?;
+        let term = self.core.alone()?;
+        let time_ms = self.time.leader_time(term).await?;
         // Anything committed was flushed here before a client could know of it.
-        let index = self.log.flushed().saturating_sub(1);
+        let index = self.core.log.flushed().saturating_sub(1);
         Some(ReadPoint { index, time_ms })
     }
 
-    /// Waits until the entry at `index` is applied.
-    pub(super) async fn applied(&self, index: u64, deadline: Instant) -> Option<Progress> {
-        let mut progress = self.machine.progress();
-        if progress.current().index >= index {
-            return Some(progress.current());
-        }
-        let applied = timeout_at(deadline, progress.wait_for(|now| now.index >= index));
-        let reached = applied.await.ok()?.ok()?;
-        Some(*reached)
-    }
-
-    /// As [`Self::applied`], but a long apply extends the deadline.
-    async fn readable(&self, index: u64, mut deadline: Instant) -> Option<Progress> {
-        loop {
-            let applied = self.applied(index, deadline).await;
-            if applied.is_some() || !self.is_in_long_apply() {
-                return applied;
-            }
-            deadline = Instant::now() + self.peer_timeout();
-        }
-    }
-
     fn reading(&self, now_ms: u64) -> Result<Reading, Reply> {
-        let view = self.machine.store().read().map_err(|error| {
-            self.engine_failed(&error);
+        let view = self.core.machine.store().read().map_err(|error| {
+            self.core.engine_failed(&error);
             Reply::error("ERR internal error")
         })?;
         let replicated_ms = Position::time_of(view.mark());
         let now_ms = now_ms.max(replicated_ms);
-        Ok(Reading::new(view, replicated_ms, now_ms).at_level(self.feature_level()))
-    }
-
-    /// Handles a failed engine read. An I/O error or corruption would recur, so the node stops. The
-    /// engine may also merely be closed for shutdown, or have too many readers.
-    pub(super) fn engine_failed(&self, error: &storage::Error) {
-        match error.kind() {
-            ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Corruption | ErrorKind::Panic => {
-                (self.fatal)(
-                    exit_code::of_engine(error),
-                    &format!("engine read: {error}"),
-                );
-            }
-            ErrorKind::Closed => {}
-            _ => tracing::error!(%error, "an engine read failed"),
-        }
-    }
-
-    /// Brings replicated time to the leader's: keys that have expired are gone afterwards.
-    pub(super) async fn tick(&self) -> Result<(), Reply> {
-        let written = self
-            .proposer
-            .propose(self, GroupBuilder::internal().finish())
-            .await?;
-        let deadline = Instant::now() + self.settings.hold;
-        let applied = self.readable(written.index, deadline).await;
-        applied.map(drop).ok_or_else(outcome::cluster_down)
+        Ok(Reading::new(view, replicated_ms, now_ms).at_level(self.core.feature_level()))
     }
 }
 

@@ -14,8 +14,7 @@ use std::{io, iter};
 use kvd_core::resp::OutputBuffer;
 use kvd_plugin_api::{begin_write_out, write_out_pieces};
 
-use crate::node::Node;
-use crate::node::upkeep::disk::DiskGuard;
+use crate::node::disk::DiskGuard;
 
 /// Pieces begin at multiples of this, so that a hole frees whole blocks.
 const ALIGNMENT: u64 = 4096;
@@ -45,21 +44,8 @@ pub(crate) struct SpooledPiece {
     crc: u32,
 }
 
-impl Node {
-    pub(crate) fn reply_spool(&self) -> ReplySpool {
-        let dir = self.shared.dir.lock().expect("no panic while held");
-        ReplySpool::new(dir.path().to_owned(), self.shared.disk.clone())
-    }
-
-    /// The memory budget in effect, in bytes.
-    pub(crate) fn memory_budget(&self) -> usize {
-        let budgets = self.shared.budgets.lock().expect("no panic while held");
-        budgets.memory()
-    }
-}
-
 impl ReplySpool {
-    fn new(dir: PathBuf, disk: Arc<DiskGuard>) -> Self {
+    pub(in crate::node) fn new(dir: PathBuf, disk: Arc<DiskGuard>) -> Self {
         ReplySpool {
             dir,
             disk,

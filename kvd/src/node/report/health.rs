@@ -6,34 +6,32 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
+use std::sync::{Arc, Mutex};
 
 use futures_util::future::join_all;
 use kvd_core::resp::Reply;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
-use crate::env::Watched as _;
+use super::throttling::throttling;
+use crate::data_dir::Identity;
 use crate::metrics::health::reaches_majority;
 use crate::metrics::shards::ShardsStatus;
 use crate::metrics::status::{
     ClusterStatus, Commands, Details, Disk, Election, Health, Member, Role,
 };
-use crate::metrics::timing::Histogram;
 use crate::node::core::{Core, Leadership};
-use crate::node::peer::{Request, Response};
-use crate::node::upkeep::archive;
-use crate::node::{MemberStatus, Node};
+use crate::node::peer::Response;
+use crate::node::peer::status::{ask_status, deadline};
+use crate::node::read::Barrier;
+use crate::node::setup::NodeMetrics;
+use crate::node::types::MemberStatus;
+use crate::node::upkeep::archive::{self, Archiver};
 use crate::raft::NodeId;
-
-/// The bounds of a check's timeout, which is three election timeouts. By default it fits into the
-/// one second of a Kubernetes probe.
-const TIMEOUT_MIN: Duration = Duration::from_millis(750);
-const TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 const ELECTIONS_KEPT: usize = 10;
 
-/// A member's answer to [`Request::Status`].
+/// A member's answer to a request for its status.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Report {
@@ -45,69 +43,64 @@ struct Report {
     archive_progress: Option<archive::Progress>,
 }
 
-impl Node {
-    /// Checks that a linearizable read would succeed now. The error reveals no names or addresses.
-    pub(crate) async fn check_ready(&self) -> Result<(), &'static str> {
-        if self.shared.stopping.current() {
-            return Err("stopping");
-        }
-        let core = self.shared.core().ok_or("no cluster")?;
-        // A restored copy is fenced too, but waits for an operator who must be able to reach it.
-        let table = core.routing.shared();
-        if table.is_some_and(|it| it.is_replaced) {
-            return Err("replaced");
-        }
-        core.status().leader.ok_or("no quorum")?;
-        let deadline = core.health_deadline();
-        let point = timeout_at(deadline, core.barrier.round(&core))
-            .await
-            .or(Err("no quorum"))?;
-        core.applied(point.index, deadline)
-            .await
-            .ok_or("catching up")?;
-        Ok(())
-    }
-
-    /// Asks all members for their state. Takes at most [`TIMEOUT_MAX`].
-    pub(crate) async fn cluster_status(&self) -> ClusterStatus {
-        if let Some(core) = self.shared.core() {
-            return core.cluster_status(self.shards_status()).await;
-        }
-        let identity = self.identity();
-        ClusterStatus {
-            cluster_id: format!("{:032x}", identity.cluster),
-            node: identity.name,
-            health: Health::NoCluster,
-            summary: "No cluster: this node has not joined one, or has left it.".to_owned(),
-            quorum: false,
-            electing: false,
-            leader: None,
-            term: 0,
-            commit_index: 0,
-            members: Vec::new(),
-            elections: Vec::new(),
-            shards: None,
-        }
-    }
-
-    /// The latencies of the write phases fsync, quorum, apply and engine.
-    pub(crate) fn phase_latencies(&self) -> [Histogram; 4] {
-        self.shared.core().map_or_else(Default::default, |core| {
-            let phases = core.log.phases();
-            [&phases.fsync, &phases.quorum, &phases.apply, &phases.engine].map(Histogram::of)
-        })
+/// The status of a node that belongs to no cluster.
+pub(in crate::node) fn without_cluster(identity: Identity) -> ClusterStatus {
+    ClusterStatus {
+        cluster_id: format!("{:032x}", identity.cluster),
+        node: identity.name,
+        health: Health::NoCluster,
+        summary: "No cluster: this node has not joined one, or has left it.".to_owned(),
+        quorum: false,
+        electing: false,
+        leader: None,
+        term: 0,
+        commit_index: 0,
+        members: Vec::new(),
+        elections: Vec::new(),
+        shards: None,
     }
 }
 
-impl Core {
-    fn health_deadline(&self) -> Instant {
-        Instant::now() + (3 * self.tuning.election_timeout).clamp(TIMEOUT_MIN, TIMEOUT_MAX)
+/// Reports on this member, and collects the reports of the others.
+pub(in crate::node) struct Reporter {
+    core: Arc<Core>,
+    barrier: Arc<Barrier>,
+    metrics: Arc<NodeMetrics>,
+    archiver: Option<Arc<Archiver>>,
+    /// The most recent elections, newest first.
+    elections: Mutex<VecDeque<Election>>,
+}
+
+impl Reporter {
+    pub(in crate::node) fn new(
+        core: Arc<Core>,
+        barrier: Arc<Barrier>,
+        metrics: Arc<NodeMetrics>,
+        archiver: Option<Arc<Archiver>>,
+    ) -> Self {
+        Reporter {
+            core,
+            barrier,
+            metrics,
+            archiver,
+            elections: Mutex::default(),
+        }
+    }
+
+    /// Checks that a linearizable read would succeed now. The error reveals no names or addresses.
+    pub(in crate::node) async fn check_ready(&self) -> Result<(), &'static str> {
+        self.core.status().leader.ok_or("no quorum")?;
+        let deadline = deadline(&self.core);
+        let round = timeout_at(deadline, self.barrier.round()).await;
+        let point = round.or(Err("no quorum"))?;
+        let applied = self.core.applied(point.index, deadline).await;
+        applied.map(drop).ok_or("catching up")
     }
 
     /// The term, id and name of the leader that Raft names.
     fn named_leader(&self) -> Option<(u64, NodeId, String)> {
-        match self.leadership() {
-            Leadership::Mine { term } => Some((term, self.id, self.status().member.name)),
+        match self.core.leadership() {
+            Leadership::Mine { term } => Some((term, self.core.id, self.core.status().member.name)),
             Leadership::Other { term, id, member } => Some((term, id, member.name)),
             Leadership::Nobody => None,
         }
@@ -120,7 +113,7 @@ impl Core {
         };
         let mut elections = self.elections.lock().expect("no panic while held");
         if elections.front().is_none_or(|last| last.term < term) {
-            let time_ms = self.env.clock.wall_ms();
+            let time_ms = self.core.env.clock.wall_ms();
             elections.push_front(Election {
                 term,
                 leader,
@@ -131,16 +124,17 @@ impl Core {
         }
     }
 
-    async fn cluster_status(&self, shards: Option<ShardsStatus>) -> ClusterStatus {
-        let (status, deadline) = (self.status(), self.health_deadline());
+    pub(in crate::node) async fn cluster_status(
+        &self,
+        shards: Option<ShardsStatus>,
+    ) -> ClusterStatus {
+        let (status, deadline) = (self.core.status(), deadline(&self.core));
         let asked = status
             .members
             .iter()
             .map(|member| self.report_of(member, deadline));
-        let (round, reports) = tokio::join!(
-            timeout_at(deadline, self.barrier.round(self)),
-            join_all(asked)
-        );
+        let (round, reports) =
+            tokio::join!(timeout_at(deadline, self.barrier.round()), join_all(asked));
         let leader = self.named_leader().filter(|_| round.is_ok());
         let leader_id = leader.as_ref().map(|(_, id, _)| *id);
         let known = || reports.iter().flatten();
@@ -171,7 +165,7 @@ impl Core {
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let (health, summary) = Health::assess(leader.is_some(), &members, shards.as_ref());
         ClusterStatus {
-            cluster_id: format!("{:032x}", self.cluster),
+            cluster_id: format!("{:032x}", self.core.cluster),
             node: status.member.name,
             health,
             summary,
@@ -188,44 +182,10 @@ impl Core {
 
     /// `None` if the member is unreachable or out of service.
     async fn report_of(&self, member: &MemberStatus, deadline: Instant) -> Option<Report> {
-        if member.id == self.id {
+        if member.id == self.core.id {
             return Some(self.report());
         }
-        self.ask_report(member.id, &member.member, deadline).await
-    }
-
-    /// The progress and the lag of the leader's archive, if it has one. `None` without an answer.
-    pub(in crate::node) async fn archive_of(
-        &self,
-        id: NodeId,
-        leader: &crate::raft::Member,
-    ) -> Option<Option<(archive::Progress, Duration)>> {
-        let report = self.ask_report(id, leader, self.health_deadline()).await?;
-        let lag = report
-            .details
-            .archive
-            .map(|status| Duration::from_millis(status.lag_ms));
-        Some(report.archive_progress.zip(lag))
-    }
-
-    async fn ask_report(
-        &self,
-        id: NodeId,
-        member: &crate::raft::Member,
-        deadline: Instant,
-    ) -> Option<Report> {
-        match self
-            .ask(id, member, &Request::Status, deadline)
-            .await
-            .ok()?
-        {
-            Response::Reply(Reply::Bulk(json)) => {
-                Some(serde_json::from_slice(&json).unwrap_or_default())
-            }
-            // The answer of release 0.1.0.
-            Response::Stands => Some(Report::default()),
-            _ => None,
-        }
+        ask_status(&self.core, member.id, &member.member, deadline).await
     }
 
     pub(in crate::node) fn answer_status(&self) -> Response {
@@ -235,8 +195,8 @@ impl Core {
 
     /// Reads only memory, since it may run on the Raft thread.
     fn report(&self) -> Report {
-        let (status, clients) = (self.status(), &self.metrics.clients);
-        let engine = self.machine.store().engine();
+        let (status, clients) = (self.core.status(), &self.metrics.clients);
+        let engine = self.core.machine.store().engine();
         let [read, write, other] = clients.latencies().map(|(_, kind)| kind.buckets.to_vec());
         let members = status.members.iter();
         Report {
@@ -247,18 +207,18 @@ impl Core {
                 uptime_ms: Some(clients.started.elapsed().as_millis() as u64),
                 applied_index: Some(status.applied),
                 disk: Some(Disk {
-                    used_bytes: self.disk.budget().engine + self.log.stats().bytes,
-                    free_bytes: self.disk.free(),
+                    used_bytes: self.core.disk.budget().engine + self.core.log.stats().bytes,
+                    free_bytes: self.core.disk.free(),
                     low: status.disk_full,
                 }),
                 commands: Some(Commands { read, write, other }),
-                archive: self.archive_status(),
-                archive_max_lag_ms: (self.tuning.archive.as_ref())
+                archive: self.archiver.as_ref().map(|it| it.status()),
+                archive_max_lag_ms: (self.core.tuning.archive.as_ref())
                     .map(|settings| settings.lag_max.as_millis() as u64),
                 backup_error: (clients.backup_error.lock())
                     .expect("no panic while held")
                     .clone(),
-                throttling: Some(self.throttling()),
+                throttling: Some(throttling(&self.core.machine)),
                 gauges: *clients.gauges.lock().expect("no panic while held"),
             },
             committed: status.committed.max(status.applied),
@@ -266,11 +226,7 @@ impl Core {
                 .filter_map(|member| Some((member.id, member.matched?)))
                 .collect(),
             elections: self.elections.lock().expect("no panic while held").clone(),
-            archive_progress: self
-                .tuning
-                .archive
-                .as_ref()
-                .map(|_| self.archiver.progress()),
+            archive_progress: self.archiver.as_ref().map(|it| it.progress()),
         }
     }
 }

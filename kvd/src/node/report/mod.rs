@@ -4,6 +4,5 @@ pub(super) mod backend;
 pub(super) mod compare;
 pub(super) mod health;
 pub(super) mod info;
-mod shards;
-pub(super) mod status;
+pub(super) mod shards;
 mod throttling;

@@ -3,8 +3,7 @@
 use kvd_core::storage::Caps;
 
 use crate::metrics::status::Throttling;
-use crate::node::core::Core;
-use crate::raft::apply::state_machine::Limit;
+use crate::raft::apply::state_machine::{Limit, StateMachine};
 
 /// The engine whose checkpoints write only the changes.
 const LSM_ENGINE: &str = "fjall";
@@ -12,17 +11,15 @@ const LSM_ENGINE: &str = "fjall";
 /// A volatile engine, or one without views, gets no larger backlog than this from any budget.
 const SMALL_BACKLOG_BYTES_MAX: usize = 160 << 20;
 
-impl Core {
-    pub(super) fn throttling(&self) -> Throttling {
-        let (stalled, store) = (self.machine.stalled(), self.machine.store());
-        let (engine, backlog_bytes_max) = (store.engine(), store.counters().unflushed_bytes_max);
-        let remedy = |limit| remedy(limit, engine.name(), engine.caps(), backlog_bytes_max);
-        Throttling {
-            share: stalled.share,
-            total_ms: stalled.total.as_millis() as u64,
-            limit: stalled.limit.map(|limit| name(limit).to_owned()),
-            remedy: stalled.limit.map(remedy),
-        }
+pub(super) fn throttling(machine: &StateMachine) -> Throttling {
+    let (stalled, store) = (machine.stalled(), machine.store());
+    let (engine, backlog_bytes_max) = (store.engine(), store.counters().unflushed_bytes_max);
+    let remedy = |limit| remedy(limit, engine.name(), engine.caps(), backlog_bytes_max);
+    Throttling {
+        share: stalled.share,
+        total_ms: stalled.total.as_millis() as u64,
+        limit: stalled.limit.map(|limit| name(limit).to_owned()),
+        remedy: stalled.limit.map(remedy),
     }
 }
 

@@ -1,8 +1,8 @@
 //! Answers the calls of other shards.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use bytes::Bytes;
 use kvd_core::command::Failure;
 use kvd_core::keyspace::Phase;
 use kvd_core::level::SHARDS_LEVEL;
@@ -13,53 +13,46 @@ use tokio::time::timeout;
 
 use super::link::{Call, Capacity, Contents, DefaultLogin, Depth, Description, Question, Standing};
 use super::{Outcome, ShardNode, reason, refusal};
-use crate::node::Node;
-use crate::node::peer::Response;
 use crate::routing::{Report, Table};
 
-impl Node {
-    /// `from` is the cluster id that the caller has presented in its handshake.
-    pub(in crate::node) async fn answer_shard(&self, from: u128, call: Bytes) -> Response {
-        let shard = match self.core() {
-            Ok(core) => ShardNode::new(self.clone(), core),
-            Err(error) => return Response::Reply(error),
-        };
+impl ShardNode {
+    /// The work that answers a call; `None` if the call is refused. `from` is the cluster id that the
+    /// caller has presented in its handshake.
+    pub(in crate::node) fn accept(
+        self: Arc<Self>,
+        from: u128,
+        call: &[u8],
+    ) -> Option<impl Future<Output = Outcome<Reply>> + use<>> {
         let is_command = |call: &Call| matches!(call, Call::Command(_));
-        let Some(call) = Call::decode(&call).filter(|call| !is_command(call) || shard.leads())
-        else {
-            return Response::Refused;
-        };
-        let answer = self.detached(async move {
+        let call = Call::decode(call).filter(|call| !is_command(call) || self.leads())?;
+        Some(async move {
             match call {
                 Call::Describe(question) => {
-                    let description = shard.answer(from, question).await?;
+                    let description = self.answer(from, question).await?;
                     Ok(Reply::Bulk(description.encode().into()))
                 }
                 Call::Endow => {
-                    shard.catch_up().await?;
+                    self.catch_up().await?;
                     Ok(Reply::Bulk(
-                        shard.read(Endowment::read).await?.encode().into(),
+                        self.read(Endowment::read).await?.encode().into(),
                     ))
                 }
-                Call::Step(to, step, digest) if to == shard.core.cluster => {
-                    shard.take_step(from, step, digest).await
+                Call::Step(to, step, digest) if to == self.core.cluster => {
+                    self.take_step(from, step, digest).await
                 }
                 Call::Displace(to, id, map)
-                    if to == shard.core.cluster && map.of_cluster(from).is_some() =>
+                    if to == self.core.cluster && map.of_cluster(from).is_some() =>
                 {
-                    shard.be_displaced(id, map).await.map(|()| Reply::Ok)
+                    self.be_displaced(id, map).await.map(|()| Reply::Ok)
                 }
-                Call::Command(command) if from == shard.core.cluster => {
-                    shard.execute_here(command).await
+                Call::Command(command) if from == self.core.cluster => {
+                    self.execute_here(command).await
                 }
                 _ => refusal("NOCLUSTER the call is meant for another cluster"),
             }
-        });
-        Response::Reply(answer.await.unwrap_or_else(|error| error))
+        })
     }
-}
 
-impl ShardNode {
     async fn answer(&self, from: u128, question: Question) -> Outcome<Description> {
         let patience = self.core.peer_timeout() * 3 / 4;
         if let Some(map) = &question.map {
@@ -164,8 +157,8 @@ impl ShardNode {
 
     pub(super) fn default_login(&self) -> DefaultLogin {
         DefaultLogin {
-            requirepass: self.core.access.requirepass_digest(),
-            is_stored: self.core.access.stores_default_user(),
+            requirepass: self.access.requirepass_digest(),
+            is_stored: self.access.stores_default_user(),
         }
     }
 
@@ -174,7 +167,7 @@ impl ShardNode {
         let (status, table) = (self.core.status(), self.routing().table());
         let state = table.as_ref().map(|table| &table.state);
         let down = status.members.iter().filter(|member| member.is_down);
-        let gauges = self.core.metrics.clients.gauges.lock();
+        let gauges = self.metrics.clients.gauges.lock();
         Report {
             cluster: status.cluster,
             reporter: status.id,
@@ -198,7 +191,7 @@ impl ShardNode {
 
     /// Commits a step of another cluster, if that cluster may ask for it.
     async fn take_step(&self, from: u128, step: Step, digest: Option<u128>) -> Outcome<Reply> {
-        self.core.await_level("shard", SHARDS_LEVEL).await?;
+        self.levels.await_level("shard", SHARDS_LEVEL).await?;
         self.await_check().await?;
         let table = self.routing().table();
         let is_added = |it: &Table| it.state.is_stand_in() && matches!(step, Step::Enlist(..));

@@ -29,10 +29,17 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::link::Call;
 pub(super) use self::link::fuzz_calls;
-pub(super) use self::mover::Mover;
+use self::mover::Mover;
 use super::core::{AskError, Core, Leadership};
+use super::membership::feature_level::Levels;
 use super::peer::Response;
-use super::{Node, ReadLevel};
+use super::peer::client_addrs::ClientAddrs;
+use super::read::Barrier;
+use super::setup::{NodeMetrics, SharedDir};
+use super::types::ReadLevel;
+use super::write::Proposer;
+use crate::access::Access;
+use crate::data_dir::Addresses;
 use crate::raft::apply::batch::META_SHARD;
 use crate::raft::apply::position::Position;
 use crate::raft::entry::GroupBuilder;
@@ -63,53 +70,49 @@ fn reason(error: &Reply) -> &str {
     }
 }
 
-#[derive(Clone)]
+/// This member, in its role for the shard.
 pub(super) struct ShardNode {
-    node: Node,
     core: Arc<Core>,
-}
-
-impl Node {
-    #[doc(hidden)]
-    pub fn routing(&self) -> &Arc<Routing> {
-        &self.shared.routing
-    }
-
-    /// Executes a SHARD command. It goes on if the client disconnects.
-    pub(crate) async fn shard(&self, command: Command) -> Reply {
-        let executed = async {
-            let shard = ShardNode::new(self.clone(), self.core()?);
-            self.detached(async move { shard.execute(command).await })
-                .await
-        };
-        executed.await.unwrap_or_else(|error| error)
-    }
-
-    /// Runs `work` off the Raft thread, until it ends or the node stops.
-    async fn detached(
-        &self,
-        work: impl Future<Output = Outcome<Reply>> + Send + 'static,
-    ) -> Outcome<Reply> {
-        let mut stopped = self.shared.stopped.subscribe();
-        let task = self.shared.scope.spawn_on(&self.shared.io, async move {
-            tokio::select! {
-                biased;
-                _ = stopped.wait_for(|stopped| *stopped) => Err(outcome::leadership_changed()),
-                done = Box::pin(work) => done,
-            }
-        });
-        task.await
-            .unwrap_or_else(|_| Err(outcome::leadership_changed()))
-    }
+    barrier: Arc<Barrier>,
+    proposer: Arc<Proposer>,
+    levels: Arc<Levels>,
+    routing: Arc<Routing>,
+    access: Arc<Access>,
+    metrics: Arc<NodeMetrics>,
+    addrs: Arc<ClientAddrs>,
+    dir: SharedDir,
+    mover: Mover,
 }
 
 impl ShardNode {
-    pub(super) fn new(node: Node, core: Arc<Core>) -> Self {
-        ShardNode { node, core }
+    #[expect(clippy::too_many_arguments, reason = "it names what it needs")]
+    pub(super) fn new(
+        core: Arc<Core>,
+        barrier: Arc<Barrier>,
+        proposer: Arc<Proposer>,
+        levels: Arc<Levels>,
+        routing: Arc<Routing>,
+        access: Arc<Access>,
+        metrics: Arc<NodeMetrics>,
+        addrs: Arc<ClientAddrs>,
+        dir: SharedDir,
+    ) -> Self {
+        ShardNode {
+            core,
+            barrier,
+            proposer,
+            levels,
+            routing,
+            access,
+            metrics,
+            addrs,
+            dir,
+            mover: Mover::default(),
+        }
     }
 
     /// Runs the background work, once the cluster is a shard.
-    pub(super) async fn run(self) {
+    pub(super) async fn run(self: Arc<Self>) {
         let is_shard = self
             .routing()
             .changes()
@@ -127,7 +130,12 @@ impl ShardNode {
     }
 
     fn routing(&self) -> &Routing {
-        &self.core.routing
+        &self.routing
+    }
+
+    /// The addresses of this node that its cluster has recorded.
+    fn recorded_addresses(&self) -> Option<Addresses> {
+        self.dir.identity().addresses
     }
 
     fn leads(&self) -> bool {
@@ -135,11 +143,11 @@ impl ShardNode {
     }
 
     /// Passes a command on to the leader, unless any member can answer it.
-    async fn execute(&self, command: Command) -> Outcome<Reply> {
+    pub(super) async fn execute(&self, command: Command) -> Outcome<Reply> {
         let is_local = command == Command::Status;
         let deadline = Instant::now() + self.core.settings.hold;
         while !is_local && !self.leads() {
-            if let Some((id, leader)) = self.node.other_leader() {
+            if let Some((id, leader)) = self.core.other_leader() {
                 let request = Call::Command(command.clone()).into_request();
                 let late = Instant::now() + COMMAND_TIME_MAX;
                 match self.core.ask(id, &leader, &request, late).await {
@@ -178,7 +186,7 @@ impl ShardNode {
     /// Waits until this node has applied every acknowledged entry. Returns the leader's time.
     async fn catch_up(&self) -> Outcome<u64> {
         let core = &self.core;
-        let reading = core.barrier.read(core, ReadLevel::Linearizable, 0).await?;
+        let reading = self.barrier.read(ReadLevel::Linearizable, 0).await?;
         // The table follows the state by a moment.
         let index = reading.index();
         let time_ms = reading.now_ms();
@@ -203,7 +211,7 @@ impl ShardNode {
         let mut group = GroupBuilder::internal();
         group.command(&[META_SHARD, &step.encode()]);
         let deadline = Instant::now() + STEP_TIME_MAX;
-        let proposed = timeout(STEP_TIME_MAX, core.proposer.propose(core, group.finish()));
+        let proposed = timeout(STEP_TIME_MAX, self.proposer.propose(group.finish()));
         let mut written = proposed.await.map_err(|_| outcome::no_majority())??;
         let applied = core.applied(written.index, deadline).await;
         match applied.and(written.replies.pop()) {
@@ -239,8 +247,8 @@ impl ShardNode {
             let kept = known.iter().find(same).filter(|_| peer.is_down);
             kept.cloned().unwrap_or_else(|| Member {
                 id: peer.id,
-                plain_addr: self.node.client_addr(peer.id, &peer.member, false),
-                tls_addr: self.node.client_addr(peer.id, &peer.member, true),
+                plain_addr: self.addrs.client_addr(peer.id, &peer.member, false),
+                tls_addr: self.addrs.client_addr(peer.id, &peer.member, true),
                 name: peer.member.name,
                 raft_addr: peer.member.raft_addr,
             })

@@ -30,7 +30,7 @@ const RATE_MIN: u64 = 1 << 20;
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// The state of the moves that a node leads.
-pub(in crate::node) struct Mover {
+pub(super) struct Mover {
     /// Held by a SHARD MOVE, so that a second one is refused.
     command: tokio::sync::Mutex<()>,
     /// Held while a move is led or settled.
@@ -88,7 +88,7 @@ impl Mover {
 impl ShardNode {
     pub(super) async fn reserve(&self, token: String, time_ms: u64) -> Outcome<Reply> {
         let until = Instant::now() + Duration::from_millis(time_ms);
-        self.core.mover.check_token(Some(&token), Some(until))?;
+        self.mover.check_token(Some(&token), Some(until))?;
         Ok(Reply::Ok)
     }
 
@@ -100,10 +100,7 @@ impl ShardNode {
 
     /// The cost above which a slot's writers would be held for too long.
     fn cost_limit(&self) -> u64 {
-        self.core
-            .mover
-            .cost_in(self.core.settings.hold)
-            .max(COST_MIN)
+        self.mover.cost_in(self.core.settings.hold).max(COST_MIN)
     }
 
     pub(super) async fn measure(&self, mut range: SlotRange) -> Outcome<Reply> {
@@ -136,7 +133,7 @@ impl ShardNode {
     }
 
     pub(super) async fn move_slots(&self, request: MoveRequest) -> Outcome<Reply> {
-        let mover = &self.core.mover;
+        let mover = &self.mover;
         mover.check_token(request.token.as_deref(), None)?;
         let busy = || Reply::error("TRYAGAIN another move is in progress on this shard");
         let _command = mover.command.try_lock().map_err(|_| busy())?;
@@ -200,7 +197,7 @@ impl ShardNode {
 
     /// The slots that this move takes.
     async fn choose(&self, request: &MoveRequest) -> Outcome<(SlotRange, Size)> {
-        let budget = self.core.mover.cost_in(MOVE_TIME).clamp(COST_MIN, COST_MAX);
+        let budget = self.mover.cost_in(MOVE_TIME).clamp(COST_MIN, COST_MAX);
         let budget = budget.min(request.bytes_max.unwrap_or(u64::MAX));
         let (limit, wanted) = (self.cost_limit(), request.range);
         let measured = if request.is_forced { u64::MAX } else { limit };
@@ -251,7 +248,7 @@ impl ShardNode {
         // Three commits are needed whatever the size. Slow ones must not shrink the moves to nothing.
         let took = frozen_at.elapsed();
         let copy_time = took.saturating_sub(3 * latency).max(took / 2);
-        self.core.mover.record(size.cost(), copy_time);
+        self.mover.record(size.cost(), copy_time);
         Ok(frozen_at)
     }
 

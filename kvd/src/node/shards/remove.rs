@@ -19,7 +19,9 @@ impl ShardNode {
         if let Some(table) = self.routing().table() {
             let (state, map) = (&table.state, &table.state.map);
             if state.is_stand_in() && state.own().name == name {
-                self.core.await_level("shard|remove", HISTORY_LEVEL).await?;
+                self.levels
+                    .await_level("shard|remove", HISTORY_LEVEL)
+                    .await?;
                 return self.commit(&Step::Release).await;
             }
             if map.named(name).is_none() && map.shards.iter().any(|shard| shard.name == name) {

@@ -18,7 +18,7 @@ use crate::routing::Table;
 impl ShardNode {
     pub(super) async fn replace(&self, request: Replacement) -> Outcome<Reply> {
         self.await_own_addresses().await?;
-        let _one = self.core.mover.replacing.lock().await;
+        let _one = self.mover.replacing.lock().await;
         self.catch_up().await?;
         self.await_check().await?;
         let (table, cluster) = (self.routing().shared(), self.core.cluster);
@@ -145,7 +145,7 @@ impl ShardNode {
             ));
         }
         if !succession.keeps_doubts && (has_diverged || !plan.strays.is_empty()) {
-            self.core
+            self.levels
                 .await_level("shard|replace", HISTORY_LEVEL)
                 .await?;
             return refusal("TRYAGAIN the feature level has risen meanwhile");
@@ -177,7 +177,7 @@ impl ShardNode {
         if !holdings.is_empty() {
             return Ok(None);
         }
-        self.core
+        self.levels
             .await_level("shard|replace", REFOUND_LEVEL)
             .await?;
         match self.endowment_from(addr).await {
@@ -191,7 +191,7 @@ impl ShardNode {
     /// A restored node has the default addresses in its membership until it has announced its own.
     async fn await_own_addresses(&self) -> Outcome {
         let deadline = Instant::now() + self.core.settings.hold;
-        while self.node.identity().addresses != Some(self.core.settings.addresses()) {
+        while self.recorded_addresses() != Some(self.core.settings.addresses()) {
             if Instant::now() >= deadline {
                 return refusal("TRYAGAIN this node has not announced its addresses yet");
             }

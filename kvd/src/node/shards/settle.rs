@@ -90,7 +90,7 @@ impl ShardNode {
                 return;
             }
             if self.leads()
-                && let Ok(_turn) = self.core.mover.turn.try_lock()
+                && let Ok(_turn) = self.mover.turn.try_lock()
                 && let Err(error) = (self.settle().await).and(self.discard_leftovers().await)
             {
                 tracing::debug!(reason = reason(&error), "a move is not settled yet");

@@ -7,22 +7,18 @@ use kvd_core::shards::{Map, Shard};
 use super::link::{Depth, Question};
 use super::{ShardNode, reason};
 use crate::metrics::shards::{MoveStatus, ShardMember, ShardStatus, ShardsStatus, Slots};
-use crate::node::Node;
 use crate::routing::{Report, Sighting};
 
 /// The name that a cluster gets when a second shard is added.
 pub(super) const FIRST_NAME: &str = "shard0";
 
-impl Node {
-    /// From what the node has last heard; `None` without shards.
-    pub(crate) fn shards_status(&self) -> Option<ShardsStatus> {
-        self.shared.routing.shared()?;
-        let shard = ShardNode::new(self.clone(), self.core().ok()?);
-        Some(shard.status(shard.report()))
-    }
-}
-
 impl ShardNode {
+    /// From what the node has last heard; `None` without shards.
+    pub(in crate::node) fn last_status(&self) -> Option<ShardsStatus> {
+        self.routing().shared()?;
+        Some(self.status(self.report()))
+    }
+
     /// Asks every shard first.
     pub(super) async fn fresh_status(&self) -> ShardsStatus {
         let caught_up = tokio::time::timeout(self.core.peer_timeout(), self.catch_up());
@@ -40,7 +36,7 @@ impl ShardNode {
             )
             .await;
         }
-        let down = self.node.absent_members().await;
+        let down = self.core.leaders_absent(&self.core.status()).await;
         let report = self.report();
         self.status(Report {
             keys: self.count_keys().await,

@@ -226,7 +226,7 @@ impl ShardNode {
 
     /// Fences this cluster, which has no shards, as a stand-in for the shard `id` of `map`.
     pub(super) async fn stand_in(&self, id: ShardId, map: Map) -> Outcome {
-        self.core.await_level("shard", SHARDS_LEVEL).await?;
+        self.levels.await_level("shard", SHARDS_LEVEL).await?;
         self.catch_up().await?;
         let Some(shard) = map.shard(id).filter(|_| self.routing().shared().is_none()) else {
             return Ok(());

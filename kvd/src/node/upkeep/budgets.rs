@@ -5,7 +5,6 @@ use std::time::Duration;
 use kvd_core::storage::Budget;
 
 use crate::config::{MemoryPlan, Tuning};
-use crate::node::Node;
 use crate::raft::apply::state_machine::StateMachine;
 
 #[derive(Clone, Copy)]
@@ -34,27 +33,12 @@ impl Budgets {
         self.plan.store(self.maxmemory)
     }
 
-    fn impose(&self, machine: &StateMachine) {
+    pub(in crate::node) fn set(&mut self, maxmemory: Option<usize>, recovery_target: Duration) {
+        (self.maxmemory, self.recovery_target) = (maxmemory, recovery_target);
+    }
+
+    pub(in crate::node) fn impose(&self, machine: &StateMachine) {
         machine.store().set_budget(self.store());
         machine.set_recovery_target(self.recovery_target);
-    }
-}
-
-impl Node {
-    pub(crate) fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration) {
-        {
-            let mut budgets = self.shared.budgets.lock().expect("no panic while held");
-            (budgets.maxmemory, budgets.recovery_target) = (maxmemory, recovery_target);
-        }
-        self.impose_budgets();
-    }
-
-    /// Passes the budgets to the state machine, if there is one.
-    pub(in crate::node) fn impose_budgets(&self) {
-        let core = self.core();
-        let budgets = self.shared.budgets.lock().expect("no panic while held");
-        if let Ok(core) = core {
-            budgets.impose(&core.machine);
-        }
     }
 }

@@ -13,18 +13,50 @@ use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
 use kvd_core::shards::Label;
 use kvd_core::storage::Store;
+use tokio::sync::Mutex;
 
-use super::disk::DiskGuard;
 use crate::env;
-use crate::node::{Node, ReadLevel};
+use crate::node::core::Core;
+use crate::node::disk::DiskGuard;
+use crate::node::read::Barrier;
+use crate::node::types::ReadLevel;
 use crate::raft::apply::position::Position;
-use crate::raft::snapshot::spool::Spool;
+use crate::raft::snapshot::spool::{SnapshotSource as _, Spool};
 
-impl Node {
+/// Writes the files that hold a whole state.
+pub(in crate::node) struct Exporter {
+    core: Arc<Core>,
+    barrier: Arc<Barrier>,
+    /// Held while an RDB file is written.
+    exporting: Mutex<()>,
+}
+
+impl Exporter {
+    pub(in crate::node) fn new(core: Arc<Core>, barrier: Arc<Barrier>) -> Self {
+        Exporter {
+            core,
+            barrier,
+            exporting: Mutex::default(),
+        }
+    }
+
+    /// Writes a snapshot with every write acknowledged so far, and returns it with its last index.
+    pub(in crate::node) async fn backup(&self) -> Result<(u64, Spool), Reply> {
+        drop(self.barrier.read(ReadLevel::Linearizable, 0).await?);
+        let (meta, spool) = self.core.machine.spool().await.map_err(|error| {
+            tracing::error!(%error, "a backup could not be written");
+            Reply::error(format!("ERR the backup could not be written: {error}"))
+        })?;
+        Ok((meta.last_log_id.map_or(0, |id| id.index), spool))
+    }
+
     /// Spools a file that holds every acknowledged write, and describes it in one line. Dropping
     /// the future stops the work and removes the file.
-    pub(crate) async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply> {
-        let _one_at_a_time = self.shared.exporting.lock().await;
+    pub(in crate::node) async fn export(
+        &self,
+        options: export::Options,
+    ) -> Result<(String, Spool), Reply> {
+        let _one_at_a_time = self.exporting.lock().await;
         let written =
             self.spool_guarded("RDB file", move |store, file| write(store, options, file));
         match written.await? {
@@ -34,7 +66,7 @@ impl Node {
     }
 
     /// As [`backup`](Self::backup), but fails rather than make the node refuse writes.
-    pub(crate) async fn guarded_backup(&self) -> Result<(u64, Spool), Reply> {
+    pub(in crate::node) async fn guarded_backup(&self) -> Result<(u64, Spool), Reply> {
         self.spool_guarded("snapshot", |store, file| {
             let read = store.read_at_length().map_err(io::Error::other)?;
             snapshot::write(&read, read.mark(), file).map_err(io::Error::other)?;
@@ -48,10 +80,10 @@ impl Node {
         what: &str,
         write: impl FnOnce(&Store, &mut dyn Write) -> io::Result<T> + Send + 'static,
     ) -> Result<(T, Spool), Reply> {
-        let core = self.core()?;
-        drop(core.barrier.read(&core, ReadLevel::Linearizable, 0).await?);
+        let core = self.core.clone();
+        drop(self.barrier.read(ReadLevel::Linearizable, 0).await?);
         let waiting = Arc::new(());
-        let (caller, disk) = (Arc::downgrade(&waiting), self.shared.disk.clone());
+        let (caller, disk) = (Arc::downgrade(&waiting), self.core.disk.clone());
         let job = move || {
             core.machine.snapshot_dir().spool_with(|file| {
                 write(
@@ -60,7 +92,7 @@ impl Node {
                 )
             })
         };
-        let written = env::blocking(&*self.shared.env.workers, job).await;
+        let written = env::blocking(&*self.core.env.workers, job).await;
         written
             .unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()))
             .map_err(|error| {

@@ -9,13 +9,13 @@ use kvd_core::storage::Caps;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 
-use super::archive::Backlog;
+use super::archive::{Archiver, Backlog};
 use super::budgets::Budgets;
-use super::turns::Turn;
+use super::compaction::Compactor;
+use super::turns::{Turn, Turns};
 use crate::config::LOG_BYTES;
 use crate::env::{BoxFuture, DescriptorBudget, Watched as _};
-use crate::node::core::Core;
-use crate::node::membership::CAUGHT_UP_LAG_MAX;
+use crate::node::core::{CAUGHT_UP_LAG_MAX, Core};
 use crate::node::peer::Chore;
 use crate::raft::log::HELD_LOGS_MAX;
 use crate::raft::{LogId, NodeId, log};
@@ -77,12 +77,27 @@ async fn tick_or_turn<'a>(
 /// The task that requests checkpoints and purges the log.
 pub(in crate::node) struct Maintenance {
     core: Arc<Core>,
+    turns: Arc<Turns>,
+    compactor: Arc<Compactor>,
+    archiver: Option<Arc<Archiver>>,
     budgets: Arc<Mutex<Budgets>>,
 }
 
 impl Maintenance {
-    pub(in crate::node) fn new(core: Arc<Core>, budgets: Arc<Mutex<Budgets>>) -> Self {
-        Maintenance { core, budgets }
+    pub(in crate::node) fn new(
+        core: Arc<Core>,
+        turns: Arc<Turns>,
+        compactor: Arc<Compactor>,
+        archiver: Option<Arc<Archiver>>,
+        budgets: Arc<Mutex<Budgets>>,
+    ) -> Self {
+        Maintenance {
+            core,
+            turns,
+            compactor,
+            archiver,
+            budgets,
+        }
     }
 
     /// Keeps the engine durable and the log short. The flusher begins a checkpoint by itself when
@@ -115,13 +130,13 @@ impl Maintenance {
         loop {
             let turn = tick_or_turn(&mut every, &mut queued).await;
             let is_engine_busy = self.core.machine.is_checkpointing()
-                || self.core.compaction.running.load(Ordering::Relaxed);
+                || self.compactor.running.load(Ordering::Relaxed);
             let applied = self.core.machine.progress().current().index;
             let durable = self.durable_index();
             let mut checkpointed = durable > synced.0;
             if checkpointed {
                 // It covers what was admitted before the previous one ended.
-                self.core.disk.sync_ended(&self.core).await;
+                self.sync_ended().await;
                 self.core.disk.sync_begins();
                 synced = (durable, Instant::now());
             }
@@ -142,7 +157,7 @@ impl Maintenance {
             };
             // A compaction returns the log's space too. Under load that takes two purges, as the
             // first only closes the open chunk.
-            let completed = self.core.compaction.completed.load(Ordering::Relaxed);
+            let completed = self.compactor.completed.load(Ordering::Relaxed);
             let compacted = std::mem::replace(&mut compactions, completed) != completed;
             let reclaim = std::mem::replace(&mut purge_again, compacted) || compacted;
             let purgeable = self.purgeable(&mut backlog);
@@ -155,7 +170,7 @@ impl Maintenance {
             let idle = applied_before.1.elapsed() >= TICK / 2;
             let is_trickle = self.core.machine.store().waiting().changes <= TRICKLE_KEYS_MAX;
             let paused = idle && (is_trickle || applied_before.1.elapsed() >= SYNC_INTERVAL_IDLE);
-            let takes_turns = durable_engine && self.core.takes_turns(Chore::Checkpoint);
+            let takes_turns = durable_engine && self.turns.takes_turns(Chore::Checkpoint);
             // A small checkpoint during a pause disturbs nobody, and needs no turn.
             let is_in_turn = takes_turns && !is_trickle;
             let interval = match paused && !is_in_turn {
@@ -177,7 +192,7 @@ impl Maintenance {
             if !wants_turn {
                 queued = None;
             } else if turn.is_none() && queued.is_none() {
-                let turn = self.core.take_turn(Chore::Checkpoint, SYNC_INTERVAL_BUSY);
+                let turn = self.turns.take_turn(Chore::Checkpoint, SYNC_INTERVAL_BUSY);
                 queued = Some(Box::pin(turn));
             }
             let purge_due = purge_due || purge_near && turn.is_some();
@@ -186,7 +201,7 @@ impl Maintenance {
                 self.core.disk.sync_begins();
                 let kept = self.core.machine.make_durable().await;
                 drop(turn);
-                self.core.disk.sync_ended(&self.core).await;
+                self.sync_ended().await;
                 if let Err(error) = kept {
                     if durable_engine {
                         return;
@@ -202,7 +217,7 @@ impl Maintenance {
                 // Otherwise entries that a leader keeps resending would count against the budget
                 // forever.
                 self.core.disk.sync_begins();
-                self.core.disk.sync_ended(&self.core).await;
+                self.sync_ended().await;
                 synced.1 = Instant::now();
             }
             // A log that the start found may be durable already.
@@ -246,7 +261,7 @@ impl Maintenance {
     /// The last entry that the archive allows to be purged. Its backlog must leave room on the disk
     /// and among the open files.
     fn purgeable(&self, backlog: &mut Backlog) -> u64 {
-        let Some(archive) = &self.core.tuning.archive else {
+        let Some(archiver) = &self.archiver else {
             return u64::MAX;
         };
         let (log, disk) = (self.core.log.stats(), &self.core.disk);
@@ -257,8 +272,16 @@ impl Maintenance {
         };
         let files = log::open_files_max(LOG_BYTES) + DescriptorBudget::current().slack();
         let room = room.min(log::bytes_of_files(files / 3));
-        let next = self.core.archiver.next();
-        backlog.purgeable(&log, next, archive.backlog_bytes_max.min(room))
+        backlog.purgeable(
+            &log,
+            archiver.next(),
+            archiver.backlog_bytes_max().min(room),
+        )
+    }
+
+    async fn sync_ended(&self) {
+        self.core.measure_disk().await;
+        self.core.disk.sync_ended();
     }
 
     fn durable_index(&self) -> u64 {

@@ -7,7 +7,7 @@ use kvd_core::level::DELTAS_LEVEL;
 use kvd_core::storage::DeltaLimits;
 use tokio::time::{Instant, sleep};
 
-use super::disk::DiskGuard;
+use crate::node::disk::DiskGuard;
 use crate::raft::apply::checkpoints::{LIMITED_CHANGES, UNSYNCED_MIN};
 use crate::raft::apply::state_machine::StateMachine;
 

@@ -1,9 +1,8 @@
-//! Background work: checkpoints, merges, log purges, compaction, disk space, exports and the archive.
+//! Background work: checkpoints, merges, log purges, compaction, exports and the archive.
 
 pub(super) mod archive;
 pub(super) mod budgets;
 pub(super) mod compaction;
-pub(super) mod disk;
 pub(super) mod export;
 pub(super) mod maintain;
 pub(super) mod merge;

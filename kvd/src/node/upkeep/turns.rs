@@ -4,7 +4,7 @@
 //! enough members hold a lower one. Only latency depends on it, so a member that does not answer, or
 //! is too old to know the request, counts as idle.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -27,25 +27,38 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// The tickets of this member's tasks.
 #[derive(Default)]
-pub(in crate::node) struct Turns(Mutex<Vec<(Chore, i64)>>);
+struct Tickets(Mutex<Vec<(Chore, i64)>>);
 
 /// A turn, or a place in the queue for one. Dropping it lets the next member begin.
 #[must_use]
 pub(in crate::node) struct Turn<'a> {
-    turns: &'a Turns,
+    tickets: &'a Tickets,
     chore: Chore,
     ticket: i64,
 }
 
-impl Core {
+/// This member's side of the queues.
+pub(in crate::node) struct Turns {
+    core: Arc<Core>,
+    tickets: Tickets,
+}
+
+impl Turns {
+    pub(in crate::node) fn new(core: Arc<Core>) -> Self {
+        Turns {
+            core,
+            tickets: Tickets::default(),
+        }
+    }
+
     /// Waits for this member's turn, or takes it anyway after `patience`. Members are served in the
     /// order of their arrival, so long work can take a turn for each of its steps. Cancelling the
     /// future leaves the queue.
     pub(in crate::node) async fn take_turn(&self, chore: Chore, patience: Duration) -> Turn<'_> {
         let (rivals, places) = self.rivals(chore);
         let tickets = || self.tickets_of(&rivals, chore);
-        self.turns
-            .take(chore, self.id, places, patience, tickets)
+        self.tickets
+            .take(chore, self.core.id, places, patience, tickets)
             .await
     }
 
@@ -58,23 +71,23 @@ impl Core {
     pub(in crate::node) fn answer_ticket(&self, chore: Chore) -> Response {
         // A checkpoint that a limit forces has no turn, but the others should wait for it.
         let ticket = match chore {
-            Chore::Checkpoint if self.machine.is_checkpointing() => BUSY,
-            _ => self.turns.ticket(chore),
+            Chore::Checkpoint if self.core.machine.is_checkpointing() => BUSY,
+            _ => self.tickets.ticket(chore),
         };
         Response::Reply(Reply::Int(ticket))
     }
 
     /// The members that this one takes turns with, and how many may work at once.
     fn rivals(&self, chore: Chore) -> (Vec<(NodeId, Member)>, usize) {
-        let mut rivals = self.members();
-        rivals.retain(|(id, _)| *id != self.id);
+        let mut rivals = self.core.members();
+        rivals.retain(|(id, _)| *id != self.core.id);
         if chore == Chore::Compaction {
             return (rivals, 1);
         }
         // No commit waits for a learner, or for a minority of the voters.
-        let raft_state = self.raft_state.borrow_watched();
+        let raft_state = self.core.raft_state.borrow_watched();
         let voters: Vec<NodeId> = raft_state.membership_config.voter_ids().collect();
-        rivals.retain(|(id, _)| voters.contains(id) && voters.contains(&self.id));
+        rivals.retain(|(id, _)| voters.contains(id) && voters.contains(&self.core.id));
         let places = (rivals.len() / 2).max(1);
         (rivals, places)
     }
@@ -83,13 +96,13 @@ impl Core {
     async fn tickets_of(&self, rivals: &[(NodeId, Member)], chore: Chore) -> Vec<(i64, NodeId)> {
         // A hung member delays each round by this much, and checkpoints have little time to spare.
         let patience = match chore {
-            Chore::Checkpoint => self.round_trip_max(),
-            Chore::Compaction => self.peer_timeout(),
+            Chore::Checkpoint => self.core.round_trip_max(),
+            Chore::Compaction => self.core.peer_timeout(),
         };
         let deadline = Instant::now() + patience;
         let asked = rivals.iter().map(|(id, member)| async move {
             let request = Request::Ticket(chore);
-            match self.ask(*id, member, &request, deadline).await {
+            match self.core.ask(*id, member, &request, deadline).await {
                 Ok(Response::Reply(Reply::Int(ticket))) if ticket > IDLE => Some((ticket, *id)),
                 _ => None,
             }
@@ -98,7 +111,7 @@ impl Core {
     }
 }
 
-impl Turns {
+impl Tickets {
     fn lock(&self) -> MutexGuard<'_, Vec<(Chore, i64)>> {
         self.0.lock().expect("no panic while held")
     }
@@ -112,7 +125,7 @@ impl Turns {
     fn hold(&self, chore: Chore, ticket: i64) -> Turn<'_> {
         self.lock().push((chore, ticket));
         Turn {
-            turns: self,
+            tickets: self,
             chore,
             ticket,
         }
@@ -151,7 +164,7 @@ impl Turns {
 
 impl Drop for Turn<'_> {
     fn drop(&mut self) {
-        let (mut tickets, own) = (self.turns.lock(), (self.chore, self.ticket));
+        let (mut tickets, own) = (self.tickets.lock(), (self.chore, self.ticket));
         if let Some(at) = tickets.iter().position(|held| *held == own) {
             tickets.swap_remove(at);
         }
@@ -170,7 +183,7 @@ mod tests {
 
     /// Members whose messages take up to 5 ms each way.
     struct Cluster {
-        members: Vec<Turns>,
+        members: Vec<Tickets>,
         places: usize,
         random: Random,
     }
@@ -178,7 +191,7 @@ mod tests {
     impl Cluster {
         fn new(members: usize, places: usize, seed: u64) -> Self {
             Cluster {
-                members: (0..members).map(|_| Turns::default()).collect(),
+                members: (0..members).map(|_| Tickets::default()).collect(),
                 places,
                 random: Random::from_seed(seed),
             }

@@ -12,7 +12,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep};
 
 use super::{Job, Outcome, refuse};
-use crate::node::core::{Core, Leadership};
+use crate::node::core::Leadership;
 use crate::node::write::Proposer;
 
 /// How often deadlines are checked.
@@ -113,36 +113,37 @@ impl InFlight {
 }
 
 impl Proposer {
-    /// Enforces deadlines for as long as a client can wait on this core, even after Raft has stopped.
+    /// Enforces deadlines for as long as a client can wait on this proposer, even after Raft has stopped.
     /// It must not run on the Raft thread, which a slow disk can block.
-    pub(in crate::node) async fn run_deadlines(core: Weak<Core>) {
-        while let Some(core) = {
+    pub(in crate::node) async fn run_deadlines(proposer: Weak<Self>) {
+        while let Some(proposer) = {
             sleep(CHECK_INTERVAL).await;
-            core.upgrade()
+            proposer.upgrade()
         } {
-            let now = Instant::now();
-            let extension = core
-                .is_in_long_apply()
-                .then(|| now + core.settings.write_timeout);
-            core.proposer.in_flight.expire(now, extension);
-            core.proposer
-                .parked
-                .expire(|job| job.hold_until + core.settings.write_timeout <= now);
-            core.proposer.expire_queued(&core);
+            proposer.expire();
         }
     }
 
+    fn expire(&self) {
+        let (now, write_timeout) = (Instant::now(), self.core.settings.write_timeout);
+        let extension = self.core.is_in_long_apply().then(|| now + write_timeout);
+        self.in_flight.expire(now, extension);
+        self.parked
+            .expire(|job| job.hold_until + write_timeout <= now);
+        self.expire_queued();
+    }
+
     /// Answers the queued batches that cannot wait any longer.
-    pub(super) fn expire_queued(&self, core: &Core) {
+    pub(super) fn expire_queued(&self) {
         if self.is_empty() {
             return;
         }
-        let (now, has_leader) = (Instant::now(), core.has_leader());
-        let script_time = self.scripts.elapsed();
+        let (now, has_leader) = (Instant::now(), self.core.has_leader());
+        let script_time = self.script_clock.elapsed();
         let script_time = script_time.filter(|_| !self.parked.is_waiting());
-        let busy = script_time.and_then(|time| core.scripts.running.busy_after(time));
-        let is_held_up = match core.leadership() {
-            Leadership::Mine { .. } => script_time.is_some() || core.is_in_long_apply(),
+        let busy = script_time.and_then(|time| self.runner.scripts().running.busy_after(time));
+        let is_held_up = match self.core.leadership() {
+            Leadership::Mine { .. } => script_time.is_some() || self.core.is_in_long_apply(),
             // The leader bounds the requests that hold the permits.
             _ => self.forwards.available_permits() == 0,
         };
@@ -154,9 +155,9 @@ impl Proposer {
                 return Some(job.unlogged(busy));
             }
             if is_held_up {
-                job.hold_until = now + core.settings.hold;
+                job.hold_until = now + self.core.settings.hold;
             }
-            (job.hold_until + core.settings.write_timeout <= now).then_some(Outcome::Refused)
+            (job.hold_until + self.core.settings.write_timeout <= now).then_some(Outcome::Refused)
         });
     }
 }

@@ -2,8 +2,8 @@
 //! changes first, the follower learns their outcomes from its own log.
 
 use std::collections::HashMap;
-use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use kvd_core::level::CHECKED_FORWARD_LEVEL;
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until};
 use super::{Job, Outcome};
 use crate::env;
 use crate::env::{BoxFuture, Watched as _};
-use crate::node::core::{AskError, Core, Leadership};
+use crate::node::core::{AskError, Leadership};
 use crate::node::peer::{Request, Response};
 use crate::node::types::Written;
 use crate::node::write::Proposer;
@@ -39,18 +39,24 @@ struct Sent {
     installed: u64,
 }
 
-/// This node's forwarded batches, by sequence number.
-#[derive(Default)]
-pub(in crate::node) struct Origins(Mutex<HashMap<u64, oneshot::Sender<Written>>>);
+/// This node's forwarded batches, by sequence number. The state machine completes them.
+pub(in crate::node) struct Origins {
+    waiting: Mutex<HashMap<u64, oneshot::Sender<Written>>>,
+    sequence: AtomicU64,
+}
 
 impl Origins {
+    /// `incarnation` keeps this run's sequence numbers distinct from those of earlier runs.
+    pub(in crate::node) fn new(incarnation: u64) -> Self {
+        Origins {
+            waiting: Mutex::default(),
+            sequence: AtomicU64::new(incarnation << 40),
+        }
+    }
+
     /// Completes a forwarded batch that this node has applied from its own log.
     pub(in crate::node) fn applied(&self, sequence: u64, index: u64, replies: &[Reply]) {
-        let waiter = self
-            .0
-            .lock()
-            .expect("no panic while held")
-            .remove(&sequence);
+        let waiter = self.waiting().remove(&sequence);
         if let Some(waiter) = waiter {
             drop(waiter.send(Written {
                 replies: replies.to_vec(),
@@ -59,20 +65,16 @@ impl Origins {
         }
     }
 
-    fn register(&self, sequence: u64) -> oneshot::Receiver<Written> {
+    /// Returns the next sequence number, and the receiver of its batch's replies.
+    fn register(&self) -> (u64, oneshot::Receiver<Written>) {
+        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
-        self.0
-            .lock()
-            .expect("no panic while held")
-            .insert(sequence, sender);
-        receiver
+        self.waiting().insert(sequence, sender);
+        (sequence, receiver)
     }
 
-    fn forget(&self, sequence: u64) {
-        self.0
-            .lock()
-            .expect("no panic while held")
-            .remove(&sequence);
+    fn waiting(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<Written>>> {
+        self.waiting.lock().expect("no panic while held")
     }
 }
 
@@ -80,11 +82,11 @@ impl Proposer {
     /// Appends batches that another node forwards, if this node still leads `term`.
     pub(in crate::node) async fn append_forwarded(
         &self,
-        core: &Core,
         term: u64,
         groups: Vec<Group>,
     ) -> Response {
-        let shares_response = groups.len() > 1 && core.feature_level() >= CHECKED_FORWARD_LEVEL;
+        let shares_response =
+            groups.len() > 1 && self.core.feature_level() >= CHECKED_FORWARD_LEVEL;
         let queue = |group| {
             let (job, outcome) = Job::new(group, Duration::ZERO);
             self.push(Job {
@@ -115,19 +117,18 @@ impl Proposer {
 
     /// Sends batches to the leader, and settles their outcomes.
     pub(super) async fn forward(
-        core: Arc<Core>,
+        self: Arc<Self>,
         leader: Arc<Leader>,
         mut jobs: Vec<Job>,
         permit: Option<OwnedSemaphorePermit>,
     ) {
-        let proposer = &core.proposer;
-        let is_checked = core.feature_level() >= CHECKED_FORWARD_LEVEL;
+        let is_checked = self.core.feature_level() >= CHECKED_FORWARD_LEVEL;
         let mut applied = Vec::with_capacity(jobs.len());
         let mut groups = Vec::with_capacity(jobs.len());
         for job in &mut jobs {
-            let sequence = proposer.sequence.fetch_add(1, Ordering::Relaxed);
-            (job.group.origin, job.group.sequence) = (core.id, sequence);
-            applied.push(proposer.origins.register(sequence));
+            let (sequence, written) = self.origins.register();
+            (job.group.origin, job.group.sequence) = (self.core.id, sequence);
+            applied.push(written);
             let mut group = job.group.clone();
             group.grant = job.grant.filter(|_| is_checked);
             groups.push(group);
@@ -135,21 +136,26 @@ impl Proposer {
         let sent = Sent {
             to: leader.clone(),
             at: Instant::now(),
-            installed: core.machine.progress().current().installed,
+            installed: self.core.machine.progress().current().installed,
         };
         // The leader enforces the deadlines, unless it runs an older version, and the transport
         // detects a dead one.
         let patience = match is_checked || has_scripts(&groups) {
-            true => core.settings.hold + 2 * (core.settings.write_timeout + core.script_wait_max()),
-            false => core.settings.write_timeout,
+            true => {
+                self.core.settings.hold
+                    + 2 * (self.core.settings.write_timeout + self.core.script_wait_max())
+            }
+            false => self.core.settings.write_timeout,
         };
         let (term, count) = (leader.term, jobs.len());
         let request = Request::Forward { term, groups };
-        let asked = core.ask(leader.id, &leader.member, &request, sent.at + patience);
+        let asked = self
+            .core
+            .ask(leader.id, &leader.member, &request, sent.at + patience);
         let mut asked = std::pin::pin!(async { outcomes(asked.await, count) });
         let leads =
             |now: &Leadership| matches!(now, Leadership::Other { term: of, .. } if *of == term);
-        let mut leadership = core.leadership_changes();
+        let mut leadership = self.core.leadership_changes();
         let next_leader = async { drop(leadership.wait_for(|now| !leads(now)).await) };
         let answered = tokio::select! {
             biased;
@@ -160,19 +166,13 @@ impl Proposer {
         let (mut answered, mut late) = (answered.into_iter(), Vec::new());
         for (job, applied) in jobs.into_iter().zip(applied) {
             match answered.next() {
-                Some(Outcome::Unknown) if planted!("sent_again") => proposer.try_again(vec![job]),
+                Some(Outcome::Unknown) if planted!("sent_again") => self.try_again(vec![job]),
                 outcome @ (None | Some(Outcome::Unknown)) => {
                     let (answer, response) = oneshot::channel();
                     late.extend(outcome.is_none().then_some(answer));
-                    env::spawn(Proposer::resolve(
-                        core.clone(),
-                        sent.clone(),
-                        job,
-                        applied,
-                        response,
-                    ));
+                    env::spawn(self.clone().resolve(sent.clone(), job, applied, response));
                 }
-                Some(outcome) => proposer.settle(&core, &sent, job, outcome),
+                Some(outcome) => self.settle(&sent, job, outcome),
             }
         }
         if !late.is_empty() {
@@ -184,14 +184,13 @@ impl Proposer {
 
     /// Settles a batch by this node's own log, or by the leader's `response` if that is faster.
     async fn resolve(
-        core: Arc<Core>,
+        self: Arc<Self>,
         sent: Sent,
         job: Job,
         mut applied: oneshot::Receiver<Written>,
         response: oneshot::Receiver<Outcome>,
     ) {
-        let proposer = &core.proposer;
-        let mut progress = core.machine.progress();
+        let mut progress = self.core.machine.progress();
         // Only the leader of that term could have appended the batch, and all its entries precede
         // those of later terms.
         let later_term = async {
@@ -201,8 +200,8 @@ impl Proposer {
         let response = async {
             let outcome = response.await.unwrap_or(Outcome::Unknown);
             if matches!(outcome, Outcome::Unknown) {
-                let deadline = sent.at + core.settings.write_timeout;
-                sleep_until(deadline.max(Instant::now() + core.peer_timeout())).await;
+                let deadline = sent.at + self.core.settings.write_timeout;
+                sleep_until(deadline.max(Instant::now() + self.core.peer_timeout())).await;
             }
             outcome
         };
@@ -210,7 +209,7 @@ impl Proposer {
             biased;
             written = &mut applied => written.map_or(Outcome::Unknown, Outcome::Done),
             () = later_term => {
-                let skipped = core.machine.progress().current().installed != sent.installed;
+                let skipped = self.core.machine.progress().current().installed != sent.installed;
                 // It may have been applied just before.
                 match applied.try_recv() {
                     Ok(written) => Outcome::Done(written),
@@ -220,11 +219,11 @@ impl Proposer {
             }
             outcome = response => outcome,
         };
-        proposer.settle(&core, &sent, job, outcome);
+        self.settle(&sent, job, outcome);
     }
 
-    fn settle(&self, core: &Arc<Core>, sent: &Sent, mut job: Job, outcome: Outcome) {
-        self.origins.forget(job.group.sequence);
+    fn settle(self: &Arc<Self>, sent: &Sent, mut job: Job, outcome: Outcome) {
+        self.origins.waiting().remove(&job.group.sequence);
         match outcome {
             Outcome::Refused => {
                 // The time that its script ran on the leader was no wait for a leader.
@@ -234,16 +233,14 @@ impl Proposer {
                 }
                 self.try_again(vec![job]);
             }
-            Outcome::SendAlone => drop(env::spawn(core.forward_alone(sent.to.clone(), job))),
+            Outcome::SendAlone => drop(env::spawn(self.forward_alone(sent.to.clone(), job))),
             outcome => job.finish(outcome),
         }
     }
-}
 
-impl Core {
     /// Boxed, because `forward` leads here.
     fn forward_alone(self: &Arc<Self>, leader: Arc<Leader>, job: Job) -> BoxFuture<'static, ()> {
-        Box::pin(Proposer::forward(self.clone(), leader, vec![job], None))
+        Box::pin(self.clone().forward(leader, vec![job], None))
     }
 }
 

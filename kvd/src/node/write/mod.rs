@@ -15,12 +15,13 @@
 
 mod deadlines;
 mod forward;
-pub(super) mod linger;
+mod linger;
 mod pipeline;
+mod runner;
 mod scripts;
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -33,13 +34,19 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::deadlines::{InFlight, Parked};
-use self::forward::{Leader, Origins};
+use self::forward::Leader;
+pub(super) use self::forward::Origins;
 use self::linger::Linger;
 use self::pipeline::{Pipeline, Predecessors};
+pub(super) use self::runner::ScriptRunner;
 use self::scripts::ScriptClock;
 use super::core::{Core, Leadership};
+use super::disk::grows;
+use super::peer::publish::Publisher;
+use super::setup::NodeMetrics;
+use super::time::Timekeeper;
 use super::types::Written;
-use super::upkeep::disk::grows;
+use crate::access::Access;
 use crate::raft::apply::batch::resets_time;
 use crate::raft::entry::{Group, GroupBuilder, Stamp};
 use crate::raft::{Proposal, ReplySlot, TypeConfig, entry};
@@ -136,6 +143,12 @@ impl Job {
 
 /// The queue of command batches, and the entries and requests in flight.
 pub(super) struct Proposer {
+    core: Arc<Core>,
+    time: Arc<Timekeeper>,
+    publisher: Arc<Publisher>,
+    metrics: Arc<NodeMetrics>,
+    access: Arc<Access>,
+    runner: ScriptRunner,
     queue: Mutex<VecDeque<Job>>,
     wake: Notify,
     /// The earliest time to retry refused batches.
@@ -146,13 +159,10 @@ pub(super) struct Proposer {
     entries: Arc<Semaphore>,
     uncommitted: Arc<Semaphore>,
     forwards: Arc<Semaphore>,
-    origins: Origins,
-    sequence: AtomicU64,
+    origins: Arc<Origins>,
     in_flight: InFlight,
     parked: Parked,
-    scripts: ScriptClock,
-    /// The scripts of the last entry that had any were short enough for the Raft thread.
-    has_short_scripts: AtomicBool,
+    script_clock: ScriptClock,
     pipeline: Pipeline,
 }
 
@@ -188,9 +198,22 @@ struct Turn {
 }
 
 impl Proposer {
-    /// `incarnation` keeps this run's sequence numbers distinct from those of earlier runs.
-    pub(super) fn new(incarnation: u64) -> Self {
+    pub(super) fn new(
+        core: Arc<Core>,
+        time: Arc<Timekeeper>,
+        publisher: Arc<Publisher>,
+        metrics: Arc<NodeMetrics>,
+        access: Arc<Access>,
+        runner: ScriptRunner,
+        origins: Arc<Origins>,
+    ) -> Self {
         Proposer {
+            core,
+            time,
+            publisher,
+            metrics,
+            access,
+            runner,
             queue: Mutex::default(),
             wake: Notify::new(),
             again_at: Mutex::default(),
@@ -199,18 +222,12 @@ impl Proposer {
             entries: Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX)),
             uncommitted: Arc::new(Semaphore::new(ENTRIES_UNCOMMITTED_MAX)),
             forwards: Arc::new(Semaphore::new(FORWARDS_IN_FLIGHT_MAX)),
-            origins: Origins::default(),
-            sequence: AtomicU64::new(incarnation << 40),
+            origins,
             in_flight: InFlight::default(),
             parked: Parked::default(),
-            scripts: ScriptClock::default(),
-            has_short_scripts: AtomicBool::new(false),
+            script_clock: ScriptClock::default(),
             pipeline: Pipeline::default(),
         }
-    }
-
-    pub(super) fn origins(&self) -> &Origins {
-        &self.origins
     }
 
     /// Waits until the next entry may be appended.
@@ -288,9 +305,9 @@ fn drop_given_up(queue: &mut VecDeque<Job>) {
 
 impl Proposer {
     /// Proposes a client's batch and waits for its outcome, for a bounded time.
-    pub(super) async fn propose(&self, core: &Core, group: Group) -> Result<Written, Reply> {
+    pub(super) async fn propose(&self, group: Group) -> Result<Written, Reply> {
         let is_internal = group.is_internal();
-        let (job, outcome) = Job::new(group, core.settings.hold);
+        let (job, outcome) = Job::new(group, self.core.settings.hold);
         self.push(job);
         match outcome.await {
             Ok(Outcome::Done(mut written)) if is_internal && written.index == 0 => {
@@ -317,19 +334,14 @@ impl Proposer {
     }
 
     /// Serves the queue until the node stops.
-    pub(super) async fn run(core: Arc<Core>) {
-        let proposer = &core.proposer;
-        let mut leadership = core.leadership_changes();
+    pub(super) async fn run(self: Arc<Self>) {
+        let mut leadership = self.core.leadership_changes();
         loop {
-            if proposer.is_empty() {
-                proposer.wake.notified().await;
+            if self.is_empty() {
+                self.wake.notified().await;
                 continue;
             }
-            let again_at = proposer
-                .again_at
-                .lock()
-                .expect("no panic while held")
-                .take();
+            let again_at = self.again_at.lock().expect("no panic while held").take();
             if let Some(at) = again_at {
                 // An immediate retry would be refused again.
                 tokio::select! {
@@ -340,16 +352,16 @@ impl Proposer {
                 continue;
             }
             // A batch that is sent or appended without contact would have an unknown outcome.
-            let leader = match core.has_leader() {
-                true => core.leadership(),
+            let leader = match self.core.has_leader() {
+                true => self.core.leadership(),
                 false => Leadership::Nobody,
             };
             match leader {
                 Leadership::Mine { term } => {
-                    if let Some(turn) = proposer.early_turn(&core, term) {
-                        if proposer.append(&core, term, turn).await.is_none() {
+                    if let Some(turn) = self.early_turn(term) {
+                        if self.append(term, turn).await.is_none() {
                             // Otherwise this would repeat until the previous entry is committed.
-                            proposer.pipeline.reset();
+                            self.pipeline.reset();
                         }
                         continue;
                     }
@@ -357,34 +369,34 @@ impl Proposer {
                     // batches.
                     let turn = tokio::select! {
                         biased;
-                        turn = proposer.turn() => turn,
+                        turn = self.turn() => turn,
                         _ = leadership.changed() => continue,
                     };
                     // A sole voter does not linger: its entries are cheap and overlap with client
                     // round trips.
-                    if core.alone().is_none() {
-                        proposer.linger().await;
+                    if self.core.alone().is_none() {
+                        self.linger().await;
                     }
-                    proposer.append(&core, term, turn).await;
+                    self.append(term, turn).await;
                 }
                 Leadership::Other { term, id, member } => {
                     // Requests to a dead leader keep their permits.
                     let permit = tokio::select! {
                         biased;
                         _ = leadership.changed() => continue,
-                        permit = acquire(&proposer.forwards) => permit,
+                        permit = acquire(&self.forwards) => permit,
                     };
-                    let jobs = proposer.take();
+                    let jobs = self.take();
                     let (forwarded, own): (Vec<_>, Vec<_>) =
                         jobs.into_iter().partition(|job| job.term.is_some());
                     refuse(forwarded);
                     if !own.is_empty() {
                         let leader = Arc::new(Leader { term, id, member });
-                        env::spawn(Proposer::forward(core.clone(), leader, own, Some(permit)));
+                        env::spawn(self.clone().forward(leader, own, Some(permit)));
                     }
                 }
                 Leadership::Nobody => {
-                    proposer.expire_queued(&core);
+                    self.expire_queued();
                     tokio::select! {
                         biased;
                         _ = leadership.changed() => {}
@@ -396,17 +408,17 @@ impl Proposer {
     }
 
     /// A turn for scripts that run while the previous entry commits.
-    fn early_turn(&self, core: &Core, term: u64) -> Option<Turn> {
+    fn early_turn(&self, term: u64) -> Option<Turn> {
         Some(Turn {
-            predecessors: Some(self.uncommitted_predecessors(core, term)?),
+            predecessors: Some(self.uncommitted_predecessors(term)?),
             entry: self.entries.clone().try_acquire_owned().ok()?,
             uncommitted: None,
         })
     }
 
     /// Turns queued batches into an entry. `None` if nothing was appended.
-    async fn append(&self, core: &Arc<Core>, term: u64, mut turn: Turn) -> Option<()> {
-        let (jobs, scripted) = self.take_jobs(core, term, &mut turn).await;
+    async fn append(self: &Arc<Self>, term: u64, mut turn: Turn) -> Option<()> {
+        let (jobs, scripted) = self.take_jobs(term, &mut turn).await;
         let is_early = turn.uncommitted.is_none();
         if is_early && !scripted {
             self.push_back_to_front(jobs);
@@ -417,25 +429,25 @@ impl Proposer {
             .partition(|job| job.term.is_some_and(|expected| expected != term));
         refuse(stale);
         let bytes = jobs.iter().map(|job| job.group.bytes()).sum();
-        core.disk.wait_for_space(bytes).await;
+        self.core.disk.wait_for_space(bytes).await;
         let resets = jobs.iter().any(|job| resets_time(&job.group));
         let time_ms = match resets {
-            true => core.time.restart_time(core, term).await,
-            false => core.time.leader_time(core, term).await,
+            true => self.time.restart_time(term).await,
+            false => self.time.leader_time(term).await,
         };
         let Some(time_ms) = time_ms else {
             self.try_again(jobs);
             return None;
         };
         // The leader has its time only after it has applied all earlier terms, so its users are current.
-        let users = core.access.directory().users;
+        let users = self.access.directory().users;
         let (jobs, outdated): (Vec<_>, Vec<_>) = jobs
             .into_iter()
             .partition(|job| job.grant.is_none_or(|grant| users.has_grant(grant)));
         answer_unlogged(outdated, &outcome::user_changed());
         let (mut jobs, full): (Vec<_>, Vec<_>) = jobs
             .into_iter()
-            .partition(|job| core.disk.spend(job.group.bytes()) || !grows(&job.group));
+            .partition(|job| self.core.disk.spend(job.group.bytes()) || !grows(&job.group));
         answer_unlogged(full, &outcome::disk_full());
         if jobs.is_empty() {
             return None;
@@ -443,15 +455,15 @@ impl Proposer {
         let mut groups: Vec<Group> = jobs.iter().map(|job| job.group.clone()).collect();
         let raises = jobs.iter().filter_map(|job| job.raises);
         let stamp = Stamp {
-            level: raises.fold(core.feature_level(), u16::max),
+            level: raises.fold(self.core.feature_level(), u16::max),
             time_ms,
-            seed: core.env.random.next(),
-            limits: core.settings.limits.keyspace(),
+            seed: self.core.env.random.next(),
+            limits: self.core.settings.limits.keyspace(),
         };
         let (mut messages, mut result) = (Vec::new(), None);
         if scripted {
             let (prepared, took) = self
-                .prepare(core, term, stamp, &mut jobs, groups, &mut turn)
+                .prepare(term, stamp, &mut jobs, groups, &mut turn)
                 .await?;
             (groups, messages) = (prepared.groups, prepared.messages);
             if !(is_early && planted!("stale_scripts")) {
@@ -462,9 +474,9 @@ impl Proposer {
                 .map(|computed| (computed, prepared.index, took));
         }
         let commands: usize = jobs.iter().map(|job| job.group.len()).sum();
-        core.metrics.entry(commands as u64);
+        self.metrics.entry(commands as u64);
         let now = Instant::now();
-        let phases = core.log.phases();
+        let phases = self.core.log.phases();
         if let Some(oldest) = jobs.iter().map(|job| job.since).min() {
             phases.queue.note(now.saturating_duration_since(oldest));
         }
@@ -474,39 +486,42 @@ impl Proposer {
         };
         drop(groups);
         let tip = result.map(|(computed, index, took)| {
-            core.machine
+            self.core
+                .machine
                 .precomputed()
                 .add(proposal.bytes.clone(), computed);
             let per_command = took / commands.max(1) as u32;
             self.pipeline.advance(term, index, per_command)
         });
-        let owned = core.clone();
+        let this = self.clone();
         let (entry, uncommitted) = (turn.entry, turn.uncommitted.expect("scripts wait for it"));
         let unanswered = Unanswered::new(&self.unanswered, jobs.len());
-        let (uncommitted, deadline) = (Arc::new(uncommitted), now + core.settings.write_timeout);
+        let (uncommitted, deadline) = (
+            Arc::new(uncommitted),
+            now + self.core.settings.write_timeout,
+        );
         let appended = self.in_flight.add(jobs, &uncommitted, deadline);
         let slot = ReplySlot::new(uncommitted, move |result: ClientWriteResult<TypeConfig>| {
-            let core = owned;
             drop((entry, unanswered));
             let jobs = appended.take();
             if resets && result.is_err() {
-                core.time.forget();
+                this.time.forget();
             }
             match result {
                 // Another entry took the index that the scripts ran for, so no batch was executed.
                 Ok(response) if response.data.groups.is_empty() => {
-                    core.proposer.push_back_to_front(jobs);
-                    core.proposer.wake.notify_one();
+                    this.push_back_to_front(jobs);
+                    this.wake.notify_one();
                 }
                 Ok(response) => {
-                    core.publish_all(messages);
+                    this.publisher.publish_all(messages);
                     let index = response.log_id.index;
                     for (job, replies) in jobs.into_iter().zip(response.data.groups) {
                         job.finish(Outcome::Done(Written { replies, index }));
                     }
                 }
-                Err(ClientWriteError::ForwardToLeader(_)) => core.proposer.try_again(jobs),
-                Err(_) if planted!("sent_again") => core.proposer.try_again(jobs),
+                Err(ClientWriteError::ForwardToLeader(_)) => this.try_again(jobs),
+                Err(_) if planted!("sent_again") => this.try_again(jobs),
                 // Dropping the jobs reports an unknown outcome.
                 Err(_) => drop(jobs),
             }
@@ -520,7 +535,8 @@ impl Proposer {
         };
         // An error means that Raft has stopped. The reply slot is then either dropped or called.
         drop(
-            core.raft
+            self.core
+                .raft
                 .write(proposal)
                 .with_leader(CommittedLeaderId::new(term))
                 .responder(slot)

@@ -9,7 +9,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::env::Watched as _;
-use crate::node::core::Core;
 use crate::node::write::Proposer;
 use crate::raft::apply::precomputed::Overlay;
 use crate::raft::apply::rehearsal::has_scripts;
@@ -85,14 +84,14 @@ impl Pipeline {
 
 impl Proposer {
     /// The entries to run the queued scripts on, if the last one is committed.
-    pub(super) fn committed_predecessors(&self, core: &Core, term: u64) -> Option<Predecessors> {
+    pub(super) fn committed_predecessors(&self, term: u64) -> Option<Predecessors> {
         let tip = self.pipeline.tip().clone()?;
-        core.predecessors(term, tip)
-            .filter(|predecessors| core.obstacle(predecessors).is_none())
+        self.predecessors(term, tip)
+            .filter(|predecessors| self.obstacle(predecessors).is_none())
     }
 
     /// The same while the last one is not committed, if the queued scripts should start already.
-    pub(super) fn uncommitted_predecessors(&self, core: &Core, term: u64) -> Option<Predecessors> {
+    pub(super) fn uncommitted_predecessors(&self, term: u64) -> Option<Predecessors> {
         let tip = self.pipeline.tip().clone()?;
         let should_start = self.uncommitted.available_permits() == 0 && {
             let queue = self.queue.lock().expect("no panic while held");
@@ -100,17 +99,19 @@ impl Proposer {
             tip.is_worth_overlapping(groups().map(|group| group.len()).sum())
                 && has_scripts(groups())
         };
-        should_start.then(|| core.predecessors(term, tip))?
+        should_start.then(|| self.predecessors(term, tip))?
     }
-}
 
-impl Core {
     fn predecessors(&self, term: u64, tip: Arc<Tip>) -> Option<Predecessors> {
-        if tip.term != term || self.log.stats().last_index > tip.index {
+        if tip.term != term || self.core.log.stats().last_index > tip.index {
             return None;
         }
-        let applied = self.machine.progress().current().index;
-        let overlays = self.machine.precomputed().overlays(applied, tip.index)?;
+        let applied = self.core.machine.progress().current().index;
+        let overlays = self
+            .core
+            .machine
+            .precomputed()
+            .overlays(applied, tip.index)?;
         Some(Predecessors { tip, overlays })
     }
 
@@ -119,7 +120,7 @@ impl Core {
         if tip.commit_time.get().is_none() {
             return Some("the previous entry did not take effect");
         }
-        (self.log.stats().last_index != tip.index).then_some("another entry was appended")
+        (self.core.log.stats().last_index != tip.index).then_some("another entry was appended")
     }
 }
 

@@ -7,7 +7,6 @@
 //! after it return to the queue. If others depend on its end, it is cancelled and starts again alone.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kvd_core::planted;
@@ -15,25 +14,17 @@ use kvd_core::resp::Reply;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{ENTRY_BYTES_MAX, Job, Outcome, Turn, acquire, answer_unlogged};
-use crate::env;
+use super::{Job, Outcome, Turn, acquire, answer_unlogged};
 use crate::env::Watched as _;
-use crate::node::core::{Core, Leadership};
+use crate::node::core::Leadership;
 use crate::node::write::Proposer;
 use crate::raft::apply::batch::resets_time;
 use crate::raft::apply::executor::Stop;
-use crate::raft::apply::precomputed::Overlay;
-use crate::raft::apply::rehearsal::{Base, Control, Prepared, Rehearsal, batch_time, has_scripts};
+use crate::raft::apply::rehearsal::{Control, Prepared, has_scripts};
 use crate::raft::entry::{Group, Stamp};
-use crate::scripting::{Allowance, ScriptContext};
 
 /// A batch that still runs this long after its entry began is slow.
 const SLOW_AFTER: Duration = Duration::from_millis(250);
-
-/// A sole member runs scripts on the Raft thread while those of one entry take less than the first
-/// time. That saves two wake-ups. After the second time they start again on a worker.
-const SHORT_TIME: Duration = Duration::from_millis(1);
-const IN_PLACE_TIME_MAX: Duration = Duration::from_millis(5);
 
 /// When the scripts of the next entry began, while they run.
 #[derive(Default)]
@@ -68,15 +59,6 @@ impl Drop for Run<'_> {
     }
 }
 
-/// The limit on the logged writes and replies of one batch's scripts. A client can split a large
-/// pipeline, but not a library's script, such as BullMQ's removal of a whole backlog at 200 to 450
-/// bytes a job.
-fn script_bytes_max(batch_bytes_max: usize) -> usize {
-    /// The entry must fit into a frame between members.
-    const CAP: usize = 512 << 20;
-    (4 * batch_bytes_max).min(CAP).max(batch_bytes_max)
-}
-
 fn any(jobs: &[Job]) -> bool {
     has_scripts(jobs.iter().map(|job| &job.group))
 }
@@ -85,24 +67,19 @@ impl Proposer {
     /// Takes the jobs of the next entry, and tells whether they have scripts. Those need the state after
     /// the whole log. Unless `turn` has or can get the predecessors for that, it first waits until the
     /// log is applied, and takes nothing if `term` ends meanwhile.
-    pub(super) async fn take_jobs(
-        &self,
-        core: &Core,
-        term: u64,
-        turn: &mut Turn,
-    ) -> (Vec<Job>, bool) {
+    pub(super) async fn take_jobs(&self, term: u64, turn: &mut Turn) -> (Vec<Job>, bool) {
         let mut jobs = self.take();
         if !any(&jobs) {
             return (jobs, false);
         }
         if turn.predecessors.is_none() {
-            turn.predecessors = self.committed_predecessors(core, term);
+            turn.predecessors = self.committed_predecessors(term);
         }
         if turn.predecessors.is_none() {
             self.push_back_to_front(jobs);
             let (mut progress, mut leadership) =
-                (core.machine.progress(), core.leadership_changes());
-            let last = core.log.stats().last_index;
+                (self.core.machine.progress(), self.core.leadership_changes());
+            let last = self.core.log.stats().last_index;
             tokio::select! {
                 biased;
                 _ = leadership.wait_for(|now| *now != Leadership::Mine { term }) => return (Vec::new(), false),
@@ -121,7 +98,7 @@ impl Proposer {
     /// Waits for the scripts that are running now, and returns how long that took. An entry that is
     /// appended meanwhile would void their results.
     pub(in crate::node) async fn wait_for_scripts(&self) -> Duration {
-        let (began, mut clock) = (Instant::now(), self.scripts.0.subscribe());
+        let (began, mut clock) = (Instant::now(), self.script_clock.0.subscribe());
         let running = clock.current();
         drop(clock.wait_for(|now| now.is_none() || *now != running).await);
         began.elapsed()
@@ -131,20 +108,22 @@ impl Proposer {
     /// answers the others. Also returns how long the scripts took. After that, `turn` is complete.
     pub(super) async fn prepare(
         &self,
-        core: &Arc<Core>,
         term: u64,
         stamp: Stamp,
         jobs: &mut Vec<Job>,
         groups: Vec<Group>,
         turn: &mut Turn,
     ) -> Option<(Prepared, Duration)> {
-        let (run, kills) = (Run::start(&self.scripts), core.scripts.running.kills());
+        let (run, kills) = (
+            Run::start(&self.script_clock),
+            self.runner.scripts().running.kills(),
+        );
         let slow_at = Instant::now() + SLOW_AFTER;
         let overlays = turn
             .predecessors
             .as_mut()
             .map(|predecessors| std::mem::take(&mut predecessors.overlays));
-        let work = core.rehearse(
+        let work = self.runner.rehearse(
             stamp,
             groups,
             overlays.unwrap_or_default(),
@@ -163,7 +142,7 @@ impl Proposer {
             let is_wanted = self.parked.during(jobs, both).await;
             let obstacle = match (&turn.predecessors, &turn.uncommitted) {
                 (_, Some(_)) if is_wanted && planted!("stale_scripts") => None,
-                (Some(predecessors), Some(_)) if is_wanted => core.obstacle(predecessors),
+                (Some(predecessors), Some(_)) if is_wanted => self.obstacle(predecessors),
                 _ => Some("the previous entry is not committed"),
             };
             if let Some(reason) = obstacle {
@@ -176,11 +155,12 @@ impl Proposer {
         if result.is_err() {
             self.push_back_to_front(jobs.split_off(run.control.close()));
             // A script that was killed must not start again.
-            if (jobs.len() > 1 || jobs[0].shares_response) && core.scripts.running.kills() == kills
+            if (jobs.len() > 1 || jobs[0].shares_response)
+                && self.runner.scripts().running.kills() == kills
             {
                 run.control.cancel();
             }
-            let mut leadership = core.leadership_changes();
+            let mut leadership = self.core.leadership_changes();
             let deposed = async {
                 drop(
                     leadership
@@ -191,10 +171,10 @@ impl Proposer {
             let finished = tokio::select! {
                 biased;
                 () = deposed => None,
-                result = timeout(core.script_wait_max(), work) => Some(result),
+                result = timeout(self.core.script_wait_max(), work) => Some(result),
             };
             for job in jobs.iter_mut() {
-                job.hold_until = Instant::now() + core.settings.hold;
+                job.hold_until = Instant::now() + self.core.settings.hold;
             }
             let Some(finished) = finished else {
                 self.try_again(std::mem::take(jobs));
@@ -226,7 +206,7 @@ impl Proposer {
             }
             Ok(failed) => {
                 if let Some((Err(Stop::Engine(error)), _)) = failed {
-                    core.engine_failed(&error);
+                    self.core.engine_failed(&error);
                 }
                 "ERR internal error"
             }
@@ -240,79 +220,5 @@ impl Proposer {
         answer_unlogged(failed, &Reply::error(error));
         self.push_back_to_front(others);
         None
-    }
-}
-
-impl Core {
-    /// The longest that the scripts of one entry hold up the proposer.
-    pub(in crate::node) fn script_wait_max(&self) -> Duration {
-        let limit = self.tuning.script_time_limit;
-        batch_time(limit) + 2 * limit
-    }
-
-    /// Also returns how long that took. `None` if the worker has panicked.
-    async fn rehearse(
-        &self,
-        stamp: Stamp,
-        groups: Vec<Group>,
-        overlays: Vec<Arc<Overlay>>,
-        control: Arc<Control>,
-    ) -> Option<(Result<Prepared, Stop>, Duration)> {
-        let began = Instant::now();
-        let (scripts, disk, store) = (
-            Arc::clone(&self.scripts),
-            self.disk.clone(),
-            self.machine.store().clone(),
-        );
-        let (audience, access) = (self.audience.clone(), self.access.clone());
-        let (expiry_floor, bytes) = (
-            self.machine.expiry_floor(),
-            script_bytes_max(self.settings.limits.group_bytes_max),
-        );
-        let count = groups.len();
-        let run = move |control: &Control| {
-            let started = Instant::now();
-            let allowance = Allowance {
-                bytes,
-                reserve: &|bytes| disk.spend(bytes),
-                cancelled: Some(&control.cancelled),
-            };
-            let rehearsal = Rehearsal {
-                scripts: &scripts,
-                context: ScriptContext {
-                    audience: &audience,
-                    access: &access,
-                    caller: None,
-                },
-                stamp,
-                allowance,
-                entry_bytes: ENTRY_BYTES_MAX,
-                control,
-            };
-            let base = Base {
-                store: &store,
-                expiry_floor,
-                overlays: &overlays,
-            };
-            let prepared = rehearsal.prepare(&base, &groups);
-            (prepared, started.elapsed() < SHORT_TIME)
-        };
-        let has_short_scripts = &self.proposer.has_short_scripts;
-        // MONITOR would show the commands of a script twice if it started again.
-        let is_in_place = has_short_scripts.load(Relaxed)
-            && self.machine.applies_in_place()
-            && !self.audience.monitors().any();
-        let in_place = is_in_place
-            .then(|| run(&Control::until(began + IN_PLACE_TIME_MAX)))
-            .filter(|(prepared, _)| prepared.as_ref().is_ok_and(|it| it.groups.len() == count));
-        let (prepared, is_short) = match in_place {
-            Some(done) => done,
-            None => {
-                has_short_scripts.store(false, Relaxed);
-                env::blocking(&*self.env.workers, move || run(&control)).await?
-            }
-        };
-        has_short_scripts.store(is_short, Relaxed);
-        Some((prepared, began.elapsed()))
     }
 }

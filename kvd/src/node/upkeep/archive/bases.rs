@@ -6,13 +6,10 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::{Destination, Forked};
+use super::{Archiver, Destination, Forked};
 use crate::archive::piece::{Kind, Piece};
 use crate::archive::{Listing, shard_name};
-use crate::config::ArchiveSettings;
 use crate::env::Watched as _;
-use crate::node::Node;
-use crate::node::core::Core;
 use crate::raft::apply::history::HistoryHash;
 use crate::raft::apply::position::Position;
 use crate::raft::snapshot;
@@ -33,40 +30,32 @@ fn name_in(table: Option<&Table>) -> Option<&str> {
     Some(&state.own().name)
 }
 
-impl Core {
+impl Archiver {
     /// Lets an operator tell the timelines of shards apart.
     async fn record_name(&self, to: &Destination, name: Option<String>) -> io::Result<()> {
         let Some(name) = name else { return Ok(()) };
         let to = to.clone();
-        let index = self.machine.progress().current().index;
+        let index = self.core.machine.progress().current().index;
         self.on_worker(move || shard_name::record(&to.store, to.folder, index, &name))
             .await
     }
-}
 
-impl Node {
     /// The leader's loop.
-    pub(super) async fn keep_bases(
-        &self,
-        core: &Core,
-        to: &Destination,
-        settings: &ArchiveSettings,
-    ) -> Forked {
-        let interval = settings.base_interval.min(settings.retention);
+    pub(super) async fn keep_bases(&self, to: &Destination) -> Forked {
+        let interval = self.settings.base_interval.min(self.settings.retention);
         let mut retry = PAUSE_MIN;
         loop {
             // The log must reach back to a base, so it starts first.
-            while !core.archiver.state().is_copying {
+            while !self.state().is_copying {
                 sleep(PAUSE_MIN / 5).await;
             }
-            let name = name_in(core.routing.table().as_deref()).map(str::to_owned);
-            let named = core.record_name(to, name.clone()).await;
-            let tended = match self.tend(core, to, settings, interval).await.transpose() {
+            let name = name_in(self.routing.table().as_deref()).map(str::to_owned);
+            let named = self.record_name(to, name.clone()).await;
+            let tended = match self.tend(to, interval).await.transpose() {
                 Some(tended) => named.and(tended),
                 None => return Forked,
             };
-            core.archiver
-                .note(&tended, |progress| &mut progress.base_error);
+            self.note(&tended, |progress| &mut progress.base_error);
             let pause = match tended {
                 Ok(took_base) => {
                     retry = PAUSE_MIN;
@@ -78,41 +67,38 @@ impl Node {
                     retry
                 }
             };
-            let mut tables = core.routing.changes();
+            let mut tables = self.routing.changes();
             let renamed = tables.wait_for(|table| name_in(table.as_deref()) != name.as_deref());
             tokio::select! {
                 biased;
-                _ = timeout(pause, core.archiver.base_wanted.notified()) => {}
+                _ = timeout(pause, self.base_wanted.notified()) => {}
                 true = async { renamed.await.is_ok() } => {}
             }
         }
     }
 
     /// Returns whether it took a base; `None` if the folder is not this history's alone.
-    async fn tend(
-        &self,
-        core: &Core,
-        to: &Destination,
-        settings: &ArchiveSettings,
-        interval: Duration,
-    ) -> io::Result<Option<bool>> {
+    async fn tend(&self, to: &Destination, interval: Duration) -> io::Result<Option<bool>> {
         let Destination { store, folder } = to.clone();
-        let listing = core
+        let listing = self
             .on_worker(move || Listing::read(&store, folder))
             .await?;
-        let judged = core.judge(&to.store, move |judge| judge.own_timeline(&listing));
+        let judged = self.judge(&to.store, move |judge| judge.own_timeline(&listing));
         let Some(timeline) = judged.await? else {
             return Ok(None);
         };
         // Deleting comes first, since it makes room in a full archive.
-        let expired = timeline.expired(settings.retention.as_millis() as u64);
+        let expired = timeline.expired(self.settings.retention.as_millis() as u64);
         let expired = Vec::from_iter(expired.into_iter().map(Piece::path));
         let store = to.store.clone();
-        let deleted = core.on_worker(move || store.delete(&expired)).await;
-        core.reopen_gap(to, &timeline).await;
-        let (applied, newest) = (core.machine.progress().current(), timeline.bases.last());
+        let deleted = self.on_worker(move || store.delete(&expired)).await;
+        self.reopen_gap(to, &timeline).await;
+        let (applied, newest) = (
+            self.core.machine.progress().current(),
+            timeline.bases.last(),
+        );
         let next = {
-            let progress = &mut core.archiver.state().progress;
+            let progress = &mut self.state().progress;
             progress.gaps = timeline.holes().len() as u64;
             if progress.base_ms.is_some() && newest.is_none() {
                 tracing::error!("the archive has lost its bases: was it emptied or unmounted?");
@@ -126,19 +112,23 @@ impl Node {
         });
         // Pieces without hashes may hide a fork, so later moments should not depend on them.
         let is_unproven = newest.is_some_and(|base| !base.is_hashed())
-            && core.applied_cursor().await?.history != Some(HistoryHash::NONE);
+            && self.applied_cursor().await?.history != Some(HistoryHash::NONE);
         let is_due = is_old || is_unproven || timeline.lacks_base_for(next);
         if is_due {
-            self.take_base(core, to.clone()).await?;
+            self.take_base(to.clone()).await?;
         }
         deleted.map(|()| Some(is_due))
     }
 
-    async fn take_base(&self, core: &Core, to: Destination) -> io::Result<()> {
-        let (_, spool) = self.guarded_backup().await.map_err(|reply| match reply {
-            kvd_core::resp::Reply::Error(text) => io::Error::other(text),
-            other => io::Error::other(format!("{other:?}")),
-        })?;
+    async fn take_base(&self, to: Destination) -> io::Result<()> {
+        let (_, spool) = self
+            .exporter
+            .guarded_backup()
+            .await
+            .map_err(|reply| match reply {
+                kvd_core::resp::Reply::Error(text) => io::Error::other(text),
+                other => io::Error::other(format!("{other:?}")),
+            })?;
         let upload = move || {
             let (mark, time_ms, ..) = snapshot::describe(&spool.path)?;
             let mut base = Piece::at(to.folder, Kind::Base, mark.index, time_ms);
@@ -150,9 +140,9 @@ impl Node {
             drop(spool);
             Ok(base)
         };
-        let base = core.on_worker(upload).await?;
+        let base = self.on_worker(upload).await?;
         tracing::info!(index = base.last, "base snapshot archived");
-        core.archiver.state().progress.base_ms = Some(base.end_ms);
+        self.state().progress.base_ms = Some(base.end_ms);
         Ok(())
     }
 }

@@ -6,17 +6,16 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep};
 
 use super::log::{POLL, RETRY};
-use super::{Cursor, Destination, Progress, TimelineId};
+use super::{Archiver, Cursor, Destination, Progress, TimelineId};
 use crate::archive::piece::Piece;
 use crate::archive::{Claim, Folder, Judge, Listing, Source, Store};
-use crate::node::ReadLevel;
-use crate::node::core::Core;
+use crate::node::types::ReadLevel;
 use crate::raft::apply::position::Position;
 
 /// The most that is read at once, because a read delays appends.
 const READ_BYTES: usize = 256 << 10;
 
-impl Core {
+impl Archiver {
     /// The folder, and the last piece of this history. Retries until the archive answers, even
     /// without data, so that wrong settings show at once.
     pub(super) async fn claim_folder(
@@ -27,21 +26,20 @@ impl Core {
         let claim = loop {
             // First, since a store that hangs takes long to fail.
             if self.has_data().await {
-                let mut state = self.archiver.state();
+                let mut state = self.state();
                 state.behind_since.get_or_insert(Instant::now());
             }
             let claimed = self.try_claim(store, trusts_progress).await;
-            self.archiver
-                .note(&claimed, |progress| &mut progress.log_error);
+            self.note(&claimed, |progress| &mut progress.log_error);
             if let Ok(claim) = claimed {
                 break claim;
             }
             sleep(RETRY).await;
         };
-        let (folder, progress) = (claim.folder, &mut self.archiver.state().progress);
+        let (folder, progress) = (claim.folder, &mut self.state().progress);
         // A leader of release 0.3.0 names no folder, and uses the first.
-        let last_used = progress.folder(self.cluster);
-        if last_used.unwrap_or(Folder::first_of(self.cluster)) != folder {
+        let last_used = progress.folder(self.core.cluster);
+        if last_used.unwrap_or(Folder::first_of(self.core.cluster)) != folder {
             *progress = Progress::default();
         }
         progress.timeline = Some(TimelineId(folder.id));
@@ -50,8 +48,8 @@ impl Core {
     }
 
     async fn try_claim(&self, store: &Arc<Store>, trusts_progress: bool) -> io::Result<Claim> {
-        let progress = self.archiver.progress();
-        let last_used = progress.folder(self.cluster);
+        let progress = self.progress();
+        let last_used = progress.folder(self.core.cluster);
         // After a failover the tail is enough, where a whole listing takes many requests.
         if let Some(folder) = last_used.filter(|_| trusts_progress) {
             let listed = store.clone();
@@ -63,10 +61,10 @@ impl Core {
                 return Ok(Claim::resume(folder, end));
             }
         }
-        let (listed, cluster) = (store.clone(), self.cluster);
+        let (listed, cluster) = (store.clone(), self.core.cluster);
         let listings = self.on_worker(move || Listing::of_cluster(&listed, cluster));
         let listings = listings.await?;
-        let random = || u128::from(self.env.random.next());
+        let random = || u128::from(self.core.env.random.next());
         let unused = Folder {
             cluster,
             id: random() << 64 | random(),
@@ -95,10 +93,10 @@ impl Core {
         store: &Arc<Store>,
         compare: impl FnOnce(&mut Judge<'_>) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        while (self.barrier.read(self, ReadLevel::Linearizable, 0).await).is_err() {
+        while (self.barrier.read(ReadLevel::Linearizable, 0).await).is_err() {
             sleep(POLL).await;
         }
-        let (store, inner) = (store.clone(), self.archiver.inner_hashes.clone());
+        let (store, inner) = (store.clone(), self.inner_hashes.clone());
         let source = self.source().await?;
         self.on_worker(move || {
             compare(&mut Judge {
@@ -111,7 +109,7 @@ impl Core {
     }
 
     pub(super) async fn applied_cursor(&self) -> io::Result<Cursor> {
-        let state = self.machine.store().clone();
+        let state = self.core.machine.store().clone();
         let mark = self.on_worker(move || state.mark().map_err(io::Error::other));
         let mark = mark.await?;
         Ok(Cursor {
@@ -122,7 +120,7 @@ impl Core {
     }
 
     pub(super) async fn source(&self) -> io::Result<Source> {
-        let (applied, log) = (self.applied_cursor().await?, self.log.clone());
+        let (applied, log) = (self.applied_cursor().await?, self.core.log.clone());
         Ok(Source::new(
             Box::new(move |range| log.read(*range.start(), range.end() + 1, READ_BYTES)),
             applied.next - 1,

@@ -6,46 +6,38 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{Cursor, Destination, Forked};
+use super::{Archiver, Cursor, Destination, Forked};
 use crate::archive::piece::{Kind, Piece};
 use crate::archive::{Listing, PIECE_BYTES, Timeline};
-use crate::config::ArchiveSettings;
 use crate::env::Watched as _;
-use crate::node::core::Core;
 use crate::raft::apply::history::HistoryHash;
 
 pub(super) const POLL: Duration = Duration::from_millis(100);
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 
-impl Core {
+impl Archiver {
     /// The leader's loop, which goes on after the piece `end`.
-    pub(super) async fn copy_log(
-        &self,
-        to: &Destination,
-        end: Option<Piece>,
-        settings: &ArchiveSettings,
-    ) -> Forked {
+    pub(super) async fn copy_log(&self, to: &Destination, end: Option<Piece>) -> Forked {
         let mut cursor = self.resume(end).await;
-        let (mut copied_bytes, mut is_behind) = (self.log.stats().appended_bytes, true);
+        let (mut copied_bytes, mut is_behind) = (self.core.log.stats().appended_bytes, true);
         let mut newest = end.filter(|it| it.kind == Kind::Log && it.folder == to.folder);
         let mut checked_at = Instant::now();
         // A burst must not reach the bound of the backlog while the archive waits for its time.
-        let bytes_due = (settings.backlog_bytes_max / 4).min(PIECE_BYTES as u64);
+        let bytes_due = (self.settings.backlog_bytes_max / 4).min(PIECE_BYTES as u64);
         loop {
-            let (applied, now) = (self.machine.progress().current(), Instant::now());
-            let appended = self.log.stats().appended_bytes;
+            let (applied, now) = (self.core.machine.progress().current(), Instant::now());
+            let appended = self.core.log.stats().appended_bytes;
             let is_due = cursor.next <= applied.index && {
-                let since = *self.archiver.state().behind_since.get_or_insert(now);
+                let since = *self.state().behind_since.get_or_insert(now);
                 is_behind
-                    || now - since >= settings.lag_max / 2
+                    || now - since >= self.settings.lag_max / 2
                     || appended - copied_bytes >= bytes_due
-                    || self.archiver.is_flushing.load(Relaxed)
+                    || self.is_flushing.load(Relaxed)
             };
             // A copy of an idle cluster can continue its log, and only the original can tell.
-            if cursor.next > applied.index && now - checked_at >= settings.lag_max {
+            if cursor.next > applied.index && now - checked_at >= self.settings.lag_max {
                 let checked = self.check_tail(to, cursor.next, &mut newest, None).await;
-                self.archiver
-                    .note(&checked, |progress| &mut progress.log_error);
+                self.note(&checked, |progress| &mut progress.log_error);
                 if let Ok(Some(forked)) = checked {
                     return forked;
                 }
@@ -59,8 +51,7 @@ impl Core {
                 true => self.skip_gap(to, cursor).await,
                 false => self.copy_piece(to, cursor, applied.index).await,
             };
-            self.archiver
-                .note(&copied, |progress| &mut progress.log_error);
+            self.note(&copied, |progress| &mut progress.log_error);
             let Ok((piece, after)) = copied else {
                 sleep(RETRY).await;
                 continue;
@@ -72,12 +63,12 @@ impl Core {
                 return forked;
             }
             if cursor.history == Some(HistoryHash::NONE) && after.history != cursor.history {
-                self.archiver.base_wanted.notify_one();
+                self.base_wanted.notify_one();
             }
             (cursor, copied_bytes) = (after, appended);
             (newest, checked_at) = (written.or(newest), Instant::now());
             is_behind = cursor.next <= applied.index;
-            let mut state = self.archiver.state();
+            let mut state = self.state();
             state.progress.next = cursor.next;
             state.is_copying = true;
             if piece.kind == Kind::Log {
@@ -108,7 +99,7 @@ impl Core {
         let is_same = |one: &Piece, other: &Piece| one.path() == other.path();
         let is_listed = |piece: &Piece| tail.logs.iter().any(|it| is_same(it, piece));
         if newest.take_if(|piece| !is_listed(piece)).is_some() {
-            self.archiver.base_wanted.notify_one();
+            self.base_wanted.notify_one();
         }
         let known = [*newest, written];
         (tail.logs).retain(|log| !known.iter().flatten().any(|it| is_same(it, log)));
@@ -118,7 +109,7 @@ impl Core {
     }
 
     fn has_purged(&self, index: u64) -> bool {
-        let purged = self.log.stats().purged_index;
+        let purged = self.core.log.stats().purged_index;
         purged > 0 && purged >= index
     }
 
@@ -134,10 +125,10 @@ impl Core {
             }
             sleep(POLL).await;
         };
-        let mut state = self.archiver.state();
+        let mut state = self.state();
         state.progress.next = cursor.next;
         // Otherwise the first piece comes first, or the record of a gap.
-        if cursor.next > self.machine.progress().current().index {
+        if cursor.next > self.core.machine.progress().current().index {
             (state.is_copying, state.behind_since) = (true, None);
         }
         cursor
@@ -162,8 +153,8 @@ impl Core {
             last = gap.last,
             "the archive has a gap, because entries were purged before they were archived"
         );
-        self.archiver.state().progress.gap = Some((from, gap.last));
-        self.archiver.base_wanted.notify_one();
+        self.state().progress.gap = Some((from, gap.last));
+        self.base_wanted.notify_one();
         Ok((gap, after))
     }
 
@@ -176,7 +167,7 @@ impl Core {
         let Some(from) = before.map(after) else {
             return;
         };
-        self.archiver.state().progress.gap = Some((from, hole.last));
+        self.state().progress.gap = Some((from, hole.last));
         self.fill_gap(to, from, hole.last).await;
     }
 
@@ -184,7 +175,7 @@ impl Core {
     /// if that should be tried again.
     pub(super) async fn fill_gap(&self, to: &Destination, mut from: Cursor, last: u64) -> bool {
         while from.next <= last && !self.has_purged(from.next) {
-            if self.machine.progress().current().index < last {
+            if self.core.machine.progress().current().index < last {
                 return false;
             }
             match self.copy_piece(to, from, last).await {

@@ -11,6 +11,8 @@ mod log;
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -21,13 +23,17 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 pub(super) use self::backlog::Backlog;
+use super::export::Exporter;
 use crate::archive::{Folder, InnerHashes, Location, Store};
 use crate::config::ArchiveSettings;
 use crate::env::{self, Watched as _};
-use crate::metrics::status::ArchiveStatus;
-use crate::node::Node;
+use crate::metrics::status::{ArchiveStatus, Details};
 use crate::node::core::{Core, Leadership};
+use crate::node::peer::status::{ask_status, deadline};
+use crate::node::read::Barrier;
 use crate::raft::apply::history::HistoryHash;
+use crate::raft::{Member, NodeId};
+use crate::routing::Routing;
 
 /// How often a follower asks the leader.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
@@ -85,6 +91,14 @@ impl Progress {
     }
 }
 
+/// The part of a member's status that concerns the archive.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct LeaderReport {
+    details: Details,
+    archive_progress: Option<Progress>,
+}
+
 #[derive(Default)]
 struct State {
     progress: Progress,
@@ -96,16 +110,43 @@ struct State {
 }
 
 /// A member's part in the archive.
-#[derive(Default)]
 pub(in crate::node) struct Archiver {
+    core: Arc<Core>,
+    barrier: Arc<Barrier>,
+    exporter: Arc<Exporter>,
+    routing: Arc<Routing>,
+    settings: ArchiveSettings,
+    log_dir: PathBuf,
     state: Mutex<State>,
     /// The node is stopping, so entries are copied without delay.
-    is_flushing: std::sync::atomic::AtomicBool,
+    is_flushing: AtomicBool,
     base_wanted: Notify,
     inner_hashes: Arc<InnerHashes>,
 }
 
 impl Archiver {
+    pub(in crate::node) fn new(
+        core: Arc<Core>,
+        barrier: Arc<Barrier>,
+        exporter: Arc<Exporter>,
+        routing: Arc<Routing>,
+        settings: ArchiveSettings,
+        log_dir: PathBuf,
+    ) -> Self {
+        Archiver {
+            core,
+            barrier,
+            exporter,
+            routing,
+            settings,
+            log_dir,
+            state: Mutex::default(),
+            is_flushing: AtomicBool::new(false),
+            base_wanted: Notify::new(),
+            inner_hashes: Arc::default(),
+        }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no panic while held")
     }
@@ -117,6 +158,10 @@ impl Archiver {
     /// The first entry that must not be purged.
     pub(super) fn next(&self) -> u64 {
         self.state().progress.next
+    }
+
+    pub(super) fn backlog_bytes_max(&self) -> u64 {
+        self.settings.backlog_bytes_max
     }
 
     /// Records the outcome of an attempt, and logs the start and the end of a series of failures.
@@ -131,14 +176,11 @@ impl Archiver {
             _ => {}
         }
     }
-}
 
-impl Core {
-    pub(in crate::node) fn archive_status(&self) -> Option<ArchiveStatus> {
-        self.tuning.archive.as_ref()?;
-        let state = self.archiver.state();
+    pub(in crate::node) fn status(&self) -> ArchiveStatus {
+        let state = self.state();
         let progress = &state.progress;
-        Some(ArchiveStatus {
+        ArchiveStatus {
             timeline: progress.timeline.map(|TimelineId(id)| format!("{id:032x}")),
             index: progress.next.saturating_sub(1),
             lag_ms: state
@@ -148,20 +190,20 @@ impl Core {
             last_base_ms: progress.base_ms,
             failures: state.failures,
             error: progress.log_error.clone().or(progress.base_error.clone()),
-        })
+        }
     }
 
     async fn on_worker<T: Send + 'static>(
         &self,
         job: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        let done = env::blocking(&*self.env.workers, job).await;
+        let done = env::blocking(&*self.core.env.workers, job).await;
         done.ok_or(io::ErrorKind::Interrupted)?
     }
 
     /// Whether a client has ever written. A node that may yet join another cluster gets no timeline.
     async fn has_data(&self) -> bool {
-        let store = self.machine.store().clone();
+        let store = self.core.machine.store().clone();
         let read = move || {
             let view = store.read().map_err(io::Error::other)?;
             let databases = Databases::read(&view).map_err(io::Error::other)?;
@@ -170,30 +212,44 @@ impl Core {
         self.on_worker(read).await.unwrap_or(false)
     }
 
+    /// The progress and the lag of the leader's archive, if it has one. `None` without an answer.
+    async fn progress_of(
+        &self,
+        id: NodeId,
+        leader: &Member,
+    ) -> Option<Option<(Progress, Duration)>> {
+        let report: LeaderReport = ask_status(&self.core, id, leader, deadline(&self.core)).await?;
+        let lag = report
+            .details
+            .archive
+            .map(|status| Duration::from_millis(status.lag_ms));
+        Some(report.archive_progress.zip(lag))
+    }
+
     /// Follows the leader's progress. Never ends.
-    async fn follow_archive(&self, store: &Arc<Store>) {
+    async fn follow(&self, store: &Arc<Store>) {
         let mut filled = None;
         loop {
-            let asked = match self.leadership() {
-                Leadership::Other { id, member, .. } => self.archive_of(id, &member).await,
+            let asked = match self.core.leadership() {
+                Leadership::Other { id, member, .. } => self.progress_of(id, &member).await,
                 _ => None,
             };
             if let Some(Some((progress, _))) = &asked
                 && let Some((from, last)) = progress.gap.filter(|gap| Some(*gap) != filled)
             {
                 // A leader of release 0.3.0 names no folder.
-                let folder = progress.folder(self.cluster);
+                let folder = progress.folder(self.core.cluster);
                 let to = Destination {
                     store: store.clone(),
-                    folder: folder.unwrap_or(Folder::first_of(self.cluster)),
+                    folder: folder.unwrap_or(Folder::first_of(self.core.cluster)),
                 };
                 let is_done = self.fill_gap(&to, from, last).await;
                 filled = is_done.then_some((from, last));
             }
-            let applied = self.machine.progress().current().index;
-            let is_behind = self.archiver.next() <= applied && self.has_data().await;
+            let applied = self.core.machine.progress().current().index;
+            let is_behind = self.next() <= applied && self.has_data().await;
             {
-                let (mut state, now) = (self.archiver.state(), Instant::now());
+                let (mut state, now) = (self.state(), Instant::now());
                 if is_behind && matches!(asked, Some(None)) {
                     state.progress.log_error = Some("the leader runs without --archive".to_owned());
                 }
@@ -221,35 +277,32 @@ impl Core {
             sleep(FOLLOW_INTERVAL).await;
         }
     }
-}
 
-impl Node {
     /// Runs for as long as the node is a member.
-    pub(in crate::node) async fn run_archive(self, core: Arc<Core>, settings: ArchiveSettings) {
+    pub(in crate::node) async fn run(self: Arc<Self>) {
         let store = loop {
-            let (location, reserve) = (settings.location.clone(), 4 * core.disk.floor());
-            let data = self.shared.dir.lock().expect("no panic while held").log();
+            let (location, reserve) = (self.settings.location.clone(), 4 * self.core.disk.floor());
+            let data = self.log_dir.clone();
             let open = move || {
                 let shares_disk = matches!(&location, Location::Directory(path)
                     if device_of(path) == device_of(&data));
                 Store::open(&location, if shares_disk { reserve } else { 0 })
             };
-            let opened = core.on_worker(open).await;
-            core.archiver
-                .note(&opened, |progress| &mut progress.log_error);
+            let opened = self.on_worker(open).await;
+            self.note(&opened, |progress| &mut progress.log_error);
             match opened {
                 Ok(store) => break Arc::new(store),
-                Err(_) => sleep(settings.lag_max).await,
+                Err(_) => sleep(self.settings.lag_max).await,
             }
         };
-        let mut changes = core.leadership_changes();
+        let mut changes = self.core.leadership_changes();
         loop {
             let is_leader = |now: &Leadership| matches!(now, Leadership::Mine { .. });
             let leads = is_leader(&changes.current());
             let work = async {
                 match leads {
-                    true => self.lead_archive(&core, &store, &settings).await,
-                    false => core.follow_archive(&store).await,
+                    true => self.lead(&store).await,
+                    false => self.follow(&store).await,
                 }
             };
             let changed = async {
@@ -268,32 +321,30 @@ impl Node {
     }
 
     /// Never ends.
-    async fn lead_archive(&self, core: &Core, store: &Arc<Store>, settings: &ArchiveSettings) {
+    async fn lead(&self, store: &Arc<Store>) {
         let mut trusts_progress = true;
         loop {
-            core.archiver.state().is_copying = false;
-            let (to, end) = core.claim_folder(store, trusts_progress).await;
+            self.state().is_copying = false;
+            let (to, end) = self.claim_folder(store, trusts_progress).await;
             let Forked = tokio::select! {
-                forked = core.copy_log(&to, end, settings) => forked,
-                forked = self.keep_bases(core, &to, settings) => forked,
+                forked = self.copy_log(&to, end) => forked,
+                forked = self.keep_bases(&to) => forked,
             };
             trusts_progress = false;
         }
     }
 
     /// Gives the archive of a stopping leader a moment to catch up.
-    #[doc(hidden)]
-    pub async fn flush_archive(&self) {
-        let Ok(core) = self.core() else { return };
-        core.archiver.is_flushing.store(true, Relaxed);
-        let applied = core.machine.progress().current().index;
+    pub(in crate::node) async fn flush(&self) {
+        self.is_flushing.store(true, Relaxed);
+        let applied = self.core.machine.progress().current().index;
         let is_due = || {
-            let leads = matches!(core.leadership(), Leadership::Mine { .. });
-            let status = core.archive_status().filter(|_| leads);
-            status.is_some_and(|status| status.index < applied && status.error.is_none())
+            let leads = matches!(self.core.leadership(), Leadership::Mine { .. });
+            let status = self.status();
+            leads && status.index < applied && status.error.is_none()
         };
         let wait = async {
-            while is_due() && core.has_data().await {
+            while is_due() && self.has_data().await {
                 sleep(Duration::from_millis(20)).await;
             }
         };

@@ -15,8 +15,8 @@ use tokio::sync::{Mutex, Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
 use self::policy::{DEAD_BYTES_MIN, Policy, space_needed};
+use super::turns::Turns;
 use crate::env;
-use crate::node::Node;
 use crate::node::core::{Core, Leadership};
 use crate::node::peer::Chore;
 
@@ -37,9 +37,10 @@ const LEADER_COPY_BYTES_MAX: u64 = 256 << 20;
 
 const STOPPING: &str = "the node is stopping";
 
-/// The state that the compaction task shares with clients and the upkeep task.
-#[derive(Default)]
-pub(in crate::node) struct Compaction {
+/// Decides when the engine is compacted, and does it.
+pub(in crate::node) struct Compactor {
+    core: Arc<Core>,
+    turns: Arc<Turns>,
     /// Clients waiting in COMPACT.
     requests: Mutex<Vec<oneshot::Sender<Reply>>>,
     requested: Notify,
@@ -49,42 +50,44 @@ pub(in crate::node) struct Compaction {
     pub(in crate::node) live_bytes: AtomicU64,
 }
 
-impl Node {
-    /// Compacts this member's engine, and replies when that is done.
-    pub(crate) async fn compact_engine(&self) -> Reply {
-        let (done, wait) = oneshot::channel();
-        match self.core() {
-            Ok(core) => {
-                core.compaction.requests.lock().await.push(done);
-                core.compaction.requested.notify_one();
-            }
-            Err(reply) => return reply,
+impl Compactor {
+    pub(in crate::node) fn new(core: Arc<Core>, turns: Arc<Turns>) -> Self {
+        Compactor {
+            core,
+            turns,
+            requests: Mutex::default(),
+            requested: Notify::new(),
+            running: AtomicBool::new(false),
+            completed: AtomicU64::new(0),
+            live_bytes: AtomicU64::new(0),
         }
+    }
+
+    /// Compacts this member's engine, and replies when that is done.
+    pub(in crate::node) async fn compact(&self) -> Reply {
+        let (done, wait) = oneshot::channel();
+        self.requests.lock().await.push(done);
+        self.requested.notify_one();
         wait.await
             .unwrap_or_else(|_| Reply::error(format!("ERR {STOPPING}")))
     }
-}
 
-impl Compaction {
     /// Sweeps after FLUSHALL, and compacts on request or, if `automatic`, when it is due.
-    pub(in crate::node) async fn run(core: Arc<Core>, automatic: bool) {
-        let compaction = &core.compaction;
+    pub(in crate::node) async fn run(self: Arc<Self>, automatic: bool) {
         let mut policy = Policy::default();
         let (mut changes, mut busy_at) = (0, Instant::now());
         // A pause ends early when the live size falls to half of what it was.
         let (mut rest_until, mut live_at_rest) = (Instant::now(), 0);
         for round in 0.. {
-            drop(timeout(CHECK_INTERVAL, compaction.requested.notified()).await);
-            compaction
-                .serve_compaction_requests(&core, &mut policy)
-                .await;
-            core.machine.sweep().await;
-            let before = std::mem::replace(&mut changes, core.machine.store().changes());
+            drop(timeout(CHECK_INTERVAL, self.requested.notified()).await);
+            self.serve_compaction_requests(&mut policy).await;
+            self.core.machine.sweep().await;
+            let before = std::mem::replace(&mut changes, self.core.machine.store().changes());
             if changes - before >= BUSY_CHANGES {
                 busy_at = Instant::now();
             }
-            let Ok(estimate) = compaction
-                .live_bytes(&core, move |read| estimate_live_bytes(read, round))
+            let Ok(estimate) = self
+                .live_bytes(move |read| estimate_live_bytes(read, round))
                 .await
             else {
                 continue;
@@ -95,41 +98,34 @@ impl Compaction {
             let rested = Instant::now() >= rest_until || halved;
             if automatic
                 && rested
-                && core.can_compact()
-                && policy.is_due(&core.disk.budget(), estimate, quiet)
+                && self.can_compact()
+                && policy.is_due(&self.core.disk.budget(), estimate, quiet)
             {
-                let rest = compaction
-                    .compact_if_confirmed(&core, &mut policy, quiet)
-                    .await;
+                let rest = self.compact_if_confirmed(&mut policy, quiet).await;
                 (rest_until, live_at_rest) = (Instant::now() + rest, estimate);
             }
         }
     }
 
     /// Checks an estimate by a full scan before acting on it; returns the pause that should follow.
-    async fn compact_if_confirmed(
-        &self,
-        core: &Core,
-        policy: &mut Policy,
-        quiet: bool,
-    ) -> Duration {
+    async fn compact_if_confirmed(&self, policy: &mut Policy, quiet: bool) -> Duration {
         // A FLUSHALL may have reached the engine since the last sweep.
-        core.machine.sweep().await;
+        self.core.machine.sweep().await;
         let started = Instant::now();
-        if let Ok(live) = self.live_bytes(core, measure_live_bytes).await
-            && policy.is_due(&core.disk.budget(), live, quiet)
+        if let Ok(live) = self.live_bytes(measure_live_bytes).await
+            && policy.is_due(&self.core.disk.budget(), live, quiet)
         {
-            return self.compact_in_turn(core, policy, live).await.1;
+            return self.compact_in_turn(policy, live).await.1;
         }
         started.elapsed() * SCAN_REST_FACTOR
     }
 
-    async fn serve_compaction_requests(&self, core: &Core, policy: &mut Policy) {
+    async fn serve_compaction_requests(&self, policy: &mut Policy) {
         let requests = std::mem::take(&mut *self.requests.lock().await);
         if requests.is_empty() {
             return;
         }
-        let reply = match self.compact_on_demand(core, policy).await {
+        let reply = match self.compact_on_demand(policy).await {
             Ok(()) => Reply::Ok,
             Err(reason) => Reply::error(format!("ERR cannot compact: {reason}")),
         };
@@ -138,55 +134,57 @@ impl Compaction {
         }
     }
 
-    async fn compact_on_demand(&self, core: &Core, policy: &mut Policy) -> Result<(), String> {
-        if !core.can_compact() {
-            let name = core.machine.store().engine().name();
+    async fn compact_on_demand(&self, policy: &mut Policy) -> Result<(), String> {
+        if !self.can_compact() {
+            let name = self.core.machine.store().engine().name();
             return Err(format!("the engine '{name}' does not support compaction"));
         }
-        core.machine.store_all().await;
-        core.machine.sweep().await;
-        let live = self.live_bytes(core, measure_live_bytes).await?;
-        self.compact_in_turn(core, policy, live).await.0
+        self.core.machine.store_all().await;
+        self.core.machine.sweep().await;
+        let live = self.live_bytes(measure_live_bytes).await?;
+        self.compact_in_turn(policy, live).await.0
     }
 
     /// Returns the outcome and the pause before the next automatic compaction.
     async fn compact_in_turn(
         &self,
-        core: &Core,
         policy: &mut Policy,
         live: u64,
     ) -> (Result<(), String>, Duration) {
-        let flushed = core.machine.store().stored_changes();
-        let turn = core.take_turn(Chore::Compaction, Duration::MAX).await;
-        let leads = matches!(core.leadership(), Leadership::Mine { .. });
+        let flushed = self.core.machine.store().stored_changes();
+        let turn = self.turns.take_turn(Chore::Compaction, Duration::MAX).await;
+        let leads = matches!(self.core.leadership(), Leadership::Mine { .. });
         if live > LEADER_COPY_BYTES_MAX
             && leads
-            && core.alone().is_none()
-            && let Err(reason) = core.hand_over(None).await
+            && self.core.alone().is_none()
+            && let Err(reason) = self.core.hand_over(None).await
         {
             tracing::warn!(%reason, "compacting as the leader; writes may wait");
         }
-        core.disk.measure_disk(core).await;
-        let (before, started) = (core.disk.budget().engine, Instant::now());
+        self.core.measure_disk().await;
+        let (before, started) = (self.core.disk.budget().engine, Instant::now());
         let result = self
-            .compact_now(core, policy.compacted_size(live).min(before))
+            .compact_now(policy.compacted_size(live).min(before))
             .await;
-        let (after, took) = (core.disk.budget().engine, started.elapsed());
+        let (after, took) = (self.core.disk.budget().engine, started.elapsed());
         match &result {
             Ok(()) => tracing::info!(before, after, ?took, "compaction finished"),
             Err(reason) => tracing::warn!(%reason, "compaction failed"),
         }
         drop(turn);
         // The ratio of the two sizes means nothing if a flush came between, or a view pins old files.
-        if result.is_ok() && after <= before && flushed == core.machine.store().stored_changes() {
+        if result.is_ok()
+            && after <= before
+            && flushed == self.core.machine.store().stored_changes()
+        {
             policy.calibrate(live, after);
         }
         let backoff = policy.record(live, before, after);
         (result, backoff.max(took * COMPACTION_REST_FACTOR))
     }
 
-    async fn compact_now(&self, core: &Core, copy_bytes: u64) -> Result<(), String> {
-        let (free, needed) = (core.disk.budget().free, space_needed(copy_bytes));
+    async fn compact_now(&self, copy_bytes: u64) -> Result<(), String> {
+        let (free, needed) = (self.core.disk.budget().free, space_needed(copy_bytes));
         if free < needed {
             return Err(format!(
                 "a copy of the live data needs {needed} bytes and {free} are free; delete keys or \
@@ -195,10 +193,10 @@ impl Compaction {
         }
         tracing::info!(copy_bytes, "compaction started");
         self.running.store(true, Ordering::Relaxed);
-        core.disk.set_compacting(Some(copy_bytes));
-        let result = core.machine.compact().await;
-        core.disk.measure_disk(core).await;
-        core.disk.set_compacting(None);
+        self.core.disk.set_compacting(Some(copy_bytes));
+        let result = self.core.machine.compact().await;
+        self.core.measure_disk().await;
+        self.core.disk.set_compacting(None);
         self.running.store(false, Ordering::Relaxed);
         result.map_err(|error| error.to_string())?;
         self.completed.fetch_add(1, Ordering::Relaxed);
@@ -207,20 +205,17 @@ impl Compaction {
 
     async fn live_bytes(
         &self,
-        core: &Core,
         method: impl FnOnce(&dyn Read) -> Result<u64, Failure> + Send + 'static,
     ) -> Result<u64, String> {
-        let engine = core.machine.store().engine().clone();
-        let live = env::blocking(&*core.env.workers, move || method(&*engine)).await;
+        let engine = self.core.machine.store().engine().clone();
+        let live = env::blocking(&*self.core.env.workers, move || method(&*engine)).await;
         let live = live.ok_or(STOPPING)?.map_err(|error| error.to_string())?;
         self.live_bytes.store(live, Ordering::Relaxed);
         Ok(live)
     }
-}
 
-impl Core {
     fn can_compact(&self) -> bool {
-        let caps = self.machine.store().engine().caps();
+        let caps = self.core.machine.store().engine().caps();
         caps.contains(Caps::COMPACT) || !caps.contains(Caps::DURABLE)
     }
 }

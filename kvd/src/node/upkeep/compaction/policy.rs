@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::node::upkeep::disk::Budget;
+use crate::node::disk::Budget;
 
 /// Less dead space than this is ignored.
 pub(super) const DEAD_BYTES_MIN: u64 = 4 << 20;

@@ -23,8 +23,8 @@ use kvd_plugin_api::space;
 use tokio::time::{Instant, sleep};
 
 pub(in crate::node) use self::budget::Budget;
-use crate::env;
-use crate::node::core::{Core, Leadership};
+use crate::env::{self, Workers};
+use crate::raft::apply::state_machine::StateMachine;
 use crate::raft::entry::Group;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -214,49 +214,53 @@ pub(in crate::node) fn grows(group: &Group) -> bool {
 }
 
 impl DiskGuard {
-    /// Keeps the disk guard's measurements current for as long as the node runs.
-    pub(in crate::node) async fn run(core: Arc<Core>) {
-        let disk = &core.disk;
-        *disk.store.lock().expect("no panic while held") = Arc::downgrade(core.machine.store());
-        disk.set_compacting(None);
+    /// Keeps the measurements current for as long as `machine` runs. Awaits `on_below` each time that
+    /// the space falls below the floor.
+    pub(in crate::node) async fn run<F: Future<Output = ()>>(
+        self: &Arc<Self>,
+        machine: &StateMachine,
+        workers: &dyn Workers,
+        on_below: impl Fn() -> F,
+    ) {
+        *self.store.lock().expect("no panic while held") = Arc::downgrade(machine.store());
+        self.set_compacting(None);
         // Calls into the engine may block for long, and must not delay the volume's measurement.
         tokio::join!(
-            disk.watch_volume(&core),
-            disk.watch_engine(&core),
-            disk.watch_reusable(&core)
+            self.watch_volume(machine, workers, on_below),
+            self.watch_engine(machine, workers),
+            self.watch_reusable(machine, workers)
         );
     }
 
-    /// A leader that runs out of space transfers leadership, once: the next may have more.
-    async fn watch_volume(&self, core: &Arc<Core>) {
-        let durable = core.machine.store().engine().caps().contains(Caps::DURABLE);
+    async fn watch_volume<F: Future<Output = ()>>(
+        self: &Arc<Self>,
+        machine: &StateMachine,
+        workers: &dyn Workers,
+        on_below: impl Fn() -> F,
+    ) {
+        let durable = machine.store().engine().caps().contains(Caps::DURABLE);
         let mut was_below = false;
         loop {
             if !durable {
                 // A volatile engine writes nothing until the log is purged.
                 self.lock().admitted = 0;
             }
-            let guard = core.disk.clone();
-            env::blocking(&*core.env.workers, move || guard.measure_volume()).await;
-            core.machine
-                .limit_unsynced(self.budget().unsynced_changes_max());
+            let guard = self.clone();
+            env::blocking(workers, move || guard.measure_volume()).await;
+            machine.limit_unsynced(self.budget().unsynced_changes_max());
             let below = self.is_below();
-            let leads = matches!(core.leadership(), Leadership::Mine { .. });
-            if below && !was_below && leads && core.members().len() > 1 {
-                match core.hand_over(None).await {
-                    Ok(()) => tracing::info!("leadership handed over"),
-                    Err(reason) => tracing::warn!(%reason, "leadership transfer failed"),
-                }
+            if below && !was_below {
+                on_below().await;
             }
             was_below = below;
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    async fn watch_engine(&self, core: &Core) {
+    async fn watch_engine(self: &Arc<Self>, machine: &StateMachine, workers: &dyn Workers) {
         loop {
             let started = Instant::now();
-            self.measure_disk(core).await;
+            self.measure(machine, workers).await;
             let budget = self.budget();
             let rest = started.elapsed() * REST_FACTOR;
             let plenty = budget.available(0) / 16 > budget.floor;
@@ -269,8 +273,8 @@ impl DiskGuard {
     }
 
     /// While space is short, asks the engine after each sync how much of its files it can reuse.
-    async fn watch_reusable(&self, core: &Core) {
-        let engine = core.machine.store().engine();
+    async fn watch_reusable(&self, machine: &StateMachine, workers: &dyn Workers) {
+        let engine = machine.store().engine();
         let Some(costs) = engine.costs() else { return };
         let mut measured_at = None;
         loop {
@@ -288,7 +292,7 @@ impl DiskGuard {
                 measured_at = version;
                 let engine = engine.clone();
                 let ask = move || engine.property(space::REUSABLE_BYTES)?.parse().ok();
-                let reusable = env::blocking(&*core.env.workers, ask).await;
+                let reusable = env::blocking(workers, ask).await;
                 self.lock().reusable = reusable.flatten().unwrap_or(0);
             }
             sleep(POLL_INTERVAL.max(started.elapsed() * REST_FACTOR)).await;
@@ -296,9 +300,13 @@ impl DiskGuard {
     }
 
     /// Measures the engine's files, its reserve and the volume now.
-    pub(in crate::node) async fn measure_disk(&self, core: &Core) {
-        let (guard, engine) = (core.disk.clone(), core.machine.store().engine().clone());
-        let snapshots = core.machine.snapshot_dir().clone();
+    pub(in crate::node) async fn measure(
+        self: &Arc<Self>,
+        machine: &StateMachine,
+        workers: &dyn Workers,
+    ) {
+        let (guard, engine) = (self.clone(), machine.store().engine().clone());
+        let snapshots = machine.snapshot_dir().clone();
         let measure = move || {
             let listed = engine
                 .properties()
@@ -318,12 +326,11 @@ impl DiskGuard {
             }
             guard.measure_volume();
         };
-        env::blocking(&*core.env.workers, measure).await;
+        env::blocking(workers, measure).await;
     }
 
-    /// The sync announced by [`DiskGuard::sync_begins`] has ended: measures what it took.
-    pub(in crate::node) async fn sync_ended(&self, core: &Core) {
-        self.measure_disk(core).await;
+    /// The sync announced by [`DiskGuard::sync_begins`] has ended, and has been measured.
+    pub(in crate::node) fn sync_ended(&self) {
         let mut budget = self.lock();
         let written = std::mem::take(&mut budget.syncing);
         budget.reusable = budget.reusable.saturating_sub(written);

@@ -11,19 +11,27 @@ use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::time::{Instant, sleep};
 
 use crate::env::Watched as _;
-use crate::node::core::Core;
+use crate::node::core::{Core, Leadership};
 use crate::node::peer::{Request, Response};
 use crate::node::types::{MemberStatus, Role, Status};
-use crate::raft::{NodeId, TypeConfig};
+use crate::raft::{Member, NodeId, TypeConfig};
 
 /// The polling interval while waiting for a leader.
 const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 impl Core {
     /// Whether the leader of `term`, another node, has been heard recently.
-    pub(in crate::node) fn hears_leader(&self, term: u64) -> bool {
+    fn hears_leader(&self, term: u64) -> bool {
         let heard = self.slot.heard(term);
         heard.is_some_and(|at| at.elapsed() <= self.leader_lease())
+    }
+
+    /// The leader, if that is another node and was heard recently.
+    pub(in crate::node) fn other_leader(&self) -> Option<(NodeId, Member)> {
+        match self.leadership() {
+            Leadership::Other { term, id, member } if self.hears_leader(term) => Some((id, member)),
+            _ => None,
+        }
     }
 
     pub(in crate::node) fn has_leader(&self) -> bool {

@@ -1,44 +1,37 @@
 //! A node's Raft instance, log and state machine. They live from the opening of the data directory
-//! until the node stops or joins another cluster.
+//! until the node stops or joins another cluster. The parts sit above it, and it knows none of them.
 
-use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+mod status;
+mod transfer;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::crash_point;
-use kvd_core::resp::Reply;
+use kvd_core::level::FIRST_LEVEL;
+use kvd_core::storage::{self, ErrorKind};
 use openraft::ServerState;
 use openraft::metrics::RaftServerMetrics;
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::type_config::async_runtime::watch::WatchReceiver as _;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::lifecycle::announce::Moved;
-use super::membership::feature_level::Offers;
-use super::peer::publish::Published;
+pub(super) use self::transfer::CAUGHT_UP_LAG_MAX;
+use super::disk::DiskGuard;
 use super::peer::{Request, Response};
-use super::read::Barrier;
-use super::shards::Mover;
-use super::time::Timekeeper;
-use super::upkeep::archive::Archiver;
-use super::upkeep::compaction::Compaction;
-use super::upkeep::disk::DiskGuard;
-use super::upkeep::turns::Turns;
-use super::write::Proposer;
-use super::{NodeMetrics, OnFatal, Settings};
-use crate::access::Access;
+use super::setup::{OnFatal, Settings};
+use super::timeouts::peer_timeout;
 use crate::config::Tuning;
 use crate::env::{Env, Watched as _};
-use crate::metrics::status::Election;
-use crate::push::Audience;
-use crate::raft::apply::state_machine::{Observer, StateMachine};
+use crate::exit_code;
+use crate::raft::apply::rehearsal::batch_time;
+use crate::raft::apply::state_machine::{Progress, StateMachine};
 use crate::raft::log::LogStore;
 use crate::raft::transport::{CallError, RaftSlot, RequestClient};
 use crate::raft::{Member, NodeId, Raft, TypeConfig};
-use crate::routing::Routing;
-use crate::scripting::Scripts;
 
 /// The most bytes that a sole member syncs inline on the Raft thread. A longer sync is better
 /// overlapped with the next batch.
@@ -80,63 +73,21 @@ pub(super) struct Core {
     pub(super) settings: Settings,
     pub(super) tuning: Tuning,
     pub(super) env: Env,
-    /// Raft's runtime.
-    pub(super) runtime: tokio::runtime::Handle,
     pub(super) raft: Raft,
     pub(super) log: LogStore,
     pub(super) machine: StateMachine,
     pub(super) peers: RequestClient,
     /// Routes incoming Raft messages to this node's Raft.
     pub(super) slot: RaftSlot,
-    pub(super) proposer: Arc<Proposer>,
-    pub(super) barrier: Barrier,
-    pub(super) scripts: Arc<Scripts>,
-    pub(super) access: Arc<Access>,
-    pub(super) routing: Arc<Routing>,
-    pub(super) mover: Mover,
-    pub(super) audience: Arc<Audience>,
-    pub(super) published: Published,
-    pub(super) metrics: Arc<NodeMetrics>,
-    pub(super) time: Timekeeper,
+    pub(super) disk: Arc<DiskGuard>,
     /// The commit index at startup. Local reads wait until it is applied.
-    pub(super) recover_to: AtomicU64,
+    pub(super) recover_to: u64,
     pub(super) recovered: AtomicBool,
-    /// The last attempt to confirm the users has timed out.
-    pub(super) users_unavailable: AtomicBool,
-    /// Serializes membership changes. The value is whether an unfinished JOIN may exist.
-    pub(super) change: tokio::sync::Mutex<bool>,
     pub(super) leadership: watch::Sender<Leadership>,
-    /// The most recent elections, newest first.
-    pub(super) elections: Mutex<VecDeque<Election>>,
     /// Raft's latest report of leader and membership.
     pub(super) raft_state: ServerMetricsWatch,
-    pub(super) disk: Arc<DiskGuard>,
-    pub(super) compaction: Compaction,
-    pub(super) turns: Turns,
-    pub(super) archiver: Archiver,
     /// Ends the process.
     pub(super) fatal: OnFatal,
-    pub(super) offers: Offers,
-    pub(super) moved: Arc<Moved>,
-}
-
-/// Completes waiting proposals from the state machine's notifications.
-pub(super) struct Watcher {
-    pub(super) id: NodeId,
-    pub(super) proposer: Arc<Proposer>,
-    pub(super) fatal: OnFatal,
-}
-
-impl Observer for Watcher {
-    fn applied(&self, origin: u64, sequence: u64, index: u64, replies: &[Reply]) {
-        if origin == self.id {
-            self.proposer.origins().applied(sequence, index, replies);
-        }
-    }
-
-    fn stopped(&self, code: i32, reason: &str) {
-        (self.fatal)(code, reason);
-    }
 }
 
 impl Core {
@@ -170,8 +121,39 @@ impl Core {
         raft_state.membership_config.membership().nodes().count() > 1
     }
 
-    /// Tracks leadership changes until Raft stops.
-    pub(super) async fn run_leadership(self: Arc<Self>) {
+    pub(super) fn members(&self) -> Vec<(NodeId, Member)> {
+        let raft_state = self.raft_state.borrow_watched();
+        let nodes = raft_state.membership_config.nodes();
+        nodes.map(|(id, member)| (*id, member.clone())).collect()
+    }
+
+    /// Whether a member votes, and no change of the voters is running.
+    pub(super) fn is_voter(&self, id: NodeId) -> bool {
+        let raft_state = self.raft_state.borrow_watched();
+        let configs = raft_state.membership_config.get_joint_config();
+        matches!(&configs[..], [voters] if voters.contains(&id))
+    }
+
+    /// The number of voter sets: two during joint consensus.
+    pub(super) fn configurations(&self) -> usize {
+        let raft_state = self.raft_state.borrow_watched();
+        raft_state.membership_config.get_joint_config().len()
+    }
+
+    /// The index of the current membership's entry.
+    pub(super) fn changed_at(&self) -> u64 {
+        let raft_state = self.raft_state.borrow_watched();
+        let id = raft_state.membership_config.log_id();
+        id.as_ref().map_or(0, |id| id.index)
+    }
+
+    /// The cluster's level, as far as this node has applied.
+    pub(super) fn feature_level(&self) -> u16 {
+        self.machine.level().max(FIRST_LEVEL)
+    }
+
+    /// Tracks leadership until Raft stops, and calls `on_change` after each report of Raft.
+    pub(super) async fn run_leadership(self: Arc<Self>, on_change: impl Fn()) {
         let mut metrics = self.raft.server_metrics();
         loop {
             // In a single-node cluster, Raft's thread has no peers to serve, so it may block.
@@ -210,7 +192,7 @@ impl Core {
                 }
                 changed
             });
-            self.record_election();
+            on_change();
             if metrics.changed().await.is_err() {
                 self.leadership.send_replace(Leadership::Nobody);
                 return;
@@ -254,12 +236,90 @@ impl Core {
             return false;
         }
         crash_point!("loading_checked");
-        let reached =
-            self.machine.progress().current().index >= self.recover_to.load(Ordering::Acquire);
+        let reached = self.machine.progress().current().index >= self.recover_to;
         if reached {
             self.recovered.store(true, Ordering::Release);
         }
         !reached
+    }
+
+    /// Waits until the entry at `index` is applied.
+    pub(super) async fn applied(&self, index: u64, deadline: Instant) -> Option<Progress> {
+        let mut progress = self.machine.progress();
+        if progress.current().index >= index {
+            return Some(progress.current());
+        }
+        let applied = timeout_at(deadline, progress.wait_for(|now| now.index >= index));
+        let reached = applied.await.ok()?.ok()?;
+        Some(*reached)
+    }
+
+    /// As [`Self::applied`], but a long apply extends the deadline.
+    pub(super) async fn readable(&self, index: u64, mut deadline: Instant) -> Option<Progress> {
+        loop {
+            let applied = self.applied(index, deadline).await;
+            if applied.is_some() || !self.is_in_long_apply() {
+                return applied;
+            }
+            deadline = Instant::now() + self.peer_timeout();
+        }
+    }
+
+    /// Handles a failed engine read. An I/O error or corruption would recur, so the node stops. The
+    /// engine may also merely be closed for shutdown, or have too many readers.
+    pub(super) fn engine_failed(&self, error: &storage::Error) {
+        match error.kind() {
+            ErrorKind::Io | ErrorKind::NoSpace | ErrorKind::Corruption | ErrorKind::Panic => {
+                (self.fatal)(
+                    exit_code::of_engine(error),
+                    &format!("engine read: {error}"),
+                );
+            }
+            ErrorKind::Closed => {}
+            _ => tracing::error!(%error, "an engine read failed"),
+        }
+    }
+
+    /// Measures the engine's files, its reserve and the volume now.
+    pub(super) async fn measure_disk(&self) {
+        self.disk.measure(&self.machine, &*self.env.workers).await;
+    }
+
+    /// The longest that the scripts of one entry hold up the proposer.
+    pub(super) fn script_wait_max(&self) -> Duration {
+        let limit = self.tuning.script_time_limit;
+        batch_time(limit) + 2 * limit
+    }
+
+    /// How long a member may take to answer a small request, connecting included.
+    pub(super) fn peer_timeout(&self) -> Duration {
+        peer_timeout(&self.tuning)
+    }
+
+    /// How long a leader counts as alive after its last contact.
+    pub(super) fn leader_lease(&self) -> Duration {
+        2 * self.tuning.election_timeout
+    }
+
+    /// Whether the apply worker is behind because of the writes of a slow script.
+    pub(super) fn is_in_long_apply(&self) -> bool {
+        self.machine.is_in_long_apply(self.script_wait_max())
+    }
+
+    /// The longest round trip that leaves a vote time for its fsync within the election timeout.
+    pub(super) fn round_trip_max(&self) -> Duration {
+        self.tuning.election_timeout * 3 / 4
+    }
+
+    /// Sends heartbeats while this node leads other members.
+    pub(super) async fn run_heartbeats(self: Arc<Self>) {
+        loop {
+            sleep(self.tuning.heartbeat).await;
+            let leads = matches!(self.leadership(), Leadership::Mine { .. });
+            if leads && self.has_peers() && self.raft.trigger().heartbeat().await.is_err() {
+                return;
+            }
+        }
     }
 }
 

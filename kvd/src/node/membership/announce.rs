@@ -5,17 +5,18 @@
 //! elect a leader to update the membership even if a majority has moved.
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use kvd_core::crash_point;
 use openraft::ChangeMembers;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::{CHANGE_TIMEOUT, Membership};
 use crate::data_dir::Addresses;
 use crate::node::core::{Core, Leadership};
-use crate::node::membership::CHANGE_TIMEOUT;
 use crate::node::peer::{Request, Response};
+use crate::node::write::Proposer;
 use crate::raft::{Member, NodeId};
 
 /// Announced addresses, each with the membership's address at that time. An override ends when the
@@ -46,17 +47,39 @@ impl Moved {
 
 const AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-impl Core {
+/// Keeps the members' names and addresses in the membership current.
+pub(in crate::node) struct Announcer {
+    core: Arc<Core>,
+    proposer: Arc<Proposer>,
+    membership: Arc<Membership>,
+    moved: Arc<Moved>,
+}
+
+impl Announcer {
+    pub(in crate::node) fn new(
+        core: Arc<Core>,
+        proposer: Arc<Proposer>,
+        membership: Arc<Membership>,
+        moved: Arc<Moved>,
+    ) -> Self {
+        Announcer {
+            core,
+            proposer,
+            membership,
+            moved,
+        }
+    }
+
     /// Announces this node's addresses if they differ from those `before`, and returns once the
     /// cluster has recorded them.
     ///
     /// The address given to JOIN may differ from the configured one, so only changed addresses are
     /// sent.
     pub(in crate::node) async fn announce(&self, before: &[Addresses]) {
-        let here = self.settings.member();
+        let here = self.core.settings.member();
         loop {
-            let members = self.members();
-            if let Some((_, known)) = members.iter().find(|(id, _)| *id == self.id) {
+            let members = self.core.members();
+            if let Some((_, known)) = members.iter().find(|(id, _)| *id == self.core.id) {
                 let raft = before.iter().any(|before| before.raft != here.raft_addr);
                 let client = before
                     .iter()
@@ -70,25 +93,27 @@ impl Core {
                 if (&raft_addr, &client_addr) == (&known.raft_addr, &known.client_addr) {
                     return;
                 }
-                if matches!(self.leadership(), Leadership::Mine { .. }) {
-                    self.note_addresses(self.id, &raft_addr, &client_addr).await;
+                if matches!(self.core.leadership(), Leadership::Mine { .. }) {
+                    self.note_addresses(self.core.id, &raft_addr, &client_addr)
+                        .await;
                 }
                 let request = Request::Announce {
                     raft_addr,
                     client_addr,
                 };
                 // Only the leader can record the move. Notify every member until it has.
-                for (id, member) in members.iter().filter(|(id, _)| *id != self.id) {
-                    let deadline = Instant::now() + self.peer_timeout();
-                    let answer = self.ask(*id, member, &request, deadline).await;
+                for (id, member) in members.iter().filter(|(id, _)| *id != self.core.id) {
+                    let deadline = Instant::now() + self.core.peer_timeout();
+                    let answer = self.core.ask(*id, member, &request, deadline).await;
                     self.learn(answer.ok());
                 }
                 // If all members have moved, only `--join` has their addresses.
-                for addr in &self.settings.join {
-                    let answer = self
-                        .peers
-                        .call(0, addr, request.encode(), self.peer_timeout());
-                    let answer = self.understand(answer.await);
+                for addr in &self.core.settings.join {
+                    let answer =
+                        self.core
+                            .peers
+                            .call(0, addr, request.encode(), self.core.peer_timeout());
+                    let answer = self.core.understand(answer.await);
                     self.learn(answer.ok());
                 }
             }
@@ -100,21 +125,24 @@ impl Core {
     /// at its first start.
     pub(in crate::node) async fn record_own_name(&self, name: &str) {
         loop {
-            let one = self.change.lock().await;
-            let members = self.machine.position().membership;
+            let one = self.membership.exclude_changes().await;
+            let members = self.core.machine.position().membership;
             let members: Vec<_> = members.nodes().collect();
             let [(id, member)] = members[..] else { return };
-            if *id != self.id || member.name == name {
+            if *id != self.core.id || member.name == name {
                 return;
             }
             let renamed = Member {
                 name: name.to_owned(),
                 ..member.clone()
             };
-            let change = ChangeMembers::SetNodes(BTreeMap::from([(self.id, renamed)]));
+            let change = ChangeMembers::SetNodes(BTreeMap::from([(self.core.id, renamed)]));
             self.proposer.wait_for_scripts().await;
-            if let Ok(Ok(_)) =
-                timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, true)).await
+            if let Ok(Ok(_)) = timeout(
+                CHANGE_TIMEOUT,
+                self.core.raft.change_membership(change, true),
+            )
+            .await
             {
                 return;
             }
@@ -124,36 +152,36 @@ impl Core {
     }
 
     /// Handles a member's announcement.
-    pub(in crate::node) async fn told(
+    pub(in crate::node) async fn answer(
         &self,
         id: NodeId,
         raft_addr: &str,
         client_addr: &str,
     ) -> Response {
-        let members = self.members();
+        let members = self.core.members();
         let Some((_, member)) = members.iter().find(|(known, _)| *known == id) else {
             return Response::Refused;
         };
         self.moved.note(id, &member.raft_addr, raft_addr);
-        if matches!(self.leadership(), Leadership::Mine { .. }) {
+        if matches!(self.core.leadership(), Leadership::Mine { .. }) {
             return self.note_addresses(id, raft_addr, client_addr).await;
         }
         let found = members
             .into_iter()
             .map(|(id, member)| (id, self.moved.of(id, member.raft_addr)));
-        Response::Whereabouts(found.collect())
+        Response::MemberAddrs(found.collect())
     }
 
     /// Learns other members' addresses from a follower: they may have moved too.
     fn learn(&self, answer: Option<Response>) {
-        let Some(Response::Whereabouts(found)) = answer else {
+        let Some(Response::MemberAddrs(found)) = answer else {
             return;
         };
-        let members = self.members();
+        let members = self.core.members();
         for (id, addr) in found {
             let known = members.iter().find(|(known, _)| *known == id);
             if let Some((_, member)) = known
-                && id != self.id
+                && id != self.core.id
                 && member.raft_addr != addr
             {
                 self.moved.note(id, &member.raft_addr, &addr);
@@ -162,14 +190,9 @@ impl Core {
     }
 
     /// Updates a member's addresses in the membership, on the leader.
-    pub(in crate::node) async fn note_addresses(
-        &self,
-        id: NodeId,
-        raft_addr: &str,
-        client_addr: &str,
-    ) -> Response {
-        let _one = self.change.lock().await;
-        let members = self.members();
+    async fn note_addresses(&self, id: NodeId, raft_addr: &str, client_addr: &str) -> Response {
+        let _one = self.membership.exclude_changes().await;
+        let members = self.core.members();
         let Some((_, member)) = members.into_iter().find(|(known, _)| *known == id) else {
             return Response::Refused;
         };
@@ -182,6 +205,7 @@ impl Core {
         crash_point!("move_before");
         let nodes = BTreeMap::from([(id, moved)]);
         let change = self
+            .core
             .raft
             .change_membership(ChangeMembers::SetNodes(nodes), true);
         match timeout(CHANGE_TIMEOUT, change).await {

@@ -1,0 +1,208 @@
+//! Opens the engine and the log, replays it, and starts Raft over them.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
+
+use kvd_core::keyspace::collection::ENGINE_VALUE_BYTES;
+use kvd_core::level::{DATA_TYPES_LEVEL, FEATURE_LEVEL};
+use kvd_core::resp::Reply;
+use kvd_core::storage::Store;
+use kvd_core::{crash_point, storage};
+use tokio::sync::watch;
+
+use crate::data_dir::{Identity, Stage};
+use crate::node::core::{Core, Leadership};
+use crate::node::error::StartError;
+use crate::node::membership::feature_level::storable;
+use crate::node::services::{Resources, Services};
+use crate::node::setup::{OnFatal, OpenEngine, OpenLog, Settings, Setup};
+use crate::node::timeouts::raft_config;
+use crate::node::write::Origins;
+use crate::raft::apply::executor::Executor;
+use crate::raft::apply::replay::{ReplayError, replay};
+use crate::raft::apply::state_machine::{self, Observer, StateMachine};
+use crate::raft::snapshot::SnapshotDir;
+use crate::raft::{NodeId, Raft, log, transport};
+
+/// Opens the data directory, at the start and after each change of cluster.
+pub(super) struct Opener {
+    open_engine: OpenEngine,
+    open_log: OpenLog,
+    /// The newest feature level that the engine can store, once it has been opened.
+    storable_level: OnceLock<u16>,
+}
+
+impl Opener {
+    pub(super) fn new(open_engine: OpenEngine, open_log: OpenLog) -> Self {
+        Opener {
+            open_engine,
+            open_log,
+            storable_level: OnceLock::new(),
+        }
+    }
+
+    pub(super) fn storable_level(&self) -> u16 {
+        *self.storable_level.get().unwrap_or(&FEATURE_LEVEL)
+    }
+
+    /// An engine whose values are too short for pages holds the feature level below the data types.
+    fn check_page_limit(&self, engine: &dyn storage::Engine, level: u16) -> Result<(), StartError> {
+        let storable = *self
+            .storable_level
+            .get_or_init(|| storable(&engine.limits()));
+        if storable >= DATA_TYPES_LEVEL {
+            return Ok(());
+        }
+        let message = format!(
+            "'{}' does not take values of {ENGINE_VALUE_BYTES} bytes, which feature level {DATA_TYPES_LEVEL} needs",
+            engine.name()
+        );
+        if level > storable {
+            return Err(StartError::Engine(storage::Error::new(
+                storage::ErrorKind::TooLarge,
+                message,
+            )));
+        }
+        tracing::warn!("{message}");
+        Ok(())
+    }
+
+    /// Returns the parts of the member `identity`. Their tasks are not running yet.
+    pub(super) async fn open(
+        &self,
+        identity: &Identity,
+        setup: &Setup,
+        resources: &Resources,
+        context: Arc<transport::Context>,
+        slot: transport::RaftSlot,
+    ) -> Result<Services, StartError> {
+        let (log_dir, engine_dir, snapshot_dir) = {
+            let dir = resources.dir.lock();
+            (dir.log(), dir.engine(), dir.snapshots())
+        };
+        let engine = (self.open_engine)(&engine_dir).map_err(StartError::Engine)?;
+        crash_point!("open_engine_after");
+        if let Err(misfit) = setup.settings.limits.keyspace().fit(&engine.limits()) {
+            let message = format!("'{}' {misfit}", engine.name());
+            let error = storage::Error::new(storage::ErrorKind::TooLarge, message);
+            return Err(StartError::Engine(error));
+        }
+        let seed = identity.incarnations.latest().map_or(0, |start| start.id);
+        let store = Arc::new(Store::with_seed(engine, seed));
+        store.set_budget(resources.budgets().store());
+        if store.views_block_stores() {
+            tracing::warn!(
+                backend = store.engine().name(),
+                "this engine has no views: long reads keep before-images in memory"
+            );
+        }
+        let snapshots = Arc::new(SnapshotDir::open(&snapshot_dir)?);
+        let durable = state_machine::recover(&store, &snapshots)?;
+        crash_point!("open_recovered");
+        resources.access.reset();
+        resources.routing.reset(identity.cluster);
+        let executor = Executor::new(store.clone())
+            .and_then(|executor| executor.with_access(resources.access.clone()))
+            .and_then(|executor| executor.with_routing(resources.routing.clone()))
+            .map_err(StartError::State)?;
+        let mut executor = executor.with_audience(resources.audience.clone());
+        self.check_page_limit(&**store.engine(), executor.position().level)?;
+        let applied = executor.position().log_id;
+        let fatal = setup.fatal.clone();
+        let log = (self.open_log)(
+            &log_dir,
+            log::Identity {
+                cluster: identity.cluster,
+                group: 0,
+                node: identity.node,
+            },
+            Arc::new(move |reason: &str| fatal(crate::exit_code::IO, reason)),
+        )?;
+        crash_point!("open_log_after");
+        let newest_spool = snapshots.complete()?.last().map(|(index, _)| *index);
+        if let Some(applied) = applied
+            && newest_spool == Some(applied.index)
+        {
+            log.drop_contradicted(applied).await?;
+        }
+        log.check_restart(applied, newest_spool, identity.stage == Stage::Founded)?;
+        let replayed = replay(&log, &mut executor, &*setup.env.workers).await;
+        let replayed = replayed.map_err(|error| match error {
+            ReplayError::Stop(stop) => StartError::State(stop),
+            ReplayError::Log(error) => log::OpenError::of(&log_dir, error).into(),
+        })?;
+        if replayed > 0 {
+            tracing::info!(entries = replayed, "replayed the log");
+        }
+        let origins = Arc::new(Origins::new(identity.incarnations.number()));
+        let watcher = Arc::new(Watcher {
+            id: identity.node,
+            origins: origins.clone(),
+            fatal: setup.fatal.clone(),
+        });
+        let machine = StateMachine::start(
+            &setup.env,
+            store,
+            log.clone(),
+            snapshots,
+            durable,
+            executor,
+            watcher,
+        );
+        let peers = transport::Peers::new(context.clone(), log.standing().clone());
+        let requests = transport::RequestClient::new(context);
+        let recover_to = log.stats().committed_index;
+        let last_index_at_start = log.stats().last_index;
+        let (id, config) = (identity.node, Arc::new(raft_config(&setup.tuning)?));
+        let (network, storage, state) = (peers, log.clone(), machine.clone());
+        let started = setup.scope.spawn_on(&setup.raft_runtime, async move {
+            Raft::new(id, config, network, storage, state).await
+        });
+        let raft = started
+            .await
+            .map_err(|error| StartError::Raft(error.to_string()))?
+            .map_err(|error| StartError::Raft(error.to_string()))?;
+        crash_point!("open_raft_after");
+        let core = Core {
+            id,
+            cluster: identity.cluster,
+            settings: Settings {
+                name: identity.name.clone(),
+                ..setup.settings.clone()
+            },
+            tuning: setup.tuning.clone(),
+            env: setup.env.clone(),
+            raft_state: raft.server_metrics(),
+            raft,
+            log,
+            machine,
+            peers: requests,
+            slot,
+            disk: resources.disk.clone(),
+            recover_to,
+            recovered: AtomicBool::new(false),
+            leadership: watch::Sender::new(Leadership::Nobody),
+            fatal: setup.fatal.clone(),
+        };
+        Ok(Services::new(core, origins, last_index_at_start, resources))
+    }
+}
+
+/// Completes waiting proposals from the state machine's notifications.
+struct Watcher {
+    id: NodeId,
+    origins: Arc<Origins>,
+    fatal: OnFatal,
+}
+
+impl Observer for Watcher {
+    fn applied(&self, origin: u64, sequence: u64, index: u64, replies: &[Reply]) {
+        if origin == self.id {
+            self.origins.applied(sequence, index, replies);
+        }
+    }
+
+    fn stopped(&self, code: i32, reason: &str) {
+        (self.fatal)(code, reason);
+    }
+}

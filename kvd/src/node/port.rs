@@ -1,0 +1,214 @@
+//! Passes each request of a peer to the part that answers it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvd_core::pubsub::Message;
+use kvd_core::resp::Reply;
+use tokio::sync::{Mutex, oneshot};
+use tokio::time::Instant;
+
+use super::core::Leadership;
+use super::lifecycle::Lifecycle;
+use super::peer::{Request, Response};
+use super::read::replicas::replicas_here;
+use super::report::compare::digest_here;
+use super::services::Services;
+use crate::env::BoxFuture;
+use crate::raft::transport::PeerIdentity;
+use crate::raft::{NodeId, transport};
+
+/// The node's handler for the requests of peers.
+#[derive(Clone)]
+pub(super) struct PeerPort {
+    lifecycle: Arc<Lifecycle>,
+    /// Held while a peer's Pub/Sub messages are delivered.
+    publishing: Arc<Mutex<()>>,
+}
+
+impl transport::RequestHandler for PeerPort {
+    fn handle(&self, from: PeerIdentity, request: Bytes) -> BoxFuture<'static, Bytes> {
+        let port = self.clone();
+        Box::pin(async move {
+            let stranger = from.cluster != port.lifecycle.identity().cluster;
+            let response = match Request::decode(request) {
+                Ok(Request::Shard(call)) => port.answer_shard(from.cluster, &call).await,
+                Ok(Request::Publish { messages }) if stranger && port.is_shard(from.cluster) => {
+                    port.publish(messages).await
+                }
+                // A lifecycle change must finish even if the peer disconnects.
+                Ok(request @ (Request::Adopt { .. } | Request::Removed)) => {
+                    let changed = crate::env::spawn(async move {
+                        port.answer(from.node, request, stranger).await
+                    });
+                    changed.await.unwrap_or(Response::Unknown)
+                }
+                Ok(request) => port.answer(from.node, request, stranger).await,
+                Err(error) => {
+                    tracing::warn!(peer = %from.name, %error, "cannot decode a peer's request");
+                    Response::Refused
+                }
+            };
+            response.encode()
+        })
+    }
+}
+
+impl PeerPort {
+    pub(super) fn new(lifecycle: Arc<Lifecycle>) -> Self {
+        PeerPort {
+            lifecycle,
+            publishing: Arc::default(),
+        }
+    }
+
+    async fn answer_shard(&self, from: u128, call: &[u8]) -> Response {
+        let shard = match self.lifecycle.serving() {
+            Ok(services) => services.shard.clone(),
+            Err(error) => return Response::Reply(error),
+        };
+        match shard.accept(from, call) {
+            Some(work) => Response::Reply(self.lifecycle.detached(work).await),
+            None => Response::Refused,
+        }
+    }
+
+    async fn answer(&self, asker: NodeId, request: Request, stranger: bool) -> Response {
+        if matches!(request, Request::Greet { .. }) && !stranger {
+            self.lifecycle.resources.moved.forget(asker);
+        }
+        match request {
+            Request::Adopt { cluster, name } => self.lifecycle.adopt(cluster, name).await,
+            // A joining node may ask any member, and asks again if the leader that adopted it did
+            // not finish.
+            Request::Join(request) if stranger || !self.is_member(asker) => {
+                match self.lifecycle.services() {
+                    Some(services) => Response::Reply(services.membership.join(request).await),
+                    None => Response::Refused,
+                }
+            }
+            _ if stranger => Response::Refused,
+            Request::Removed => self.lifecycle.removed().await,
+            Request::Publish { messages } => self.publish(messages).await,
+            other => match self.lifecycle.services() {
+                Some(services) => self.answer_member(&services, asker, other).await,
+                None => Response::Refused,
+            },
+        }
+    }
+
+    /// Delivers a peer's messages to local subscribers, off the Raft thread since there may be
+    /// many.
+    async fn publish(&self, messages: Vec<Message>) -> Response {
+        let audience = self.lifecycle.resources.audience.clone();
+        // Deliver requests in order, even if the previous request's connection has closed.
+        let turn = self.publishing.clone().lock_owned().await;
+        let (done, wait) = oneshot::channel();
+        crate::env::spawn_on(&self.lifecycle.setup.io_runtime, async move {
+            let _turn = turn;
+            for message in &messages {
+                audience.topics.publish(message);
+            }
+            // The requester may have disconnected.
+            let _ = done.send(());
+        });
+        match wait.await {
+            Ok(()) => Response::Published,
+            Err(_) => Response::Unknown,
+        }
+    }
+
+    fn is_shard(&self, cluster: u128) -> bool {
+        let table = self.lifecycle.resources.routing.table();
+        table.is_some_and(|it| {
+            it.state
+                .map
+                .shards
+                .iter()
+                .any(|shard| shard.cluster == cluster)
+        })
+    }
+
+    fn is_member(&self, id: NodeId) -> bool {
+        let core = self.lifecycle.core();
+        core.is_some_and(|core| core.members().iter().any(|(member, _)| *member == id))
+    }
+
+    async fn answer_member(
+        &self,
+        services: &Services,
+        asker: NodeId,
+        request: Request,
+    ) -> Response {
+        let core = &*services.core;
+        let leads = matches!(core.leadership(), Leadership::Mine { .. });
+        match request {
+            Request::Forward { term, groups } => {
+                services.proposer.append_forwarded(term, groups).await
+            }
+            Request::Stand { term } => match core.log.standing().stands_by(term) {
+                true => Response::Stands,
+                false => Response::Refused,
+            },
+            Request::Status => services.reporter.answer_status(),
+            Request::Greet { member } => services.greeter.answer(asker, member).await,
+            Request::Announce {
+                raft_addr,
+                client_addr,
+            } => {
+                services
+                    .announcer
+                    .answer(asker, &raft_addr, &client_addr)
+                    .await
+            }
+            Request::Absent if leads => Response::Absent(core.absent()),
+            Request::Absent => Response::Refused,
+            Request::FetchUsers { known } => services.users.users_after(known).await,
+            Request::PushUsers { index, stored } => services.users.receive(index, stored).await,
+            Request::Barrier { term } => {
+                match services.barrier.confirm(Some((asker, term))).await {
+                    Some(point) => Response::Barrier {
+                        index: point.index,
+                        time_ms: point.time_ms,
+                    },
+                    None => Response::Refused,
+                }
+            }
+            Request::Join(request) if leads => {
+                Response::Reply(services.membership.join(request).await)
+            }
+            Request::Replicas {
+                index,
+                wanted,
+                patience_ms,
+            } => {
+                let deadline = Instant::now() + Duration::from_millis(patience_ms);
+                match replicas_here(core, index, wanted, deadline).await {
+                    Some(holders) => Response::Reply(Reply::Int(holders as i64)),
+                    None => Response::Refused,
+                }
+            }
+            Request::Ticket(chore) => services.turns.answer_ticket(chore),
+            Request::KillScript { function } => self
+                .lifecycle
+                .resources
+                .scripts
+                .running
+                .kill(function)
+                .map_or(Response::Refused, Response::Reply),
+            Request::Digest { index } => digest_here(core, index).await,
+            Request::Limits => Response::Limits(core.machine.store().engine().limits()),
+            Request::Transfer { to } if leads => Response::Reply(
+                services
+                    .membership
+                    .transfer_here((to != 0).then_some(to))
+                    .await,
+            ),
+            Request::Leave { id, name } if leads => {
+                Response::Reply(services.membership.leave_as(id, name).await)
+            }
+            _ => Response::Refused,
+        }
+    }
+}

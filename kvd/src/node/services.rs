@@ -1,0 +1,215 @@
+//! Assembles a member's parts on its [`Core`]. Each part is handed only the parts that it needs.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use super::core::Core;
+use super::disk::DiskGuard;
+use super::membership::Membership;
+use super::membership::announce::{Announcer, Moved};
+use super::membership::feature_level::Levels;
+use super::peer::client_addrs::ClientAddrs;
+use super::peer::greeting::Greeter;
+use super::peer::publish::Publisher;
+use super::read::Barrier;
+use super::report::health::Reporter;
+use super::setup::{NodeMetrics, Settings, SharedDir};
+use super::shards::ShardNode;
+use super::time::Timekeeper;
+use super::time::ticks::Ticker;
+use super::upkeep::archive::Archiver;
+use super::upkeep::budgets::Budgets;
+use super::upkeep::compaction::Compactor;
+use super::upkeep::export::Exporter;
+use super::upkeep::turns::Turns;
+use super::users::Users;
+use super::write::{Origins, Proposer, ScriptRunner};
+use crate::access::Access;
+use crate::config::Tuning;
+use crate::data_dir::DataDir;
+use crate::push::Audience;
+use crate::routing::Routing;
+use crate::scripting::Scripts;
+
+/// What a node keeps while it changes clusters. The server shares most of it.
+pub(super) struct Resources {
+    pub(super) dir: SharedDir,
+    pub(super) disk: Arc<DiskGuard>,
+    pub(super) budgets: Arc<Mutex<Budgets>>,
+    pub(super) metrics: Arc<NodeMetrics>,
+    /// This node's subscribers and tracking clients.
+    pub(super) audience: Arc<Audience>,
+    pub(super) scripts: Arc<Scripts>,
+    pub(super) access: Arc<Access>,
+    pub(super) routing: Arc<Routing>,
+    /// Announced addresses that the membership does not have yet.
+    pub(super) moved: Arc<Moved>,
+    pub(super) addrs: Arc<ClientAddrs>,
+}
+
+impl Resources {
+    pub(super) fn new(dir: DataDir, settings: &Settings, tuning: &Tuning) -> Self {
+        Resources {
+            disk: Arc::new(DiskGuard::new(
+                dir.path(),
+                dir.engine(),
+                settings.free_bytes_min,
+            )),
+            addrs: Arc::new(ClientAddrs::new(dir.identity().node, tuning)),
+            dir: SharedDir::new(dir),
+            budgets: Arc::new(Mutex::new(Budgets::new(tuning, settings.read_cache_bytes))),
+            metrics: Arc::default(),
+            audience: Arc::default(),
+            scripts: Arc::new(Scripts::new(tuning.script_time_limit)),
+            access: Arc::default(),
+            routing: Arc::default(),
+            moved: Arc::default(),
+        }
+    }
+
+    pub(super) fn budgets(&self) -> MutexGuard<'_, Budgets> {
+        self.budgets.lock().expect("no panic while held")
+    }
+}
+
+/// A member's parts, for the code that starts them or passes requests to them. Each needs only
+/// parts that stand before it.
+pub(super) struct Services {
+    pub(super) core: Arc<Core>,
+    pub(super) time: Arc<Timekeeper>,
+    pub(super) barrier: Arc<Barrier>,
+    pub(super) publisher: Arc<Publisher>,
+    pub(super) proposer: Arc<Proposer>,
+    pub(super) users: Arc<Users>,
+    pub(super) membership: Arc<Membership>,
+    pub(super) levels: Arc<Levels>,
+    pub(super) ticker: Arc<Ticker>,
+    pub(super) announcer: Arc<Announcer>,
+    pub(super) greeter: Arc<Greeter>,
+    pub(super) turns: Arc<Turns>,
+    pub(super) compactor: Arc<Compactor>,
+    pub(super) exporter: Arc<Exporter>,
+    /// `None` without `--archive`.
+    pub(super) archiver: Option<Arc<Archiver>>,
+    pub(super) reporter: Arc<Reporter>,
+    pub(super) shard: Arc<ShardNode>,
+}
+
+impl Services {
+    /// The entries up to `last_index_at_start` are replayed, not new.
+    pub(super) fn new(
+        core: Core,
+        origins: Arc<Origins>,
+        last_index_at_start: u64,
+        resources: &Resources,
+    ) -> Self {
+        let Resources {
+            dir,
+            metrics,
+            audience,
+            scripts,
+            access,
+            routing,
+            moved,
+            addrs,
+            ..
+        } = resources;
+        let core = Arc::new(core);
+        let time = Arc::new(Timekeeper::new(core.clone(), last_index_at_start));
+        let barrier = Arc::new(Barrier::new(core.clone(), time.clone()));
+        let publisher = Arc::new(Publisher::new(
+            core.clone(),
+            audience.clone(),
+            routing.clone(),
+        ));
+        let runner = ScriptRunner::new(
+            core.clone(),
+            scripts.clone(),
+            audience.clone(),
+            access.clone(),
+        );
+        let proposer = Arc::new(Proposer::new(
+            core.clone(),
+            time.clone(),
+            publisher.clone(),
+            metrics.clone(),
+            access.clone(),
+            runner,
+            origins,
+        ));
+        let users = Arc::new(Users::new(core.clone(), barrier.clone(), access.clone()));
+        let membership = Arc::new(Membership::new(
+            core.clone(),
+            barrier.clone(),
+            proposer.clone(),
+            users.clone(),
+        ));
+        let levels = Arc::new(Levels::new(
+            core.clone(),
+            barrier.clone(),
+            proposer.clone(),
+            membership.clone(),
+        ));
+        let ticker = Arc::new(Ticker::new(
+            core.clone(),
+            time.clone(),
+            proposer.clone(),
+            levels.clone(),
+        ));
+        let announcer = Arc::new(Announcer::new(
+            core.clone(),
+            proposer.clone(),
+            membership.clone(),
+            moved.clone(),
+        ));
+        let greeter = Arc::new(Greeter::new(core.clone(), barrier.clone()));
+        let turns = Arc::new(Turns::new(core.clone()));
+        let compactor = Arc::new(Compactor::new(core.clone(), turns.clone()));
+        let exporter = Arc::new(Exporter::new(core.clone(), barrier.clone()));
+        let archiver = core.tuning.archive.clone().map(|settings| {
+            Arc::new(Archiver::new(
+                core.clone(),
+                barrier.clone(),
+                exporter.clone(),
+                routing.clone(),
+                settings,
+                dir.lock().log(),
+            ))
+        });
+        let reporter = Arc::new(Reporter::new(
+            core.clone(),
+            barrier.clone(),
+            metrics.clone(),
+            archiver.clone(),
+        ));
+        let shard = Arc::new(ShardNode::new(
+            core.clone(),
+            barrier.clone(),
+            proposer.clone(),
+            levels.clone(),
+            routing.clone(),
+            access.clone(),
+            metrics.clone(),
+            addrs.clone(),
+            dir.clone(),
+        ));
+        Services {
+            core,
+            time,
+            barrier,
+            publisher,
+            proposer,
+            users,
+            membership,
+            levels,
+            ticker,
+            announcer,
+            greeter,
+            turns,
+            compactor,
+            exporter,
+            archiver,
+            reporter,
+            shard,
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Runs the scripts of the leader's next entry, on a worker or on the Raft thread.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::ENTRY_BYTES_MAX;
+use crate::access::Access;
+use crate::env;
+use crate::node::core::Core;
+use crate::push::Audience;
+use crate::raft::apply::executor::Stop;
+use crate::raft::apply::precomputed::Overlay;
+use crate::raft::apply::rehearsal::{Base, Control, Prepared, Rehearsal};
+use crate::raft::entry::{Group, Stamp};
+use crate::scripting::{Allowance, ScriptContext, Scripts};
+
+/// A sole member runs scripts on the Raft thread while those of one entry take less than the first
+/// time. That saves two wake-ups. After the second time they start again on a worker.
+const SHORT_TIME: Duration = Duration::from_millis(1);
+const IN_PLACE_TIME_MAX: Duration = Duration::from_millis(5);
+
+/// What scripts need of their node.
+pub(in crate::node) struct ScriptRunner {
+    core: Arc<Core>,
+    scripts: Arc<Scripts>,
+    audience: Arc<Audience>,
+    access: Arc<Access>,
+    /// The scripts of the last entry that had any were short enough for the Raft thread.
+    has_short_scripts: AtomicBool,
+}
+
+impl ScriptRunner {
+    pub(in crate::node) fn new(
+        core: Arc<Core>,
+        scripts: Arc<Scripts>,
+        audience: Arc<Audience>,
+        access: Arc<Access>,
+    ) -> Self {
+        ScriptRunner {
+            core,
+            scripts,
+            audience,
+            access,
+            has_short_scripts: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) fn scripts(&self) -> &Scripts {
+        &self.scripts
+    }
+
+    /// Also returns how long that took. `None` if the worker has panicked.
+    pub(super) async fn rehearse(
+        &self,
+        stamp: Stamp,
+        groups: Vec<Group>,
+        overlays: Vec<Arc<Overlay>>,
+        control: Arc<Control>,
+    ) -> Option<(Result<Prepared, Stop>, Duration)> {
+        let began = Instant::now();
+        let (scripts, disk, store) = (
+            Arc::clone(&self.scripts),
+            self.core.disk.clone(),
+            self.core.machine.store().clone(),
+        );
+        let (audience, access) = (self.audience.clone(), self.access.clone());
+        let (expiry_floor, bytes) = (
+            self.core.machine.expiry_floor(),
+            script_bytes_max(self.core.settings.limits.group_bytes_max),
+        );
+        let count = groups.len();
+        let run = move |control: &Control| {
+            let started = Instant::now();
+            let allowance = Allowance {
+                bytes,
+                reserve: &|bytes| disk.spend(bytes),
+                cancelled: Some(&control.cancelled),
+            };
+            let rehearsal = Rehearsal {
+                scripts: &scripts,
+                context: ScriptContext {
+                    audience: &audience,
+                    access: &access,
+                    caller: None,
+                },
+                stamp,
+                allowance,
+                entry_bytes: ENTRY_BYTES_MAX,
+                control,
+            };
+            let base = Base {
+                store: &store,
+                expiry_floor,
+                overlays: &overlays,
+            };
+            let prepared = rehearsal.prepare(&base, &groups);
+            (prepared, started.elapsed() < SHORT_TIME)
+        };
+        let has_short_scripts = &self.has_short_scripts;
+        // MONITOR would show the commands of a script twice if it started again.
+        let is_in_place = has_short_scripts.load(Relaxed)
+            && self.core.machine.applies_in_place()
+            && !self.audience.monitors().any();
+        let in_place = is_in_place
+            .then(|| run(&Control::until(began + IN_PLACE_TIME_MAX)))
+            .filter(|(prepared, _)| prepared.as_ref().is_ok_and(|it| it.groups.len() == count));
+        let (prepared, is_short) = match in_place {
+            Some(done) => done,
+            None => {
+                has_short_scripts.store(false, Relaxed);
+                env::blocking(&*self.core.env.workers, move || run(&control)).await?
+            }
+        };
+        has_short_scripts.store(is_short, Relaxed);
+        Some((prepared, began.elapsed()))
+    }
+}
+
+/// The limit on the logged writes and replies of one batch's scripts. A client can split a large
+/// pipeline, but not a library's script, such as BullMQ's removal of a whole backlog at 200 to 450
+/// bytes a job.
+fn script_bytes_max(batch_bytes_max: usize) -> usize {
+    /// The entry must fit into a frame between members.
+    const CAP: usize = 512 << 20;
+    (4 * batch_bytes_max).min(CAP).max(batch_bytes_max)
+}
