@@ -38,7 +38,7 @@ pub const REDIS_8_LEVEL: u16 = 7;
 pub const SHARDS_LEVEL: u16 = 8;
 
 /// An empty cluster that replaces a shard receives the users, functions and scripts.
-pub const REFOUND_LEVEL: u16 = 9;
+pub const EMPTY_REPLACEMENT_LEVEL: u16 = 9;
 
 /// A state proves which history it continues, so that restores, rollbacks and copies are noticed.
 pub const HISTORY_LEVEL: u16 = 10;

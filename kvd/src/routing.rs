@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use kvd_core::keyspace::{Phase, SlotRange};
 use kvd_core::resp::Reply;
-use kvd_core::shards::{Member, Shard, ShardId, State, Step};
+use kvd_core::shards::{Member, Shard, ShardId, ShardState, Step};
 use kvd_core::wire_struct;
 use tokio::sync::watch;
 
@@ -57,7 +57,7 @@ pub(crate) enum Finding {
 
 /// A shard's state after some applied entry.
 pub struct Table {
-    pub state: State,
+    pub state: ShardState,
     /// Of its map.
     pub(crate) fingerprint: u64,
     /// The error for requests on keys, if this cluster must not serve as that shard.
@@ -180,11 +180,11 @@ impl Routing {
         Replacing(&self.doubts)
     }
 
-    pub(crate) fn install(&self, state: Option<State>) {
+    pub(crate) fn install(&self, state: Option<ShardState>) {
         self.publish(&self.own(), state);
     }
 
-    fn publish(&self, own: &Own, state: Option<State>) {
+    fn publish(&self, own: &Own, state: Option<ShardState>) {
         let table = state.map(|state| own.table(state));
         if table.as_ref().is_some_and(|table| table.state.is_shared()) {
             self.expect_shards();
@@ -205,7 +205,7 @@ impl Routing {
     }
 
     /// Fences this node at once. `step` does so for the whole cluster, but needs a quorum.
-    pub(crate) fn fence(&self, state: &State, finding: Finding, step: Step) {
+    pub(crate) fn fence(&self, state: &ShardState, finding: Finding, step: Step) {
         self.update(|own| own.finding = Some((finding, state.own().generation, step)));
     }
 
@@ -292,7 +292,7 @@ impl Routing {
     }
 
     /// The reply for a slot that this shard does not own.
-    pub(crate) fn redirect(&self, state: &State, slot: u16, tls: bool) -> Reply {
+    pub(crate) fn redirect(&self, state: &ShardState, slot: u16, tls: bool) -> Reply {
         let run = state.map.run_at(slot);
         let owner = state.map.shard(run.owner).filter(|_| !run.is_lost);
         let contacts = owner.map_or(Vec::new(), |owner| self.contacts(owner));
@@ -314,7 +314,7 @@ impl Routing {
 }
 
 impl Own {
-    fn table(&self, state: State) -> Table {
+    fn table(&self, state: ShardState) -> Table {
         let recorded = match state.divergence() {
             _ if state.is_superseded() => Some(Finding::Replaced),
             evidence => evidence.map(|it| Finding::Diverged(it.to_owned())),

@@ -5,7 +5,7 @@
 
 use super::map::overlap;
 use super::stock::Ages;
-use super::{Map, Shard, ShardId, State};
+use super::{Map, Shard, ShardId, ShardState};
 use crate::keyspace::SlotRange;
 use crate::resp::Reply;
 use crate::wire_struct;
@@ -26,7 +26,7 @@ impl Doubts {
     }
 }
 
-impl State {
+impl ShardState {
     /// The shards whose backups may have a newer copy of some of these slots.
     pub fn awaited_for(&self, range: SlotRange) -> impl Iterator<Item = &Shard> {
         let Doubts { awaited, ages } = &self.lineage.doubts;

@@ -5,13 +5,13 @@
 //! because a member that merely lags would find the same.
 
 use super::state::Local;
-use super::{Map, MoveId, Outcome, Run, ShardId, State, refusal, show_ranges};
+use super::{Map, MoveId, Outcome, Run, ShardId, ShardState, refusal, show_ranges};
 use crate::command::replicated::acl::USERS_KEY;
 use crate::command::replicated::ingest::has_data;
 use crate::keyspace::{Phase, SlotRange, SlotState, Txn};
 use crate::shards::map::joined;
 
-impl State {
+impl ShardState {
     /// Whether `map` has another cluster in this one's place. That needs no barrier, since it never
     /// becomes untrue.
     pub fn is_superseded_in(&self, map: &Map) -> bool {
@@ -104,7 +104,7 @@ pub fn stand_in_map(mut map: Map, id: ShardId, cluster: u128) -> Map {
 }
 
 pub(super) fn displace(id: ShardId, map: Map, is_blank: bool, txn: &mut Txn<'_>) -> Outcome {
-    if State::read(&txn.view())?.is_some_and(|state| state.is_shared()) {
+    if ShardState::read(&txn.view())?.is_some_and(|state| state.is_shared()) {
         return Ok(());
     }
     let Some(cluster) = map.shard(id).map(|shard| shard.cluster) else {
@@ -115,7 +115,7 @@ pub(super) fn displace(id: ShardId, map: Map, is_blank: bool, txn: &mut Txn<'_>)
         cluster,
         ..Local::default()
     };
-    let mut state = State::new(map, local, SlotState::default());
+    let mut state = ShardState::new(map, local, SlotState::default());
     state.lineage.has_strays = is_blank;
     if is_blank && !has_data(&txn.view())? && txn.view().system(USERS_KEY)?.is_none() {
         // It may be one member of the shard on a new disk, which the other members can add again.
@@ -128,8 +128,8 @@ pub(super) fn displace(id: ShardId, map: Map, is_blank: bool, txn: &mut Txn<'_>)
 }
 
 pub(super) fn release(txn: &mut Txn<'_>) -> Outcome {
-    match State::read(&txn.view())? {
-        Some(state) if state.is_stand_in() => State::erase(txn),
+    match ShardState::read(&txn.view())? {
+        Some(state) if state.is_stand_in() => ShardState::erase(txn),
         _ => Ok(()),
     }
 }

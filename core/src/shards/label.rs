@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::{fmt, io};
 
-use super::State;
+use super::ShardState;
 use crate::keyspace::encoding::{DATABASES_KEY, STATE_KEY, SYSTEM_PREFIX};
 use crate::keyspace::snapshot::{self, Header, StreamError};
 use crate::keyspace::{Failure, SlotRange, View};
@@ -30,8 +30,8 @@ pub struct Label {
 impl Label {
     /// `None` unless there are other shards.
     pub fn of(view: &View<'_>) -> Result<Option<Label>, Failure> {
-        let is_shard = |state: &State| state.is_shared() && !state.is_stand_in();
-        Ok(State::read(view)?.filter(is_shard).map(|state| {
+        let is_shard = |state: &ShardState| state.is_shared() && !state.is_stand_in();
+        Ok(ShardState::read(view)?.filter(is_shard).map(|state| {
             let own = state.own();
             Label {
                 name: own.name.clone(),

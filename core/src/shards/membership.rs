@@ -4,7 +4,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::state::Local;
-use super::{Map, Member, Outcome, Shard, ShardId, State, refusal};
+use super::{Map, Member, Outcome, Shard, ShardId, ShardState, refusal};
 use crate::command::replicated::acl::{USERS_KEY, adopt_users};
 use crate::command::replicated::eval::{self, Catalog, Library};
 use crate::command::replicated::ingest::has_data;
@@ -15,9 +15,9 @@ use crate::wire_struct;
 /// The most bytes of cached scripts that a new shard receives. Clients load any others on NOSCRIPT.
 const SCRIPT_BYTES_MAX: usize = 16 << 20;
 
-/// What a new shard, or an empty replacement, receives from another.
+/// The users, functions and scripts that a new shard, or an empty replacement, receives from another.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Endowment {
+pub struct Definitions {
     users: Option<Bytes>,
     libraries: Vec<Code>,
     /// With whether SCRIPT LOAD has pinned it.
@@ -33,7 +33,7 @@ struct Code {
     text: Bytes,
 }
 
-wire_struct!(Endowment {
+wire_struct!(Definitions {
     users,
     libraries,
     scripts
@@ -44,14 +44,14 @@ wire_struct!(Code {
     text
 });
 
-impl Endowment {
+impl Definitions {
     pub fn read(view: &View<'_>) -> Outcome<Self> {
-        let mut endowment = Endowment {
+        let mut definitions = Definitions {
             users: view.system(USERS_KEY)?,
-            ..Endowment::default()
+            ..Definitions::default()
         };
         for library in eval::libraries(view)? {
-            endowment.libraries.push(Code {
+            definitions.libraries.push(Code {
                 functions: library.encode().into(),
                 text: eval::library_code(view, &library.name)?,
                 name: library.name,
@@ -65,7 +65,7 @@ impl Endowment {
             if bytes > SCRIPT_BYTES_MAX {
                 break;
             }
-            endowment.scripts.push((
+            definitions.scripts.push((
                 Code {
                     name,
                     functions,
@@ -74,7 +74,7 @@ impl Endowment {
                 is_pinned,
             ));
         }
-        Ok(endowment)
+        Ok(definitions)
     }
 
     pub(super) fn install(&self, txn: &mut Txn<'_>) -> Outcome {
@@ -118,7 +118,7 @@ pub fn is_importing(view: &View<'_>) -> Outcome<bool> {
 
 /// Refuses unless this cluster can become a new shard.
 pub fn check_vacant(view: &View<'_>) -> Outcome {
-    match State::read(view)? {
+    match ShardState::read(view)? {
         // Its libraries came from its former set.
         Some(state) if state.is_removed() => match state.ownership.state.hidden {
             Some(_) => refusal("TRYAGAIN it is still deleting its former keys"),
@@ -136,7 +136,7 @@ pub fn check_vacant(view: &View<'_>) -> Outcome {
 }
 
 pub(super) fn found(set: u128, first: Shard, txn: &mut Txn<'_>) -> Outcome {
-    let state = State::read(&txn.view())?;
+    let state = ShardState::read(&txn.view())?;
     if state.is_some_and(|state| state.is_shared() || !state.is_copy_in(first.cluster)) {
         return Ok(());
     }
@@ -146,12 +146,17 @@ pub(super) fn found(set: u128, first: Shard, txn: &mut Txn<'_>) -> Outcome {
         ..Local::default()
     };
     txn.set_used();
-    State::new(Map::new(set, first), local, SlotState::default()).write(txn)
+    ShardState::new(Map::new(set, first), local, SlotState::default()).write(txn)
 }
 
-pub(super) fn enlist(id: ShardId, map: Map, endowment: &Endowment, txn: &mut Txn<'_>) -> Outcome {
-    let is_of_set = |state: &State| state.map.id == map.id && !state.is_stand_in();
-    let before = State::read(&txn.view())?.filter(is_of_set);
+pub(super) fn enlist(
+    id: ShardId,
+    map: Map,
+    definitions: &Definitions,
+    txn: &mut Txn<'_>,
+) -> Outcome {
+    let is_of_set = |state: &ShardState| state.map.id == map.id && !state.is_stand_in();
+    let before = ShardState::read(&txn.view())?.filter(is_of_set);
     if before
         .as_ref()
         .is_some_and(|state| state.map.shard(id).is_some())
@@ -169,11 +174,11 @@ pub(super) fn enlist(id: ShardId, map: Map, endowment: &Endowment, txn: &mut Txn
         ..Local::default()
     };
     txn.set_used();
-    endowment.install(txn)?;
-    State::new(map, local, SlotState::default()).write(txn)
+    definitions.install(txn)?;
+    ShardState::new(map, local, SlotState::default()).write(txn)
 }
 
-impl State {
+impl ShardState {
     pub(super) fn learn(&mut self, map: &Map) -> Outcome {
         if map.id != self.map.id {
             return refusal("ERR the map is of another cluster's shards");

@@ -1,6 +1,6 @@
 //! The replicated state of a shard, and the steps that change it.
 //!
-//! Each shard is a Raft cluster of its own. Its [`State`] says which slots it owns, and holds its
+//! Each shard is a Raft cluster of its own. Its [`ShardState`] says which slots it owns, and holds its
 //! copy of the [`Map`] of all shards. A slot changes hands in a move:
 //!
 //! ```text
@@ -38,9 +38,9 @@ pub use self::copy::{Chunk, Copier, survey};
 pub use self::evidence::stand_in_map;
 pub use self::label::{Label, parse_ranges, show_ranges};
 pub use self::map::{Map, Member, Run, Shard, ShardId, joined};
-pub use self::membership::{Endowment, check_vacant, is_importing, libraries_digest};
+pub use self::membership::{Definitions, check_vacant, is_importing, libraries_digest};
 pub use self::replacement::{Admission, Resumption};
-pub use self::state::{Move, State};
+pub use self::state::{Move, ShardState};
 pub use self::step::{Handover, MoveId, Step};
 pub use self::stock::{Holdings, Stock};
 pub use self::succession::{Conflict, Plan, Running, Succession};

@@ -1,8 +1,8 @@
 //! The steps of a move, on its source and on its target.
 
 use super::{
-    Chunk, Handover, Move, MoveId, Outcome, Run, ShardId, State, is_importing, libraries_digest,
-    refusal,
+    Chunk, Handover, Move, MoveId, Outcome, Run, ShardId, ShardState, is_importing,
+    libraries_digest, refusal,
 };
 use crate::command::replicated::once;
 use crate::keyspace::{Phase, SlotRange, Txn};
@@ -17,7 +17,7 @@ fn is_over<T>() -> Outcome<T> {
     refusal("TRYAGAIN the move was aborted")
 }
 
-impl State {
+impl ShardState {
     pub(super) fn set_phase(&mut self, moving: Option<(Phase, SlotRange)>) {
         self.ownership.state.moving = moving;
     }

@@ -7,7 +7,7 @@ use super::doubts::Doubts;
 use super::map::{joined, overlap};
 use super::state::{Lineage, Local};
 use super::stock::age_at_handover;
-use super::{Endowment, Holdings, Map, Outcome, Run, Shard, ShardId, State, Stock};
+use super::{Definitions, Holdings, Map, Outcome, Run, Shard, ShardId, ShardState, Stock};
 use super::{refusal, show_ranges};
 use crate::keyspace::{Phase, SlotRange, SlotState, Txn};
 use crate::level::HISTORY_LEVEL;
@@ -37,7 +37,7 @@ pub struct Resumption {
     pub(super) id: ShardId,
     pub(super) map: Map,
     /// For a cluster that is no copy.
-    pub(super) endowment: Option<Endowment>,
+    pub(super) definitions: Option<Definitions>,
     pub(super) doubts: Doubts,
     /// Lost slots with keys that the cluster took while it was no shard.
     pub(super) strays: Vec<SlotRange>,
@@ -62,7 +62,7 @@ wire_struct!(Admission {
 wire_struct!(Resumption {
     id,
     map,
-    endowment,
+    definitions,
     doubts,
     strays
 });
@@ -70,27 +70,27 @@ wire_struct!(Resumption {
 pub(super) fn rejoin(
     id: ShardId,
     map: Map,
-    endowment: Option<&Endowment>,
+    definitions: Option<&Definitions>,
     txn: &mut Txn<'_>,
 ) -> Outcome {
     let cluster = cluster_of(id, &map)?;
-    let before = State::read(&txn.view())?;
+    let before = ShardState::read(&txn.view())?;
     if before.is_some_and(|state| state.map.id == map.id && !state.is_copy_in(cluster)) {
         return Ok(());
     }
-    start_anew(id, map, endowment, Lineage::default(), txn)
+    start_anew(id, map, definitions, Lineage::default(), txn)
 }
 
 pub(super) fn resume(resumption: Resumption, txn: &mut Txn<'_>) -> Outcome {
     let Resumption { id, map, .. } = &resumption;
     let cluster = cluster_of(*id, map)?;
-    let is_done = |state: State| {
+    let is_done = |state: ShardState| {
         let generation = map.shard(*id).map(|own| own.generation);
         state.map.id == map.id
             && !state.is_copy_in(cluster)
             && Some(state.own().generation) >= generation
     };
-    if State::read(&txn.view())?.is_some_and(is_done) {
+    if ShardState::read(&txn.view())?.is_some_and(is_done) {
         return Ok(());
     }
     if !resumption.doubts.is_empty() {
@@ -101,8 +101,8 @@ pub(super) fn resume(resumption: Resumption, txn: &mut Txn<'_>) -> Outcome {
         doubts: resumption.doubts,
         ..Lineage::default()
     };
-    let endowment = resumption.endowment.as_ref();
-    start_anew(resumption.id, resumption.map, endowment, lineage, txn)
+    let definitions = resumption.definitions.as_ref();
+    start_anew(resumption.id, resumption.map, definitions, lineage, txn)
 }
 
 fn cluster_of(id: ShardId, map: &Map) -> Outcome<u128> {
@@ -113,22 +113,22 @@ fn cluster_of(id: ShardId, map: &Map) -> Outcome<u128> {
 fn start_anew(
     id: ShardId,
     map: Map,
-    endowment: Option<&Endowment>,
+    definitions: Option<&Definitions>,
     lineage: Lineage,
     txn: &mut Txn<'_>,
 ) -> Outcome {
     if txn.view().databases()?.imports.phase.is_running() {
         return refusal("ERR an import is in progress");
     }
-    if let Some(endowment) = endowment {
-        endowment.install(txn)?;
+    if let Some(definitions) = definitions {
+        definitions.install(txn)?;
     }
     let local = Local {
         id,
         cluster: cluster_of(id, &map)?,
         ..Local::default()
     };
-    let mut state = State::new(map, local, SlotState::default());
+    let mut state = ShardState::new(map, local, SlotState::default());
     state.lineage = lineage;
     state.prune_lineage();
     state.hide(Some(SlotRange::ALL));
@@ -137,7 +137,7 @@ fn start_anew(
     state.write(txn)
 }
 
-impl State {
+impl ShardState {
     /// For a replacement below `HISTORY_LEVEL`, which compares no copies itself.
     pub(super) fn replace(
         &mut self,

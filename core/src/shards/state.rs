@@ -22,7 +22,7 @@ const MAP_PREFIX: &str = "shards:map:";
 const MAP_PIECE_BYTES: usize = 16 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct State {
+pub struct ShardState {
     pub map: Map,
     pub ownership: Ownership,
     pub(super) local: Local,
@@ -93,9 +93,9 @@ wire_struct!(Move {
     decided_ms
 });
 
-impl State {
+impl ShardState {
     /// `None` in a cluster that was never a shard.
-    pub fn read(view: &View<'_>) -> Result<Option<State>, keyspace::Failure> {
+    pub fn read(view: &View<'_>) -> Result<Option<ShardState>, keyspace::Failure> {
         let slots = view.slot_state()?;
         if slots == SlotState::default() {
             return Ok(None);
@@ -109,9 +109,9 @@ impl State {
             .map_or(Some(Lineage::default()), |bytes| Lineage::decode(&bytes));
         match (Map::decode(&map), local, lineage) {
             (Some(map), Some(local), Some(lineage)) if map.shard(local.id).is_some() => {
-                Ok(Some(State {
+                Ok(Some(ShardState {
                     lineage,
-                    ..State::new(map, local, slots)
+                    ..ShardState::new(map, local, slots)
                 }))
             }
             _ => Err(keyspace::Failure::corrupt(
@@ -122,7 +122,7 @@ impl State {
 
     pub(super) fn new(map: Map, local: Local, state: SlotState) -> Self {
         let owned = map.slots_of(local.id);
-        State {
+        ShardState {
             map,
             ownership: Ownership { owned, state },
             local,
@@ -130,8 +130,8 @@ impl State {
         }
     }
 
-    pub(super) fn expect(txn: &Txn<'_>) -> Outcome<State> {
-        match State::read(&txn.view())? {
+    pub(super) fn expect(txn: &Txn<'_>) -> Outcome<ShardState> {
+        match ShardState::read(&txn.view())? {
             Some(state) => Ok(state),
             None => refusal("ERR this cluster has no shards"),
         }

@@ -1,7 +1,7 @@
 //! The logged steps that change a shard's state.
 
-use super::{Admission, Chunk, Endowment, Holdings, Map, Member, Outcome, Resumption, Shard};
-use super::{ShardId, State, evidence, membership, replacement};
+use super::{Admission, Chunk, Definitions, Holdings, Map, Member, Outcome, Resumption, Shard};
+use super::{ShardId, ShardState, evidence, membership, replacement};
 use crate::command::Failure;
 use crate::keyspace::{SlotRange, Txn};
 use crate::resp::Reply;
@@ -27,7 +27,7 @@ pub enum Step {
     /// Makes a cluster without other shards the first of a new set with this id.
     Found(u128, Shard),
     /// Makes an empty cluster this shard of the map.
-    Enlist(ShardId, Map, Endowment),
+    Enlist(ShardId, Map, Definitions),
     /// Merges another shard's map.
     Learn(Map),
     /// Records this shard's own members.
@@ -59,12 +59,12 @@ pub enum Step {
     /// Serves lost slots again, empty.
     Claim(SlotRange),
     /// `Rejoin` for an empty cluster, which must not serve before it has the users.
-    Refound(ShardId, Map, Endowment),
+    ReplaceEmpty(ShardId, Map, Definitions),
 
     // These need `HISTORY_LEVEL`.
     /// `Replace`, which also gives up the slots of which the replacement has the better copy.
     Admit(Box<Admission>),
-    /// `Rejoin` or `Refound`, which remembers what the replacement cannot know yet.
+    /// `Rejoin` or `ReplaceEmpty`, which remembers what the replacement cannot know yet.
     Resume(Box<Resumption>),
     /// Merges the map of this shard, unless it shows a later history of the own one. With a move that
     /// the other shard no longer has.
@@ -79,7 +79,7 @@ wire_struct!(MoveId { source, number });
 wire_struct!(Handover { time_ms });
 wire_enum!(Step {
     1 => Found(set, shard),
-    2 => Enlist(id, map, endowment),
+    2 => Enlist(id, map, definitions),
     3 => Learn(map),
     4 => Announce(members),
     5 => Remove(id),
@@ -95,7 +95,7 @@ wire_enum!(Step {
     15 => Replace(shard, holdings),
     16 => Rejoin(id, map),
     17 => Claim(range),
-    18 => Refound(id, map, endowment),
+    18 => ReplaceEmpty(id, map, definitions),
     19 => Admit(admission),
     20 => Resume(resumption),
     21 => Witness(from, map, closed),
@@ -121,12 +121,12 @@ impl Step {
         let ok = |()| Reply::Ok;
         match self {
             Step::Found(set, shard) => return membership::found(set, shard, txn).map(ok),
-            Step::Enlist(id, map, endowment) => {
-                return membership::enlist(id, map, &endowment, txn).map(ok);
+            Step::Enlist(id, map, definitions) => {
+                return membership::enlist(id, map, &definitions, txn).map(ok);
             }
             Step::Rejoin(id, map) => return replacement::rejoin(id, map, None, txn).map(ok),
-            Step::Refound(id, map, endowment) => {
-                return replacement::rejoin(id, map, Some(&endowment), txn).map(ok);
+            Step::ReplaceEmpty(id, map, definitions) => {
+                return replacement::rejoin(id, map, Some(&definitions), txn).map(ok);
             }
             Step::Resume(resumption) => return replacement::resume(*resumption, txn).map(ok),
             Step::Displace(id, map, is_blank) => {
@@ -135,13 +135,13 @@ impl Step {
             Step::Release => return evidence::release(txn).map(ok),
             _ => {}
         }
-        let before = State::expect(txn)?;
+        let before = ShardState::expect(txn)?;
         let mut state = before.clone();
         let reply = match self {
             Step::Found(..)
             | Step::Enlist(..)
             | Step::Rejoin(..)
-            | Step::Refound(..)
+            | Step::ReplaceEmpty(..)
             | Step::Resume(_)
             | Step::Displace(..)
             | Step::Release => {

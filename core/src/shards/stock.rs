@@ -2,7 +2,7 @@
 
 use super::map::joined;
 use super::wire::Wire;
-use super::{Outcome, Run, ShardId, State, survey};
+use super::{Outcome, Run, ShardId, ShardState, survey};
 use crate::command::replicated::ingest::has_keys;
 use crate::keyspace::{Phase, SlotRange, SlotSet, View};
 use crate::wire_struct;
@@ -91,7 +91,7 @@ wire_struct!(Holdings {
 
 impl Holdings {
     pub(super) fn read(view: &View<'_>) -> Outcome<Self> {
-        let Some(state) = State::read(view)?.filter(|it| it.is_shared() && !it.is_stand_in())
+        let Some(state) = ShardState::read(view)?.filter(|it| it.is_shared() && !it.is_stand_in())
         else {
             // A backup from before there were shards, or no backup at all.
             let all = has_keys(view)?.then_some(SlotRange::ALL);
@@ -144,7 +144,7 @@ impl Stock {
     /// What a cluster brings as a replacement. `is_blank` says that it began empty, and so is no
     /// backup from before there were shards.
     pub fn brought(view: &View<'_>, is_blank: bool) -> Outcome<(Holdings, Stock)> {
-        let (state, holdings) = (State::read(view)?, Holdings::read(view)?);
+        let (state, holdings) = (ShardState::read(view)?, Holdings::read(view)?);
         let Some(state) = (state.as_ref()).filter(|it| it.is_shared() && !it.is_stand_in()) else {
             if !is_blank && !state.is_some_and(|state| state.lineage.has_strays) {
                 let stock = Stock::of(0, &holdings, None);
@@ -195,7 +195,7 @@ impl Stock {
 
     /// The slots of a shard of which a newer copy may still arrive.
     pub fn doubted(view: &View<'_>) -> Outcome<Stock> {
-        let Some(state) = State::read(view)? else {
+        let Some(state) = ShardState::read(view)? else {
             return Ok(Stock::default());
         };
         // A flush notes all slots.

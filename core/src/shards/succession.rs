@@ -7,7 +7,7 @@
 use super::doubts::Doubts;
 use super::map::joined;
 use super::stock::{Age, EMPTY, UNDATED, age_at_handover, age_of_owner};
-use super::{Admission, Endowment, Holdings, Map, Resumption, Run, Shard, ShardId, Step, Stock};
+use super::{Admission, Definitions, Holdings, Map, Resumption, Run, Shard, ShardId, Step, Stock};
 use crate::command::session::shard::Writes;
 use crate::keyspace::{Phase, SlotRange};
 
@@ -82,7 +82,7 @@ impl Shard {
 impl Running {
     /// What the shard with this state answers.
     pub(super) fn read(view: &crate::keyspace::View<'_>) -> super::Outcome<Running> {
-        let state = super::State::read(view)?.expect("it is a shard");
+        let state = super::ShardState::read(view)?.expect("it is a shard");
         Ok(Running {
             id: state.own().id,
             moving: (state.moving()).map(|(phase, range, it)| (phase, (range, it.peer))),
@@ -183,17 +183,17 @@ impl Succession {
         }))
     }
 
-    /// The replacement's own step. One that is no copy needs an endowment.
-    pub fn conclusion(&self, plan: Plan, endowment: Option<Endowment>) -> Step {
-        match (self.keeps_doubts, endowment) {
-            (true, endowment) => Step::Resume(Box::new(Resumption {
+    /// The replacement's own step. One that is no copy needs definitions.
+    pub fn conclusion(&self, plan: Plan, definitions: Option<Definitions>) -> Step {
+        match (self.keeps_doubts, definitions) {
+            (true, definitions) => Step::Resume(Box::new(Resumption {
                 id: self.own.id,
                 map: plan.map,
-                endowment,
+                definitions,
                 doubts: plan.doubts,
                 strays: plan.strays,
             })),
-            (false, Some(endowment)) => Step::Refound(self.own.id, plan.map, endowment),
+            (false, Some(definitions)) => Step::ReplaceEmpty(self.own.id, plan.map, definitions),
             (false, None) => Step::Rejoin(self.own.id, plan.map),
         }
     }

@@ -85,8 +85,8 @@ impl Side {
         read(&View::new(&base, self.time_ms, self.time_ms).unwrap())
     }
 
-    fn state(&self) -> State {
-        self.read(|view| State::read(view).unwrap().unwrap())
+    fn state(&self) -> ShardState {
+        self.read(|view| ShardState::read(view).unwrap().unwrap())
     }
 
     fn verdict(&self, wanted: SlotUse) -> Verdict {
@@ -132,7 +132,7 @@ fn pair() -> [Side; 2] {
     first.step(Step::Found(9, shard(0)));
     let mut map = first.state().map;
     map.learn_shard(&shard(1));
-    second.step(Step::Enlist(1, map.clone(), Endowment::default()));
+    second.step(Step::Enlist(1, map.clone(), Definitions::default()));
     first.step(Step::Learn(map));
     [first, second]
 }
@@ -454,7 +454,7 @@ fn a_map_with_a_run_for_each_slot_is_stored_and_merged_in_any_order() {
     assert_eq!(first.state().map.ranges_of(0, false), [SlotRange::ALL]);
     let mut third = Side::new();
     one.learn_shard(&shard(3));
-    third.step(Step::Enlist(3, one.clone(), Endowment::default()));
+    third.step(Step::Enlist(3, one.clone(), Definitions::default()));
     assert!(third.state().map == one && one.encode().len() > 64 << 10);
 }
 

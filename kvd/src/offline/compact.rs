@@ -6,7 +6,7 @@ use kvd_core::keyspace::Sweeper;
 use kvd_core::storage::{Caps, DeltaLimits};
 use kvd_plugin_api::space::{allocated_bytes, volume};
 
-use super::{Error, State, engine_failed, fits, read_log};
+use super::{Error, StoppedNode, engine_failed, fits, read_log};
 use crate::data_dir::DataDir;
 use crate::node::OpenEngine;
 use crate::raft::log;
@@ -34,7 +34,7 @@ pub fn compact_data(path: &Path, open_engine: &OpenEngine) -> Result<Compacted, 
     let dir = DataDir::open_stopped(path)?;
     let mut scan = read_log(&dir)?;
     let bytes_before = allocated_bytes(path);
-    let mut state = State::open(&dir, open_engine)?;
+    let mut state = StoppedNode::open(&dir, open_engine)?;
     fits(&dir, &mut scan, &state)?;
     let engine = state.store.engine().clone();
     let durable = engine.caps().contains(Caps::DURABLE);

@@ -10,7 +10,7 @@ use kvd_core::shards::Label;
 use kvd_core::storage::Store;
 use sha2::{Digest, Sha256};
 
-use super::{Error, State, engine_failed, fits, read_log, verify};
+use super::{Error, StoppedNode, engine_failed, fits, read_log, verify};
 use crate::data_dir::{DataDir, DataDirError};
 use crate::node::OpenEngine;
 use crate::progress;
@@ -85,7 +85,7 @@ pub fn migrate_with_progress(
     }
     apart(from.path, to.path)?;
     let mut scan = read_log(&source)?;
-    let state = State::open(&source, from.open_engine)?;
+    let state = StoppedNode::open(&source, from.open_engine)?;
     fits(&source, &mut scan, &state)?;
     let label = state.label()?;
 
@@ -134,7 +134,7 @@ fn fill(
     limits: Limits,
     bar: &ProgressBar,
 ) -> Result<[u8; 32], Error> {
-    let mut state = State::open(dir, open_engine)?;
+    let mut state = StoppedNode::open(dir, open_engine)?;
     let engine = state.store.engine();
     if let Err(misfit) = limits.fit(&engine.limits()) {
         return Err(Error::Refused(format!("'{}' {misfit}", engine.name())));
@@ -180,7 +180,7 @@ fn fill(
 fn check(
     dir: &DataDir,
     open_engine: &OpenEngine,
-    source: &State,
+    source: &StoppedNode,
     log: &Scan,
     read: &[u8; 32],
     bar: &ProgressBar,
@@ -191,7 +191,7 @@ fn check(
         ))
     };
     let mut copied = read_log(dir)?;
-    let state = State::open(dir, open_engine)?;
+    let state = StoppedNode::open(dir, open_engine)?;
     fits(dir, &mut copied, &state)?;
     if copied.state != log.state || copied.entries != log.entries {
         return Err(differs("log is"));
@@ -371,7 +371,7 @@ mod tests {
             found: true,
         };
         let scratch = DataDir::create(&root.join("scratch"), &birth, &random).unwrap();
-        let mut state = State::open(&scratch, open).unwrap();
+        let mut state = StoppedNode::open(&scratch, open).unwrap();
         let mut group = GroupBuilder::new(Rule::Each);
         group.command(&["SET", "a", "all is right"]);
         let stamp = Stamp {

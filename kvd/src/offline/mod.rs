@@ -81,13 +81,13 @@ fn engine_failed(failure: Failure) -> Error {
 }
 
 /// The opened state of a stopped node.
-struct State {
+struct StoppedNode {
     store: Arc<Store>,
     snapshots: Arc<SnapshotDir>,
     executor: Executor,
 }
 
-impl State {
+impl StoppedNode {
     /// Opens the engine and the snapshots, and finishes an interrupted snapshot installation.
     fn open(dir: &DataDir, open_engine: &OpenEngine) -> Result<Self, Error> {
         let engine = open_engine(&dir.engine())?;
@@ -95,7 +95,7 @@ impl State {
         let snapshots = Arc::new(SnapshotDir::open(&dir.snapshots())?);
         state_machine::recover(&store, &snapshots)?;
         let executor = Executor::new(store.clone()).map_err(io::Error::other)?;
-        Ok(State {
+        Ok(StoppedNode {
             store,
             snapshots,
             executor,
@@ -236,7 +236,7 @@ fn log_damaged(reason: &str) -> Error {
 
 /// Runs the startup check that the log and the state are consistent. Like a start, it first drops
 /// the entries that an installed snapshot contradicts, but only from `log`.
-fn fits(dir: &DataDir, log: &mut log::Scan, state: &State) -> Result<(), Error> {
+fn fits(dir: &DataDir, log: &mut log::Scan, state: &StoppedNode) -> Result<(), Error> {
     let applied = state.position().log_id;
     let newest_spool = state.snapshots.complete()?.last().map(|(index, _)| *index);
     if let Some(applied) = applied.filter(|id| newest_spool == Some(id.index)) {

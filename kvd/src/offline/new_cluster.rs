@@ -7,7 +7,7 @@ use kvd_core::keyspace::{Limits, View};
 use kvd_core::shards::Label;
 use openraft::EntryPayload;
 
-use super::{Error, State, engine_failed, fits, read_log};
+use super::{Error, StoppedNode, engine_failed, fits, read_log};
 use crate::config;
 use crate::data_dir::{Addresses, Birth, DataDir, Stage, new_ids};
 use crate::env::Random;
@@ -72,7 +72,7 @@ pub fn force_with_label(
         true => Some(read_log(&dir)?),
         false => None,
     };
-    let mut state = State::open(&dir, open_engine)?;
+    let mut state = StoppedNode::open(&dir, open_engine)?;
     if let Some(log) = &mut log {
         match fits(&dir, log, &state) {
             // The state is authoritative here, so a log that lags it is acceptable.
@@ -132,7 +132,7 @@ pub fn restore_with_progress(
     let mark =
         snapshot::verify_through(file, |file| bars("verifying", bytes).wrap_read(file))?.mark;
     let dir = DataDir::create(path, birth, random)?;
-    let mut state = State::open(&dir, open_engine)?;
+    let mut state = StoppedNode::open(&dir, open_engine)?;
     let bar = bars("restoring", bytes);
     snapshot::replace(bar.wrap_read(File::open(file)?), &mark, &state.store)?;
     state.executor.reload().map_err(std::io::Error::other)?;
@@ -151,7 +151,7 @@ pub(super) fn placeholder(name: &str) -> Member {
 /// Applies entries that make `member` the only member, and creates a log that starts after them.
 pub(super) fn bootstrap(
     mut dir: DataDir,
-    mut state: State,
+    mut state: StoppedNode,
     member: Member,
     applied: u64,
     random: &Random,
@@ -213,7 +213,7 @@ pub(super) fn bootstrap(
 }
 
 /// The entry that deletes the old cluster's pending joins.
-fn forget_joins(state: &State) -> Result<bytes::Bytes, Error> {
+fn forget_joins(state: &StoppedNode) -> Result<bytes::Bytes, Error> {
     let position = state.position();
     let read = state.store.read()?;
     let intents = View::new(&read, position.time_ms, position.time_ms)

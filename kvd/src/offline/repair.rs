@@ -4,7 +4,7 @@ use std::fs;
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
 
-use super::{Error, State, log_identity, scan_log};
+use super::{Error, StoppedNode, log_identity, scan_log};
 use crate::data_dir::DataDir;
 use crate::data_dir::incarnation::Incarnations;
 use crate::node::OpenEngine;
@@ -70,7 +70,7 @@ pub fn drop_tail(path: &Path) -> Result<Repaired, Error> {
 #[doc(hidden)]
 pub fn applied_index(path: &Path, open_engine: &OpenEngine) -> Result<u64, Error> {
     let dir = DataDir::open_stopped(path)?;
-    let state = State::open(&dir, open_engine)?;
+    let state = StoppedNode::open(&dir, open_engine)?;
     let index = state.position().index();
     state.close()?;
     Ok(index)

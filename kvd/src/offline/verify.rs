@@ -9,7 +9,7 @@ use kvd_core::shards::Label;
 use kvd_core::storage::Store;
 
 use super::migrate::Summed;
-use super::{Error, State, engine_failed, fits, log_damaged, read_log, scan_of};
+use super::{Error, StoppedNode, engine_failed, fits, log_damaged, read_log, scan_of};
 use crate::data_dir::DataDir;
 use crate::node::OpenEngine;
 use crate::raft::log::{End, Scan};
@@ -46,7 +46,7 @@ pub fn verify_data(path: &Path, open_engine: &OpenEngine) -> Result<DataReport, 
     if let (Some(reason), End::Damaged { .. }) = (&scanned.refusal, &log.end) {
         return Err(log_damaged(reason));
     }
-    let state = State::open(&dir, open_engine)?;
+    let state = StoppedNode::open(&dir, open_engine)?;
     let engine = state.store.engine().clone();
     match engine.verify() {
         Err(error) if error.kind() != kvd_core::storage::ErrorKind::Unsupported => {
@@ -146,7 +146,7 @@ fn save(
 ) -> Result<(Saved, Option<Label>), Error> {
     let dir = DataDir::open_stopped(path)?;
     let mut log = read_log(&dir)?;
-    let mut state = State::open(&dir, open_engine)?;
+    let mut state = StoppedNode::open(&dir, open_engine)?;
     fits(&dir, &mut log, &state)?;
     state.catch_up(&log, log.state.committed.map_or(0, |id| id.index))?;
     write(&state.store)?;

@@ -27,7 +27,7 @@ use kvd_plugin_api::{
 
 use crate::feed::ViewFeed;
 use crate::periodic::Periodic;
-use crate::store::{LIMITS, Settings, State, Store};
+use crate::store::{FjallSnapshot, LIMITS, Settings, Store};
 
 const FORMAT: &str = "kvd-fjall 1";
 
@@ -39,7 +39,7 @@ const MEMORY_BYTES_MIN: u64 = 1 << 20;
 const CLEANUP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The state that reads see; `None` after `close`.
-type Current = RwLock<Option<Arc<State>>>;
+type Current = RwLock<Option<Arc<FjallSnapshot>>>;
 
 /// The engine.
 pub struct FjallBackend {
@@ -70,7 +70,7 @@ impl Writer {
 }
 
 /// Replaces the state that reads see, and drops the old one outside the lock.
-fn set_current(current: &Current, state: Option<Arc<State>>) {
+fn set_current(current: &Current, state: Option<Arc<FjallSnapshot>>) {
     let mut slot = current.write().unwrap_or_else(PoisonError::into_inner);
     let old = std::mem::replace(&mut *slot, state);
     drop(slot);
@@ -98,7 +98,7 @@ impl Drop for Writer {
 }
 
 /// A consistent read of a [`FjallBackend`].
-pub struct FjallView(Arc<State>);
+pub struct FjallView(Arc<FjallSnapshot>);
 
 impl FjallBackend {
     fn open_with(dir: &Path, settings: Settings) -> Result<Self> {
@@ -136,14 +136,14 @@ impl FjallBackend {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn current(&self) -> Result<Arc<State>> {
+    fn current(&self) -> Result<Arc<FjallSnapshot>> {
         self.current_slot()
             .as_ref()
             .map(Arc::clone)
             .ok_or_else(Error::closed)
     }
 
-    fn current_slot(&self) -> RwLockReadGuard<'_, Option<Arc<State>>> {
+    fn current_slot(&self) -> RwLockReadGuard<'_, Option<Arc<FjallSnapshot>>> {
         self.current.read().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -125,7 +125,7 @@ impl Store {
     }
 
     /// The current state, with its stored mark. No write may be in progress.
-    pub(crate) fn read(self: &Arc<Self>) -> Result<State> {
+    pub(crate) fn read(self: &Arc<Self>) -> Result<FjallSnapshot> {
         let mut state = self.read_at(Mark::default());
         let mut mark = None;
         let is_there = state.get_stored(MARK, &mut |bytes| mark = Some(Mark::from_bytes(bytes)))?;
@@ -140,8 +140,8 @@ impl Store {
     }
 
     /// As [`read`](Self::read), with a known mark.
-    pub(crate) fn read_at(self: &Arc<Self>, mark: Mark) -> State {
-        State {
+    pub(crate) fn read_at(self: &Arc<Self>, mark: Mark) -> FjallSnapshot {
+        FjallSnapshot {
             read_point: self.read_points.keep(self.seqno.get()),
             mark,
             store: Arc::clone(self),
@@ -413,13 +413,13 @@ impl StoredMut for Writing<'_> {
 }
 
 /// The contents at one moment.
-pub(crate) struct State {
+pub(crate) struct FjallSnapshot {
     read_point: ReadPoint,
     mark: Mark,
     store: Arc<Store>,
 }
 
-impl State {
+impl FjallSnapshot {
     /// The store it belongs to.
     pub(crate) fn store(&self) -> &Arc<Store> {
         &self.store
@@ -430,7 +430,7 @@ impl State {
     }
 }
 
-impl Stored for State {
+impl Stored for FjallSnapshot {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         self.get_stored(key, out)
     }
@@ -440,7 +440,7 @@ impl Stored for State {
     }
 }
 
-impl View for State {
+impl View for FjallSnapshot {
     fn mark(&self) -> &Mark {
         &self.mark
     }

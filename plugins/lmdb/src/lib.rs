@@ -16,7 +16,7 @@ use kvd_plugin_api::{
     OptionSpec, Range, Result, View,
 };
 
-use crate::store::{LIMITS, State, Store};
+use crate::store::{LIMITS, LmdbSnapshot, Store};
 
 const FORMAT: &str = "kvd-lmdb 1";
 
@@ -42,7 +42,7 @@ struct Writer {
 }
 
 /// A consistent read of an [`LmdbBackend`].
-pub struct LmdbView(State);
+pub struct LmdbView(LmdbSnapshot);
 
 impl LmdbBackend {
     fn open_with(dir: &Path, map_bytes: usize) -> Result<Self> {

@@ -88,10 +88,10 @@ impl Store {
     }
 
     /// A snapshot of the current state.
-    pub(crate) fn state(&self) -> Result<State> {
+    pub(crate) fn state(&self) -> Result<LmdbSnapshot> {
         let txn = self.env.clone().static_read_txn().map_err(from_lmdb)?;
         let mark = self.read(&txn).mark()?;
-        Ok(State {
+        Ok(LmdbSnapshot {
             txn: Mutex::new(txn),
             db: self.db,
             mark,
@@ -230,14 +230,14 @@ impl Stored for Reading<'_> {
 }
 
 /// The contents at one moment.
-pub(crate) struct State {
+pub(crate) struct LmdbSnapshot {
     // A transaction serves one thread at a time.
     txn: Mutex<RoTxn<'static, WithoutTls>>,
     db: Database<Bytes, Bytes>,
     mark: Mark,
 }
 
-impl State {
+impl LmdbSnapshot {
     fn reading<T>(&self, read: impl FnOnce(&Reading<'_>) -> T) -> T {
         let txn = self.txn.lock().unwrap_or_else(PoisonError::into_inner);
         read(&Reading {
@@ -247,7 +247,7 @@ impl State {
     }
 }
 
-impl View for State {
+impl View for LmdbSnapshot {
     fn mark(&self) -> &Mark {
         &self.mark
     }

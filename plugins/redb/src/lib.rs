@@ -23,7 +23,7 @@ use kvd_plugin_api::{
     OptionSpec, Options, Range, Result, View,
 };
 
-use crate::store::{LIMITS, State, Store};
+use crate::store::{LIMITS, RedbSnapshot, Store};
 
 const FORMAT: &str = "kvd-redb 1";
 
@@ -67,7 +67,7 @@ pub struct RedbBackend {
     /// `None` after `close`, and after a failure that leaves it unknown which file is current.
     writer: Mutex<Option<Writer>>,
     /// The state visible to reads; `None` after `close`.
-    current: RwLock<Option<Arc<State>>>,
+    current: RwLock<Option<Arc<RedbSnapshot>>>,
 }
 
 #[derive(Clone, Copy)]
@@ -88,7 +88,7 @@ struct Writer {
 }
 
 /// A consistent read of a [`RedbBackend`].
-pub struct RedbView(Arc<State>);
+pub struct RedbView(Arc<RedbSnapshot>);
 
 impl RedbBackend {
     fn open_with(dir: &std::path::Path, settings: Settings) -> Result<Self> {
@@ -115,19 +115,19 @@ impl RedbBackend {
         self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn current(&self) -> Result<Arc<State>> {
+    fn current(&self) -> Result<Arc<RedbSnapshot>> {
         self.current_slot()
             .as_ref()
             .map(Arc::clone)
             .ok_or_else(Error::closed)
     }
 
-    fn current_slot(&self) -> RwLockReadGuard<'_, Option<Arc<State>>> {
+    fn current_slot(&self) -> RwLockReadGuard<'_, Option<Arc<RedbSnapshot>>> {
         self.current.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Publishes `state` to readers; the old state is dropped outside the lock.
-    fn publish(&self, state: Option<Arc<State>>) -> Option<Arc<State>> {
+    fn publish(&self, state: Option<Arc<RedbSnapshot>>) -> Option<Arc<RedbSnapshot>> {
         let mut slot = self.current.write().unwrap_or_else(PoisonError::into_inner);
         std::mem::replace(&mut *slot, state)
     }

@@ -116,7 +116,7 @@ impl Store {
     }
 
     /// A snapshot of the current state.
-    pub(crate) fn read(self: &Arc<Self>) -> Result<State> {
+    pub(crate) fn read(self: &Arc<Self>) -> Result<RedbSnapshot> {
         let txn = self.db.begin_read().map_err(from_redb)?;
         let bytes = txn
             .open_table(MARK)
@@ -129,10 +129,10 @@ impl Store {
     }
 
     /// As [`read`](Self::read), with a known mark.
-    pub(crate) fn read_at(self: &Arc<Self>, mark: Mark) -> Result<State> {
+    pub(crate) fn read_at(self: &Arc<Self>, mark: Mark) -> Result<RedbSnapshot> {
         let txn = self.db.begin_read().map_err(from_redb)?;
         let table = txn.open_table(DATA).map_err(from_redb)?;
-        Ok(State {
+        Ok(RedbSnapshot {
             table,
             mark,
             store: Arc::clone(self),
@@ -265,7 +265,7 @@ impl Store {
 
     /// Verifies every page's checksum; returns whether the file was intact.
     ///
-    /// Needs exclusive access: no [`State`] of this store may exist.
+    /// Needs exclusive access: no [`RedbSnapshot`] of this store may exist.
     pub(crate) fn check(&mut self) -> Result<bool> {
         self.db.check_integrity().map_err(from_redb)
     }
@@ -291,14 +291,14 @@ impl Store {
 }
 
 /// The contents at one moment.
-pub(crate) struct State {
+pub(crate) struct RedbSnapshot {
     // Declared before the store, so that the database closes after its readers.
     table: ReadOnlyTable<&'static [u8], &'static [u8]>,
     mark: Mark,
     store: Arc<Store>,
 }
 
-impl State {
+impl RedbSnapshot {
     /// The store it belongs to.
     pub(crate) fn store(&self) -> &Arc<Store> {
         &self.store
@@ -317,7 +317,7 @@ impl State {
     }
 }
 
-impl View for State {
+impl View for RedbSnapshot {
     fn mark(&self) -> &Mark {
         &self.mark
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kvd::node::Node;
 use kvd::routing::Table;
 use kvd_core::keyspace::{Phase, SlotRange, SlotUse};
-use kvd_core::shards::{Move, State};
+use kvd_core::shards::{Move, ShardState};
 use tokio::sync::watch;
 
 use super::{SHARD_SIZE, shard_name};
@@ -164,7 +164,7 @@ impl States {
 
     /// Whether no move is open, and no record is hidden.
     pub(super) fn check_settled(&self) -> Result<(), String> {
-        let is_idle = |state: &State| state.moving().is_none() && !state.has_leftovers();
+        let is_idle = |state: &ShardState| state.moving().is_none() && !state.has_leftovers();
         match self.0.borrow().states().all(is_idle) {
             true => Ok(()),
             false => Err(format!("a move does not settle: {}", self.describe())),
@@ -177,11 +177,11 @@ impl States {
 }
 
 impl Newest {
-    fn state(&self, shard: usize) -> Option<&State> {
+    fn state(&self, shard: usize) -> Option<&ShardState> {
         Some(&self.tables[shard].as_ref()?.state)
     }
 
-    fn states(&self) -> impl Iterator<Item = &State> {
+    fn states(&self) -> impl Iterator<Item = &ShardState> {
         self.tables.iter().flatten().map(|table| &table.state)
     }
 

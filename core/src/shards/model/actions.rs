@@ -10,7 +10,9 @@ use super::released;
 use crate::command::session::shard::Writes;
 use crate::keyspace::Phase;
 use crate::level::HISTORY_LEVEL;
-use crate::shards::{Endowment, Handover, Map, MoveId, Running, Shard, ShardId, Step, Succession};
+use crate::shards::{
+    Definitions, Handover, Map, MoveId, Running, Shard, ShardId, Step, Succession,
+};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum Place {
@@ -82,7 +84,7 @@ impl<'c> Scene<'c> {
         let places = [0, 1, 2].map(|id| {
             let step = match id {
                 0 => Step::Found(9, shard(0)),
-                _ => Step::Enlist(id, map.clone(), Endowment::default()),
+                _ => Step::Enlist(id, map.clone(), Definitions::default()),
             };
             Place::Up(clusters.start(shard(id).cluster, step))
         });

@@ -7,7 +7,7 @@ use crate::command::{self, Call};
 use crate::keyspace::{Limits, SlotRange, SlotUse, Txn, View};
 use crate::shards::label::Excerpt;
 use crate::shards::wire::Wire as _;
-use crate::shards::{Chunk, Copier, Holdings, Running, State, Step, Stock, libraries_digest};
+use crate::shards::{Chunk, Copier, Holdings, Running, ShardState, Step, Stock, libraries_digest};
 
 /// The slots move in two halves. Each has one key, to which every write appends its number.
 pub(super) const HALVES: [(SlotRange, &str); 2] = [
@@ -45,7 +45,7 @@ struct Disk {
 
 pub(super) struct Cluster {
     disk: Disk,
-    pub(super) state: State,
+    pub(super) state: ShardState,
     /// The stored writes of each half, hidden or not.
     pub(super) data: [WriteSet; 2],
     pub(super) answer: Running,
@@ -106,8 +106,8 @@ impl Disk {
             .is_error()
     }
 
-    fn state(&self) -> State {
-        State::read(&self.view()).unwrap().unwrap()
+    fn state(&self) -> ShardState {
+        ShardState::read(&self.view()).unwrap().unwrap()
     }
 }
 

@@ -16,7 +16,7 @@ use self::clusters::{ClusterAt, Clusters, HALVES, WriteSet};
 use super::{ShardId, Step, stand_in_map};
 use crate::command::session::shard::Writes;
 use crate::keyspace::{Phase, SlotUse};
-use crate::level::{HISTORY_LEVEL, REFOUND_LEVEL};
+use crate::level::{EMPTY_REPLACEMENT_LEVEL, HISTORY_LEVEL};
 
 /// How often each thing may still happen. Backups, exchanges of maps and claims have no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
@@ -449,6 +449,6 @@ fn a_removal_or_an_interrupted_replacement_loses_nothing() {
 
 #[test]
 fn the_search_finds_that_the_decisions_of_0_3_0_give_slots_two_owners() {
-    let fault = explore(REFOUND_LEVEL, TWO_LOSSES).unwrap_err();
+    let fault = explore(EMPTY_REPLACEMENT_LEVEL, TWO_LOSSES).unwrap_err();
     assert!(fault.starts_with("two shards serve"), "{fault}");
 }

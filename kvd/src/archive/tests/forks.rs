@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kvd_core::keyspace::snapshot;
-use kvd_core::level::{HISTORY_LEVEL, REFOUND_LEVEL};
+use kvd_core::level::{EMPTY_REPLACEMENT_LEVEL, HISTORY_LEVEL};
 use kvd_core::storage::{self, MemoryEngine};
 use openraft::EntryPayload;
 
@@ -254,7 +254,7 @@ fn at(index: u64) -> Moment {
 
 #[test]
 fn a_rollback_begins_a_timeline_and_both_histories_restore() {
-    for (level, writes) in [HISTORY_LEVEL, REFOUND_LEVEL]
+    for (level, writes) in [HISTORY_LEVEL, EMPTY_REPLACEMENT_LEVEL]
         .map(|it| [(it, 15), (it, 2)])
         .concat()
     {
@@ -354,7 +354,7 @@ fn a_departure_without_pieces_is_a_fork_and_is_taken_up_again() {
 #[test]
 fn without_hashes_only_the_moments_after_a_visible_fork_are_refused() {
     let mut world = World::new(1);
-    let mut original = world.bootstrap(REFOUND_LEVEL);
+    let mut original = world.bootstrap(EMPTY_REPLACEMENT_LEVEL);
     let mut leader = world.started(&mut original, 2);
     let (mut copy, mut other) = (original.clone(), leader);
     // As release 0.3.0 writes, without a look at what is there.
@@ -384,7 +384,7 @@ fn pieces_that_an_old_release_appends_to_another_history_are_refused() {
     // The rolled-back cluster has a lower term, a higher one, or lacks the hashes.
     for (level, old_starts, new_starts) in [(9, 2, 1), (9, 1, 2), (HISTORY_LEVEL, 1, 1)] {
         let mut world = World::new(1);
-        let mut old = world.bootstrap(REFOUND_LEVEL);
+        let mut old = world.bootstrap(EMPTY_REPLACEMENT_LEVEL);
         let mut leader = world.started(&mut old, 1);
         let mut new = old.clone();
         (0..old_starts).for_each(|_| world.elect(&mut old));

@@ -3,7 +3,7 @@
 use kvd_core::command::session::shard::Addition;
 use kvd_core::keyspace::SlotRange;
 use kvd_core::resp::Reply;
-use kvd_core::shards::{Endowment, Map, Shard, Step};
+use kvd_core::shards::{Definitions, Map, Shard, Step};
 
 use super::link::{Depth, Question};
 use super::status::FIRST_NAME;
@@ -79,7 +79,7 @@ impl ShardNode {
         };
         map.learn_shard(&shard);
         self.routing().record(&shard, Some(new.report), None);
-        let enlist = Step::Enlist(shard.id, map.clone(), self.read(Endowment::read).await?);
+        let enlist = Step::Enlist(shard.id, map.clone(), self.read(Definitions::read).await?);
         let enlisted = self.send(&shard, enlist, None, self.core.settings.write_timeout);
         enlisted.await.map_err(|error| match error.error_prefix() {
             Some("ERR") => cannot(reason(&error)),

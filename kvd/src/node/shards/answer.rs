@@ -8,7 +8,7 @@ use kvd_core::keyspace::Phase;
 use kvd_core::level::SHARDS_LEVEL;
 use kvd_core::resp::Reply;
 use kvd_core::shards::wire::{Appended, Wire as _};
-use kvd_core::shards::{self, Copier, Endowment, MoveId, Shard, Step, Stock, libraries_digest};
+use kvd_core::shards::{self, Copier, Definitions, MoveId, Shard, Step, Stock, libraries_digest};
 use tokio::time::timeout;
 
 use super::link::{Call, Capacity, Contents, DefaultLogin, Depth, Description, Question, Standing};
@@ -31,10 +31,10 @@ impl ShardNode {
                     let description = self.answer(from, question).await?;
                     Ok(Reply::Bulk(description.encode().into()))
                 }
-                Call::Endow => {
+                Call::FetchDefinitions => {
                     self.catch_up().await?;
                     Ok(Reply::Bulk(
-                        self.read(Endowment::read).await?.encode().into(),
+                        self.read(Definitions::read).await?.encode().into(),
                     ))
                 }
                 Call::Step(to, step, digest) if to == self.core.cluster => {
@@ -62,7 +62,7 @@ impl ShardNode {
             drop(timeout(patience / 2, self.look_at_fence_again(from)).await);
         }
         let time_ms = match question.depth {
-            Depth::Glance => None,
+            Depth::Local => None,
             _ => timeout(patience, self.catch_up())
                 .await
                 .ok()
@@ -113,7 +113,7 @@ impl ShardNode {
             sighting.is_some_and(|it| it.fence.is_some())
         };
         if let Some(shard) = caller.filter(was_fenced) {
-            drop(self.sight(shard, &Question::bare(Depth::Glance)).await);
+            drop(self.sight(shard, &Question::bare(Depth::Local)).await);
         }
     }
 

@@ -66,7 +66,7 @@ impl ShardNode {
 
     async fn visit(&self, shard: &Shard) {
         let before = self.routing().table();
-        if let Ok(answer) = self.exchange(shard, Depth::Glance).await
+        if let Ok(answer) = self.exchange(shard, Depth::Local).await
             && let Some(before) = before.filter(|it| self.leads() && !it.is_checking())
             && !answer.has_move_to(before.state.own().id)
         {

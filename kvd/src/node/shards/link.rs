@@ -13,7 +13,7 @@ use kvd_core::command::session::shard::Request as Command;
 use kvd_core::level::HISTORY_LEVEL;
 use kvd_core::resp::Reply;
 use kvd_core::shards::wire::{Appended, Wire};
-use kvd_core::shards::{Endowment, Holdings, Map, Member, Shard, ShardId, Step, Stock};
+use kvd_core::shards::{Definitions, Holdings, Map, Member, Shard, ShardId, Step, Stock};
 use kvd_core::{wire_enum, wire_struct};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -30,8 +30,8 @@ pub(super) enum Call {
     Step(u128, Step, Option<u128>),
     /// From a follower of the same cluster.
     Command(Command),
-    /// The reply is an encoded [`Endowment`].
-    Endow,
+    /// The reply is an encoded [`Definitions`].
+    FetchDefinitions,
     /// Tells this cluster, which has no shards, that it has the address of that shard of the map.
     Displace(u128, ShardId, Map),
 }
@@ -48,7 +48,7 @@ pub(super) struct Question {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Depth {
     /// What the member knows without asking another.
-    Glance,
+    Local,
     /// After a read barrier, with [`Capacity`].
     Current,
     /// Also with [`Contents`].
@@ -164,8 +164,8 @@ impl DefaultLogin {
     }
 }
 
-wire_enum!(Call { 1 => Describe(question), 2 => Step(to, step, digest), 3 => Command(command), 4 => Endow, 5 => Displace(to, id, map) });
-wire_enum!(Depth { 1 => Glance, 2 => Current, 3 => Full });
+wire_enum!(Call { 1 => Describe(question), 2 => Step(to, step, digest), 3 => Command(command), 4 => FetchDefinitions, 5 => Displace(to, id, map) });
+wire_enum!(Depth { 1 => Local, 2 => Current, 3 => Full });
 wire_struct!(Question {
     fingerprint,
     map,
@@ -247,15 +247,15 @@ impl ShardNode {
         let request = Call::Describe(question.clone()).into_request().encode();
         // The other side may wait for its quorum, and commit the map.
         let rounds =
-            1 + u32::from(question.depth > Depth::Glance) + u32::from(question.map.is_some());
+            1 + u32::from(question.depth > Depth::Local) + u32::from(question.map.is_some());
         decoded(
             self.call(addr, request, rounds * self.core.peer_timeout())
                 .await?,
         )
     }
 
-    pub(super) async fn endowment_from(&self, addr: &str) -> Result<Endowment, String> {
-        let request = Call::Endow.into_request().encode();
+    pub(super) async fn definitions_from(&self, addr: &str) -> Result<Definitions, String> {
+        let request = Call::FetchDefinitions.into_request().encode();
         decoded(
             self.call(addr, request, self.core.settings.write_timeout)
                 .await?,
@@ -367,7 +367,7 @@ impl ShardNode {
             // The time for a large step is no reason to wait longer for a shard that is down.
             deadline = deadline.min(Instant::now() + self.patience(0));
             sleep(RETRY_AFTER).await;
-            let question = self.question(shard, Depth::Glance);
+            let question = self.question(shard, Depth::Local);
             drop(timeout_at(deadline, self.sight(shard, &question)).await);
             if Instant::now() >= deadline {
                 return refusal(format!("TRYAGAIN {} does not answer: {cause}", shard.name));

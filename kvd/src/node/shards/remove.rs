@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use kvd_core::keyspace::Phase;
 use kvd_core::level::HISTORY_LEVEL;
 use kvd_core::resp::Reply;
-use kvd_core::shards::{Map, Shard, State, Step};
+use kvd_core::shards::{Map, Shard, ShardState, Step};
 
 use super::link::{Depth, Question};
 use super::{Outcome, ShardNode, refusal};
@@ -46,7 +46,7 @@ impl ShardNode {
         tracing::info!(shard = name, "shard removed");
         if !is_own {
             // If it is down, it learns of its removal when it returns.
-            drop(self.exchange(shard, Depth::Glance).await);
+            drop(self.exchange(shard, Depth::Local).await);
         }
         self.sync().await?;
         match has_agreed {
@@ -56,7 +56,7 @@ impl ShardNode {
     }
 
     /// Refuses what the shards' last answers speak against, before anything is committed.
-    fn check_removable(&self, state: &State, shard: &Shard, silent: &[String]) -> Outcome {
+    fn check_removable(&self, state: &ShardState, shard: &Shard, silent: &[String]) -> Outcome {
         let name = &shard.name;
         // An owner that is down may have decided to move its slots to this shard.
         let may_move = |other: &&Shard| other.id != shard.id && state.map.has_slots(other.id);
@@ -83,7 +83,7 @@ impl ShardNode {
 
     /// Has the shard commit its own removal. Returns `false` if it cannot be asked to.
     async fn ask_to_leave(&self, shard: &Shard) -> Outcome<bool> {
-        let answer = self.sight(shard, &Question::bare(Depth::Glance)).await;
+        let answer = self.sight(shard, &Question::bare(Depth::Local)).await;
         let standing = answer.ok().and_then(|answer| answer.standing.0);
         if standing.is_none_or(|standing| standing.fence.is_some()) {
             return Ok(false);

@@ -4,10 +4,10 @@
 
 use kvd_core::command::session::shard::Replacement;
 use kvd_core::keyspace::SlotRange;
-use kvd_core::level::{HISTORY_LEVEL, REFOUND_LEVEL};
+use kvd_core::level::{EMPTY_REPLACEMENT_LEVEL, HISTORY_LEVEL};
 use kvd_core::resp::Reply;
-use kvd_core::shards::{Conflict, Endowment, Holdings, Map, Plan, Shard, ShardId, Step, Stock};
-use kvd_core::shards::{State, Succession, is_importing, joined, show_ranges};
+use kvd_core::shards::{Conflict, Definitions, Holdings, Map, Plan, Shard, ShardId, Step, Stock};
+use kvd_core::shards::{ShardState, Succession, is_importing, joined, show_ranges};
 use tokio::time::{Instant, sleep};
 
 use super::link::{Depth, Question};
@@ -28,7 +28,7 @@ impl ShardNode {
         let state = table.as_ref().map(|table| &table.state);
         let has_diverged = state.is_some_and(|state| !state.is_copy_in(cluster));
         // Only a restored copy of a shard is fenced from its first start.
-        let has_served = has_diverged || state.is_none_or(State::is_stand_in);
+        let has_served = has_diverged || state.is_none_or(ShardState::is_stand_in);
         let survey = self.survey(state, &request.contacts).await?;
         let old = survey.replaced(state, request.name.as_deref())?;
         let mut others = survey.others(old.id, &request.gone)?;
@@ -45,7 +45,7 @@ impl ShardNode {
             writes: request.writes,
             keeps_doubts: self.keeps_history(),
         };
-        let mut endowment = self.endowment(&survey, &succession.holdings).await?;
+        let mut definitions = self.definitions(&survey, &succession.holdings).await?;
         let forecast = self.plan(&succession, &others, has_diverged).await?;
         if request.is_check {
             return Ok(report(&succession, &forecast, &forecast, has_served));
@@ -54,13 +54,14 @@ impl ShardNode {
             // The other shards redirect here as soon as they have admitted it.
             self.stand_in(old.id, survey.map.clone()).await?;
             (succession.holdings, succession.stock) = brought().await?;
-            endowment = self.endowment(&survey, &succession.holdings).await?;
+            definitions = self.definitions(&survey, &succession.holdings).await?;
         }
         let plan = self
             .gain_admission(&succession, &mut others, has_diverged)
             .await?;
         let reply = report(&succession, &plan, &forecast, has_served);
-        self.commit(&succession.conclusion(plan, endowment)).await?;
+        self.commit(&succession.conclusion(plan, definitions))
+            .await?;
         tracing::info!(shard = old.name, "this cluster has replaced the shard");
         if let Err(error) = self.sync().await {
             tracing::warn!(
@@ -115,7 +116,7 @@ impl ShardNode {
             map.learn_shard(&succession.own);
             let question = Question {
                 map: Some(map),
-                ..Question::bare(Depth::Glance)
+                ..Question::bare(Depth::Local)
             };
             drop(self.sight(shard, &question).await);
         }
@@ -157,7 +158,11 @@ impl ShardNode {
     }
 
     /// Checks the login against another shard's, and fetches what an empty cluster lacks.
-    async fn endowment(&self, survey: &Survey, holdings: &Holdings) -> Outcome<Option<Endowment>> {
+    async fn definitions(
+        &self,
+        survey: &Survey,
+        holdings: &Holdings,
+    ) -> Outcome<Option<Definitions>> {
         let Some((addr, login)) = &survey.sponsor else {
             return match holdings.is_empty() {
                 true => refusal("TRYAGAIN no other shard has a quorum"),
@@ -178,10 +183,10 @@ impl ShardNode {
             return Ok(None);
         }
         self.levels
-            .await_level("shard|replace", REFOUND_LEVEL)
+            .await_level("shard|replace", EMPTY_REPLACEMENT_LEVEL)
             .await?;
-        match self.endowment_from(addr).await {
-            Ok(endowment) => Ok(Some(endowment)),
+        match self.definitions_from(addr).await {
+            Ok(definitions) => Ok(Some(definitions)),
             Err(cause) => refusal(format!(
                 "TRYAGAIN cannot get the users from {addr}: {cause}"
             )),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvd_core::keyspace::Phase;
-use kvd_core::shards::{Handover, MoveId, Shard, ShardId, State, Step};
+use kvd_core::shards::{Handover, MoveId, Shard, ShardId, ShardState, Step};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::link::Depth;
@@ -52,13 +52,13 @@ impl ShardNode {
 
     /// Closing a move ends its shard subscriptions. Their clients then ask any shard for the new
     /// owner, and ioredis asks only once. They miss messages meanwhile, so the wait is short.
-    async fn tell_bystanders(&self, state: &State, target: ShardId) {
+    async fn tell_bystanders(&self, state: &ShardState, target: ShardId) {
         let is_up = |shard: &&Shard| {
             let sighting = self.routing().sighting(shard);
             sighting.is_some_and(|it| it.is_reachable && it.report.leader.is_some())
         };
         let bystanders = state.others().filter(|it| it.id != target).filter(is_up);
-        let told = Vec::from_iter(bystanders.map(|shard| self.exchange(shard, Depth::Glance)));
+        let told = Vec::from_iter(bystanders.map(|shard| self.exchange(shard, Depth::Local)));
         drop(timeout(self.core.settings.hold / 50, join_all(told)).await);
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use kvd_core::shards::{Map, Running, Shard, ShardId, State, Stock};
+use kvd_core::shards::{Map, Running, Shard, ShardId, ShardState, Stock};
 
 use super::link::{DefaultLogin, Depth, Description, Question};
 use super::{Outcome, ShardNode, refusal};
@@ -27,7 +27,11 @@ pub(super) struct Others {
 
 impl ShardNode {
     /// Asks the contacts, and every member in the maps that they lead to.
-    pub(super) async fn survey(&self, own: Option<&State>, contacts: &[String]) -> Outcome<Survey> {
+    pub(super) async fn survey(
+        &self,
+        own: Option<&ShardState>,
+        contacts: &[String],
+    ) -> Outcome<Survey> {
         let (mut map, mut answers) = (own.map(|state| state.map.clone()), Vec::new());
         let (question, mut asked) = (Question::bare(Depth::Full), BTreeSet::new());
         let mut sponsor = None;
@@ -81,9 +85,13 @@ impl ShardNode {
 
 impl Survey {
     /// The shard that the cluster with this state replaces, which must be stopped.
-    pub(super) fn replaced(&self, state: Option<&State>, name: Option<&str>) -> Outcome<&Shard> {
+    pub(super) fn replaced(
+        &self,
+        state: Option<&ShardState>,
+        name: Option<&str>,
+    ) -> Outcome<&Shard> {
         let own = state.filter(|it| !it.is_stand_in() || name.is_none());
-        let old = match (own.map(State::own), name) {
+        let old = match (own.map(ShardState::own), name) {
             (Some(own), Some(name)) if own.name != name => {
                 return refusal(format!("ERR this is a copy of {}, not of {name}", own.name));
             }

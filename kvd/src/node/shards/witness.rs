@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvd_core::keyspace::{Phase, SlotRange};
 use kvd_core::level::{HISTORY_LEVEL, SHARDS_LEVEL};
-use kvd_core::shards::{Map, MoveId, Shard, ShardId, State, Step, stand_in_map};
+use kvd_core::shards::{Map, MoveId, Shard, ShardId, ShardState, Step, stand_in_map};
 use tokio::time::{sleep, timeout};
 
 use super::link::{Depth, Description, Question};
@@ -33,7 +33,7 @@ impl ShardNode {
             };
             let shards = Vec::from_iter(table.state.others());
             let ask = async |shard: &Shard| {
-                let question = Question::bare(Depth::Glance);
+                let question = Question::bare(Depth::Local);
                 let answer = timeout(2 * patience, self.sight(shard, &question)).await;
                 answer.ok()?.ok().filter(|answer| !answer.is_copy)
             };
@@ -158,7 +158,7 @@ impl ShardNode {
 
     /// Ends an incoming move that `source` no longer has. Unless it was aborted while this shard was
     /// removed, one of the two was put back in time.
-    pub(super) async fn end_forgotten_move(&self, source: &Shard, before: &State) -> Outcome {
+    pub(super) async fn end_forgotten_move(&self, source: &Shard, before: &ShardState) -> Outcome {
         let is_from_source =
             |phase: Phase, cluster| !phase.is_outgoing() && cluster == source.cluster;
         let moving = before.moving();

@@ -11,7 +11,7 @@ use kvd_core::storage::Budget;
 
 pub use self::find::{CommandName, Filter, Found};
 use super::new_cluster::{bootstrap, placeholder};
-use super::{Error, Reborn, State, engine_failed};
+use super::{Error, Reborn, StoppedNode, engine_failed};
 use crate::archive::{Archive, Plan, Point};
 use crate::data_dir::{Birth, DataDir};
 use crate::env::{MemoryLimits, Random};
@@ -40,7 +40,7 @@ fn budget() -> Budget {
 /// A state that is being rebuilt in a new data directory.
 pub struct Rebuilt {
     dir: DataDir,
-    state: State,
+    state: StoppedNode,
     bars: Bars,
 }
 
@@ -53,7 +53,7 @@ impl Rebuilt {
         bars: Bars,
     ) -> Result<Self, Error> {
         let dir = DataDir::create(path, birth, &Random::from_os())?;
-        let state = State::open(&dir, open_engine)?;
+        let state = StoppedNode::open(&dir, open_engine)?;
         state.store.set_budget(budget());
         Ok(Rebuilt { dir, state, bars })
     }
@@ -78,7 +78,7 @@ impl Rebuilt {
         &mut self,
         archive: &Archive,
         plan: &Plan,
-        mut apply: impl FnMut(&mut State, &[Entry]) -> Result<(), Error>,
+        mut apply: impl FnMut(&mut StoppedNode, &[Entry]) -> Result<(), Error>,
     ) -> Result<(), Error> {
         if let Some((base, mark)) = &plan.base {
             let bar = (self.bars)("restoring the base", None);

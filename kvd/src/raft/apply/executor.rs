@@ -177,7 +177,7 @@ impl Executor {
     fn publish_shard(&self) -> Result<(), Stop> {
         if self.position().level >= SHARDS_LEVEL {
             let stored = self.store.latest();
-            let state = View::new(&stored, 0, 0).and_then(|view| shards::State::read(&view));
+            let state = View::new(&stored, 0, 0).and_then(|view| shards::ShardState::read(&view));
             self.routing.install(state.map_err(stop)?);
             self.audience.topics.interrupt_shard_subscribers();
         }

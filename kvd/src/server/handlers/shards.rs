@@ -3,7 +3,7 @@
 use kvd_core::command::session::shard::{MoveRequest, Request, SetSlot};
 use kvd_core::keyspace::SlotRange;
 use kvd_core::resp::Reply;
-use kvd_core::shards::{Shard, State};
+use kvd_core::shards::{Shard, ShardState};
 
 use crate::server::Host;
 use crate::server::cluster::node_name;
@@ -64,7 +64,7 @@ impl<S: Host> Session<S> {
     }
 }
 
-fn shard_of<'s>(state: &'s State, node: &str) -> Result<&'s Shard, String> {
+fn shard_of<'s>(state: &'s ShardState, node: &str) -> Result<&'s Shard, String> {
     let has_node = |shard: &&Shard| {
         shard
             .members
