@@ -22,7 +22,7 @@ use crate::command::args::{error, integer, is_word};
 use crate::command::table::flag_sets::GROWS;
 use crate::command::{Call, Failure, Flags, Group, Kind, Role, Spec};
 use crate::keyspace::{self, SlotUse, Txn, View};
-use crate::level::{FIRST_LEVEL, SHARDS_LEVEL};
+use crate::level::{FIRST_LEVEL, HISTORY_LEVEL, SHARDS_LEVEL};
 use crate::resp::{OutputBuffer, Protocol, Reply, ReplyDecoder};
 use crate::{command, resp};
 
@@ -90,11 +90,13 @@ const TOKENS_MAX: usize = if cfg!(test) { 100 } else { 10_000 };
 const EXPIRED_AT_ONCE: usize = 2;
 
 /// The error for a command whose earlier execution can no longer be ruled out.
-fn forgotten(why: &str) -> Failure {
-    Failure::Answer(Reply::error(format!(
-        "UNKNOWN {why}: whether the command was carried out before cannot be told, and it was not \
-         now"
-    )))
+fn forgotten(why: &str, level: u16) -> Failure {
+    let outcome = if level >= HISTORY_LEVEL {
+        "this attempt was not executed; an earlier one may have been"
+    } else {
+        "whether the command was carried out before cannot be told, and it was not now"
+    };
+    Failure::Answer(Reply::error(format!("UNKNOWN {why}: {outcome}")))
 }
 
 struct Token {
@@ -344,10 +346,18 @@ impl<'a> Attempt<'a> {
         let now_ms = txn.replicated_ms();
         let mut token = match Token::read(&txn.view(), name)? {
             Some(token) if token.ends_ms() > now_ms => token,
-            _ => return Err(forgotten("the token is not known or has expired")),
+            _ => {
+                return Err(forgotten(
+                    "the token is not known or has expired",
+                    txn.level(),
+                ));
+            }
         };
         if sequence.saturating_add(WINDOW) <= token.highest {
-            return Err(forgotten("the sequence number is below the window"));
+            return Err(forgotten(
+                "the sequence number is below the window",
+                txn.level(),
+            ));
         }
         token.used_ms = now_ms;
         let Some(stored) = read_reply(&txn.view(), name, sequence)? else {

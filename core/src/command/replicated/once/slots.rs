@@ -46,8 +46,8 @@ pub(crate) fn slot_of(token: &[u8]) -> Result<u16, Reply> {
     match token {
         [b'{', ..] => Ok(slot(token)),
         _ => Err(Reply::error(
-            "UNKNOWN the token was issued before the cluster had shards: whether the command was \
-             carried out before cannot be told, and it was not now",
+            "UNKNOWN the token was issued before the cluster had shards: this attempt was not \
+             executed; an earlier one may have been",
         )),
     }
 }
