@@ -68,12 +68,26 @@ fn children(code: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The imports of the module at `path` (without an extension) and of all modules below it.
-fn imports_below(path: &Path, depth: usize) -> BTreeSet<String> {
+/// The production code of the module at `path` (without an extension).
+fn code_of(path: &Path) -> String {
     let source = fs::read_to_string(path.with_extension("rs"))
         .or_else(|_| fs::read_to_string(path.join("mod.rs")))
         .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    let code = production_code(&source);
+    production_code(&source)
+}
+
+/// The same with that of all modules below it.
+fn code_below(path: &Path) -> String {
+    let code = code_of(path);
+    let below: String = children(&code)
+        .map(|child| code_below(&path.join(child)))
+        .collect();
+    code + &below
+}
+
+/// The imports of the module at `path` (without an extension) and of all modules below it.
+fn imports_below(path: &Path, depth: usize) -> BTreeSet<String> {
+    let code = code_of(path);
     let mut found = imports(&code, depth);
     for child in children(&code) {
         found.extend(imports_below(&path.join(child), depth + 1));
@@ -122,6 +136,23 @@ fn top_level_modules_have_no_import_cycle() {
         let graph = graph_of(package);
         assert!(graph[upper].contains(lower), "{graph:#?}");
         assert_eq!(find_cycle(graph), None);
+    }
+}
+
+#[test]
+fn the_parts_of_a_node_are_handed_neither_the_node_nor_all_parts() {
+    let folder = repository().join("kvd/src/node");
+    let root = production_code(&fs::read_to_string(folder.join("mod.rs")).unwrap());
+    let assemblers = ["lifecycle", "port", "services"];
+    for child in children(&root) {
+        let code = code_below(&folder.join(child));
+        let words = BTreeSet::from_iter(code.split(|c: char| !c.is_alphanumeric() && c != '_'));
+        assert!(!words.contains("Node"), "{child}");
+        assert_eq!(code.contains("impl Core {"), child == "core", "{child}");
+        let knows_all = ["Services", "Resources", "Lifecycle"]
+            .iter()
+            .any(|name| words.contains(name));
+        assert_eq!(knows_all, assemblers.contains(&child), "{child}");
     }
 }
 
