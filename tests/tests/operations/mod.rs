@@ -25,5 +25,6 @@ pub(crate) mod status;
 pub(crate) mod supervision;
 pub(crate) mod timelines;
 pub(crate) mod tls;
+pub(crate) mod tool_failover;
 pub(crate) mod unix_socket;
 pub(crate) mod users;

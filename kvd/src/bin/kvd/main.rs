@@ -6,6 +6,7 @@ mod cli;
 mod client;
 mod dev;
 mod export;
+mod failed;
 mod health;
 mod import;
 mod line_queue;
@@ -25,44 +26,10 @@ mod signals;
 mod status;
 mod supervisor;
 
-use std::path::Path;
-
 use kvd::exit;
 
 use self::cli::{Command, Invocation};
-
-/// A failed start or subcommand: an exit code, a one-line message and an optional hint.
-pub(crate) struct Failed {
-    code: i32,
-    message: String,
-    hint: Option<String>,
-}
-
-impl Failed {
-    pub(crate) fn new(code: i32, message: impl std::fmt::Display) -> Self {
-        Failed {
-            code,
-            message: message.to_string(),
-            hint: None,
-        }
-    }
-
-    pub(crate) fn io(path: &Path, error: &std::io::Error) -> Self {
-        Failed::new(exit::IO, format!("{}: {error}", path.display()))
-    }
-
-    /// The system refused a thread or an async runtime.
-    pub(crate) fn no_thread(error: std::io::Error) -> Self {
-        Failed::new(exit::PANIC, format!("cannot start a thread: {error}"))
-    }
-
-    pub(crate) fn with_hint(self, hint: Option<&str>) -> Self {
-        Failed {
-            hint: hint.map(str::to_owned),
-            ..self
-        }
-    }
-}
+use self::failed::{Failed, Result};
 
 fn main() {
     let result = cli::parse().and_then(|invocation| match invocation {
@@ -73,6 +40,7 @@ fn main() {
         code,
         message,
         hint,
+        ..
     }) = result
     else {
         logging::exit_with(exit::OK, || {});

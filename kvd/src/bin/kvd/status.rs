@@ -8,7 +8,7 @@ use kvd::exit;
 use kvd::metrics::status::{ClusterStatus, Member, Role};
 use kvd_core::resp::Reply;
 
-use crate::client::{ConnectFlags, Endpoint};
+use crate::client::{Cause, ConnectFlags, Endpoint, accepted};
 use crate::output::{self, say};
 use crate::{Failed, shard};
 
@@ -83,18 +83,16 @@ pub(crate) fn fetch(endpoint: &Endpoint) -> Result<ClusterStatus, Failed> {
     let reply = endpoint
         .connect(TIMEOUT)
         .and_then(|mut client| client.call(&["RAFT.STATUS"]));
-    match reply.map_err(|error| failed(&error.to_string()))? {
-        Reply::Bulk(json) => serde_json::from_slice(&json)
+    match accepted(reply.map_err(|error| failed(&error.to_string()))?) {
+        Ok(Reply::Bulk(json)) => serde_json::from_slice(&json)
             .map_err(|error| failed(&format!("the status cannot be read: {error}"))),
-        Reply::Error(text) if text.starts_with("ERR unknown command") => {
+        Err(refusal) if refusal.cause == Cause::UnknownCommand => {
             let hint = "ask a member that runs a newer kvd, or use `redis-cli INFO raft`";
             Err(failed("the server has no RAFT.STATUS").with_hint(Some(hint)))
         }
-        Reply::Error(text) => {
-            let hint = text
-                .starts_with("NOAUTH")
-                .then_some("--password-file or --password");
-            Err(failed(&text).with_hint(hint))
+        Err(refusal) => {
+            let hint = (refusal.cause == Cause::Login).then_some("--password-file or --password");
+            Err(failed(&refusal.message).with_hint(hint))
         }
         _ => Err(failed("unexpected reply to RAFT.STATUS")),
     }

@@ -1,11 +1,16 @@
 //! The blocking RESP client of the subcommands that talk to a running server.
 //!
 //! [`ConnectFlags`] or a URL give an [`Endpoint`], which opens authenticated [`Client`]s. I/O errors
-//! do not name the address; callers add it.
+//! do not name the address; callers add it. A [`Cluster`] also follows redirects and failovers.
 
+mod cause;
+mod cluster;
 mod endpoint;
 mod flags;
+pub(crate) mod retry;
+mod roster;
 pub(crate) mod shards;
+mod slots;
 mod source;
 mod stream;
 
@@ -14,10 +19,16 @@ use std::time::Duration;
 
 use kvd_core::resp::{Reply, ReplyDecoder};
 
+pub(crate) use self::cause::{Cause, accepted, disconnected};
+pub(crate) use self::cluster::{Answer, Cluster, PING_TIME};
 pub(crate) use self::endpoint::Endpoint;
 pub(crate) use self::flags::{ConnectFlags, node_access, path_variable};
+pub(crate) use self::slots::SlotSet;
 pub(crate) use self::source::{SourceFlags, is_url};
 pub(crate) use self::stream::Stream;
+
+/// Longer than a node waits for a leader, and then for a majority or for the other shards.
+pub(crate) const REPLY_TIME: Duration = Duration::from_secs(20);
 
 /// The size of one read, and the amount of queued commands that triggers a write.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -98,5 +109,33 @@ impl Client {
     pub(crate) fn into_stream(mut self) -> Stream {
         self.stream.unread(self.decoder.into_undecoded());
         self.stream
+    }
+}
+
+/// The elements of an array; none for any other reply.
+pub(crate) fn items(reply: &Reply) -> &[Reply] {
+    match reply {
+        Reply::Array(items) => items,
+        _ => &[],
+    }
+}
+
+pub(crate) fn bytes(reply: &Reply) -> &[u8] {
+    match reply {
+        Reply::Bulk(bytes) => bytes,
+        Reply::Simple(text) | Reply::Error(text) => text.as_bytes(),
+        _ => &[],
+    }
+}
+
+pub(crate) fn text(reply: &Reply) -> String {
+    String::from_utf8_lossy(bytes(reply)).into_owned()
+}
+
+/// A number that is not negative, in either form.
+pub(crate) fn integer(reply: &Reply) -> Option<u64> {
+    match reply {
+        Reply::Int(number) => u64::try_from(*number).ok(),
+        _ => text(reply).parse().ok(),
     }
 }

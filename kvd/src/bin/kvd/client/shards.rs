@@ -1,7 +1,6 @@
 //! Finds all shards of a cluster from any of its nodes.
 
 use std::io::{self, ErrorKind};
-use std::time::Duration;
 
 use kvd::metrics::shards::{ShardStatus, ShardsStatus, Slots};
 use kvd_core::keyspace::SlotRange;
@@ -9,10 +8,7 @@ use kvd_core::keyspace::encoding::SLOTS;
 use kvd_core::resp::Reply;
 use kvd_core::shards::show_ranges;
 
-use super::Endpoint;
-
-/// Longer than a node waits for a leader and for the other shards.
-const REPLY_TIME: Duration = Duration::from_secs(20);
+use super::{Endpoint, REPLY_TIME, SlotSet};
 
 /// What a node says about its cluster.
 pub(crate) enum Layout {
@@ -85,9 +81,8 @@ pub(crate) fn owners(shards: &[Vec<SlotRange>]) -> Result<Vec<usize>, String> {
             (*owner, *count) = (n, *count + 1);
         }
     }
-    let wrong = Vec::from_iter((0..SLOTS).filter(|slot| claims[usize::from(*slot)].1 != 1));
-    let runs = wrong.chunk_by(|a, b| a + 1 == *b);
-    match &Vec::from_iter(runs.filter_map(|run| SlotRange::new(run[0], run[run.len() - 1])))[..] {
+    let wrong = (0..SLOTS).filter(|slot| claims[usize::from(*slot)].1 != 1);
+    match &wrong.collect::<SlotSet>().ranges()[..] {
         [] => Ok(claims.into_iter().map(|(owner, _)| owner).collect()),
         wrong => Err(format!("the slots {} are being moved", show_ranges(wrong))),
     }

@@ -42,6 +42,15 @@ impl Stream {
         Ok(set_socket_timeout(&self.socket, Timeout::Recv, timeout)?)
     }
 
+    /// Limits each later write.
+    pub(super) fn set_write_timeout(&self, timeout: Duration) -> io::Result<()> {
+        Ok(set_socket_timeout(
+            &self.socket,
+            Timeout::Send,
+            Some(timeout),
+        )?)
+    }
+
     /// Makes `bytes` the next ones to be read.
     pub(super) fn unread(&mut self, bytes: Bytes) {
         self.unread = bytes;

@@ -1,7 +1,7 @@
 //! Downloads one node's RDB file with SYNC, as `redis-cli --rdb` does, and verifies it.
 
-use std::fmt::Display;
-use std::io::{self, BufRead, BufReader, ErrorKind, Read as _, Write};
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, ErrorKind, Read as _, Seek as _, Write as _};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
@@ -10,8 +10,9 @@ use kvd_core::rdb::export::ChecksumWriter;
 use kvd_core::resp::Reply;
 
 use super::ExportFlags;
-use crate::Failed;
-use crate::client::{Endpoint, Stream};
+use crate::client::retry::{COPY_PATIENCE, retry};
+use crate::client::{Cause, Cluster, Endpoint, Stream, accepted, disconnected};
+use crate::{Failed, Result};
 
 /// The longest silence. A node sends a newline every second while it writes the file.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -27,13 +28,6 @@ pub(super) enum Scope {
     Shard,
 }
 
-pub(super) enum Error {
-    Network(io::Error),
-    /// The node's error reply, or what is wrong with its answer.
-    Node(String),
-    File(io::Error),
-}
-
 /// The node's description of the file that follows.
 pub(super) struct Preamble {
     /// Facts separated by semicolons.
@@ -41,32 +35,26 @@ pub(super) struct Preamble {
     pub(super) bytes: u64,
 }
 
-impl Error {
-    pub(super) fn failed(self, node: impl Display, flags: &ExportFlags) -> Failed {
-        match self {
-            Error::Network(error) => Failed::new(exit::IO, format!("{node}: {}", describe(&error))),
-            Error::Node(text) => Failed::new(exit::CONFIG, format!("{node}: {text}")),
-            Error::File(error) => Failed::io(&flags.file, &error),
-        }
-    }
-}
-
-fn describe(error: &io::Error) -> String {
-    match error.kind() {
+fn network(error: io::Error) -> Failed {
+    let text = match error.kind() {
         ErrorKind::UnexpectedEof => "the connection closed before the file was complete".into(),
         ErrorKind::TimedOut => format!("no data for {TIMEOUT:?}"),
-        _ => error.to_string(),
-    }
+        _ => return disconnected(error),
+    };
+    disconnected(io::Error::other(text))
+}
+
+/// Fails for an error reply. Every refusal of an export has one exit code.
+fn check(reply: Reply) -> Result {
+    accepted(reply).map(drop).map_err(|failed| Failed {
+        code: exit::CONFIG,
+        ..failed
+    })
 }
 
 /// Connects and sends SYNC.
-fn request(endpoint: &Endpoint, flags: &ExportFlags, scope: Scope) -> Result<Stream, Error> {
-    let mut client = endpoint
-        .connect(TIMEOUT)
-        .map_err(|error| match error.kind() {
-            ErrorKind::PermissionDenied => Error::Node(error.to_string()),
-            _ => Error::Network(error),
-        })?;
+fn request(endpoint: &Endpoint, flags: &ExportFlags, scope: Scope) -> Result<Stream> {
+    let mut client = endpoint.connect(TIMEOUT).map_err(network)?;
     let mut options = vec!["REPLCONF", "rdb-only", "1", "capa", "summary"];
     if scope == Scope::Cluster {
         options.extend(["capa", "shards"]);
@@ -77,25 +65,52 @@ fn request(endpoint: &Endpoint, flags: &ExportFlags, scope: Scope) -> Result<Str
     if flags.valkey {
         options.extend(["capa", "valkey-rdb"]);
     }
-    if let Reply::Error(text) = client.call(&options).map_err(Error::Network)? {
-        return Err(Error::Node(text.replace(char::is_control, "")));
-    }
+    check(client.call(&options).map_err(network)?)?;
     client
         .send(&["SYNC"])
         .and_then(|()| client.flush())
-        .map_err(Error::Network)?;
+        .map_err(network)?;
     Ok(client.into_stream())
 }
 
-/// `shared` is the bar of several downloads.
+/// Fills `file` from a member of `cluster`, and starts again after a failover. `prefix` precedes the
+/// member's address in a failure. `shared` is the bar of several downloads.
 pub(super) fn download(
-    node: &Endpoint,
+    cluster: &mut Cluster,
+    prefix: &str,
     flags: &ExportFlags,
     scope: Scope,
-    file: impl Write,
+    mut file: &File,
     shared: Option<&ProgressBar>,
-) -> Result<Preamble, Error> {
-    let mut stream = BufReader::with_capacity(BUFFER_BYTES, request(node, flags, scope)?);
+) -> Result<Preamble> {
+    let in_file = |error| Failed::io(&flags.file, &error);
+    retry(COPY_PATIENCE, || {
+        (file.set_len(0).and_then(|()| file.rewind())).map_err(in_file)?;
+        let downloaded = cluster.attempt(|cluster| {
+            let stream = request(cluster.member(), flags, scope)?;
+            // The node is writing the file meanwhile.
+            if scope == Scope::Cluster && cluster.is_alone() {
+                cluster.discover();
+            }
+            receive(stream, file, shared)
+        });
+        downloaded
+            .map_err(|mut failed| {
+                // No other member can take the place of a sole node.
+                failed.is_transient &= failed.cause != Cause::Disconnected || !cluster.is_alone();
+                failed.at(format_args!("{prefix}{}", cluster.member()))
+            })?
+            .map_err(in_file)
+    })
+}
+
+/// The inner error is the file's.
+fn receive(
+    stream: Stream,
+    file: &File,
+    shared: Option<&ProgressBar>,
+) -> Result<io::Result<Preamble>> {
+    let mut stream = BufReader::with_capacity(BUFFER_BYTES, stream);
     let spinner = (shared.is_none()).then(|| progress::spinner("the node is writing the file"));
     let preamble = read_preamble(&mut stream)?;
     drop(spinner);
@@ -103,28 +118,29 @@ pub(super) fn download(
     let bar = shared.cloned().unwrap_or_else(own);
     let (mut file, mut checksum) = (ChecksumWriter::new(bar.wrap_write(file)), [0; 8]);
     let mut body = (&mut stream).take(preamble.bytes.saturating_sub(checksum.len() as u64));
-    while let piece @ [_, ..] = body.fill_buf().map_err(Error::Network)? {
-        file.write_all(piece).map_err(Error::File)?;
+    while let piece @ [_, ..] = body.fill_buf().map_err(network)? {
+        if let Err(error) = file.write_all(piece) {
+            return Ok(Err(error));
+        }
         let len = piece.len();
         body.consume(len);
     }
-    stream.read_exact(&mut checksum).map_err(Error::Network)?;
+    stream.read_exact(&mut checksum).map_err(network)?;
     if checksum != file.checksum() {
-        return Err(Error::Node("the file has a wrong checksum".into()));
+        return Err(Failed::refused("the file has a wrong checksum"));
     }
-    file.write_all(&checksum).map_err(Error::File)?;
-    Ok(preamble)
+    Ok(file.write_all(&checksum).map(|()| preamble))
 }
 
-fn read_preamble(stream: &mut impl BufRead) -> Result<Preamble, Error> {
+fn read_preamble(stream: &mut impl BufRead) -> Result<Preamble> {
     let mut summary = String::new();
     loop {
-        let line = read_line(stream).map_err(Error::Network)?;
-        let unexpected = || Error::Node(format!("unexpected answer '{line:.80}'"));
+        let line = read_line(stream).map_err(network)?;
+        let unexpected = || Failed::refused(format!("unexpected answer '{line:.80}'"));
         match line.split_at_checked(1) {
             None if line.is_empty() => {}
             Some(("+", text)) => text.clone_into(&mut summary),
-            Some(("-", text)) => return Err(Error::Node(text.to_owned())),
+            Some(("-", text)) => check(Reply::error(text.to_owned()))?,
             Some(("$", length)) => {
                 let bytes = length.parse().map_err(|_| unexpected())?;
                 return Ok(Preamble { summary, bytes });

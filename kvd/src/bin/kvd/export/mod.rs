@@ -4,19 +4,16 @@ mod download;
 mod join;
 mod shards;
 
-use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
 use indicatif::HumanBytes;
 use kvd::exit;
-use kvd_core::command::session::sync::SHARDED;
 
-use self::download::{Error, Preamble, Scope, download};
+use self::download::{Preamble, Scope, download};
 use crate::Failed;
 use crate::client::shards::Shard;
-use crate::client::{ConnectFlags, Endpoint};
+use crate::client::{Cause, Cluster, ConnectFlags, Endpoint, disconnected};
 use crate::output::{printable, say};
 use crate::partial_file::PartialFile;
 
@@ -44,13 +41,21 @@ pub(crate) fn run(flags: &ExportFlags) -> Result<(), Failed> {
         .map_err(|error| Failed::new(exit::USAGE, error))?;
     let in_file = |error| Failed::io(&flags.file, &error);
     let file = PartialFile::create(&flags.file).map_err(in_file)?;
+    let mut cluster = Cluster::new(&node, &[]);
     let (bytes, facts) = match &flags.shard {
         Some(name) => facts(export_shard(&node, name, flags, file.as_file())?),
-        None => match download(&node, flags, Scope::Cluster, file.as_file(), None) {
-            Err(Error::Node(text)) if text == SHARDED => {
-                shards::export(&node, flags, file.as_file())?
+        None => match download(
+            &mut cluster,
+            "",
+            flags,
+            Scope::Cluster,
+            file.as_file(),
+            None,
+        ) {
+            Err(failed) if failed.cause == Cause::Sharded => {
+                shards::export(cluster.member(), flags, file.as_file())?
             }
-            result => facts(result.map_err(|error| error.failed(&node, flags))?),
+            result => facts(result?),
         },
     };
     file.publish().map_err(in_file)?;
@@ -82,15 +87,6 @@ fn export_shard(
         let text = format!("there is no shard named {}", printable(name));
         return Err(Failed::new(exit::USAGE, text).with_hint(Some(&format!("there are {names}"))));
     };
-    let member = shard
-        .member()
-        .map_err(|error| connection_failed(&error, &error))?;
-    download(member, flags, Scope::Shard, file, None).map_err(|error| error.failed(member, flags))
-}
-
-fn connection_failed(message: impl Display, error: &io::Error) -> Failed {
-    match error.kind() {
-        ErrorKind::PermissionDenied => Failed::new(exit::CONFIG, message),
-        _ => Failed::new(exit::IO, message),
-    }
+    let mut cluster = Cluster::new(shard.member().map_err(disconnected)?, &shard.members);
+    download(&mut cluster, "", flags, Scope::Shard, file, None)
 }

@@ -9,12 +9,12 @@ use std::time::Duration;
 use kvd::{exit, progress};
 use kvd_core::shards::show_ranges;
 
-use super::download::{Error, Scope, download};
+use super::ExportFlags;
+use super::download::{Scope, download};
 use super::join::{Part, join, newest};
-use super::{ExportFlags, connection_failed};
 use crate::Failed;
 use crate::client::shards::{Layout, Shard, Shards, owners};
-use crate::client::{Endpoint, pause};
+use crate::client::{Cluster, Endpoint, disconnected, pause};
 use crate::shard::reservation::Reservation;
 
 /// How often the shards are read while slots keep moving.
@@ -29,7 +29,7 @@ pub(super) fn discover(node: &Endpoint) -> Result<Shards, Failed> {
         Ok(Layout::Sharded(shards)) => return Ok(shards),
         Ok(Layout::Whole) => "the cluster has no shards",
         Ok(Layout::Unknown) => "to export shards, the user needs +shard|status",
-        Err(error) => return Err(connection_failed(format_args!("{node}: {error}"), &error)),
+        Err(error) => return Err(disconnected(error).at(node)),
     };
     Err(Failed::new(exit::CONFIG, format!("{node}: {text}")))
 }
@@ -80,21 +80,21 @@ fn moving(reason: String) -> Failed {
 /// All shards write their files at the same time.
 fn download_all(shards: &[Shard], flags: &ExportFlags) -> Result<Vec<Part>, Failed> {
     let members: Result<Vec<_>, _> = shards.iter().map(Shard::member).collect();
-    let members =
-        members.map_err(|error| connection_failed(&error, &error).with_hint(Some(ONE_SHARD)))?;
+    let members = members.map_err(|error| disconnected(error).with_hint(Some(ONE_SHARD)))?;
     let _reservation = Reservation::if_permitted(shards)?;
     let bar = &progress::bytes("downloading", None);
     let download_one = |shard: &Shard, member: &Endpoint| {
-        let part = tempfile::tempfile_in(flags.file.with_file_name("."))
-            .map_err(Error::File)
-            .and_then(|file| {
-                let preamble = download(member, flags, Scope::Shard, &file, Some(bar))?;
-                Part::open(file, preamble).map_err(Error::File)
-            });
-        let place = format!("{}: {member}", shard.name());
-        match part.map_err(|error| error.failed(&place, flags))? {
+        let in_file = |error| Failed::io(&flags.file, &error);
+        let file = tempfile::tempfile_in(flags.file.with_file_name(".")).map_err(in_file)?;
+        let mut cluster = Cluster::new(member, &shard.members);
+        let prefix = format!("{}: ", shard.name());
+        let preamble = download(&mut cluster, &prefix, flags, Scope::Shard, &file, Some(bar))?;
+        match Part::open(file, preamble).map_err(in_file)? {
             part if part.label.name == shard.name() => Ok(part),
-            _ => Err(moving(format!("{place} is no longer of that shard"))),
+            _ => Err(moving(format!(
+                "{prefix}{} is no longer of that shard",
+                cluster.member()
+            ))),
         }
     };
     std::thread::scope(|scope| {

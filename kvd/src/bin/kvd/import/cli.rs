@@ -1,17 +1,17 @@
-//! `kvd import`: its flags, and the requests from signals and the terminal.
+//! `kvd import`: its flags, and the request for a cutover on the terminal.
 
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kvd::exit;
 
 use crate::Failed;
+use crate::client::retry::catch_signals;
 use crate::client::{ConnectFlags, Endpoint, SourceFlags, is_url};
-use crate::import::{self, Import, Requests, Source};
+use crate::import::{self, Import, Source};
 use crate::output::say;
-use crate::signals;
 
 const SERVER: &str = "Source server";
 
@@ -63,28 +63,6 @@ pub(crate) struct ImportFlags {
     connect: ConnectFlags,
 }
 
-impl From<import::Error> for Failed {
-    fn from(error: import::Error) -> Self {
-        Failed::new(error.code, error.message).with_hint(error.hint.as_deref())
-    }
-}
-
-impl From<Failed> for import::Error {
-    fn from(
-        Failed {
-            code,
-            message,
-            hint,
-        }: Failed,
-    ) -> Self {
-        import::Error {
-            code,
-            message,
-            hint,
-        }
-    }
-}
-
 fn usage(message: impl std::fmt::Display) -> Failed {
     Failed::new(exit::USAGE, message)
 }
@@ -97,7 +75,7 @@ pub(crate) fn run(flags: &ImportFlags) -> Result<(), Failed> {
             (_, true) => import::status,
             _ => import::cut_over,
         };
-        return Ok(request(&target, |line| say!("{line}"))?);
+        return request(&target, |line| say!("{line}"));
     }
     let import = Import {
         source: flags.source()?,
@@ -108,24 +86,21 @@ pub(crate) fn run(flags: &ImportFlags) -> Result<(), Failed> {
         skip_incompatible: flags.skip_incompatible,
         single_node: flags.single_node,
         spool_dir: flags.spool_dir.clone(),
-        requests: Arc::new(Requests {
-            cutover: flags.cutover.into(),
-            ..Requests::default()
-        }),
+        cutover: Arc::new(flags.cutover.into()),
         say: print_line,
     };
     if flags.dry_run {
-        return Ok(import.dry_run()?);
+        return import.dry_run();
     }
-    watch_signals(import.requests.clone())?;
+    catch_signals()?;
     if matches!(import.source, Source::Primary(_))
         && !flags.cutover
         && !flags.verify
         && owns_terminal()
     {
-        watch_terminal(import.requests.clone())?;
+        watch_terminal(import.cutover.clone())?;
     }
-    Ok(import.run()?)
+    import.run()
 }
 
 impl ImportFlags {
@@ -174,23 +149,14 @@ fn print_line(line: &str) {
     say!("{}{line}", if shares_line { "\r\x1b[K" } else { "" });
 }
 
-/// The first signal lets the import clean up. The second ends the process.
-fn watch_signals(requests: Arc<Requests>) -> Result<(), Failed> {
-    signals::on_stop(move || {
-        if requests.stop.swap(true, Ordering::Relaxed) {
-            std::process::exit(exit::INTERRUPTED);
-        }
-    })
-}
-
-fn watch_terminal(requests: Arc<Requests>) -> Result<(), Failed> {
+fn watch_terminal(cutover: Arc<AtomicBool>) -> Result<(), Failed> {
     say!("press c and Enter to cut over, once the source's writers have stopped");
     spawn(move || {
         let is_typed = io::stdin()
             .lines()
             .map_while(Result::ok)
             .any(|line| matches!(line.trim(), "c" | "cutover"));
-        requests.cutover.store(is_typed, Ordering::Relaxed);
+        cutover.store(is_typed, Ordering::Relaxed);
     })
 }
 

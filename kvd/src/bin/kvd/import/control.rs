@@ -9,7 +9,7 @@ use super::session::HEARTBEAT;
 use super::sessions::PUBLISHED;
 use super::shards::connect_each;
 use super::target::{Status, Target};
-use super::{Error, Result, pause};
+use super::{Failed, Result, pause};
 use crate::client::Endpoint;
 
 const POLL: Duration = Duration::from_millis(20);
@@ -72,14 +72,14 @@ fn on_each(
     endpoint: &Endpoint,
     mut visit: impl FnMut(&mut Target, Status) -> Result<()>,
 ) -> Result<()> {
-    let targets = connect_each(endpoint, &Default::default())?.targets;
+    let targets = connect_each(endpoint)?.targets;
     let results = targets.into_iter().map(|target| {
         let mut target = target?;
         let status = target.status()?;
         visit(&mut target, status)
     });
     let errors = results.filter_map(Result::err);
-    let all = errors.reduce(|first, next| Error {
+    let all = errors.reduce(|first, next| Failed {
         message: format!("{first}; {next}"),
         ..first
     });
@@ -89,7 +89,7 @@ fn on_each(
 /// Asks the importer to finish, waits until it has, and prints the result.
 pub(crate) fn cut_over(endpoint: &Endpoint, say: fn(&str)) -> Result<()> {
     // A shard may have been added since the import began.
-    let mut targets = connect_each(endpoint, &Default::default())?.targets;
+    let mut targets = connect_each(endpoint)?.targets;
     let runs = |target: &mut Target| target.status().is_ok_and(|status| status.is_running());
     let at = match &mut targets[..] {
         [_] => None,
@@ -105,7 +105,7 @@ pub(crate) fn cut_over(endpoint: &Endpoint, say: fn(&str)) -> Result<()> {
 fn await_cutover(endpoint: &Endpoint, mut target: Target) -> Result<String> {
     let first = target.status()?;
     if Endpoint::from_url(&first.source).is_err() {
-        return Err(Error::refused(format!(
+        return Err(Failed::refused(format!(
             "the cluster at {endpoint} is not following a server"
         )));
     }
@@ -117,7 +117,7 @@ fn await_cutover(endpoint: &Endpoint, mut target: Target) -> Result<String> {
         match &*status.state {
             _ if status.number != first.number => {
                 return Err(
-                    Error::refused("the importer has refused the cutover because its source is a replica whose link to its \
+                    Failed::refused("the importer has refused the cutover because its source is a replica whose link to its \
                          primary is down, or it was restarted")
                         .hint("see its output, and repeat the command"),
                 );
@@ -128,14 +128,14 @@ fn await_cutover(endpoint: &Endpoint, mut target: Target) -> Result<String> {
                     first.source
                 ));
             }
-            "none" => return Err(Error::refused("the import was aborted or has failed")),
+            "none" => return Err(Failed::refused("the import was aborted or has failed")),
             _ if status.sequence != sequence => (sequence, heard) = (status.sequence, stopwatch()),
             _ => {}
         }
         pause(POLL);
     }
     Err(
-        Error::refused(format!("the importer has made no progress for {SILENCE:?}")).hint(
+        Failed::refused(format!("the importer has made no progress for {SILENCE:?}")).hint(
             "see its output; a running importer still cuts over once it has caught up, unless you \
              restart it; if it has died, `kvd import URL --cutover` resumes and finishes",
         ),

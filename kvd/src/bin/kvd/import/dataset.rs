@@ -10,7 +10,7 @@ use super::file::FileSource;
 use super::merge::Merge;
 use super::redis::Redis;
 use super::skip::{Misfit, named};
-use super::{Error, Import, Result, Source};
+use super::{Failed, Import, Result, Source};
 
 pub(super) trait Sink {
     /// Must read the value to its end. If the key does not fit, it takes nothing and returns the reason.
@@ -74,10 +74,10 @@ impl Dataset {
                     .for_each(|text| merge.note(text));
                 for shard in &topology.shards {
                     merge.next_shard(shard);
-                    Redis::connect(&shard.endpoint)?.scan(import, label, limits, &mut merge)?;
+                    Redis::connect(&shard.endpoint)?.scan(label, limits, &mut merge)?;
                 }
                 if topology.survey()?.stamp() != topology.stamp() {
-                    return Err(Error::refused(format!(
+                    return Err(Failed::refused(format!(
                         "{}: slots have moved or a shard has failed over during the scan",
                         import.source
                     ))

@@ -12,7 +12,7 @@ use super::shards::{Owners, Targets, common_limits};
 use super::skip::{Misfit, key_misfit};
 use super::summary::Summary;
 use super::target::{Clock, Target};
-use super::{Error, Import, Result};
+use super::{Failed, Import, Result};
 
 struct Checker {
     limits: Limits,
@@ -57,7 +57,8 @@ impl Import {
             _ if self.skip_incompatible => (self.say)("everything else fits"),
             count => {
                 let message = format!("keys, libraries or commands that do not fit: {count}");
-                return Err(Error::found(message).hint("--skip-incompatible imports the rest"));
+                return Err(Failed::line(kvd::exit::FINDINGS, message)
+                    .hint("--skip-incompatible imports the rest"));
             }
         }
         Ok(())
@@ -65,7 +66,7 @@ impl Import {
 
     /// Warns of what would refuse the import.
     fn inspect_target(&self) -> Result<Vec<Target>> {
-        let mut targets = Targets::connect(&self.target, &self.requests)?;
+        let mut targets = Targets::connect(&self.target)?;
         for target in targets.all.iter_mut().filter(|_| !self.replace) {
             if !target.status()?.is_vacant {
                 let name = target.shard.as_deref().unwrap_or("the cluster");

@@ -12,10 +12,10 @@ use kvd_core::rdb::{ITEM_ROOM_BYTES, Value};
 
 use super::Result;
 use super::dataset::{Sink, discard, expires_by};
-use super::redis::text;
 use super::session::Batch;
 use super::skip::{Misfit, key_misfit};
 use super::summary::Summary;
+use crate::client::text;
 
 /// Where keys go.
 pub(super) trait Destination {

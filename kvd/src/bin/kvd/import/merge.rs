@@ -9,9 +9,10 @@ use kvd_core::rdb::Value;
 use kvd_core::rdb::file::Key;
 
 use super::Result;
-use super::cluster::{Shard, Slots};
+use super::cluster::Shard;
 use super::dataset::{Sink, discard, expires_by};
 use super::skip::Misfit;
+use crate::client::SlotSet;
 
 /// Stands for a database and a key's name.
 type Fingerprint = [u64; 2];
@@ -22,7 +23,7 @@ pub(super) struct Merge<'a> {
     /// The name of the source that is being read.
     source: String,
     /// The slots that it serves.
-    slots: Slots,
+    slots: SlotSet,
     /// Its keys so far, if another file follows.
     keys: Option<Vec<Fingerprint>>,
     /// The earlier files, with their sorted keys.
@@ -37,7 +38,7 @@ impl<'a> Merge<'a> {
         Merge {
             sink,
             source: String::new(),
-            slots: Slots::all(),
+            slots: SlotSet::all(),
             keys: None,
             files: Vec::new(),
             hasher: RandomState::new(),

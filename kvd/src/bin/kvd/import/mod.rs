@@ -10,7 +10,6 @@ mod cluster;
 mod control;
 mod dataset;
 mod dry_run;
-mod error;
 mod file;
 mod live;
 mod load;
@@ -37,7 +36,6 @@ use kvd::env::stopwatch;
 pub(crate) use self::cli::{ImportFlags, run};
 pub(crate) use self::control::{abort, cut_over, status};
 use self::dataset::Dataset;
-pub(crate) use self::error::Error;
 use self::load::{Destination as _, Loader};
 use self::sessions::Sessions;
 use self::shards::Targets;
@@ -45,8 +43,7 @@ use self::skip::Skipped;
 pub(crate) use self::spool_dir::spool_dir;
 use self::target::{Status, Target};
 use crate::client::{Endpoint, pause};
-
-type Result<T> = std::result::Result<T, Error>;
+use crate::{Failed, Result};
 
 /// Where the data comes from. It displays without credentials.
 pub(crate) enum Source {
@@ -72,24 +69,6 @@ impl fmt::Display for Source {
     }
 }
 
-/// What the user has asked for while the import runs.
-#[derive(Default)]
-pub(crate) struct Requests {
-    /// Stop as soon as possible.
-    pub(crate) stop: AtomicBool,
-    /// Catch up with the source and finish.
-    pub(crate) cutover: AtomicBool,
-}
-
-impl Requests {
-    fn check_stop(&self) -> Result<()> {
-        match self.stop.load(Ordering::Relaxed) {
-            true => Err(Error::interrupted()),
-            false => Ok(()),
-        }
-    }
-}
-
 /// One run of `kvd import SOURCE`.
 pub(crate) struct Import {
     /// The data.
@@ -108,8 +87,8 @@ pub(crate) struct Import {
     pub(crate) single_node: bool,
     /// Where temporary files go, if the user has chosen.
     pub(crate) spool_dir: Option<PathBuf>,
-    /// Set by other threads.
-    pub(crate) requests: Arc<Requests>,
+    /// The user has asked to catch up with the source and finish. Another thread may set it.
+    pub(crate) cutover: Arc<AtomicBool>,
     /// Prints a line.
     pub(crate) say: fn(&str),
 }
@@ -118,12 +97,12 @@ impl Import {
     /// Imports the source. With `verify`, a cluster that would be refused is only compared.
     pub(crate) fn run(&self) -> Result<()> {
         let mut dataset = Dataset::open(self)?;
-        let mut targets = Targets::connect(&self.target, &self.requests)?;
+        let mut targets = Targets::connect(&self.target)?;
         let statuses = targets.all.iter_mut().map(Target::status);
         let statuses: Vec<_> = statuses.collect::<Result<_>>()?;
         let writes = statuses.iter().all(|status| status.is_vacant)
             || self.replace
-            || self.requests.cutover.load(Ordering::Relaxed);
+            || self.cutover.load(Ordering::Relaxed);
         if self.verify && !writes {
             (self.say)(match statuses.iter().any(Status::is_running) {
                 true => {
@@ -150,7 +129,7 @@ impl Import {
     /// A replicated command or transaction may span the slots of several shards.
     fn check_source(&self, targets: &Targets) -> Result<()> {
         match (&self.source, targets.all.len()) {
-            (Source::Primary(_), count @ 2..) => Err(Error::refused(format!(
+            (Source::Primary(_), count @ 2..) => Err(Failed::refused(format!(
                 "the cluster at {} has {count} shards, and a server can be followed only into one",
                 self.target
             ))

@@ -12,8 +12,9 @@ use kvd_core::resp::Reply;
 use super::dataset::{Sink, add_library, offer_key};
 use super::merge::Merge;
 use super::skip::{Misfit, named};
-use super::{Error, Import, Result};
-use crate::client::{Client, Endpoint};
+use super::{Failed, Result};
+use crate::client::retry::check_stop;
+use crate::client::{Client, Endpoint, bytes, integer, items, text};
 use kvd::progress;
 
 /// Redis's default `repl-timeout`.
@@ -49,7 +50,7 @@ impl Redis {
     pub(super) fn connect_within(endpoint: &Endpoint, timeout: Duration) -> Result<Self> {
         let client = endpoint
             .connect(timeout)
-            .map_err(|error| Error::io(endpoint, error))?;
+            .map_err(|error| Failed::broken(endpoint, error))?;
         let mut redis = Redis {
             name: endpoint.to_string(),
             client,
@@ -119,19 +120,13 @@ impl Redis {
 
     fn check_upstream(&mut self) -> Result<()> {
         match self.upstream()? {
-            Upstream::Lost => Err(Error::stale_replica(&self.name)),
+            Upstream::Lost => Err(stale_replica(&self.name)),
             Upstream::Clients | Upstream::Primary(_) => Ok(()),
         }
     }
 
     /// Reads every key that exists throughout, some perhaps twice. A replica must have its link.
-    pub(super) fn scan(
-        &mut self,
-        import: &Import,
-        label: &str,
-        limits: Limits,
-        sink: &mut Merge<'_>,
-    ) -> Result<()> {
+    pub(super) fn scan(&mut self, label: &str, limits: Limits, sink: &mut Merge<'_>) -> Result<()> {
         self.check_upstream()?;
         if self.try_call(&["SELECT", &self.db.to_string()])?.is_error() {
             sink.note("the source refuses SELECT, so only database 0 is read".into());
@@ -149,7 +144,7 @@ impl Redis {
         let bar = progress::items(label, Some(databases.iter().map(|(_, keys)| keys).sum()));
         for (db, _) in databases {
             self.for_each_name(db, |redis, names| {
-                import.requests.check_stop()?;
+                check_stop()?;
                 bar.inc(names.len() as u64);
                 let names = Vec::from_iter(names.iter().copied().filter(|name| sink.admits(name)));
                 redis.dump(&names, limits, sink)
@@ -187,7 +182,7 @@ impl Redis {
                         .map(|keys| (db, keys)),
                 );
             } else if listed.contains(&db) {
-                return Err(Error::refused(format!(
+                return Err(Failed::refused(format!(
                     "{}: database {db} has keys, but SELECT is refused",
                     self.name
                 )));
@@ -203,7 +198,7 @@ impl Redis {
         mut visit: impl FnMut(&mut Self, &[&[u8]]) -> Result<()>,
     ) -> Result<()> {
         if !self.select(db)? {
-            return Err(Error::refused(format!(
+            return Err(Failed::refused(format!(
                 "{}: SELECT {db} is refused",
                 self.name
             )));
@@ -212,7 +207,7 @@ impl Redis {
         loop {
             let reply = self.call(&["SCAN", &cursor, "COUNT", KEYS_PER_SCAN])?;
             let [next, names] = items(&reply) else {
-                return Err(Error::io(&self.name, "unexpected reply to SCAN"));
+                return Err(Failed::broken(&self.name, "unexpected reply to SCAN"));
             };
             visit(self, &Vec::from_iter(items(names).iter().map(bytes)))?;
             cursor = text(next);
@@ -268,7 +263,7 @@ impl Redis {
                     }
                     Err(error) => {
                         let place = format_args!("{}: {}", self.name, named(key.db, name));
-                        return Err(Error::decoding(place, error));
+                        return Err(Failed::decoding(place, error));
                     }
                 }
             }
@@ -287,7 +282,7 @@ impl Redis {
     fn try_call(&mut self, args: &[&str]) -> Result<Reply> {
         self.client
             .call(args)
-            .map_err(|error| Error::io(&self.name, error))
+            .map_err(|error| Failed::broken(&self.name, error))
     }
 
     fn call(&mut self, args: &[&str]) -> Result<Reply> {
@@ -298,22 +293,22 @@ impl Redis {
     fn send(&mut self, args: &[impl AsRef<[u8]>]) -> Result<()> {
         self.client
             .send(args)
-            .map_err(|error| Error::io(&self.name, error))
+            .map_err(|error| Failed::broken(&self.name, error))
     }
 
     fn receive(&mut self) -> Result<Reply> {
         match self
             .client
             .receive()
-            .map_err(|error| Error::io(&self.name, error))?
+            .map_err(|error| Failed::broken(&self.name, error))?
         {
             error @ Reply::Error(_) => Err(self.refused(&error)),
             reply => Ok(reply),
         }
     }
 
-    fn refused(&self, error: &Reply) -> Error {
-        Error::refused(format!("{}: {}", self.name, text(error)))
+    fn refused(&self, error: &Reply) -> Failed {
+        Failed::refused(format!("{}: {}", self.name, text(error)))
     }
 }
 
@@ -336,30 +331,10 @@ pub(super) fn field<'a>(fields: &'a [(String, String)], wanted: &str) -> Option<
     found.map(|(_, value)| value.as_str())
 }
 
-/// The elements of an array; none for any other reply.
-pub(super) fn items(reply: &Reply) -> &[Reply] {
-    match reply {
-        Reply::Array(items) => items,
-        _ => &[],
-    }
-}
-
-fn bytes(reply: &Reply) -> &[u8] {
-    match reply {
-        Reply::Bulk(bytes) => bytes,
-        Reply::Simple(text) | Reply::Error(text) => text.as_bytes(),
-        _ => &[],
-    }
-}
-
-pub(super) fn text(reply: &Reply) -> String {
-    String::from_utf8_lossy(bytes(reply)).into_owned()
-}
-
-/// A number that is not negative, in either form.
-pub(super) fn integer(reply: &Reply) -> Option<u64> {
-    match reply {
-        Reply::Int(number) => u64::try_from(*number).ok(),
-        _ => text(reply).parse().ok(),
-    }
+/// The source is a replica that may lack writes of its primary.
+pub(super) fn stale_replica(source: impl std::fmt::Display) -> Failed {
+    Failed::refused(format_args!(
+        "{source} is a replica whose link to its primary is down or still syncing, so writes may be missing"
+    ))
+    .hint("wait for the link, or import from the primary; if that is lost, run REPLICAOF NO ONE on the replica")
 }

@@ -1,6 +1,5 @@
 //! The importer's session in the cluster, and its numbered steps.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use kvd::env::{Random, stopwatch};
@@ -9,7 +8,9 @@ use kvd_core::keyspace::{Db, Limits};
 
 use super::load::Destination;
 use super::target::{Status, Target};
-use super::{Error, Import, Requests, Result};
+use super::{Failed, Import, Result};
+use crate::client::Cause;
+use crate::client::retry::check_stop;
 
 /// A batch is full at this size. With a key and one more item it still fits a log entry.
 const BATCH_BYTES: usize = 512 << 10;
@@ -59,7 +60,6 @@ pub(super) struct Session {
     pub(super) target: Target,
     /// The committed position in a followed source, or empty.
     pub(super) position: String,
-    requests: Arc<Requests>,
     source: String,
     token: String,
     /// Counts the imports that the cluster has begun.
@@ -75,7 +75,6 @@ impl Session {
         Session {
             target,
             position: String::new(),
-            requests: import.requests.clone(),
             source: source_name(import),
             token: String::new(),
             number: status.number + 1,
@@ -100,10 +99,6 @@ impl Session {
         Ok(())
     }
 
-    pub(super) fn check_stop(&self) -> Result<()> {
-        self.requests.check_stop()
-    }
-
     pub(super) fn stage(&mut self) -> Result<()> {
         self.step("STAGE", None, &Batch::default())
     }
@@ -111,7 +106,7 @@ impl Session {
     /// Makes the loaded keys visible.
     pub(super) fn publish(&mut self, position: &str, libraries: &Batch) -> Result<()> {
         self.target.settle(0)?;
-        self.requests.check_stop()?;
+        check_stop()?;
         self.publish_loaded(position, libraries)
     }
 
@@ -139,7 +134,7 @@ impl Session {
         let status = self.target.status()?;
         match self.owns(&status) {
             true => Ok(status.wants_cutover),
-            false => Err(Error::refused("the import was aborted or taken over")),
+            false => Err(Failed::refused("the import was aborted or taken over")),
         }
     }
 
@@ -164,8 +159,8 @@ impl Session {
     }
 
     /// Ends the import unless it can be resumed, and tells the user what is left.
-    pub(super) fn fail(&mut self, error: Error) -> Error {
-        self.target.forget();
+    pub(super) fn fail(&mut self, error: Failed) -> Failed {
+        self.target.cluster.forget();
         match self.clean_up() {
             Ok(None) => error,
             Ok(Some(hint)) => error.hint(hint),
@@ -177,10 +172,10 @@ impl Session {
 
     /// Ends the import, if it is still this process's.
     pub(super) fn give_up(&mut self) -> Result<()> {
-        self.target.forget();
+        self.target.cluster.forget();
         let ended = self.target.call(&["IMPORT", "END", &self.token, "FAILED"]);
         match ended {
-            Err(error) if !error.message.ends_with("aborted or taken over") => Err(error),
+            Err(error) if error.cause != Cause::TakenOver => Err(error),
             _ => Ok(()),
         }
     }
@@ -218,9 +213,10 @@ impl Session {
             .bytes
             .chunks(self.target.limits.value_bytes_max as usize);
         self.target
+            .cluster
             .send(&Vec::from_iter(words.map(str::as_bytes).chain(records)));
         let Some(position) = position else {
-            self.requests.check_stop()?;
+            check_stop()?;
             return self.target.settle(BATCHES_IN_FLIGHT);
         };
         self.target.settle(0)?;

@@ -5,15 +5,15 @@
 
 use std::time::Duration;
 
-use kvd::env::stopwatch;
 use kvd_core::keyspace::Limits;
 
 use super::load::Destination;
 use super::session::{Batch, Session, source_name};
 use super::shards::{Owners, Targets, common_limits};
 use super::target::{Status, Target};
-use super::{Error, Import, Result, Source};
-use crate::client::pause;
+use super::{Failed, Import, Result, Source};
+use crate::client::Cause;
+use crate::client::retry::{check_stop, retry};
 use crate::shard::reservation::Reservation;
 
 /// The position of a shard that has published, which shows what a killed importer has left.
@@ -73,7 +73,7 @@ impl Sessions {
         }
         // This also waits for the last keys. A new shard would lack the libraries.
         Owners::ask(self.all.iter_mut().map(|session| &mut session.target))?;
-        self.all[0].check_stop()?;
+        check_stop()?;
         for session in &mut self.all {
             session.publish_loaded(PUBLISHED, libraries)?;
         }
@@ -81,7 +81,7 @@ impl Sessions {
     }
 
     /// Ends the import on every shard, and tells the user what is left.
-    pub(super) fn fail(&mut self, error: Error) -> Error {
+    pub(super) fn fail(&mut self, error: Failed) -> Failed {
         fail(&mut self.all, error)
     }
 }
@@ -99,13 +99,13 @@ fn option_for(import: &Import, target: &Target, status: &Status) -> Result<Optio
                 "an import of {} is in progress at {}{on_shard}",
                 status.source, import.target
             );
-            Err(Error::refused(message).hint("if its process has died, run `kvd import --abort`"))
+            Err(Failed::refused(message).hint("if its process has died, run `kvd import --abort`"))
         }
         false if import.replace => Ok(Some("REPLACE")),
         false if status.is_vacant => Ok(None),
         false => {
             let message = format!("the cluster at {} has data{on_shard}", import.target);
-            Err(Error::refused(message).hint(
+            Err(Failed::refused(message).hint(
                 "an import cannot add to it, and --replace erases all of its keys and functions, \
                  also those of an earlier import; the shards of a Redis Cluster go in one \
                  command: `kvd import a.rdb b.rdb c.rdb`, or the URL of any node",
@@ -115,19 +115,16 @@ fn option_for(import: &Import, target: &Target, status: &Status) -> Result<Optio
 }
 
 fn begin(session: &mut Session, option: Option<&str>) -> Result<()> {
-    let deadline = stopwatch() + CLEAN_UP_TIME;
-    loop {
-        match session.begin(option) {
-            Err(error) if error.message.ends_with("being moved") && stopwatch() < deadline => {
-                session.check_stop()?;
-                pause(CLEAN_UP_TIME / 100);
-            }
-            begun => return begun,
-        }
-    }
+    retry(CLEAN_UP_TIME, || {
+        session.begin(option).map_err(|mut failed| {
+            // The target has been patient with any other cause.
+            failed.is_transient = failed.cause == Cause::SlotsMoving;
+            failed
+        })
+    })
 }
 
-fn fail(sessions: &mut [Session], error: Error) -> Error {
+fn fail(sessions: &mut [Session], error: Failed) -> Failed {
     if sessions.iter().all(|it| it.target.shard.is_none()) {
         return sessions[0].fail(error);
     }
@@ -158,14 +155,14 @@ fn fail(sessions: &mut [Session], error: Error) -> Error {
             let groups = groups.iter().filter(|(_, names)| !names.is_empty());
             let groups = groups.map(|(which, names)| format!("the {which} keys on {names}"));
             let groups = Vec::from_iter(groups).join(", and ");
-            error.hint(&format!(
+            error.hint(format!(
                 "the cluster has {groups}: repeat the command with --replace"
             ))
         }
     };
     match &*names(&|n, _| !ended[n]) {
         "" => error,
-        open => error.hint(&format!(
+        open => error.hint(format!(
             "{open} may refuse writes until you run `kvd import --abort`"
         )),
     }

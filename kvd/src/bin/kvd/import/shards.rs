@@ -1,12 +1,10 @@
 //! The shards of the cluster that is imported into. A cluster without shards counts as one.
 
-use std::sync::Arc;
-
 use kvd_core::keyspace::{Limits, SlotRange, slot};
 use kvd_core::shards::show_ranges;
 
 use super::target::Target;
-use super::{Error, Requests, Result};
+use super::{Failed, Result};
 use crate::client::Endpoint;
 use crate::client::shards::{Layout, Shard, owners, parse_status, ranges};
 
@@ -32,19 +30,19 @@ pub(super) struct Reached {
 }
 
 /// Tries every shard. A fenced node stands only for its own cluster.
-pub(super) fn connect_each(node: &Endpoint, requests: &Arc<Requests>) -> Result<Reached> {
-    let layout = Layout::of(node)
-        .map_err(|error| Error::io(node, error).hint("--addr names a node of the kvd cluster"))?;
+pub(super) fn connect_each(node: &Endpoint) -> Result<Reached> {
+    let layout = Layout::of(node).map_err(|error| {
+        Failed::broken(node, error).hint("--addr names a node of the kvd cluster")
+    })?;
     let (shards, fenced) = match layout {
         Layout::Sharded(shards) if shards.fenced.is_none() => (shards.all, None),
         Layout::Sharded(shards) => (Vec::new(), shards.fenced),
         Layout::Whole | Layout::Unknown => (Vec::new(), None),
     };
-    let of_shard = |shard| Target::of_shard(shard, requests.clone());
     Ok(Reached {
         targets: match shards.is_empty() {
-            true => vec![Ok(Target::connect(node, requests.clone())?)],
-            false => shards.iter().map(of_shard).collect(),
+            true => vec![Ok(Target::connect(node)?)],
+            false => shards.iter().map(Target::of_shard).collect(),
         },
         shards,
         fenced,
@@ -53,10 +51,10 @@ pub(super) fn connect_each(node: &Endpoint, requests: &Arc<Requests>) -> Result<
 
 impl Targets {
     /// Fails unless every shard is up.
-    pub(super) fn connect(node: &Endpoint, requests: &Arc<Requests>) -> Result<Self> {
-        let reached = connect_each(node, requests)?;
+    pub(super) fn connect(node: &Endpoint) -> Result<Self> {
+        let reached = connect_each(node)?;
         if let Some(reason) = reached.fenced {
-            return Err(Error::refused(format!("{node}: {reason}")));
+            return Err(Failed::refused(format!("{node}: {reason}")));
         }
         Ok(Targets {
             all: reached.targets.into_iter().collect::<Result<_>>()?,
@@ -85,7 +83,7 @@ impl Owners {
                 .filter(|it| it.own == name && it.fenced.is_none() && it.shards.len() == count);
             let own = status.and_then(|it| it.shards.into_iter().find(|it| it.name == name));
             let Some(own) = own else {
-                return Err(Error::refused(
+                return Err(Failed::refused(
                     "a shard has been added, removed or replaced meanwhile",
                 )
                 .hint("repeat the command"));
@@ -93,7 +91,7 @@ impl Owners {
             lost.extend(ranges(&own.lost_slots));
             claims.push(ranges(&[own.slots, own.lost_slots].concat()));
         }
-        let moving = |reason| Error::refused(reason).hint("repeat the command afterwards");
+        let moving = |reason| Failed::refused(reason).hint("repeat the command afterwards");
         Ok(Owners {
             of_slot: owners(&claims).map_err(moving)?,
             lost,
@@ -111,6 +109,6 @@ impl Owners {
             return Ok(());
         }
         let message = format!("no shard serves the lost slots {}", show_ranges(&self.lost));
-        Err(Error::refused(message).hint("`kvd shard claim` serves them again"))
+        Err(Failed::refused(message).hint("`kvd shard claim` serves them again"))
     }
 }

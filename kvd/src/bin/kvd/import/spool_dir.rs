@@ -4,7 +4,7 @@ use std::env;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use super::{Error, Import, Result};
+use super::{Failed, Import, Result};
 
 impl Import {
     /// A writable directory.
@@ -41,8 +41,8 @@ fn first_writable(dirs: impl IntoIterator<Item = PathBuf>) -> Result<PathBuf> {
     Err(spool_failed(problems.join(", ")))
 }
 
-pub(super) fn spool_failed(error: impl fmt::Display) -> Error {
-    Error::io("cannot spool the source's data", error)
+pub(super) fn spool_failed(error: impl fmt::Display) -> Failed {
+    Failed::broken("cannot spool the source's data", error)
         .hint("choose another directory with --spool-dir")
 }
 

@@ -1,43 +1,19 @@
-//! The connection to the cluster, or to one shard. It follows redirects and failovers, and resends every unanswered
-//! request, so all requests must be idempotent.
-
-use std::collections::VecDeque;
-use std::io;
-use std::sync::Arc;
-use std::time::Duration;
+//! The cluster that is imported into, or one shard. Every unanswered request is sent again after a
+//! failover, so all requests must be idempotent.
 
 use kvd::env::stopwatch;
-use kvd_core::address;
+use kvd::exit;
 use kvd_core::keyspace::{KEY_BYTES_MAX, Limits};
 use kvd_core::level::FEATURE_LEVEL;
 use kvd_core::resp::Reply;
 
-use super::redis::{integer, items, text};
-use super::{Error, Requests, Result};
+use super::{Failed, Result};
+use crate::client::retry::{COPY_PATIENCE, retry};
 use crate::client::shards::Shard;
-use crate::client::{Client, Endpoint, pause};
-
-/// Longer than a node waits for a leader and then for a majority.
-const REPLY_TIME: Duration = Duration::from_secs(20);
-
-/// How long one request is retried.
-const RETRY_TIME: Duration = Duration::from_secs(60);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// The errors after which a later attempt or another member may succeed.
-const TRANSIENT: [&str; 8] = [
-    "BUSY",
-    "CLUSTERDOWN",
-    "LOADING",
-    "MASTERDOWN",
-    "MOVED",
-    "NOCLUSTER",
-    "TIMEOUT",
-    "UNKNOWN",
-];
+use crate::client::{Cluster, Endpoint, REPLY_TIME, integer, items, text};
 
 pub(super) struct Target {
-    endpoint: Endpoint,
+    pub(super) cluster: Cluster,
     /// Its name, if the cluster has shards.
     pub(super) shard: Option<String>,
     pub(super) limits: Limits,
@@ -46,14 +22,6 @@ pub(super) struct Target {
     pub(super) clock: Clock,
     /// It presents itself as a Redis Cluster.
     pub(super) is_cluster: bool,
-    /// Applies to later connections.
-    pub(super) reply_time: Duration,
-    requests: Arc<Requests>,
-    /// The members' addresses. The first is in use.
-    members: VecDeque<String>,
-    /// The connection, and how many of `unanswered` it has been given.
-    link: Option<(Client, usize)>,
-    unanswered: VecDeque<Vec<Vec<u8>>>,
 }
 
 /// The cluster's time. A wrong clock on the importer's machine must not expire keys.
@@ -93,12 +61,12 @@ impl Status {
 
 impl Target {
     /// Learns the cluster's limits, level, time and members. A node that is unreachable now is not retried.
-    pub(super) fn connect(endpoint: &Endpoint, requests: Arc<Requests>) -> Result<Self> {
+    pub(super) fn connect(endpoint: &Endpoint) -> Result<Self> {
         let failed =
-            |error| Error::io(endpoint, error).hint("--addr names a node of the kvd cluster");
+            |error| Failed::broken(endpoint, error).hint("--addr names a node of the kvd cluster");
         let mut client = endpoint.connect(REPLY_TIME).map_err(failed)?;
         let mut ask = |args: &[&str]| match client.call(args).map_err(failed)? {
-            Reply::Error(text) => Err(Error::refused(format!("{endpoint}: {text}"))),
+            Reply::Error(text) => Err(Failed::refused(format!("{endpoint}: {text}"))),
             reply => Ok(reply),
         };
         let (limit, time) = (ask(&["CONFIG", "GET", "max-entry-bytes"])?, ask(&["TIME"])?);
@@ -107,7 +75,7 @@ impl Target {
             (number(&limit, 1), number(&time, 0), number(&time, 1))
         else {
             return Err(
-                Error::refused(format!("{endpoint} is not a kvd node that can import"))
+                Failed::refused(format!("{endpoint} is not a kvd node that can import"))
                     .hint("--addr names a node of the kvd cluster"),
             );
         };
@@ -116,12 +84,8 @@ impl Target {
         let level = ask(&["INFO", "raft"])
             .ok()
             .and_then(|info| feature_level(&info));
-        // This makes the node redirect the connection, which is therefore not used again.
-        let slots = ask(&["CLUSTER", "SLOTS"]);
-        let mut members = slots.as_ref().map_or(VecDeque::new(), members);
-        members.push_front(endpoint.addr().to_owned());
+        let mut cluster = Cluster::new(endpoint, &[]);
         Ok(Target {
-            endpoint: endpoint.clone(),
             shard: None,
             limits: Limits {
                 key_bytes_max: limit.min(KEY_BYTES_MAX as u64),
@@ -129,23 +93,20 @@ impl Target {
             },
             level: level.unwrap_or(FEATURE_LEVEL),
             clock,
-            is_cluster: slots.is_ok(),
-            reply_time: REPLY_TIME,
-            requests,
-            members,
-            link: None,
-            unanswered: VecDeque::new(),
+            is_cluster: cluster.discover(),
+            cluster,
         })
     }
 
     /// The same for one shard, whose members are known.
-    pub(super) fn of_shard(shard: &Shard, requests: Arc<Requests>) -> Result<Self> {
-        let member = shard.member().map_err(Error::unreachable)?;
-        let target = Target::connect(member, requests).map_err(|error| error.at(shard.name()))?;
-        let members = [member].into_iter().chain(&shard.members);
+    pub(super) fn of_shard(shard: &Shard) -> Result<Self> {
+        let member = shard
+            .member()
+            .map_err(|error| Failed::line(exit::IO, error))?;
+        let target = Target::connect(member).map_err(|error| error.at(shard.name()))?;
         Ok(Target {
             shard: Some(shard.name().to_owned()),
-            members: members.map(|member| member.addr().to_owned()).collect(),
+            cluster: Cluster::new(member, &shard.members),
             ..target
         })
     }
@@ -157,7 +118,7 @@ impl Target {
 
     /// The member that is in use.
     pub(super) fn member(&self) -> Endpoint {
-        self.endpoint.at(&self.members[0])
+        self.cluster.member().clone()
     }
 
     pub(super) fn status(&mut self) -> Result<Status> {
@@ -182,94 +143,25 @@ impl Target {
     /// Sends a request after all earlier ones have succeeded. An error reply is an error.
     pub(super) fn call(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Reply> {
         self.settle(0)?;
-        self.send(args);
+        self.cluster.send(args);
         self.receive()
-    }
-
-    /// Sends a request whose reply [`Self::settle`] checks.
-    pub(super) fn send(&mut self, args: &[impl AsRef<[u8]>]) {
-        self.unanswered
-            .push_back(args.iter().map(|arg| arg.as_ref().to_vec()).collect());
-        if self.link.is_some() && self.transmit().is_err() {
-            self.link = None;
-        }
     }
 
     /// Waits until at most `count` requests are unanswered.
     pub(super) fn settle(&mut self, count: usize) -> Result<()> {
-        while self.unanswered.len() > count {
+        while self.cluster.unanswered() > count {
             self.receive()?;
         }
         Ok(())
     }
 
-    /// Gives up the unanswered requests. They may still take effect.
-    pub(super) fn forget(&mut self) {
-        self.link = None;
-        self.unanswered.clear();
-    }
-
     fn receive(&mut self) -> Result<Reply> {
-        let deadline = stopwatch() + RETRY_TIME;
-        loop {
-            let problem = match self.transmit().and_then(Client::receive) {
-                Ok(reply)
-                    if reply
-                        .error_prefix()
-                        .is_some_and(|prefix| TRANSIENT.contains(&prefix)) =>
-                {
-                    text(&reply)
-                }
-                Ok(reply) => return self.answered(reply),
-                Err(error) => error.to_string(),
-            };
-            self.requests.check_stop()?;
-            if stopwatch() > deadline {
-                return Err(Error::io(self.prefix() + &self.members[0], problem));
-            }
-            self.link = None;
-            self.members.rotate_left(1);
-            if let Some(leader) = redirection(&problem) {
-                self.members.retain(|member| *member != leader);
-                self.members.push_front(leader);
-            }
-            pause(RETRY_PAUSE);
-        }
-    }
-
-    fn answered(&mut self, reply: Reply) -> Result<Reply> {
-        self.unanswered.pop_front();
-        if let Some((_, sent)) = &mut self.link {
-            *sent -= 1;
-        }
-        match reply {
-            Reply::Error(text) => Err(Error::refused(format!(
-                "{}{}: {}",
-                self.prefix(),
-                self.members[0],
-                text.trim_start_matches("ERR ")
-            ))),
-            reply => Ok(reply),
-        }
-    }
-
-    /// Connects if necessary, and writes the requests that this connection has not had.
-    fn transmit(&mut self) -> io::Result<&mut Client> {
-        let (client, sent) = match &mut self.link {
-            Some(link) => link,
-            none => none.insert((
-                self.endpoint
-                    .at(&self.members[0])
-                    .connect(self.reply_time)?,
-                0,
-            )),
-        };
-        for args in self.unanswered.range(*sent..) {
-            client.send(args)?;
-        }
-        *sent = self.unanswered.len();
-        client.flush()?;
-        Ok(client)
+        retry(COPY_PATIENCE, || {
+            self.cluster.receive().map_err(|mut failed| {
+                failed.message = failed.message.trim_start_matches("ERR ").to_owned();
+                failed.at(self.prefix() + self.cluster.member().addr())
+            })
+        })
     }
 }
 
@@ -277,23 +169,4 @@ fn feature_level(info: &Reply) -> Option<u16> {
     let info = text(info);
     let (_, rest) = info.split_once("raft_feature_level:")?;
     rest.lines().next()?.parse().ok()
-}
-
-/// The addresses in a reply of CLUSTER SLOTS.
-fn members(slots: &Reply) -> VecDeque<String> {
-    let address = |node| match items(node) {
-        [host, port, ..] => Some(address::join(&text(host), integer(port)?)),
-        _ => None,
-    };
-    items(slots)
-        .iter()
-        .flat_map(items)
-        .filter_map(address)
-        .collect()
-}
-
-fn redirection(error: &str) -> Option<String> {
-    let (_slot, addr) = error.strip_prefix("MOVED ")?.split_once(' ')?;
-    let (host, port) = address::split_port(addr)?;
-    Some(address::join(host, port))
 }

@@ -6,11 +6,11 @@ use kvd_core::rdb::quoted;
 use kvd_core::resp::number;
 
 use super::load::Libraries;
-use super::redis::text;
 use super::rewrite::rewrite;
 use super::session::Batch;
 use super::skip::Skipped;
-use super::{Error, Result};
+use super::{Failed, Result};
+use crate::client::text;
 
 pub(super) struct Translator {
     pub(super) limits: Limits,
@@ -36,7 +36,7 @@ impl Translator {
             (b"SELECT", [db]) => {
                 let number = number::parse_int(db).and_then(|db| db.try_into().ok());
                 self.db = number
-                    .ok_or_else(|| Error::refused(format!("{} is no database", quoted(db))))?;
+                    .ok_or_else(|| Failed::refused(format!("{} is no database", quoted(db))))?;
             }
             (b"FUNCTION", [verb, .., code]) if is(verb, b"LOAD") => {
                 self.libraries(&[code.to_vec()], skipped, batch)
@@ -46,13 +46,13 @@ impl Translator {
                     self.add(&[b"FUNCTION", b"FLUSH"], skipped, batch)?;
                 }
                 let codes = decode_libraries(payload, self.limits.value_bytes_max)
-                    .map_err(|error| Error::refused(text(&error)))?;
+                    .map_err(|error| Failed::refused(text(&error)))?;
                 self.libraries(&codes, skipped, batch);
             }
             // Valkey's marks around an atomic slot migration.
             (b"CLUSTER", [verb, ..]) if is(verb, b"SYNCSLOTS") => {}
             (b"EVAL" | b"EVALSHA" | b"FCALL", _) => {
-                return Err(Error::refused(format!(
+                return Err(Failed::refused(format!(
                     "{}: the source has logged a script instead of its effects",
                     quoted(&name)
                 ))

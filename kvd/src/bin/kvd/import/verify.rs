@@ -10,15 +10,15 @@ use kvd_core::rdb;
 use kvd_core::rdb::Value;
 use kvd_core::rdb::file::Key;
 
-use super::cluster::Slots;
 use super::dataset::{Dataset, Sink, discard, expires_by};
 use super::load::Libraries;
-use super::redis::{Redis, integer, items, text};
+use super::redis::Redis;
 use super::shards::{Owners, Targets, common_limits};
 use super::skip::{Misfit, Skipped, key_misfit, library_named, named};
 use super::target::Target;
-use super::{Error, Import, Result};
-use crate::client::Endpoint;
+use super::{Failed, Import, Result};
+use crate::client::retry::check_stop;
+use crate::client::{Endpoint, SlotSet, integer, items, text};
 
 /// The sides are read at different moments, so what expires this soon may be missing from either.
 const HORIZON_MS: u64 = 10_000;
@@ -64,9 +64,9 @@ pub(super) fn run(
     skipped: &Skipped,
     heartbeat: &mut dyn FnMut() -> Result<()>,
 ) -> Result<()> {
-    let mut targets = Targets::connect(member, &import.requests)?.all;
+    let mut targets = Targets::connect(member)?.all;
     for target in &mut targets {
-        target.reply_time = DIGEST_TIME;
+        target.cluster.reply_time = DIGEST_TIME;
     }
     let is_relative = match source {
         Dataset::Servers(topology) => {
@@ -98,7 +98,7 @@ pub(super) fn run(
     verifier.compare_batch()?;
     verifier.find_surplus(source)?;
     if Owners::ask(verifier.targets.iter_mut())? != verifier.owners {
-        let error = Error::refused("slots have moved during the comparison, so it is void");
+        let error = Failed::refused("slots have moved during the comparison, so it is void");
         return Err(error.hint("repeat the command without --replace, which only compares"));
     }
     let Verifier {
@@ -108,9 +108,10 @@ pub(super) fn run(
         ..
     } = verifier;
     if differences > 0 {
-        return Err(Error::found(format!(
-            "keys compared: {compared}, differences: {differences}"
-        )));
+        return Err(Failed::line(
+            kvd::exit::FINDINGS,
+            format!("keys compared: {compared}, differences: {differences}"),
+        ));
     }
     let skipped = match left_out {
         0 => String::new(),
@@ -257,7 +258,7 @@ impl Verifier<'_> {
     }
 
     fn report_surplus(&mut self, db: u64, names: &[&[u8]]) -> Result<()> {
-        self.import.requests.check_stop()?;
+        check_stop()?;
         self.horizon_ms = self.now_ms() + HORIZON_MS;
         for stored in self.stored(db, names)? {
             self.compare(&(stored.0.clone(), None), &stored);
@@ -268,7 +269,7 @@ impl Verifier<'_> {
 
 /// Those of these keys that the shard of their slot does not have.
 fn absent<'k>(
-    shards: &mut [(&Slots, Redis)],
+    shards: &mut [(&SlotSet, Redis)],
     db: u64,
     names: &[&'k [u8]],
 ) -> Result<Vec<&'k [u8]>> {

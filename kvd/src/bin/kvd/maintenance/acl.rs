@@ -66,7 +66,7 @@ pub(crate) fn acl(AclCommand::Import(flags): &AclCommand) -> Result<(), Failed> 
     }
     let node = Remote::connect(&flags.connect, REPLY_TIME)?;
     let layout = Layout::of(&node.endpoint);
-    match layout.map_err(|error| connection_failed(&node.endpoint, &error))? {
+    match layout.map_err(|error| connection_failed(&node.endpoint, error))? {
         Layout::Sharded(shards) if shards.fenced.is_none() => {
             return import_on_each(&shards.all, &users);
         }

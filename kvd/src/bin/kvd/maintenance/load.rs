@@ -8,16 +8,15 @@ use std::os::unix::ffi::OsStrExt as _;
 use kvd::env::{Clock as _, SystemClock};
 use kvd::offline::archive::Rebuilt;
 use kvd::{exit, progress};
-use kvd_core::keyspace::{DATABASES, Failure, Kind, RecordMeta, SlotSet, View, slot};
+use kvd_core::keyspace::{DATABASES, Failure, Kind, RecordMeta, View};
 use kvd_core::rdb;
 use kvd_core::resp::{Reply, glob};
-use kvd_core::shards::parse_ranges;
 
 use super::remote::Remote;
-use super::router::{Router, TIMEOUT, is_unserved};
 use super::scratch::ScratchFlags;
 use crate::Failed;
-use crate::client::ConnectFlags;
+use crate::client::retry::COPY_PATIENCE;
+use crate::client::{Answer, Cause, Cluster, ConnectFlags, SlotSet};
 use crate::output::{printable, say};
 
 /// A pipeline ends after this many keys or bytes, so that other clients' writes do not wait long.
@@ -61,7 +60,7 @@ struct Key {
 struct Loader<'a> {
     flags: &'a LoadFlags,
     source: &'a Rebuilt,
-    router: Router,
+    cluster: Cluster,
     /// The longest value that the cluster accepts, as far as it tells.
     value_bytes_max: usize,
     db: u8,
@@ -76,8 +75,9 @@ struct Loader<'a> {
 }
 
 fn slots(text: &str) -> Result<SlotSet, &'static str> {
-    let ranges = parse_ranges(text).filter(|ranges| !ranges.is_empty());
-    (ranges.map(SlotSet::of)).ok_or("expected slots from 0 to 16383, or ranges of them: 0-99,5000")
+    text.parse().or(Err(
+        "expected slots from 0 to 16383, or ranges of them: 0-99,5000",
+    ))
 }
 
 fn unreadable(failure: Failure) -> Failed {
@@ -94,15 +94,10 @@ impl LoadFlags {
         fill: impl FnOnce(&mut Rebuilt) -> Result<(), Failed>,
     ) -> Result<(), Failed> {
         // A wrong address or password shows before the long part.
-        let mut probe = Remote::connect(&self.connect, TIMEOUT)?;
-        match probe.call(&["EXISTS", ""])? {
-            refusal if refusal.error_prefix() == Some("NOAUTH") => {
-                return Err(probe.refused(&refusal));
-            }
-            // A restored copy of a shard, or a shard that has been replaced.
-            ref refusal @ Reply::Error(ref text) if text.contains("replace") => {
-                return Err(probe.refused(refusal));
-            }
+        let mut probe = Remote::connect(&self.connect, COPY_PATIENCE)?;
+        let reply = probe.call(&["EXISTS", ""])?;
+        match Cause::of(&reply) {
+            Some(Cause::Login | Cause::Fenced) => return Err(probe.refused(&reply)),
             _ if probe.endpoint.database().is_some_and(|db| db > 0) => {
                 let text = "keys keep their database; remove the number from the URL, or use --db";
                 return Err(Failed::new(exit::USAGE, text));
@@ -116,6 +111,9 @@ impl LoadFlags {
             _ => None,
         };
         let value_bytes_max = value_bytes_max.unwrap_or(VALUE_BYTES_MAX);
+        let mut cluster = Cluster::new(&probe.endpoint, &[]);
+        cluster.reply_time = COPY_PATIENCE;
+        cluster.discover();
         let mut folder = None;
         let mut source = self.scratch.create(&mut folder)?;
         fill(&mut source)?;
@@ -126,7 +124,7 @@ impl LoadFlags {
             flags: self,
             source: &source,
             value_bytes_max,
-            router: Router::new(probe.endpoint),
+            cluster,
             db: 0,
             batch: Vec::new(),
             batch_bytes: 0,
@@ -155,14 +153,11 @@ impl LoadFlags {
 
     fn selects(&self, key: &[u8]) -> bool {
         let mut patterns = self.patterns.iter().map(|pattern| pattern.as_bytes());
-        (self.slots.is_empty() || self.slots.iter().any(|slots| slots.contains(slot(key))))
+        (self.slots.is_empty() || self.slots.iter().any(|slots| slots.has_key(key)))
             && (self.patterns.is_empty() || patterns.any(|it| glob::matches(it, key, false)))
     }
 
-    fn request<'k>(&self, key: &'k Key) -> Vec<&'k [u8]> {
-        if self.dry_run {
-            return vec![b"EXISTS", &key.name];
-        }
+    fn restore<'k>(&self, key: &'k Key) -> Vec<&'k [u8]> {
         let expiry = key.expires_at_ms.as_bytes();
         let mut args = vec![b"RESTORE", &key.name[..], expiry, &key.value, b"ABSTTL"];
         args.extend(self.replace.then_some(&b"REPLACE"[..]));
@@ -255,16 +250,42 @@ impl Loader<'_> {
         if keys.is_empty() {
             return Ok(());
         }
-        let requests = Vec::from_iter(keys.iter().map(|key| self.flags.request(key)));
-        for (key, reply) in keys.iter().zip(self.router.run(self.db, &requests)?) {
-            match (&reply, reply.error_prefix()) {
-                (Reply::Int(1), _) | (_, Some("BUSYKEY")) => self.existing += 1,
-                _ if is_unserved(&reply) => self.unserved += 1,
-                (Reply::Error(text), _) => self.fail(&key.name, text),
+        let exists = Vec::from_iter(keys.iter().map(|key| vec![b"EXISTS", &key.name[..]]));
+        // A RESTORE that is sent again after a failover may find its own key. So only an earlier
+        // look shows whether that key existed.
+        let mut before = Vec::new();
+        if !self.flags.dry_run && !self.flags.replace {
+            before = match self.call_each(&exists) {
+                Err(failed) if failed.cause == Cause::Forbidden => Vec::new(),
+                answers => answers?,
+            };
+        }
+        let requests = match self.flags.dry_run {
+            true => exists,
+            false => keys.iter().map(|key| self.flags.restore(key)).collect(),
+        };
+        for (n, answer) in self.call_each(&requests)?.iter().enumerate() {
+            let existed = before.get(n).is_some_and(|it| it.reply == Reply::Int(1));
+            match (&answer.reply, Cause::of(&answer.reply)) {
+                (_, Some(Cause::KeyExists)) if answer.is_repeat && !existed => self.added += 1,
+                (Reply::Int(1), _) | (_, Some(Cause::KeyExists)) => self.existing += 1,
+                (_, Some(Cause::Unserved)) => self.unserved += 1,
+                (Reply::Error(text), _) => self.fail(&keys[n].name, text),
                 _ => self.added += 1,
             }
         }
         Ok(())
+    }
+
+    fn call_each(&mut self, requests: &[Vec<&[u8]>]) -> Result<Vec<Answer>, Failed> {
+        let answers = self.cluster.call_each(self.db, requests);
+        answers.map_err(|failed| match failed.at(self.cluster.member()) {
+            last if last.is_transient => Failed::new(
+                exit::IO,
+                format!("no node has accepted a key for {COPY_PATIENCE:?}; {last}"),
+            ),
+            failed => failed,
+        })
     }
 
     fn report(&self) {

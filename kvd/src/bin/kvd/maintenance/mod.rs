@@ -8,7 +8,6 @@ mod load;
 mod log;
 mod member;
 mod remote;
-mod router;
 mod save;
 mod scratch;
 

@@ -7,7 +7,7 @@ use kvd::exit;
 use kvd_core::resp::Reply;
 
 use crate::Failed;
-use crate::client::{Client, ConnectFlags, Endpoint};
+use crate::client::{Client, ConnectFlags, Endpoint, disconnected};
 
 /// A node that does not answer HELLO, which every user may send, in this time is hung.
 const GREETING_TIME: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ impl Remote {
             .connect(GREETING_TIME)
             .and_then(|mut probe| probe.call(&["HELLO"]))
             .and_then(|_| endpoint.connect(timeout))
-            .map_err(|error| connection_failed(&endpoint, &error))?;
+            .map_err(|error| connection_failed(&endpoint, error))?;
         Ok(Remote { endpoint, client })
     }
 
@@ -40,19 +40,7 @@ impl Remote {
     pub(super) fn call(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Reply, Failed> {
         self.client
             .call(args)
-            .map_err(|error| connection_failed(&self.endpoint, &error))
-    }
-
-    /// Queues a command of a pipeline.
-    pub(super) fn send(&mut self, args: &[impl AsRef<[u8]>]) -> Result<(), Failed> {
-        let sent = self.client.send(args);
-        sent.map_err(|error| connection_failed(&self.endpoint, &error))
-    }
-
-    /// The next reply of a pipeline.
-    pub(super) fn receive(&mut self) -> Result<Reply, Failed> {
-        let reply = self.client.receive();
-        reply.map_err(|error| connection_failed(&self.endpoint, &error))
+            .map_err(|error| connection_failed(&self.endpoint, error))
     }
 
     /// The failure for an error reply, or for a reply of the wrong type.
@@ -67,10 +55,6 @@ impl Remote {
     }
 }
 
-pub(super) fn connection_failed(endpoint: &Endpoint, error: &io::Error) -> Failed {
-    let code = match error.kind() {
-        io::ErrorKind::PermissionDenied => exit::CONFIG,
-        _ => exit::IO,
-    };
-    Failed::new(code, format!("{endpoint}: {error}"))
+pub(super) fn connection_failed(endpoint: &Endpoint, error: io::Error) -> Failed {
+    disconnected(error).at(endpoint)
 }

@@ -6,16 +6,15 @@ use std::net::{Shutdown, TcpStream, ToSocketAddrs as _};
 use kvd::exit;
 use kvd::metrics::shards::{ShardStatus, ShardsStatus};
 
-use super::PaceFlags;
-use super::error::{Error, GRACE, PATIENCE, Result, catch_signals, retry};
 use super::goal::Goal;
-use super::link::{Link, PING_TIME, host_and_port, text};
+use super::link::{Link, host_and_port, text};
 use super::mover::Mover;
 use super::shards::Shards;
-use super::slots::Slots;
-use crate::Failed;
-use crate::client::Endpoint;
+use super::{GRACE, PATIENCE, PaceFlags};
+use crate::client::retry::{catch_signals, retry};
+use crate::client::{Cause, Endpoint, PING_TIME, SlotSet};
 use crate::output::{self, printable, say};
+use crate::{Failed, Result};
 
 const WHAT_CHANGES: &str = "\
 This cluster has no shards yet. With a second one, this changes for its clients at once:
@@ -49,7 +48,7 @@ pub(super) fn add(seed: &Endpoint, flags: &AddFlags, is_dry: bool, is_confirmed:
     retry(GRACE, || {
         shards.refresh()?;
         match flags.rebalance {
-            true => balance.plan(&shards, &Slots::default()).map(drop),
+            true => balance.plan(&shards, &SlotSet::default()).map(drop),
             false => Ok(()),
         }
     })?;
@@ -63,7 +62,7 @@ pub(super) fn add(seed: &Endpoint, flags: &AddFlags, is_dry: bool, is_confirmed:
         Some(shard) if shards.status.sharded => shard.name.clone(),
         Some(_) => {
             return Err(
-                Error::refused(format!("{raft_addr} is in the same cluster as {seed}"))
+                Failed::refused(format!("{raft_addr} is in the same cluster as {seed}"))
                     .hint("--addr is the existing cluster, and ADDR a new, empty one"),
             );
         }
@@ -152,13 +151,7 @@ pub(crate) fn count(node: &Endpoint) -> usize {
 fn enlist(shards: &mut Shards, command: &[&str]) -> Result<String> {
     match shards.call_any(command) {
         // A cluster that has just started may still be electing, or raising its feature level.
-        Err(error)
-            if ["it has no quorum", "its feature level is"]
-                .iter()
-                .any(|it| error.message.contains(it)) =>
-        {
-            Err(error.transient())
-        }
+        Err(error) if error.cause == Cause::NotReady => Err(error.transient()),
         reply => text(&reply?),
     }
 }
@@ -198,7 +191,7 @@ fn confirm(name: &str) -> Result {
     let read = (io::stdout().flush()).and_then(|()| io::stdin().read_line(&mut answer));
     match (read, &*answer.trim().to_lowercase()) {
         (Ok(_), "y" | "yes") => Ok(()),
-        _ => Err(Error::new(exit::INTERRUPTED, "nothing was added")),
+        _ => Err(Failed::line(exit::INTERRUPTED, "nothing was added")),
     }
 }
 

@@ -4,17 +4,17 @@ use std::str::FromStr;
 
 use kvd::exit;
 
-use super::error::{Error, Result};
 use super::plan::{self, Transfer};
 use super::shards::Shards;
-use super::slots::Slots;
+use crate::client::SlotSet;
+use crate::{Failed, Result};
 
 /// The weight 1. Weights are whole numbers, so that a repeated plan rounds the same.
 const WEIGHT_UNIT: u64 = 1000;
 
 pub(super) enum Goal {
     Move {
-        slots: Slots,
+        slots: SlotSet,
         to: String,
     },
     /// So many slots of a shard, or all.
@@ -48,22 +48,22 @@ impl FromStr for Weight {
 impl Goal {
     /// The transfers that remain, without the `large` slots. It fails if the goal needs one of
     /// those, or a shard that is down.
-    pub(super) fn plan(&self, shards: &Shards, large: &Slots) -> Result<Vec<Transfer>> {
+    pub(super) fn plan(&self, shards: &Shards, large: &SlotSet) -> Result<Vec<Transfer>> {
         let all = &shards.status.shards;
-        let owned = Vec::from_iter(all.iter().map(|shard| Slots::of(&shard.slots)));
+        let owned = Vec::from_iter(all.iter().map(|shard| SlotSet::of(&shard.slots)));
         let transfers = match self {
             Goal::Move { slots, to } => gather(shards, &owned, slots, to)?,
             Goal::Take { from, count, to } => {
                 let (source, target) = (shards.find(from)?, shards.find(to)?);
                 if source == target {
-                    return Err(Error::new(exit::USAGE, "--from and --to are the same"));
+                    return Err(Failed::line(exit::USAGE, "--from and --to are the same"));
                 }
                 let slots = count.map_or(owned[source].clone(), |count| {
                     plan::pick(&owned[source], &owned[target], count, large)
                 });
                 if count.is_some_and(|count| slots.len() < count) {
                     let message = format!("{from} has only {} slots to move", slots.len());
-                    return Err(Error::refused(message));
+                    return Err(Failed::refused(message));
                 }
                 gather(shards, &owned, &slots, to)?
             }
@@ -82,13 +82,13 @@ impl Goal {
             shards.require_up(transfer.from)?;
         }
         let moved = transfers.iter().flat_map(|it| it.range.slots());
-        let stuck = Slots::from_iter(moved.filter(|slot| large.contains(*slot)));
+        let stuck = SlotSet::from_iter(moved.filter(|slot| large.contains(*slot)));
         if !stuck.is_empty() {
             let message = format!(
                 "too large to move within the nodes' --hold: {}",
                 stuck.phrase()
             );
-            return Err(Error::refused(message)
+            return Err(Failed::refused(message)
                 .hint("--force moves a large slot, whose writers get TRYAGAIN meanwhile"));
         }
         Ok(transfers)
@@ -107,18 +107,18 @@ impl Goal {
 }
 
 /// The transfers that bring `slots` to one shard.
-fn gather(shards: &Shards, owned: &[Slots], slots: &Slots, to: &str) -> Result<Vec<Transfer>> {
+fn gather(shards: &Shards, owned: &[SlotSet], slots: &SlotSet, to: &str) -> Result<Vec<Transfer>> {
     let to = shards.find(to)?;
     let is_lost = |slot: &u16| owned.iter().all(|slots| !slots.contains(*slot));
-    let lost = Slots::from_iter(slots.iter().filter(is_lost));
+    let lost = SlotSet::from_iter(slots.iter().filter(is_lost));
     if !lost.is_empty() {
         let message = format!("lost slots cannot move: {}", lost.brief());
-        return Err(Error::refused(message).hint(CLAIM_HINT));
+        return Err(Failed::refused(message).hint(CLAIM_HINT));
     }
     shards.require_up(to)?;
     let mut transfers = Vec::new();
     for from in (0..owned.len()).filter(|from| *from != to) {
-        let theirs = Slots(&slots.0 & &owned[from].0);
+        let theirs = SlotSet(&slots.0 & &owned[from].0);
         transfers.extend(plan::hand_over(&theirs, from, to));
     }
     Ok(transfers)
@@ -133,21 +133,21 @@ fn weights_of(shards: &Shards, given: &[Weight]) -> Result<Vec<u64>> {
     }
     match weights.iter().any(|weight| *weight > 0) {
         true => Ok(weights),
-        false => Err(Error::new(exit::USAGE, "every shard has the weight 0")),
+        false => Err(Failed::line(exit::USAGE, "every shard has the weight 0")),
     }
 }
 
 fn check_removable(shards: &Shards, leaving: usize) -> Result {
     let all = &shards.status.shards;
-    let (name, lost) = (&all[leaving].name, Slots::of(&all[leaving].lost_slots));
+    let (name, lost) = (&all[leaving].name, SlotSet::of(&all[leaving].lost_slots));
     if all.len() == 1 {
-        return Err(Error::refused(format!(
+        return Err(Failed::refused(format!(
             "{name} is the last shard, so its slots have nowhere to go"
         )));
     }
     if !lost.is_empty() {
         let message = format!("{name} has lost {}", lost.phrase());
-        return Err(Error::refused(message).hint(CLAIM_HINT));
+        return Err(Failed::refused(message).hint(CLAIM_HINT));
     }
     // Any other shard may get its slots, and any owner may have decided to move slots to it.
     let has_slots = |at: usize| !all[at].slots.is_empty() || !all[at].lost_slots.is_empty();

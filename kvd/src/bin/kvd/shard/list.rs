@@ -3,11 +3,10 @@
 use kvd::metrics::shards::{ShardMember, ShardStatus, ShardsStatus};
 use kvd_core::keyspace::SlotRange;
 
-use super::error::Result;
 use super::goal::CLAIM_HINT;
 use super::shards::Shards;
-use super::slots::Slots;
-use crate::client::Endpoint;
+use crate::Result;
+use crate::client::{Endpoint, SlotSet};
 use crate::output::{self, printable, say};
 
 const HEADINGS: [&str; 8] = [
@@ -37,7 +36,7 @@ pub(crate) fn render(status: &ShardsStatus) -> String {
     let moves = status.moves().into_iter();
     lines.extend(moves.map(|it| printable(&format!("moving: {it}"))));
     for shard in status.shards.iter().filter(|it| !it.lost_slots.is_empty()) {
-        let (name, lost) = (printable(&shard.name), Slots::of(&shard.lost_slots));
+        let (name, lost) = (printable(&shard.name), SlotSet::of(&shard.lost_slots));
         lines.push(format!("{name} has lost {}; {CLAIM_HINT}", lost.phrase()));
     }
     for shard in status.shards.iter().filter(|it| it.name != status.own) {
@@ -65,6 +64,6 @@ fn row(status: &ShardsStatus, shard: &ShardStatus) -> [String; HEADINGS.len()] {
         shard.keys.map_or_else(unknown, |keys| keys.to_string()),
         leader.unwrap_or_else(unknown),
         Vec::from_iter(shard.members.iter().map(member)).join(","),
-        Slots::of(&shard.slots).brief(),
+        SlotSet::of(&shard.slots).brief(),
     ]
 }

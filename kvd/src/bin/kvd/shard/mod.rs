@@ -4,7 +4,6 @@
 //! repeated, so it can be interrupted at any point and run again.
 
 mod add;
-mod error;
 mod goal;
 mod link;
 mod list;
@@ -14,23 +13,28 @@ mod remove;
 mod replace;
 pub(crate) mod reservation;
 mod shards;
-mod slots;
 mod throttle;
 
 use std::ffi::OsString;
+use std::time::Duration;
 
 use kvd::{config, exit};
 use kvd_core::keyspace::slot;
 
 pub(crate) use self::add::{count, reconnect, spread};
-use self::error::Result;
 use self::goal::{Goal, Weight};
 pub(crate) use self::list::render;
 use self::mover::Mover;
 use self::shards::Shards;
-use self::slots::Slots;
-use crate::Failed;
-use crate::client::{ConnectFlags, Endpoint};
+use crate::client::retry::catch_signals;
+use crate::client::{ConnectFlags, SlotSet};
+use crate::{Failed, Result};
+
+/// How long a command waits before it has changed anything: longer than a failover.
+const GRACE: Duration = Duration::from_secs(3);
+
+/// How long it waits without progress once it has begun.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 #[derive(Debug, clap::Args)]
 #[command(mut_args = shared_by_subcommands)]
@@ -88,7 +92,7 @@ enum ShardCommand {
     /// Serve the slots that were lost in a replacement again, empty
     Claim {
         /// Slots and ranges, such as 0-99,500 [default: all lost slots]
-        slots: Vec<Slots>,
+        slots: Vec<SlotSet>,
     },
 }
 
@@ -96,7 +100,7 @@ enum ShardCommand {
 struct MoveFlags {
     /// Slots and ranges, such as 0-99,500
     #[arg(required_unless_present_any = ["key", "from"])]
-    slots: Vec<Slots>,
+    slots: Vec<SlotSet>,
     /// The shard that gets them
     #[arg(long, value_name = "SHARD")]
     to: String,
@@ -127,14 +131,11 @@ struct PaceFlags {
 /// `kvd shard`.
 pub(crate) fn run(flags: &ShardFlags) -> Result<(), Failed> {
     let usage = |error| Failed::new(exit::USAGE, error);
-    Ok(execute(flags, flags.connect.endpoint().map_err(usage)?)?)
-}
-
-fn execute(flags: &ShardFlags, seed: Endpoint) -> Result {
+    let seed = flags.connect.endpoint().map_err(usage)?;
     let is_dry = flags.dry_run;
     let reach = |goal: Goal, pace| {
         let mut shards = Shards::open(&seed)?;
-        error::catch_signals()?;
+        catch_signals()?;
         Mover::new(pace, is_dry).reach(&mut shards, goal)
     };
     match &flags.command {
@@ -156,7 +157,7 @@ impl MoveFlags {
             return Goal::Take { from, count, to };
         }
         let of_keys = self.key.iter().map(|key| slot(key.as_encoded_bytes()));
-        let named = self.slots.iter().flat_map(Slots::iter);
+        let named = self.slots.iter().flat_map(SlotSet::iter);
         let slots = named.chain(of_keys).collect();
         Goal::Move { slots, to }
     }

@@ -11,21 +11,20 @@ use kvd_core::keyspace::SlotRange;
 use kvd_core::keyspace::transfer::Size;
 use kvd_core::resp::Reply;
 
-use super::PaceFlags;
-use super::error::{GRACE, PATIENCE, Result, persist, retry, wait_until};
 use super::goal::Goal;
 use super::link::{field, items, number, unexpected};
 use super::plan::Transfer;
 use super::reservation::Reservation;
 use super::shards::Shards;
-use super::slots::Slots;
 use super::throttle::Throttle;
+use super::{GRACE, PATIENCE, PaceFlags};
+use crate::Result;
+use crate::client::retry::{check_stop, persist, retry, wait_until};
+use crate::client::{Cause, SlotSet};
 use crate::output::{self, say};
 
 /// The time between lines of progress without a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(2);
-
-const NOT_OWNED: &str = "does not own slot";
 
 pub(super) struct Mover {
     is_forced: bool,
@@ -35,7 +34,7 @@ pub(super) struct Mover {
     pub(super) is_quiet: bool,
     pub(super) reservation: Reservation,
     /// The slots that only `--force` moves.
-    large: Slots,
+    large: SlotSet,
 }
 
 /// The transfers of a goal, each with its size.
@@ -49,7 +48,7 @@ impl Mover {
             is_dry,
             is_quiet: false,
             reservation: Reservation::new(),
-            large: Slots::default(),
+            large: SlotSet::default(),
         }
     }
 
@@ -82,7 +81,7 @@ impl Mover {
             _ => "no key is lost; repeat the command to go on".to_owned(),
         };
         let moved = self.execute(shards, &goal, transfers);
-        moved.map_err(|error| error.hint(hint))?;
+        moved.map_err(|error| error.or_hint(hint))?;
         // The maps would agree in a moment anyway.
         drop(shards.call_any(&["SHARD", "SYNC"]));
         Ok(())
@@ -105,7 +104,7 @@ impl Mover {
                 let size = match sizes.entry(transfer.range) {
                     Entry::Occupied(entry) => *entry.get(),
                     Entry::Vacant(entry) => {
-                        wait_until(Duration::ZERO)?;
+                        check_stop()?;
                         let call = |args: &[&str]| shards.call(transfer.from, args);
                         let (size, large) = measure(transfer.range, call)?;
                         if !self.is_forced {
@@ -132,7 +131,7 @@ impl Mover {
         if plan.is_empty() {
             return say!("no slots to move");
         }
-        let (mut pairs, mut total) = (BTreeMap::<_, (Slots, Size)>::new(), Size::default());
+        let (mut pairs, mut total) = (BTreeMap::<_, (SlotSet, Size)>::new(), Size::default());
         for (transfer, size) in plan {
             let pair = pairs.entry((transfer.from, transfer.to)).or_default();
             pair.0.0.extend(transfer.range.slots());
@@ -187,7 +186,7 @@ impl Mover {
             }
             Ok(())
         })?;
-        meter.finish(&Slots(&self.large.0 - &announced.0));
+        meter.finish(&SlotSet(&self.large.0 - &announced.0));
         Ok(())
     }
 
@@ -206,12 +205,22 @@ impl Mover {
                 let moved = SlotRange::new(range.first, number::<u16>(field(&reply, "last")?)?);
                 Ok((moved.ok_or_else(unexpected)?, size_in(&reply)?))
             }
-            // The slot has grown, or copies are slower than the source had assumed.
-            Err(error) if error.message.contains("is too large") => {
-                self.large.0.insert(range.first);
-                Err(error.transient())
+            Err(error) if error.is_transient || self.is_forced => Err(error),
+            // The slot may have grown, or copies may be slower than the source had assumed.
+            Err(error) => {
+                let slot = SlotRange {
+                    last: range.first,
+                    ..range
+                };
+                match measure(slot, |args| shards.call(from, args)) {
+                    Ok((_, large)) if !large.is_empty() => {
+                        self.large.0.extend(large);
+                        Err(error.transient())
+                    }
+                    Err(unmeasured) if unmeasured.is_transient => Err(unmeasured),
+                    _ => Err(error),
+                }
             }
-            Err(error) => Err(error),
         }
     }
 }
@@ -237,7 +246,7 @@ fn check(shards: &mut Shards, plan: &Plan, is_dry: bool) -> Result {
             ];
             match call_source(shards, from, &args) {
                 // A dry run does not keep other commands from moving slots.
-                Err(error) if is_dry && error.message.contains(NOT_OWNED) => {}
+                Err(error) if is_dry && error.cause == Cause::NotOwner => {}
                 checked => drop(checked?),
             }
         }
@@ -248,7 +257,7 @@ fn check(shards: &mut Shards, plan: &Plan, is_dry: bool) -> Result {
 fn call_source(shards: &mut Shards, from: usize, args: &[&str]) -> Result<Reply> {
     match shards.call(from, args) {
         // Another tool has moved it.
-        Err(error) if error.message.contains(NOT_OWNED) => Err(error.transient()),
+        Err(error) if error.cause == Cause::NotOwner => Err(error.transient()),
         reply => reply,
     }
 }
@@ -280,7 +289,7 @@ fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-fn staying(large: &Slots) -> String {
+fn staying(large: &SlotSet) -> String {
     format!(
         "left in place, as too large to move within the nodes' --hold: {}; --force moves a large slot",
         large.phrase()
@@ -333,7 +342,7 @@ impl Meter {
     }
 
     /// `large` are the slots that have turned out to be too large on the way.
-    fn finish(self, large: &Slots) {
+    fn finish(self, large: &SlotSet) {
         let Some(bar) = self.bar else { return };
         bar.finish_and_clear();
         if !large.is_empty() {

@@ -1,11 +1,12 @@
 //! `kvd shard remove`.
 
-use super::PaceFlags;
-use super::error::{GRACE, PATIENCE, Result, catch_signals, retry};
 use super::goal::Goal;
 use super::mover::Mover;
 use super::shards::Shards;
+use super::{GRACE, PATIENCE, PaceFlags};
+use crate::Result;
 use crate::client::Endpoint;
+use crate::client::retry::{catch_signals, retry};
 use crate::output::say;
 
 pub(super) fn remove(seed: &Endpoint, name: &str, pace: PaceFlags, is_dry: bool) -> Result {

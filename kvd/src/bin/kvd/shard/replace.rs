@@ -5,14 +5,15 @@ use kvd_core::keyspace::transfer::Size;
 use kvd_core::resp::Reply;
 
 use super::add::is_client_port;
-use super::error::{Error, GRACE, PATIENCE, Result, retry};
 use super::goal::CLAIM_HINT;
 use super::link::{Link, field, items, text, unexpected};
 use super::mover::{measure, show};
 use super::shards::Shards;
-use super::slots::Slots;
-use crate::client::Endpoint;
+use super::{GRACE, PATIENCE};
+use crate::client::retry::retry;
+use crate::client::{Endpoint, SlotSet};
 use crate::output::{printable, say};
+use crate::{Failed, Result};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ReplaceFlags {
@@ -122,7 +123,7 @@ pub(super) fn replace(seed: &Endpoint, flags: &ReplaceFlags, is_dry: bool) -> Re
 fn gather(seed: &Endpoint, flags: &ReplaceFlags) -> Result<(Vec<Cluster>, Option<String>)> {
     if flags.name.is_some() && flags.clusters.len() > 1 {
         let message = "--name is for one cluster; write SHARD=ADDR for several";
-        return Err(Error::new(exit::USAGE, message));
+        return Err(Failed::line(exit::USAGE, message));
     }
     let mut clusters: Vec<Cluster> = Vec::new();
     for word in &flags.clusters {
@@ -134,7 +135,7 @@ fn gather(seed: &Endpoint, flags: &ReplaceFlags) -> Result<(Vec<Cluster>, Option
         // A TLS port would log the probe.
         if !addr.contains("://") && !seed.is_tls() && !is_client_port(addr) {
             let message = format!("{} is not the client port of a running node", link.name());
-            return Err(Error::new(exit::IO, message));
+            return Err(Failed::line(exit::IO, message));
         }
         let cluster = Cluster::ask(link, name)?;
         if clusters.iter().all(|known| known.id != cluster.id) {
@@ -161,7 +162,7 @@ fn gather(seed: &Endpoint, flags: &ReplaceFlags) -> Result<(Vec<Cluster>, Option
         Some(cluster) => {
             let addr = cluster.link.name();
             Err(
-                Error::refused(format!("{addr} is not a copy of a shard")).hint(format!(
+                Failed::refused(format!("{addr} is not a copy of a shard")).hint(format!(
                     "name the shard that it replaces, as in shard1={addr}"
                 )),
             )
@@ -199,15 +200,15 @@ fn send(link: &mut Link, command: &[String]) -> Result<Reply> {
 }
 
 fn report(link: &mut Link, reply: &Reply, is_dry: bool) -> Result {
-    let slots_in = |name| {
-        let mut slots = Slots::default();
+    let slots_in = |name| -> Result<SlotSet> {
+        let mut slots = SlotSet::default();
         for range in items(field(reply, name)?)? {
-            let range: Slots = text(range)?.parse().map_err(|_| unexpected())?;
+            let range: SlotSet = text(range)?.parse().map_err(|_| unexpected())?;
             slots.0.extend(range.0);
         }
         Ok(slots)
     };
-    let (slots, lost): (Slots, Slots) = (slots_in("slots")?, slots_in("lost")?);
+    let (slots, lost) = (slots_in("slots")?, slots_in("lost")?);
     let name = printable(&text(field(reply, "name")?)?);
     let (addr, serves) = (printable(link.name()), slots.phrase());
     if is_dry {
@@ -234,14 +235,14 @@ fn report(link: &mut Link, reply: &Reply, is_dry: bool) -> Result {
 }
 
 /// Claims the lost slots among `wanted`, or all of them.
-pub(super) fn claim(seed: &Endpoint, wanted: &[Slots], is_dry: bool) -> Result {
+pub(super) fn claim(seed: &Endpoint, wanted: &[SlotSet], is_dry: bool) -> Result {
     let mut shards = Shards::open(seed)?;
     let is_wanted = |slot: &u16| wanted.is_empty() || wanted.iter().any(|it| it.contains(*slot));
     let claims = retry(GRACE, || {
         shards.refresh()?;
         let mut claims = Vec::new();
         for (at, shard) in shards.status.shards.iter().enumerate() {
-            let lost = Slots::from_iter(Slots::of(&shard.lost_slots).iter().filter(is_wanted));
+            let lost = SlotSet::from_iter(SlotSet::of(&shard.lost_slots).iter().filter(is_wanted));
             if !lost.is_empty() {
                 shards.require_up(at)?;
                 claims.push((at, printable(&shard.name), lost));

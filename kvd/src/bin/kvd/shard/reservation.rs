@@ -7,11 +7,11 @@ use std::time::Duration;
 use kvd::env::Random;
 use kvd::exit;
 
-use super::error::{Error, Result, retry};
 use super::link::Link;
 use super::shards::Shards;
-use crate::Failed;
+use crate::client::retry::retry;
 use crate::client::shards::Shard;
+use crate::{Failed, Result};
 
 /// How long a killed command keeps the next one waiting.
 const LEASE: Duration = Duration::from_secs(3);
@@ -49,7 +49,7 @@ impl Reservation {
         let mut reservation = Reservation::new();
         for shard in shards {
             match reservation.add(Link::new(shard.name(), shard.members.clone())) {
-                Err(error) if error.code == exit::LOCKED => return Err(error.into()),
+                Err(error) if error.code == exit::LOCKED => return Err(error),
                 _ => {}
             }
         }
@@ -60,7 +60,7 @@ impl Reservation {
         let (name, token) = (link.name().to_owned(), self.token.clone());
         let reserved = retry(LEASE + RENEWAL, || reserve(&mut link, &token, LEASE));
         reserved.map_err(|error| match error.code {
-                exit::LOCKED => error.hint("wait until it ends; `kvd shard list` shows its moves, and an export holds off moves too"),
+                exit::LOCKED => error.or_hint("wait until it ends; `kvd shard list` shows its moves, and an export holds off moves too"),
                 _ => error,
             })?;
         let ((stop, stopped), (end, ended)) = (mpsc::channel(), mpsc::channel());
@@ -74,7 +74,7 @@ impl Reservation {
         };
         #[expect(clippy::disallowed_methods, reason = "there is no node")]
         let spawned = std::thread::Builder::new().spawn(renew);
-        spawned.map_err(|it| Error::new(exit::PANIC, format!("cannot start a thread: {it}")))?;
+        spawned.map_err(Failed::no_thread)?;
         self.renewers.insert(name, (stop, ended));
         Ok(())
     }

@@ -6,10 +6,10 @@ use kvd::exit;
 use kvd::metrics::shards::{MoveStatus, ShardStatus, ShardsStatus};
 use kvd_core::resp::Reply;
 
-use super::error::{Error, Result};
 use super::link::{Link, items, text};
 use crate::client::Endpoint;
 use crate::client::shards::members;
+use crate::{Failed, Result};
 
 pub(super) struct Shards {
     pub(super) status: ShardsStatus,
@@ -48,7 +48,7 @@ impl Shards {
         self.running = None;
         self.read()?;
         if let Some(fence) = &self.status.fenced {
-            return Err(Error::refused(format!("{}: {fence}", self.any.name()))
+            return Err(Failed::refused(format!("{}: {fence}", self.any.name()))
                 .hint("give --addr a node of a shard that serves"));
         }
         let silent = self.call_any(&["SHARD", "SYNC"])?;
@@ -66,7 +66,7 @@ impl Shards {
         self.refresh()?;
         self.running.as_ref().map_or(Ok(()), |running| {
             let message = format!("another move is running: {running}");
-            Err(Error::new(exit::LOCKED, message).transient())
+            Err(Failed::line(exit::LOCKED, message).transient())
         })
     }
 
@@ -116,7 +116,7 @@ impl Shards {
     pub(super) fn find(&self, name: &str) -> Result<usize> {
         let names = self.status.shards.iter().map(|shard| &*shard.name);
         names.clone().position(|it| it == name).ok_or_else(|| {
-            Error::refused(format!("there is no shard named {name}")).hint(format!(
+            Failed::refused(format!("there is no shard named {name}")).hint(format!(
                 "the shards are {}",
                 Vec::from_iter(names).join(", ")
             ))
@@ -131,7 +131,8 @@ impl Shards {
             (true, false) => "has no quorum",
             (false, false) => "is down",
         };
-        Err(Error::unavailable(format!("{} {problem}", shard.name))
+        Err(Failed::line(exit::IO, format!("{} {problem}", shard.name))
+            .transient()
             .hint("start its members, or see `kvd shard replace --help`; then repeat the command"))
     }
 }

@@ -4,7 +4,6 @@
 //! slots have the same shards at the end as at the start, and none is migrating.
 
 mod nodes;
-mod slots;
 
 use std::time::Duration;
 
@@ -12,10 +11,9 @@ use kvd_core::hex;
 use sha1::{Digest as _, Sha1};
 
 use self::nodes::Node;
-pub(super) use self::slots::Slots;
 use super::redis::Redis;
-use super::{Error, Result};
-use crate::client::Endpoint;
+use super::{Failed, Result};
+use crate::client::{Endpoint, SlotSet};
 
 /// A node that takes longer to describe the cluster counts as down.
 const PROBE_TIME: Duration = Duration::from_secs(5);
@@ -24,7 +22,7 @@ const PROBE_TIME: Duration = Duration::from_secs(5);
 pub(super) struct Shard {
     /// Its primary.
     pub(super) endpoint: Endpoint,
-    pub(super) slots: Slots,
+    pub(super) slots: SlotSet,
     /// The primary's id and configuration epoch.
     term: (String, String),
 }
@@ -59,7 +57,7 @@ impl Topology {
         let alone = |kind| Topology {
             shards: vec![Shard {
                 endpoint: seed.clone(),
-                slots: Slots::all(),
+                slots: SlotSet::all(),
                 term: Default::default(),
             }],
             kind,
@@ -70,7 +68,7 @@ impl Topology {
         if is_single_node {
             return Ok(alone(Kind::SingleNode));
         }
-        let hint = |error: Error| {
+        let hint = |error: Failed| {
             error.hint(
                 "importing a Redis Cluster needs CLUSTER NODES on every primary, at the address that \
                  it announces, and no migrating slot; --single-node imports only the named node",
@@ -98,8 +96,8 @@ impl Topology {
 
     /// Says which keys of the cluster may be missing.
     pub(super) fn warning(&self) -> Option<String> {
-        let served: u32 = self.shards.iter().map(|shard| shard.slots.len()).sum();
-        match (&self.kind, Slots::all().len().saturating_sub(served)) {
+        let served: usize = self.shards.iter().map(|shard| shard.slots.len()).sum();
+        match (&self.kind, SlotSet::all().len().saturating_sub(served)) {
             (Kind::SingleNode, _) => Some(
                 "the source is a node of a Redis Cluster, and has only the keys of its own slots"
                     .into(),
@@ -131,7 +129,7 @@ impl Topology {
         let Kind::Cluster(Members { seed, addrs }) = &self.kind else {
             return Ok(self.clone());
         };
-        let mut problem = Error::refused("no slot of the Redis Cluster has a primary");
+        let mut problem = Failed::refused("no slot of the Redis Cluster has a primary");
         for addr in addrs
             .iter()
             .cycle()
@@ -170,7 +168,7 @@ impl Topology {
                 }
                 _ => "the nodes disagree about its slots".into(),
             };
-            return Err(Error::refused(problem).at(&shard.endpoint));
+            return Err(Failed::refused(problem).at(&shard.endpoint));
         }
         Ok(self)
     }
@@ -183,7 +181,7 @@ impl Topology {
         // Primaries come first, since a node without slots may have left the cluster.
         nodes.sort_by_cached_key(|node| node.slots.iter().next().unwrap_or(u16::MAX));
         let addrs = Vec::from_iter(nodes.iter().map(|node| node.addr.clone()));
-        let primaries = nodes.into_iter().filter(|node| node.slots.len() > 0);
+        let primaries = nodes.into_iter().filter(|node| !node.slots.is_empty());
         let shards = Vec::from_iter(primaries.map(|node| Shard {
             endpoint: seed.0.at(&node.addr),
             slots: node.slots,
@@ -201,5 +199,5 @@ fn probe(node: &Endpoint, seed: &Endpoint) -> Result<Vec<Node>> {
 
 fn view(server: &mut Redis, node: &Endpoint, seed: &Endpoint) -> Result<Vec<Node>> {
     nodes::parse(&server.cluster_nodes()?, seed.addr())
-        .ok_or_else(|| Error::io(node, "unexpected reply to CLUSTER NODES"))
+        .ok_or_else(|| Failed::broken(node, "unexpected reply to CLUSTER NODES"))
 }

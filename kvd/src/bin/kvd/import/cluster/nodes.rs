@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use kvd_core::address;
 
-use super::Slots;
+use super::SlotSet;
 
 /// One node, as the node that was asked sees it.
 pub(super) struct Node {
@@ -14,7 +14,7 @@ pub(super) struct Node {
     pub(super) is_myself: bool,
     pub(super) epoch: String,
     /// Empty for a replica.
-    pub(super) slots: Slots,
+    pub(super) slots: SlotSet,
     /// A slot that it is migrating or importing. Only a node's own line has those.
     pub(super) open_slot: Option<String>,
 }
@@ -43,7 +43,7 @@ fn node(line: &str, seed_host: &str) -> Option<Node> {
         ("", _) => seed_host,
         (ip, _) => ip,
     };
-    let (mut slots, mut open_slot) = (Slots::none(), None);
+    let (mut slots, mut open_slot) = (SlotSet::default(), None);
     for range in ranges {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         match first.strip_prefix('[') {

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 
 use flate2::read::MultiGzDecoder;
 
-use crate::import::{Error, Result};
+use crate::import::{Failed, Result};
 
 const BUFFER_BYTES: usize = 256 << 10;
 
@@ -43,7 +43,7 @@ impl<'a> Input<'a> {
         let has = |at: usize, magic| input.head.get(at..).is_some_and(|s| s.starts_with(magic));
         match PACKED.iter().find(|(at, magic, _)| has(*at, magic)) {
             Some((_, _, format)) if !input.is_rdb() && !input.is_commands() => {
-                Err(Error::refused(format!("{name} is {format}"))
+                Err(Failed::refused(format!("{name} is {format}"))
                     .hint("unpack it first; only gzip is read directly"))
             }
             _ => Ok(input),
@@ -62,7 +62,7 @@ impl<'a> Input<'a> {
     fn peek(name: &str, mut reader: impl Read + 'a) -> Result<Self> {
         let mut head = Vec::new();
         (reader.by_ref().take(HEAD_BYTES).read_to_end(&mut head))
-            .map_err(|error| Error::decoding(name, error.into()))?;
+            .map_err(|error| Failed::decoding(name, error.into()))?;
         let reader = Cursor::new(head.clone()).chain(reader);
         let reader = Box::new(BufReader::with_capacity(BUFFER_BYTES, reader));
         Ok(Input { head, reader })
@@ -80,7 +80,7 @@ impl<R: Read> Read for Gzip<R> {
                 ErrorKind::InvalidInput | ErrorKind::InvalidData => format!("corrupt: {error}"),
                 _ => return error,
             };
-            io::Error::other(Error::refused(format!("the gzip data is {problem}")).at(&self.0))
+            io::Error::other(Failed::refused(format!("the gzip data is {problem}")).at(&self.0))
         })
     }
 }

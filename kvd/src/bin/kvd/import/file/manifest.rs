@@ -10,7 +10,7 @@ use kvd_core::resp::number;
 use kvd_core::resp::parser::split_words;
 
 use super::input::Input;
-use crate::import::{Error, Result};
+use crate::import::{Failed, Result};
 
 /// Room for ten thousand files.
 const BYTES_MAX: u64 = 1 << 20;
@@ -43,7 +43,7 @@ pub(super) fn locate(dir: &Path) -> Result<PathBuf> {
             second.display()
         ),
     };
-    Err(Error::refused(format!("{} {problem}", dir.display())))
+    Err(Failed::refused(format!("{} {problem}", dir.display())))
 }
 
 /// The dumps and AOFs in a directory, other than `chosen` and its parts.
@@ -66,12 +66,12 @@ pub(super) fn is_manifest(path: &Path) -> bool {
 /// The base, if there is one, and the incremental files in order. History files are obsolete.
 pub(super) fn read(path: &Path) -> Result<Vec<(PathBuf, Role)>> {
     let (name, mut text) = (path.display().to_string(), Vec::new());
-    let file = File::open(path).map_err(|error| Error::io(&name, error))?;
+    let file = File::open(path).map_err(|error| Failed::broken(&name, error))?;
     (Input::open(&name, file)?.reader.take(BYTES_MAX + 1))
         .read_to_end(&mut text)
-        .map_err(|error| Error::decoding(&name, error.into()))?;
+        .map_err(|error| Failed::decoding(&name, error.into()))?;
     if text.len() as u64 > BYTES_MAX {
-        return Err(Error::refused("too long for an AOF manifest").at(name));
+        return Err(Failed::refused("too long for an AOF manifest").at(name));
     }
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&text);
     let (mut files, mut last_sequence) = (Vec::<(PathBuf, Role)>::new(), 0);
@@ -79,7 +79,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<(PathBuf, Role)>> {
         if matches!(line.trim_ascii().first(), None | Some(b'#')) {
             continue;
         }
-        let refused = |problem| Error::refused(format!("{name}: line {}: {problem}", n + 1));
+        let refused = |problem| Failed::refused(format!("{name}: line {}: {problem}", n + 1));
         let (file, sequence, kind) = entry(line).ok_or_else(|| refused("not a manifest's line"))?;
         let file = path.with_file_name(OsStr::from_bytes(&file));
         match kind {
@@ -97,7 +97,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<(PathBuf, Role)>> {
         }
     }
     match files.is_empty() {
-        true => Err(Error::refused("the manifest lists no files").at(name)),
+        true => Err(Failed::refused("the manifest lists no files").at(name)),
         false => Ok(files),
     }
 }
@@ -163,8 +163,8 @@ fn manifests(dir: &Path) -> Vec<PathBuf> {
 /// Without hidden files, and those that Redis has not finished.
 fn entries(dir: &Path) -> Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
-    for entry in fs::read_dir(dir).map_err(|error| Error::io(dir.display(), error))? {
-        let entry = entry.map_err(|error| Error::io(dir.display(), error))?;
+    for entry in fs::read_dir(dir).map_err(|error| Failed::broken(dir.display(), error))? {
+        let entry = entry.map_err(|error| Failed::broken(dir.display(), error))?;
         let name = entry.file_name();
         if !name.as_bytes().starts_with(b"temp-") && !name.as_bytes().starts_with(b".") {
             paths.push(entry.path());

@@ -21,7 +21,7 @@ pub(super) use self::rdb::{Form, read_rdb};
 use self::rdb::{Mark, aof_mark};
 use self::replay::{Replay, Replayed};
 use super::dataset::Sink;
-use super::{Error, Import, Result};
+use super::{Failed, Import, Result};
 
 pub(super) struct FileSource {
     /// The manifest, or the only file.
@@ -60,7 +60,7 @@ impl FileSource {
         };
         let open = |path: PathBuf| match File::open(&path) {
             Ok(file) => Ok((path, file)),
-            Err(error) => Err(Error::io(path.display(), error).hint(hint)),
+            Err(error) => Err(Failed::broken(path.display(), error).hint(hint)),
         };
         Ok(FileSource {
             parts: files.into_iter().map(open).collect::<Result<_>>()?,
@@ -99,7 +99,7 @@ impl FileSource {
                 .for_each(|note| sink.note(note.clone()));
             (replayed.misfits.iter()).try_for_each(|misfit| sink.misfit(misfit.clone()))?;
             let file = &mut start(name, &replayed.file, label)?.reader;
-            read_rdb((name, file), Form::Replayed, limits, &import.requests, sink)?;
+            read_rdb((name, file), Form::Replayed, limits, sink)?;
         }
         Ok(())
     }
@@ -138,8 +138,7 @@ impl FileSource {
             || !manifest::ends(&self.path, ".rdb") && ends_line(file);
         if !(input.is_commands() || input.is_rdb() && may_have_tail) {
             let file = (&name[..], &mut input.reader as _);
-            self.is_sharded =
-                read_rdb(file, Form::Whole, limits, &import.requests, sink)?.is_sharded;
+            self.is_sharded = read_rdb(file, Form::Whole, limits, sink)?.is_sharded;
             return Ok(None);
         }
         let (has_preamble, mut replay) = (input.is_rdb(), Replay::new(import, sink.now_ms())?);
@@ -149,7 +148,7 @@ impl FileSource {
         }
         if replay.commands == 0 && !has_preamble {
             return Err(
-                Error::refused("not an RDB file, and no AOF with a whole command").at(name),
+                Failed::refused("not an RDB file, and no AOF with a whole command").at(name),
             );
         }
         self.is_sharded = replay.is_sharded;
@@ -161,7 +160,7 @@ impl FileSource {
 fn start<'a>(name: &str, mut file: &'a File, label: &str) -> Result<Input<'a>> {
     let metadata = file.metadata().ok().filter(|metadata| metadata.is_file());
     if metadata.is_some() {
-        file.rewind().map_err(|error| Error::io(name, error))?;
+        file.rewind().map_err(|error| Failed::broken(name, error))?;
     }
     let bar = progress::bytes(label, metadata.map(|metadata| metadata.len()));
     Input::open(name, bar.wrap_read(file))
@@ -191,10 +190,10 @@ fn accept_part(
             sink.note(BASE.into());
             Ok(())
         }
-        Role::Base => Err(Error::refused(BASE)
+        Role::Base => Err(Failed::refused(BASE)
             .hint(&whole)
             .hint("--allow-aof-base imports only the base")),
-        Role::Incremental => Err(Error::refused(
+        Role::Incremental => Err(Failed::refused(
             "the file is an incremental part of an append-only file (AOF), and lacks the earlier writes",
         )
         .hint(&whole)),

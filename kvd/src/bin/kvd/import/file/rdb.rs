@@ -7,9 +7,10 @@ use kvd_core::rdb;
 use kvd_core::rdb::file::{FileReader, Record};
 use kvd_core::resp::number;
 
+use crate::client::retry::check_stop;
 use crate::import::dataset::{Sink, add_library, offer_key};
 use crate::import::skip::{Misfit, named};
-use crate::import::{Error, Requests, Result};
+use crate::import::{Failed, Result};
 
 /// The fields that only the nodes of a cluster write: Valkey's, Redis 8.4's and kvd's.
 const CLUSTER_FIELDS: [&[u8]; 3] = [b"slot-info", b"cluster-asm-task", b"kvd-shard"];
@@ -38,11 +39,10 @@ pub(in crate::import) fn read_rdb(
     (name, file): (&str, &mut dyn BufRead),
     form: Form,
     limits: Limits,
-    requests: &Requests,
     sink: &mut dyn Sink,
 ) -> Result<Facts> {
     let mut reader = FileReader::open(file, limits)
-        .map_err(|error| Error::decoding(format_args!("{name}: offset 0"), error))?;
+        .map_err(|error| Failed::decoding(format_args!("{name}: offset 0"), error))?;
     reader.is_preamble = form == Form::Preamble;
     let place = |offset| match form {
         Form::Replayed => name.to_owned(),
@@ -50,7 +50,7 @@ pub(in crate::import) fn read_rdb(
     };
     let (mut last_key, mut facts) = (None, Facts::default());
     let (error, relation) = loop {
-        requests.check_stop()?;
+        check_stop()?;
         let offset = reader.offset();
         match reader.record() {
             Ok(Record::Key(key, value)) => {
@@ -93,7 +93,7 @@ pub(in crate::import) fn read_rdb(
     let key = last_key.map_or(String::new(), |key| {
         format!(", {relation}{}", named(key.db, &key.name))
     });
-    Err(Error::decoding(place(reader.offset()) + &key, error))
+    Err(Failed::decoding(place(reader.offset()) + &key, error))
 }
 
 /// How an RDB file says that it starts an append-only file.

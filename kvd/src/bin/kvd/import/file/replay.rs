@@ -16,14 +16,14 @@ use kvd_core::storage::PluginEngine;
 use super::aof::{AofReader, Command, Stop};
 use super::input::Input;
 use super::rdb::{Form, read_rdb};
-use crate::import::cluster::Slots;
+use crate::client::retry::check_stop;
+use crate::client::{SlotSet, text};
 use crate::import::load::{Destination, Loader};
-use crate::import::redis::text;
 use crate::import::session::{Batch, DERIVING_WEIGHT};
 use crate::import::skip::{Misfit, Skipped};
 use crate::import::spool_dir::spool_failed;
 use crate::import::translate::Translator;
-use crate::import::{Error, Import, Result};
+use crate::import::{Failed, Import, Result};
 use crate::plugin::built_in;
 
 const REPAIR: &str =
@@ -94,19 +94,19 @@ impl<'a> Replay<'a> {
             (Stop::End, None) => return Ok(()),
             (Stop::Torn, None) => (reader.start, "an incomplete write"),
             (Stop::End | Stop::Torn, Some(offset)) => (offset, "a MULTI without its EXEC"),
-            (Stop::Io(error), _) => return Err(Error::decoding(name, error.into())),
+            (Stop::Io(error), _) => return Err(Failed::decoding(name, error.into())),
             (Stop::Damaged(problem), _) => {
                 let message = format!(
                     "{name}: offset {}: the AOF is damaged: {problem}",
                     reader.start
                 );
-                return Err(Error::refused(message).hint(REPAIR));
+                return Err(Failed::refused(message).hint(REPAIR));
             }
         };
         let problem =
             format!("{name}: offset {offset}: the file is truncated, and ends with {what}");
         if !is_last {
-            return Err(Error::refused(problem + ", but other files follow it"));
+            return Err(Failed::refused(problem + ", but other files follow it"));
         }
         (self.import.say)(&format!("warning: {problem}; this torn tail is left out"));
         Ok(())
@@ -141,11 +141,8 @@ impl<'a> Replay<'a> {
             }
             Ok(())
         };
-        let (requests, mut loader) = (
-            &self.import.requests,
-            Loader::new(&mut self.keyspace, 0, skip),
-        );
-        let facts = read_rdb((name, file), Form::Preamble, LIMITS, requests, &mut loader)?;
+        let mut loader = Loader::new(&mut self.keyspace, 0, skip);
+        let facts = read_rdb((name, file), Form::Preamble, LIMITS, &mut loader)?;
         let (libraries, summary) = loader.finish()?;
         self.batch = libraries;
         self.notes.extend(summary.notes);
@@ -167,7 +164,7 @@ impl<'a> Replay<'a> {
         };
         let (mut open, mut queued) = (None, Vec::new());
         loop {
-            self.import.requests.check_stop()?;
+            check_stop()?;
             let command = match reader.command() {
                 Ok(command) => command,
                 Err(stop) => return Ok((stop, open)),
@@ -198,7 +195,7 @@ impl<'a> Replay<'a> {
     ) -> Result<()> {
         let args = Vec::from_iter(command.iter().map(Vec::as_slice));
         self.commands += 1;
-        if let Some(slots) = Slots::cleared_by(&args) {
+        if let Some(slots) = SlotSet::cleared_by(&args) {
             self.flush(name)?;
             self.skipped.forget(|key| slots.has_key(key));
             let mut slots = slots.iter();
@@ -220,7 +217,7 @@ impl<'a> Replay<'a> {
     fn flush(&mut self, name: &str) -> Result<()> {
         let mut batch = mem::take(&mut self.batch);
         while let Err(failure) = self.keyspace.scratch.apply(&batch.records.bytes) {
-            self.import.requests.check_stop()?;
+            check_stop()?;
             let error = failed(failure);
             let rest = self.skipped.without_failed(&batch, &error.message, LIMITS);
             batch = rest.ok_or_else(|| error.at(name))?;
@@ -254,9 +251,9 @@ impl Destination for Keyspace {
     }
 }
 
-fn failed(failure: Failure) -> Error {
+fn failed(failure: Failure) -> Failed {
     match failure {
-        Failure::Answer(reply) => Error::refused(text(&reply).trim_start_matches("ERR ")),
+        Failure::Answer(reply) => Failed::refused(text(&reply).trim_start_matches("ERR ")),
         Failure::Engine(error) => spool_failed(error),
     }
 }

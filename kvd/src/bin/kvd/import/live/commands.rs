@@ -10,9 +10,8 @@ use kvd_core::resp::{Parsed, RequestParser};
 
 use super::Stop;
 use super::position::Position;
-use crate::import::Error;
-use crate::import::cluster::Slots;
-use crate::import::redis::text;
+use crate::client::{SlotSet, text};
+use crate::import::Failed;
 use crate::import::session::Batch;
 use crate::import::skip::Skipped;
 use crate::import::translate::Translator;
@@ -31,7 +30,7 @@ pub(super) struct Commands {
 struct Unit {
     translator: Translator,
     /// The slots of a Redis Cluster's shard.
-    slots: Option<Slots>,
+    slots: Option<SlotSet>,
     batch: Batch,
     /// Its length in the stream.
     bytes: u64,
@@ -41,7 +40,7 @@ struct Unit {
 impl Commands {
     pub(super) fn new(
         position: Position,
-        slots: Option<Slots>,
+        slots: Option<SlotSet>,
         limits: Limits,
         level: u16,
     ) -> Self {
@@ -90,7 +89,7 @@ impl Commands {
                 }
                 Parsed::Nothing { consumed } => consumed,
                 Parsed::Incomplete { .. } => return Ok(false),
-                Parsed::Error(error) => return Err(Error::refused(text(&error.to_reply())).into()),
+                Parsed::Error(error) => return Err(Failed::refused(text(&error.to_reply())).into()),
             };
             self.parsed += consumed;
             self.unit.bytes += consumed as u64;
@@ -118,7 +117,7 @@ impl Unit {
         }
         let limit = self.translator.limits.value_bytes_max;
         if self.batch.records.bytes.len() as u64 > limit + ITEM_ROOM_BYTES {
-            return Err(Stop::Failed(Error::refused(format!(
+            return Err(Stop::Failed(Failed::refused(format!(
                 "{} or its transaction is longer than {limit} bytes (--max-entry-bytes)",
                 quoted(&name)
             ))));
@@ -132,13 +131,13 @@ impl Unit {
 /// What removes keys or libraries without naming keys would also hit those of the other shards. New
 /// snapshots show its effect instead.
 fn within<'a>(
-    slots: &Slots,
+    slots: &SlotSet,
     name: &[u8],
     args: &[&'a [u8]],
 ) -> Result<Option<Vec<&'a [u8]>>, Stop> {
     let is = |word: &&[u8], wanted: &[u8]| word.eq_ignore_ascii_case(wanted);
-    let removes = match (name, Slots::cleared_by(args)) {
-        (_, Some(cleared)) if !cleared.overlaps(slots) => return Ok(None),
+    let removes = match (name, SlotSet::cleared_by(args)) {
+        (_, Some(cleared)) if cleared.0.is_disjoint(&slots.0) => return Ok(None),
         (_, Some(_)) | (b"FLUSHALL" | b"FLUSHDB" | b"SWAPDB", _) => true,
         (b"FUNCTION", _) => args
             .iter()

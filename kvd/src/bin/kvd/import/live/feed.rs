@@ -11,7 +11,7 @@ use super::position::Position;
 use super::spool::Spool;
 use crate::client::Endpoint;
 use crate::import::spool_dir::spool_failed;
-use crate::import::{Error, Result};
+use crate::import::{Failed, Result};
 
 pub(super) enum Frame {
     /// An RDB file of this size follows. It supersedes everything before it, even an unfinished one.
@@ -39,7 +39,7 @@ pub(super) struct State {
     pub(super) new_primary: Option<Endpoint>,
     /// Lines for the user.
     pub(super) messages: Vec<String>,
-    pub(super) failure: Option<Error>,
+    pub(super) failure: Option<Failed>,
     /// The frames other than data. The spool has an empty string in place of each.
     marks: VecDeque<Frame>,
 }

@@ -16,14 +16,16 @@ use super::position::{self, Position};
 use super::stream::{SnapshotReader, Stream};
 use super::watch::Watch;
 use super::{POLL, Stop};
+use crate::client::retry::check_stop;
 use crate::import::cluster::Topology;
 use crate::import::file::{Form, read_rdb};
 use crate::import::load::Loader;
 use crate::import::merge::Merge;
+use crate::import::redis::stale_replica;
 use crate::import::session::{Batch, Session};
 use crate::import::skip::{Misfit, Skipped};
 use crate::import::target::Target;
-use crate::import::{Error, Import, pause};
+use crate::import::{Failed, Import, pause};
 
 type Result<T> = std::result::Result<T, Stop>;
 
@@ -61,7 +63,7 @@ impl<'a, 'w> Follower<'a, 'w> {
         watch: &'a mut Watch<'w>,
         session: &'a mut Session,
         may_resume: bool,
-    ) -> std::result::Result<Self, Error> {
+    ) -> std::result::Result<Self, Failed> {
         let (topology, target, dir) = (&watch.topology, &session.target, import.spool_dir()?);
         let positions = position::decode(&session.position, topology).filter(|_| may_resume);
         let start = |n: usize| {
@@ -90,10 +92,10 @@ impl<'a, 'w> Follower<'a, 'w> {
     pub(super) fn run(mut self) -> Result<(Vec<Position>, Skipped)> {
         loop {
             self.replicate_until(stopwatch() + POLL)?;
-            self.import.requests.check_stop()?;
+            check_stop()?;
             self.watch.poll(&self.streams)?;
             self.show_lag();
-            let is_own_request = self.import.requests.cutover.load(Ordering::Relaxed);
+            let is_own_request = self.import.cutover.load(Ordering::Relaxed);
             let is_requested = self.session.wants_cutover()? || is_own_request;
             if is_requested && self.has_caught_up(is_own_request)? {
                 let positions = self.streams.into_iter();
@@ -141,7 +143,7 @@ impl<'a, 'w> Follower<'a, 'w> {
     }
 
     fn refuse_cutover(&mut self, is_own_request: bool) -> Result<()> {
-        let error = Error::stale_replica(&self.import.source);
+        let error = stale_replica(&self.import.source);
         if is_own_request {
             return Err(error.into());
         }
@@ -291,19 +293,13 @@ impl<'a, 'w> Follower<'a, 'w> {
                 self.streams
                     .iter()
                     .for_each(|stream| stream.print_messages(import));
-                import.requests.check_stop()?;
+                check_stop()?;
                 self.watch.poll(&self.streams)
             };
             let mut reader = SnapshotReader::new(&self.streams[n].feed, on_idle);
             let bar = progress::bytes("loading the snapshot", size);
             let file = &mut BufReader::with_capacity(BUFFER_BYTES, bar.wrap_read(&mut reader));
-            let facts = read_rdb(
-                (&name, file),
-                Form::Whole,
-                limits,
-                &import.requests,
-                &mut merge,
-            );
+            let facts = read_rdb((&name, file), Form::Whole, limits, &mut merge);
             if let Some(Frame::Snapshot(position, size)) = reader.end.transpose()? {
                 if self.streams.len() > 1 {
                     return Err(self.needs_snapshot(n));
@@ -321,7 +317,7 @@ impl<'a, 'w> Follower<'a, 'w> {
         }
         self.session.publish(&self.position(), &libraries)?;
         (import.say)(&format!("loaded the snapshot\n{summary}"));
-        if !import.requests.cutover.load(Ordering::Relaxed) {
+        if !import.cutover.load(Ordering::Relaxed) {
             (import.say)(&format!(
                 "to finish, stop the source's writers and run `kvd import --cutover --addr {}`",
                 import.target

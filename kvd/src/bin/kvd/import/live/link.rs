@@ -13,7 +13,7 @@ use super::position::Position;
 use crate::client::{Endpoint, Stream};
 use crate::import::redis::REPLY_TIME;
 use crate::import::target::Clock;
-use crate::import::{Error, pause};
+use crate::import::{Failed, pause};
 
 const BUFFER_BYTES: usize = 64 << 10;
 const LINE_BYTES_MAX: u64 = 1024;
@@ -47,7 +47,7 @@ enum Broken {
     #[error("{0}")]
     NotReady(String),
     #[error(transparent)]
-    Fatal(#[from] Error),
+    Fatal(#[from] Failed),
 }
 
 impl Link {
@@ -63,7 +63,7 @@ impl Link {
                 Broken::Fatal(error) => Some(error.clone()),
                 // Some proxies answer PSYNC by closing the connection.
                 Broken::Connection(error) if self.id.is_none() && state.snapshots == 0 => {
-                    Some(Error::io(&self.source, error).hint(SCAN_HINT))
+                    Some(Failed::broken(&self.source, error).hint(SCAN_HINT))
                 }
                 _ => None,
             };
@@ -74,7 +74,7 @@ impl Link {
                 reported = broken.to_string();
                 state.messages.push(format!(
                     "warning: {}; reconnecting",
-                    Error::io(&self.source, &reported)
+                    Failed::broken(&self.source, &reported)
                 ));
             }
             drop(state);
@@ -147,8 +147,8 @@ impl Link {
         Ok(BufReader::with_capacity(BUFFER_BYTES, client.into_stream()))
     }
 
-    fn refused(&self, answer: &str) -> Error {
-        Error::refused(format!(
+    fn refused(&self, answer: &str) -> Failed {
+        Failed::refused(format!(
             "{} refuses PSYNC: {}",
             self.source,
             answer.trim_start_matches('-').trim()

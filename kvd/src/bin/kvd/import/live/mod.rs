@@ -27,22 +27,22 @@ use self::watch::Watch;
 use super::cluster::Topology;
 use super::dataset::Dataset;
 use super::session::Session;
-use super::{Error, Import, Result, verify};
+use super::{Failed, Import, Result, verify};
 
 /// How often requests are checked and the lag is updated.
 const POLL: Duration = Duration::from_millis(100);
 
 /// Why following ends before the cutover.
 enum Stop {
-    Failed(Error),
+    Failed(Failed),
     /// Some node sees other slots in the shards.
     Moved,
     /// Only new snapshots of all shards can help, for this reason.
     Reload(String),
 }
 
-impl From<Error> for Stop {
-    fn from(error: Error) -> Self {
+impl From<Failed> for Stop {
+    fn from(error: Failed) -> Self {
         Stop::Failed(error)
     }
 }

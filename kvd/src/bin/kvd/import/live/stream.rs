@@ -15,7 +15,7 @@ use super::position::Position;
 use super::{POLL, Stop};
 use crate::client::Endpoint;
 use crate::import::target::Clock;
-use crate::import::{Error, Import, Result};
+use crate::import::{Failed, Import, Result};
 
 pub(super) struct Stream {
     pub(super) feed: Arc<Feed>,
@@ -49,7 +49,7 @@ impl Stream {
         )]
         std::thread::Builder::new()
             .spawn(|| link.run())
-            .map_err(|error| Error::io("cannot start a thread", error))?;
+            .map_err(|error| Failed::broken("cannot start a thread", error))?;
         Ok(Stream {
             feed,
             commands,

@@ -7,9 +7,10 @@ use kvd::env::stopwatch;
 
 use super::Stop;
 use super::stream::Stream;
+use crate::client::retry::check_stop;
 use crate::import::cluster::Topology;
 use crate::import::session::{HEARTBEAT, Session};
-use crate::import::{Error, Import, pause};
+use crate::import::{Failed, Import, pause};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -23,7 +24,7 @@ pub(super) struct Watch<'a> {
     turn: usize,
     next_glance: Duration,
     /// Why the last survey has failed, and since when.
-    problem: Option<(Error, Duration)>,
+    problem: Option<(Failed, Duration)>,
 }
 
 impl<'a> Watch<'a> {
@@ -66,10 +67,10 @@ impl<'a> Watch<'a> {
     }
 
     /// Waits until no slot has moved for a moment.
-    pub(super) fn await_settled(&mut self, session: &mut Session) -> Result<(), Error> {
+    pub(super) fn await_settled(&mut self, session: &mut Session) -> Result<(), Failed> {
         let mut last = None;
         while self.topology.is_cluster() {
-            self.import.requests.check_stop()?;
+            check_stop()?;
             // This notices an abort. While a problem persists, there is no progress to wait for.
             session.wants_cutover()?;
             let since = self.problem.as_ref().map(|(_, since)| *since);
@@ -91,13 +92,13 @@ impl<'a> Watch<'a> {
     }
 
     /// Explains each new problem.
-    fn try_survey(&mut self, consequence: &str) -> Result<Option<Topology>, Error> {
+    fn try_survey(&mut self, consequence: &str) -> Result<Option<Topology>, Failed> {
         self.turn += 1;
         let seen = self
             .topology
             .glance(self.turn)
             .and_then(Topology::confirmed);
-        let is_finishing = self.import.requests.cutover.load(Ordering::Relaxed);
+        let is_finishing = self.import.cutover.load(Ordering::Relaxed);
         match (&seen, &self.problem) {
             (Ok(_), _) => self.problem = None,
             (Err(error), Some((known, since))) if error.message == known.message => {

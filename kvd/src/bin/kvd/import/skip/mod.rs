@@ -9,7 +9,7 @@ use kvd_core::keyspace::{DATABASES, Db, Limits};
 use kvd_core::rdb::file::Key;
 use kvd_core::rdb::quoted;
 
-use super::{Error, Import, Result};
+use super::{Failed, Import, Result};
 
 /// A key, library or command that does not fit.
 #[derive(Clone)]
@@ -58,7 +58,7 @@ impl Import {
     /// Lists what is left out, or refuses to go on without it.
     pub(super) fn skip(&self, misfit: &Misfit) -> Result<()> {
         if !self.skip_incompatible {
-            return Err(Error::refused(misfit).hint(
+            return Err(Failed::refused(misfit).hint(
                 "--dry-run lists all that does not fit, and --skip-incompatible imports the rest",
             ));
         }

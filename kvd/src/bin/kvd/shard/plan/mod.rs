@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use kvd_core::keyspace::SlotRange;
 
-use super::slots::Slots;
+use crate::client::SlotSet;
 
 /// Consecutive slots that change their owner.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,9 +19,9 @@ pub(super) struct Transfer {
 
 /// The transfers that give each shard its weight's part of the slots, as far as the `pinned` ones
 /// allow. They move as few slots as possible. At least one weight must be positive.
-pub(super) fn balance(owned: &[Slots], weights: &[u64], pinned: &Slots) -> Vec<Transfer> {
-    let counts = Vec::from_iter(owned.iter().map(Slots::len));
-    let floor = |slots: &Slots| slots.0.intersection(&pinned.0).count();
+pub(super) fn balance(owned: &[SlotSet], weights: &[u64], pinned: &SlotSet) -> Vec<Transfer> {
+    let counts = Vec::from_iter(owned.iter().map(SlotSet::len));
+    let floor = |slots: &SlotSet| slots.0.intersection(&pinned.0).count();
     let quotas = quotas(&counts, &Vec::from_iter(owned.iter().map(floor)), weights);
     let (mut owned, mut transfers) = (owned.to_vec(), Vec::new());
     // A donor gives its highest slots first, so this leaves new shards in the order of their slots.
@@ -43,26 +43,26 @@ pub(super) fn balance(owned: &[Slots], weights: &[u64], pinned: &Slots) -> Vec<T
 
 /// The transfers that give all slots of one shard to those that have the fewest. There must be
 /// another shard.
-pub(super) fn drain(owned: &[Slots], leaving: usize) -> Vec<Transfer> {
+pub(super) fn drain(owned: &[SlotSet], leaving: usize) -> Vec<Transfer> {
     let weights = Vec::from_iter((0..owned.len()).map(|at| u64::from(at != leaving)));
     let staying = owned.iter().enumerate().filter(|(at, _)| *at != leaving);
     let pinned = staying.flat_map(|(_, slots)| slots.iter()).collect();
     balance(owned, &weights, &pinned)
 }
 
-pub(super) fn hand_over(slots: &Slots, from: usize, to: usize) -> impl Iterator<Item = Transfer> {
+pub(super) fn hand_over(slots: &SlotSet, from: usize, to: usize) -> impl Iterator<Item = Transfer> {
     let ranges = slots.ranges().into_iter();
     ranges.map(move |range| Transfer { from, to, range })
 }
 
 /// Up to `count` of the donor's slots that leave few ranges: first those next to the receiver's,
 /// then short ranges.
-pub(super) fn pick(donor: &Slots, receiver: &Slots, count: usize, pinned: &Slots) -> Slots {
+pub(super) fn pick(donor: &SlotSet, receiver: &SlotSet, count: usize, pinned: &SlotSet) -> SlotSet {
     let follows = |it: &SlotRange| it.first > 0 && receiver.contains(it.first - 1);
     let precedes = |it: &SlotRange| receiver.contains(it.last + 1);
-    let mut ranges = Slots(&donor.0 - &pinned.0).ranges();
+    let mut ranges = SlotSet(&donor.0 - &pinned.0).ranges();
     ranges.sort_by_key(|it| (!follows(it) && !precedes(it), it.count(), Reverse(it.first)));
-    let mut picked = Slots::default();
+    let mut picked = SlotSet::default();
     for range in ranges {
         let missing = count - picked.len();
         match follows(&range) {

@@ -2,11 +2,11 @@ use kvd::env::Random;
 
 use super::*;
 
-fn layout(shards: &[&str]) -> Vec<Slots> {
+fn layout(shards: &[&str]) -> Vec<SlotSet> {
     Vec::from_iter(shards.iter().map(|text| text.parse().unwrap_or_default()))
 }
 
-fn applied(owned: &[Slots], transfers: &[Transfer]) -> Vec<Slots> {
+fn applied(owned: &[SlotSet], transfers: &[Transfer]) -> Vec<SlotSet> {
     let mut owned = owned.to_vec();
     for Transfer { from, to, range } in transfers {
         for slot in range.slots() {
@@ -17,7 +17,7 @@ fn applied(owned: &[Slots], transfers: &[Transfer]) -> Vec<Slots> {
     owned
 }
 
-fn balanced(shards: &[&str], weights: &[u64], pinned: &str) -> Vec<Slots> {
+fn balanced(shards: &[&str], weights: &[u64], pinned: &str) -> Vec<SlotSet> {
     let (owned, pinned) = (layout(shards), pinned.parse().unwrap_or_default());
     applied(&owned, &balance(&owned, weights, &pinned))
 }
@@ -27,8 +27,8 @@ fn moved(transfers: &[Transfer]) -> usize {
 }
 
 /// Two to seven shards with ranges of any length out of 600 slots, some of them lost.
-fn scattered(below: &impl Fn(usize) -> usize) -> Vec<Slots> {
-    let mut owned = vec![Slots::default(); 2 + below(6)];
+fn scattered(below: &impl Fn(usize) -> usize) -> Vec<SlotSet> {
+    let mut owned = vec![SlotSet::default(); 2 + below(6)];
     let (mut owner, length) = (0, 1 + below(200));
     for slot in 0..600 {
         if below(length) == 0 {
@@ -81,16 +81,16 @@ fn any_rebalance_is_fair_and_minimal_and_can_be_resumed() {
         let owned = scattered(&below);
         let mut weights = Vec::from_iter(owned.iter().map(|_| [0, 2, 2, 3, 7][below(5)]));
         weights[below(owned.len())] = 2;
-        let pinned = Slots::from_iter((0..[0, 0, 5, 400][below(4)]).map(|_| below(600) as u16));
+        let pinned = SlotSet::from_iter((0..[0, 0, 5, 400][below(4)]).map(|_| below(600) as u16));
         let plan = balance(&owned, &weights, &pinned);
         let after = applied(&owned, &plan);
 
         let mut slots = plan.iter().flat_map(|it| it.range.slots());
         assert!(slots.all(|slot| !pinned.contains(slot)), "seed {seed}");
-        let gain = |(old, new): (&Slots, &Slots)| new.len().saturating_sub(old.len());
+        let gain = |(old, new): (&SlotSet, &SlotSet)| new.len().saturating_sub(old.len());
         let gained: usize = owned.iter().zip(&after).map(gain).sum();
         assert_eq!(moved(&plan), gained, "seed {seed}");
-        let total: usize = owned.iter().map(Slots::len).sum();
+        let total: usize = owned.iter().map(SlotSet::len).sum();
         for (slots, weight) in after.iter().zip(&weights) {
             let part = total as f64 * *weight as f64 / weights.iter().sum::<u64>() as f64;
             let excess = slots.len() as f64 - part;
@@ -102,7 +102,7 @@ fn any_rebalance_is_fair_and_minimal_and_can_be_resumed() {
         let resumed = balance(&applied(&owned, done), &weights, &pinned);
         assert_eq!(moved(&resumed), moved(rest), "seed {seed}");
         if pinned.is_empty() {
-            let ranges = |all: &[Slots]| all.iter().map(|it| it.ranges().len()).sum::<usize>();
+            let ranges = |all: &[SlotSet]| all.iter().map(|it| it.ranges().len()).sum::<usize>();
             assert!(ranges(&after) < ranges(&owned) + owned.len(), "seed {seed}");
         }
     }
@@ -120,7 +120,7 @@ fn any_drain_moves_only_the_leaving_slots_to_those_with_the_fewest() {
         assert!(plan.iter().all(|it| it.from == leaving), "seed {seed}");
         let fullest = plan.iter().map(|it| after[it.to].len()).max().unwrap_or(0);
         assert!(after.remove(leaving).is_empty(), "seed {seed}");
-        let is_even = |slots: &Slots| slots.len() + 1 >= fullest;
+        let is_even = |slots: &SlotSet| slots.len() + 1 >= fullest;
         assert!(after.iter().all(is_even), "seed {seed}");
     }
 }
