@@ -1,5 +1,6 @@
 //! Paths and types of earlier releases that kvd itself does not use, kept so that programs compile.
 
+mod adapter;
 pub(crate) mod config;
 pub(crate) mod server;
 pub(crate) mod service;

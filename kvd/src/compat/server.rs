@@ -1,6 +1,7 @@
 //! The released server, which takes any [`Service`].
 
-use super::service::{Adapter, Service};
+use super::adapter::Adapter;
+use super::service::Service;
 use crate::config::{LogLevel, NodeConfig};
 use crate::env::{Env, Listener};
 use crate::metrics::Metrics;

@@ -1,27 +1,21 @@
-//! The released interface between a server and a node, and its adapter to the one in use.
+//! The released interface between a server and a node.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvd_core::command::session::shard;
 use kvd_core::pubsub::Message;
 use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
 use kvd_core::storage;
 
-use crate::access::Access;
 use crate::config::Tuning;
 use crate::metrics::Metrics;
-use crate::node::{
-    ConfigLimits, Early, JoinRequest, Node, ReadLevel, Reading, ReplySpool, Status, Written,
-};
+use crate::node::{ConfigLimits, Early, JoinRequest, Node, ReadLevel, Reading, Status, Written};
 use crate::push::Audience;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
 use crate::raft::{Member, NodeId};
-use crate::routing::Routing;
 use crate::scripting::{Scripts, not_busy};
-use crate::server::Host;
 
 /// The operations that connections need from a node. An error applies to every command of a batch.
 pub trait Service: Clone + Send + Sync + 'static {
@@ -175,125 +169,75 @@ pub trait Service: Clone + Send + Sync + 'static {
     }
 }
 
-/// A released [`Service`] as a server's host.
-#[derive(Clone)]
-pub(crate) struct Adapter<S>(pub(crate) S);
-
-/// Implements the methods that both traits have, in both directions.
+/// Implements methods by the node's own of the same name.
 macro_rules! forward {
     ($(fn $name:ident($($arg:ident: $type:ty),*) $(-> $result:ty)?;)*) => {
-        impl Service for Node {
-            $(fn $name(&self, $($arg: $type),*) $(-> $result)? {
-                Host::$name(self, $($arg),*)
-            })*
-
-            fn as_node(&self) -> Option<&Node> {
-                Some(self)
-            }
-        }
-
-        impl<S: Service> Host for Adapter<S> {
-            $(fn $name(&self, $($arg: $type),*) $(-> $result)? {
-                self.0.$name($($arg),*)
-            })*
-
-            fn archive_info(&self) -> Vec<(&'static str, String)> {
-                self.0.as_node().map_or_else(Vec::new, Node::archive_info)
-            }
-
-            fn access(&self) -> Arc<Access> {
-                self.0.as_node().map_or_else(Arc::default, Node::access)
-            }
-
-            fn routing(&self) -> Arc<Routing> {
-                self.0.as_node().map_or_else(Arc::default, |node| node.routing().clone())
-            }
-
-            fn shards_info(&self) -> Vec<(String, String)> {
-                self.0.as_node().map_or_else(Vec::new, Node::shards_info)
-            }
-
-            async fn shard(&self, request: shard::Request) -> Reply {
-                match self.0.as_node() {
-                    Some(node) => node.shard(request).await,
-                    None => Reply::error("ERR this service does not support shards"),
-                }
-            }
-
-            fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration) {
-                if let Some(node) = self.0.as_node() {
-                    node.set_budgets(maxmemory, recovery_target);
-                }
-            }
-
-            fn memory_budget(&self) -> usize {
-                self.0.as_node().map_or(usize::MAX, Node::memory_budget)
-            }
-
-            fn reply_spool(&self) -> Option<ReplySpool> {
-                self.0.as_node().map(Node::reply_spool)
-            }
-
-            fn sentinel_addr(&self, id: NodeId, member: &Member) -> Option<String> {
-                self.0.as_node()?.sentinel_addr(id, member)
-            }
-
-            async fn absent_members(&self) -> Option<Vec<NodeId>> {
-                self.0.as_node()?.absent_members().await
-            }
-
-            fn feature_level(&self) -> u16 {
-                self.0.as_node().map_or(kvd_core::level::FIRST_LEVEL, Node::feature_level)
-            }
-
-            async fn await_quorum(&self) {
-                if let Some(node) = self.0.as_node() {
-                    node.await_quorum().await;
-                }
-            }
-        }
+        $(fn $name(&self, $($arg: $type),*) $(-> $result)? {
+            Node::$name(self, $($arg),*)
+        })*
     };
 }
 
-forward! {
-    fn propose(group: Group, early: Option<Early>) -> impl Future<Output = Result<Written, Reply>> + Send;
-    fn read(level: ReadLevel, after: u64) -> impl Future<Output = Result<Reading, Reply>> + Send;
-    fn engine_failed(error: &storage::Error);
-    fn tick() -> impl Future<Output = Result<(), Reply>> + Send;
-    fn audience() -> &Audience;
-    fn publish(message: Message) -> usize;
-    fn reads_are_fast() -> bool;
-    fn leading_runtime() -> Option<tokio::runtime::Handle>;
-    fn status() -> Status;
-    fn redirect() -> Option<Member>;
-    fn replicas(index: u64, wanted: u64, patience: Option<Duration>) -> impl Future<Output = u64> + Send;
-    fn join(request: JoinRequest) -> impl Future<Output = Reply> + Send;
-    fn found() -> impl Future<Output = Reply> + Send;
-    fn enter(members: Vec<String>) -> impl Future<Output = Reply> + Send;
-    fn leave(name: String) -> impl Future<Output = Reply> + Send;
-    fn transfer(to: Option<NodeId>) -> impl Future<Output = Reply> + Send;
-    fn compare() -> impl Future<Output = Reply> + Send;
-    fn backup() -> impl Future<Output = Result<(u64, Spool), Reply>> + Send;
-    fn topology(hold: Duration) -> impl Future<Output = Result<Status, Reply>> + Send;
-    fn backend_info() -> Vec<(String, String)>;
-    fn set_backend_option(option: &str) -> Result<(), String>;
-    fn raft_info() -> Vec<(String, String)>;
-    fn shutdown();
-    fn limits() -> ConfigLimits;
-    fn guarded_backup() -> impl Future<Output = Result<(u64, Spool), Reply>> + Send;
-    fn compact() -> impl Future<Output = Reply> + Send;
-    fn status_json() -> impl Future<Output = Reply> + Send;
-    fn reset_time() -> impl Future<Output = Reply> + Send;
-    fn require_level(command: &str, level: u16) -> impl Future<Output = Result<(), Reply>> + Send;
-    fn scripts() -> Arc<Scripts>;
-    fn client_metrics() -> Arc<Metrics>;
-    fn export(options: export::Options) -> impl Future<Output = Result<(String, Spool), Reply>> + Send;
-    fn confirm_users() -> impl Future<Output = Result<(), Reply>> + Send;
-    fn refresh_users() -> impl Future<Output = ()> + Send;
-    fn spread_users(index: u64) -> impl Future<Output = ()> + Send;
-    fn kill_script(function: bool) -> impl Future<Output = Reply> + Send;
-    fn tuning() -> Tuning;
-    fn client_addr(id: NodeId, member: &Member, tls: bool) -> Option<String>;
-    fn redirect_addr(tls: bool) -> Option<String>;
-    fn client_capacity() -> usize;
+impl Service for Node {
+    forward! {
+        fn propose(group: Group, early: Option<Early>) -> impl Future<Output = Result<Written, Reply>> + Send;
+        fn read(level: ReadLevel, after: u64) -> impl Future<Output = Result<Reading, Reply>> + Send;
+        fn engine_failed(error: &storage::Error);
+        fn tick() -> impl Future<Output = Result<(), Reply>> + Send;
+        fn audience() -> &Audience;
+        fn publish(message: Message) -> usize;
+        fn reads_are_fast() -> bool;
+        fn leading_runtime() -> Option<tokio::runtime::Handle>;
+        fn status() -> Status;
+        fn redirect() -> Option<Member>;
+        fn replicas(index: u64, wanted: u64, patience: Option<Duration>) -> impl Future<Output = u64> + Send;
+        fn join(request: JoinRequest) -> impl Future<Output = Reply> + Send;
+        fn found() -> impl Future<Output = Reply> + Send;
+        fn enter(members: Vec<String>) -> impl Future<Output = Reply> + Send;
+        fn leave(name: String) -> impl Future<Output = Reply> + Send;
+        fn transfer(to: Option<NodeId>) -> impl Future<Output = Reply> + Send;
+        fn compare() -> impl Future<Output = Reply> + Send;
+        fn backup() -> impl Future<Output = Result<(u64, Spool), Reply>> + Send;
+        fn topology(hold: Duration) -> impl Future<Output = Result<Status, Reply>> + Send;
+        fn backend_info() -> Vec<(String, String)>;
+        fn set_backend_option(option: &str) -> Result<(), String>;
+        fn raft_info() -> Vec<(String, String)>;
+        fn shutdown();
+        fn limits() -> ConfigLimits;
+        fn guarded_backup() -> impl Future<Output = Result<(u64, Spool), Reply>> + Send;
+        fn reset_time() -> impl Future<Output = Reply> + Send;
+        fn scripts() -> Arc<Scripts>;
+        fn export(options: export::Options) -> impl Future<Output = Result<(String, Spool), Reply>> + Send;
+        fn confirm_users() -> impl Future<Output = Result<(), Reply>> + Send;
+        fn refresh_users() -> impl Future<Output = ()> + Send;
+        fn spread_users(index: u64) -> impl Future<Output = ()> + Send;
+        fn kill_script(function: bool) -> impl Future<Output = Reply> + Send;
+        fn client_addr(id: NodeId, member: &Member, tls: bool) -> Option<String>;
+        fn redirect_addr(tls: bool) -> Option<String>;
+        fn client_capacity() -> usize;
+    }
+
+    fn compact(&self) -> impl Future<Output = Reply> + Send {
+        self.compact_engine()
+    }
+
+    async fn status_json(&self) -> Reply {
+        Reply::text(self.cluster_status().await.to_json())
+    }
+
+    async fn require_level(&self, command: &str, level: u16) -> Result<(), Reply> {
+        self.await_level(command, level).await
+    }
+
+    fn client_metrics(&self) -> Arc<Metrics> {
+        Node::client_metrics(self).clone()
+    }
+
+    fn tuning(&self) -> Tuning {
+        Node::tuning(self).clone()
+    }
+
+    fn as_node(&self) -> Option<&Node> {
+        Some(self)
+    }
 }

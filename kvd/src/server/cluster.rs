@@ -5,7 +5,7 @@ use kvd_core::keyspace::SlotRange;
 use kvd_core::resp::Reply;
 use sha2::{Digest as _, Sha256};
 
-use super::Host;
+use super::host::{Host, MemberPort};
 use super::topology::{Listed, Topology};
 use crate::config::address;
 use crate::node::{MemberStatus, Role, Status};
@@ -32,7 +32,7 @@ pub(super) fn host_port(addr: &str) -> (String, i64) {
 pub(super) fn for_transport(host: &impl Host, mut status: Status, tls: bool) -> Status {
     let mut stands_in = false;
     for peer in &mut status.members {
-        let addr = host.client_addr(peer.id, &peer.member, tls);
+        let addr = host.addr(MemberPort::Client { of: peer, tls });
         peer.member.client_addr = addr.unwrap_or_else(|| {
             stands_in |= std::mem::take(&mut peer.leader);
             peer.is_down = true;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use kvd_core::command::session::effect::ClientKind;
 use tokio::time::{sleep, timeout};
 
+use super::host::Condition;
 use super::{Host, Shared};
 
 /// How often the node's status is checked for a leader.
@@ -64,7 +65,7 @@ impl<S: Host> Shared<S> {
         let disconnect_after =
             (values.hold / 5 * 3).max(DISCONNECT_TIMEOUTS_MIN * values.election_timeout);
         // A leader without a majority is heard now and then, so only a confirmed one counts.
-        let mut quorum = std::pin::pin!(self.host.await_quorum());
+        let mut quorum = std::pin::pin!(self.host.ensure(Condition::Quorum));
         if timeout(cut_off_after, &mut quorum).await.is_ok() {
             return;
         }
@@ -74,7 +75,7 @@ impl<S: Host> Shared<S> {
             if self.settings().values.disconnect_when_cut_off {
                 self.strand_clients(first_later_id);
             }
-            quorum.await;
+            drop(quorum.await);
             for client in self.clients().values() {
                 client.reliance.is_stranded.store(false, SeqCst);
             }

@@ -8,6 +8,7 @@ use kvd_core::command::replicated::acl::{self, DEFAULT_USER, Declared};
 use kvd_core::level::OPERATIONS_LEVEL;
 use kvd_core::resp::Reply;
 
+use super::host::Condition;
 use super::{Host, RespServer, Shared};
 use crate::config::NodeConfig;
 use crate::raft::entry::{GroupBuilder, Rule};
@@ -78,9 +79,9 @@ impl<S: Host> Shared<S> {
 
     /// One attempt, which creates all missing users or none. Returns the refusal of a user, if any.
     async fn create(&self, users: &[Declared]) -> Result<Option<Reply>, Reply> {
-        self.host.confirm_users().await?;
+        self.host.ensure(Condition::UsersConfirmed).await?;
         self.host
-            .require_level("acl|setuser", OPERATIONS_LEVEL)
+            .ensure(Condition::Level("acl|setuser", OPERATIONS_LEVEL))
             .await?;
         let mut batch = GroupBuilder::new(Rule::All);
         for user in self.missing(users) {
@@ -90,10 +91,12 @@ impl<S: Host> Shared<S> {
         if count == 0 {
             return Ok(None);
         }
-        let written = self.host.propose(batch.finish(), None).await?;
+        let written = self.host.propose(batch.finish()).await?;
         let refusal = written.replies.into_iter().find(Reply::is_error);
         if refusal.is_none() {
-            self.host.spread_users(written.index).await;
+            self.host
+                .ensure(Condition::UsersSpread(written.index))
+                .await?;
             tracing::info!(count, "created the configured users");
         }
         Ok(refusal)

@@ -8,6 +8,7 @@ use kvd_core::command::lookup;
 use kvd_core::command::replicated::acl::{DEFAULT_USER, User};
 
 use super::clients::ClientEntry;
+use super::host::Condition;
 use super::listener::is_loopback;
 use super::settings::LiveSettings;
 use super::{Host, RespServer, Shared};
@@ -109,8 +110,13 @@ impl<S: Host> Shared<S> {
         if login.authenticated && is_local && !login.in_doubt {
             return login;
         }
-        self.host.refresh_users().await;
+        self.refresh_users().await;
         self.attempt_login(name, Some(password))
+    }
+
+    /// Learns every acknowledged change of the users, unless there is no quorum.
+    pub(super) async fn refresh_users(&self) {
+        drop(self.host.ensure(Condition::UsersRefreshed).await);
     }
 
     /// Makes `login` the client's, and returns the connection's copy.

@@ -11,7 +11,7 @@ mod connection;
 mod cut_off;
 mod first_users;
 mod handlers;
-mod host;
+pub(crate) mod host;
 mod info;
 mod listener;
 mod logins;
@@ -39,7 +39,7 @@ use self::backups::Backups;
 use self::blocked::BlockedClients;
 use self::clients::ClientEntry;
 use self::connection::LastClient;
-pub(crate) use self::host::Host;
+use self::host::{Host, HostParts};
 use self::pause::Pause;
 use self::replies::ReplyStore;
 use self::sentinel::Sentinel;
@@ -116,9 +116,10 @@ struct Shared<S> {
 impl<S: Host> RespServer<S> {
     /// A server without connections. `clients_max` is reduced to [`Host::client_capacity`].
     pub fn new(host: S, settings: ServerSettings, env: Env) -> Self {
-        let mut values = settings.into_values().with_tuning(&host.tuning());
+        let parts = host.parts();
+        let mut values = settings.into_values().with_tuning(&parts.tuning);
         values.max_entry_bytes = host.limits().value_bytes_max;
-        Self::with_values(host, values, env, |_| {})
+        Self::with_values(host, parts, values, env, |_| {})
     }
 
     /// Like [`new`](Self::new), with all of a node's settings for CONFIG GET to report.
@@ -129,11 +130,18 @@ impl<S: Host> RespServer<S> {
         env: Env,
         set_log_level: fn(LogLevel),
     ) -> Self {
-        Self::with_values(host, config.values.clone(), env, set_log_level)
+        let parts = host.parts();
+        Self::with_values(host, parts, config.values.clone(), env, set_log_level)
     }
 
-    fn with_values(host: S, mut values: Values, env: Env, set_log_level: fn(LogLevel)) -> Self {
-        (host.routing().is_standalone).store(!values.cluster_enabled, SeqCst);
+    fn with_values(
+        host: S,
+        parts: HostParts,
+        mut values: Values,
+        env: Env,
+        set_log_level: fn(LogLevel),
+    ) -> Self {
+        (parts.routing.is_standalone).store(!values.cluster_enabled, SeqCst);
         let capacity = client_capacity(&host, &values);
         if values.maxclients > capacity {
             tracing::warn!(
@@ -149,20 +157,19 @@ impl<S: Host> RespServer<S> {
             run_id += &format!("{:016x}", env.random.next());
         }
         run_id.truncate(40);
-        let scripts = host.scripts();
-        settings.configure(host.audience(), &scripts);
+        settings.configure(host.audience(), &parts.scripts);
         let replies = ReplyStore::new(
-            host.reply_spool(),
-            host.memory_budget(),
+            parts.reply_spool,
+            parts.memory_budget_bytes,
             env.workers.clone(),
         );
         let server = RespServer {
             shared: Arc::new(Shared {
                 set_log_level,
-                scripts,
-                access: host.access(),
-                routing: host.routing(),
-                metrics: host.client_metrics(),
+                scripts: parts.scripts,
+                access: parts.access,
+                routing: parts.routing,
+                metrics: parts.metrics,
                 host,
                 settings: Mutex::new(Arc::new(settings)),
                 changing: Mutex::default(),
@@ -279,9 +286,10 @@ impl<S: Host> Shared<S> {
             (self.set_log_level)(changed.values.log_level);
         }
         changed.configure(self.host.audience(), &self.scripts);
-        self.host
+        let budget_bytes = self
+            .host
             .set_budgets(changed.values.maxmemory, changed.values.recovery_target);
-        self.replies.set_budget(self.host.memory_budget());
+        self.replies.set_budget(budget_bytes);
         self.configure_access(&changed);
         *self.settings.lock().expect("no panic while held") = changed.into();
         self.settings_changes.fetch_add(1, SeqCst);

@@ -172,7 +172,7 @@ impl<S: Host> Shared<S> {
 
     /// Also returns whether it has no keys.
     async fn write_backup(&self) -> io::Result<(BackupFile, bool)> {
-        let spooled = self.host.guarded_backup().await;
+        let spooled = self.host.backup(true).await;
         let (index, spool) = spooled.map_err(|reply| match reply {
             Reply::Error(text) => io::Error::other(text),
             other => io::Error::other(format!("{other:?}")),

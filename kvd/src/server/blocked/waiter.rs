@@ -164,7 +164,7 @@ impl Waiter {
 
 /// Proposes a batch of one command.
 pub(crate) async fn propose(host: &impl Host, batch: Group) -> Served {
-    match host.propose(batch, None).await {
+    match host.propose(batch).await {
         Ok(mut written) => Served {
             reply: written.replies.pop().unwrap_or_else(internal),
             index: written.index,

@@ -8,6 +8,7 @@ use kvd_core::resp::Reply;
 use crate::config::DebugCommand;
 use crate::server::Host;
 use crate::server::connection::{Connection, Session};
+use crate::server::host::Condition;
 use crate::server::listener::is_loopback;
 use crate::server::request::{Args, Request};
 
@@ -53,7 +54,7 @@ impl<S: Host> Connection<S> {
             .session
             .shared
             .host
-            .require_level(request.spec.name, request.level)
+            .ensure(Condition::Level(request.spec.name, request.level))
             .await;
         if let Err(reply) = allowed {
             self.session.shared.metrics.refused(request.spec);

@@ -22,6 +22,7 @@ use crate::node::{ReadLevel, Reading};
 use crate::raft::entry::Group;
 use crate::server::blocked::{Served, Ticket, Waiter};
 use crate::server::clients::unblocked_error;
+use crate::server::host::Condition;
 use crate::server::replies::HeldReply;
 use crate::server::request::Request;
 use crate::server::{Host, Shared, blocked};
@@ -273,7 +274,7 @@ async fn first_step<S: Host>(
         };
         match seen {
             Ok((Step::Reply(_), true)) if level == ReadLevel::Linearizable && ticks < TICKS_MAX => {
-                host.tick().await?
+                Box::pin(host.ensure(Condition::TimeAdvanced)).await?
             }
             Ok((step, _)) => return Ok((command, step)),
             Err(failure) => return Ok((command, shared.failed_step(failure))),

@@ -11,6 +11,7 @@ use super::reads::{INLINE_READS_MAX, TICKS_MAX, failed};
 use crate::node::{ReadLevel, Reading};
 use crate::server::Host;
 use crate::server::connection::{Connection, Session, internal};
+use crate::server::host::Condition;
 use crate::server::replies::{BATCH_BYTES_MAX, OWN_BYTES};
 use crate::server::request::Request;
 
@@ -95,7 +96,9 @@ impl<S: Host> Connection<S> {
                     if ran.met_due && level == ReadLevel::Linearizable && attempt < TICKS_MAX =>
                 {
                     self.socket.out.roll_back(&mark);
-                    if let Err(reply) = Box::pin(self.session.shared.host.tick()).await {
+                    if let Err(reply) =
+                        Box::pin(self.session.shared.host.ensure(Condition::TimeAdvanced)).await
+                    {
                         return Some(self.refuse(requests, order, &reply, started));
                     }
                 }

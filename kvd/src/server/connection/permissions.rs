@@ -18,6 +18,7 @@ use crate::outcome;
 use crate::server::Host;
 use crate::server::blocked::Recheck;
 use crate::server::connection::Session;
+use crate::server::host::Condition;
 use crate::server::request::Request;
 
 fn not_authenticated() -> Reply {
@@ -29,7 +30,7 @@ impl<S: Host> Connection<S> {
     /// whether it may run.
     pub(super) async fn readmit(&mut self, request: &mut Request) -> Result<bool, Disconnected> {
         if !self.session.login.in_doubt && self.session.needs_fresh_users(request.spec) {
-            self.session.shared.host.refresh_users().await;
+            self.session.shared.refresh_users().await;
         }
         self.session.refresh_login();
         let mut confirmed = Ok(());
@@ -68,16 +69,17 @@ impl<S: Host> Connection<S> {
             .session
             .executes(request.spec, |spec| self.session.needs_quorum(spec))
         {
-            host.refresh_users().await;
+            self.session.shared.refresh_users().await;
             return Ok(Ok(()));
         }
         if self.confirmation.is_ok() {
+            let confirmed = host.ensure(Condition::UsersConfirmed);
             self.confirmation = match request.blocking() {
                 Some(_) => self
-                    .unless_gone(host.confirm_users(), ARRIVAL_GRACE)
+                    .unless_gone(confirmed, ARRIVAL_GRACE)
                     .await
                     .ok_or(Disconnected)?,
-                None => host.confirm_users().await,
+                None => confirmed.await,
             };
         }
         Ok(self.confirmation.clone())
@@ -216,7 +218,7 @@ impl<S: Host> Session<S> {
         self.shared.access().notice_pause();
         self.refresh_login();
         if self.login.in_doubt {
-            Box::pin(self.shared.host.refresh_users()).await;
+            Box::pin(self.shared.refresh_users()).await;
         }
     }
 

@@ -25,6 +25,7 @@ use crate::node::{ReadLevel, Reading};
 use crate::raft::entry::{GroupBuilder, Rule};
 use crate::scripting::ScriptContext;
 use crate::server::connection::{Connection, Session, internal};
+use crate::server::host::Condition;
 use crate::server::replies::{Collector, HeldReply, OWN_BYTES};
 use crate::server::request::Request;
 use crate::server::{Host, Shared};
@@ -214,7 +215,9 @@ impl<S: Host> Session<S> {
                 Ok(seen)
                     if seen.met_due && level == ReadLevel::Linearizable && attempt < TICKS_MAX =>
                 {
-                    if let Err(reply) = Box::pin(self.shared.host.tick()).await {
+                    if let Err(reply) =
+                        Box::pin(self.shared.host.ensure(Condition::TimeAdvanced)).await
+                    {
                         return (requests, Err(reply));
                     }
                 }
@@ -222,7 +225,10 @@ impl<S: Host> Session<S> {
                 Ok(seen) if seen.needs_log => {
                     let count = if together { requests.len() } else { 1 };
                     let logged = &requests[..count];
-                    let has_level = self.shared.host.require_level("eval_ro", CACHING_LEVEL);
+                    let has_level = self
+                        .shared
+                        .host
+                        .ensure(Condition::Level("eval_ro", CACHING_LEVEL));
                     if Box::pin(has_level).await.is_err() {
                         let replies = Box::pin(self.propose(logged.iter(), &watched)).await;
                         let held = |(request, reply): (&Request, Reply)| match mode {
@@ -274,7 +280,7 @@ impl<S: Host> Session<S> {
                 group.command(&caching_command(body));
             }
         }
-        if let Ok(written) = self.shared.host.propose(group.finish(), None).await {
+        if let Ok(written) = self.shared.host.propose(group.finish()).await {
             self.last_write = self.last_write.max(written.index);
         }
     }

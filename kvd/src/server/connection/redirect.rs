@@ -5,6 +5,7 @@ use kvd_core::resp::Reply;
 
 use crate::node::{ReadLevel, RedirectMode};
 use crate::server::connection::Session;
+use crate::server::host::MemberPort;
 use crate::server::request::Request;
 use crate::server::{Host, cluster};
 
@@ -26,7 +27,8 @@ impl<S: Host> Session<S> {
         if !redirects {
             return None;
         }
-        let leader = self.shared.host.redirect_addr(self.is_tls)?;
+        let tls = self.is_tls;
+        let leader = self.shared.host.addr(MemberPort::OtherLeader { tls })?;
         // Clients split at the last colon and do not expect brackets around an IPv6 host.
         let (host, port) = cluster::host_port(&leader);
         Some(Redirect {

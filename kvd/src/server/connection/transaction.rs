@@ -22,6 +22,7 @@ use crate::env;
 use crate::node::ReadLevel;
 use crate::server::Host;
 use crate::server::connection::{Connection, Session, internal};
+use crate::server::host::Condition;
 use crate::server::request::Request;
 
 /// Watched keys with the tokens that WATCH took.
@@ -251,7 +252,7 @@ impl<S: Host> Session<S> {
                 // Remove expired keys first, or the transaction's own entry would change them.
                 Some((back, Ok((_, true)))) if attempt < TICKS_MAX => {
                     keys = back;
-                    if let Err(reply) = Box::pin(host.tick()).await {
+                    if let Err(reply) = Box::pin(host.ensure(Condition::TimeAdvanced)).await {
                         return reply;
                     }
                 }

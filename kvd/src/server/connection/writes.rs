@@ -16,6 +16,7 @@ use crate::outcome;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::server::Host;
 use crate::server::connection::{Connection, Session, internal};
+use crate::server::host::Condition;
 use crate::server::request::Request;
 
 impl<S: Host> Connection<S> {
@@ -84,7 +85,7 @@ impl<S: Host> Session<S> {
         requests: Vec<&Request>,
         watched: &Watched,
     ) -> Result<Vec<Reply>, Reply> {
-        self.shared.host.confirm_users().await?;
+        self.shared.host.ensure(Condition::UsersConfirmed).await?;
         self.refresh_login();
         let (mut allowed, mut denials) = (Vec::new(), Vec::new());
         for request in requests {
@@ -113,7 +114,7 @@ impl<S: Host> Session<S> {
         group.author = self.author();
         group.caller = self.script_caller(requests.clone());
         let commands = group.len();
-        let mut written = self.shared.host.propose(group, None).await?;
+        let mut written = self.shared.host.propose(group).await?;
         // A leader that refuses a batch before the log, as on a full disk, reports index 0 and
         // repeats the error for each command.
         if written.index == 0 && written.replies.iter().all(Reply::is_error) {

@@ -13,6 +13,7 @@ use crate::env;
 use crate::raft::entry::{GroupBuilder, Rule};
 use crate::server::blocked::Served;
 use crate::server::connection::{Session, internal};
+use crate::server::host::Condition;
 use crate::server::{Host, blocked};
 
 impl<S: Host> Session<S> {
@@ -67,7 +68,7 @@ impl<S: Host> Session<S> {
 
     /// All users, including `default`: the leader's if there is a quorum.
     async fn users(&mut self) -> BTreeMap<Bytes, Arc<User>> {
-        self.shared.host.refresh_users().await;
+        self.shared.refresh_users().await;
         let mut users = self.shared.access().directory().users.by_name.clone();
         users.extend(
             self.shared
@@ -98,7 +99,7 @@ impl<S: Host> Session<S> {
                 "users changed"
             );
             self.last_write = self.last_write.max(index);
-            host.spread_users(index).await;
+            drop(host.ensure(Condition::UsersSpread(index)).await);
         }
         self.entry.login.spared.store(false, SeqCst);
         self.refresh_login();

@@ -58,7 +58,7 @@ impl<S: Host> Connection<S> {
             ));
         };
         let host = self.session.shared.host.clone();
-        let (index, spool) = match self.while_connected(host.backup()).await? {
+        let (index, spool) = match self.while_connected(host.backup(false)).await? {
             Ok(taken) => taken,
             Err(reply) => return Some(reply),
         };

@@ -24,6 +24,7 @@ pub(super) use self::tracking::TrackingState;
 use crate::node::JoinRequest;
 use crate::scripting::pubsub_reply;
 use crate::server::connection::{Connection, internal};
+use crate::server::host::Admin;
 use crate::server::{Host, cluster};
 
 impl<S: Host> Connection<S> {
@@ -57,9 +58,11 @@ impl<S: Host> Connection<S> {
                 return Some(Reply::Ok);
             }
             // These run to completion even if the client disconnects.
-            Action::Compact => return Some(host.compact().await),
-            Action::KillScript { function } => return Some(host.kill_script(function).await),
-            Action::Status => return Some(host.status_json().await),
+            Action::Compact => return Some(host.administer(Admin::Compact).await),
+            Action::KillScript { function } => {
+                return Some(host.administer(Admin::KillScript { function }).await);
+            }
+            Action::Status => return Some(host.administer(Admin::ClusterStatus).await),
             Action::MemoryStats => return Some(self.session.shared.memory_stats().await),
             Action::Art => return Some(art(self.session.shared.reported_redis())),
             Action::NoEvict(on) => {
@@ -71,9 +74,13 @@ impl<S: Host> Connection<S> {
                 return Some(Reply::Ok);
             }
             Action::ShardId => return Some(cluster::shard_id(&host.status())),
-            Action::Shard(request) => return self.while_connected(host.shard(request)).await,
+            Action::Shard(request) => {
+                return self
+                    .while_connected(host.administer(Admin::Shard(request)))
+                    .await;
+            }
             Action::SetSlot(slot, form) => return Some(self.session.set_slot(slot, form).await),
-            Action::ResetTime => return Some(host.reset_time().await),
+            Action::ResetTime => return Some(host.administer(Admin::ResetTime).await),
         };
         Some(match effect {
             Effect::Reply(reply) => reply,
@@ -148,7 +155,7 @@ impl<S: Host> Connection<S> {
                     return Some(Reply::error("ERR No shutdown in progress."));
                 }
                 tracing::info!(client = %self.session.entry.addr, "shutdown requested");
-                host.shutdown();
+                host.administer(Admin::Shutdown).await;
                 self.close_at_exit().await;
                 return None;
             }
@@ -157,18 +164,24 @@ impl<S: Host> Connection<S> {
                 Reply::Ok
             }
             Effect::Join { name, addr, voter } => {
-                host.join(JoinRequest {
+                let request = JoinRequest {
                     name,
                     raft_addr: addr,
                     voter,
-                })
-                .await
+                };
+                host.administer(Admin::Join(request)).await
             }
-            Effect::Found => host.found().await,
-            Effect::Enter { members } => self.while_connected(host.enter(members)).await?,
-            Effect::Compare => self.while_connected(host.compare()).await?,
+            Effect::Found => host.administer(Admin::Bootstrap).await,
+            Effect::Enter { members } => {
+                self.while_connected(host.administer(Admin::Enter(members)))
+                    .await?
+            }
+            Effect::Compare => {
+                self.while_connected(host.administer(Admin::Compare))
+                    .await?
+            }
             Effect::Backup(what) => return self.backup(what).await,
-            Effect::Leave { name } => host.leave(name).await,
+            Effect::Leave { name } => host.administer(Admin::Leave(name)).await,
             Effect::Cluster(what) => self.session.cluster(what).await,
             Effect::ReadOnly => self.session.set_readonly(true),
             Effect::ReadWrite => self.session.set_readonly(false),

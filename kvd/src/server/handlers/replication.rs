@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use crate::node::{JoinRequest, ReadLevel, Role, Status};
 use crate::server::clients::unblocked_error;
 use crate::server::connection::{Connection, Session, internal};
+use crate::server::host::Admin;
 use crate::server::topology::Topology;
 use crate::server::{Host, cluster};
 
@@ -19,23 +20,26 @@ impl<S: Host> Connection<S> {
     /// WAIT, which CLIENT UNBLOCK can end. `None` if the client disconnects.
     pub(super) async fn wait(&mut self, replicas: u64, timeout: Option<Duration>) -> Option<Reply> {
         let (host, last_write) = (self.session.shared.host.clone(), self.session.last_write);
-        let told = self.session.entry.block();
+        let count = |patience| {
+            host.administer(Admin::CountReplicas {
+                index: last_write,
+                wanted: replicas,
+                patience,
+            })
+        };
+        let unblocked = self.session.entry.block();
         let wait = async {
-            tokio::select! {
+            let unblocked = tokio::select! {
                 biased;
-                Ok(with) = told => Err(with),
-                holders = host.replicas(last_write, replicas, timeout) => Ok(holders),
+                Ok(with) = unblocked => with,
+                holders = count(timeout) => return holders,
+            };
+            match unblocked {
+                Unblocked::Timeout => count(Some(Duration::ZERO)).await,
+                Unblocked::Error => unblocked_error(),
             }
         };
-        let holders = match self.while_connected(wait).await? {
-            Ok(holders) => holders,
-            Err(Unblocked::Timeout) => {
-                let now = host.replicas(last_write, replicas, Some(Duration::ZERO));
-                self.while_connected(now).await?
-            }
-            Err(Unblocked::Error) => return Some(unblocked_error()),
-        };
-        Some(Reply::Int(holders as i64))
+        self.while_connected(wait).await
     }
 
     pub(super) async fn wait_aof(
@@ -135,20 +139,19 @@ impl<S: Host> Session<S> {
                 }
             }
         };
-        host.transfer(to).await
+        host.administer(Admin::Transfer(to)).await
     }
 
     /// RAFT.NODE ADD has no name argument, so the address is the name.
     pub(super) async fn add_node(&self, addr: String) -> Reply {
         let host = &self.shared.host;
         let name = addr.clone();
-        let reply = host
-            .join(JoinRequest {
-                name: name.clone(),
-                raft_addr: addr,
-                voter: true,
-            })
-            .await;
+        let request = JoinRequest {
+            name: name.clone(),
+            raft_addr: addr,
+            voter: true,
+        };
+        let reply = host.administer(Admin::Join(request)).await;
         if reply.is_error() {
             return reply;
         }
@@ -170,7 +173,7 @@ impl<S: Host> Session<S> {
         let host = &self.shared.host;
         let members = host.status().members;
         match members.into_iter().find(|member| member.id == id) {
-            Some(member) => host.leave(member.member.name).await,
+            Some(member) => host.administer(Admin::Leave(member.member.name)).await,
             None => Reply::error("ERR node id does not exist"),
         }
     }

@@ -11,6 +11,7 @@ use crate::node::{MemberStatus, Status};
 use crate::server::Host;
 use crate::server::cluster::node_name;
 use crate::server::connection::Session;
+use crate::server::host::Admin;
 use crate::server::sentinel::{Audience, POLL, View};
 
 /// The election timeouts that a query waits for a leader: enough for a failover. After that, the
@@ -74,7 +75,7 @@ impl<S: Host> Session<S> {
         if members.iter().filter(|member| member.voter).count() < 2 {
             return Reply::error("NOGOODSLAVE No suitable replica to promote");
         }
-        shared.host.transfer(None).await
+        shared.host.administer(Admin::Transfer(None)).await
     }
 
     /// The status with a live leader or, after a wait, with none. The latter is not an error,

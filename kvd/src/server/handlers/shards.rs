@@ -8,6 +8,7 @@ use kvd_core::shards::{Shard, ShardState};
 use crate::server::Host;
 use crate::server::cluster::node_name;
 use crate::server::connection::Session;
+use crate::server::host::Admin;
 
 impl<S: Host> Session<S> {
     pub(super) async fn set_slot(&self, slot: u16, form: SetSlot) -> Reply {
@@ -15,7 +16,7 @@ impl<S: Host> Session<S> {
         let mut checked = self.check_set_slot(slot, &form);
         if checked.is_err() {
             // The map may not have the last move or the newest shard yet.
-            match host.shard(Request::Sync).await {
+            match host.administer(Admin::Shard(Request::Sync)).await {
                 error @ Reply::Error(_) => return error,
                 _ => checked = self.check_set_slot(slot, &form),
             }
@@ -32,7 +33,7 @@ impl<S: Host> Session<S> {
             Ok(None) => return Reply::Ok,
             Err(text) => return Reply::error(text),
         };
-        match host.shard(Request::Move(request)).await {
+        match host.administer(Admin::Shard(Request::Move(request))).await {
             error @ Reply::Error(_) => error,
             _ => Reply::Ok,
         }

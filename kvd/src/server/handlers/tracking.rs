@@ -13,6 +13,7 @@ use crate::push::{Inbox, Probe, Reader, Tracking};
 use crate::server::Host;
 use crate::server::clients::TrackingInfo;
 use crate::server::connection::Session;
+use crate::server::host::Condition;
 use crate::server::request::Request;
 
 /// The most prefixes per client, because a changed key is looked up once per prefix length.
@@ -142,7 +143,7 @@ impl<S: Host> Session<S> {
             && self
                 .shared
                 .host
-                .require_level("client|tracking", DATA_TYPES_LEVEL)
+                .ensure(Condition::Level("client|tracking", DATA_TYPES_LEVEL))
                 .await
                 .is_ok();
         let mut instead = None;

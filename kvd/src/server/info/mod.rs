@@ -16,6 +16,7 @@ use kvd_core::pubsub::Family;
 
 use self::usage::{Usage, human};
 use super::clients::ClientEntry;
+use super::host::InfoSection;
 use super::{Host, RespServer, Shared, cluster};
 use crate::env;
 use crate::metrics::status::Gauges;
@@ -78,10 +79,8 @@ impl<'a, S: Host> Info<'a, S> {
                 info.shared.metrics.error_lines(&mut info.out)
             }),
             ("Cluster", Self::cluster),
-            ("Raft", |info| info.fields(info.shared.host.raft_info())),
-            ("Backend", |info| {
-                info.fields(info.shared.host.backend_info())
-            }),
+            ("Raft", |info| info.node_fields(InfoSection::Raft)),
+            ("Backend", |info| info.node_fields(InfoSection::Backend)),
         ];
         self.sections(sections, &wanted);
         if wanted("shards") {
@@ -132,6 +131,10 @@ impl<'a, S: Host> Info<'a, S> {
         for (name, value) in fields {
             self.field(name.as_ref(), value);
         }
+    }
+
+    fn node_fields(&mut self, section: InfoSection) {
+        self.fields(self.shared.host.info(section));
     }
 
     fn server(&mut self) {
@@ -197,7 +200,7 @@ impl<'a, S: Host> Info<'a, S> {
     fn persistence(&mut self) {
         self.field("loading", u8::from(self.status.loading));
         self.fields(self.shared.backup_info(self.status.applied));
-        self.fields(self.shared.host.archive_info());
+        self.node_fields(InfoSection::Persistence);
         self.field("aof_enabled", 1);
         self.field("aof_rewrite_in_progress", 0);
         self.field("aof_last_bgrewrite_status", "ok");
@@ -256,7 +259,7 @@ impl<'a, S: Host> Info<'a, S> {
 
     /// A cluster without shards has no such section.
     fn shards(&mut self) {
-        let fields = self.shared.host.shards_info();
+        let fields = self.shared.host.info(InfoSection::Shards);
         if !fields.is_empty() {
             self.heading("Shards");
             self.fields(fields);

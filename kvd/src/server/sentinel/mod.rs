@@ -22,6 +22,7 @@ use self::view::Health;
 pub(super) use self::view::View;
 use super::clients::ClientEntry;
 use super::cluster::for_transport;
+use super::host::MemberPort;
 use super::{Host, Shared};
 use crate::node::Status;
 use crate::push::Topics;
@@ -129,7 +130,7 @@ impl<S: Host> Shared<S> {
         let status = for_transport(&self.host, status, tls);
         let health = self.sentinel.health().clone();
         View::new(&status, &health, values, |peer| match audience {
-            Audience::SentinelPort => self.host.sentinel_addr(peer.id, &peer.member),
+            Audience::SentinelPort => self.host.addr(MemberPort::Sentinel { of: peer }),
             _ => Some(peer.member.client_addr.clone()),
         })
     }

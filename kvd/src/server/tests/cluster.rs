@@ -337,10 +337,8 @@ fn topology_replies_have_no_brackets_around_an_ipv6_host() {
 }
 
 #[tokio::test]
-async fn maintenance_commands_are_refused_by_a_service_without_them() {
+async fn maintenance_commands_reach_the_node() {
     let mut client = World::new().client();
-    for name in ["COMPACT", "RAFT.RESETTIME"] {
-        let refused = format!("-ERR this service does not support {name}\r\n");
-        client.says(&format!("{name}\r\n"), &refused).await;
-    }
+    client.says("COMPACT\r\n", "+Compact\r\n").await;
+    client.says("RAFT.RESETTIME\r\n", "+ResetTime\r\n").await;
 }

@@ -1,17 +1,20 @@
-//! A service that applies command batches directly to a store in memory.
+//! A host that applies command batches directly to a store in memory.
 
 use kvd_core::command::{self, Call};
 use kvd_core::keyspace::{Limits, Txn};
+use kvd_core::level::FIRST_LEVEL;
+use kvd_core::rdb::export;
 use kvd_core::storage::{Mark, MemoryEngine, Store};
 use tokio::sync::Notify;
 
 use super::*;
-use crate::node::{ConfigLimits, Early, JoinRequest, Reading, Role, Status, Written};
+use crate::node::{ConfigLimits, Reading, Role, Status, Written};
 use crate::push::Audience;
 use crate::raft::NodeId;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::snapshot::spool::Spool;
+use crate::server::host::{Admin, Condition, InfoSection, MemberPort};
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
@@ -73,12 +76,21 @@ impl Fake {
     }
 }
 
-impl Service for Fake {
-    fn tuning(&self) -> Tuning {
-        self.state().tuning.clone()
+impl Host for Fake {
+    fn parts(&self) -> HostParts {
+        let tuning = self.state().tuning.clone();
+        HostParts {
+            scripts: Arc::new(Scripts::new(tuning.script_time_limit)),
+            tuning,
+            access: Arc::default(),
+            routing: Arc::default(),
+            metrics: Arc::default(),
+            memory_budget_bytes: usize::MAX,
+            reply_spool: None,
+        }
     }
 
-    async fn propose(&self, group: Group, _: Option<Early>) -> Result<Written, Reply> {
+    async fn propose(&self, group: Group) -> Result<Written, Reply> {
         let mut state = self.state();
         if let Some(refusal) = &state.refusal {
             return Err(refusal.clone());
@@ -141,9 +153,14 @@ impl Service for Fake {
         panic!("{error}");
     }
 
-    async fn tick(&self) -> Result<(), Reply> {
+    async fn ensure(&self, condition: Condition) -> Result<(), Reply> {
         let mut state = self.state();
-        state.ticked_ms = state.clock_ms;
+        match condition {
+            Condition::TimeAdvanced => state.ticked_ms = state.clock_ms,
+            // It executes the commands of every level, and has no other member to ask.
+            Condition::Level(..) | Condition::UsersConfirmed | Condition::UsersRefreshed => {}
+            Condition::UsersSpread(_) | Condition::Quorum => panic!("the fake has no peers"),
+        }
         Ok(())
     }
 
@@ -187,46 +204,54 @@ impl Service for Fake {
         }
     }
 
-    fn redirect(&self) -> Option<Member> {
-        self.state().elsewhere.clone()
+    async fn absent_members(&self) -> Option<Vec<NodeId>> {
+        Some(Vec::new())
     }
 
-    async fn replicas(&self, index: u64, wanted: u64, patience: Option<Duration>) -> u64 {
-        self.state().waits.push((index, wanted, patience));
-        if wanted > 2 {
-            match patience {
-                Some(patience) => tokio::time::sleep(patience).await,
-                None => std::future::pending().await,
+    fn feature_level(&self) -> u16 {
+        FIRST_LEVEL
+    }
+
+    fn addr(&self, port: MemberPort<'_>) -> Option<String> {
+        match port {
+            MemberPort::Client { of, tls: false } => Some(of.member.client_addr.clone()),
+            MemberPort::OtherLeader { tls: false } => {
+                Some(self.state().elsewhere.clone()?.client_addr)
             }
+            _ => None,
         }
-        2
     }
 
-    async fn join(&self, request: JoinRequest) -> Reply {
-        Reply::bulk(format!("join {} {}", request.name, request.raft_addr))
+    async fn administer(&self, request: Admin) -> Reply {
+        match request {
+            Admin::Join(join) => Reply::bulk(format!("join {} {}", join.name, join.raft_addr)),
+            Admin::Leave(name) => Reply::bulk(format!("leave {name}")),
+            Admin::CountReplicas {
+                index,
+                wanted,
+                patience,
+            } => {
+                self.state().waits.push((index, wanted, patience));
+                match patience {
+                    _ if wanted <= 2 => {}
+                    Some(patience) => tokio::time::sleep(patience).await,
+                    None => std::future::pending().await,
+                }
+                Reply::Int(2)
+            }
+            Admin::Shutdown => {
+                self.state().stopped = true;
+                Reply::Ok
+            }
+            other => Reply::simple(format!("{other:?}")),
+        }
     }
 
-    async fn found(&self) -> Reply {
-        Reply::bulk("found")
+    async fn export(&self, _: export::Options) -> Result<(String, Spool), Reply> {
+        panic!("the fake writes no RDB file")
     }
 
-    async fn enter(&self, members: Vec<String>) -> Reply {
-        Reply::bulk(format!("enter {}", members.join(" ")))
-    }
-
-    async fn leave(&self, name: String) -> Reply {
-        Reply::bulk(format!("leave {name}"))
-    }
-
-    async fn transfer(&self, _to: Option<NodeId>) -> Reply {
-        Reply::Ok
-    }
-
-    async fn compare(&self) -> Reply {
-        Reply::simple("compared")
-    }
-
-    async fn backup(&self) -> Result<(u64, Spool), Reply> {
+    async fn backup(&self, _: bool) -> Result<(u64, Spool), Reply> {
         let (_, spool) = self
             .0
             .snapshots
@@ -252,16 +277,20 @@ impl Service for Fake {
         }
     }
 
-    fn backend_info(&self) -> Vec<(String, String)> {
-        vec![("backend_name".to_owned(), "fake".to_owned())]
+    fn set_budgets(&self, maxmemory: Option<usize>, _: Duration) -> usize {
+        maxmemory.unwrap_or(usize::MAX)
     }
 
-    fn raft_info(&self) -> Vec<(String, String)> {
-        vec![("raft_role".to_owned(), "leader".to_owned())]
+    fn client_capacity(&self) -> usize {
+        usize::MAX
     }
 
-    fn shutdown(&self) {
-        self.state().stopped = true;
+    fn info(&self, section: InfoSection) -> Vec<(String, String)> {
+        match section {
+            InfoSection::Raft => vec![("raft_role".to_owned(), "leader".to_owned())],
+            InfoSection::Backend => vec![("backend_name".to_owned(), "fake".to_owned())],
+            InfoSection::Persistence | InfoSection::Shards => Vec::new(),
+        }
     }
 
     fn limits(&self) -> ConfigLimits {

@@ -23,7 +23,6 @@ use tokio::time::Instant;
 
 use self::fake::Fake;
 use super::*;
-use crate::compat::service::Adapter;
 use crate::config::{DebugCommand, Tuning};
 use crate::env::{BoxFuture, Listener, Net, Random, SystemClock, Threads};
 use crate::node::{ReadLevel, RedirectMode};
@@ -44,7 +43,7 @@ impl Net for NoNet {
 /// A server on a fake node.
 struct World {
     fake: Fake,
-    server: RespServer<Adapter<Fake>>,
+    server: RespServer<Fake>,
 }
 
 impl World {
@@ -65,7 +64,7 @@ impl World {
         };
         let fake = Fake::new();
         fake.state().tuning = tuning;
-        let server = RespServer::new(Adapter(fake.clone()), settings, env);
+        let server = RespServer::new(fake.clone(), settings, env);
         World { fake, server }
     }
 
