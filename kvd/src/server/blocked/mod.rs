@@ -22,7 +22,6 @@ use tokio::sync::oneshot;
 pub(super) use self::waiter::{Recheck, Served, Waiter, propose};
 use crate::env;
 use crate::push::AwaitedKeys;
-use crate::server::connection::internal;
 use crate::server::{Host, Shared};
 
 /// The longest that a command yields to waiters. It matters during a failover or CLIENT PAUSE.
@@ -134,10 +133,7 @@ impl<S: Host> Shared<S> {
     pub(super) fn failed_step(&self, failure: Failure) -> Step {
         Step::Reply(match failure {
             Failure::Answer(reply) => reply,
-            Failure::Engine(error) => {
-                self.host.engine_failed(&error);
-                internal()
-            }
+            Failure::Engine(error) => self.read_failed(&error),
         })
     }
 

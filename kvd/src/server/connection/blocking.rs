@@ -9,23 +9,22 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use kvd_core::command::data::blocking::{Blocking, Step};
 use kvd_core::command::session::effect::Unblocked;
-use kvd_core::command::slots::{is_misplaced, misplaced};
+use kvd_core::command::slots::is_misplaced;
 use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep};
 
-use super::reads::TICKS_MAX;
+use super::read_checks::ReadAttempts;
 use super::slots::Hold;
 use super::socket::Disconnected;
-use super::{Connection, HALF_CLOSE_GRACE, internal};
+use super::{Connection, HALF_CLOSE_GRACE, Session, internal};
 use crate::env;
-use crate::node::{ReadLevel, Reading};
+use crate::node::ReadLevel;
 use crate::raft::entry::Group;
 use crate::server::blocked::{Served, Ticket, Waiter};
 use crate::server::clients::unblocked_error;
-use crate::server::host::Condition;
 use crate::server::replies::HeldReply;
 use crate::server::request::Request;
-use crate::server::{Host, Shared, blocked};
+use crate::server::{Host, blocked};
 
 /// The time that a half-closed client gets to reach its first attempt. It is
 /// short, because a client that gave up during a failover looks the same and must take nothing.
@@ -123,13 +122,8 @@ impl<S: Host> Connection<S> {
     ) -> Option<Outcome> {
         let shared = self.session.shared.clone();
         let ticket = Ticket::take(&shared, command.awaited_keys(self.session.db));
-        let level = if request.spec.is_read() {
-            self.session.read_level()
-        } else {
-            ReadLevel::Linearizable
-        };
-        let first = first_step(&shared, request, command, level, self.session.last_write);
-        let (command, step) = match self.unless_gone(first, ARRIVAL_GRACE).await? {
+        let first = self.session.first_step(request, command);
+        let (command, step) = match self.socket.unless_gone(first, ARRIVAL_GRACE).await? {
             Ok(first) => first,
             Err(reply) => return Some(reply.into()),
         };
@@ -150,7 +144,8 @@ impl<S: Host> Connection<S> {
             Step::Reply(reply) => return Some(reply.into()),
             Step::Attempt(_) if request.spec.is_read() => return Some(Outcome::Read),
             Step::Attempt(args) => {
-                self.unless_gone(ticket.yield_to_older(&waiter), ARRIVAL_GRACE)
+                self.socket
+                    .unless_gone(ticket.yield_to_older(&waiter), ARRIVAL_GRACE)
                     .await?;
                 let served = self.attempt(waiter.batch(&args)).await?;
                 if !matches!(served.reply, Reply::Null | Reply::NullArray) {
@@ -178,7 +173,8 @@ impl<S: Host> Connection<S> {
 
     async fn attempt(&mut self, batch: Group) -> Option<Served> {
         let host = self.session.shared.host.clone();
-        self.unless_gone(blocked::propose(&host, batch), HALF_CLOSE_GRACE)
+        self.socket
+            .unless_gone(blocked::propose(&host, batch), HALF_CLOSE_GRACE)
             .await
     }
 
@@ -241,44 +237,39 @@ impl<S: Host> Connection<S> {
     }
 }
 
-/// Reads the keys of a request that has just arrived.
-async fn first_step<S: Host>(
-    shared: &Shared<S>,
-    request: &Request,
-    mut command: Blocking,
-    level: ReadLevel,
-    after: u64,
-) -> Result<(Blocking, Step), Reply> {
-    let (host, db, mut ticks) = (&shared.host, request.db, 0);
-    let inline = request.spec.is_cheap(request.args.len()) && host.reads_are_fast();
-    loop {
-        let reading = host.read(level, after).await?;
-        if !shared.serves(&reading, [request].into_iter().map(Request::slot_use))? {
-            return Err(misplaced());
-        }
-        let look = move |reading: Reading| {
-            let view = reading.database(db).map_err(Into::into);
-            let seen = view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())));
-            (command, seen)
-        };
-        let seen;
-        (command, seen) = match inline {
-            true => look(reading),
-            false => {
-                let permit = shared.worker_reads.permit();
-                let (reading, _permit) = shared.admit_read(reading, (level, after), permit).await?;
-                env::blocking(&*shared.env.workers, move || look(reading))
-                    .await
-                    .ok_or_else(internal)?
+impl<S: Host> Session<S> {
+    /// Reads the keys of a request that has just arrived.
+    async fn first_step(
+        &mut self,
+        request: &Request,
+        mut command: Blocking,
+    ) -> Result<(Blocking, Step), Reply> {
+        let mut attempts = ReadAttempts::new(if request.spec.is_read() {
+            self.read_level()
+        } else {
+            ReadLevel::Linearizable
+        });
+        let (requests, db) = (std::slice::from_ref(request), request.db);
+        let inline = request.spec.is_cheap(request.args.len()) && self.shared.host.reads_are_fast();
+        loop {
+            let (reading, _permit) = self.checked_view(&mut attempts, requests, !inline).await?;
+            let look = move || {
+                let view = reading.database(db).map_err(Into::into);
+                let seen = view.and_then(|view| Ok((command.first_step(&view)?, view.met_due())));
+                (command, seen)
+            };
+            let seen;
+            (command, seen) = if inline {
+                look()
+            } else {
+                let looked = env::blocking(&*self.shared.env.workers, look).await;
+                looked.ok_or_else(internal)?
+            };
+            match seen {
+                Ok((Step::Reply(_), met_due)) if attempts.must_repeat(met_due) => {}
+                Ok((step, _)) => return Ok((command, step)),
+                Err(failure) => return Ok((command, self.shared.failed_step(failure))),
             }
-        };
-        match seen {
-            Ok((Step::Reply(_), true)) if level == ReadLevel::Linearizable && ticks < TICKS_MAX => {
-                Box::pin(host.ensure(Condition::TimeAdvanced)).await?
-            }
-            Ok((step, _)) => return Ok((command, step)),
-            Err(failure) => return Ok((command, shared.failed_step(failure))),
         }
-        ticks += 1;
     }
 }

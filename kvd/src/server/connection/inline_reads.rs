@@ -1,17 +1,18 @@
 //! Executes cheap reads on the I/O thread, and encodes their replies straight into the output.
 
 use kvd_core::command::session::effect::ReplyMode;
+use kvd_core::command::slots::is_misplaced;
 use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX, Role};
 use kvd_core::keyspace::{Lookups, View};
 use kvd_core::resp::Reply;
 use kvd_core::{command, resp, storage};
 use tokio::time::Instant;
 
-use super::reads::{INLINE_READS_MAX, TICKS_MAX, failed};
-use crate::node::{ReadLevel, Reading};
+use super::read_checks::{ReadAttempts, failed};
+use super::reads::INLINE_READS_MAX;
+use crate::node::Reading;
 use crate::server::Host;
-use crate::server::connection::{Connection, Session, internal};
-use crate::server::host::Condition;
+use crate::server::connection::{Connection, Session};
 use crate::server::replies::{BATCH_BYTES_MAX, OWN_BYTES};
 use crate::server::request::Request;
 
@@ -68,50 +69,34 @@ impl<S: Host> Connection<S> {
         order: &[Option<Reply>],
         started: Instant,
     ) -> Option<Answered> {
-        let level = self.session.read_level();
-        for attempt in 0.. {
+        let mut attempts = ReadAttempts::new(self.session.read_level());
+        let error = loop {
             let reading = match self
                 .session
-                .shared
-                .host
-                .read(level, self.session.last_write)
+                .checked_view(&mut attempts, requests, false)
                 .await
             {
-                Ok(reading) => reading,
-                Err(reply) => return Some(self.refuse(requests, order, &reply, started)),
+                Ok((reading, _)) => reading,
+                Err(error) if is_misplaced(&error) => return None,
+                Err(error) => break error,
             };
             // The barrier may have brought a change of the user, which the general path handles.
-            if self.session.login_is_outdated() || requests[0].grant != self.session.login.grant() {
-                return None;
-            }
-            let uses = requests.iter().map(Request::slot_use);
-            if self.session.shared.serves(&reading, uses) != Ok(true) {
+            let grant = self.session.login.grant();
+            if requests.iter().any(|request| request.grant != grant) {
                 return None;
             }
             let mark = self.socket.out.mark();
-            let ran = self.answer_from(&reading, requests, order);
-            drop(reading);
-            match ran {
-                Ok(ran)
-                    if ran.met_due && level == ReadLevel::Linearizable && attempt < TICKS_MAX =>
-                {
-                    self.socket.out.roll_back(&mark);
-                    if let Err(reply) =
-                        Box::pin(self.session.shared.host.ensure(Condition::TimeAdvanced)).await
-                    {
-                        return Some(self.refuse(requests, order, &reply, started));
-                    }
-                }
+            match self.answer_from(&reading, requests, order) {
+                Ok(ran) if attempts.must_repeat(ran.met_due) => self.socket.out.roll_back(&mark),
                 Ok(ran) if ran.order == 0 => return None,
                 Ok(ran) => return Some(self.session.note(requests, &ran, started)),
                 Err(error) => {
-                    self.session.shared.host.engine_failed(&error);
                     self.socket.out.roll_back(&mark);
-                    return Some(self.refuse(requests, order, &internal(), started));
+                    break self.session.shared.read_failed(&error);
                 }
             }
-        }
-        unreachable!("the attempts are bounded")
+        };
+        Some(self.refuse(requests, order, &error, started))
     }
 
     fn answer_from(

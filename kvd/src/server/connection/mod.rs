@@ -2,7 +2,7 @@
 //!
 //! The loop reads input (`socket`), parses and checks requests (`pipeline`, `authorization`), collects
 //! them (`batch`, `transaction`), executes them (`inline_reads`, `reads`, `writes`, `blocking` or the server's `handlers`) and
-//! writes the replies in request order.
+//! writes the replies in request order. Every read takes its view through `read_checks`.
 
 mod affinity;
 mod authorization;
@@ -14,6 +14,7 @@ mod inline_reads;
 mod pause;
 mod permissions;
 mod pipeline;
+mod read_checks;
 mod reads;
 mod redirect;
 mod session;
@@ -230,29 +231,11 @@ impl<S: Host> Connection<S> {
         let mut stopping = self.session.shared.stopping.subscribe();
         let done = tokio::select! {
             biased;
-            done = self.unless_gone(work, grace) => done,
+            done = self.socket.unless_gone(work, grace) => done,
             _ = stopping.wait_for(|stop| *stop) => None,
         };
         self.session.closing |= done.is_none();
         done
-    }
-
-    /// Drops `work` if the client is killed, or `grace` after it has closed its writing side.
-    async fn unless_gone<T>(
-        &mut self,
-        work: impl Future<Output = T>,
-        grace: Duration,
-    ) -> Option<T> {
-        let gone = async {
-            if self.socket.pump_until_eof().await.is_ok() {
-                tokio::time::sleep(grace).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            done = work => Some(done),
-            () = gone => None,
-        }
     }
 
     /// Encodes a reply, unless CLIENT REPLY suppresses it.

@@ -76,6 +76,7 @@ impl<S: Host> Connection<S> {
             let confirmed = host.ensure(Condition::UsersConfirmed);
             self.confirmation = match request.blocking() {
                 Some(_) => self
+                    .socket
                     .unless_gone(confirmed, ARRIVAL_GRACE)
                     .await
                     .ok_or(Disconnected)?,

@@ -5,18 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt as _;
 use kvd_core::command::replicated::eval::{ScriptOperation, caching_command};
-use kvd_core::command::slots::{is_misplaced, misplaced};
+use kvd_core::command::slots::is_misplaced;
 use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX};
 use kvd_core::keyspace::{Db, Lookups};
 use kvd_core::level::CACHING_LEVEL;
 use kvd_core::resp::{Protocol, Reply};
-use kvd_core::{command, keyspace, storage};
-use tokio::sync::OwnedSemaphorePermit;
+use kvd_core::{command, storage};
 use tokio::time::Instant;
 
 use super::batch::Batch;
+use super::read_checks::{ReadAttempts, failed};
 use super::slots::Hold;
 use super::socket::Disconnected;
 use super::transaction::Watched;
@@ -24,7 +23,7 @@ use crate::access::Caller;
 use crate::node::{ReadLevel, Reading};
 use crate::raft::entry::{GroupBuilder, Rule};
 use crate::scripting::ScriptContext;
-use crate::server::connection::{Connection, Session, internal};
+use crate::server::connection::{Connection, Session};
 use crate::server::host::Condition;
 use crate::server::replies::{Collector, HeldReply, OWN_BYTES};
 use crate::server::request::Request;
@@ -35,8 +34,6 @@ use crate::{env, scripting};
 const SCRIPTS_TIME_MAX: Duration = Duration::from_millis(100);
 /// The most reads that execute at once on an I/O thread.
 pub(super) const INLINE_READS_MAX: usize = 64;
-/// How often a read that finds expired keys advances replicated time and retries.
-pub(super) const TICKS_MAX: usize = 4;
 
 /// How the reads of one view relate.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -138,7 +135,7 @@ impl<S: Host> Session<S> {
     }
 
     /// Executes reads on one view. Returns the requests and their replies. An error is the outcome
-    /// of all of them: a null array if a watched key has changed, or [`misplaced`].
+    /// of all of them: a null array if a watched key has changed, or [`misplaced`](command::slots::misplaced).
     async fn read(
         &mut self,
         mut requests: Vec<Request>,
@@ -164,26 +161,14 @@ impl<S: Host> Session<S> {
                 .iter()
                 .all(|request| request.spec.is_cheap(request.args.len()));
         let mut has_cached = false;
-        for attempt in 0.. {
+        let mut attempts = ReadAttempts::new(level);
+        loop {
             let inline = cheap && self.shared.host.reads_are_fast();
-            let (shared, after) = (&self.shared, self.last_write);
-            let admitted = match shared.host.read(level, after).await {
-                Ok(reading) if !inline => {
-                    let permit = permit_for(shared, &requests).map(Some);
-                    Box::pin(shared.admit_read(reading, (level, after), permit)).await
-                }
-                read => read.map(|reading| (reading, None)),
+            let (reading, permit) = match self.checked_view(&mut attempts, &requests, !inline).await
+            {
+                Ok(checked) => checked,
+                Err(error) => return (requests, Err(error)),
             };
-            let (reading, permit) = match admitted {
-                Ok(admitted) => admitted,
-                Err(reply) => return (requests, Err(reply)),
-            };
-            match shared.serves(&reading, requests.iter().map(Request::slot_use)) {
-                Ok(true) => {}
-                refused => return (requests, Err(refused.err().unwrap_or_else(misplaced))),
-            }
-            // After the last wait, so that the view is not newer than the user's rules.
-            self.refresh_login();
             let how = ReadOptions {
                 caller: self.script_caller(requests.iter()),
                 seed: self.shared.env.random.next(),
@@ -212,15 +197,7 @@ impl<S: Host> Session<S> {
                 outcome
             };
             match outcome {
-                Ok(seen)
-                    if seen.met_due && level == ReadLevel::Linearizable && attempt < TICKS_MAX =>
-                {
-                    if let Err(reply) =
-                        Box::pin(self.shared.host.ensure(Condition::TimeAdvanced)).await
-                    {
-                        return (requests, Err(reply));
-                    }
-                }
+                Ok(seen) if attempts.must_repeat(seen.met_due) => {}
                 Ok(seen) if seen.needs_worker => cheap = false,
                 Ok(seen) if seen.needs_log => {
                     let count = if together { requests.len() } else { 1 };
@@ -260,13 +237,9 @@ impl<S: Host> Session<S> {
                         .collect();
                     return (requests, Ok(replies));
                 }
-                Err(error) => {
-                    self.shared.host.engine_failed(&error);
-                    return (requests, Err(internal()));
-                }
+                Err(error) => return (requests, Err(self.shared.read_failed(&error))),
             }
         }
-        unreachable!("the attempts are bounded")
     }
 
     /// Adds the scripts of EVAL_RO requests to the replicated cache. They can also run if that fails.
@@ -283,25 +256,6 @@ impl<S: Host> Session<S> {
         if let Ok(written) = self.shared.host.propose(group.finish()).await {
             self.last_write = self.last_write.max(written.index);
         }
-    }
-}
-
-/// Waits for the right to execute these reads on a worker.
-async fn permit_for<S: Host>(shared: &Shared<S>, requests: &[Request]) -> OwnedSemaphorePermit {
-    let runs_script = |request: &Request| {
-        request.spec.has(Flags::INTERPRETED) && !request.spec.has(Flags::ALLOW_BUSY)
-    };
-    match requests.iter().any(runs_script) {
-        true => shared.scripts.reader().await,
-        false => shared.worker_reads.permit().await,
-    }
-}
-
-/// An untyped read can fail only because of the engine.
-pub(super) fn failed(failure: keyspace::Failure) -> storage::Error {
-    match failure {
-        keyspace::Failure::Engine(error) => error,
-        other => storage::Error::new(storage::ErrorKind::Corruption, other.to_string()),
     }
 }
 
@@ -417,15 +371,4 @@ fn run_reads(
         }
     }
     Ok(seen)
-}
-
-/// The versions of keys as WATCH records them, and whether any of the keys has expired.
-pub(super) fn modified(
-    reading: &Reading,
-    db: Db,
-    keys: &[Bytes],
-) -> Result<(Vec<u64>, bool), keyspace::Failure> {
-    let view = reading.database(db)?;
-    let seen: Result<_, _> = keys.iter().map(|key| view.watch(key)).collect();
-    Ok((seen?, view.met_due()))
 }

@@ -12,13 +12,11 @@ use kvd_core::keyspace::{SlotUse, Verdict};
 use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::Session;
 use super::batch::resolve;
-use super::reads::failed;
-use super::{Session, internal};
-use crate::node::Reading;
 use crate::routing::{Table, still_checking};
+use crate::server::Host;
 use crate::server::request::Request;
-use crate::server::{Host, Shared};
 
 /// The longest pause before a misplaced request is tried again, in milliseconds.
 const BACKOFF_MS_MAX: u64 = 20;
@@ -158,24 +156,5 @@ impl<S: Host> Session<S> {
                 .map(drop),
             None => Ok(()),
         }
-    }
-}
-
-impl<S: Host> Shared<S> {
-    /// Whether the shard serves these uses in the state of a view that has been taken.
-    pub(in crate::server) fn serves(
-        &self,
-        reading: &Reading,
-        uses: impl IntoIterator<Item = Result<SlotUse, Reply>>,
-    ) -> Result<bool, Reply> {
-        if !self.routing.any() {
-            return Ok(true);
-        }
-        let ownership = reading.ownership().map_err(|failure| {
-            self.host.engine_failed(&failed(failure));
-            internal()
-        })?;
-        let mut uses = uses.into_iter();
-        Ok(ownership.is_none_or(|own| uses.all(|wanted| wanted.is_ok_and(|it| own.serves(it)))))
     }
 }

@@ -339,6 +339,24 @@ impl Socket {
         Ok(())
     }
 
+    /// Drops `work` if the client is killed, or `grace` after it has closed its writing side.
+    pub(super) async fn unless_gone<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+        grace: Duration,
+    ) -> Option<T> {
+        let gone = async {
+            if self.pump_until_eof().await.is_ok() {
+                tokio::time::sleep(grace).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            done = work => Some(done),
+            () = gone => None,
+        }
+    }
+
     /// Writes the remaining replies and shuts the stream down.
     ///
     /// Closing with unread input resets the connection, which destroys replies in flight. So the

@@ -11,18 +11,17 @@ use bytes::Bytes;
 use kvd_core::command;
 use kvd_core::command::slots::is_misplaced;
 use kvd_core::command::{Action, Effect, Flags, Spec};
-use kvd_core::keyspace::{Db, KEY_BYTES_MAX};
+use kvd_core::keyspace::{self, Db, KEY_BYTES_MAX};
 use kvd_core::pubsub::Family;
 use kvd_core::resp::{Protocol, Reply};
 use tokio::time::Instant;
 
-use super::reads::{TICKS_MAX, failed, modified};
+use super::read_checks::{ReadAttempts, failed};
 use super::slots::Hold;
 use crate::env;
-use crate::node::ReadLevel;
+use crate::node::{ReadLevel, Reading};
 use crate::server::Host;
 use crate::server::connection::{Connection, Session, internal};
-use crate::server::host::Condition;
 use crate::server::request::Request;
 
 /// Watched keys with the tokens that WATCH took.
@@ -222,8 +221,7 @@ impl<S: Host> Session<S> {
         if self.transaction.is_some() {
             return Reply::error("ERR WATCH inside MULTI is not allowed");
         }
-        let host = self.shared.host.clone();
-        let (limits, db) = (host.limits(), self.db);
+        let (limits, db) = (self.shared.host.limits(), self.db);
         // An over-long key can never exist, and a key that is already watched keeps its first
         // version.
         keys.retain(|key| {
@@ -236,39 +234,28 @@ impl<S: Host> Session<S> {
                 "ERR watched keys are longer than {max} bytes (max-entry-bytes)"
             ));
         }
-        for attempt in 0.. {
-            let read = host.read(ReadLevel::Linearizable, self.last_write).await;
-            let reading = match read {
-                Ok(reading) => reading,
-                Err(reply) => return reply,
+        let mut attempts = ReadAttempts::new(ReadLevel::Linearizable);
+        loop {
+            let reading = match self.checked_view(&mut attempts, &[], false).await {
+                Ok((reading, _)) => reading,
+                Err(error) => return error,
             };
-            let workers = self.shared.env.workers.clone();
-            let seen = env::blocking(&*workers, move || {
+            let seen = env::blocking(&*self.shared.env.workers, move || {
                 let seen = modified(&reading, db, &keys);
                 (keys, seen)
             });
-            let seen = seen.await;
-            match seen {
+            match seen.await {
                 // Remove expired keys first, or the transaction's own entry would change them.
-                Some((back, Ok((_, true)))) if attempt < TICKS_MAX => {
-                    keys = back;
-                    if let Err(reply) = Box::pin(host.ensure(Condition::TimeAdvanced)).await {
-                        return reply;
-                    }
-                }
+                Some((back, Ok((_, met_due)))) if attempts.must_repeat(met_due) => keys = back,
                 Some((keys, Ok((seen, _)))) => {
                     self.watched
                         .extend(keys.into_iter().map(|key| (db, key)).zip(seen));
                     return Reply::Ok;
                 }
-                Some((_, Err(error))) => {
-                    host.engine_failed(&failed(error));
-                    return internal();
-                }
+                Some((_, Err(failure))) => return self.shared.read_failed(&failed(failure)),
                 None => return internal(),
             }
         }
-        unreachable!("the attempts are bounded")
     }
 
     /// Returns the requests with their replies, or the reply of an EXEC that did not succeed.
@@ -306,4 +293,15 @@ impl<S: Host> Session<S> {
 /// The size of these keys as preconditions in a log entry.
 fn watched_bytes<'k>(keys: impl Iterator<Item = &'k Bytes>) -> usize {
     keys.map(|key| key.len() + 12).sum()
+}
+
+/// The versions of keys as WATCH records them, and whether any of the keys has expired.
+fn modified(
+    reading: &Reading,
+    db: Db,
+    keys: &[Bytes],
+) -> Result<(Vec<u64>, bool), keyspace::Failure> {
+    let view = reading.database(db)?;
+    let seen: Result<_, _> = keys.iter().map(|key| view.watch(key)).collect();
+    Ok((seen?, view.met_due()))
 }
