@@ -10,12 +10,13 @@ use kvd_core::resp::Reply;
 use kvd_core::storage;
 
 use super::service::Service;
-use crate::node::{ConfigLimits, Node, ReadLevel, Reading, Status, Written};
+use crate::node::{ConfigLimits, Node, ReadLevel, Reading, Status};
 use crate::push::Audience;
 use crate::raft::NodeId;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::spool::Spool;
 use crate::server::host::{Admin, Condition, Host, HostParts, InfoSection, MemberPort};
+use crate::server::proposed::Proposed;
 
 /// Operations that are newer than [`Service`] go to the node behind it, if there is one.
 #[derive(Clone)]
@@ -59,8 +60,8 @@ impl<S: Service> Host for Adapter<S> {
         }
     }
 
-    async fn propose(&self, group: Group) -> Result<Written, Reply> {
-        self.0.propose(group, None).await
+    fn propose(&self, group: Group) -> impl Future<Output = Proposed> + Send {
+        Proposed::of(group, |group| self.0.propose(group, None))
     }
 
     async fn ensure(&self, condition: Condition) -> Result<(), Reply> {
@@ -151,7 +152,7 @@ mod tests {
     use kvd_core::command::session::shard;
 
     use super::*;
-    use crate::node::{Early, JoinRequest};
+    use crate::node::{Early, JoinRequest, Written};
     use crate::raft::Member;
 
     /// A service with only the methods that the first release required.

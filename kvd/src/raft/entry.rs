@@ -342,6 +342,11 @@ impl Group {
         Ok(())
     }
 
+    /// Whether it has watched keys.
+    pub(crate) fn has_preconditions(&self) -> bool {
+        self.precondition_count > 0
+    }
+
     /// The commands, as lists of arguments that borrow from the batch.
     pub fn commands(&self) -> Commands<'_> {
         Commands {

@@ -9,6 +9,7 @@ use kvd_core::level::OPERATIONS_LEVEL;
 use kvd_core::resp::Reply;
 
 use super::host::Condition;
+use super::proposed::{BatchError, Proposed};
 use super::{Host, RespServer, Shared};
 use crate::config::NodeConfig;
 use crate::raft::entry::{GroupBuilder, Rule};
@@ -91,12 +92,18 @@ impl<S: Host> Shared<S> {
         if count == 0 {
             return Ok(None);
         }
-        let written = self.host.propose(batch.finish()).await?;
-        let refusal = written.replies.into_iter().find(Reply::is_error);
+        let (index, replies) = match self.host.propose(batch.finish()).await {
+            Proposed::Executed { index, replies, .. } => (index, replies),
+            Proposed::Failed(BatchError::DiskFull(refusal) | BatchError::Busy(refusal)) => {
+                return Ok(Some(refusal));
+            }
+            Proposed::Skipped { reason, .. } | Proposed::Failed(reason) => {
+                return Err(reason.into_reply());
+            }
+        };
+        let refusal = replies.into_iter().find(Reply::is_error);
         if refusal.is_none() {
-            self.host
-                .ensure(Condition::UsersSpread(written.index))
-                .await?;
+            self.host.ensure(Condition::UsersSpread(index)).await?;
             tracing::info!(count, "created the configured users");
         }
         Ok(refusal)

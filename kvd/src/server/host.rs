@@ -9,11 +9,12 @@ use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
 use kvd_core::storage;
 
+use super::proposed::Proposed;
 use crate::access::Access;
 use crate::config::Tuning;
 use crate::metrics::Metrics;
 use crate::node::{
-    ConfigLimits, JoinRequest, MemberStatus, Node, ReadLevel, Reading, ReplySpool, Status, Written,
+    ConfigLimits, JoinRequest, MemberStatus, Node, ReadLevel, Reading, ReplySpool, Status,
 };
 use crate::push::Audience;
 use crate::raft::NodeId;
@@ -31,7 +32,7 @@ pub trait Host: Clone + Send + Sync + 'static {
     fn parts(&self) -> HostParts;
 
     /// Proposes a command batch. It is held while there is no leader, and forwarded on a follower.
-    fn propose(&self, group: Group) -> impl Future<Output = Result<Written, Reply>> + Send;
+    fn propose(&self, group: Group) -> impl Future<Output = Proposed> + Send;
     /// A consistent view at the freshness of `level`. A local view includes at least entry `after`.
     fn read(
         &self,
@@ -185,8 +186,8 @@ impl Host for Node {
         }
     }
 
-    async fn propose(&self, group: Group) -> Result<Written, Reply> {
-        Node::propose(self, group, None).await
+    fn propose(&self, group: Group) -> impl Future<Output = Proposed> + Send {
+        Proposed::of(group, |group| Node::propose(self, group, None))
     }
 
     async fn read(&self, level: ReadLevel, after: u64) -> Result<Reading, Reply> {

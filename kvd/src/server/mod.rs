@@ -16,6 +16,7 @@ mod info;
 mod listener;
 mod logins;
 mod pause;
+pub(crate) mod proposed;
 mod replies;
 mod request;
 mod sentinel;

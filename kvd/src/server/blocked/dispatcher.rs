@@ -10,16 +10,16 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kvd_core::command::data::blocking::{Step, Supplies};
 use kvd_core::command::data::wait_queue::Queue;
-use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep_until};
 
-use super::Waiter;
 use super::plan::Heads;
 use super::timers::Timers;
+use super::{Served, Waiter};
 use crate::env;
 use crate::node::{ReadLevel, Reading};
 use crate::push::Queued;
 use crate::raft::entry::Group;
+use crate::server::proposed::BatchError;
 use crate::server::{Host, Shared};
 
 /// How often the node checks that it still has a leader, without which no signal would come.
@@ -28,8 +28,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The most rounds that a command yields to, when BLMOVE passes an element from waiter to waiter.
 const CHAIN_ROUNDS_MAX: usize = 4;
 
-/// An attempt to propose, or a reply that needs none.
-type Turn = (Arc<Waiter>, Result<Group, Reply>);
+/// An attempt to propose, or an outcome that needs none.
+type Turn = (Arc<Waiter>, Result<Group, Served>);
 
 pub(super) async fn run<S: Host>(shared: Arc<Shared<S>>) {
     let mut probe_at = Instant::now() + PROBE_INTERVAL;
@@ -77,11 +77,12 @@ async fn read_or_release<S: Host>(shared: &Shared<S>) -> Option<Reading> {
         (Ok(reading), None) => return Some(reading),
         (Err(error), _) | (_, Some(error)) => error,
     };
+    let served = Served::from(BatchError::from(error));
     let waiters: Vec<_> = (shared.blocked().places.values().flatten())
         .map(|place| place.waiter.clone())
         .collect();
     for waiter in waiters {
-        waiter.end(error.clone()).await;
+        waiter.end(served.clone()).await;
     }
     None
 }
@@ -145,11 +146,14 @@ fn plan<S: Host>(shared: &Shared<S>, reading: &Reading, heads: Heads) -> (Vec<Tu
         read => read.and_then(Result::ok).flatten(),
     };
     for (waiter, step) in heads.plan(reading, ownership, &mut supplies, next) {
-        match step.unwrap_or_else(|failure| shared.failed_step(failure)) {
-            Step::Wait => {}
-            Step::Reply(reply) => turns.push((waiter.clone(), Err(reply))),
-            Step::Attempt(args) => turns.push((waiter.clone(), Ok(waiter.batch(&args)))),
-        }
+        let turn = match step.map(|step| step.unwrap_or_else(|failure| shared.failed_step(failure)))
+        {
+            Some(Step::Wait) => continue,
+            Some(Step::Reply(reply)) => Err(reply.into()),
+            Some(Step::Attempt(args)) => Ok(waiter.batch(&args)),
+            None => Err(Served::Misplaced),
+        };
+        turns.push((waiter, turn));
     }
     (turns, supplies)
 }
@@ -158,12 +162,12 @@ fn plan<S: Host>(shared: &Shared<S>, reading: &Reading, heads: Heads) -> (Vec<Tu
 async fn serve<S: Host>(shared: &Shared<S>, (waiter, turn): Turn) -> bool {
     let took = match ((waiter.recheck)(), turn) {
         (Err(denied), _) => {
-            waiter.end(denied).await;
+            waiter.end(denied.into()).await;
             false
         }
         (Ok(()), Ok(batch)) => waiter.attempt(&shared.host, batch).await,
-        (Ok(()), Err(reply)) => {
-            waiter.end(reply).await;
+        (Ok(()), Err(served)) => {
+            waiter.end(served).await;
             return false;
         }
     };

@@ -19,7 +19,7 @@ use kvd_core::command::data::blocking::Step;
 use kvd_core::keyspace::Db;
 use tokio::sync::oneshot;
 
-pub(super) use self::waiter::{Recheck, Served, Waiter, propose};
+pub(super) use self::waiter::{Recheck, Served, Waiter};
 use crate::env;
 use crate::push::AwaitedKeys;
 use crate::server::{Host, Shared};

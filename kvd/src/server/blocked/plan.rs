@@ -9,7 +9,6 @@ use std::sync::Arc;
 use kvd_core::command::Failure;
 use kvd_core::command::data::blocking::{Step, Supplies};
 use kvd_core::command::data::wait_queue::Queue;
-use kvd_core::command::slots::misplaced;
 use kvd_core::keyspace::{Ownership, Verdict};
 
 use super::Waiter;
@@ -32,14 +31,14 @@ impl Heads {
     }
 
     /// The steps of the waiters that may be served, oldest first. `next_in` finds the waiter that
-    /// follows a ticket in a queue.
+    /// follows a ticket in a queue. A waiter whose slot has left gets no step.
     pub(super) fn plan(
         mut self,
         reading: &Reading,
         ownership: Option<&Ownership>,
         supplies: &mut Supplies,
         mut next_in: impl FnMut(&Queue, u64) -> Option<(Queued, Arc<Waiter>)>,
-    ) -> Vec<(Arc<Waiter>, Result<Step, Failure>)> {
+    ) -> Vec<(Arc<Waiter>, Option<Result<Step, Failure>>)> {
         let (mut steps, mut planned) = (Vec::new(), None);
         while let Some(((ticket, queue), (position, waiter))) = self.0.pop_first() {
             if planned != Some(ticket) {
@@ -50,12 +49,12 @@ impl Heads {
                 let step = match reading.database(waiter.db) {
                     // The end of the move signals every queue.
                     _ if verdict == Some(Verdict::Hold) => continue,
-                    _ if verdict != Some(Verdict::Serve) => Ok(Step::Reply(misplaced())),
+                    _ if verdict != Some(Verdict::Serve) => None,
                     Ok(view) if waiter.command.finds_nothing(position, &view, supplies) => {
                         continue;
                     }
-                    Ok(view) => waiter.command.next_step(&view, supplies),
-                    Err(failure) => Err(failure.into()),
+                    Ok(view) => Some(waiter.command.next_step(&view, supplies)),
+                    Err(failure) => Some(Err(failure.into())),
                 };
                 steps.push((waiter, step));
                 planned = Some(ticket);
@@ -131,8 +130,8 @@ mod tests {
             &mut Supplies::default(),
             next_in,
         );
-        let number = |(waiter, step): (Arc<Waiter>, Result<Step, Failure>)| {
-            assert!(!matches!(step, Ok(Step::Wait)));
+        let number = |(waiter, step): (Arc<Waiter>, Option<Result<Step, Failure>>)| {
+            assert!(!matches!(step, None | Some(Ok(Step::Wait))));
             waiters.iter().position(|w| Arc::ptr_eq(w, &waiter))
         };
         (steps.into_iter().filter_map(number).collect(), visits)

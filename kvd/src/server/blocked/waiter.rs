@@ -2,7 +2,6 @@
 
 use kvd_core::command::data::blocking::{Blocking, came_too_late};
 use kvd_core::command::data::wait_queue::Queue;
-use kvd_core::command::slots::is_misplaced;
 use kvd_core::keyspace::{Db, SlotUse};
 use kvd_core::resp::Reply;
 use tokio::sync::watch;
@@ -10,6 +9,7 @@ use tokio::sync::watch;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::server::Host;
 use crate::server::connection::internal;
+use crate::server::proposed::{BatchError, Proposed};
 
 /// Checks a waiter's permissions against the node's current users.
 pub(crate) type Recheck = Box<dyn Fn() -> Result<(), Reply> + Send + Sync>;
@@ -25,17 +25,45 @@ pub(crate) struct Waiter {
     state: watch::Sender<State>,
 }
 
-/// The reply to a blocking command.
+/// How a blocking command's attempt or wait has ended.
 #[derive(Clone)]
-pub(crate) struct Served {
-    pub(crate) reply: Reply,
-    /// The log index of its attempt, or 0.
-    pub(crate) index: u64,
+pub(crate) enum Served {
+    /// The reply, with the log index of the attempt that gave it.
+    Reply(Reply, Option<u64>),
+    /// See [`BatchError::Misplaced`].
+    Misplaced,
+}
+
+impl Served {
+    pub(crate) fn is_timeout(&self) -> bool {
+        matches!(self, Served::Reply(Reply::NullArray, _))
+    }
 }
 
 impl From<Reply> for Served {
     fn from(reply: Reply) -> Self {
-        Served { reply, index: 0 }
+        Served::Reply(reply, None)
+    }
+}
+
+impl From<BatchError> for Served {
+    fn from(error: BatchError) -> Self {
+        match error {
+            BatchError::Misplaced => Served::Misplaced,
+            error => error.into_reply().into(),
+        }
+    }
+}
+
+/// For a batch of one command.
+impl From<Proposed> for Served {
+    fn from(proposed: Proposed) -> Self {
+        match proposed {
+            Proposed::Executed {
+                index, mut replies, ..
+            } => Served::Reply(replies.pop().unwrap_or_else(internal), Some(index)),
+            Proposed::Skipped { reason, .. } | Proposed::Failed(reason) => reason.into(),
+        }
     }
 }
 
@@ -92,12 +120,12 @@ impl Waiter {
         }
     }
 
-    /// Ends the wait with `reply`, unless an attempt in flight succeeds.
-    pub(crate) async fn end(&self, reply: Reply) {
+    /// Ends the wait with `served`, unless an attempt in flight succeeds.
+    pub(crate) async fn end(&self, served: Served) {
         loop {
             self.until(|state| !matches!(state, State::Attempting))
                 .await;
-            self.stop_waiting(State::Done(reply.clone().into()));
+            self.stop_waiting(State::Done(served.clone()));
             #[expect(clippy::disallowed_methods, reason = "the guard ends here")]
             let has_ended = matches!(*self.state.borrow(), State::Done(_) | State::Gone);
             if has_ended {
@@ -123,16 +151,19 @@ impl Waiter {
         if !self.stop_waiting(State::Attempting) {
             return false;
         }
-        let served = tokio::select! {
+        let proposed = tokio::select! {
             biased;
             // The proposer skips a dropped proposal that it has not appended or forwarded yet.
             () = self.until(|state| matches!(state, State::Gone)) => return false,
-            served = propose(host, batch) => served,
+            proposed = host.propose(batch) => proposed,
         };
         // As in Redis, a slow script does not end a wait. The proposer paces the next attempts.
-        let is_busy = served.index == 0 && served.reply.error_prefix() == Some("BUSY");
-        let lost = is_busy || is_misplaced(&served.reply) || came_too_late(&served.reply);
-        let failed = served.reply.is_error();
+        let is_busy = matches!(proposed, Proposed::Failed(BatchError::Busy(_)));
+        let served = Served::from(proposed);
+        let (lost, failed) = match &served {
+            Served::Reply(reply, _) => (is_busy || came_too_late(reply), reply.is_error()),
+            Served::Misplaced => (true, false),
+        };
         self.state.send_modify(|state| {
             if matches!(state, State::Attempting) {
                 *state = if lost {
@@ -159,16 +190,5 @@ impl Waiter {
     async fn until(&self, reached: impl FnMut(&State) -> bool) {
         // This waiter owns the sender.
         drop(self.state.subscribe().wait_for(reached).await);
-    }
-}
-
-/// Proposes a batch of one command.
-pub(crate) async fn propose(host: &impl Host, batch: Group) -> Served {
-    match host.propose(batch).await {
-        Ok(mut written) => Served {
-            reply: written.replies.pop().unwrap_or_else(internal),
-            index: written.index,
-        },
-        Err(reply) => reply.into(),
     }
 }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use kvd_core::command::data::blocking::{Blocking, Step};
 use kvd_core::command::session::effect::Unblocked;
-use kvd_core::command::slots::is_misplaced;
 use kvd_core::resp::Reply;
 use tokio::time::{Instant, sleep};
 
@@ -20,11 +19,12 @@ use super::{Connection, HALF_CLOSE_GRACE, Session, internal};
 use crate::env;
 use crate::node::ReadLevel;
 use crate::raft::entry::Group;
+use crate::server::Host;
 use crate::server::blocked::{Served, Ticket, Waiter};
 use crate::server::clients::unblocked_error;
+use crate::server::proposed::BatchError;
 use crate::server::replies::HeldReply;
 use crate::server::request::Request;
-use crate::server::{Host, blocked};
 
 /// The time that a half-closed client gets to reach its first attempt. It is
 /// short, because a client that gave up during a failover looks the same and must take nothing.
@@ -70,9 +70,9 @@ impl<S: Host> Connection<S> {
                 return Ok(());
             };
             match outcome {
-                Outcome::Served(Served { reply, .. }) if is_misplaced(&reply) => {}
-                Outcome::Served(Served { reply, index }) => {
-                    self.session.last_write = self.session.last_write.max(index);
+                Outcome::Served(Served::Misplaced) => {}
+                Outcome::Served(Served::Reply(reply, index)) => {
+                    self.session.record_write(index);
                     break request.shaped(reply, self.session.protocol).into();
                 }
                 Outcome::Read => {
@@ -81,8 +81,8 @@ impl<S: Host> Connection<S> {
                         // The entries have gone meanwhile, so the client waits after all.
                         Ok(held) if held.is_null_array(self.session.protocol) => continue,
                         Ok(held) => break held,
-                        Err(reply) if is_misplaced(&reply) => {}
-                        Err(reply) => break reply.into(),
+                        Err(BatchError::Misplaced) => {}
+                        Err(error) => break error.into_reply().into(),
                     }
                 }
             }
@@ -125,7 +125,7 @@ impl<S: Host> Connection<S> {
         let first = self.session.first_step(request, command);
         let (command, step) = match self.socket.unless_gone(first, ARRIVAL_GRACE).await? {
             Ok(first) => first,
-            Err(reply) => return Some(reply.into()),
+            Err(error) => return Some(Outcome::Served(error.into())),
         };
         self.session.refresh_login();
         if let Err(denied) = self.session.recheck(request) {
@@ -148,7 +148,7 @@ impl<S: Host> Connection<S> {
                     .unless_gone(ticket.yield_to_older(&waiter), ARRIVAL_GRACE)
                     .await?;
                 let served = self.attempt(waiter.batch(&args)).await?;
-                if !matches!(served.reply, Reply::Null | Reply::NullArray) {
+                if !matches!(served, Served::Reply(Reply::Null | Reply::NullArray, _)) {
                     return Some(Outcome::Served(served));
                 }
             }
@@ -162,7 +162,7 @@ impl<S: Host> Connection<S> {
             .await?;
         *started = Instant::now();
         // ONCE must store a timeout too: an earlier try may be waiting, or served, on another node.
-        if waiter.command.is_once() && served.reply == Reply::NullArray {
+        if waiter.command.is_once() && served.is_timeout() {
             self.wait_with_grace(shared.pause.over(true), Duration::ZERO)
                 .await?;
             let batch = waiter.batch(&request.args.slices());
@@ -172,10 +172,8 @@ impl<S: Host> Connection<S> {
     }
 
     async fn attempt(&mut self, batch: Group) -> Option<Served> {
-        let host = self.session.shared.host.clone();
-        self.socket
-            .unless_gone(blocked::propose(&host, batch), HALF_CLOSE_GRACE)
-            .await
+        let served = self.session.shared.host.propose(batch).map(Served::from);
+        self.socket.unless_gone(served, HALF_CLOSE_GRACE).await
     }
 
     /// Waits for the reply, and writes push messages meanwhile.
@@ -205,8 +203,8 @@ impl<S: Host> Connection<S> {
                 _ = stopping.wait_for(|stop| *stop) => None,
             };
             let stops = reply.is_none();
-            waiter.end(reply.unwrap_or(Reply::NullArray)).await;
-            Some(waiter.served().await).filter(|served| !stops || served.reply != Reply::NullArray)
+            waiter.end(reply.unwrap_or(Reply::NullArray).into()).await;
+            Some(waiter.served().await).filter(|served| !stops || !served.is_timeout())
         });
         loop {
             // The socket registers the waker that the inbox uses.
@@ -230,7 +228,7 @@ impl<S: Host> Connection<S> {
                 .session
                 .check_permissions(request.spec, &request.args.slices())
             {
-                waiter.end(denied).await;
+                waiter.end(denied.into()).await;
             }
             self.socket.flush().await.ok()?;
         }
@@ -243,7 +241,7 @@ impl<S: Host> Session<S> {
         &mut self,
         request: &Request,
         mut command: Blocking,
-    ) -> Result<(Blocking, Step), Reply> {
+    ) -> Result<(Blocking, Step), BatchError> {
         let mut attempts = ReadAttempts::new(if request.spec.is_read() {
             self.read_level()
         } else {

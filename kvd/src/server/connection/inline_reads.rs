@@ -1,7 +1,6 @@
 //! Executes cheap reads on the I/O thread, and encodes their replies straight into the output.
 
 use kvd_core::command::session::effect::ReplyMode;
-use kvd_core::command::slots::is_misplaced;
 use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX, Role};
 use kvd_core::keyspace::{Lookups, View};
 use kvd_core::resp::Reply;
@@ -13,6 +12,7 @@ use super::reads::INLINE_READS_MAX;
 use crate::node::Reading;
 use crate::server::Host;
 use crate::server::connection::{Connection, Session};
+use crate::server::proposed::BatchError;
 use crate::server::replies::{BATCH_BYTES_MAX, OWN_BYTES};
 use crate::server::request::Request;
 
@@ -77,8 +77,8 @@ impl<S: Host> Connection<S> {
                 .await
             {
                 Ok((reading, _)) => reading,
-                Err(error) if is_misplaced(&error) => return None,
-                Err(error) => break error,
+                Err(BatchError::Misplaced) => return None,
+                Err(error) => break error.into_reply(),
             };
             // The barrier may have brought a change of the user, which the general path handles.
             let grant = self.session.login.grant();

@@ -2,7 +2,6 @@
 
 use futures_util::FutureExt as _;
 use kvd_core::command::Flags;
-use kvd_core::command::slots::misplaced;
 use kvd_core::resp::Reply;
 use kvd_core::{keyspace, storage};
 use tokio::sync::OwnedSemaphorePermit;
@@ -10,6 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::{Session, internal};
 use crate::node::{ReadLevel, Reading};
 use crate::server::host::Condition;
+use crate::server::proposed::BatchError;
 use crate::server::request::Request;
 use crate::server::{Host, Shared};
 
@@ -52,7 +52,7 @@ impl<S: Host> Session<S> {
         attempts: &mut ReadAttempts,
         requests: &[Request],
         needs_permit: bool,
-    ) -> Result<(Reading, Option<OwnedSemaphorePermit>), Reply> {
+    ) -> Result<(Reading, Option<OwnedSemaphorePermit>), BatchError> {
         let (shared, level, after) = (&self.shared, attempts.level, self.last_write);
         if std::mem::take(&mut attempts.needs_tick) {
             attempts.ticks += 1;
@@ -72,7 +72,7 @@ impl<S: Host> Session<S> {
                     .iter()
                     .all(|request| request.slot_use().is_ok_and(|it| own.serves(it)))
             {
-                return Err(misplaced());
+                return Err(BatchError::Misplaced);
             }
         }
         self.refresh_login();

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::command::replicated::eval::{ScriptOperation, caching_command};
-use kvd_core::command::slots::is_misplaced;
 use kvd_core::command::{Call, Flags, REPLY_BYTES_MAX};
 use kvd_core::keyspace::{Db, Lookups};
 use kvd_core::level::CACHING_LEVEL;
@@ -25,6 +24,7 @@ use crate::raft::entry::{GroupBuilder, Rule};
 use crate::scripting::ScriptContext;
 use crate::server::connection::{Connection, Session};
 use crate::server::host::Condition;
+use crate::server::proposed::BatchError;
 use crate::server::replies::{Collector, HeldReply, OWN_BYTES};
 use crate::server::request::Request;
 use crate::server::{Host, Shared};
@@ -62,7 +62,7 @@ impl<S: Host> Connection<S> {
                 continue;
             }
             let (mut left, replies) = self.session.read_some(requests, may_inline).await;
-            if replies.as_ref().is_err_and(is_misplaced) {
+            if matches!(replies, Err(BatchError::Misplaced)) {
                 Box::pin(hold.back_off()).await;
                 Box::pin(
                     self.session
@@ -72,8 +72,9 @@ impl<S: Host> Connection<S> {
                 requests = left;
                 continue;
             }
-            let replies =
-                replies.unwrap_or_else(|error| left.iter().map(|_| error.clone().into()).collect());
+            let replies = replies
+                .map_err(BatchError::into_reply)
+                .unwrap_or_else(|error| left.iter().map(|_| error.clone().into()).collect());
             let has_failed = |n: usize| replies[n].is_error();
             self.session
                 .count_if(&left[..replies.len()], has_failed, started);
@@ -112,7 +113,7 @@ impl<S: Host> Session<S> {
         &mut self,
         requests: Vec<Request>,
         watched: Watched,
-    ) -> (Vec<Request>, Result<Vec<Reply>, Reply>) {
+    ) -> (Vec<Request>, Result<Vec<Reply>, BatchError>) {
         let built = |held| match held {
             HeldReply::Built(reply, _) => reply,
             HeldReply::Encoded(_) => unreachable!("a transaction has no collector"),
@@ -129,19 +130,18 @@ impl<S: Host> Session<S> {
         &mut self,
         requests: Vec<Request>,
         needs_worker: bool,
-    ) -> (Vec<Request>, Result<Vec<HeldReply>, Reply>) {
+    ) -> (Vec<Request>, Result<Vec<HeldReply>, BatchError>) {
         self.read(requests, Watched::new(), Mode::Pipeline { needs_worker })
             .await
     }
 
-    /// Executes reads on one view. Returns the requests and their replies. An error is the outcome
-    /// of all of them: a null array if a watched key has changed, or [`misplaced`](command::slots::misplaced).
+    /// Executes reads on one view. Returns the requests and their replies.
     async fn read(
         &mut self,
         mut requests: Vec<Request>,
         mut watched: Watched,
         mode: Mode,
-    ) -> (Vec<Request>, Result<Vec<HeldReply>, Reply>) {
+    ) -> (Vec<Request>, Result<Vec<HeldReply>, BatchError>) {
         let together = mode == Mode::Transaction;
         // A local read in a transaction must not weaken the consistency of the others.
         let mut specs = requests.iter().map(|request| request.spec);
@@ -218,7 +218,7 @@ impl<S: Host> Session<S> {
                     Box::pin(self.cache_scripts(logged)).await;
                     has_cached = true;
                 }
-                Ok(seen) if seen.aborted => return (requests, Err(Reply::NullArray)),
+                Ok(seen) if seen.aborted => return (requests, Err(BatchError::Aborted)),
                 Ok(seen) => {
                     self.note_script_reads(seen.script_has_read);
                     self.shared.metrics.looked_up(seen.lookups);
@@ -237,7 +237,7 @@ impl<S: Host> Session<S> {
                         .collect();
                     return (requests, Ok(replies));
                 }
-                Err(error) => return (requests, Err(self.shared.read_failed(&error))),
+                Err(error) => return (requests, Err(self.shared.read_failed(&error).into())),
             }
         }
     }
@@ -253,9 +253,8 @@ impl<S: Host> Session<S> {
                 group.command(&caching_command(body));
             }
         }
-        if let Ok(written) = self.shared.host.propose(group.finish()).await {
-            self.last_write = self.last_write.max(written.index);
-        }
+        let proposed = self.shared.host.propose(group.finish()).await;
+        self.record_write(proposed.index());
     }
 }
 

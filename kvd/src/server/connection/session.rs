@@ -97,6 +97,11 @@ impl<S: Host> Session<S> {
         }
     }
 
+    /// Makes later local reads and WAIT cover this entry, if there is one.
+    pub(in crate::server) fn record_write(&mut self, index: Option<u64>) {
+        self.last_write = self.last_write.max(index.unwrap_or(0));
+    }
+
     pub(in crate::server) fn select(&mut self, db: Db) {
         self.db = db;
         self.entry.info().db = db;

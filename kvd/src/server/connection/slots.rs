@@ -1,7 +1,7 @@
 //! With shards: holds the requests for a slot that is moving, and redirects those for another shard's.
 //!
 //! The check here uses the node's latest table and only saves work. Apply and every read check again,
-//! and answer [`misplaced`](kvd_core::command::slots::misplaced), which brings a request back here.
+//! and report `BatchError::Misplaced`, which brings a request back here.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;

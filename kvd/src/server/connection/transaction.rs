@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvd_core::command;
-use kvd_core::command::slots::is_misplaced;
 use kvd_core::command::{Action, Effect, Flags, Spec};
 use kvd_core::keyspace::{self, Db, KEY_BYTES_MAX};
 use kvd_core::pubsub::Family;
@@ -22,6 +21,7 @@ use crate::env;
 use crate::node::{ReadLevel, Reading};
 use crate::server::Host;
 use crate::server::connection::{Connection, Session, internal};
+use crate::server::proposed::BatchError;
 use crate::server::request::Request;
 
 /// Watched keys with the tokens that WATCH took.
@@ -238,7 +238,7 @@ impl<S: Host> Session<S> {
         loop {
             let reading = match self.checked_view(&mut attempts, &[], false).await {
                 Ok((reading, _)) => reading,
-                Err(error) => return error,
+                Err(error) => return error.into_reply(),
             };
             let seen = env::blocking(&*self.shared.env.workers, move || {
                 let seen = modified(&reading, db, &keys);
@@ -276,8 +276,8 @@ impl<S: Host> Session<S> {
             } else {
                 (requests, Ok(Vec::new()))
             };
-            if !replies.as_ref().is_err_and(is_misplaced) {
-                break replies?;
+            if !matches!(replies, Err(BatchError::Misplaced)) {
+                break replies.map_err(BatchError::into_reply)?;
             }
             hold.back_off().await;
             self.place_together(&requests, &mut hold).await?;

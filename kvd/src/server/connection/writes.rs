@@ -2,7 +2,6 @@
 
 use kvd_core::command;
 use kvd_core::command::Flags;
-use kvd_core::command::slots::{is_misplaced, misplaced, try_again};
 use kvd_core::keyspace::Db;
 use kvd_core::level::DATA_TYPES_LEVEL;
 use kvd_core::resp::Reply;
@@ -12,11 +11,11 @@ use super::batch::Batch;
 use super::slots::Hold;
 use super::socket::Disconnected;
 use super::transaction::Watched;
-use crate::outcome;
 use crate::raft::entry::{Group, GroupBuilder, Rule};
 use crate::server::Host;
 use crate::server::connection::{Connection, Session, internal};
 use crate::server::host::Condition;
+use crate::server::proposed::{BatchError, Proposed};
 use crate::server::request::Request;
 
 impl<S: Host> Connection<S> {
@@ -25,7 +24,7 @@ impl<S: Host> Connection<S> {
         let replies = loop {
             break match self.session.propose(requests.iter(), &Watched::new()).await {
                 Ok(replies) => replies,
-                Err(error) if is_misplaced(&error) => {
+                Err(BatchError::Misplaced) => {
                     Box::pin(hold.back_off()).await;
                     Box::pin(
                         self.session
@@ -37,10 +36,10 @@ impl<S: Host> Connection<S> {
                     }
                     Vec::new()
                 }
-                Err(error) if error.error_prefix() == Some("MISCONF") => {
+                Err(BatchError::DiskFull(error)) => {
                     Box::pin(self.session.retry_without_growth(requests, &error)).await
                 }
-                Err(error) => vec![error; requests.len()],
+                Err(error) => vec![error.into_reply(); requests.len()],
             };
         };
         self.session.count(requests, &replies, started);
@@ -61,17 +60,16 @@ impl<S: Host> Connection<S> {
 }
 
 impl<S: Host> Session<S> {
-    /// Returns one reply per request. An error is the outcome of the whole command batch: a null
-    /// array if a watched key has changed, or [`misplaced`].
+    /// Returns one reply per request.
     pub(super) async fn propose<'r>(
         &mut self,
         requests: impl Iterator<Item = &'r Request> + Clone,
         watched: &Watched,
-    ) -> Result<Vec<Reply>, Reply> {
+    ) -> Result<Vec<Reply>, BatchError> {
         // The first request was allowed by the oldest version of the user.
         let grant = requests.clone().next().and_then(|first| first.grant);
         match self.propose_once(requests.clone(), watched, grant).await {
-            Err(error) if error == outcome::user_changed() => {
+            Err(BatchError::UserChanged) => {
                 Box::pin(self.retry_with_current_user(requests.collect(), watched)).await
             }
             result => result,
@@ -84,7 +82,7 @@ impl<S: Host> Session<S> {
         &mut self,
         requests: Vec<&Request>,
         watched: &Watched,
-    ) -> Result<Vec<Reply>, Reply> {
+    ) -> Result<Vec<Reply>, BatchError> {
         self.shared.host.ensure(Condition::UsersConfirmed).await?;
         self.refresh_login();
         let (mut allowed, mut denials) = (Vec::new(), Vec::new());
@@ -108,38 +106,35 @@ impl<S: Host> Session<S> {
         requests: impl Iterator<Item = &'r Request> + Clone,
         watched: &Watched,
         grant: Option<u64>,
-    ) -> Result<Vec<Reply>, Reply> {
+    ) -> Result<Vec<Reply>, BatchError> {
         let (mut group, selects) = encode(requests.clone(), watched);
         group.grant = grant;
         group.author = self.author();
         group.caller = self.script_caller(requests.clone());
         let commands = group.len();
-        let mut written = self.shared.host.propose(group).await?;
-        // A leader that refuses a batch before the log, as on a full disk, reports index 0 and
-        // repeats the error for each command.
-        if written.index == 0 && written.replies.iter().all(Reply::is_error) {
-            return Err(written.replies.into_iter().next().unwrap_or_else(internal));
-        }
-        self.last_write = self.last_write.max(written.index);
-        if written.replies.first().is_some_and(is_misplaced) {
-            return Err(misplaced());
-        }
-        // A surplus reply says that no script has read; see `raft::apply::prepared`.
-        self.note_script_reads(written.replies.len() <= commands);
-        written.replies.truncate(commands);
-        if !watched.is_empty() && written.replies == [Reply::NullArray] {
-            return Err(Reply::NullArray);
-        }
+        let proposed = self.shared.host.propose(group).await;
+        self.record_write(proposed.index());
+        let mut replies = match proposed {
+            Proposed::Executed {
+                replies,
+                scripts_have_read,
+                ..
+            } => {
+                self.note_script_reads(scripts_have_read);
+                replies
+            }
+            Proposed::Skipped { reason, .. } | Proposed::Failed(reason) => return Err(reason),
+        };
         if !selects.is_empty() {
             let mut is_select =
                 (0..commands).map(|position| selects.binary_search(&position).is_ok());
-            written.replies.retain(|_| is_select.next() == Some(false));
+            replies.retain(|_| is_select.next() == Some(false));
         }
         // As in Redis, the clients that a write unblocks come before the writer's next command.
         if self.shared.awaited().any() && self.signal_written(requests) {
             Box::pin(self.shared.yield_to_waiters()).await;
         }
-        Ok(written.replies)
+        Ok(replies)
     }
 
     /// Returns whether a client waits for a key that these requests have written. A follower may
@@ -168,14 +163,7 @@ impl<S: Host> Session<S> {
             0 => Vec::new(),
             count => {
                 let proposed = self.propose(allowed, &Watched::new()).await;
-                let shown = |error| {
-                    if is_misplaced(&error) {
-                        try_again()
-                    } else {
-                        error
-                    }
-                };
-                proposed.unwrap_or_else(|error| vec![shown(error); count])
+                proposed.unwrap_or_else(|error| vec![error.into_reply(); count])
             }
         };
         let refused = |request| (!is_allowed(&request)).then(|| refusal.clone());

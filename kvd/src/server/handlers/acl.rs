@@ -11,10 +11,10 @@ use kvd_core::resp::Reply;
 
 use crate::env;
 use crate::raft::entry::{GroupBuilder, Rule};
-use crate::server::blocked::Served;
+use crate::server::Host;
 use crate::server::connection::{Session, internal};
 use crate::server::host::Condition;
-use crate::server::{Host, blocked};
+use crate::server::proposed::Proposed;
 
 impl<S: Host> Session<S> {
     pub(super) async fn acl(&mut self, request: AclRequest) -> Reply {
@@ -89,8 +89,15 @@ impl<S: Host> Session<S> {
         let mut batch = batch.finish();
         batch.grant = self.login.grant();
         self.entry.login.spared.store(true, SeqCst);
-        let Served { reply, index } = blocked::propose(&host, batch).await;
-        if !reply.is_error() {
+        let proposed = host.propose(batch).await;
+        let index = proposed.index();
+        let reply = match proposed {
+            Proposed::Executed { mut replies, .. } => replies.pop().unwrap_or_else(internal),
+            Proposed::Skipped { reason, .. } | Proposed::Failed(reason) => reason.into_reply(),
+        };
+        if let Some(index) = index
+            && !reply.is_error()
+        {
             tracing::info!(
                 client = %self.entry.addr,
                 by = acl::quoted(&self.login.name).as_str(),
@@ -98,7 +105,7 @@ impl<S: Host> Session<S> {
                 user = acl::quoted(&args[2]).as_str(),
                 "users changed"
             );
-            self.last_write = self.last_write.max(index);
+            self.record_write(Some(index));
             drop(host.ensure(Condition::UsersSpread(index)).await);
         }
         self.entry.login.spared.store(false, SeqCst);

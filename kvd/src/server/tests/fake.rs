@@ -1,5 +1,7 @@
 //! A host that applies command batches directly to a store in memory.
 
+use std::collections::VecDeque;
+
 use kvd_core::command::{self, Call};
 use kvd_core::keyspace::{Limits, Txn};
 use kvd_core::level::FIRST_LEVEL;
@@ -15,6 +17,7 @@ use crate::raft::entry::Group;
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::snapshot::spool::Spool;
 use crate::server::host::{Admin, Condition, InfoSection, MemberPort};
+use crate::server::proposed::Proposed;
 
 const NOW_MS: u64 = 1_700_000_000_000;
 
@@ -37,6 +40,8 @@ pub(super) struct State {
     pub(super) index: u64,
     pub(super) groups: Vec<usize>,
     pub(super) refusal: Option<Reply>,
+    /// The only replies and the indexes of the next proposals, which are not executed.
+    pub(super) answers: VecDeque<(Reply, u64)>,
     pub(super) elsewhere: Option<Member>,
     pub(super) leaderless: bool,
     /// Commands that grow the data are refused.
@@ -74,26 +79,16 @@ impl Fake {
     pub(super) fn state(&self) -> std::sync::MutexGuard<'_, State> {
         self.0.state.lock().unwrap()
     }
-}
 
-impl Host for Fake {
-    fn parts(&self) -> HostParts {
-        let tuning = self.state().tuning.clone();
-        HostParts {
-            scripts: Arc::new(Scripts::new(tuning.script_time_limit)),
-            tuning,
-            access: Arc::default(),
-            routing: Arc::default(),
-            metrics: Arc::default(),
-            memory_budget_bytes: usize::MAX,
-            reply_spool: None,
-        }
-    }
-
-    async fn propose(&self, group: Group) -> Result<Written, Reply> {
+    /// Answers in the form that a leader sends.
+    async fn write(&self, group: Group) -> Result<Written, Reply> {
         let mut state = self.state();
         if let Some(refusal) = &state.refusal {
             return Err(refusal.clone());
+        }
+        if let Some((reply, index)) = state.answers.pop_front() {
+            let replies = vec![reply];
+            return Ok(Written { replies, index });
         }
         let (mut args, mut commands, mut grows) = (Vec::new(), group.commands(), false);
         while commands.next_into(&mut args).unwrap() {
@@ -135,6 +130,25 @@ impl Host for Fake {
         let changes = txn.finish();
         self.0.store.write(changes.layer, &mark).unwrap();
         Ok(Written { replies, index })
+    }
+}
+
+impl Host for Fake {
+    fn parts(&self) -> HostParts {
+        let tuning = self.state().tuning.clone();
+        HostParts {
+            scripts: Arc::new(Scripts::new(tuning.script_time_limit)),
+            tuning,
+            access: Arc::default(),
+            routing: Arc::default(),
+            metrics: Arc::default(),
+            memory_budget_bytes: usize::MAX,
+            reply_spool: None,
+        }
+    }
+
+    fn propose(&self, group: Group) -> impl Future<Output = Proposed> + Send {
+        Proposed::of(group, |group| self.write(group))
     }
 
     async fn read(&self, _: ReadLevel, _: u64) -> Result<Reading, Reply> {

@@ -130,3 +130,22 @@ async fn a_client_that_never_reads_is_closed() {
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
+
+#[tokio::test]
+async fn a_write_is_proposed_again_after_a_move_or_a_change_of_its_user() {
+    let world = World::new();
+    let mut client = world.client();
+    let misplaced = (kvd_core::command::slots::misplaced(), 1);
+    let user_changed = (crate::outcome::user_changed(), 0);
+    for (requests, replies) in [
+        ("INCR a\r\n", ":1\r\n"),
+        (
+            "MULTI\r\nINCR a\r\nEXEC\r\n",
+            "+OK\r\n+QUEUED\r\n*1\r\n:2\r\n",
+        ),
+    ] {
+        world.fake.state().answers = [misplaced.clone(), user_changed.clone()].into();
+        client.says(requests, replies).await;
+        assert!(world.fake.state().answers.is_empty());
+    }
+}

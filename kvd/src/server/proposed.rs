@@ -1,0 +1,173 @@
+//! The outcome of a command batch, as the server passes it on.
+//!
+//! Between members and in the log, an outcome is a list of replies and an index, whose released
+//! forms also carry signals. Only this file reads those.
+
+use futures_util::FutureExt as _;
+use kvd_core::command::slots::{is_misplaced, try_again};
+use kvd_core::resp::Reply;
+
+use super::connection::internal;
+use crate::node::Written;
+use crate::outcome;
+use crate::raft::entry::Group;
+
+/// The outcome of a proposal.
+#[derive(Debug, PartialEq)]
+pub enum Proposed {
+    /// Entry `index` executed the batch.
+    Executed {
+        index: u64,
+        /// One for each command.
+        replies: Vec<Reply>,
+        /// False only if the leader knows that none of the batch's scripts ran a read command.
+        scripts_have_read: bool,
+    },
+    /// The batch is in entry `index`, but apply executed none of its commands.
+    Skipped { index: u64, reason: BatchError },
+    /// The batch is not known to be in the log.
+    Failed(BatchError),
+}
+
+/// Why the commands of a batch, whether it reads or writes, have no replies of their own.
+#[derive(Debug, PartialEq)]
+pub enum BatchError {
+    /// A watched key has changed.
+    Aborted,
+    /// This shard does not serve one of its slots now. The connection holds or redirects the requests.
+    Misplaced,
+    /// The leader does not have the user that allowed it.
+    UserChanged,
+    /// The leader's disk has no room for the commands that may grow the data.
+    DiskFull(Reply),
+    /// A slow script is running.
+    Busy(Reply),
+    /// Any other error. Its prefix says whether the batch may have been executed.
+    Other(Reply),
+}
+
+impl Proposed {
+    /// Hands `group` to `propose`, and decodes the result.
+    pub(crate) fn of<F>(
+        group: Group,
+        propose: impl FnOnce(Group) -> F,
+    ) -> impl Future<Output = Self>
+    where
+        F: Future<Output = Result<Written, Reply>>,
+    {
+        let (commands, watches) = (group.len(), group.has_preconditions());
+        propose(group).map(move |written| Self::decode(written, commands, watches))
+    }
+
+    fn decode(written: Result<Written, Reply>, commands: usize, watches: bool) -> Self {
+        let Written { mut replies, index } = match written {
+            Ok(written) => written,
+            Err(error) => return Proposed::Failed(error.into()),
+        };
+        // A leader that keeps a batch out of the log reports index 0, and repeats the error for
+        // each command.
+        if index == 0 && replies.iter().all(Reply::is_error) {
+            let error = replies.into_iter().next().unwrap_or_else(internal);
+            return Proposed::Failed(error.into());
+        }
+        // A surplus reply says that no script has read; see `raft::apply::prepared`.
+        let scripts_have_read = replies.len() <= commands;
+        replies.truncate(commands);
+        let reason = match &replies[..] {
+            [first, ..] if is_misplaced(first) => BatchError::Misplaced,
+            [Reply::NullArray] if watches => BatchError::Aborted,
+            _ => {
+                return Proposed::Executed {
+                    index,
+                    replies,
+                    scripts_have_read,
+                };
+            }
+        };
+        Proposed::Skipped { index, reason }
+    }
+
+    /// The entry that holds the batch, if that is known.
+    pub(super) fn index(&self) -> Option<u64> {
+        match self {
+            Proposed::Executed { index, .. } | Proposed::Skipped { index, .. } => Some(*index),
+            Proposed::Failed(_) => None,
+        }
+    }
+}
+
+impl BatchError {
+    /// What each command replies if the connection does not try again.
+    pub(super) fn into_reply(self) -> Reply {
+        match self {
+            BatchError::Aborted => Reply::NullArray,
+            BatchError::Misplaced => try_again(),
+            BatchError::UserChanged => outcome::user_changed(),
+            BatchError::DiskFull(reply) | BatchError::Busy(reply) | BatchError::Other(reply) => {
+                reply
+            }
+        }
+    }
+}
+
+/// Decodes an error of the node, which may come from a leader of an earlier release.
+impl From<Reply> for BatchError {
+    fn from(error: Reply) -> Self {
+        match error.error_prefix() {
+            Some("MISCONF") => BatchError::DiskFull(error),
+            Some("BUSY") => BatchError::Busy(error),
+            _ if error == outcome::user_changed() => BatchError::UserChanged,
+            _ if is_misplaced(&error) => BatchError::Misplaced,
+            _ => BatchError::Other(error),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvd_core::command::slots::misplaced;
+
+    use super::*;
+
+    /// The outcome of a batch of one command.
+    fn decoded(replies: &[Reply], index: u64, watches: bool) -> Proposed {
+        let replies = replies.to_vec();
+        Proposed::decode(Ok(Written { replies, index }), 1, watches)
+    }
+
+    #[test]
+    fn the_signals_in_released_replies_are_decoded() {
+        let executed = |reply, scripts_have_read| Proposed::Executed {
+            index: 7,
+            replies: vec![reply],
+            scripts_have_read,
+        };
+        let skipped = |reason| Proposed::Skipped { index: 7, reason };
+        let (full, changed) = (outcome::disk_full, outcome::user_changed);
+        assert_eq!(decoded(&[Reply::Ok], 7, true), executed(Reply::Ok, true));
+        assert_eq!(
+            decoded(&[Reply::Ok, Reply::Null], 7, false),
+            executed(Reply::Ok, false)
+        );
+        assert_eq!(
+            decoded(&[misplaced()], 7, false),
+            skipped(BatchError::Misplaced)
+        );
+        assert_eq!(
+            decoded(&[Reply::NullArray], 7, true),
+            skipped(BatchError::Aborted)
+        );
+        assert_eq!(
+            decoded(&[changed()], 0, false),
+            Proposed::Failed(BatchError::UserChanged)
+        );
+        assert_eq!(
+            decoded(&[full()], 0, false),
+            Proposed::Failed(BatchError::DiskFull(full()))
+        );
+        // BLPOP and scripts can give the same replies as their own.
+        for own in [|| Reply::NullArray, full, changed] {
+            assert_eq!(decoded(&[own()], 7, false), executed(own(), true));
+        }
+    }
+}
