@@ -1,14 +1,16 @@
 //! One client connection and its event loop. The state that commands set is in `session`.
 //!
 //! The loop reads input (`socket`), parses and checks requests (`pipeline`, `authorization`), collects
-//! them (`batch`, `transaction`), executes them (`inline_reads`, `reads`, `writes`, `blocking` or the server's `handlers`) and
-//! writes the replies in request order. Every read takes its view through `read_checks`.
+//! them (`batch`, `transaction`), executes them (`inline_reads`, `reads`, `writes`, `blocking`, or
+//! `dispatch` with the server's `handlers`) and writes the replies in request order. Every read takes
+//! its view through `read_checks`.
 
 mod affinity;
 mod authorization;
 mod batch;
 mod blocking;
 mod cut_off;
+mod dispatch;
 mod held_replies;
 mod inline_reads;
 mod pause;
@@ -45,6 +47,7 @@ pub(super) use self::session::Session;
 use self::socket::{Disconnected, Socket};
 use crate::env;
 use crate::env::{BoxFuture, Stream};
+use crate::push::Overflow;
 use crate::server::clients::ClientEntry;
 use crate::server::{Host, Shared};
 
@@ -57,9 +60,9 @@ const HALF_CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 /// A client's socket, with the requests and replies in transit.
 pub(super) struct Connection<S: Host> {
-    pub(super) session: Session<S>,
+    session: Session<S>,
     settings_changes: u64,
-    pub(super) socket: Socket,
+    socket: Socket,
     parser: RequestParser,
     /// The failure to confirm the users, which the rest of a pipeline shares instead of waiting again.
     confirmation: Result<(), Reply>,
@@ -217,23 +220,26 @@ impl<S: Host> Connection<S> {
         .await
     }
 
-    /// Waits for a blocking command. If the client goes or the server stops first, marks the
-    /// connection as closing and returns `None`.
-    pub(super) async fn while_connected<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
-        self.wait_with_grace(work, HALF_CLOSE_GRACE).await
+    /// Appends the pending push messages to the output. Fails if the inbox has overflowed.
+    fn deliver(&mut self) -> Result<(), Overflow> {
+        if self.session.entry.inbox.any() {
+            let protocol = self.session.protocol;
+            for push in self.session.pending_pushes()? {
+                resp::write(&push, protocol, &mut self.socket.out);
+            }
+        }
+        Ok(())
     }
 
+    /// Waits for `work`. If the client goes or the server stops first, marks the connection as
+    /// closing and returns `None`.
     async fn wait_with_grace<T>(
         &mut self,
         work: impl Future<Output = T>,
         grace: Duration,
     ) -> Option<T> {
-        let mut stopping = self.session.shared.stopping.subscribe();
-        let done = tokio::select! {
-            biased;
-            done = self.socket.unless_gone(work, grace) => done,
-            _ = stopping.wait_for(|stop| *stop) => None,
-        };
+        let stopping = self.session.shared.stopping.subscribe();
+        let done = self.socket.while_served(stopping, work, grace).await;
         self.session.closing |= done.is_none();
         done
     }
@@ -275,18 +281,6 @@ impl<S: Host> Connection<S> {
     fn resume(mut self, stream: Stream) -> BoxFuture<'static, ()> {
         self.socket.set_stream(stream);
         Box::pin(self.run())
-    }
-
-    /// Keeps the socket open until the process exits: a client that sent SHUTDOWN takes the close
-    /// as the sign that the data directory is unlocked.
-    pub(super) async fn close_at_exit(&mut self) {
-        self.session.closing = true;
-        if self.socket.flush().await.is_ok() {
-            let waiters = self.session.shared.shutdown_waiters.lock();
-            waiters
-                .expect("no panic while held")
-                .push(self.socket.take_stream());
-        }
     }
 
     async fn close(&mut self) -> Result<(), Disconnected> {

@@ -51,7 +51,7 @@ const LINGER_SILENCE: Duration = Duration::from_secs(1);
 pub(super) struct Disconnected;
 
 /// A client's stream with its input and output buffers.
-pub(crate) struct Socket {
+pub(super) struct Socket {
     stream: Stream,
     entry: Arc<ClientEntry>,
     metrics: Arc<Metrics>,
@@ -337,6 +337,20 @@ impl Socket {
             self.transfer_within_limit().await?;
         }
         Ok(())
+    }
+
+    /// Like [`unless_gone`](Self::unless_gone), and also drops `work` when the server stops.
+    pub(super) async fn while_served<T>(
+        &mut self,
+        mut stopping: tokio::sync::watch::Receiver<bool>,
+        work: impl Future<Output = T>,
+        grace: Duration,
+    ) -> Option<T> {
+        tokio::select! {
+            biased;
+            done = self.unless_gone(work, grace) => done,
+            _ = stopping.wait_for(|stop| *stop) => None,
+        }
     }
 
     /// Drops `work` if the client is killed, or `grace` after it has closed its writing side.

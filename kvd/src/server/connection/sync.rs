@@ -10,8 +10,8 @@ use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
 use tokio::time::timeout;
 
-use super::Connection;
 use super::socket::Disconnected;
+use super::{Connection, HALF_CLOSE_GRACE};
 use crate::raft::snapshot::spool::Spool;
 use crate::server::Host;
 
@@ -46,7 +46,7 @@ impl SyncSettings {
 
 impl<S: Host> Connection<S> {
     /// Returns a reply only if there is no file to send.
-    pub(crate) async fn sync(&mut self) -> Option<Reply> {
+    pub(super) async fn sync(&mut self) -> Option<Reply> {
         if !self.session.sync.rdb_only {
             return Some(sync::refusal());
         }
@@ -54,7 +54,7 @@ impl<S: Host> Connection<S> {
         let mut export = pin!(host.export(self.session.sync.file));
         let (summary, spool) = loop {
             match self
-                .while_connected(timeout(KEEPALIVE, &mut export))
+                .wait_with_grace(timeout(KEEPALIVE, &mut export), HALF_CLOSE_GRACE)
                 .await?
             {
                 Ok(Ok(written)) => break written,

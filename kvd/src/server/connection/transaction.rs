@@ -76,7 +76,7 @@ impl Transaction {
 }
 
 impl<S: Host> Connection<S> {
-    pub(crate) async fn exec(&mut self) -> Reply {
+    pub(super) async fn exec(&mut self) -> Reply {
         let Some(transaction) = self.session.transaction.take() else {
             return Reply::error("ERR EXEC without MULTI");
         };

@@ -12,7 +12,7 @@ use kvd_core::resp::Reply;
 use crate::env;
 use crate::raft::snapshot::spool::Spool;
 use crate::server::Host;
-use crate::server::connection::{Connection, Session, internal};
+use crate::server::connection::{Session, internal};
 
 /// The size of one BACKUP READ reply.
 const PIECE_BYTES: usize = 1 << 20;
@@ -38,51 +38,45 @@ impl Drop for BackupLock {
     }
 }
 
-impl<S: Host> Connection<S> {
-    pub(super) async fn backup(&mut self, what: Backup) -> Option<Reply> {
+impl<S: Host> Session<S> {
+    pub(super) async fn backup(&mut self, what: Backup) -> Reply {
         match what {
             Backup::Open => self.open_backup().await,
-            Backup::Read(offset) => Some(self.read_backup(offset).await),
+            Backup::Read(offset) => self.read_backup(offset).await,
             Backup::Close => {
-                self.session.backup = None;
-                Some(Reply::Ok)
+                self.backup = None;
+                Reply::Ok
             }
         }
     }
 
-    async fn open_backup(&mut self) -> Option<Reply> {
-        self.session.backup = None;
-        let Some(lock) = BackupLock::take(&self.session.shared.backup_open) else {
-            return Some(Reply::error(
+    async fn open_backup(&mut self) -> Reply {
+        self.backup = None;
+        let Some(lock) = BackupLock::take(&self.shared.backup_open) else {
+            return Reply::error(
                 "ERR another connection has a backup open; there is one at a time",
-            ));
+            );
         };
-        let host = self.session.shared.host.clone();
-        let (index, spool) = match self.while_connected(host.backup(false)).await? {
+        let (index, spool) = match self.shared.host.backup(false).await {
             Ok(taken) => taken,
-            Err(reply) => return Some(reply),
+            Err(reply) => return reply,
         };
         let bytes = spool.bytes;
-        self.session.backup = Some(OpenBackup {
+        self.backup = Some(OpenBackup {
             spool: Arc::new(spool),
             _lock: lock,
         });
-        Some(Reply::Array(vec![
-            Reply::Int(index as i64),
-            Reply::Int(bytes as i64),
-        ]))
+        Reply::Array(vec![Reply::Int(index as i64), Reply::Int(bytes as i64)])
     }
 
     async fn read_backup(&self, offset: u64) -> Reply {
-        let Some(copy) = &self.session.backup else {
+        let Some(copy) = &self.backup else {
             return Reply::error("ERR this connection has no backup open");
         };
-        let piece = self.session.read_piece(&copy.spool, offset).await;
+        let piece = self.read_piece(&copy.spool, offset).await;
         piece.map_or_else(internal, Reply::bulk)
     }
-}
 
-impl<S: Host> Session<S> {
     /// The next part of a file, from `offset` on; `None` if reading fails.
     pub(crate) async fn read_piece(&self, spool: &Arc<Spool>, offset: u64) -> Option<Vec<u8>> {
         let spool = spool.clone();

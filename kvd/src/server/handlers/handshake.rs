@@ -8,84 +8,83 @@ use kvd_core::resp::{Protocol, Reply};
 use crate::access::{Caller, Context, Login};
 use crate::node::Role;
 use crate::server::Host;
-use crate::server::connection::{Connection, Session};
+use crate::server::connection::Session;
 use crate::server::listener::is_loopback;
 
-impl<S: Host> Connection<S> {
-    pub(super) async fn hello(&mut self, hello: Hello) -> Reply {
+impl<S: Host> Session<S> {
+    /// The first step of HELLO. The error is its reply.
+    pub(crate) async fn authenticate_hello(&mut self, hello: &Hello) -> Result<(), Reply> {
         if let Some(credentials) = &hello.auth {
-            let reply = self.session.auth("HELLO", credentials).await;
+            let reply = self.auth("HELLO", credentials).await;
             if reply.is_error() {
-                return reply;
+                return Err(reply);
             }
         }
-        if !self.session.is_authenticated() {
-            return Reply::error(
+        if !self.is_authenticated() {
+            return Err(Reply::error(
                 "NOAUTH HELLO must be called with the client already authenticated, otherwise the \
                  HELLO AUTH <user> <pass> option can be used to authenticate the client and select \
                  the RESP protocol version at the same time",
-            );
+            ));
         }
-        if hello.protocol == Some(2) && self.session.protocol == Protocol::Resp3 {
-            // Deliver pending pushes first: in RESP2 they would look like replies.
-            self.session.closing |= self.deliver().is_err();
-        }
+        Ok(())
+    }
+
+    /// The rest of HELLO, which may change the protocol.
+    pub(crate) fn hello(&mut self, hello: Hello) -> Reply {
         match hello.protocol {
-            Some(3) => self.session.protocol = Protocol::Resp3,
-            Some(_) => self.session.protocol = Protocol::Resp2,
+            Some(3) => self.protocol = Protocol::Resp3,
+            Some(_) => self.protocol = Protocol::Resp2,
             None => {}
         }
-        let mut info = self.session.entry.info();
+        let mut info = self.entry.info();
         if let Some(name) = hello.name {
             info.name = String::from_utf8_lossy(&name).into_owned();
         }
-        info.protocol = self.session.protocol.version();
+        info.protocol = self.protocol.version();
         drop(info);
-        let leads = self.session.shown_status().role == Role::Leader;
+        let leads = self.shown_status().role == Role::Leader;
         let text = |text: &'static str| Reply::bulk(text);
         let mut fields = vec![
             (text("server"), text("redis")),
             (
                 text("version"),
-                text(self.session.shared.reported_redis().version()),
+                text(self.shared.reported_redis().version()),
             ),
-            (text("proto"), Reply::Int(self.session.protocol.version())),
-            (text("id"), Reply::Int(self.session.entry.id as i64)),
-            (text("mode"), text(self.session.mode())),
+            (text("proto"), Reply::Int(self.protocol.version())),
+            (text("id"), Reply::Int(self.entry.id as i64)),
+            (text("mode"), text(self.mode())),
         ];
-        if !self.session.entry.is_sentinel {
+        if !self.entry.is_sentinel {
             fields.push((text("role"), text(if leads { "master" } else { "replica" })));
         }
         fields.push((text("modules"), Reply::Array(Vec::new())));
         Reply::Map(fields)
     }
 
-    pub(super) fn reset(&mut self) -> Reply {
-        self.session.backup = None;
-        (
-            self.session.transaction,
-            self.session.cluster_aware,
-            self.session.readonly,
-        ) = (None, false, false);
-        self.session.redirectable = false;
-        self.session.stop_monitoring();
-        self.session.unsubscribe_all();
-        // Deliver pending pushes first, since RESET returns to RESP2.
-        self.session.closing |= self.deliver().is_err();
-        self.session.untrack();
-        self.session.watched.clear();
-        self.session.select(Db::FIRST);
-        self.session.protocol = Protocol::Resp2;
-        self.session.reply_mode = ReplyMode::On;
-        self.session.login = self.session.shared.reset_login(&self.session.entry);
-        let mut info = self.session.entry.info();
+    /// The first step of RESET, after which no new message comes.
+    pub(crate) fn stop_listening(&mut self) {
+        self.stop_monitoring();
+        self.unsubscribe_all();
+    }
+
+    /// The rest of RESET, which returns to RESP2.
+    pub(crate) fn reset(&mut self) -> Reply {
+        self.backup = None;
+        self.transaction = None;
+        (self.cluster_aware, self.readonly, self.redirectable) = (false, false, false);
+        self.untrack();
+        self.watched.clear();
+        self.select(Db::FIRST);
+        self.protocol = Protocol::Resp2;
+        self.reply_mode = ReplyMode::On;
+        self.login = self.shared.reset_login(&self.entry);
+        let mut info = self.entry.info();
         (info.name, info.protocol, info.readonly) = (String::new(), 2, false);
         (info.no_evict, info.no_touch) = (false, false);
         Reply::simple("RESET")
     }
-}
 
-impl<S: Host> Session<S> {
     /// `command` is the name for ACL LOG.
     pub(super) async fn auth(&mut self, command: &str, credentials: &Credentials) -> Reply {
         let name = credentials.username.as_deref().unwrap_or(DEFAULT_USER);

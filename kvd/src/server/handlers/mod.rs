@@ -1,4 +1,6 @@
 //! Handlers for session commands: those about the connection, the node or the cluster.
+//!
+//! A handler takes the `Session` and returns a reply. It cannot reach the socket.
 
 mod acl;
 mod backup;
@@ -23,144 +25,111 @@ pub(super) use self::subscriptions::Subscriptions;
 pub(super) use self::tracking::TrackingState;
 use crate::node::JoinRequest;
 use crate::scripting::pubsub_reply;
-use crate::server::connection::{Connection, internal};
+use crate::server::connection::{Session, internal};
 use crate::server::host::Admin;
 use crate::server::{Host, cluster};
 
-impl<S: Host> Connection<S> {
-    /// Performs a session command and returns its reply, if it has one.
-    pub(super) async fn perform(&mut self, action: Action) -> Option<Reply> {
+impl<S: Host> Session<S> {
+    /// Performs a session command that needs nothing but its reply written.
+    pub(super) async fn handle(&mut self, action: Action) -> Reply {
+        let host = &self.shared.host;
         match action {
-            Action::Effect(Effect::Exec) => Some(self.exec().await),
-            other => self.perform_single(other).await,
+            Action::Effect(effect) => self.handle_effect(effect).await,
+            Action::BackgroundSave => self.shared.start_backup(),
+            Action::Sentinel(request) => self.sentinel(request).await,
+            Action::ConfigureSync(options) => {
+                self.sync.set(&options);
+                Reply::Ok
+            }
+            Action::Kill(filter, extra) => self.kill_matching(&filter, &extra),
+            Action::WaitAof { replicas, timeout } => self.wait_aof(replicas, timeout).await,
+            Action::Acl(request) => self.acl(request).await,
+            Action::Select(db) => {
+                self.select(db);
+                Reply::Ok
+            }
+            Action::Compact => host.administer(Admin::Compact).await,
+            Action::KillScript { function } => {
+                host.administer(Admin::KillScript { function }).await
+            }
+            Action::Status => host.administer(Admin::ClusterStatus).await,
+            Action::MemoryStats => self.shared.memory_stats().await,
+            Action::Art => art(self.shared.reported_redis()),
+            Action::NoEvict(on) => {
+                self.entry.info().no_evict = on;
+                Reply::Ok
+            }
+            Action::NoTouch(on) => {
+                self.entry.info().no_touch = on;
+                Reply::Ok
+            }
+            Action::ShardId => cluster::shard_id(&host.status()),
+            Action::Shard(request) => host.administer(Admin::Shard(request)).await,
+            Action::SetSlot(slot, form) => self.set_slot(slot, form).await,
+            Action::ResetTime => host.administer(Admin::ResetTime).await,
+            // See `connection::dispatch`.
+            Action::Sync => internal(),
         }
     }
 
-    /// Performs any command but EXEC, which calls this for its queued commands.
-    pub(super) async fn perform_single(&mut self, action: Action) -> Option<Reply> {
-        let host = self.session.shared.host.clone();
-        let effect = match action {
-            Action::Effect(effect) => effect,
-            Action::BackgroundSave => return Some(self.session.shared.start_backup()),
-            Action::Sentinel(request) => return Some(self.session.sentinel(request).await),
-            Action::ConfigureSync(options) => {
-                self.session.sync.set(&options);
-                return Some(Reply::Ok);
-            }
-            Action::Kill(filter, extra) => {
-                return Some(self.session.kill_matching(&filter, &extra));
-            }
-            Action::Sync => return Box::pin(self.sync()).await,
-            Action::WaitAof { replicas, timeout } => return self.wait_aof(replicas, timeout).await,
-            Action::Acl(request) => return Some(self.session.acl(request).await),
-            Action::Select(db) => {
-                self.session.select(db);
-                return Some(Reply::Ok);
-            }
-            // These run to completion even if the client disconnects.
-            Action::Compact => return Some(host.administer(Admin::Compact).await),
-            Action::KillScript { function } => {
-                return Some(host.administer(Admin::KillScript { function }).await);
-            }
-            Action::Status => return Some(host.administer(Admin::ClusterStatus).await),
-            Action::MemoryStats => return Some(self.session.shared.memory_stats().await),
-            Action::Art => return Some(art(self.session.shared.reported_redis())),
-            Action::NoEvict(on) => {
-                self.session.entry.info().no_evict = on;
-                return Some(Reply::Ok);
-            }
-            Action::NoTouch(on) => {
-                self.session.entry.info().no_touch = on;
-                return Some(Reply::Ok);
-            }
-            Action::ShardId => return Some(cluster::shard_id(&host.status())),
-            Action::Shard(request) => {
-                return self
-                    .while_connected(host.administer(Admin::Shard(request)))
-                    .await;
-            }
-            Action::SetSlot(slot, form) => return Some(self.session.set_slot(slot, form).await),
-            Action::ResetTime => return Some(host.administer(Admin::ResetTime).await),
-        };
-        Some(match effect {
+    async fn handle_effect(&mut self, effect: Effect) -> Reply {
+        let host = &self.shared.host;
+        match effect {
             Effect::Reply(reply) => reply,
-            Effect::Refuse { cluster, single } => {
-                let is_cluster = self.session.settings.cluster_enabled;
-                Reply::error(if is_cluster { cluster } else { single })
+            Effect::Refuse { cluster, .. } if self.settings.cluster_enabled => {
+                Reply::error(cluster)
             }
-            Effect::Multi => self.session.multi(),
-            Effect::Exec => internal(),
-            Effect::Discard => self.session.discard(),
-            Effect::Watch { keys } => self.session.watch(keys).await,
-            Effect::Subscribe { family, names } => {
-                let replies = self.session.subscribe(family, names);
-                self.put_subscriptions(&replies);
-                return None;
-            }
-            Effect::Unsubscribe { family, names } => {
-                let replies = self.session.unsubscribe(family, names);
-                // Deliver pending messages first: a RESP2 client would take a later one for the
-                // reply to its next request.
-                self.session.closing |= self.deliver().is_err();
-                self.put_subscriptions(&replies);
-                return None;
-            }
+            Effect::Refuse { single, .. } => Reply::error(single),
+            Effect::Multi => self.multi(),
+            Effect::Discard => self.discard(),
+            Effect::Watch { keys } => self.watch(keys).await,
             Effect::Publish(message) => Reply::Int(host.publish(message) as i64),
             Effect::Topics(what) => pubsub_reply(what, host.audience()),
             Effect::Unwatch => {
-                self.session.watched.clear();
+                self.watched.clear();
                 Reply::Ok
             }
             Effect::Quit => {
-                self.session.closing = true;
+                self.closing = true;
                 Reply::Ok
             }
-            Effect::Hello(hello) => self.hello(hello).await,
-            Effect::Reset => self.reset(),
-            Effect::Auth(credentials) => self.session.auth("AUTH", &credentials).await,
+            Effect::Auth(credentials) => self.auth("AUTH", &credentials).await,
             Effect::ReplyMode(mode) => {
-                // SKIP does not override OFF, and neither has a reply.
-                if self.session.reply_mode != ReplyMode::Off || mode == ReplyMode::On {
-                    self.session.reply_mode = mode;
-                }
-                if mode != ReplyMode::On {
-                    return None;
+                // SKIP does not override OFF.
+                if self.reply_mode != ReplyMode::Off || mode == ReplyMode::On {
+                    self.reply_mode = mode;
                 }
                 Reply::Ok
             }
-            Effect::Client(client) => self.session.client(client),
+            Effect::Client(client) => self.client(client),
             // As in a real Sentinel it succeeds, for clients that always ask. Nothing is tracked.
-            Effect::Caching(_) if self.session.entry.is_sentinel => Reply::Ok,
-            Effect::Caching(what) => self.session.client_tracking(what).await,
-            Effect::Config(config) => self.session.config(config),
-            Effect::Info { sections } => self.session.info(&sections).await,
-            Effect::Time => time_reply(self.session.shared.env.clock.wall_us()),
-            Effect::Role if self.session.entry.is_sentinel => self.session.sentinel_role(),
-            Effect::Role => cluster::role(&self.session.shown_status()),
-            Effect::LastSave => Reply::Int(self.session.shared.backups().last_save() as i64),
-            Effect::SlowLog(what) => self.session.slow_log(what),
-            Effect::Latency(what) => self.session.latency(what),
+            Effect::Caching(_) if self.entry.is_sentinel => Reply::Ok,
+            Effect::Caching(what) => self.client_tracking(what).await,
+            Effect::Config(config) => self.config(config),
+            Effect::Info { sections } => self.info(&sections).await,
+            Effect::Time => time_reply(self.shared.env.clock.wall_us()),
+            Effect::Role if self.entry.is_sentinel => self.sentinel_role(),
+            Effect::Role => cluster::role(&self.shown_status()),
+            Effect::LastSave => Reply::Int(self.shared.backups().last_save() as i64),
+            Effect::SlowLog(what) => self.slow_log(what),
+            Effect::Latency(what) => self.latency(what),
             Effect::Monitor => {
-                if self.session.monitor.is_none() {
-                    self.session.monitor =
-                        Some(self.session.shared.host.audience().monitors().subscribe());
-                }
+                self.monitor
+                    .get_or_insert_with(|| host.audience().monitors().subscribe());
                 Reply::Ok
             }
-            Effect::TransferLeader(to) => self.session.transfer_leader(to).await,
-            Effect::AddNode { addr } => self.session.add_node(addr).await,
-            Effect::RemoveNode(id) => self.session.remove_node(id).await,
-            Effect::Shutdown(shutdown) => {
-                if shutdown.abort {
-                    return Some(Reply::error("ERR No shutdown in progress."));
-                }
-                tracing::info!(client = %self.session.entry.addr, "shutdown requested");
-                host.administer(Admin::Shutdown).await;
-                self.close_at_exit().await;
-                return None;
+            Effect::TransferLeader(to) => self.transfer_leader(to).await,
+            Effect::AddNode { addr } => self.add_node(addr).await,
+            Effect::RemoveNode(id) => self.remove_node(id).await,
+            Effect::Shutdown(shutdown) if shutdown.abort => {
+                Reply::error("ERR No shutdown in progress.")
+            }
+            Effect::Shutdown(_) => {
+                tracing::info!(client = %self.entry.addr, "shutdown requested");
+                host.administer(Admin::Shutdown).await
             }
             Effect::Sleep(time) => {
-                self.while_connected(tokio::time::sleep(time)).await?;
+                tokio::time::sleep(time).await;
                 Reply::Ok
             }
             Effect::Join { name, addr, voter } => {
@@ -172,24 +141,24 @@ impl<S: Host> Connection<S> {
                 host.administer(Admin::Join(request)).await
             }
             Effect::Found => host.administer(Admin::Bootstrap).await,
-            Effect::Enter { members } => {
-                self.while_connected(host.administer(Admin::Enter(members)))
-                    .await?
-            }
-            Effect::Compare => {
-                self.while_connected(host.administer(Admin::Compare))
-                    .await?
-            }
-            Effect::Backup(what) => return self.backup(what).await,
+            Effect::Enter { members } => host.administer(Admin::Enter(members)).await,
+            Effect::Compare => host.administer(Admin::Compare).await,
+            Effect::Backup(what) => self.backup(what).await,
             Effect::Leave { name } => host.administer(Admin::Leave(name)).await,
-            Effect::Cluster(what) => self.session.cluster(what).await,
-            Effect::ReadOnly => self.session.set_readonly(true),
-            Effect::ReadWrite => self.session.set_readonly(false),
+            Effect::Cluster(what) => self.cluster(what).await,
+            Effect::ReadOnly => self.set_readonly(true),
+            Effect::ReadWrite => self.set_readonly(false),
             Effect::Asking => {
-                self.session.cluster_aware = true;
+                self.cluster_aware = true;
                 Reply::Ok
             }
-            Effect::Wait { replicas, timeout } => self.wait(replicas, timeout).await?,
-        })
+            Effect::Wait { replicas, timeout } => self.wait(replicas, timeout).await,
+            // See `connection::dispatch`.
+            Effect::Exec
+            | Effect::Subscribe { .. }
+            | Effect::Unsubscribe { .. }
+            | Effect::Hello(_)
+            | Effect::Reset => internal(),
+        }
     }
 }

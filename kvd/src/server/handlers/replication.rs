@@ -9,52 +9,42 @@ use tokio::time::{Instant, sleep};
 
 use crate::node::{JoinRequest, ReadLevel, Role, Status};
 use crate::server::clients::unblocked_error;
-use crate::server::connection::{Connection, Session, internal};
+use crate::server::connection::{Session, internal};
 use crate::server::host::Admin;
 use crate::server::topology::Topology;
 use crate::server::{Host, cluster};
 
 const SIGHTING_POLL: Duration = Duration::from_millis(2);
 
-impl<S: Host> Connection<S> {
-    /// WAIT, which CLIENT UNBLOCK can end. `None` if the client disconnects.
-    pub(super) async fn wait(&mut self, replicas: u64, timeout: Option<Duration>) -> Option<Reply> {
-        let (host, last_write) = (self.session.shared.host.clone(), self.session.last_write);
+impl<S: Host> Session<S> {
+    /// WAIT, which CLIENT UNBLOCK can end.
+    pub(super) async fn wait(&mut self, replicas: u64, timeout: Option<Duration>) -> Reply {
+        let (host, index) = (&self.shared.host, self.last_write);
         let count = |patience| {
             host.administer(Admin::CountReplicas {
-                index: last_write,
+                index,
                 wanted: replicas,
                 patience,
             })
         };
-        let unblocked = self.session.entry.block();
-        let wait = async {
-            let unblocked = tokio::select! {
-                biased;
-                Ok(with) = unblocked => with,
-                holders = count(timeout) => return holders,
-            };
-            match unblocked {
-                Unblocked::Timeout => count(Some(Duration::ZERO)).await,
-                Unblocked::Error => unblocked_error(),
-            }
+        let unblocked = tokio::select! {
+            biased;
+            Ok(with) = self.entry.block() => with,
+            holders = count(timeout) => return holders,
         };
-        self.while_connected(wait).await
+        match unblocked {
+            Unblocked::Timeout => count(Some(Duration::ZERO)).await,
+            Unblocked::Error => unblocked_error(),
+        }
     }
 
-    pub(super) async fn wait_aof(
-        &mut self,
-        replicas: u64,
-        timeout: Option<Duration>,
-    ) -> Option<Reply> {
-        Some(match self.wait(replicas, timeout).await? {
+    pub(super) async fn wait_aof(&mut self, replicas: u64, timeout: Option<Duration>) -> Reply {
+        match self.wait(replicas, timeout).await {
             holders @ Reply::Int(_) => Reply::Array(vec![Reply::Int(1), holders]),
             error => error,
-        })
+        }
     }
-}
 
-impl<S: Host> Session<S> {
     pub(super) async fn cluster(&mut self, what: Cluster) -> Reply {
         let host = &self.shared.host;
         self.cluster_aware = true;

@@ -4,17 +4,15 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use kvd_core::command::replicated::acl::User;
-use kvd_core::command::session::effect::ReplyMode;
 use kvd_core::command::{Flags, Role, Spec};
 use kvd_core::keyspace::{Phase, slot};
 use kvd_core::pubsub::sentinel_events::is_sentinel_channel;
 use kvd_core::pubsub::{Family, Message};
-use kvd_core::resp;
 use kvd_core::resp::{Protocol, Reply};
 
 use crate::push::{Overflow, Push, Topics};
 use crate::server::Host;
-use crate::server::connection::{Connection, Session};
+use crate::server::connection::Session;
 use crate::server::request::Request;
 
 /// The memory limit for one client's subscriptions.
@@ -83,44 +81,24 @@ fn word(family: Family, begins: bool) -> &'static str {
     }
 }
 
-impl<S: Host> Connection<S> {
-    /// Encodes confirmations, which CLIENT REPLY does not suppress.
-    pub(crate) fn put_subscriptions(&mut self, replies: &[Reply]) {
-        for reply in replies {
-            resp::write(reply, self.session.protocol, &mut self.socket.out);
-        }
-        if self.session.reply_mode == ReplyMode::Skip {
-            self.session.reply_mode = ReplyMode::On;
-        }
-    }
-
-    /// Appends the pending push messages to the output. Fails if the inbox has overflowed.
-    pub(crate) fn deliver(&mut self) -> Result<(), Overflow> {
-        if !self.session.entry.inbox.any() {
-            return Ok(());
-        }
-        let mut pushes = self.session.take_pushes()?;
-        let confirmations = self.session.leave_moved_channels();
-        if !confirmations.is_empty() {
-            pushes.extend(self.session.take_pushes()?);
-        }
-        self.session.refresh_login();
-        if self.session.closing {
-            return Ok(());
-        }
-        for push in pushes {
-            if let Some(shown) = self.session.shown(push) {
-                resp::write(&shown, self.session.protocol, &mut self.socket.out);
-            }
-        }
-        for confirmation in &confirmations {
-            resp::write(confirmation, self.session.protocol, &mut self.socket.out);
-        }
-        Ok(())
-    }
-}
-
 impl<S: Host> Session<S> {
+    /// Takes the pending push messages, as the client is to see them. Fails if the inbox has
+    /// overflowed.
+    pub(crate) fn pending_pushes(&mut self) -> Result<impl Iterator<Item = Reply>, Overflow> {
+        let mut pushes = self.take_pushes()?;
+        let mut confirmations = self.leave_moved_channels();
+        if !confirmations.is_empty() {
+            pushes.extend(self.take_pushes()?);
+        }
+        self.refresh_login();
+        if self.closing {
+            pushes.clear();
+            confirmations.clear();
+        }
+        let shown = pushes.into_iter().filter_map(|push| self.shown(push));
+        Ok(shown.chain(confirmations))
+    }
+
     fn take_pushes(&self) -> Result<VecDeque<Push>, Overflow> {
         self.entry.inbox.take().inspect_err(|_| {
             tracing::warn!(client = %self.entry.addr, "closing a slow subscriber");

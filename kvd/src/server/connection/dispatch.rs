@@ -1,0 +1,116 @@
+//! Runs the handler of a session command, and does around it what needs the socket: writes pending
+//! push messages first, or gives the handler up when the client goes.
+
+use kvd_core::command::session::effect::{Backup, ReplyMode};
+use kvd_core::command::{Action, Effect};
+use kvd_core::resp::{self, Protocol, Reply};
+
+use super::{Connection, HALF_CLOSE_GRACE};
+use crate::server::Host;
+
+impl<S: Host> Connection<S> {
+    /// Performs a session command and returns its reply, if it has one.
+    pub(super) async fn perform(&mut self, action: Action) -> Option<Reply> {
+        match action {
+            Action::Effect(Effect::Exec) => Some(self.exec().await),
+            other => self.perform_single(other).await,
+        }
+    }
+
+    /// Performs any command but EXEC, which calls this for its queued commands.
+    pub(super) async fn perform_single(&mut self, action: Action) -> Option<Reply> {
+        match action {
+            Action::Sync => Box::pin(self.sync()).await,
+            Action::Effect(Effect::Subscribe { family, names }) => {
+                let confirmations = self.session.subscribe(family, names);
+                self.put_confirmations(&confirmations);
+                None
+            }
+            Action::Effect(Effect::Unsubscribe { family, names }) => {
+                let confirmations = self.session.unsubscribe(family, names);
+                self.deliver_first();
+                self.put_confirmations(&confirmations);
+                None
+            }
+            Action::Effect(Effect::Hello(hello)) => {
+                if let Err(reply) = self.session.authenticate_hello(&hello).await {
+                    return Some(reply);
+                }
+                if hello.protocol == Some(2) && self.session.protocol == Protocol::Resp3 {
+                    self.deliver_first();
+                }
+                Some(self.session.hello(hello))
+            }
+            Action::Effect(Effect::Reset) => {
+                self.session.stop_listening();
+                self.deliver_first();
+                Some(self.session.reset())
+            }
+            Action::Effect(Effect::ReplyMode(ReplyMode::Off | ReplyMode::Skip)) => {
+                self.session.handle(action).await;
+                None
+            }
+            Action::Effect(Effect::Shutdown(ref shutdown)) if !shutdown.abort => {
+                self.session.handle(action).await;
+                self.close_at_exit().await;
+                None
+            }
+            _ if ends_with_its_client(&action) => {
+                let stopping = self.session.shared.stopping.subscribe();
+                let handled = self.session.handle(action);
+                let reply = self
+                    .socket
+                    .while_served(stopping, handled, HALF_CLOSE_GRACE)
+                    .await;
+                self.session.closing |= reply.is_none();
+                reply
+            }
+            _ => Some(self.session.handle(action).await),
+        }
+    }
+
+    /// Delivers the pending push messages while the client still expects them. In RESP2 it would take
+    /// a later one for the reply to its next request.
+    fn deliver_first(&mut self) {
+        self.session.closing |= self.deliver().is_err();
+    }
+
+    /// Encodes the confirmations of subscriptions, which CLIENT REPLY does not suppress.
+    fn put_confirmations(&mut self, confirmations: &[Reply]) {
+        for confirmation in confirmations {
+            resp::write(confirmation, self.session.protocol, &mut self.socket.out);
+        }
+        if self.session.reply_mode == ReplyMode::Skip {
+            self.session.reply_mode = ReplyMode::On;
+        }
+    }
+
+    /// Keeps the socket open until the process exits: a client that sent SHUTDOWN takes the close
+    /// as the sign that the data directory is unlocked.
+    async fn close_at_exit(&mut self) {
+        self.session.closing = true;
+        if self.socket.flush().await.is_ok() {
+            let waiters = self.session.shared.shutdown_waiters.lock();
+            waiters
+                .expect("no panic while held")
+                .push(self.socket.take_stream());
+        }
+    }
+}
+
+/// Whether a command is given up when its client goes or the server stops. The others run to
+/// completion.
+fn ends_with_its_client(action: &Action) -> bool {
+    matches!(
+        action,
+        Action::Shard(_)
+            | Action::WaitAof { .. }
+            | Action::Effect(
+                Effect::Wait { .. }
+                    | Effect::Sleep(_)
+                    | Effect::Enter { .. }
+                    | Effect::Compare
+                    | Effect::Backup(Backup::Open)
+            )
+    )
+}
