@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
 
-use kvd_tests::shards::{start, status};
+use kvd_tests::shards::{even, start, status};
 use kvd_tests::{Node, done, join, leader, shared, text, until};
 
 use super::archive::{archived, archiving};
@@ -36,7 +36,7 @@ impl Relay {
     }
 
     /// Runs a tool through the leader, which is killed once it has replied in vain, and is started
-    /// again afterwards. Returns what the tool has printed.
+    /// again afterwards. The address follows `args`. Returns what the tool has printed.
     fn run(self, nodes: &mut [Node], args: &[&str]) -> String {
         let (relay, old) = (Arc::new(self), leader(nodes));
         let node = &mut nodes[old];
@@ -52,7 +52,7 @@ impl Relay {
             }
         });
         let said = thread::scope(|scope| {
-            let tool = scope.spawn(|| done(&[args, &["--addr", &addr]].concat()));
+            let tool = scope.spawn(|| done(&[args, &[&addr]].concat()));
             until("a reply is lost", || {
                 tool.is_finished()
                     || relay.has_lost.load(SeqCst) && relay.ended.load(SeqCst) >= relay.awaited
@@ -78,7 +78,7 @@ impl Relay {
                     }
                     drop(node.write_all(&buffer[..count]));
                 }
-                drop(node.shutdown(Shutdown::Both));
+                drop(node.shutdown(Shutdown::Write));
             });
             let (mut buffer, mut passing) = (vec![0; 1 << 16], self.passing);
             while let Ok(count @ 1..) = node.read(&mut buffer) {
@@ -112,7 +112,7 @@ fn a_snapshot_load_does_not_take_its_own_keys_for_existing_ones() {
     let (file, addr) = (temp.path().join("backup"), nodes[0].addr());
     done(&["snapshot", "save", text(&file), "--addr", &addr]);
     nodes[0].client().asks("DEL a c; SET b new", "2; OK");
-    let said = Relay::at("RESTORE").run(&mut nodes, &["snapshot", "load", text(&file)]);
+    let said = Relay::at("RESTORE").run(&mut nodes, &["snapshot", "load", text(&file), "--addr"]);
     assert!(
         said.contains("added: 2, left because they exist: 1"),
         "{said}"
@@ -129,7 +129,14 @@ fn an_archive_load_finds_the_other_members_without_cluster_mode() {
     let index = format!("--index={}", archived(&nodes[leader(&nodes)]));
     nodes[0].client().asks("DEL a; SET b new", "1; OK");
     let archive = temp.path().join("archive");
-    let load = ["archive", "load", text(&archive), &index, "--replace"];
+    let load = [
+        "archive",
+        "load",
+        text(&archive),
+        &index,
+        "--replace",
+        "--addr",
+    ];
     let said = Relay::at("RESTORE").run(&mut nodes, &load);
     assert!(said.contains("keys added or replaced: 3"), "{said}");
     nodes[leader(&nodes)].client().asks("MGET a b c", "[1 2 3]");
@@ -148,7 +155,7 @@ fn an_export_starts_again_on_another_member() {
         awaited: 1,
         ..Relay::at("SYNC")
     };
-    let said = relay.run(&mut nodes, &["export", text(&file)]);
+    let said = relay.run(&mut nodes, &["export", text(&file), "--addr"]);
     assert!(said.contains("keys: 4 "), "{said}");
     let addr = nodes[leader(&nodes)].addr();
     let said = done(&["import", text(&file), "--verify", "--addr", &addr]);
@@ -162,10 +169,26 @@ fn a_shard_is_added_and_removed_once() {
     let count = |nodes: &[Node]| status(&nodes[leader(nodes)]).shards.len();
     // The check before it has four words.
     let relay = Relay::at("*3\r\n$5\r\nSHARD\r\n$3\r\nADD");
-    let said = relay.run(&mut nodes, &["shard", "add", &new[0].addr()]);
+    let said = relay.run(&mut nodes, &["shard", "add", &new[0].addr(), "--addr"]);
     assert!(said.contains("added shard1,"), "{said}");
     assert_eq!(count(&nodes), 2);
-    let said = Relay::at("REMOVE").run(&mut nodes, &["shard", "remove", "shard1"]);
+    let said = Relay::at("REMOVE").run(&mut nodes, &["shard", "remove", "shard1", "--addr"]);
     assert!(said.contains("removed shard1;"), "{said}");
     assert_eq!(count(&nodes), 1);
+}
+
+#[test]
+fn a_replacement_goes_on_with_another_member_of_the_new_cluster() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let mut shards = even(temp.path(), 2, 1, &[]);
+    shards[1][0].kill();
+    let (mut new, seed) = (start(temp.path(), 2, 3, &[]), shards[0][0].addr());
+    // The checks before it have three and six words.
+    let relay = Relay::at("*5\r\n$5\r\nSHARD\r\n$7\r\nREPLACE");
+    let said = relay.run(
+        &mut new,
+        &["shard", "replace", "--addr", &seed, "--name=shard1"],
+    );
+    assert!(said.contains("has replaced shard1"), "{said}");
+    assert!(said.contains("has lost 8192 slots"), "{said}");
 }

@@ -31,6 +31,7 @@ pub(crate) struct Cluster {
     roster: Roster,
     /// The addresses that only the roster vouches for.
     unconfirmed: Vec<String>,
+    has_connected: bool,
     /// Why the next attempt goes to another member.
     left_for: Option<Cause>,
     /// The connection, and how many of `unanswered` it has been given.
@@ -54,22 +55,40 @@ impl Cluster {
             members: [first].into_iter().chain(others).cloned().collect(),
             roster: Roster::default(),
             unconfirmed: Vec::new(),
+            has_connected: false,
             left_for: None,
             connection: None,
             unanswered: VecDeque::new(),
         }
     }
 
-    /// Asks the member in use for the others. Returns whether it presents itself as a Redis Cluster.
+    /// Asks the member in use for the others, in all shards. Returns whether it presents itself as a
+    /// Redis Cluster.
     pub(crate) fn discover(&mut self) -> bool {
-        self.roster = Roster::of(self.member());
+        let roster = Roster::of_all_shards(self.member());
+        let is_cluster = roster.is_ok();
+        match roster {
+            Ok(roster) => self.adopt(roster),
+            Err(_) => self.discover_shard(),
+        }
+        is_cluster
+    }
+
+    /// The same for its own shard only. It finds none with TLS, or if the user may not ask.
+    pub(crate) fn discover_shard(&mut self) {
+        if !self.member().is_tls() {
+            self.adopt(Roster::of_own_shard(self.member()).unwrap_or_default());
+        }
+    }
+
+    fn adopt(&mut self, roster: Roster) {
+        self.roster = roster;
         for (_, addr) in &self.roster.members {
             if self.members.iter().all(|known| known.addr() != addr) {
                 self.members.push_back(self.members[0].at(addr));
                 self.unconfirmed.push(addr.clone());
             }
         }
-        self.roster.is_cluster()
     }
 
     /// The member of the latest attempt.
@@ -202,9 +221,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Tries each member once. The failure is the last one's, and transient if any was.
+    /// Tries each member once. The failure is the last one's, and transient if any was. So is the
+    /// refusal of a login that has worked before, since a node that starts or is full refuses any.
     fn connect(&mut self) -> Result<Client> {
-        let (mut tried, mut is_transient) = (0, false);
+        let (mut tried, mut is_transient) = (0, self.has_connected);
         loop {
             let mut failed = match self.choose_member().and_then(|()| self.log_in()) {
                 Ok(client) => return Ok(client),
@@ -233,6 +253,7 @@ impl Cluster {
             Some(connection) => connection,
             None => (self.connect()?, 0),
         };
+        self.has_connected = true;
         (self.unanswered.range(sent..))
             .try_for_each(|args| client.send(args))
             .and_then(|()| client.flush())

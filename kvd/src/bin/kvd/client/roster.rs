@@ -8,11 +8,6 @@ use kvd_core::resp::Reply;
 use super::{Endpoint, REPLY_TIME, accepted, disconnected, integer, items, text};
 use crate::{Failed, Result};
 
-const SLOTS: &[&str] = &["CLUSTER", "SLOTS"];
-
-/// It needs neither cluster mode nor a leader, but has no TLS ports.
-const STATUS: &[&str] = &["RAFT.STATUS"];
-
 #[derive(Default)]
 pub(super) struct Roster {
     command: &'static [&'static str],
@@ -21,18 +16,13 @@ pub(super) struct Roster {
 }
 
 impl Roster {
-    /// Empty if the node does not answer, or the user may not ask.
-    pub(super) fn of(node: &Endpoint) -> Self {
-        let roster = match Roster::ask(node, SLOTS) {
-            Err(_) if !node.is_tls() => Roster::ask(node, STATUS),
-            roster => roster,
-        };
-        roster.unwrap_or_default()
+    pub(super) fn of_all_shards(node: &Endpoint) -> Result<Self> {
+        Roster::ask(node, &["CLUSTER", "SLOTS"])
     }
 
-    /// Whether the node presents itself as a Redis Cluster.
-    pub(super) fn is_cluster(&self) -> bool {
-        self.command == SLOTS
+    /// This needs neither cluster mode nor a leader, but has no TLS ports.
+    pub(super) fn of_own_shard(node: &Endpoint) -> Result<Self> {
+        Roster::ask(node, &["RAFT.STATUS"])
     }
 
     /// Fails unless `node` lists one of these members too. An announced address may lead to another

@@ -88,8 +88,7 @@ impl Redis {
         }
         // No ACL can forbid HELLO.
         let hello = self.try_call(&["HELLO", "2"])?;
-        let mut pairs = items(&hello).chunks_exact(2);
-        Ok(pairs.any(|pair| text(&pair[0]) == "mode" && text(&pair[1]) == "cluster"))
+        Ok(text(crate::client::field(&hello, "mode")) == "cluster")
     }
 
     pub(super) fn cluster_nodes(&mut self) -> Result<String> {

@@ -10,7 +10,7 @@ use kvd_core::resp::Reply;
 use super::{Failed, Result};
 use crate::client::retry::{COPY_PATIENCE, retry};
 use crate::client::shards::Shard;
-use crate::client::{Cluster, Endpoint, REPLY_TIME, integer, items, text};
+use crate::client::{Cluster, Endpoint, REPLY_TIME, field, integer, items, text};
 
 pub(super) struct Target {
     pub(super) cluster: Cluster,
@@ -123,12 +123,7 @@ impl Target {
 
     pub(super) fn status(&mut self) -> Result<Status> {
         let reply = self.call(&["IMPORT", "STATUS"])?;
-        let field = |name: &str| {
-            let pair = items(&reply)
-                .chunks_exact(2)
-                .find(|pair| text(&pair[0]) == name);
-            pair.map_or(&Reply::Null, |pair| &pair[1])
-        };
+        let field = |name| field(&reply, name);
         Ok(Status {
             state: text(field("state")),
             number: integer(field("number")).unwrap_or(0),

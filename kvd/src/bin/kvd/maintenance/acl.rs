@@ -9,10 +9,10 @@ use kvd_core::command::replicated::acl::{self, DEFAULT_USER, Declared, Reading, 
 use kvd_core::level::Redis;
 use kvd_core::resp::Reply;
 
-use super::remote::{Remote, connection_failed};
+use super::remote::Remote;
 use crate::Failed;
 use crate::client::shards::{Layout, Shard};
-use crate::client::{ConnectFlags, SourceFlags, is_url};
+use crate::client::{ConnectFlags, SourceFlags, disconnected, is_url};
 use crate::output::{printable, say};
 
 /// Longer than a node waits for a leader and a majority.
@@ -66,7 +66,7 @@ pub(crate) fn acl(AclCommand::Import(flags): &AclCommand) -> Result<(), Failed> 
     }
     let node = Remote::connect(&flags.connect, REPLY_TIME)?;
     let layout = Layout::of(&node.endpoint);
-    match layout.map_err(|error| connection_failed(&node.endpoint, error))? {
+    match layout.map_err(|error| disconnected(error).at(&node.endpoint))? {
         Layout::Sharded(shards) if shards.fenced.is_none() => {
             return import_on_each(&shards.all, &users);
         }
@@ -155,14 +155,9 @@ fn set_user(node: &mut Remote, user: &Declared) -> Result<(), Failed> {
     let start = vec![b"ACL".to_vec(), b"SETUSER".to_vec(), user.name.clone()];
     match node.call(&[start, user.rules()].concat())? {
         Reply::Ok => Ok(()),
-        reply => {
-            let mut failed = node.refused(&reply);
-            failed.message = format!("user '{}': {}", acl::quoted(&user.name), failed.message);
-            failed
-                .hint
-                .get_or_insert("remove the cause, and repeat the command".to_owned());
-            Err(failed)
-        }
+        reply => Err((node.refused(&reply))
+            .at(format_args!("user '{}'", acl::quoted(&user.name)))
+            .or_hint("remove the cause, and repeat the command")),
     }
 }
 

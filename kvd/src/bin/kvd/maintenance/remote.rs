@@ -1,6 +1,5 @@
 //! A connection to a running node whose errors are a subcommand's failures.
 
-use std::io;
 use std::time::Duration;
 
 use kvd::exit;
@@ -32,7 +31,7 @@ impl Remote {
             .connect(GREETING_TIME)
             .and_then(|mut probe| probe.call(&["HELLO"]))
             .and_then(|_| endpoint.connect(timeout))
-            .map_err(|error| connection_failed(&endpoint, error))?;
+            .map_err(|error| disconnected(error).at(&endpoint))?;
         Ok(Remote { endpoint, client })
     }
 
@@ -40,7 +39,7 @@ impl Remote {
     pub(super) fn call(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Reply, Failed> {
         self.client
             .call(args)
-            .map_err(|error| connection_failed(&self.endpoint, error))
+            .map_err(|error| disconnected(error).at(&self.endpoint))
     }
 
     /// The failure for an error reply, or for a reply of the wrong type.
@@ -53,8 +52,4 @@ impl Remote {
             .then_some("use --password-file or --password, and --user");
         Failed::new(exit::CONFIG, format!("{}: {text}", self.endpoint)).with_hint(hint)
     }
-}
-
-pub(super) fn connection_failed(endpoint: &Endpoint, error: io::Error) -> Failed {
-    disconnected(error).at(endpoint)
 }

@@ -7,12 +7,12 @@ use kvd::exit;
 use kvd::metrics::shards::{ShardStatus, ShardsStatus};
 
 use super::goal::Goal;
-use super::link::{Link, host_and_port, text};
+use super::link::{Link, host_and_port};
 use super::mover::Mover;
 use super::shards::Shards;
 use super::{GRACE, PATIENCE, PaceFlags};
 use crate::client::retry::{catch_signals, retry};
-use crate::client::{Cause, Endpoint, PING_TIME, SlotSet};
+use crate::client::{Cause, Endpoint, PING_TIME, SlotSet, text};
 use crate::output::{self, printable, say};
 use crate::{Failed, Result};
 
@@ -152,7 +152,7 @@ fn enlist(shards: &mut Shards, command: &[&str]) -> Result<String> {
     match shards.call_any(command) {
         // A cluster that has just started may still be electing, or raising its feature level.
         Err(error) if error.cause == Cause::NotReady => Err(error.transient()),
-        reply => text(&reply?),
+        reply => Ok(text(&reply?)),
     }
 }
 

@@ -8,7 +8,7 @@ use kvd_core::address;
 use kvd_core::resp::Reply;
 use serde::de::DeserializeOwned;
 
-use crate::client::{Cause, Cluster, Endpoint};
+use crate::client::{Cause, Cluster, Endpoint, integer};
 use crate::{Failed, Result};
 
 pub(super) struct Link {
@@ -57,6 +57,11 @@ impl Link {
 
     pub(super) fn name(&self) -> &str {
         &self.name
+    }
+
+    /// Finds the other members of the cluster that has answered.
+    pub(super) fn discover(&mut self) {
+        self.cluster.iter_mut().for_each(Cluster::discover_shard);
     }
 
     /// Sends a command once. An error reply is an error.
@@ -121,7 +126,7 @@ fn explain(mut failed: Failed, name: &str, addr: &str) -> Failed {
         Cause::ClusterDisabled => Failed::refused(format!("{name} runs with cluster-enabled no"))
             .hint(
                 "shards need Redis Cluster clients; once yours are, restart every member with \
-             --cluster-enabled yes",
+                 --cluster-enabled yes",
             ),
         Cause::UnknownCommand => {
             Failed::refused(format!("{name} is too old for shards, or is not kvd"))
@@ -142,30 +147,7 @@ pub(super) fn unexpected() -> Failed {
     Failed::refused("unexpected reply; is this a kvd node?")
 }
 
-/// A value in a reply of names and values.
-pub(super) fn field<'r>(reply: &'r Reply, name: &str) -> Result<&'r Reply> {
-    let mut pairs = items(reply)?.chunks_exact(2);
-    let pair = pairs.find(|pair| matches!(&pair[0], Reply::Bulk(found) if found == name));
-    pair.map(|pair| &pair[1]).ok_or_else(unexpected)
-}
-
-pub(super) fn items(reply: &Reply) -> Result<&[Reply]> {
-    match reply {
-        Reply::Array(items) => Ok(items),
-        _ => Err(unexpected()),
-    }
-}
-
-pub(super) fn number<T: TryFrom<i64>>(reply: &Reply) -> Result<T> {
-    match reply {
-        Reply::Int(number) => T::try_from(*number).map_err(|_| unexpected()),
-        _ => Err(unexpected()),
-    }
-}
-
-pub(super) fn text(reply: &Reply) -> Result<String> {
-    match reply {
-        Reply::Bulk(bytes) => Ok(String::from_utf8_lossy(bytes).into_owned()),
-        _ => Err(unexpected()),
-    }
+pub(super) fn number<T: TryFrom<u64>>(reply: &Reply) -> Result<T> {
+    let number = integer(reply).and_then(|number| T::try_from(number).ok());
+    number.ok_or_else(unexpected)
 }

@@ -12,7 +12,7 @@ use kvd_core::keyspace::transfer::Size;
 use kvd_core::resp::Reply;
 
 use super::goal::Goal;
-use super::link::{field, items, number, unexpected};
+use super::link::{number, unexpected};
 use super::plan::Transfer;
 use super::reservation::Reservation;
 use super::shards::Shards;
@@ -20,7 +20,7 @@ use super::throttle::Throttle;
 use super::{GRACE, PATIENCE, PaceFlags};
 use crate::Result;
 use crate::client::retry::{check_stop, persist, retry, wait_until};
-use crate::client::{Cause, SlotSet};
+use crate::client::{Cause, SlotSet, field, items};
 use crate::output::{self, say};
 
 /// The time between lines of progress without a terminal.
@@ -202,7 +202,7 @@ impl Mover {
         args.extend(self.is_forced.then_some("FORCE"));
         match call_source(shards, from, &args) {
             Ok(reply) => {
-                let moved = SlotRange::new(range.first, number::<u16>(field(&reply, "last")?)?);
+                let moved = SlotRange::new(range.first, number::<u16>(field(&reply, "last"))?);
                 Ok((moved.ok_or_else(unexpected)?, size_in(&reply)?))
             }
             Err(error) if error.is_transient || self.is_forced => Err(error),
@@ -269,14 +269,14 @@ pub(super) fn measure(
 ) -> Result<(Size, Vec<u16>)> {
     let [first, last] = [range.first, range.last].map(|slot| slot.to_string());
     let reply = call(&["SHARD", "MEASURE", &first, &last])?;
-    let large = items(field(&reply, "large")?)?.iter().map(number);
+    let large = items(field(&reply, "large")).iter().map(number);
     Ok((size_in(&reply)?, large.collect::<Result<_>>()?))
 }
 
 fn size_in(reply: &Reply) -> Result<Size> {
     Ok(Size {
-        keys: number(field(reply, "keys")?)?,
-        bytes: number(field(reply, "bytes")?)?,
+        keys: number(field(reply, "keys"))?,
+        bytes: number(field(reply, "bytes"))?,
     })
 }
 

@@ -3,15 +3,16 @@
 use kvd::exit;
 use kvd_core::keyspace::transfer::Size;
 use kvd_core::resp::Reply;
+use kvd_core::shards::parse_ranges;
 
 use super::add::is_client_port;
 use super::goal::CLAIM_HINT;
-use super::link::{Link, field, items, text, unexpected};
+use super::link::{Link, unexpected};
 use super::mover::{measure, show};
 use super::shards::Shards;
 use super::{GRACE, PATIENCE};
 use crate::client::retry::retry;
-use crate::client::{Endpoint, SlotSet};
+use crate::client::{Endpoint, SlotSet, field, items, text};
 use crate::output::{printable, say};
 use crate::{Failed, Result};
 
@@ -78,6 +79,7 @@ struct Cluster {
 impl Cluster {
     fn ask(mut link: Link, name: Option<&str>) -> Result<Self> {
         let (status, raft_addr) = retry(GRACE, || link.describe())?;
+        link.discover();
         Ok(Cluster {
             link,
             id: status.cluster_id,
@@ -200,16 +202,13 @@ fn send(link: &mut Link, command: &[String]) -> Result<Reply> {
 }
 
 fn report(link: &mut Link, reply: &Reply, is_dry: bool) -> Result {
-    let slots_in = |name| -> Result<SlotSet> {
-        let mut slots = SlotSet::default();
-        for range in items(field(reply, name)?)? {
-            let range: SlotSet = text(range)?.parse().map_err(|_| unexpected())?;
-            slots.0.extend(range.0);
-        }
-        Ok(slots)
+    let slots_in = |name| {
+        let ranges = Vec::from_iter(items(field(reply, name)).iter().map(text));
+        let ranges = parse_ranges(&ranges.join(",")).ok_or_else(unexpected);
+        ranges.map(|ranges| SlotSet::from_iter(ranges.into_iter().flat_map(|it| it.slots())))
     };
     let (slots, lost) = (slots_in("slots")?, slots_in("lost")?);
-    let name = printable(&text(field(reply, "name")?)?);
+    let name = printable(&text(field(reply, "name")));
     let (addr, serves) = (printable(link.name()), slots.phrase());
     if is_dry {
         let mut size = Size::default();
@@ -226,7 +225,7 @@ fn report(link: &mut Link, reply: &Reply, is_dry: bool) -> Result {
         say!("{name} {verb} {}; {CLAIM_HINT}", lost.phrase());
     }
     for (note, [does, would], rest) in NOTES {
-        if field(reply, note).is_ok() {
+        if *field(reply, note) != Reply::Null {
             let verb = if is_dry { would } else { does };
             say!("{name} {verb} {}{rest}", slots_in(note)?.phrase());
         }

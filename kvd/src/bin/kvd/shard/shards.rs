@@ -6,9 +6,9 @@ use kvd::exit;
 use kvd::metrics::shards::{MoveStatus, ShardStatus, ShardsStatus};
 use kvd_core::resp::Reply;
 
-use super::link::{Link, items, text};
-use crate::client::Endpoint;
+use super::link::Link;
 use crate::client::shards::members;
+use crate::client::{Endpoint, items, text};
 use crate::{Failed, Result};
 
 pub(super) struct Shards {
@@ -52,7 +52,7 @@ impl Shards {
                 .hint("give --addr a node of a shard that serves"));
         }
         let silent = self.call_any(&["SHARD", "SYNC"])?;
-        let silent: Vec<_> = items(&silent)?.iter().map(text).collect::<Result<_>>()?;
+        let silent: Vec<_> = items(&silent).iter().map(text).collect();
         self.read()?;
         for shard in (self.status.shards.iter_mut()).filter(|it| silent.contains(&it.name)) {
             shard.leader = None;
