@@ -14,7 +14,7 @@ use kvd_tests::{Node, done, join, leader, shared, text, until};
 use super::archive::{archived, archiving};
 use crate::dialogue::Dialogue as _;
 
-/// Forwards connections to a node, and loses the replies from the first request that has `trigger`.
+/// Forwards connections to a node, and loses the replies of the first one that sends `trigger`.
 #[derive(Default)]
 struct Relay {
     trigger: &'static str,
@@ -35,10 +35,12 @@ impl Relay {
         }
     }
 
-    /// Runs a tool through the leader, which is killed once it has replied in vain, and is started
-    /// again afterwards. The address follows `args`. Returns what the tool has printed.
+    /// Runs a tool through the leader, which is killed once it has replied in vain, and returns what
+    /// it has printed. The address follows `args`. The node starts again afterwards, or at once if it
+    /// is the only one.
     fn run(self, nodes: &mut [Node], args: &[&str]) -> String {
         let (relay, old) = (Arc::new(self), leader(nodes));
+        let is_sole = nodes.len() == 1;
         let node = &mut nodes[old];
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let addr = listener.local_addr().unwrap().to_string();
@@ -58,10 +60,13 @@ impl Relay {
                     || relay.has_lost.load(SeqCst) && relay.ended.load(SeqCst) >= relay.awaited
             });
             node.kill();
+            if !is_sole {
+                until("the tool ends", || tool.is_finished());
+            }
+            node.start();
             tool.join().unwrap()
         });
         assert!(relay.has_lost.load(SeqCst), "{said}");
-        node.start();
         said
     }
 
@@ -72,9 +77,10 @@ impl Relay {
             scope.spawn(move || {
                 let mut buffer = vec![0; 1 << 16];
                 while let Ok(count @ 1..) = tool.read(&mut buffer) {
-                    if String::from_utf8_lossy(&buffer[..count]).contains(self.trigger) {
+                    if String::from_utf8_lossy(&buffer[..count]).contains(self.trigger)
+                        && !self.is_triggered.swap(true, SeqCst)
+                    {
                         is_lossy.store(true, SeqCst);
-                        self.is_triggered.store(true, SeqCst);
                     }
                     drop(node.write_all(&buffer[..count]));
                 }
@@ -140,6 +146,20 @@ fn an_archive_load_finds_the_other_members_without_cluster_mode() {
     let said = Relay::at("RESTORE").run(&mut nodes, &load);
     assert!(said.contains("keys added or replaced: 3"), "{said}");
     nodes[leader(&nodes)].client().asks("MGET a b c", "[1 2 3]");
+}
+
+#[test]
+fn a_load_does_not_turn_to_another_cluster_at_an_announced_address() {
+    let (_shared, temp) = (shared(), tempfile::tempdir().unwrap());
+    let other = start(temp.path(), 0, 1, &[]).remove(0);
+    let mut nodes = start(temp.path(), 1, 1, &["--announce-addr", &other.addr()]);
+    nodes[0].client().asks("SET a 1", "OK");
+    let (file, addr) = (temp.path().join("backup"), nodes[0].addr());
+    done(&["snapshot", "save", text(&file), "--addr", &addr]);
+    nodes[0].client().asks("DEL a", "1");
+    Relay::at("RESTORE").run(&mut nodes, &["snapshot", "load", text(&file), "--addr"]);
+    nodes[0].client().asks("GET a", "1");
+    other.client().asks("DBSIZE", "0");
 }
 
 #[test]

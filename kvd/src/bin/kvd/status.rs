@@ -36,10 +36,7 @@ pub(crate) struct StatusFlags {
 }
 
 pub(crate) fn run(flags: &StatusFlags) -> Result<(), Failed> {
-    let endpoint = flags
-        .connect
-        .endpoint()
-        .map_err(|error| Failed::new(exit::USAGE, error))?;
+    let endpoint = flags.connect.endpoint()?;
     // Even with --watch, a wrong address or password should end the command.
     let status = fetch(&endpoint)?;
     if flags.watch {

@@ -8,6 +8,7 @@ use kvd::config::{self, ConfigError, NodeAccess, Sources};
 use kvd_core::address;
 
 use super::Endpoint;
+use crate::Failed;
 
 /// The variables from which a node takes its addresses, without `KVD_` or `KVD_DEFAULT_`.
 const ADDRESS_VARIABLES: &[&str] = &[
@@ -69,7 +70,11 @@ pub(crate) struct ConnectFlags {
 
 impl ConnectFlags {
     /// Combines the flags with the environment and the configuration file, and reads the files that they name.
-    pub(crate) fn endpoint(&self) -> Result<Endpoint, ConfigError> {
+    pub(crate) fn endpoint(&self) -> Result<Endpoint, Failed> {
+        (self.resolve()).map_err(|error| Failed::new(kvd::exit::USAGE, error))
+    }
+
+    fn resolve(&self) -> Result<Endpoint, ConfigError> {
         let files = [
             &self.tls_ca_cert_file,
             &self.tls_cert_file,

@@ -35,10 +35,7 @@ pub(crate) struct ExportFlags {
 }
 
 pub(crate) fn run(flags: &ExportFlags) -> Result<(), Failed> {
-    let node = flags
-        .connect
-        .endpoint()
-        .map_err(|error| Failed::new(exit::USAGE, error))?;
+    let node = flags.connect.endpoint()?;
     let in_file = |error| Failed::io(&flags.file, &error);
     let file = PartialFile::create(&flags.file).map_err(in_file)?;
     let mut cluster = Cluster::new(&node, &[]);

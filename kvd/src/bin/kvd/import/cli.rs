@@ -68,7 +68,7 @@ fn usage(message: impl std::fmt::Display) -> Failed {
 }
 
 pub(crate) fn run(flags: &ImportFlags) -> Result<(), Failed> {
-    let target = flags.connect.endpoint().map_err(usage)?;
+    let target = flags.connect.endpoint()?;
     if flags.source.is_empty() || flags.abort {
         let request = match (flags.abort, flags.status) {
             (true, _) => import::abort,

@@ -19,10 +19,7 @@ pub(super) struct Remote {
 impl Remote {
     /// Connects and authenticates. `timeout` limits the wait for each later reply.
     pub(super) fn connect(flags: &ConnectFlags, timeout: Duration) -> Result<Self, Failed> {
-        let endpoint = flags
-            .endpoint()
-            .map_err(|error| Failed::new(exit::USAGE, error))?;
-        Self::open(endpoint, timeout)
+        Self::open(flags.endpoint()?, timeout)
     }
 
     /// The same for any server.

@@ -18,7 +18,7 @@ mod throttle;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use kvd::{config, exit};
+use kvd::config;
 use kvd_core::keyspace::slot;
 
 pub(crate) use self::add::{count, reconnect, spread};
@@ -130,8 +130,7 @@ struct PaceFlags {
 
 /// `kvd shard`.
 pub(crate) fn run(flags: &ShardFlags) -> Result<(), Failed> {
-    let usage = |error| Failed::new(exit::USAGE, error);
-    let seed = flags.connect.endpoint().map_err(usage)?;
+    let seed = flags.connect.endpoint()?;
     let is_dry = flags.dry_run;
     let reach = |goal: Goal, pace| {
         let mut shards = Shards::open(&seed)?;
