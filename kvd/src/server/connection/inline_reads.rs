@@ -86,7 +86,9 @@ impl<S: Host> Connection<S> {
                 return None;
             }
             let mark = self.socket.out.mark();
-            match self.answer_from(&reading, requests, order) {
+            let ran = self.answer_from(&reading, requests, order);
+            drop(reading);
+            match ran {
                 Ok(ran) if attempts.must_repeat(ran.met_due) => self.socket.out.roll_back(&mark),
                 Ok(ran) if ran.order == 0 => return None,
                 Ok(ran) => return Some(self.session.note(requests, &ran, started)),
