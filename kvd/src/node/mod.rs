@@ -526,6 +526,7 @@ impl Node {
     }
 
     pub(crate) async fn export(&self, options: export::Options) -> Result<(String, Spool), Reply> {
+        let _one_at_a_time = self.resources().exporting.lock().await;
         self.serving()?.exporter.export(options).await
     }
 
@@ -534,8 +535,9 @@ impl Node {
     }
 
     pub(crate) async fn compact_engine(&self) -> Reply {
-        match self.serving() {
-            Ok(services) => services.compactor.compact().await,
+        let compactor = self.serving().map(|services| services.compactor.clone());
+        match compactor {
+            Ok(compactor) => compactor.compact().await,
             Err(reply) => reply,
         }
     }

@@ -44,6 +44,8 @@ pub(super) struct Resources {
     /// Announced addresses that the membership does not have yet.
     pub(super) moved: Arc<Moved>,
     pub(super) addrs: Arc<ClientAddrs>,
+    /// Held while an RDB file is written.
+    pub(super) exporting: tokio::sync::Mutex<()>,
 }
 
 impl Resources {
@@ -63,6 +65,7 @@ impl Resources {
             access: Arc::default(),
             routing: Arc::default(),
             moved: Arc::default(),
+            exporting: tokio::sync::Mutex::default(),
         }
     }
 

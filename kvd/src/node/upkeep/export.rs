@@ -13,7 +13,6 @@ use kvd_core::rdb::export;
 use kvd_core::resp::Reply;
 use kvd_core::shards::Label;
 use kvd_core::storage::Store;
-use tokio::sync::Mutex;
 
 use crate::env;
 use crate::node::core::Core;
@@ -27,17 +26,11 @@ use crate::raft::snapshot::spool::{SnapshotSource as _, Spool};
 pub(in crate::node) struct Exporter {
     core: Arc<Core>,
     barrier: Arc<Barrier>,
-    /// Held while an RDB file is written.
-    exporting: Mutex<()>,
 }
 
 impl Exporter {
     pub(in crate::node) fn new(core: Arc<Core>, barrier: Arc<Barrier>) -> Self {
-        Exporter {
-            core,
-            barrier,
-            exporting: Mutex::default(),
-        }
+        Exporter { core, barrier }
     }
 
     /// Writes a snapshot with every write acknowledged so far, and returns it with its last index.
@@ -56,7 +49,6 @@ impl Exporter {
         &self,
         options: export::Options,
     ) -> Result<(String, Spool), Reply> {
-        let _one_at_a_time = self.exporting.lock().await;
         let written =
             self.spool_guarded("RDB file", move |store, file| write(store, options, file));
         match written.await? {

@@ -63,11 +63,13 @@ impl Compactor {
         }
     }
 
-    /// Compacts this member's engine, and replies when that is done.
-    pub(in crate::node) async fn compact(&self) -> Reply {
+    /// Compacts this member's engine, and replies when that is done. The caller must hold no other
+    /// reference to the compactor, whose end is what fails a request when the member stops.
+    pub(in crate::node) async fn compact(self: Arc<Self>) -> Reply {
         let (done, wait) = oneshot::channel();
         self.requests.lock().await.push(done);
         self.requested.notify_one();
+        drop(self);
         wait.await
             .unwrap_or_else(|_| Reply::error(format!("ERR {STOPPING}")))
     }
