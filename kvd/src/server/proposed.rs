@@ -7,7 +7,6 @@ use futures_util::FutureExt as _;
 use kvd_core::command::slots::{is_misplaced, try_again};
 use kvd_core::resp::Reply;
 
-use super::connection::internal;
 use crate::node::Written;
 use crate::outcome;
 use crate::raft::entry::Group;
@@ -64,12 +63,6 @@ impl Proposed {
             Ok(written) => written,
             Err(error) => return Proposed::Failed(error.into()),
         };
-        // A leader that keeps a batch out of the log reports index 0, and repeats the error for
-        // each command.
-        if index == 0 && replies.iter().all(Reply::is_error) {
-            let error = replies.into_iter().next().unwrap_or_else(internal);
-            return Proposed::Failed(error.into());
-        }
         // A surplus reply says that no script has read; see `raft::apply::prepared`.
         let scripts_have_read = replies.len() <= commands;
         replies.truncate(commands);
@@ -158,11 +151,11 @@ mod tests {
             skipped(BatchError::Aborted)
         );
         assert_eq!(
-            decoded(&[changed()], 0, false),
+            Proposed::decode(Err(changed()), 1, false),
             Proposed::Failed(BatchError::UserChanged)
         );
         assert_eq!(
-            decoded(&[full()], 0, false),
+            Proposed::decode(Err(full()), 1, false),
             Proposed::Failed(BatchError::DiskFull(full()))
         );
         // BLPOP and scripts can give the same replies as their own.

@@ -152,7 +152,7 @@ impl Proposer {
                 return (job.hold_until <= now || job.term.is_some()).then_some(Outcome::Refused);
             }
             if let Some(busy) = busy.as_ref().filter(|_| !job.waits_for_scripts()) {
-                return Some(job.unlogged(busy));
+                return Some(Outcome::Rejected(busy.clone()));
             }
             if is_held_up {
                 job.hold_until = now + self.core.settings.hold;

@@ -87,21 +87,24 @@ impl Proposer {
     ) -> Response {
         let shares_response =
             groups.len() > 1 && self.core.feature_level() >= CHECKED_FORWARD_LEVEL;
-        let queue = |group| {
+        let queue = |group: Group| {
+            let commands = group.len().max(1);
             let (job, outcome) = Job::new(group, Duration::ZERO);
             self.push(Job {
                 term: Some(term),
                 shares_response,
                 ..job
             });
-            outcome
+            (outcome, commands)
         };
         let waits: Vec<_> = groups.into_iter().map(queue).collect();
         let mut written = Vec::with_capacity(waits.len());
         let (mut refused, mut unknown) = (false, false);
-        for wait in waits {
+        // On the wire, index 0 marks a batch that is not in the log; see `outcomes`.
+        for (wait, commands) in waits {
             match wait.await {
                 Ok(Outcome::Done(Written { replies, index })) => written.push((index, replies)),
+                Ok(Outcome::Rejected(error)) => written.push((0, vec![error; commands])),
                 Ok(Outcome::SendAlone) => written.push((0, Vec::new())),
                 Ok(Outcome::Refused) => refused = true,
                 Ok(Outcome::Unknown | Outcome::TimedOut) | Err(_) => unknown = true,
@@ -250,9 +253,9 @@ fn outcomes(answer: Result<Response, AskError>, count: usize) -> Vec<Outcome> {
     match answer {
         Ok(Response::Done(written)) if written.len() == count => written
             .into_iter()
-            .map(|(index, replies)| match index == 0 && replies.is_empty() {
-                true => Outcome::SendAlone,
-                false => Outcome::Done(Written { replies, index }),
+            .map(|(index, mut replies)| match index {
+                0 => replies.pop().map_or(Outcome::SendAlone, Outcome::Rejected),
+                _ => Outcome::Done(Written { replies, index }),
             })
             .collect(),
         Ok(Response::Refused) | Err(AskError::NotSent) => all(|| Outcome::Refused),

@@ -75,6 +75,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 pub(super) enum Outcome {
     /// It was applied.
     Done(Written),
+    /// The leader has kept it out of the log, with this error.
+    Rejected(Reply),
     /// It was not applied, and never will be.
     Refused,
     /// It may have been applied, or may be later.
@@ -125,14 +127,6 @@ impl Job {
     fn finish(self, outcome: Outcome) {
         // The client may have disconnected.
         drop(self.done.send(outcome));
-    }
-
-    /// The outcome of a batch that is kept out of the log: index 0, and `error` for each command.
-    fn unlogged(&self, error: &Reply) -> Outcome {
-        Outcome::Done(Written {
-            replies: vec![error.clone(); self.group.len().max(1)],
-            index: 0,
-        })
     }
 
     /// Whether this is a step of a membership change or other bookkeeping, which never gets BUSY.
@@ -306,13 +300,10 @@ fn drop_given_up(queue: &mut VecDeque<Job>) {
 impl Proposer {
     /// Proposes a client's batch and waits for its outcome, for a bounded time.
     pub(super) async fn propose(&self, group: Group) -> Result<Written, Reply> {
-        let is_internal = group.is_internal();
         let (job, outcome) = Job::new(group, self.core.settings.hold);
         self.push(job);
         match outcome.await {
-            Ok(Outcome::Done(mut written)) if is_internal && written.index == 0 => {
-                Err(written.replies.pop().unwrap_or_else(outcome::cluster_down))
-            }
+            Ok(Outcome::Rejected(error)) => Err(error),
             Ok(Outcome::Done(written)) => Ok(written),
             Ok(Outcome::Refused | Outcome::SendAlone) => Err(outcome::cluster_down()),
             _ if planted!("wrong_refusal") => Err(outcome::cluster_down()),
@@ -444,11 +435,11 @@ impl Proposer {
         let (jobs, outdated): (Vec<_>, Vec<_>) = jobs
             .into_iter()
             .partition(|job| job.grant.is_none_or(|grant| users.has_grant(grant)));
-        answer_unlogged(outdated, &outcome::user_changed());
+        reject(outdated, &outcome::user_changed());
         let (mut jobs, full): (Vec<_>, Vec<_>) = jobs
             .into_iter()
             .partition(|job| self.core.disk.spend(job.group.bytes()) || !grows(&job.group));
-        answer_unlogged(full, &outcome::disk_full());
+        reject(full, &outcome::disk_full());
         if jobs.is_empty() {
             return None;
         }
@@ -564,10 +555,9 @@ impl Proposer {
 }
 
 /// Answers batches that are kept out of the log: they did not happen.
-fn answer_unlogged(jobs: Vec<Job>, error: &Reply) {
+fn reject(jobs: Vec<Job>, error: &Reply) {
     for job in jobs {
-        let outcome = job.unlogged(error);
-        job.finish(outcome);
+        job.finish(Outcome::Rejected(error.clone()));
     }
 }
 

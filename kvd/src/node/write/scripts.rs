@@ -14,7 +14,7 @@ use kvd_core::resp::Reply;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Job, Outcome, Turn, acquire, answer_unlogged};
+use super::{Job, Outcome, Turn, acquire, reject};
 use crate::env::Watched as _;
 use crate::node::core::Leadership;
 use crate::node::write::Proposer;
@@ -198,7 +198,7 @@ impl Proposer {
                 if !prepared.groups.is_empty() {
                     return Some((prepared, took));
                 }
-                answer_unlogged(
+                reject(
                     std::mem::take(jobs),
                     &Reply::error("ERR transaction is too large (max-entry-bytes)"),
                 );
@@ -217,7 +217,7 @@ impl Proposer {
             }
         };
         let (failed, others) = jobs.drain(..).partition(|job| has_scripts([&job.group]));
-        answer_unlogged(failed, &Reply::error(error));
+        reject(failed, &Reply::error(error));
         self.push_back_to_front(others);
         None
     }
