@@ -12,7 +12,7 @@ use kvd_core::crash_point;
 
 use crate::config::{LogLevel, NodeConfig};
 use crate::env::{self, Listener, Threads};
-use crate::node::{Node, Parts, StartError};
+use crate::node::{Components, Node, StartError};
 use crate::server::RespServer;
 use crate::tls::Tls;
 
@@ -24,7 +24,7 @@ pub type Listeners = Vec<Box<dyn Listener>>;
 
 /// Everything that [`run`] needs.
 pub struct Launch {
-    pub parts: Parts,
+    pub components: Components,
     pub config: NodeConfig,
     pub tls: Option<Arc<Tls>>,
     pub peers: Box<dyn Listener>,
@@ -66,21 +66,22 @@ pub enum Error {
 
 /// Blocks until the node has stopped, on SHUTDOWN or at the request of `process`.
 pub fn run(launch: Launch, process: &mut dyn Process) -> Result<(), Error> {
-    let runtime = launch.parts.io_runtime.clone();
+    let runtime = launch.components.io_runtime.clone();
     runtime.block_on(serve(launch, process))
 }
 
 async fn serve(launch: Launch, process: &mut dyn Process) -> Result<(), Error> {
     let Launch {
-        parts,
+        components,
         mut config,
         tls,
         ..
     } = launch;
-    let (env, name) = (parts.doors.clone(), parts.dir.identity().name.clone());
-    let node = Node::start_tuned(parts, config.tuning().clone(), launch.peers).await?;
+    let env = components.env.clone();
+    let name = components.dir.identity().name.clone();
+    let node = Node::launch(components, config.values.clone(), launch.peers).await?;
     config.set_name(name);
-    let server = RespServer::with_config(node.clone(), &config, env, launch.set_log_level);
+    let server = RespServer::new(node.clone(), config.reported(), env, launch.set_log_level);
     server.start_background_tasks().await;
     process.started().map_err(Error::Process)?;
     if let Some(listeners) = launch.http {
@@ -149,7 +150,7 @@ impl ClientListeners {
             }
         }
         for listener in self.sentinel {
-            let tls = tls.filter(|_| config.sentinel_uses_tls()).cloned();
+            let tls = tls.filter(|_| config.values.sentinel_tls).cloned();
             env::spawn(server.clone().serve_sentinel(listener, tls));
         }
         for listener in self.plain {

@@ -7,13 +7,14 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use kvd::config::Values;
 use kvd::data_dir::{Birth, DataDir};
 use kvd::env::{Clock, Env, NodeScope, Random};
-use kvd::node::{ConfigLimits, Node, OpenEngine, Parts, ReadLevel, Role, Settings};
+use kvd::node::{Components, ConfigLimits, Node, OpenEngine, ReadLevel, Role};
 use kvd::offline;
 use kvd::raft::log::LogStore;
 use kvd::raft::transport::NoAuth;
-use kvd::server::{RespServer, ServerSettings};
+use kvd::server::RespServer;
 use kvd::storage::{Caps, Engine as _, MemoryEngine};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -203,27 +204,34 @@ impl World {
         let (engine, disk) = (member.engine.clone(), member.log.clone());
         let clock = member.clock.clone();
         let fatal = self.fatal.clone();
-        let parts = Parts {
-            settings: Settings {
-                client_addr: client_addr(n),
-                raft_addr: raft_addr(n),
-                name: name(n),
-                hold: Duration::from_secs(2),
-                write_timeout: Duration::from_secs(5),
-                limits: ConfigLimits {
-                    key_bytes_max: 64 << 10,
-                    value_bytes_max: 1 << 20,
-                    group_bytes_max: 2 << 20,
-                },
-                log_bytes_max: 6000,
-                // Small enough that reads cause evictions.
-                read_cache_bytes: 4 << 10,
-                staleness_max: None,
-                free_bytes_min: Some(0),
-                join: Vec::new(),
+        let settings = Values {
+            announce_addr: client_addr(n),
+            announce_raft_addr: raft_addr(n),
+            name: name(n),
+            hold: Duration::from_secs(2),
+            write_timeout: Duration::from_secs(5),
+            limits: ConfigLimits {
+                key_bytes_max: 64 << 10,
+                value_bytes_max: 1 << 20,
+                group_bytes_max: 2 << 20,
             },
+            max_log_bytes: 6000,
+            // Small enough that reads cause evictions.
+            read_cache_bytes: 4 << 10,
+            // The smallest budget, so that checkpoints come all the time.
+            maxmemory: Some(1),
+            min_free_bytes: Some(0),
+            protected_mode: false,
+            read_level: if planted(Plant::LocalReads) {
+                ReadLevel::Local
+            } else {
+                ReadLevel::Linearizable
+            },
+            ..Values::default()
+        };
+        let components = Components {
             dir,
-            doors: env.clone(),
+            env: env.clone(),
             raft_runtime: Handle::current(),
             io_runtime: Handle::current(),
             scope: scope.clone(),
@@ -247,21 +255,8 @@ impl World {
                 .bind(&client_addr(n))
                 .await
                 .expect("it can be bound");
-            // The smallest budget, so that checkpoints come all the time.
-            let mut tuning = kvd::config::Tuning::default();
-            tuning.maxmemory = Some(1);
-            let node = Node::start_tuned(parts, tuning, peers).await?;
-            let settings = ServerSettings {
-                protected_mode: false,
-                hold: Duration::from_secs(2),
-                read_level: if planted(Plant::LocalReads) {
-                    ReadLevel::Local
-                } else {
-                    ReadLevel::Linearizable
-                },
-                ..ServerSettings::default()
-            };
-            let server = RespServer::new(node.clone(), settings, env);
+            let node = Node::launch(components, settings.clone(), peers).await?;
+            let server = RespServer::new(node.clone(), settings, env, |_| {});
             kvd::env::spawn(server.clone().serve(clients, None));
             Ok::<_, kvd::node::StartError>((node, server))
         });

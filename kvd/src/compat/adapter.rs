@@ -10,6 +10,7 @@ use kvd_core::resp::Reply;
 use kvd_core::storage;
 
 use super::service::Service;
+use crate::config::Values;
 use crate::node::{ConfigLimits, Node, ReadLevel, Reading, Status};
 use crate::push::Audience;
 use crate::raft::NodeId;
@@ -50,7 +51,6 @@ impl<S: Service> Host for Adapter<S> {
     fn parts(&self) -> HostParts {
         let node = self.0.as_node();
         HostParts {
-            tuning: self.0.tuning(),
             scripts: self.0.scripts(),
             access: node.map_or_else(Arc::default, Node::access),
             routing: node.map_or_else(Arc::default, |node| node.routing().clone()),
@@ -141,8 +141,16 @@ impl<S: Service> Host for Adapter<S> {
         }
     }
 
-    fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration) -> usize {
-        let set = |node| Host::set_budgets(node, maxmemory, recovery_target);
+    fn reconfigure(&self, settings: &Values) -> usize {
+        // The server may have been given other settings than the node.
+        let set = |node: &Node| {
+            let settings = Values {
+                maxmemory: settings.maxmemory,
+                recovery_target: settings.recovery_target,
+                ..node.released_settings().1.clone()
+            };
+            Host::reconfigure(node, &settings)
+        };
         self.0.as_node().map_or(usize::MAX, set)
     }
 }

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use serde::Deserialize;
 
+use super::settings::Subset as _;
 use crate::config::{
     ADDR, BACKEND, BackendCommand, Config, ConfigError, DebugCommand, EngineFlags, LogCommand,
     LogLevel, NodeConfig, PluginBenchFlags, PluginCheckFlags, PluginNewFlags, PluginTrialFlags,
@@ -208,12 +209,10 @@ impl Config {
     ///
     /// A value or the file is invalid.
     pub fn new(flags: RunFlags) -> Result<Self, ConfigError> {
-        let NodeConfig {
-            mut config, tuning, ..
-        } = NodeConfig::load(sources(flags)?)?;
+        let mut values = NodeConfig::load(sources(flags)?)?.values;
         // The caller has no `Tuning` to pass on, so the first member must bootstrap unconfirmed.
-        config.bootstrap |= !tuning.bootstrap_peers.is_empty();
-        Ok(config)
+        values.bootstrap |= !values.bootstrap_peers.is_empty();
+        Ok(Config::of(&values))
     }
 }
 

@@ -2,8 +2,10 @@
 
 mod adapter;
 pub(crate) mod config;
+pub(crate) mod node;
 pub(crate) mod server;
 pub(crate) mod service;
+pub(crate) mod settings;
 
 pub use crate::raft::apply::{executor, position, replay, state_machine};
 pub use crate::raft::snapshot::spool;

@@ -2,7 +2,8 @@
 
 use super::adapter::Adapter;
 use super::service::Service;
-use crate::config::{LogLevel, NodeConfig};
+use super::settings::Subset as _;
+use crate::config::{LogLevel, NodeConfig, Values};
 use crate::env::{Env, Listener};
 use crate::metrics::Metrics;
 use crate::server::{RespServer, ServerSettings};
@@ -19,7 +20,9 @@ impl<S> Clone for Server<S> {
 impl<S: Service> Server<S> {
     /// A server without connections. `clients_max` is reduced to [`Service::client_capacity`].
     pub fn new(service: S, settings: ServerSettings, env: Env) -> Self {
-        Server(RespServer::new(Adapter(service), settings, env))
+        let mut values = settings.over(service.tuning().over(Values::default()));
+        values.max_entry_bytes = service.limits().value_bytes_max;
+        Server(RespServer::new(Adapter(service), values, env, |_| {}))
     }
 
     /// Like [`new`](Self::new), with all of a node's settings for CONFIG GET to report.
@@ -30,12 +33,8 @@ impl<S: Service> Server<S> {
         env: Env,
         set_log_level: fn(LogLevel),
     ) -> Self {
-        Server(RespServer::with_config(
-            Adapter(service),
-            config,
-            env,
-            set_log_level,
-        ))
+        let (host, values) = (Adapter(service), config.reported());
+        Server(RespServer::new(host, values, env, set_log_level))
     }
 
     /// Stops accepting, and closes each connection after its pending replies.

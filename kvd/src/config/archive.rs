@@ -117,7 +117,7 @@ impl fmt::Display for Location {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ArchiveSettings {
+pub struct ArchiveSettings {
     pub(crate) location: Location,
     pub(crate) lag_max: Duration,
     pub(crate) retention: Duration,
@@ -131,7 +131,7 @@ pub(super) fn parse_location(text: &str) -> Result<String, Invalid> {
 }
 
 impl Values {
-    pub(super) fn archive_settings(
+    pub(super) fn resolve_archive(
         &self,
         warnings: &mut Vec<String>,
     ) -> Result<Option<ArchiveSettings>, ConfigError> {

@@ -35,7 +35,7 @@ const ALIASES: &[&str] = &[
 
 /// The current values, in the order of [`PARAMETERS`].
 #[derive(Debug, Clone)]
-pub(crate) struct InertParameters(Vec<String>);
+pub struct InertParameters(Vec<String>);
 
 impl Default for InertParameters {
     fn default() -> Self {

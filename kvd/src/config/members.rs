@@ -5,29 +5,15 @@ use std::collections::BTreeMap;
 use super::syntax::Invalid;
 use super::{ConfigError, Values, address};
 
-/// The behaviour of a node whose data directory is empty.
-#[derive(Default)]
-pub(super) struct FirstStart {
-    /// Bootstrap a cluster immediately.
-    pub(super) bootstrap: bool,
-    /// Bootstrap once these peers confirm that they have no cluster.
-    pub(super) bootstrap_peers: Vec<String>,
-    /// Ask these members to add the node.
-    pub(super) join: Vec<String>,
-    /// The node's own address in `initial-members`.
-    pub(super) listed_addr: Option<String>,
-}
-
-pub(super) fn first_start(values: &Values) -> Result<FirstStart, ConfigError> {
+/// Fills in what a node with an empty data directory does. Returns the node's own address in
+/// `initial-members`.
+pub(super) fn first_start(values: &mut Values) -> Result<Option<String>, ConfigError> {
     let may_bootstrap = values.join.is_empty() && !values.no_bootstrap;
     if values.force_bootstrap && !may_bootstrap {
         let message = "force-bootstrap cannot be combined with join or no-bootstrap";
         return Err(ConfigError(message.to_owned()));
     }
-    let mut start = FirstStart {
-        join: values.join.clone(),
-        ..FirstStart::default()
-    };
+    values.join_through.clone_from(&values.join);
     let mut members = BTreeMap::new();
     for (name, addr) in values
         .initial_members
@@ -40,24 +26,24 @@ pub(super) fn first_start(values: &Values) -> Result<FirstStart, ConfigError> {
     }
     // Sorting by name makes all nodes agree, whatever the order of their lists.
     let Some(&first) = members.keys().next() else {
-        start.bootstrap = may_bootstrap;
-        return Ok(start);
+        values.bootstrap = may_bootstrap;
+        return Ok(None);
     };
     let name = values.name.as_str();
-    start.listed_addr = Some(members.remove(name).ok_or_else(|| {
+    let listed_addr = members.remove(name).ok_or_else(|| {
         ConfigError(format!(
             "initial-members does not name this node, '{name}'; set --name to one of its names"
         ))
-    })?);
+    })?;
     if values.force_bootstrap || may_bootstrap && members.is_empty() {
-        start.bootstrap = true;
+        values.bootstrap = true;
     } else if may_bootstrap && first == name {
-        start.bootstrap_peers.extend(members.into_values());
+        values.bootstrap_peers.extend(members.into_values());
     } else {
         members.retain(|_, addr| !values.join.contains(addr));
-        start.join.extend(members.into_values());
+        values.join_through.extend(members.into_values());
     }
-    Ok(start)
+    Ok(Some(listed_addr))
 }
 
 pub(super) fn parse_name(name: &str) -> Result<String, Invalid> {

@@ -5,6 +5,7 @@ use kvd_plugin_api::host::OptionInfo;
 use kvd_plugin_api::{OptionKind, OptionSpec, Options};
 
 use super::NodeConfig;
+use crate::compat::settings::Released;
 use crate::env::MemoryLimits;
 
 /// The default budget is the lower of these parts of the machine and of the cgroup's limit. The
@@ -33,7 +34,7 @@ const ENGINE_OPTION_MIN: usize = 1 << 20;
 
 /// The parts of a node's memory that are fixed at its start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct MemoryPlan {
+pub struct MemoryPlan {
     /// The budget while `maxmemory` is 0.
     default: usize,
     /// The size of the read cache, if a setting fixes it.
@@ -88,7 +89,7 @@ impl NodeConfig {
         let read_cache = is_fixed.then_some(self.values.read_cache_bytes);
         let mut plan = MemoryPlan::new(MemoryLimits::current(), read_cache);
         let total = plan.total(self.values.maxmemory);
-        let given = &mut self.config.backend_options;
+        let given = &mut self.values.backend_options;
         for option in options.iter().filter(|one| one.kind == OptionKind::Size) {
             let is_it = |(prefix, ..): &(&str, _, _)| option.name.starts_with(prefix);
             let Some((_, part, times)) = ENGINE_OPTIONS.into_iter().find(is_it) else {
@@ -106,7 +107,8 @@ impl NodeConfig {
         }
         let store = plan.store(self.values.maxmemory);
         self.values.read_cache_bytes = store.cache.min(store.total);
-        self.tuning.memory = Some(plan);
+        self.values.memory = Some(plan);
+        self.released = Released::default();
         let caches = plan.engine.saturating_add(read_cache.unwrap_or(0));
         (caches > total).then(|| {
             format!(
@@ -149,11 +151,11 @@ mod tests {
             default: "32MiB".to_owned(),
             help: String::new(),
         }]);
-        let store = config.tuning.memory.unwrap().store(config.values.maxmemory);
+        let store = config.values.memory.unwrap().store(config.values.maxmemory);
         let sizes = [store.total, store.cache.min(store.total), store.unflushed];
         (
             sizes.map(|bytes| bytes / MIB),
-            config.config.backend_options,
+            config.values.backend_options,
         )
     }
 

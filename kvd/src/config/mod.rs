@@ -40,9 +40,10 @@ mod table;
 mod tests;
 mod text_file;
 mod tls;
-mod tuning;
 mod units;
 mod users;
+
+use std::time::Duration;
 
 pub use self::address::{is_loopback, is_wildcard, reachable};
 #[doc(hidden)]
@@ -58,7 +59,7 @@ pub use self::policy::{
 };
 #[doc(hidden)]
 pub use self::redis::RedisFiles;
-pub use self::resolved::{Config, NodeConfig, default_name};
+pub use self::resolved::{NodeConfig, default_name};
 pub(crate) use self::setting::Setting;
 pub use self::sources::Sources;
 #[doc(hidden)]
@@ -68,14 +69,14 @@ pub use self::subcommands::{
     PluginNewFlags, PluginTrialFlags, RecoverFlags,
 };
 pub use self::syntax::engine_option;
-pub(crate) use self::table::Values;
+#[doc(hidden)]
+pub use self::table::Values;
 pub use self::text_file::TextFile;
 #[doc(hidden)]
 pub use self::text_file::invisible_part;
 #[doc(hidden)]
 pub use self::text_file::read_password;
 pub(crate) use self::tls::{ClientAuth, RaftTls, TlsFiles};
-pub use self::tuning::Tuning;
 pub(crate) use self::units::duration_with_unit;
 pub use self::units::parse_bool;
 #[doc(hidden)]
@@ -85,6 +86,7 @@ pub use crate::compat::config::{
     Cli, Command, DataCommand, DevFlags, FollowerWritesFlag, PluginCommand, ReadLevelFlag,
     RunFlags, SnapshotCommand, YesNo,
 };
+pub use crate::compat::settings::{Config, Tuning};
 
 /// The default client address.
 pub const ADDR: &str = "localhost:6379";
@@ -100,6 +102,9 @@ pub const DIRECTORY: &str = "./kvd-data";
 
 /// The default log size that triggers a purge. A restart reads this much in well under a second.
 pub const LOG_BYTES: u64 = 64 << 20;
+
+pub(crate) const HEARTBEAT: Duration = Duration::from_millis(75);
+pub(crate) const ELECTION_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// An invalid setting, described in one line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

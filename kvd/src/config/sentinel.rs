@@ -2,21 +2,7 @@
 
 use super::address::{join, split};
 use super::text_file::read_password;
-use super::{ConfigError, NodeConfig, Values, is_wildcard};
-
-impl NodeConfig {
-    /// The address to listen on as a Sentinel, if any.
-    #[doc(hidden)]
-    pub fn sentinel_addr(&self) -> Option<&str> {
-        self.values.sentinel_addr.as_deref()
-    }
-
-    /// Whether the Sentinel port uses TLS.
-    #[doc(hidden)]
-    pub fn sentinel_uses_tls(&self) -> bool {
-        self.values.sentinel_tls
-    }
-}
+use super::{ConfigError, Values, is_wildcard};
 
 impl Values {
     /// Whether the Sentinel port names the members' TLS addresses.
@@ -92,8 +78,8 @@ mod tests {
             ("sentinel-addr=b:26379 announce-addr=a:1", "b:26379"),
             ("sentinel-addr=b:26379 announce-sentinel-addr=c:2", "c:2"),
         ] {
-            let tuning = load(settings).unwrap().tuning;
-            assert_eq!(tuning.announce_sentinel_addr.as_deref(), Some(announced));
+            let values = load(settings).unwrap().values;
+            assert_eq!(values.announce_sentinel_addr.as_deref(), Some(announced));
         }
     }
 
@@ -101,7 +87,7 @@ mod tests {
     fn a_node_with_only_a_tls_port_serves_its_sentinel_with_tls() {
         let uses_tls = |more| {
             let settings = format!("sentinel-addr=a:1 tls-port=2 tls-cert-file=c {more}");
-            load(&settings).unwrap().sentinel_uses_tls()
+            load(&settings).unwrap().values.sentinel_tls
         };
         assert!(uses_tls("port=0") && uses_tls("sentinel-tls=yes"));
         assert!(!uses_tls("") && !uses_tls("port=0 sentinel-tls=no"));

@@ -1,4 +1,4 @@
-//! The settings table. To add a setting, add a row and read its field in `resolved.rs`.
+//! The settings table. To add a setting, add a row, and read its field of [`Values`] where it is used.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,8 +16,9 @@ use super::syntax::{
 };
 use super::units::{MICROSECOND, MILLISECOND, SECOND};
 use super::{
-    ADDR, BACKEND, ClientAuth, DIRECTORY, DebugCommand, InertParameters, LOG_BYTES, LogLevel,
-    RAFT_ADDR, RaftTls, ReadLevel, RedirectMode, Tuning, address, archive, engine_option, members,
+    ADDR, ArchiveSettings, BACKEND, ClientAuth, ConfigLimits, DIRECTORY, DebugCommand,
+    ELECTION_TIMEOUT, HEARTBEAT, InertParameters, LOG_BYTES, LogLevel, MemoryPlan, RAFT_ADDR,
+    RaftTls, ReadLevel, RedirectMode, address, archive, engine_option, members,
 };
 use crate::push::Events;
 
@@ -25,29 +26,30 @@ const I32_MAX: i128 = i32::MAX as i128;
 const I64_MAX: i128 = i64::MAX as i128;
 const U64_MAX: i128 = u64::MAX as i128;
 
+const ENTRY_BYTES_DEFAULT: usize = 64 << 20;
+
 /// Defines [`Values`] and [`rows`] from rows of the form `name: type = default, syntax, attributes;`.
-/// A row's doc comment is its help text.
+/// A row's doc comment is its help text. The fields under `derived` have no row.
 macro_rules! settings {
-    ($($section:literal {$(
-        $(#[doc = $help:literal])+
-        $field:ident: $type:ty = $default:expr, $syntax:expr $(, $attribute:expr)*;
-    )+})+) => {
-        /// The parsed value of every setting.
+    (
+        derived { $($(#[$doc:meta])* $derived:ident: $derived_type:ty = $initial:expr;)+ }
+        $($section:literal {$(
+            $(#[doc = $help:literal])+
+            $field:ident: $type:ty = $default:expr, $syntax:expr $(, $attribute:expr)*;
+        )+})+
+    ) => {
+        /// The parsed value of every setting, and what [`NodeConfig::load`](super::NodeConfig::load)
+        /// derives from them.
         #[derive(Debug, Clone)]
-        pub(crate) struct Values {
-            $($(pub(crate) $field: $type,)+)+
-            /// The hosts that `bind` lists besides that of `addr`. A leading `-` makes one optional.
-            pub(crate) other_hosts: Vec<String>,
-            pub(crate) inert: InertParameters,
+        #[doc(hidden)]
+        pub struct Values {
+            $($(pub $field: $type,)+)+
+            $($(#[$doc])* pub $derived: $derived_type,)+
         }
 
         impl Default for Values {
             fn default() -> Self {
-                Values {
-                    $($($field: $default,)+)+
-                    other_hosts: Vec::new(),
-                    inert: InertParameters::default(),
-                }
+                Values { $($($field: $default,)+)+ $($derived: $initial,)+ }
             }
         }
 
@@ -68,6 +70,27 @@ macro_rules! settings {
 }
 
 settings! {
+    derived {
+        /// The hosts that `bind` lists besides that of `addr`. A leading `-` makes one optional.
+        other_hosts: Vec<String> = Vec::new();
+        inert: InertParameters = InertParameters::default();
+        /// `backend_opt`, with the sizes that the memory plan adds.
+        backend_options: Vec<(String, String)> = Vec::new();
+        limits: ConfigLimits = ConfigLimits::for_entry_bytes(ENTRY_BYTES_DEFAULT);
+        /// How the memory budget is divided; `None` until the engine is known.
+        memory: Option<MemoryPlan> = None;
+        /// `max_log_bytes` was set, so it binds even if it equals the default.
+        log_size_is_set: bool = false;
+        archive_settings: Option<ArchiveSettings> = None;
+        /// A new node bootstraps a cluster immediately.
+        bootstrap: bool = false;
+        /// A new node bootstraps a cluster once these peers confirm that they have none.
+        bootstrap_peers: Vec<String> = Vec::new();
+        /// A new node asks these members to add it.
+        join_through: Vec<String> = Vec::new();
+        /// How long an appended write may take to commit before its outcome counts as unknown.
+        write_timeout: Duration = Duration::from_secs(10);
+    }
     "Addresses" {
         /// Address to listen on for clients without TLS; off leaves only --tls-addr and
         /// --unixsocket
@@ -95,15 +118,14 @@ settings! {
         backend_opt: Vec<String> = Vec::new(), List("KEY=VALUE", key_value), Live;
         /// Maximum size of a value; a whole command may be 1 MiB larger. Use the same on every
         /// member
-        max_entry_bytes: usize = 64 << 20, ENTRY_SIZE;
+        max_entry_bytes: usize = ENTRY_BYTES_DEFAULT, ENTRY_SIZE;
         /// Memory budget for cached values, unflushed changes and the engine's cache; 0 means the
         /// default. It does not limit the data: no key is evicted or refused
         maxmemory: Option<usize> = None, OffAt("0", Size(0..=U64_MAX)), Live,
             Defaults("a quarter of the machine's memory, or half of a lower cgroup limit");
         /// Longest time from a start after a crash to the first reply. A longer one makes
         /// checkpoints rarer
-        recovery_target: Duration = Tuning::default().recovery_target, Time(SECOND, 1..=86_400),
-            Live;
+        recovery_target: Duration = Duration::from_secs(10), Time(SECOND, 1..=86_400), Live;
         /// Raft log size that triggers a checkpoint and a purge
         max_log_bytes: u64 = LOG_BYTES, Size(64 << 10..=U64_MAX),
             Defaults("64MiB, but the purge waits for the next checkpoint");
@@ -114,7 +136,7 @@ settings! {
         min_free_bytes: Option<u64> = None, Optional(Size(0..=U64_MAX)),
             Defaults("5% of the disk, between 16MiB and 256MiB");
         /// Compact the engine's files when most of their space is dead
-        auto_compact: bool = Tuning::default().auto_compact, Bool, Switch;
+        auto_compact: bool = true, Bool, Switch;
     }
     "Backups" {
         /// Directory for scheduled backups and BGSAVE, created if it does not exist
@@ -155,20 +177,18 @@ settings! {
         force_bootstrap: bool = false, Bool, Switch;
         /// Interval between the leader's heartbeats. Scales with --election-timeout if only that
         /// is set
-        heartbeat_interval: Duration = Tuning::default().heartbeat, Time(MILLISECOND, 1..=60_000);
+        heartbeat_interval: Duration = HEARTBEAT, Time(MILLISECOND, 1..=60_000);
         /// A follower that has lost its leader starts an election after one to two times this.
         /// Must exceed --heartbeat-interval, and scales up with it if only that is set
-        election_timeout: Duration = Tuning::default().election_timeout,
-            Time(MILLISECOND, 2..=3_600_000);
+        election_timeout: Duration = ELECTION_TIMEOUT, Time(MILLISECOND, 2..=3_600_000);
         /// How long commands wait for a leader before they fail
         hold: Duration = Duration::from_secs(5), Time(MILLISECOND, 0..=I64_MAX);
         /// Keep the cluster's feature level from rising above this, so that an upgrade can be
         /// rolled back
-        max_feature_level: Option<u16> = Tuning::default().feature_level_max,
-            Optional(Integer(1..=65_535)), Defaults("no limit");
+        max_feature_level: Option<u16> = None, Optional(Integer(1..=65_535)), Defaults("no limit");
         /// Largest forward step of the system clock that a sole voter applies to key expiry
-        max_clock_step: Option<Duration> = Tuning::default().clock_step_max,
-            Optional(Time(SECOND, 0..=I32_MAX)), Defaults("no limit");
+        max_clock_step: Option<Duration> = None, Optional(Time(SECOND, 0..=I32_MAX)),
+            Defaults("no limit");
         /// File with the shared secret that authenticates the nodes, at least 16 bytes
         cluster_secret_file: Option<PathBuf> = None, Optional(Path("FILE"));
         /// Allow a non-loopback Raft address without a secret. Anyone who can reach that port can
@@ -207,16 +227,14 @@ settings! {
         /// Close client connections that are idle for this long; 0 means never
         timeout: Duration = Duration::ZERO, Time(SECOND, 0..=I32_MAX), Live, Saturating;
         /// Idle time before TCP keepalive probes are sent to a client; 0 disables them
-        tcp_keepalive: Option<Duration> = Tuning::default().tcp_keepalive,
+        tcp_keepalive: Option<Duration> = Some(Duration::from_secs(300)),
             OffAt("0", Time(SECOND, 0..=I32_MAX)), Live;
         /// Length of the client port's accept queue
-        tcp_backlog: u32 = Tuning::default().tcp_backlog, Integer(0..=I32_MAX);
+        tcp_backlog: u32 = 511, Integer(0..=I32_MAX);
         /// Maximum size of one client's buffered, unprocessed requests
-        client_query_buffer_limit: usize = Tuning::default().query_buffer_bytes_max,
-            Size(1 << 20..=I64_MAX), Live;
+        client_query_buffer_limit: usize = 1 << 30, Size(1 << 20..=I64_MAX), Live;
         /// Maximum number of keys tracked for client-side caching; 0 leaves only the memory limit
-        tracking_table_max_keys: usize = Tuning::default().tracked_keys_max,
-            Integer(0..=I64_MAX), Live;
+        tracking_table_max_keys: usize = 1_000_000, Integer(0..=I64_MAX), Live;
         /// Appear to clients as a Redis Cluster, which shards require, instead of a standalone server
         cluster_enabled: bool = true, Bool;
         /// Highest redis_version to report; 7.0 is for programs that depend on that number.
@@ -276,8 +294,7 @@ settings! {
     "Scripts" {
         /// Abort a Lua script that runs for longer, and discard its writes. All writes wait for a
         /// running script
-        script_time_limit: Duration = Tuning::default().script_time_limit,
-            Time(MILLISECOND, 1..=86_400_000);
+        script_time_limit: Duration = Duration::from_secs(120), Time(MILLISECOND, 1..=86_400_000);
         /// The leader replies BUSY to writes while a script has run for longer; 0 lets them wait
         busy_reply_threshold: Duration = Duration::from_secs(5), Time(MILLISECOND, 0..=I64_MAX),
             Live;

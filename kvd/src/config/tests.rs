@@ -280,7 +280,7 @@ fn shorthands_follow_the_precedence_of_their_source() {
         ("", "KVD_PORT= KVD_ADR=h:1 KVD_PLUGIN_PATH=/", "", ADDR, 1),
     ] {
         let node = load(flags, variables, file).unwrap();
-        assert_eq!((&*node.config.addr, node.warnings.len()), (addr, warnings));
+        assert_eq!((&*node.values.addr, node.warnings.len()), (addr, warnings));
     }
     assert!(
         load("--dir a b", "", "")
@@ -300,7 +300,7 @@ fn files_load_as_editors_save_them() {
     let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     let latin1 = b"# caf\xe9\rhold = '1s'\rbackend_opt = ['cache_size=1gb']";
     for file in [text.as_bytes(), &utf16, latin1] {
-        let config = load("", "", file).unwrap().config;
+        let config = load("", "", file).unwrap().values;
         assert_eq!(config.hold, Duration::from_secs(1));
         assert_eq!(
             config.backend_options,
@@ -337,18 +337,22 @@ fn file_errors_name_the_cause() {
 #[test]
 fn one_raft_timeout_scales_the_other() {
     let timeouts = |flag: &str, time: Duration| {
-        let tuning = load(&format!("--{flag} {}", time.as_millis()), "", "")
+        let values = load(&format!("--{flag} {}", time.as_millis()), "", "")
             .unwrap()
-            .tuning;
-        (tuning.heartbeat, tuning.election_timeout)
+            .values;
+        (values.heartbeat_interval, values.election_timeout)
     };
-    let defaults = load("", "", "").unwrap().tuning;
-    assert_eq!(defaults, Tuning::default());
-    let slow = (defaults.heartbeat * 4, defaults.election_timeout * 4);
+    let defaults = load("", "", "").unwrap();
+    assert_eq!(*defaults.tuning(), Tuning::default());
+    let defaults = defaults.values;
+    let slow = (
+        defaults.heartbeat_interval * 4,
+        defaults.election_timeout * 4,
+    );
     assert_eq!(timeouts("heartbeat-interval", slow.0), slow);
     assert_eq!(timeouts("election-timeout", slow.1), slow);
     assert_eq!(
-        timeouts("heartbeat-interval", defaults.heartbeat / 2).1,
+        timeouts("heartbeat-interval", defaults.heartbeat_interval / 2).1,
         defaults.election_timeout
     );
     assert!(load("--heartbeat-interval 1s --election-timeout 1000", "", "").is_err());
@@ -364,9 +368,9 @@ fn the_first_initial_member_waits_for_confirmation_unless_forced() {
         ("--name a --initial-members a=h:1", true, "", ""),
     ] {
         let node = load(flags, members, "").unwrap();
-        assert_eq!(node.config.bootstrap, bootstrap, "{flags}");
-        assert_eq!(node.tuning.bootstrap_peers.join(","), peers);
-        assert_eq!(node.config.join.join(","), join);
+        assert_eq!(node.values.bootstrap, bootstrap, "{flags}");
+        assert_eq!(node.values.bootstrap_peers.join(","), peers);
+        assert_eq!(node.values.join_through.join(","), join);
     }
     assert!(load("--force-bootstrap --join h:1", "", "").is_err());
 }

@@ -7,7 +7,7 @@ use super::{ConfigError, Values};
 
 /// Whether TLS clients must present a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ClientAuth {
+pub enum ClientAuth {
     No,
     /// A certificate is verified if the client sends one.
     Optional,
@@ -16,7 +16,7 @@ pub(crate) enum ClientAuth {
 
 /// Whether members use mutual TLS. Nodes in adjacent modes can talk to each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum RaftTls {
+pub enum RaftTls {
     Off,
     /// TLS with every peer that speaks it, plain TCP with the others.
     Prefer,
@@ -202,10 +202,13 @@ mod tests {
             ),
         ] {
             let node = load(&format!("tls-cert-file=c {settings}")).unwrap();
-            assert_eq!((node.plain_addr(), node.tls_addr()), (plain, Some(tls)));
-            assert_eq!(node.tuning.announce_tls_addr.as_deref(), Some(announced));
+            assert_eq!(
+                (node.plain_addr(), node.values.tls_addr.as_deref()),
+                (plain, Some(tls))
+            );
+            assert_eq!(node.values.announce_tls_addr.as_deref(), Some(announced));
         }
-        assert_eq!(load("tls-port=0").unwrap().tls_addr(), None);
+        assert_eq!(load("tls-port=0").unwrap().values.tls_addr, None);
         assert_eq!(load("addr=h:0").unwrap().plain_addr(), Some("h:0"));
     }
 

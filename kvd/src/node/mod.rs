@@ -42,15 +42,19 @@ pub use self::peer::fuzz_requests;
 use self::port::PeerPort;
 pub(crate) use self::read::spool::{ReplySpool, SpooledPiece};
 use self::services::{Resources, Services};
-pub use self::setup::{
-    ELECTION, HEARTBEAT, NodeMetrics, OnFatal, OpenEngine, OpenLog, Parts, Settings,
-};
+#[doc(hidden)]
+pub use self::setup::Components;
+pub use self::setup::{ELECTION, HEARTBEAT, NodeMetrics, OnFatal, OpenEngine, OpenLog};
 pub use self::types::{
     ConfigLimits, Early, JoinRequest, MemberStatus, ReadLevel, Reading, RedirectMode, Role, Status,
     Written,
 };
+use self::upkeep::budgets::Budgets;
 use crate::access::Access;
-use crate::config::Tuning;
+pub use crate::compat::node::Parts;
+use crate::compat::settings::Released;
+pub use crate::compat::settings::Settings;
+use crate::config::Values;
 use crate::env::Watched as _;
 use crate::metrics::Metrics;
 use crate::metrics::shards::ShardsStatus;
@@ -73,28 +77,13 @@ pub struct Node {
 impl Node {
     /// Starts a node: recovers the log and the state, bootstraps a cluster of one if the directory
     /// is new, and serves peers on `listener`.
-    ///
-    /// # Errors
-    ///
-    /// See [`StartError`].
-    pub async fn start(
-        parts: Parts,
+    #[doc(hidden)]
+    pub async fn launch(
+        components: Components,
+        settings: Values,
         listener: Box<dyn crate::env::Listener>,
     ) -> Result<Self, StartError> {
-        Self::start_tuned(parts, Tuning::default(), listener).await
-    }
-
-    /// [`start`](Self::start) with other than the default tuning.
-    ///
-    /// # Errors
-    ///
-    /// See [`StartError`].
-    pub async fn start_tuned(
-        parts: Parts,
-        tuning: Tuning,
-        listener: Box<dyn crate::env::Listener>,
-    ) -> Result<Self, StartError> {
-        let lifecycle = Arc::new(Lifecycle::new(parts, tuning));
+        let lifecycle = Arc::new(Lifecycle::new(components, settings));
         let (setup, metrics) = (&lifecycle.setup, &lifecycle.resources.metrics);
         let sampler = Metrics::sample_rates(Arc::downgrade(&metrics.clients));
         setup.scope.spawn_on(&setup.io_runtime, sampler);
@@ -130,15 +119,15 @@ impl Node {
         self.lifecycle.stop().await;
     }
 
-    /// The tuning that the node was started with.
-    pub fn tuning(&self) -> &Tuning {
-        &self.lifecycle.setup.tuning
+    pub(crate) fn released_settings(&self) -> (&Released, &Values) {
+        let setup = &self.lifecycle.setup;
+        (&setup.released, &setup.settings)
     }
 
     /// The most clients that leave enough file descriptors for the log, the engine and peers.
     pub(crate) fn client_capacity(&self) -> usize {
         let log_files =
-            crate::raft::log::open_files_max(self.lifecycle.setup.settings.log_bytes_max);
+            crate::raft::log::open_files_max(self.lifecycle.setup.settings.max_log_bytes);
         crate::env::DescriptorBudget::current().clients(log_files)
     }
 
@@ -438,7 +427,10 @@ impl Node {
     pub(crate) fn archive_info(&self) -> Vec<(&'static str, String)> {
         let services = self.lifecycle.services();
         let status = services.and_then(|it| Some(it.archiver.as_ref()?.status()));
-        report::info::archive_info(self.tuning().archive.as_ref(), status)
+        report::info::archive_info(
+            self.lifecycle.setup.settings.archive_settings.as_ref(),
+            status,
+        )
     }
 
     /// The fields of INFO's `# Shards`; none in a cluster without shards.
@@ -550,8 +542,9 @@ impl Node {
         }
     }
 
-    pub(crate) fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration) {
-        self.resources().budgets().set(maxmemory, recovery_target);
+    /// Takes over the settings that CONFIG SET may change.
+    pub(crate) fn reconfigure(&self, settings: &Values) {
+        *self.resources().budgets() = Budgets::new(settings);
         self.lifecycle.impose_budgets();
     }
 

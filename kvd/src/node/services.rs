@@ -12,7 +12,7 @@ use super::peer::greeting::Greeter;
 use super::peer::publish::Publisher;
 use super::read::Barrier;
 use super::report::health::Reporter;
-use super::setup::{NodeMetrics, Settings, SharedDir};
+use super::setup::{NodeMetrics, SharedDir};
 use super::shards::ShardNode;
 use super::time::Timekeeper;
 use super::time::ticks::Ticker;
@@ -24,7 +24,7 @@ use super::upkeep::turns::Turns;
 use super::users::Users;
 use super::write::{Origins, Proposer, ScriptRunner};
 use crate::access::Access;
-use crate::config::Tuning;
+use crate::config::Values;
 use crate::data_dir::DataDir;
 use crate::push::Audience;
 use crate::routing::Routing;
@@ -49,19 +49,19 @@ pub(super) struct Resources {
 }
 
 impl Resources {
-    pub(super) fn new(dir: DataDir, settings: &Settings, tuning: &Tuning) -> Self {
+    pub(super) fn new(dir: DataDir, settings: &Values) -> Self {
         Resources {
             disk: Arc::new(DiskGuard::new(
                 dir.path(),
                 dir.engine(),
-                settings.free_bytes_min,
+                settings.min_free_bytes,
             )),
-            addrs: Arc::new(ClientAddrs::new(dir.identity().node, tuning)),
+            addrs: Arc::new(ClientAddrs::new(dir.identity().node, settings)),
             dir: SharedDir::new(dir),
-            budgets: Arc::new(Mutex::new(Budgets::new(tuning, settings.read_cache_bytes))),
+            budgets: Arc::new(Mutex::new(Budgets::new(settings))),
             metrics: Arc::default(),
             audience: Arc::default(),
-            scripts: Arc::new(Scripts::new(tuning.script_time_limit)),
+            scripts: Arc::new(Scripts::new(settings.script_time_limit)),
             access: Arc::default(),
             routing: Arc::default(),
             moved: Arc::default(),
@@ -168,7 +168,7 @@ impl Services {
         let turns = Arc::new(Turns::new(core.clone()));
         let compactor = Arc::new(Compactor::new(core.clone(), turns.clone()));
         let exporter = Arc::new(Exporter::new(core.clone(), barrier.clone()));
-        let archiver = core.tuning.archive.clone().map(|settings| {
+        let archiver = core.settings.archive_settings.clone().map(|settings| {
             Arc::new(Archiver::new(
                 core.clone(),
                 barrier.clone(),

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use kvd_core::storage::{self, Engine};
 
-use crate::config::{ConfigLimits, Tuning};
+use crate::compat::settings::Released;
+use crate::config::{self, ELECTION_TIMEOUT, Values};
 use crate::data_dir::{Addresses, DataDir, Identity};
 use crate::env::{Env, NodeScope};
 use crate::metrics::Metrics;
@@ -15,55 +16,24 @@ use crate::raft::log::LogStore;
 use crate::raft::{Member, log, transport};
 
 /// The default interval between a leader's heartbeats.
-pub const HEARTBEAT: Duration = Tuning::HEARTBEAT;
+pub const HEARTBEAT: Duration = config::HEARTBEAT;
 
 /// The default range of election timeouts.
-pub const ELECTION: (Duration, Duration) = (
-    Tuning::ELECTION_TIMEOUT,
-    Tuning::ELECTION_TIMEOUT.saturating_mul(2),
-);
+pub const ELECTION: (Duration, Duration) = (ELECTION_TIMEOUT, ELECTION_TIMEOUT.saturating_mul(2));
 
-/// A node's settings.
-#[derive(Debug, Clone)]
-pub struct Settings {
-    /// The announced client address.
-    pub client_addr: String,
-    /// The announced Raft address.
-    pub raft_addr: String,
-    /// The node's name, until a cluster assigns another.
-    pub name: String,
-    /// How long commands wait for a leader.
-    pub hold: Duration,
-    /// How long an appended write may take to commit before its outcome counts as unknown.
-    pub write_timeout: Duration,
-    /// Size limits, checked before a command enters the log.
-    pub limits: ConfigLimits,
-    /// The bytes appended to the log that trigger a purge.
-    pub log_bytes_max: u64,
-    /// The size of the read cache, in bytes.
-    pub read_cache_bytes: usize,
-    /// The staleness bound of local reads, if any.
-    pub staleness_max: Option<Duration>,
-    /// Commands that grow the data are refused below this much free disk space. `None` means a
-    /// fraction of the disk's size.
-    pub free_bytes_min: Option<u64>,
-    /// The Raft addresses that a node without a cluster asks to join.
-    pub join: Vec<String>,
-}
-
-impl Settings {
+impl Values {
     pub(super) fn addresses(&self) -> Addresses {
         Addresses {
-            raft: self.raft_addr.clone(),
-            client: self.client_addr.clone(),
+            raft: self.announce_raft_addr.clone(),
+            client: self.announce_addr.clone(),
         }
     }
 
     pub(super) fn member(&self) -> Member {
         Member {
             name: self.name.clone(),
-            raft_addr: self.raft_addr.clone(),
-            client_addr: self.client_addr.clone(),
+            raft_addr: self.announce_raft_addr.clone(),
+            client_addr: self.announce_addr.clone(),
         }
     }
 }
@@ -95,34 +65,26 @@ impl NodeMetrics {
     }
 }
 
-/// A node's settings and components.
-pub struct Parts {
-    /// Its settings.
-    pub settings: Settings,
+/// What a node runs on. A simulation replaces these.
+#[doc(hidden)]
+pub struct Components {
     /// Its locked data directory.
     pub dir: DataDir,
-    /// Its environment.
-    pub doors: Env,
+    pub env: Env,
     /// Raft's runtime, which nothing else may block.
     pub raft_runtime: tokio::runtime::Handle,
-    /// The runtime for everything else.
     pub io_runtime: tokio::runtime::Handle,
-    /// The state shared by its tasks.
     pub scope: Arc<NodeScope>,
-    /// Opens its engine.
     pub open_engine: OpenEngine,
-    /// Opens its log.
     pub open_log: OpenLog,
-    /// Proves and checks the cluster's secret.
     pub auth: Arc<dyn transport::Auth>,
-    /// Called when it cannot continue.
     pub fatal: OnFatal,
 }
 
-/// The parts of [`Parts`] that never change.
+/// The settings at the start, and the [`Components`] that never change.
 pub(super) struct Setup {
-    pub(super) settings: Settings,
-    pub(super) tuning: Tuning,
+    pub(super) settings: Values,
+    pub(super) released: Released,
     pub(super) env: Env,
     pub(super) scope: Arc<NodeScope>,
     pub(super) raft_runtime: tokio::runtime::Handle,

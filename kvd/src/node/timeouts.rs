@@ -10,15 +10,15 @@ use kvd_core::planted;
 use openraft::{Config, SnapshotPolicy};
 
 use super::error::StartError;
-use crate::config::Tuning;
+use crate::config::Values;
 use crate::raft::transport;
 
 /// Apply calls that may queue while the state machine is busy: over a minute at full load.
 const APPLIES_WAITING_MAX: u64 = 1 << 18;
 
 /// openraft's configuration.
-pub(super) fn raft_config(tuning: &Tuning) -> Result<Config, StartError> {
-    let election_ms = tuning.election_timeout.as_millis() as u64;
+pub(super) fn raft_config(settings: &Values) -> Result<Config, StartError> {
+    let election_ms = settings.election_timeout.as_millis() as u64;
     let config = Config {
         cluster_name: "kvd".to_owned(),
         heartbeat_interval: election_ms.saturating_sub(1),
@@ -45,9 +45,9 @@ pub(super) fn raft_config(tuning: &Tuning) -> Result<Config, StartError> {
 }
 
 /// The transport's limits, stretched where a long election timeout indicates slow links.
-pub(super) fn transport_limits(tuning: &Tuning) -> transport::Limits {
+pub(super) fn transport_limits(settings: &Values) -> transport::Limits {
     let default = transport::Limits::default();
-    let patience = peer_timeout(tuning);
+    let patience = peer_timeout(settings);
     transport::Limits {
         connect: default.connect.max(patience),
         handshake: default.handshake.max(patience),
@@ -56,6 +56,6 @@ pub(super) fn transport_limits(tuning: &Tuning) -> transport::Limits {
     }
 }
 
-pub(super) fn peer_timeout(tuning: &Tuning) -> Duration {
-    (4 * tuning.election_timeout).max(Duration::from_secs(1))
+pub(super) fn peer_timeout(settings: &Values) -> Duration {
+    (4 * settings.election_timeout).max(Duration::from_secs(1))
 }

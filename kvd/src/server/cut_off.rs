@@ -60,7 +60,7 @@ impl<S: Host> Shared<S> {
 
     /// Returns when the node has a quorum again.
     async fn ride_out_quorum_loss(&self, first_later_id: u64) {
-        let values = &self.settings().values;
+        let values = self.settings();
         let cut_off_after = CUT_OFF_TIMEOUTS * values.election_timeout;
         let disconnect_after =
             (values.hold / 5 * 3).max(DISCONNECT_TIMEOUTS_MIN * values.election_timeout);
@@ -72,7 +72,7 @@ impl<S: Host> Shared<S> {
         self.is_cut_off.store(true, SeqCst);
         let waited = timeout(disconnect_after - cut_off_after, &mut quorum).await;
         if waited.is_err() {
-            if self.settings().values.disconnect_when_cut_off {
+            if self.settings().disconnect_when_cut_off {
                 self.strand_clients(first_later_id);
             }
             drop(quorum.await);

@@ -11,7 +11,7 @@ use kvd_core::storage;
 
 use super::proposed::Proposed;
 use crate::access::Access;
-use crate::config::Tuning;
+use crate::config::Values;
 use crate::metrics::Metrics;
 use crate::node::{
     ConfigLimits, JoinRequest, MemberStatus, Node, ReadLevel, Reading, ReplySpool, Status,
@@ -80,16 +80,14 @@ pub trait Host: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<(String, Spool), Reply>> + Send;
     /// Sets an engine option, given as `name=value`.
     fn set_backend_option(&self, option: &str) -> Result<(), String>;
-    /// Changes the memory budget and the recovery target. Returns the budget in effect, in bytes.
-    fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration) -> usize;
+    /// Takes over the settings after CONFIG SET. Returns the memory budget in effect, in bytes.
+    fn reconfigure(&self, settings: &Values) -> usize;
     /// The most clients that leave the node enough file descriptors.
     fn client_capacity(&self) -> usize;
 }
 
 /// What a server takes from its node when it is created.
 pub struct HostParts {
-    /// The source of the connection limits.
-    pub tuning: Tuning,
     /// The interpreters for read-only scripts.
     pub scripts: Arc<Scripts>,
     pub access: Arc<Access>,
@@ -176,7 +174,6 @@ pub enum Admin {
 impl Host for Node {
     fn parts(&self) -> HostParts {
         HostParts {
-            tuning: self.tuning().clone(),
             scripts: self.scripts(),
             access: self.access(),
             routing: self.routing().clone(),
@@ -309,8 +306,8 @@ impl Host for Node {
         Node::set_backend_option(self, option)
     }
 
-    fn set_budgets(&self, maxmemory: Option<usize>, recovery_target: Duration) -> usize {
-        Node::set_budgets(self, maxmemory, recovery_target);
+    fn reconfigure(&self, settings: &Values) -> usize {
+        Node::reconfigure(self, settings);
         self.memory_budget()
     }
 

@@ -112,11 +112,11 @@ pub(super) fn begin<S: Host>(
     let shared = &server.shared;
     let settings = shared.settings();
     let mut clients = shared.clients();
-    let error = if clients.len() >= settings.clients_max {
+    let error = if clients.len() >= settings.maxclients {
         // Clients compare the whole text of this error, so only the log can name the setting.
         if shared.full_warnings.pass(String::new()).is_some() {
             tracing::warn!(
-                limit = settings.clients_max,
+                limit = settings.maxclients,
                 "refusing clients; raise maxclients"
             );
         }
@@ -133,7 +133,7 @@ pub(super) fn begin<S: Host>(
     let entry = Arc::new(ClientEntry::new(id, addr, port, stream.is_unix()));
     clients.insert(id, entry.clone());
     drop(clients);
-    if let Some(idle) = shared.settings().values.tcp_keepalive
+    if let Some(idle) = shared.settings().tcp_keepalive
         && let Err(error) = stream.enable_keepalive(idle)
     {
         tracing::debug!(client = %entry.addr, %error, "failed to enable TCP keepalive");

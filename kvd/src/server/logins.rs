@@ -10,9 +10,9 @@ use kvd_core::command::replicated::acl::{DEFAULT_USER, User};
 use super::clients::ClientEntry;
 use super::host::Condition;
 use super::listener::is_loopback;
-use super::settings::LiveSettings;
 use super::{Host, RespServer, Shared};
 use crate::access::{Access, Directory, Login, Observer};
+use crate::config::Values;
 use crate::push::KeyFilter;
 
 /// A client's login. Its connection works on a copy, so that a request takes no lock.
@@ -34,7 +34,7 @@ impl SharedLogin {
 impl<S: Host> Shared<S> {
     pub(super) fn follow_users(self: &Arc<Self>) {
         let settings = self.settings();
-        let values = &settings.values;
+        let values = &settings;
         self.configure_access(&settings);
         self.access().observe(Arc::<Self>::downgrade(self));
         if values.acl_recovery {
@@ -44,9 +44,10 @@ impl<S: Host> Shared<S> {
         }
     }
 
-    pub(super) fn configure_access(&self, settings: &LiveSettings) {
-        self.access().log.set_limit(settings.values.acllog_max_len);
-        self.access().set_requirepass(settings.password.as_deref());
+    pub(super) fn configure_access(&self, settings: &Values) {
+        self.access().log.set_limit(settings.acllog_max_len);
+        self.access()
+            .set_requirepass(settings.requirepass.as_deref());
     }
 
     pub(super) fn access(&self) -> &Access {
@@ -55,7 +56,7 @@ impl<S: Host> Shared<S> {
 
     /// A stored user, or this node's own `default`.
     pub(super) fn user(&self, name: &[u8]) -> Option<Arc<User>> {
-        let local = || Arc::new(User::local_default(self.settings().password.as_deref()));
+        let local = || Arc::new(User::local_default(self.settings().requirepass.as_deref()));
         self.access()
             .directory()
             .user(name)
@@ -90,13 +91,13 @@ impl<S: Host> Shared<S> {
 
     pub(super) fn sentinel_login(&self, name: &[u8], password: Option<&[u8]>) -> Login {
         let settings = self.settings();
-        Login::local(settings.values.sentinel_password.as_deref(), name, password)
+        Login::local(settings.sentinel_password.as_deref(), name, password)
     }
 
     pub(super) fn attempt_login(&self, name: &[u8], password: Option<&[u8]>) -> Login {
         Login::attempt(
             &self.access().directory(),
-            self.settings().password.as_deref(),
+            self.settings().requirepass.as_deref(),
             name,
             password,
         )
@@ -106,7 +107,7 @@ impl<S: Host> Shared<S> {
     pub(super) async fn authenticate(&self, name: &[u8], password: &[u8]) -> Login {
         let login = self.attempt_login(name, Some(password));
         // `--requirepass` is local, so it needs no round trip.
-        let is_local = login.user.is_none() && self.settings().password.is_some();
+        let is_local = login.user.is_none() && self.settings().requirepass.is_some();
         if login.authenticated && is_local && !login.in_doubt {
             return login;
         }

@@ -20,7 +20,6 @@ pub(crate) mod proposed;
 mod replies;
 mod request;
 mod sentinel;
-mod settings;
 mod slow_log;
 #[cfg(test)]
 mod tests;
@@ -40,22 +39,22 @@ use self::backups::Backups;
 use self::blocked::BlockedClients;
 use self::clients::ClientEntry;
 use self::connection::LastClient;
-use self::host::{Host, HostParts};
+use self::host::Host;
 use self::pause::Pause;
 use self::replies::ReplyStore;
 use self::sentinel::Sentinel;
-use self::settings::LiveSettings;
-pub use self::settings::ServerSettings;
 use self::slow_log::{SlowLog, Spikes};
 use self::tls_handshakes::Handshakes;
 use self::worker_reads::WorkerReads;
 use crate::access::Access;
 pub use crate::compat::server::{Server, serve};
 pub use crate::compat::service::Service;
-use crate::config::{LogLevel, NodeConfig, Values};
+pub use crate::compat::settings::ServerSettings;
+use crate::config::{LogLevel, Values};
 use crate::env::{DescriptorBudget, Env, Stream};
 use crate::log_throttle::Throttle;
 use crate::metrics::Metrics;
+use crate::push::Audience;
 use crate::routing::Routing;
 use crate::scripting::{ScriptContext, Scripts};
 use crate::tls::Tls;
@@ -79,7 +78,7 @@ struct Shared<S> {
     scripts: Arc<Scripts>,
     access: Arc<Access>,
     routing: Arc<Routing>,
-    settings: Mutex<Arc<LiveSettings>>,
+    settings: Mutex<Arc<Values>>,
     /// Serializes CONFIG SET.
     changing: Mutex<()>,
     /// A version counter; connections cache the settings until it changes.
@@ -115,50 +114,26 @@ struct Shared<S> {
 }
 
 impl<S: Host> RespServer<S> {
-    /// A server without connections. `clients_max` is reduced to [`Host::client_capacity`].
-    pub fn new(host: S, settings: ServerSettings, env: Env) -> Self {
-        let parts = host.parts();
-        let mut values = settings.into_values().with_tuning(&parts.tuning);
-        values.max_entry_bytes = host.limits().value_bytes_max;
-        Self::with_values(host, parts, values, env, |_| {})
-    }
-
-    /// Like [`new`](Self::new), with all of a node's settings for CONFIG GET to report.
+    /// A server without connections. `maxclients` is reduced to [`Host::client_capacity`].
     /// `set_log_level` is called when CONFIG SET changes `log-level`.
-    pub fn with_config(
-        host: S,
-        config: &NodeConfig,
-        env: Env,
-        set_log_level: fn(LogLevel),
-    ) -> Self {
+    pub fn new(host: S, mut settings: Values, env: Env, set_log_level: fn(LogLevel)) -> Self {
         let parts = host.parts();
-        Self::with_values(host, parts, config.values.clone(), env, set_log_level)
-    }
-
-    fn with_values(
-        host: S,
-        parts: HostParts,
-        mut values: Values,
-        env: Env,
-        set_log_level: fn(LogLevel),
-    ) -> Self {
-        (parts.routing.is_standalone).store(!values.cluster_enabled, SeqCst);
-        let capacity = client_capacity(&host, &values);
-        if values.maxclients > capacity {
+        (parts.routing.is_standalone).store(!settings.cluster_enabled, SeqCst);
+        let capacity = client_capacity(&host, &settings);
+        if settings.maxclients > capacity {
             tracing::warn!(
-                requested = values.maxclients,
+                requested = settings.maxclients,
                 maxclients = capacity,
                 "maxclients reduced to fit the limit on open files; raise it with `ulimit -n`"
             );
-            values.maxclients = capacity;
+            settings.maxclients = capacity;
         }
-        let settings = LiveSettings::from(values);
         let mut run_id = String::new();
         for _ in 0..3 {
             run_id += &format!("{:016x}", env.random.next());
         }
         run_id.truncate(40);
-        settings.configure(host.audience(), &parts.scripts);
+        configure(&settings, host.audience(), &parts.scripts);
         let replies = ReplyStore::new(
             parts.reply_spool,
             parts.memory_budget_bytes,
@@ -241,6 +216,15 @@ impl<S: Host> RespServer<S> {
     }
 }
 
+/// Passes on the settings that subscribers and scripts follow.
+fn configure(settings: &Values, audience: &Audience, scripts: &Scripts) {
+    scripts.running.set_threshold(settings.busy_reply_threshold);
+    scripts.report_at_most(settings.redis_version);
+    audience.topics.tell_events(settings.notify_keyspace_events);
+    let tracking = &audience.tracking;
+    tracking.limit_keys(settings.tracking_table_max_keys);
+}
+
 /// The most clients that leave descriptors for the node and its HTTP listener.
 fn client_capacity(host: &impl Host, values: &Values) -> usize {
     let http = match values.http_addr {
@@ -253,7 +237,7 @@ fn client_capacity(host: &impl Host, values: &Values) -> usize {
 impl<S: Host> Shared<S> {
     /// Checks a new `maxclients` against the limit on open files. The error is Redis's text.
     fn check_clients_max(&self, wanted: usize) -> Result<(), String> {
-        let capacity = client_capacity(&self.host, &self.settings().values);
+        let capacity = client_capacity(&self.host, &self.settings());
         if wanted > capacity {
             return Err(format!(
                 "The operating system is not able to handle the specified number of clients, try \
@@ -270,7 +254,7 @@ impl<S: Host> Shared<S> {
 
     /// The release that clients are told.
     fn reported_redis(&self) -> Redis {
-        self.redis().min(self.settings().values.redis_version)
+        self.redis().min(self.settings().redis_version)
     }
 
     /// What a script may use of the node, before its caller is known.
@@ -282,15 +266,12 @@ impl<S: Host> Shared<S> {
         }
     }
 
-    fn change_settings(&self, changed: LiveSettings) {
-        if changed.values.log_level != self.settings().values.log_level {
-            (self.set_log_level)(changed.values.log_level);
+    fn change_settings(&self, changed: Values) {
+        if changed.log_level != self.settings().log_level {
+            (self.set_log_level)(changed.log_level);
         }
-        changed.configure(self.host.audience(), &self.scripts);
-        let budget_bytes = self
-            .host
-            .set_budgets(changed.values.maxmemory, changed.values.recovery_target);
-        self.replies.set_budget(budget_bytes);
+        configure(&changed, self.host.audience(), &self.scripts);
+        self.replies.set_budget(self.host.reconfigure(&changed));
         self.configure_access(&changed);
         *self.settings.lock().expect("no panic while held") = changed.into();
         self.settings_changes.fetch_add(1, SeqCst);
@@ -306,7 +287,7 @@ impl<S> Shared<S> {
         self.stops.load(SeqCst)
     }
 
-    fn settings(&self) -> Arc<LiveSettings> {
+    fn settings(&self) -> Arc<Values> {
         self.settings.lock().expect("no panic while held").clone()
     }
 }

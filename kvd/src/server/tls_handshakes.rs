@@ -74,7 +74,7 @@ impl<S: Host> RespServer<S> {
     }
 
     async fn handshake(&self, tls: &Tls, stream: Stream, client: &str) -> Option<Stream> {
-        let limit = self.shared.settings().values.tls_handshake_timeout;
+        let limit = self.shared.settings().tls_handshake_timeout;
         let handshakes = &self.shared.handshakes;
         match timeout(limit, tls.accept_client(stream)).await {
             Ok(Ok(stream)) => return Some(stream),
@@ -95,7 +95,7 @@ impl<S: Host> RespServer<S> {
         let free = self
             .shared
             .settings()
-            .clients_max
+            .maxclients
             .saturating_sub(self.connected());
         let oldest = {
             let mut tasks = self.shared.handshakes.tasks();

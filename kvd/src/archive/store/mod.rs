@@ -77,7 +77,11 @@ impl std::ops::Deref for Store {
 /// If the store cannot tell, only a new node is refused, so that an outage of the store keeps no
 /// member from restarting. Its archiver asks again before it writes.
 pub fn check_location(config: &NodeConfig, is_new_node: bool) -> io::Result<()> {
-    let location = config.tuning().archive.as_ref().map(|it| &it.location);
+    let location = config
+        .values
+        .archive_settings
+        .as_ref()
+        .map(|it| &it.location);
     let Some(Location::Bucket { name, prefix }) = location else {
         return Ok(());
     };

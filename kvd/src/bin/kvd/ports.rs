@@ -13,13 +13,16 @@ use crate::Failed;
 pub(crate) fn bind_clients(config: &NodeConfig, backlog: u32) -> Result<ClientListeners, Failed> {
     let bind = |addr: Option<&str>, flag| {
         addr.map_or(Ok(Vec::new()), |addr| {
-            bind_all(addr, &config.other_addrs(addr), flag, backlog)
+            bind_all(addr, &config.values.other_addrs(addr), flag, backlog)
         })
     };
     Ok(ClientListeners {
         plain: bind(config.plain_addr(), "--addr or --port")?,
-        tls: bind(config.tls_addr(), "--tls-addr or --tls-port")?,
-        sentinel: bind(config.sentinel_addr(), "--sentinel-addr")?,
+        tls: bind(
+            config.values.tls_addr.as_deref(),
+            "--tls-addr or --tls-port",
+        )?,
+        sentinel: bind(config.values.sentinel_addr.as_deref(), "--sentinel-addr")?,
     })
 }
 
@@ -31,7 +34,7 @@ pub(crate) async fn bind_socket(
     let Some((path, permissions)) = config.unixsocket() else {
         return Ok(None);
     };
-    let bound = SocketFile::listen(path, permissions, config.tuning().tcp_backlog).await;
+    let bound = SocketFile::listen(path, permissions, config.values.tcp_backlog).await;
     let (file, listener) = bound.map_err(|error| {
         Failed::new(exit::ADDRESS, format!("{}: {error}", path.display()))
             .with_hint(Some("--unixsocket sets this path"))

@@ -11,7 +11,7 @@ use crate::output::shell_word;
 
 /// Refuses a new node beside a Redis's files. An existing node has data of its own, and only warns.
 pub(crate) fn check(config: &NodeConfig) -> Result<(), Failed> {
-    let (directory, redis) = (&config.config().directory, config.redis_files());
+    let (directory, redis) = (&config.values.directory, config.redis_files());
     let mut files = Vec::from(redis.names.each_ref().map(|name| directory.join(name)));
     files.extend(with_redis_extension(directory));
     if redis.in_working_directory {
@@ -62,7 +62,11 @@ fn has_content(path: &Path) -> bool {
 
 fn import_command(config: &NodeConfig, file: &Path) -> String {
     let local = |addr| shell_word(reachable(addr, "localhost:0"));
-    let node = match (config.plain_addr(), config.unixsocket(), config.tls_addr()) {
+    let node = match (
+        config.plain_addr(),
+        config.unixsocket(),
+        config.values.tls_addr.as_deref(),
+    ) {
         (Some(addr), ..) => format!("--addr {}", local(addr)),
         (_, Some((path, _)), _) => format!("--unixsocket {}", shell_word(path)),
         (.., addr) => format!("--tls --addr {}", local(addr.unwrap_or_default())),

@@ -2,14 +2,13 @@
 
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::time::Duration;
 
 use kvd::config::NodeConfig;
 use kvd::daemon::{self, Launch};
 use kvd::data_dir::{Birth, DataDir, DataDirError, check_access, is_half_restored, last_replaced};
 use kvd::env::{Env, NodeScope, Random, SystemClock, Threads};
 use kvd::exit;
-use kvd::node::{Parts, Settings, StartError};
+use kvd::node::{Components, StartError};
 use kvd::raft::log::LogStore;
 use kvd::raft::transport::Auth;
 use kvd::tls::{self, Tls};
@@ -20,19 +19,16 @@ use crate::ports::{bind, bind_clients, bind_socket};
 use crate::process::NodeProcess;
 use crate::{Failed, logging, plugin, redis_data, secret};
 
-/// How long an appended write may take to commit before its outcome counts as unknown.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-
 /// The length of the Raft port's accept queue.
 const RAFT_BACKLOG: u32 = 511;
 
 /// Runs a node.
 pub(crate) fn run(node_config: NodeConfig) -> Result<(), Failed> {
-    let config = node_config.config();
+    let config = &node_config.values;
     logging::start(
         config.log_level,
-        node_config.log_format(),
-        node_config.logfile(),
+        config.log_format,
+        config.logfile.as_deref(),
     )
     .map_err(Failed::no_thread)?;
     for warning in &node_config.warnings {
@@ -70,25 +66,25 @@ fn serve(
         random: Random::from_os(),
     };
     if !node_config.is_set("backend")
-        && let Some(backend) = DataDir::backend_of(&node_config.config().directory)
+        && let Some(backend) = DataDir::backend_of(&node_config.values.directory)
     {
         plugin::find_recorded(&backend, "--backend")?;
         node_config.set_backend(backend);
     }
-    let config = node_config.config();
+    let config = &node_config.values;
     let plugin = plugin::load_for(&config.backend, &config.limits.keyspace())?;
     let description = plugin.describe();
     if let Some(warning) = node_config.plan_memory(&description.options) {
         tracing::warn!("{warning}");
     }
-    let config = node_config.config();
+    let config = &node_config.values;
     let birth = Birth {
         name: config.name.clone(),
         backend: description.name.clone(),
         found: config.bootstrap,
     };
     // Bind first, so that a second process reports the port conflict rather than the lock.
-    let backlog = node_config.tuning().tcp_backlog;
+    let backlog = config.tcp_backlog;
     let mut clients = bind_clients(&node_config, backlog)?;
     let mut peers = bind(&config.raft_addr, "--raft-addr", RAFT_BACKLOG)?;
     let http = node_config
@@ -101,7 +97,7 @@ fn serve(
         dir.offer_name(&config.name).map_err(data_dir_failed)?;
     }
     let _socket_file = io_runtime.block_on(bind_socket(&node_config, &mut clients.plain))?;
-    let _pid_file = node_config.pidfile().and_then(PidFile::write);
+    let _pid_file = config.pidfile.as_deref().and_then(PidFile::write);
     let name = dir.identity().name.clone();
     if node_config.is_set("name") && name != config.name {
         tracing::warn!(
@@ -120,29 +116,16 @@ fn serve(
         backend = %format!("{} {}", description.name, description.version),
         backend_file = %plugin.path().display(),
         addr = %node_config.plain_addr().unwrap_or("off"),
-        tls_addr = node_config.tls_addr().map(tracing::field::display),
-        sentinel_addr = node_config.sentinel_addr().map(tracing::field::display),
+        tls_addr = config.tls_addr.as_deref().map(tracing::field::display),
+        sentinel_addr = config.sentinel_addr.as_deref().map(tracing::field::display),
         unixsocket = node_config.unixsocket().map(|(path, _)| tracing::field::display(path.display())),
         raft_addr = %config.raft_addr,
         directory = %config.directory.display(),
         "kvd starts"
     );
-    let parts = Parts {
-        settings: Settings {
-            client_addr: config.announce_addr.clone(),
-            raft_addr: config.announce_raft_addr.clone(),
-            name: config.name.clone(),
-            hold: config.hold,
-            write_timeout: WRITE_TIMEOUT,
-            limits: config.limits,
-            log_bytes_max: config.log_bytes_max,
-            read_cache_bytes: config.read_cache_bytes,
-            staleness_max: config.staleness_max,
-            free_bytes_min: config.free_bytes_min,
-            join: config.join.clone(),
-        },
+    let components = Components {
         dir,
-        doors: env.clone(),
+        env: env.clone(),
         raft_runtime,
         io_runtime: io_runtime.clone(),
         scope: NodeScope::new(env.random.clone(), false),
@@ -162,7 +145,7 @@ fn serve(
     };
     let mut process = NodeProcess::new(tls.clone());
     let launch = Launch {
-        parts,
+        components,
         config: node_config,
         tls,
         // `localhost` may be two addresses; peers need only one of them.

@@ -12,7 +12,7 @@ use crate::Failed;
 const SECRET_BYTES_MIN: usize = 16;
 
 pub(crate) fn peer_auth(node: &NodeConfig) -> Result<Arc<dyn Auth>, Failed> {
-    let config = node.config();
+    let config = &node.values;
     let Some(path) = &config.cluster_secret_file else {
         if config::is_loopback(&config.raft_addr)
             || config.insecure_raft

@@ -108,9 +108,9 @@ fn default_variables_yield_to_every_other_source() {
         ),
     ] {
         let node = load_with(text, flags, image).unwrap();
-        assert_eq!(node.config.addr, addr);
-        assert_eq!(node.config.directory, Path::new(directory));
-        assert_eq!(node.other_addrs(addr), []);
+        assert_eq!(node.values.addr, addr);
+        assert_eq!(node.values.directory, Path::new(directory));
+        assert_eq!(node.values.other_addrs(addr), []);
     }
 }
 
@@ -241,7 +241,7 @@ fn flags_take_their_words_and_leave_the_directory() {
         ],
     ] {
         let node = start(&[flags, &["data"]].concat(), "").unwrap();
-        assert_eq!(node.config.directory, Path::new("data"), "{flags:?}");
+        assert_eq!(node.values.directory, Path::new("data"), "{flags:?}");
     }
     let node = start(
         &["--user", "a", "on", ">b", "+@all", "-flushall", "--port 1"],
@@ -249,7 +249,7 @@ fn flags_take_their_words_and_leave_the_directory() {
     )
     .unwrap();
     assert!(node.users[0].rules().contains(&b"-flushall".to_vec()));
-    assert_eq!(node.config.addr, "localhost:1");
+    assert_eq!(node.values.addr, "localhost:1");
     let error = |flags| start(flags, "").unwrap_err();
     assert!(error(&["--apendonly", "yes"]).contains("did you mean --appendonly?"));
     assert!(error(&["--replicaof", "a", "1"]).starts_with("--replicaof is refused"));

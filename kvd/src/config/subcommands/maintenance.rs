@@ -100,6 +100,6 @@ impl EngineFlags {
         if let Some(bytes) = self.max_entry_bytes {
             sources.set("max-entry-bytes", bytes.to_string())?;
         }
-        Ok(NodeConfig::load(sources)?.config)
+        Ok(NodeConfig::load(sources)?.config().clone())
     }
 }

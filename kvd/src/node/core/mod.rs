@@ -22,9 +22,9 @@ use tokio::time::{Instant, sleep, timeout_at};
 pub(super) use self::transfer::CAUGHT_UP_LAG_MAX;
 use super::disk::DiskGuard;
 use super::peer::{Request, Response};
-use super::setup::{OnFatal, Settings};
+use super::setup::OnFatal;
 use super::timeouts::peer_timeout;
-use crate::config::Tuning;
+use crate::config::Values;
 use crate::env::{Env, Watched as _};
 use crate::exit_code;
 use crate::raft::apply::rehearsal::batch_time;
@@ -70,8 +70,7 @@ pub(super) type ServerMetricsWatch = WatchReceiverOf<TypeConfig, RaftServerMetri
 pub(super) struct Core {
     pub(super) id: NodeId,
     pub(super) cluster: u128,
-    pub(super) settings: Settings,
-    pub(super) tuning: Tuning,
+    pub(super) settings: Values,
     pub(super) env: Env,
     pub(super) raft: Raft,
     pub(super) log: LogStore,
@@ -287,18 +286,18 @@ impl Core {
 
     /// The longest that the scripts of one entry hold up the proposer.
     pub(super) fn script_wait_max(&self) -> Duration {
-        let limit = self.tuning.script_time_limit;
+        let limit = self.settings.script_time_limit;
         batch_time(limit) + 2 * limit
     }
 
     /// How long a member may take to answer a small request, connecting included.
     pub(super) fn peer_timeout(&self) -> Duration {
-        peer_timeout(&self.tuning)
+        peer_timeout(&self.settings)
     }
 
     /// How long a leader counts as alive after its last contact.
     pub(super) fn leader_lease(&self) -> Duration {
-        2 * self.tuning.election_timeout
+        2 * self.settings.election_timeout
     }
 
     /// Whether the apply worker is behind because of the writes of a slow script.
@@ -308,13 +307,13 @@ impl Core {
 
     /// The longest round trip that leaves a vote time for its fsync within the election timeout.
     pub(super) fn round_trip_max(&self) -> Duration {
-        self.tuning.election_timeout * 3 / 4
+        self.settings.election_timeout * 3 / 4
     }
 
     /// Sends heartbeats while this node leads other members.
     pub(super) async fn run_heartbeats(self: Arc<Self>) {
         loop {
-            sleep(self.tuning.heartbeat).await;
+            sleep(self.settings.heartbeat_interval).await;
             let leads = matches!(self.leadership(), Leadership::Mine { .. });
             if leads && self.has_peers() && self.raft.trigger().heartbeat().await.is_err() {
                 return;

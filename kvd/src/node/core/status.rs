@@ -155,7 +155,7 @@ impl Core {
         if leader.id == self.id {
             return Some(self.absent());
         }
-        let patience = Instant::now() + self.tuning.election_timeout;
+        let patience = Instant::now() + self.settings.election_timeout;
         let asked = self.ask(leader.id, &leader.member, &Request::Absent, patience);
         match asked.await {
             Ok(Response::Absent(absent)) => Some(absent),

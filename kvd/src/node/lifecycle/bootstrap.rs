@@ -133,7 +133,7 @@ impl Lifecycle {
         let settings = &self.setup.settings;
         let request = Request::Join(JoinRequest {
             name: settings.name.clone(),
-            raft_addr: settings.raft_addr.clone(),
+            raft_addr: settings.announce_raft_addr.clone(),
             voter: true,
         });
         let answer = peers

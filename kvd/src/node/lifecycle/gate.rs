@@ -44,9 +44,9 @@ impl transport::Gate for PeerGate {
             node: identity.node,
             incarnations: identity.incarnations,
             name: identity.name,
-            addr: self.lifecycle.setup.settings.raft_addr.clone(),
+            addr: self.lifecycle.setup.settings.announce_raft_addr.clone(),
             feature_level: offered(
-                &self.lifecycle.setup.tuning,
+                &self.lifecycle.setup.settings,
                 self.lifecycle.opener.storable_level(),
             )
             .into(),

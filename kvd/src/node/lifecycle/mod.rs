@@ -21,9 +21,9 @@ use self::startup::Running;
 use super::core::Core;
 use super::error::StartError;
 use super::services::{Resources, Services};
-use super::setup::{Parts, Setup};
+use super::setup::{Components, Setup};
 use super::timeouts::transport_limits;
-use crate::config::Tuning;
+use crate::config::Values;
 use crate::data_dir::{Identity, Stage};
 use crate::env::Listener;
 use crate::outcome;
@@ -50,15 +50,15 @@ pub(super) struct Lifecycle {
 }
 
 impl Lifecycle {
-    pub(super) fn new(parts: Parts, tuning: Tuning) -> Self {
+    pub(super) fn new(parts: Components, settings: Values) -> Self {
         Lifecycle {
             fence: Fence::load(parts.dir.path()),
-            resources: Resources::new(parts.dir, &parts.settings, &tuning),
+            resources: Resources::new(parts.dir, &settings),
             opener: Opener::new(parts.open_engine, parts.open_log),
             setup: Setup {
-                settings: parts.settings,
-                tuning,
-                env: parts.doors,
+                settings,
+                released: Default::default(),
+                env: parts.env,
                 scope: parts.scope,
                 raft_runtime: parts.raft_runtime,
                 io_runtime: parts.io_runtime,
@@ -102,13 +102,14 @@ impl Lifecycle {
             tracing::warn!("this node belongs to no cluster: {then}");
         }
         self.serve_peers(listener, handler);
-        if identity.stage == Stage::Joining && !self.setup.settings.join.is_empty() {
-            let members = self.setup.settings.join.clone();
+        if identity.stage == Stage::Joining && !self.setup.settings.join_through.is_empty() {
+            let members = self.setup.settings.join_through.clone();
             let asking = self.clone().ask_to_join(members);
             self.setup.scope.spawn_on(&self.setup.io_runtime, asking);
-        } else if identity.stage == Stage::Joining && !self.setup.tuning.bootstrap_peers.is_empty()
+        } else if identity.stage == Stage::Joining
+            && !self.setup.settings.bootstrap_peers.is_empty()
         {
-            let members = self.setup.tuning.bootstrap_peers.clone();
+            let members = self.setup.settings.bootstrap_peers.clone();
             let bootstrap = self.clone().bootstrap_with(members);
             self.setup.scope.spawn_on(&self.setup.io_runtime, bootstrap);
         }
@@ -236,7 +237,7 @@ impl Lifecycle {
             net: setup.env.net.clone(),
             gate,
             auth: setup.auth.clone(),
-            limits: transport_limits(&setup.tuning),
+            limits: transport_limits(&setup.settings),
             io: setup.io_runtime.clone(),
             raft: setup.raft_runtime.clone(),
             workers: setup.env.workers.clone(),

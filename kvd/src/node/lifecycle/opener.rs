@@ -10,12 +10,13 @@ use kvd_core::storage::Store;
 use kvd_core::{crash_point, storage};
 use tokio::sync::watch;
 
+use crate::config::Values;
 use crate::data_dir::{Identity, Stage};
 use crate::node::core::{Core, Leadership};
 use crate::node::error::StartError;
 use crate::node::membership::feature_level::storable;
 use crate::node::services::{Resources, Services};
-use crate::node::setup::{OnFatal, OpenEngine, OpenLog, Settings, Setup};
+use crate::node::setup::{OnFatal, OpenEngine, OpenLog, Setup};
 use crate::node::timeouts::raft_config;
 use crate::node::write::Origins;
 use crate::raft::apply::executor::Executor;
@@ -153,7 +154,7 @@ impl Opener {
         let requests = transport::RequestClient::new(context);
         let recover_to = log.stats().committed_index;
         let last_index_at_start = log.stats().last_index;
-        let (id, config) = (identity.node, Arc::new(raft_config(&setup.tuning)?));
+        let (id, config) = (identity.node, Arc::new(raft_config(&setup.settings)?));
         let (network, storage, state) = (peers, log.clone(), machine.clone());
         let started = setup.scope.spawn_on(&setup.raft_runtime, async move {
             Raft::new(id, config, network, storage, state).await
@@ -166,11 +167,10 @@ impl Opener {
         let core = Core {
             id,
             cluster: identity.cluster,
-            settings: Settings {
+            settings: Values {
                 name: identity.name.clone(),
                 ..setup.settings.clone()
             },
-            tuning: setup.tuning.clone(),
             env: setup.env.clone(),
             raft_state: raft.server_metrics(),
             raft,

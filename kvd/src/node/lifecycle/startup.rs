@@ -120,7 +120,7 @@ impl Lifecycle {
                 services
                     .compactor
                     .clone()
-                    .run(self.setup.tuning.auto_compact),
+                    .run(self.setup.settings.auto_compact),
             ),
             // Pub/Sub must not load the Raft thread.
             self.spawn_io(services.publisher.clone().run()),

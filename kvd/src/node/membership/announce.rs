@@ -108,7 +108,7 @@ impl Announcer {
                     self.learn(answer.ok());
                 }
                 // If all members have moved, only `--join` has their addresses.
-                for addr in &self.core.settings.join {
+                for addr in &self.core.settings.join_through {
                     let answer =
                         self.core
                             .peers

@@ -17,7 +17,7 @@ use kvd_core::{command, storage};
 use tokio::time::{sleep, timeout};
 
 use super::Membership;
-use crate::config::{ReadLevel, Tuning};
+use crate::config::{ReadLevel, Values};
 use crate::env::Watched as _;
 use crate::node::core::{Core, Leadership};
 use crate::node::read::Barrier;
@@ -38,9 +38,9 @@ pub(in crate::node) fn storable(engine: &storage::Limits) -> u16 {
 }
 
 /// The level that this node offers, at most the one that is `storable`.
-pub(in crate::node) fn offered(tuning: &Tuning, storable: u16) -> u16 {
-    tuning
-        .feature_level_max
+pub(in crate::node) fn offered(settings: &Values, storable: u16) -> u16 {
+    settings
+        .max_feature_level
         .unwrap_or(storable)
         .clamp(FIRST_LEVEL, storable)
 }
@@ -156,7 +156,7 @@ impl Levels {
             self.raise().await;
             sleep(SURVEY_INTERVAL).await;
         }
-        if offered(&self.core.tuning, FEATURE_LEVEL) < FEATURE_LEVEL {
+        if offered(&self.core.settings, FEATURE_LEVEL) < FEATURE_LEVEL {
             tracing::warn!(
                 feature_level = FEATURE_LEVEL,
                 "--max-feature-level has no effect: the level has risen already"
@@ -209,7 +209,7 @@ impl Levels {
     fn offer_of(&self, id: NodeId) -> Option<u16> {
         if id == self.core.id {
             return Some(offered(
-                &self.core.tuning,
+                &self.core.settings,
                 storable(&self.core.machine.store().engine().limits()),
             ));
         }

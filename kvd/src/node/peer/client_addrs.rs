@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
-use crate::config::{Tuning, reachable};
+use crate::config::{Values, reachable};
 use crate::node::core::Core;
 use crate::node::types::Status;
 use crate::raft::{Member, NodeId};
@@ -40,15 +40,15 @@ pub(in crate::node) struct ClientAddrs {
 }
 
 impl ClientAddrs {
-    pub(in crate::node) fn new(own_id: NodeId, tuning: &Tuning) -> Self {
+    pub(in crate::node) fn new(own_id: NodeId, settings: &Values) -> Self {
         let addrs = |own: &Option<String>| PeerAddrs {
             own: own.clone(),
             peers: Mutex::default(),
         };
         ClientAddrs {
             own_id,
-            tls: addrs(&tuning.announce_tls_addr),
-            sentinel: addrs(&tuning.announce_sentinel_addr),
+            tls: addrs(&settings.announce_tls_addr),
+            sentinel: addrs(&settings.announce_sentinel_addr),
         }
     }
 

@@ -118,7 +118,7 @@ impl Greeter {
             tracing::warn!(
                 member = %member.name,
                 round_trip_ms = round_trip.as_millis(),
-                election_timeout_ms = self.core.tuning.election_timeout.as_millis(),
+                election_timeout_ms = self.core.settings.election_timeout.as_millis(),
                 "the round trip to a member does not fit the election timeout; set \
                  --election-timeout to at least twice the round trip on every member"
             );

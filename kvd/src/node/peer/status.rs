@@ -17,7 +17,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 /// The end of a check that begins now.
 pub(in crate::node) fn deadline(core: &Core) -> Instant {
-    Instant::now() + (3 * core.tuning.election_timeout).clamp(TIMEOUT_MIN, TIMEOUT_MAX)
+    Instant::now() + (3 * core.settings.election_timeout).clamp(TIMEOUT_MIN, TIMEOUT_MAX)
 }
 
 /// The fields of the status that `T` has; `None` if the member is unreachable or out of service.

@@ -171,7 +171,7 @@ impl Barrier {
 
     /// Whether a local read could exceed `--max-staleness`.
     fn is_stale(&self) -> bool {
-        let Some(limit) = self.core.settings.staleness_max else {
+        let Some(limit) = self.core.settings.max_staleness else {
             return false;
         };
         let fresh_at = *self.fresh_at.lock().expect("no panic while held");
@@ -181,7 +181,7 @@ impl Barrier {
     /// Runs periodic barriers to bound staleness: once a barrier's index is applied, the state is
     /// no older than the start of that barrier.
     pub(super) async fn run_freshness(self: Arc<Self>) {
-        let Some(limit) = self.core.settings.staleness_max else {
+        let Some(limit) = self.core.settings.max_staleness else {
             return;
         };
         loop {

@@ -213,7 +213,7 @@ impl Reporter {
                 }),
                 commands: Some(Commands { read, write, other }),
                 archive: self.archiver.as_ref().map(|it| it.status()),
-                archive_max_lag_ms: (self.core.tuning.archive.as_ref())
+                archive_max_lag_ms: (self.core.settings.archive_settings.as_ref())
                     .map(|settings| settings.lag_max.as_millis() as u64),
                 backup_error: (clients.backup_error.lock())
                     .expect("no panic while held")

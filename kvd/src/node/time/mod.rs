@@ -134,8 +134,8 @@ impl Timekeeper {
         });
         let step_max = self
             .core
-            .tuning
-            .clock_step_max
+            .settings
+            .max_clock_step
             .filter(|_| poll.clocks.len() == 1);
         let correction = clock.time.correct(now, wall_ms, majority, step_max);
         clock.warned = log_correction(correction, clock.warned);
@@ -191,7 +191,7 @@ impl Timekeeper {
                 Some(majority) if majority.spread <= TOLERANCE_MS => break,
                 // Another voter may settle it, but it may also be down.
                 Some(_) => {
-                    deadline = deadline.min(Instant::now() + self.core.tuning.election_timeout)
+                    deadline = deadline.min(Instant::now() + self.core.settings.election_timeout)
                 }
                 None => {}
             }

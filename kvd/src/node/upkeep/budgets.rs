@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kvd_core::storage::Budget;
 
-use crate::config::{MemoryPlan, Tuning};
+use crate::config::{MemoryPlan, Values};
 use crate::raft::apply::state_machine::StateMachine;
 
 #[derive(Clone, Copy)]
@@ -15,13 +15,13 @@ pub(in crate::node) struct Budgets {
 }
 
 impl Budgets {
-    /// A node that was configured without the settings table has a cache of `read_cache_bytes`.
-    pub(in crate::node) fn new(tuning: &Tuning, read_cache_bytes: usize) -> Self {
-        let plan = tuning.memory;
+    /// A node without a memory plan has a cache of `read_cache_bytes`.
+    pub(in crate::node) fn new(settings: &Values) -> Self {
+        let plan = settings.memory;
         Budgets {
-            plan: plan.unwrap_or_else(|| MemoryPlan::for_cache(read_cache_bytes)),
-            maxmemory: tuning.maxmemory,
-            recovery_target: tuning.recovery_target,
+            plan: plan.unwrap_or_else(|| MemoryPlan::for_cache(settings.read_cache_bytes)),
+            maxmemory: settings.maxmemory,
+            recovery_target: settings.recovery_target,
         }
     }
 
@@ -31,10 +31,6 @@ impl Budgets {
 
     pub(in crate::node) fn store(&self) -> Budget {
         self.plan.store(self.maxmemory)
-    }
-
-    pub(in crate::node) fn set(&mut self, maxmemory: Option<usize>, recovery_target: Duration) {
-        (self.maxmemory, self.recovery_target) = (maxmemory, recovery_target);
     }
 
     pub(in crate::node) fn impose(&self, machine: &StateMachine) {

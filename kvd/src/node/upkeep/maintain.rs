@@ -112,9 +112,9 @@ impl Maintenance {
             .engine()
             .caps()
             .contains(Caps::DURABLE);
-        let log_bytes_max = self.core.settings.log_bytes_max;
+        let log_bytes_max = self.core.settings.max_log_bytes;
         let log_waits =
-            durable_engine && !self.core.tuning.log_size_is_set && log_bytes_max == LOG_BYTES;
+            durable_engine && !self.core.settings.log_size_is_set && log_bytes_max == LOG_BYTES;
         // The log that an earlier run left counts too.
         let stats = self.core.log.stats();
         let (mut kept, mut purged_at) = (stats.bytes, stats.appended_bytes);

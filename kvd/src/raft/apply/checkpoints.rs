@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use kvd_core::storage::{Caps, Counters, DELETIONS_MAX, Store};
 
-use crate::config::Tuning;
+use crate::config::Values;
 
 /// The share of the target that the replay may take. The rest is for the start, and for error.
 const REPLAY_SHARE: f64 = 0.85;
@@ -129,7 +129,7 @@ impl Checkpoints {
     pub(super) fn new(store: Arc<Store>, replayed: Duration) -> Self {
         let counters = store.counters();
         let mut state = State {
-            target: Tuning::default().recovery_target,
+            target: Values::default().recovery_target,
             applied: replayed,
             cold_key_time: cold_key_time(&store),
             synced_changes: counters.flushed_changes,

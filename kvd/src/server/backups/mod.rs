@@ -129,7 +129,7 @@ impl<S: Host> Shared<S> {
     /// Starts each backup that is due, until the server stops.
     pub(super) async fn schedule_backups(self: Arc<Self>) {
         while !self.is_stopping() {
-            if let Some(interval) = self.settings().values.backup_interval {
+            if let Some(interval) = self.settings().backup_interval {
                 let status = self.host.status();
                 if self.backups().node != status.id {
                     self.find_last_backup().await;
@@ -150,7 +150,7 @@ impl<S: Host> Shared<S> {
     }
 
     fn report_backups(&self, backups: &Backups) {
-        let problem = backups.problem(self.settings().values.backup_interval);
+        let problem = backups.problem(self.settings().backup_interval);
         *(self.metrics.backup_error.lock()).expect("no panic while held") = problem;
     }
 
@@ -177,7 +177,7 @@ impl<S: Host> Shared<S> {
             Reply::Error(text) => io::Error::other(text),
             other => io::Error::other(format!("{other:?}")),
         })?;
-        let (dir, keep) = (self.backup_dir(), self.settings().values.backup_keep);
+        let (dir, keep) = (self.backup_dir(), self.settings().backup_keep);
         let now_ms = self.env.clock.wall_ms();
         let store = move || {
             let file = dir
@@ -195,7 +195,7 @@ impl<S: Host> Shared<S> {
     }
 
     fn backup_dir(&self) -> BackupDir {
-        let values = &self.settings().values;
+        let values = self.settings();
         BackupDir {
             path: values
                 .backup_dir
@@ -207,7 +207,7 @@ impl<S: Host> Shared<S> {
 
     /// The backup fields of INFO's `# Persistence`, for a node that has applied this index.
     pub(super) fn backup_info(&self, applied: u64) -> Vec<(&'static str, String)> {
-        let interval = self.settings().values.backup_interval.unwrap_or_default();
+        let interval = self.settings().backup_interval.unwrap_or_default();
         let backups = self.backups();
         let last = backups.last.as_ref();
         let (index, time_ms, bytes) =

@@ -69,7 +69,7 @@ impl<S: Host> Connection<S> {
     pub(super) fn update_input_limits(&mut self) {
         let authenticated = self.session.is_authenticated();
         self.parser.set_authenticated(authenticated);
-        let limit = self.session.settings.values.client_query_buffer_limit;
+        let limit = self.session.settings.client_query_buffer_limit;
         self.socket.query_bytes_max = match authenticated {
             true => limit,
             false => limit.min(UNAUTHENTICATED_QUERY_BYTES_MAX),
@@ -144,7 +144,7 @@ impl<S: Host> Session<S> {
             return Ok(());
         }
         let writes = |request: &Request| request.spec.is_write();
-        let threshold = self.settings.values.busy_reply_threshold;
+        let threshold = self.settings.busy_reply_threshold;
         let busy = match &self.transaction {
             _ if spec.is(Role::Ping) && threshold < PING_BUSY_THRESHOLD_MAX => running.busy(false),
             Some(queued) if spec.is(Role::Exec) && queued.requests().iter().any(writes) => {
@@ -157,7 +157,7 @@ impl<S: Host> Session<S> {
     }
 
     fn may_debug(&self) -> bool {
-        match self.settings.debug_command {
+        match self.settings.enable_debug_command {
             DebugCommand::No => false,
             DebugCommand::Yes => true,
             DebugCommand::Local => is_loopback(&self.entry.addr),

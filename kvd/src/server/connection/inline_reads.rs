@@ -57,7 +57,7 @@ impl<S: Host> Connection<S> {
         self.session.reply_mode == ReplyMode::On
             && requests.len() <= INLINE_READS_MAX
             && requests.iter().all(quick)
-            && !self.session.settings.events.has_misses()
+            && !self.session.settings.notify_keyspace_events.has_misses()
             && self.session.shared.host.reads_are_fast()
     }
 

@@ -152,7 +152,7 @@ impl<S: Host> Connection<S> {
                 tokio::task::yield_now().await;
                 break;
             }
-            let idle = self.session.settings.idle_timeout;
+            let idle = self.session.settings.timeout;
             let may_idle = self.session.monitor.is_some() || self.session.subscriptions.any();
             let event = if idle.is_zero() || may_idle {
                 self.next_event(needed).await

@@ -175,7 +175,7 @@ impl<S: Host> Session<S> {
                 together,
                 protocol: self.protocol,
                 may_block: !inline,
-                lists_misses: self.settings.events.has_misses(),
+                lists_misses: self.settings.notify_keyspace_events.has_misses(),
                 may_log: level == ReadLevel::Linearizable,
                 has_cached,
             };

@@ -11,16 +11,16 @@ use tokio::sync::broadcast;
 use super::sync::SyncSettings;
 use super::transaction::{Transaction, Watched};
 use crate::access::Login;
+use crate::config::Values;
 use crate::server::clients::ClientEntry;
 use crate::server::handlers::{OpenBackup, Subscriptions, TrackingState};
-use crate::server::settings::LiveSettings;
 use crate::server::{Host, Shared};
 
 /// A client's state without its socket. A handler on it returns a reply and cannot reach the socket.
 pub(in crate::server) struct Session<S: Host> {
     pub(in crate::server) shared: Arc<Shared<S>>,
     /// A copy of the settings, refreshed whenever input arrives.
-    pub(in crate::server) settings: Arc<LiveSettings>,
+    pub(in crate::server) settings: Arc<Values>,
     pub(in crate::server) entry: Arc<ClientEntry>,
     pub(in crate::server) is_tls: bool,
     pub(in crate::server) protocol: Protocol,
@@ -79,13 +79,10 @@ impl<S: Host> Session<S> {
     }
 
     /// The password of the node's own `default` user on this client's port.
-    pub(in crate::server) fn port_password<'a>(
-        &self,
-        settings: &'a LiveSettings,
-    ) -> Option<&'a str> {
+    pub(in crate::server) fn port_password<'a>(&self, settings: &'a Values) -> Option<&'a str> {
         match self.entry.is_sentinel {
-            true => settings.values.sentinel_password.as_deref(),
-            false => settings.password.as_deref(),
+            true => settings.sentinel_password.as_deref(),
+            false => settings.requirepass.as_deref(),
         }
     }
 

@@ -50,8 +50,11 @@ impl<S: Host> Session<S> {
     /// Adds requests to the slow log and the latency history if `took` reaches their thresholds.
     pub(super) fn record_slow(&self, requests: &[Request], took: Duration) {
         let settings = &self.settings;
-        let slow = settings.slower_than.is_some_and(|limit| took >= limit);
-        let spike = !settings.spike.is_zero() && took >= settings.spike;
+        let slow = settings
+            .slowlog_log_slower_than
+            .is_some_and(|limit| took >= limit);
+        let spike = !settings.latency_monitor_threshold.is_zero()
+            && took >= settings.latency_monitor_threshold;
         if !slow && !spike {
             return;
         }
@@ -70,7 +73,7 @@ impl<S: Host> Session<S> {
             }
             if slow && !request.spec.has(Flags::SKIP_SLOWLOG) {
                 self.shared.slow_log.note(
-                    settings.slow_log_max,
+                    settings.slowlog_max_len,
                     at_s,
                     took,
                     &request.args.slices(),

@@ -80,10 +80,7 @@ impl<S: Host> Session<S> {
 
     async fn change_users(&mut self, change: Change) -> Reply {
         let (host, settings) = (self.shared.host.clone(), self.shared.settings());
-        let args = change.logged(
-            settings.password.as_deref(),
-            settings.values.acl_pubsub_default,
-        );
+        let args = change.logged(settings.requirepass.as_deref(), settings.acl_pubsub_default);
         let mut batch = GroupBuilder::new(Rule::Each);
         batch.command(&args);
         let mut batch = batch.finish();

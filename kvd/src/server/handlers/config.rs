@@ -9,10 +9,10 @@ use kvd_core::keyspace::DATABASES;
 use kvd_core::resp::{Reply, glob};
 
 use crate::config::Setting;
+use crate::config::Values;
 use crate::push::INBOX_BYTES_MAX;
 use crate::server::Host;
 use crate::server::connection::Session;
-use crate::server::settings::LiveSettings;
 use crate::tls::Credentials;
 
 /// The setting that the engine applies, one `name=value` at a time. It may be repeated.
@@ -61,7 +61,7 @@ impl<S: Host> Session<S> {
             names.push(name);
         }
         let tls_name = names.iter().copied().find(|name| name.starts_with("tls-"));
-        let (mut values, mut options) = (before.values.clone(), Vec::new());
+        let (mut values, mut options) = (Values::clone(&before), Vec::new());
         for (name, (given, value)) in names.into_iter().zip(pairs) {
             let value = String::from_utf8_lossy(value);
             if values
@@ -83,7 +83,7 @@ impl<S: Host> Session<S> {
                 None => return Err(set_failed(given, "can't set immutable config")),
             }
         }
-        if values.maxclients != before.clients_max {
+        if values.maxclients != before.maxclients {
             self.shared
                 .check_clients_max(values.maxclients)
                 .map_err(|reason| set_failed("maxclients", &reason))?;
@@ -107,12 +107,12 @@ impl<S: Host> Session<S> {
         if let Some((tls, credentials)) = self.shared.tls.get().zip(credentials) {
             tls.install(credentials);
         }
-        self.shared.change_settings(values.into());
+        self.shared.change_settings(values);
         Ok(())
     }
 }
 
-fn get(settings: &LiveSettings, patterns: &[Bytes]) -> Reply {
+fn get(settings: &Values, patterns: &[Bytes]) -> Reply {
     let matching = parameters(settings)
         .into_iter()
         .filter_map(|(name, value)| {
@@ -129,7 +129,7 @@ fn get(settings: &LiveSettings, patterns: &[Bytes]) -> Reply {
 }
 
 /// Every setting, and the Redis parameters that clients ask for and that are fixed in kvd.
-fn parameters(settings: &LiveSettings) -> BTreeMap<&'static str, String> {
+fn parameters(settings: &Values) -> BTreeMap<&'static str, String> {
     let output_limits =
         format!("normal {REPLY_BYTES_MAX} 0 0 slave 0 0 0 pubsub {INBOX_BYTES_MAX} 0 0");
     let fixed = [
@@ -143,8 +143,8 @@ fn parameters(settings: &LiveSettings) -> BTreeMap<&'static str, String> {
     ];
     Setting::all()
         .iter()
-        .map(|setting| (setting.name.as_str(), setting.show(&settings.values)))
-        .chain(settings.values.inert.all())
+        .map(|setting| (setting.name.as_str(), setting.show(settings)))
+        .chain(settings.inert.all())
         .chain(fixed.map(|(name, value)| (name, value.to_owned())))
         .collect()
 }

@@ -124,11 +124,11 @@ impl<S: Host> Session<S> {
         if self.entry.is_sentinel {
             return Some(self.shared.sentinel_login(name, Some(password)));
         }
-        if !self.settings.values.acl_recovery || !is_loopback(&self.entry.addr) {
+        if !self.settings.acl_recovery || !is_loopback(&self.entry.addr) {
             return None;
         }
         let login = Login::local(
-            Some(self.settings.password.as_deref()?),
+            Some(self.settings.requirepass.as_deref()?),
             name,
             Some(password),
         );

@@ -16,7 +16,7 @@ impl<S: Host> Session<S> {
         let default = sections.is_empty() || named("default");
         let wanted = |name: &str| all || named(name) || default && !ON_REQUEST.contains(&name);
         let (_, port) = cluster::host_port(match self.entry.is_unix {
-            true => &self.settings.values.addr,
+            true => &self.settings.addr,
             false => &self.entry.local_addr,
         });
         let info = Info::new(&self.shared, self.shown_status(), port);

@@ -61,7 +61,7 @@ impl<S: Host> Session<S> {
             // A follower's map must have the moves that were acknowledged.
             drop(host.read(ReadLevel::Linearizable, 0).await);
             // Just after a start or an addition, it would have to guess a primary.
-            let deadline = Instant::now() + self.settings.values.election_timeout;
+            let deadline = Instant::now() + self.settings.election_timeout;
             let is_checking = || routing.shared().is_some_and(|table| table.is_checking());
             while (routing.has_unseen_shard() || is_checking()) && Instant::now() < deadline {
                 sleep(SIGHTING_POLL).await;

@@ -25,7 +25,7 @@ impl<S: Host> Session<S> {
                 "ERR a cluster with shards has no single master; use a Redis Cluster client",
             );
         }
-        let name = &self.settings.values.sentinel_name;
+        let name = &self.settings.sentinel_name;
         if request.master.is_some_and(|given| given != name.as_bytes()) {
             return match request.subcommand {
                 Subcommand::MasterAddr => Reply::NullArray,
@@ -49,7 +49,7 @@ impl<S: Host> Session<S> {
     }
 
     pub(super) fn sentinel_role(&self) -> Reply {
-        let masters = vec![Reply::bulk(self.settings.values.sentinel_name.clone())];
+        let masters = vec![Reply::bulk(self.settings.sentinel_name.clone())];
         Reply::Array(vec![Reply::bulk("sentinel"), Reply::Array(masters)])
     }
 
@@ -63,7 +63,7 @@ impl<S: Host> Session<S> {
         let shared = &self.shared;
         // A Sentinel port without a password must not grant what the client port would refuse.
         if self.entry.is_sentinel
-            && self.settings.values.sentinel_password.is_none()
+            && self.settings.sentinel_password.is_none()
             && (!shared.default_may_run(&[b"sentinel", b"failover", b""])
                 || shared.is_protected_from(&self.entry.addr))
         {
@@ -81,7 +81,7 @@ impl<S: Host> Session<S> {
     /// The status with a live leader or, after a wait, with none. The latter is not an error,
     /// because some clients do not try their next Sentinel after an error reply.
     async fn status_after_election(&self) -> Status {
-        let (host, values) = (&self.shared.host, &self.settings.values);
+        let (host, values) = (&self.shared.host, &self.settings);
         // A client asks once for each of its connections, so a node that is cut off answers at once.
         let wait = match self.shared.is_cut_off.load(SeqCst) {
             true => Duration::ZERO,

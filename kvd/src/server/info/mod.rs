@@ -167,7 +167,7 @@ impl<'a, S: Host> Info<'a, S> {
         drop(clients);
         let tracking = shared.host.audience().tracking.noted();
         self.field("connected_clients", connected);
-        self.field("maxclients", shared.settings().clients_max);
+        self.field("maxclients", shared.settings().maxclients);
         self.field("blocked_clients", blocked);
         self.field("tracking_clients", tracking.clients);
         self.field("pubsub_clients", subscribed);
@@ -175,7 +175,7 @@ impl<'a, S: Host> Info<'a, S> {
     }
 
     fn memory(&mut self) {
-        let maxmemory = self.shared.settings().values.maxmemory.unwrap_or(0);
+        let maxmemory = self.shared.settings().maxmemory.unwrap_or(0);
         for (name, bytes) in [
             ("used_memory", self.usage.resident_bytes),
             ("used_memory_rss", self.usage.resident_bytes),
@@ -271,7 +271,7 @@ impl<S: Host> RespServer<S> {
     /// All sections of INFO.
     pub(crate) async fn info(&self) -> String {
         let shared = &self.shared;
-        let (_, port) = cluster::host_port(&shared.settings().values.addr);
+        let (_, port) = cluster::host_port(&shared.settings().addr);
         Info::new(shared, shared.host.status(), port)
             .render(|_| true)
             .await

@@ -84,7 +84,7 @@ impl<S: Host> Shared<S> {
             if let Some(absent) = self.host.absent_members().await {
                 self.announce_changes(Some(absent));
             }
-            sleep(self.settings().values.election_timeout).await;
+            sleep(self.settings().election_timeout).await;
         }
     }
 
@@ -98,13 +98,13 @@ impl<S: Host> Shared<S> {
             .health()
             .update(&status, absent, is_cut_off, Instant::now());
         // A transfer of leadership leaves a short gap, in which no master is down.
-        if leaderless.is_some_and(|time| time < settings.values.election_timeout / 2) {
+        if leaderless.is_some_and(|time| time < settings.election_timeout / 2) {
             return;
         }
         if leaderless.is_some() {
             self.sentinel.health().keep_down(&status, Instant::now());
         }
-        let values = &settings.values;
+        let values = &settings;
         for (audience, has_port) in [
             (Audience::Plain, !values.is_tls_only()),
             (Audience::Tls, values.tls_addr.is_some()),
@@ -122,14 +122,14 @@ impl<S: Host> Shared<S> {
     }
 
     pub(super) fn sentinel_view(&self, status: Status, audience: Audience) -> View {
-        let values = &self.settings().values;
+        let values = self.settings();
         let tls = match audience {
             Audience::SentinelPort => values.sentinel_names_tls(),
             _ => audience == Audience::Tls,
         };
         let status = for_transport(&self.host, status, tls);
         let health = self.sentinel.health().clone();
-        View::new(&status, &health, values, |peer| match audience {
+        View::new(&status, &health, &values, |peer| match audience {
             Audience::SentinelPort => self.host.addr(MemberPort::Sentinel { of: peer }),
             _ => Some(peer.member.client_addr.clone()),
         })

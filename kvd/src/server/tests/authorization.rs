@@ -4,9 +4,9 @@ use super::*;
 
 #[tokio::test]
 async fn clearing_requirepass_admits_connected_clients() {
-    let world = World::with(ServerSettings {
-        password: Some("secret".to_owned()),
-        ..ServerSettings::default()
+    let world = World::with(Values {
+        requirepass: Some("secret".to_owned()),
+        ..Values::default()
     });
     let (mut first, mut second) = (world.client(), world.client());
     first
@@ -23,9 +23,9 @@ async fn clearing_requirepass_admits_connected_clients() {
 
 #[tokio::test]
 async fn commands_are_refused_before_auth() {
-    let world = World::with(ServerSettings {
-        password: Some("secret".to_owned()),
-        ..ServerSettings::default()
+    let world = World::with(Values {
+        requirepass: Some("secret".to_owned()),
+        ..Values::default()
     });
     let mut client = world.client();
     client
@@ -66,9 +66,9 @@ async fn commands_are_refused_before_auth() {
 
 #[tokio::test]
 async fn connections_beyond_maxclients_are_refused() {
-    let world = World::with(ServerSettings {
-        clients_max: 1,
-        ..ServerSettings::default()
+    let world = World::with(Values {
+        maxclients: 1,
+        ..Values::default()
     });
     let mut first = world.client();
     let refused = world.client();
@@ -107,10 +107,10 @@ async fn enable_debug_command_controls_access_to_debug() {
         (DebugCommand::Local, true, false),
         (DebugCommand::Yes, true, true),
     ] {
-        let world = World::with(ServerSettings {
-            debug_command,
+        let world = World::with(Values {
+            enable_debug_command: debug_command,
             protected_mode: false,
-            ..ServerSettings::default()
+            ..Values::default()
         });
         for (addr, allowed) in [("127.0.0.1:4000", local), ("192.0.2.7:4000", remote)] {
             let mut client = world.client_from(addr);

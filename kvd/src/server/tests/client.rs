@@ -147,11 +147,10 @@ async fn client_sockets_get_the_configured_keepalive() {
 
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     for tcp_keepalive in [Some(Duration::from_secs(300)), None] {
-        let tuning = Tuning {
+        let world = World::with(Values {
             tcp_keepalive,
-            ..Tuning::default()
-        };
-        let world = World::tuned(ServerSettings::default(), tuning);
+            ..Values::default()
+        });
         let _client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (socket, addr) = listener.accept().unwrap();
         socket.set_nonblocking(true).unwrap();

@@ -47,9 +47,9 @@ async fn only_cluster_aware_clients_get_moved_redirects() {
 /// themselves once they have seen one.
 #[tokio::test]
 async fn disabling_cluster_mode_reports_a_standalone_server() {
-    let world = World::with(ServerSettings {
+    let world = World::with(Values {
         cluster_enabled: false,
-        ..ServerSettings::default()
+        ..Values::default()
     });
     let mut client = world.client();
     let disabled = "-ERR This instance has cluster support disabled\r\n";
@@ -198,10 +198,10 @@ async fn membership_and_shutdown_reach_the_node() {
 
 #[tokio::test]
 async fn local_reads_are_not_redirected() {
-    let world = World::with(ServerSettings {
+    let world = World::with(Values {
         read_level: ReadLevel::Local,
         follower_writes: RedirectMode::Redirect,
-        ..ServerSettings::default()
+        ..Values::default()
     });
     world.fake.state().elsewhere = Some(Member {
         client_addr: "other:7000".to_owned(),

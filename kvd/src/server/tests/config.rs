@@ -4,10 +4,10 @@ use super::*;
 
 #[tokio::test]
 async fn immutable_settings_can_be_read_but_not_set() {
-    let world = World::with(ServerSettings {
+    let world = World::with(Values {
         addr: "[::1]:7000".to_owned(),
         directory: "/data".into(),
-        ..ServerSettings::default()
+        ..Values::default()
     });
     let mut client = world.client();
     for (name, value) in [

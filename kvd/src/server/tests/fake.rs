@@ -16,7 +16,7 @@ use crate::raft::NodeId;
 use crate::raft::entry::Group;
 use crate::raft::snapshot::SnapshotDir;
 use crate::raft::snapshot::spool::Spool;
-use crate::server::host::{Admin, Condition, InfoSection, MemberPort};
+use crate::server::host::{Admin, Condition, HostParts, InfoSection, MemberPort};
 use crate::server::proposed::Proposed;
 
 const NOW_MS: u64 = 1_700_000_000_000;
@@ -55,7 +55,6 @@ pub(super) struct State {
     pub(super) expired: u64,
     pub(super) waits: Vec<(u64, u64, Option<Duration>)>,
     pub(super) stopped: bool,
-    pub(super) tuning: Tuning,
     /// Keys that another client changes just after the next read has taken its view.
     pub(super) racing_writes: Vec<&'static str>,
     pub(super) raft: Option<tokio::runtime::Handle>,
@@ -135,10 +134,8 @@ impl Fake {
 
 impl Host for Fake {
     fn parts(&self) -> HostParts {
-        let tuning = self.state().tuning.clone();
         HostParts {
-            scripts: Arc::new(Scripts::new(tuning.script_time_limit)),
-            tuning,
+            scripts: Arc::new(Scripts::new(Values::default().script_time_limit)),
             access: Arc::default(),
             routing: Arc::default(),
             metrics: Arc::default(),
@@ -291,8 +288,8 @@ impl Host for Fake {
         }
     }
 
-    fn set_budgets(&self, maxmemory: Option<usize>, _: Duration) -> usize {
-        maxmemory.unwrap_or(usize::MAX)
+    fn reconfigure(&self, settings: &Values) -> usize {
+        settings.maxmemory.unwrap_or(usize::MAX)
     }
 
     fn client_capacity(&self) -> usize {

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use self::fake::Fake;
 use super::*;
-use crate::config::{DebugCommand, Tuning};
+use crate::config::DebugCommand;
 use crate::env::{BoxFuture, Listener, Net, Random, SystemClock, Threads};
 use crate::node::{ReadLevel, RedirectMode};
 use crate::raft::Member;
@@ -48,14 +48,10 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        Self::with(ServerSettings::default())
+        Self::with(Values::default())
     }
 
-    fn with(settings: ServerSettings) -> Self {
-        Self::tuned(settings, Tuning::default())
-    }
-
-    fn tuned(settings: ServerSettings, tuning: Tuning) -> Self {
+    fn with(settings: Values) -> Self {
         let env = Env {
             net: Arc::new(NoNet),
             workers: Arc::new(Threads),
@@ -63,8 +59,7 @@ impl World {
             random: Random::from_seed(1),
         };
         let fake = Fake::new();
-        fake.state().tuning = tuning;
-        let server = RespServer::new(fake.clone(), settings, env);
+        let server = RespServer::new(fake.clone(), settings, env, |_| {});
         World { fake, server }
     }
 

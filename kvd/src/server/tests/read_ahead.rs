@@ -5,11 +5,10 @@ use super::*;
 const LIMIT: usize = 200_000;
 
 fn limited() -> World {
-    let tuning = Tuning {
-        query_buffer_bytes_max: LIMIT,
-        ..Tuning::default()
-    };
-    World::tuned(ServerSettings::default(), tuning)
+    World::with(Values {
+        client_query_buffer_limit: LIMIT,
+        ..Values::default()
+    })
 }
 
 /// A request of about 1 kB and its reply.
@@ -77,9 +76,9 @@ async fn the_limit_holds_for_blocked_clients_and_single_requests() {
 
 #[tokio::test(start_paused = true)]
 async fn an_unauthenticated_client_has_a_small_limit() {
-    let world = World::with(ServerSettings {
-        password: Some("secret".to_owned()),
-        ..ServerSettings::default()
+    let world = World::with(Values {
+        requirepass: Some("secret".to_owned()),
+        ..Values::default()
     });
     let mut client = world.client();
     client.send(&echo().0.repeat(2000)).await;
