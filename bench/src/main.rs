@@ -40,8 +40,8 @@ use self::systems::Kind;
 /// Benchmarks kvd against Redis or Valkey and etcd on this machine, and prints the ratios
 #[derive(Debug, Parser)]
 struct Args {
-    /// Rows and sets of rows: table, capacity, keys, larger, replicated, operations, shards, layout, more,
-    /// sustained, tails, scale, commands, scripts, sizes, queues, all
+    /// Rows and sets of rows: table, capacity, keys, larger, replicated, operations, shards, more,
+    /// sustained, tails, commands, scripts, sizes, queues, all
     #[arg(long, value_delimiter = ',', default_value = "table")]
     rows: Vec<String>,
     /// Print the names of all rows and exit
@@ -71,10 +71,10 @@ struct Args {
     /// Duration of a measurement in the tails rows, in seconds
     #[arg(long, default_value_t = 600.0, value_parser = seconds)]
     tail: f64,
-    /// Number of keys in the tail, scale and keys rows; also scales the budget, larger, sizes and queues
+    /// Number of keys in the tail and keys rows; also scales the budget, larger, sizes and queues
     #[arg(long, default_value_t = MANY_KEYS, value_parser = clap::value_parser!(u64).range(1..=1 << 32))]
     keys: u64,
-    /// Requests per round in the commands and scripts rows; also scales the layout and TLS rows
+    /// Requests per round in the commands and scripts rows; also scales the TLS rows
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u64).range(1_000..=1_000_000))]
     requests: u64,
     /// Smoke test: one short round with few keys
@@ -220,7 +220,7 @@ fn prepare(args: &Args, rows: &[Row], setup: &mut Setup) -> Result<Report> {
                 .filter_map(|row| row.method.baseline())
                 .any(wanted)
     };
-    let etcd = needs(|kind| matches!(kind, Kind::Etcd(_)));
+    let etcd = needs(|kind| kind == Kind::Etcd);
     let bullmq = rows.iter().any(|row| row.method.runs_bullmq());
     programs::install(etcd, bullmq)?;
     if bullmq {

@@ -69,7 +69,6 @@ fn measure(row: &Row, pool: &mut Pool, setup: &Setup) -> Result<Outcome> {
         Method::LargeReply => large_reply::measure(row, setup),
         Method::Budget(value_bytes) => budget::measure(row, value_bytes, setup),
         Method::Ready => ready::measure(row, setup),
-        Method::Scale => many_keys::measure(row, setup),
         Method::Size(collection) => size::measure(row, collection, setup),
         Method::Queue(engine) => queue::measure(row, engine, setup),
         Method::Restore => restore::measure(row, setup),

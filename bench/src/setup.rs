@@ -42,7 +42,7 @@ pub(crate) struct Sizes {
     pub etcd_keys: u64,
     /// Keys in a large data set.
     pub many: u64,
-    /// Keys in a small data set.
+    /// Elements in a queue's backlog.
     pub few: u64,
     /// How many rows may be repeated because of CPU steal time.
     pub repeats: u32,

@@ -42,8 +42,6 @@ pub(crate) enum Requests {
     AwaitedSet,
     /// GET or SET with equal probability, on Zipf-distributed keys.
     ZipfMix,
-    /// The templates of a push and a pop in alternation, with consecutive numbers.
-    Queue(&'static str, &'static str),
     /// BullMQ jobs, each added and completed.
     Jobs,
 }
@@ -166,7 +164,6 @@ impl fmt::Display for Work {
             Requests::Set => f.write_str("SET"),
             Requests::AwaitedSet => f.write_str("SET+WAITAOF"),
             Requests::ZipfMix => f.write_str("GET+SET"),
-            Requests::Queue(push, pop) => write!(f, "{}+{}", name(push), name(pop)),
             Requests::Jobs => f.write_str("jobs"),
         }?;
         write!(f, " c={}", self.clients)?;

@@ -48,16 +48,6 @@ pub(crate) fn send(
                 set.put(out, Random(earlier + index).below(keys));
             })
         }
-        Requests::Queue(push, pop) => {
-            let (push, pop) = (encode(push), encode(pop));
-            pipeline::run(port, work, schedule, move |out, index| {
-                let head = (earlier + index) / 2;
-                match index % 2 {
-                    0 => push.put(out, head + keys),
-                    _ => pop.put(out, head),
-                }
-            })
-        }
         Requests::Jobs => jobs::run(port, work, count, &setup.dir),
     }
 }

@@ -48,7 +48,7 @@ pub(crate) fn measure(
     let ours = take(kvd, &work, &extent)?;
     // Equal counts keep the peer's data like kvd's from row to row. etcd and a replicated peer may
     // take too long, and a kvd with other settings needs a checkpoint of its own.
-    let extent = match matches!(baseline.kind, Kind::Peer(_)) || baseline.is_baseline_build {
+    let extent = match baseline.kind == Kind::Peer || baseline.is_baseline_build {
         true => Extent::Counts(ours.counts),
         false => extent,
     };

@@ -1,10 +1,10 @@
 //! Further rows for data types and scripts, each on one node that starts empty.
 
-use super::table::{LIST, RATE_LIMITER, SORTED_SET, read, test};
+use super::table::{LIST, RATE_LIMITER, read, test};
 use super::{Comparison, Method, Round, Row};
 use crate::methods::size;
 use crate::systems::Spec;
-use crate::work::Requests::{Command, Queue, Test};
+use crate::work::Requests::Test;
 use crate::work::{Fill, SET, SHORT_VALUE_BYTES, Work};
 
 #[rustfmt::skip]
@@ -28,12 +28,6 @@ pub(super) const COMMANDS: &[Row] = &[
     range("rb-lrange-500", "LRANGE_500", "LRANGE mylist 0 499"),
     range("rb-lrange-600", "LRANGE_600", "LRANGE mylist 0 599"),
     default_test("rb-mset", "MSET of 10 keys", test("mset")),
-    // The default tests repeat one member, so their collections never grow. These rows' do.
-    isolated(test("sadd")).row("sadd-random", "SADD, random members"),
-    isolated(test("hset")).row("hset-random", "HSET, random fields"),
-    isolated(Work::pop("spop", MEMBERS)).row("spop-random", "SPOP from a large set"),
-    isolated(test("zadd")).row("zadd-random", "ZADD, random members"),
-    isolated(Work::pop("zpopmin", SORTED_SET)).row("zpopmin-random", "ZPOPMIN from a large set"),
 ];
 
 #[rustfmt::skip]
@@ -55,56 +49,6 @@ pub(super) const QUEUES: &[Row] = &[
     aged("queue-redb", "queue after 5 million push/pop pairs, redb", "redb"),
     aged("queue-fjall", "queue after 5 million push/pop pairs, fjall", "fjall"),
 ];
-
-/// Paged collections against string keys, which stand in for an engine key per element.
-#[rustfmt::skip]
-pub(super) const LAYOUT: &[Row] = &[
-    layout("layout-queue-redb", "RPUSH and LPOP, redb", "redb", QUEUE),
-    layout("layout-hget-redb", "HGET, P=16, redb", "redb", LOOKUP),
-    layout("layout-hset-redb", "HSET, P=16, redb", "redb", UPDATE),
-    layout("layout-queue-fjall", "RPUSH and LPOP, fjall", "fjall", QUEUE),
-    layout("layout-hget-fjall", "HGET, P=16, fjall", "fjall", LOOKUP),
-    layout("layout-hset-fjall", "HSET, P=16, fjall", "fjall", UPDATE),
-];
-
-const MEMBERS: Fill = Fill::Elements("SADD myset element:__rand_int__", "SCARD myset");
-
-/// The values are random too, because kvd need not write a page that has not changed.
-const HSET: &str = "HSET hash key:__rand_int__ __rand_int__";
-const FIELDS: Fill = Fill::Elements(HSET, "HLEN hash");
-const KEYS: Fill = Fill::Keys("SET key:__rand_int__ __rand_int__");
-
-const LOOKUP: [Work; 2] = [
-    Work::read(Command("HGET hash key:__rand_int__"))
-        .after(FIELDS)
-        .pipeline(16),
-    Work::GET.after(KEYS).pipeline(16),
-];
-
-/// GETSET reads the old value, as HSET has to.
-const UPDATE: [Work; 2] = [
-    Work::write(Command(HSET)).after(FIELDS).pipeline(16),
-    Work::write(Command("GETSET key:__rand_int__ __rand_int__"))
-        .after(KEYS)
-        .pipeline(16),
-];
-
-const QUEUE: [Work; 2] = [
-    queue("RPUSH queue __rand_int__", "LPOP queue"),
-    queue(
-        "SET job:__rand_int__ __rand_int__",
-        "GETDEL job:__rand_int__",
-    ),
-];
-
-/// A single client keeps the numbers in order.
-const fn queue(push: &'static str, pop: &'static str) -> Work {
-    Work::write(Queue(push, pop))
-        .after(Fill::Keys(push))
-        .tenth_of_keys()
-        .clients(1)
-        .pipeline(800)
-}
 
 const fn isolated(work: Work) -> Comparison {
     let work = work.values(SHORT_VALUE_BYTES);
@@ -134,18 +78,4 @@ const fn large(id: &'static str, what: &'static str, collection: &'static size::
 const fn aged(id: &'static str, what: &'static str, engine: &'static str) -> Row {
     // The target is an equal rate, with a margin for noise.
     Row::new(id, what, "its rate at the start", Method::Queue(engine)).at_least(0.9)
-}
-
-const fn layout(
-    id: &'static str,
-    what: &'static str,
-    engine: &'static str,
-    [paged, flat]: [Work; 2],
-) -> Row {
-    let kvd = Spec::KVD.on(engine).empty();
-    Comparison::new(kvd, kvd, paged)
-        .baseline_runs(flat)
-        .round(Round::Requests(2.0))
-        .row(id, what)
-        .against("a key per element")
 }

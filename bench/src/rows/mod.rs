@@ -25,11 +25,9 @@ pub(crate) const SETS: &[(&str, &[Row])] = &[
     ("replicated", strings::REPLICATED),
     ("operations", strings::OPERATIONS),
     ("shards", shards::ROWS),
-    ("layout", data_types::LAYOUT),
     ("more", strings::MORE),
     ("sustained", strings::SUSTAINED),
     ("tails", strings::TAILS),
-    ("scale", strings::SCALE),
     ("commands", data_types::COMMANDS),
     ("scripts", data_types::SCRIPTS),
     ("sizes", data_types::SIZES),
@@ -87,8 +85,6 @@ pub(crate) enum Method {
     Budget(u32),
     /// The time from a start after `kill -9` to the first reply.
     Ready,
-    /// A large data set against a small one.
-    Scale,
     /// Memory and latencies with one huge collection.
     Size(&'static size::Collection),
     /// A queue's final rate against its first.
@@ -224,9 +220,9 @@ impl Comparison {
     const fn row(self, id: &'static str, what: &'static str) -> Row {
         let against = match self.theirs.0.kind {
             Kind::Kvd(..) => "kvd",
-            Kind::Peer(_) => "peer",
+            Kind::Peer => "peer",
             Kind::ReplicatedPeer => "peer, 2 replicas",
-            Kind::Etcd(_) => "etcd",
+            Kind::Etcd => "etcd",
         };
         Row::new(id, what, against, Method::Rates(self))
     }
@@ -329,7 +325,7 @@ mod tests {
         assert_eq!(ids(&["set-c1", "set-c2"]), None);
         let table = ids(&["table"]).unwrap();
         assert!(
-            table.contains(&"get-p16") && !table.contains(&"tail") && !table.contains(&"set-sled")
+            table.contains(&"get-p16") && !table.contains(&"tail") && !table.contains(&"set-c1")
         );
     }
 

@@ -17,12 +17,6 @@ pub(super) const MORE: &[Row] = &[
     rates("set-c1", "SET, c=1", KVD, PEER, SET.clients(1)).at_least(0.7),
     rates("set-c50", "SET", KVD, PEER, SET).at_least(0.75),
     rates("get-p64", "GET, P=64", KVD, PEER, GET.pipeline(64)).at_least(0.7),
-    against("set-everysec", "peer, everysec", Kind::Peer(Some("everysec"))),
-    against("set-nolog", "peer without AOF", Kind::Peer(None)),
-    against("set-etcd", "etcd, 1 node", Kind::Etcd(1)),
-    rates("set-sled", "SET, P=16, sled", KVD.on("sled"), PEER, SET.pipeline(16)),
-    rates("set-memory", "SET, P=16, memory engine", KVD.on("memory"), PEER, SET.pipeline(16)),
-    rates("set-fjall", "SET, P=16, fjall", KVD.on("fjall"), PEER, SET.pipeline(16)),
     rates("set3-p16-memory", "SET, P=16, 3 nodes, memory engine", KVD3.on("memory"), PEER,
         SET.pipeline(16)).at_least(0.6),
     rates("get3-c50", "GET, 3 nodes, leader", KVD3, PEER, GET).at_least(0.6),
@@ -56,13 +50,6 @@ pub(super) const TAILS: &[Row] = &[
     tail("tail-fjall", "p99 and p99.9 of SET, 3 nodes, 10 million keys, fjall", Some("fjall")),
 ];
 
-pub(super) const SCALE: &[Row] = &[Row::new(
-    "scale",
-    "SET, 3 nodes, 10 million keys",
-    "100,000 keys",
-    Method::Scale,
-)];
-
 #[rustfmt::skip]
 pub(super) const OPERATIONS: &[Row] = &[
     tls("tls-get", "GET over TLS", Work::GET, 2.5),
@@ -77,10 +64,6 @@ pub(super) const OPERATIONS: &[Row] = &[
 
 const fn rates(id: &'static str, what: &'static str, kvd: Spec, baseline: Spec, work: Work) -> Row {
     Comparison::new(kvd, baseline, work).row(id, what)
-}
-
-const fn against(id: &'static str, name: &'static str, baseline: Kind) -> Row {
-    rates(id, "SET", KVD, Spec::new(baseline).short_values(), SET).against(name)
 }
 
 const fn sustained(kvd: Spec, baseline: Spec) -> Comparison {
@@ -101,7 +84,6 @@ const fn tail(id: &'static str, what: &'static str, engine: Option<&'static str>
     Row::new(id, what, "etcd", Method::Tail(engine)).at_most(1.0)
 }
 
-/// The rounds have fixed sizes, since handshakes would dominate the short runs that estimate a rate.
 const fn archiving(id: &'static str, what: &'static str, work: Work) -> Row {
     let kvd = Spec::kvd(1, Profile::Archive);
     rates(id, what, kvd, Spec::KVD, work)
@@ -109,6 +91,7 @@ const fn archiving(id: &'static str, what: &'static str, work: Work) -> Row {
         .at_least(0.9)
 }
 
+/// The rounds have fixed sizes, since handshakes would dominate the short runs that estimate a rate.
 const fn tls(id: &'static str, what: &'static str, work: Work, factor: f64) -> Row {
     let kvd = Spec::kvd(1, Profile::Tls);
     Comparison::new(kvd, kvd, work.via(Route::LeaderTls))

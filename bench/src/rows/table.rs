@@ -62,7 +62,7 @@ const ZIPF: Work = Work::write(ZipfMix);
 const XADD: Work = Work::write(Command("XADD mystream * myfield <value>"));
 
 pub(super) const LIST: Fill = Fill::Elements("LPUSH mylist <value>", "LLEN mylist");
-pub(super) const SORTED_SET: Fill = Fill::Elements(
+const SORTED_SET: Fill = Fill::Elements(
     "ZADD myzset __rand_int__ member:__rand_int__",
     "ZCARD myzset",
 );

@@ -22,6 +22,8 @@ use crate::setup::Setup;
 use crate::work::{Route, Work};
 use crate::{resp, template, usage};
 
+const MEMBERS: u8 = 3;
+
 /// Clients share this many HTTP/2 connections.
 const CONNECTIONS: usize = 10;
 
@@ -145,9 +147,9 @@ struct Member {
 }
 
 impl Etcd {
-    /// Starts a cluster of `nodes`.
-    pub(crate) fn start(setup: &Setup, nodes: u8) -> Result<Self> {
-        let ports = (0..nodes)
+    /// Starts a cluster.
+    pub(crate) fn start(setup: &Setup) -> Result<Self> {
+        let ports = (0..MEMBERS)
             .map(|_| Ok((free_port()?, free_port()?)))
             .collect::<Result<Vec<_>>>()?;
         let url = |port: u16| format!("http://127.0.0.1:{port}");

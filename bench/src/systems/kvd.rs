@@ -225,11 +225,6 @@ impl Node {
         format!("127.0.0.1:{}", self.raft_port)
     }
 
-    /// The data directory.
-    pub(crate) fn dir(&self) -> &std::path::Path {
-        &self.dir
-    }
-
     /// A connection.
     pub(crate) fn client(&self) -> Result<Client> {
         Client::connect(self.port)

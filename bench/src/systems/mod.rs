@@ -70,11 +70,11 @@ impl System {
                 )?;
                 Server::Kvd { kvd, tls_port }
             }
-            Kind::Peer(fsync) => Server::Redis(Redis::start(&setup.peer, fsync, &setup.dir)?),
+            Kind::Peer => Server::Redis(Redis::start(&setup.peer, Some("always"), &setup.dir)?),
             Kind::ReplicatedPeer => {
                 Server::Redis(Redis::start_replicated(&setup.peer, &setup.dir)?)
             }
-            Kind::Etcd(nodes) => Server::Etcd(Etcd::start(setup, nodes)?),
+            Kind::Etcd => Server::Etcd(Etcd::start(setup)?),
         };
         let mut system = System {
             name,

@@ -27,17 +27,17 @@ pub(crate) struct Spec {
 pub(crate) enum Kind {
     /// kvd on this many nodes.
     Kvd(u8, Profile),
-    /// Redis or Valkey with this `appendfsync`, or without an AOF.
-    Peer(Option<&'static str>),
+    /// Redis or Valkey with `appendfsync always`.
+    Peer,
     /// A primary and two replicas of the peer, all with `appendfsync always`.
     ReplicatedPeer,
-    /// etcd on this many nodes.
-    Etcd(u8),
+    /// etcd on three nodes.
+    Etcd,
 }
 
 impl Kind {
     pub(crate) fn is_peer(self) -> bool {
-        matches!(self, Kind::Peer(_) | Kind::ReplicatedPeer)
+        matches!(self, Kind::Peer | Kind::ReplicatedPeer)
     }
 }
 
@@ -64,12 +64,12 @@ impl Spec {
         ..Spec::KVD
     };
     pub(crate) const KVD3: Spec = Spec::kvd(3, Profile::Default);
-    pub(crate) const PEER: Spec = Spec::new(Kind::Peer(Some("always")));
+    pub(crate) const PEER: Spec = Spec::new(Kind::Peer);
     pub(crate) const PEER_MANY: Spec = Spec {
         many_keys: true,
         ..Spec::PEER
     };
-    pub(crate) const ETCD3: Spec = Spec::new(Kind::Etcd(3));
+    pub(crate) const ETCD3: Spec = Spec::new(Kind::Etcd);
 
     pub(crate) const fn new(kind: Kind) -> Self {
         Spec {
@@ -126,10 +126,8 @@ impl Spec {
             Kind::Kvd(1, _) => format!("{kvd}, {engine}"),
             Kind::Kvd(nodes, _) => format!("{kvd}, {engine}, {nodes} nodes"),
             Kind::ReplicatedPeer => format!("{peer}, always, 2 replicas"),
-            Kind::Peer(Some(fsync)) => format!("{peer}, {fsync}"),
-            Kind::Peer(None) => format!("{peer} without AOF"),
-            Kind::Etcd(1) => "etcd".to_owned(),
-            Kind::Etcd(nodes) => format!("etcd, {nodes} nodes"),
+            Kind::Peer => format!("{peer}, always"),
+            Kind::Etcd => "etcd, 3 nodes".to_owned(),
         }
     }
 }
