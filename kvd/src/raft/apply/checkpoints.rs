@@ -30,10 +30,11 @@ const COLD_TIME_PER_MILLION: Duration = Duration::from_nanos(700);
 const CACHED_MILLIONS: usize = 2;
 const COLD_KEY_TIME_MAX: Duration = Duration::from_micros(10);
 
-/// A start reads each byte of the log to check it, and again to replay it.
+/// A start reads each byte of the log to check it, and again to replay it. Log that is kept after its
+/// checkpoint is only checked, which adds about 0.7 s per GB to a start.
 const LOG_KIB_TIME: Duration = Duration::from_nanos(2000);
 
-/// A disk that allows fewer unsynced changes is short of space.
+/// A disk that allows fewer unsynced changes is short of space: about 1.5 GiB are free.
 pub(crate) const LIMITED_CHANGES: u64 = 3 << 16;
 
 /// The lowest limit that a full disk may impose, so that deletes still make progress.

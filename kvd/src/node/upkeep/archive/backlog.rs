@@ -11,7 +11,7 @@ const STEP_BYTES: u64 = 64 << 10;
 pub(in crate::node::upkeep) struct Backlog {
     /// An index, and the bytes of the log up to it. Oldest first.
     marks: VecDeque<(u64, u64)>,
-    /// The bytes that an earlier run left.
+    /// The bytes that an earlier run left. After a restart the bound counts anew, on top of these.
     inherited: u64,
 }
 
