@@ -354,5 +354,5 @@ impl Own {
 
 /// The error for a request that has waited too long for [`Table::is_checking`] to end.
 pub(crate) fn still_checking() -> Reply {
-    Reply::error("CLUSTERDOWN this node has yet to compare its slots with the other shards")
+    Reply::error("CLUSTERDOWN this node has not yet compared its slots with the other shards")
 }

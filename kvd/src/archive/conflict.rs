@@ -21,7 +21,7 @@ impl fmt::Display for Conflict {
         let [one, other] = self.pieces.map(|piece| piece.path());
         write!(
             f,
-            "two histories part after {}, where {one} and {other} differ",
+            "two histories diverge after {}, where {one} and {other} differ",
             self.last_shared
         )
     }

@@ -90,7 +90,7 @@ impl Archive {
         (self.timelines).retain(|timeline| timeline.shard.as_deref() == Some(name));
         match self.timelines.is_empty() {
             true => Err(Error::Unreachable(format!(
-                "no timeline is of a shard named {}; the archive has {all}",
+                "no timeline belongs to a shard named {}; the archive has {all}",
                 name.escape_debug()
             ))),
             false => Ok(self),

@@ -205,7 +205,7 @@ impl Archive {
             Moment::Latest => false,
         };
         if !runs.iter().any(|run| is_after(&run.to)) {
-            return "; name no moment to get its end".to_owned();
+            return "; omit the moment to use the archive's end".to_owned();
         }
         let starts = self.timelines.iter().filter_map(Timeline::earliest);
         match starts.min_by_key(|point| point.time_ms).filter(is_after) {

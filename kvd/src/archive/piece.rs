@@ -169,7 +169,7 @@ impl Piece {
             entries.push(Entry { log_id, payload });
         }
         if self.is_hashed() && entries.iter().fold(self.before, HistoryHash::after) != self.after {
-            return Err(damaged("its entries are not those that its name promises"));
+            return Err(damaged("its entries do not match its name"));
         }
         Ok(entries)
     }

@@ -200,8 +200,8 @@ impl Archive {
             && !plan.base.as_ref().is_some_and(|(base, _)| base.is_hashed())
         {
             return Err(Error::Unreachable(format!(
-                "{conflict}; a copy of the cluster has written to this archive, and nothing tells \
-                 whose the later pieces are; choose a moment up to entry {}",
+                "{conflict}; a copy of the cluster has written to this archive, and the later pieces do not \
+                 identify their history; choose a moment up to entry {}",
                 conflict.last_shared.index
             )));
         }
@@ -226,7 +226,7 @@ impl Archive {
                 Err(damaged("it ends at another entry"))
             }
             Ok(header) if Position::history_of(&header.mark) != base.after => {
-                Err(damaged("it is of another history than its name says"))
+                Err(damaged("its history hash does not match its name"))
             }
             Ok(header) => Ok(header.mark),
             Err(snapshot::StreamError::Io(error)) => Err(error),

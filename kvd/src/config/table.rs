@@ -158,7 +158,7 @@ settings! {
         archive_retention: Duration = Duration::from_secs(7 * 86_400), Time(SECOND, 1..=I32_MAX);
         /// Time between base snapshots; a restore replays up to this much of the log
         archive_base_interval: Duration = Duration::from_secs(86_400), Time(SECOND, 1..=I32_MAX);
-        /// The most log that a member keeps for an archive that is behind; beyond it comes a gap
+        /// Maximum log size that a member keeps while the archive is behind; more leaves a gap in the archive
         archive_max_backlog: u64 = 1 << 30, Size(1 << 20..=U64_MAX);
     }
     "Cluster" {
@@ -167,7 +167,7 @@ settings! {
             Defaults("the last component of the data directory");
         /// In an empty data directory, wait for JOIN instead of bootstrapping a cluster
         no_bootstrap: bool = false, Bool, Switch;
-        /// Raft address of a member that a new node asks to add it; repeatable
+        /// Raft address of a member through which a new node joins the cluster; repeatable
         join: Vec<String> = Vec::new(), List("HOST:PORT", address::parse);
         /// Names and Raft addresses of all members of a new cluster, the same on each. The node
         /// whose name sorts first bootstraps once all others confirm that they have no cluster
@@ -248,7 +248,7 @@ settings! {
     "Sentinel" {
         /// Master name that Sentinel clients ask for. Use the same on every member
         sentinel_name: String = "mymaster".to_owned(), Text("NAME", members::parse_name);
-        /// Address to listen on as a Sentinel and nothing else. It gives no access to data
+        /// Address to listen on for Sentinel commands only. It gives no access to data
         sentinel_addr: Option<String> = None, OffAt("", ADDRESS), Defaults("off");
         /// Sentinel address that the other members advertise for this one
         announce_sentinel_addr: Option<String> = None, OffAt("", ADDRESS),
@@ -366,7 +366,7 @@ fn shorthands() -> [Setting; 7] {
         Setting {
             name: "tls-cluster".to_owned(),
             section: SECTION,
-            help: "Whether --tls-raft is require",
+            help: "Whether --tls-raft is set to require",
             form: Form::Bool,
             attributes: &[ShorthandFor("tls-raft")],
             get: |values| Bool.show(&(values.tls_raft == RaftTls::Require)),

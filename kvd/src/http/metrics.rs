@@ -18,7 +18,7 @@ const FIELDS: Table = &[
     ("kvd_connections_max", "maxclients", "Limit on client connections"),
     ("kvd_connections_blocked", "blocked_clients", "Clients that are blocked or paused"),
     ("kvd_connections_accepted_total", "total_connections_received", "Clients accepted"),
-    ("kvd_connections_rejected_total", "rejected_connections", "Clients turned away"),
+    ("kvd_connections_rejected_total", "rejected_connections", "Client connections rejected"),
     ("kvd_net_input_bytes_total", "total_net_input_bytes", "Bytes read from clients"),
     ("kvd_net_output_bytes_total", "total_net_output_bytes", "Bytes written to clients"),
     ("kvd_reply_memory_bytes", "reply_memory_bytes", "Memory of large replies that are not sent yet"),
@@ -40,7 +40,7 @@ const FIELDS: Table = &[
     ("kvd_raft_feature_level", "raft_feature_level", "Feature level of the cluster"),
     ("kvd_log_bytes", "raft_log_bytes", "Size of the Raft log"),
     ("kvd_disk_free_bytes", "raft_disk_free_bytes", "Free space on the data volume"),
-    ("kvd_disk_available_bytes", "backend_disk_available_bytes", "Room for the data to grow"),
+    ("kvd_disk_available_bytes", "backend_disk_available_bytes", "Disk space available for the data to grow"),
     ("kvd_engine_disk_bytes", "backend_disk_bytes", "Size of the engine's files"),
     ("kvd_engine_compactions_total", "backend_compactions", "Completed compactions"),
     ("kvd_engine_delta_bytes", "backend_delta_bytes", "Flushed changes not yet merged into their keys"),
@@ -92,10 +92,10 @@ const SHARD_HEALTH: Table = &[
 const SHARD_FIELDS: Table = &[
     ("kvd_shards", "shard_count", "Shards"),
     ("kvd_shard_moves_total", "shard_moves", "Moves that this node has led as the source"),
-    ("kvd_shard_moves_aborted_total", "shard_moves_aborted", "Moves that it has aborted"),
-    ("kvd_shard_moved_slots_total", "shard_moved_slots", "Slots that it has moved away"),
-    ("kvd_shard_moved_keys_total", "shard_moved_keys", "Keys that it has moved away"),
-    ("kvd_shard_moved_bytes_total", "shard_moved_bytes", "Bytes that it has moved away"),
+    ("kvd_shard_moves_aborted_total", "shard_moves_aborted", "Moves that this node has aborted"),
+    ("kvd_shard_moved_slots_total", "shard_moved_slots", "Slots that this node has moved to other shards"),
+    ("kvd_shard_moved_keys_total", "shard_moved_keys", "Keys that this node has moved to other shards"),
+    ("kvd_shard_moved_bytes_total", "shard_moved_bytes", "Bytes that this node has moved to other shards"),
     ("kvd_shard_held_batches_total", "shard_held_batches", "Command batches that have waited for a move"),
 ];
 

@@ -41,7 +41,8 @@ fn problem(error: &Error) -> String {
         Error::InvalidCertificate(error) => {
             return format!("its certificate {}", certificate_problem(error));
         }
-        Error::NoCertificatesPresented => "it sent no client certificate: it has none, or none from a trusted CA, or its key is not RSA, ECDSA P-256, P-384 or P-521, or Ed25519",
+        Error::NoCertificatesPresented => "it sent no client certificate; it needs one from a trusted CA, \
+             with a key of type RSA, ECDSA P-256, P-384 or P-521, or Ed25519",
         Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName) => {
             "its server name (SNI) is neither a DNS name nor an IP address; remove any port or brackets"
         }
@@ -61,7 +62,7 @@ fn problem(error: &Error) -> String {
             AlertDescription::CertificateRequired => "it requires a client certificate",
             AlertDescription::UnknownCA => "it does not trust the CA of our certificate",
             AlertDescription::CertificateExpired => {
-                "it finds our certificate expired or not yet valid"
+                "it rejected our certificate as expired or not yet valid"
             }
             AlertDescription::ProtocolVersion => "it supports neither TLS 1.2 nor 1.3",
             AlertDescription::HandshakeFailure => {

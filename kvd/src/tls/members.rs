@@ -57,7 +57,7 @@ impl Net for MemberNet {
                 (false, _) => connected,
                 (true, true) => Tcp.connect(addr).await,
                 (true, false) => Err(io::Error::other(format!(
-                    "{ERROR_PREFIX}it hung up during the handshake; is its --tls-raft off?"
+                    "{ERROR_PREFIX}it closed the connection during the handshake; is its --tls-raft off?"
                 ))),
             }
         })

@@ -62,7 +62,7 @@ impl Table {
             let symbol = library
                 .get::<*const c::Backend>(c::SYMBOL.as_bytes())
                 .map_err(|_| {
-                    LoadError::new("a plugin in C without its table (no kvd_backend_v1 symbol)")
+                    LoadError::new("the C plugin has no function table (no kvd_backend_v1 symbol)")
                 })?;
             // The symbol's address is the table itself.
             *symbol.into_raw()

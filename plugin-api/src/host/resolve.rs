@@ -340,7 +340,7 @@ fn by_name(name: &str, path: Option<&Path>, places: &Places) -> Result<PathBuf, 
         .collect();
     let available = available(&folders);
     let available = if available.is_empty() {
-        "which hold none".to_owned()
+        "which hold no plugins".to_owned()
     } else {
         format!("which hold: {}", available.join(", "))
     };

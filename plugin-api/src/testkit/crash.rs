@@ -187,7 +187,7 @@ pub fn check<B: Backend>(name: &str, rounds: u32, options: &[(&str, &str)]) {
     }
     assert!(
         trial.at > u64::from(rounds) || !kit.is_durable(),
-        "the process hardly wrote anything"
+        "the process wrote too little for a crash test"
     );
 }
 

@@ -231,7 +231,7 @@ fn a_bad_function_table_is_refused_in_one_line() {
         ("NAME", "its manifest has no name for the engine"),
         (
             "SYMBOL",
-            "a plugin in C without its table (no kvd_backend_v1 symbol)",
+            "the C plugin has no function table (no kvd_backend_v1 symbol)",
         ),
         ("VERSION", "built for plugin API 7, this kvd supports 1"),
     ] {

@@ -228,7 +228,10 @@ fn a_shard_on_an_empty_disk_is_fenced_and_keeps_what_it_has_taken() {
     says(&status(&second).fenced.unwrap(), "keeps the 1 key");
     let replaced = shard(&first, &format!("replace shard1={}", second.addr()));
     says(&replaced, "shard1 has lost 8192 slots (8192-16383)");
-    says(&replaced, "keeps the keys that it has taken in slot 15495");
+    says(
+        &replaced,
+        "keeps the keys that clients wrote to it in slot 15495",
+    );
     shard(&first, "claim");
     assert_eq!(values([&first], "a"), ["stray"]);
 

@@ -71,7 +71,7 @@ const MEMORY: &[Spec] = &[
         Group::Server,
         "4.0.0",
         "",
-        "Answers as a Redis whose allocator has no statistics",
+        "Replies that the allocator has no statistics, as Redis does without jemalloc",
     ),
     Spec::session("memory|purge", 2, memory_purge).docs(
         Group::Server,
@@ -257,9 +257,9 @@ fn latency_histogram(args: &[&[u8]]) -> Answer {
 
 fn latency_doctor(_: &[&[u8]]) -> Answer {
     ok(Reply::text(
-        "LATENCY HISTOGRAM shows how long commands take, SLOWLOG GET which took longest. Spikes \
-         are kept once CONFIG SET latency-monitor-threshold is above 0. A write waits for two \
-         disks: INFO raft shows the members and how far each lags.",
+        "LATENCY HISTOGRAM shows how long commands take, SLOWLOG GET which took longest. Spikes are kept \
+         once CONFIG SET latency-monitor-threshold is above 0. A write waits for the disks of a majority: \
+         INFO raft shows the members and how far each lags.",
     ))
 }
 

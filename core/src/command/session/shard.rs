@@ -39,14 +39,14 @@ const SUBCOMMANDS: &[Spec] = &[
             parsed(range(args).map(Request::Claim))
         }),
         "first last",
-        "Serves the slots that this shard lost in a replacement again, empty",
+        "Resumes serving, without their keys, the slots that this shard lost in a replacement",
     ),
     row(
         ("shard|measure", 4, |args| {
             parsed(range(args).map(Request::Measure))
         }),
         "first last",
-        "Returns the size of some of this shard's slots, and those too large to move unasked",
+        "Returns the size of some of this shard's slots, and those too large to move without FORCE",
     )
     .complexity("O(N) with N keys in the slots"),
     row(
@@ -205,7 +205,7 @@ fn name(arg: &[u8]) -> Result<String, Reply> {
     match (1..=NAME_BYTES_MAX).contains(&arg.len()) && arg.iter().all(is_allowed) {
         true => Ok(String::from_utf8_lossy(arg).into_owned()),
         false => error(format!(
-            "ERR a name has 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.'"
+            "ERR a name must have 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.'"
         )),
     }
 }

@@ -139,7 +139,7 @@ fn a_time_means_the_last_entry_that_is_not_later() {
     for (moment, reason) in [
         (Moment::Time(time_of(12)), "entries 10 to 14 are missing"),
         (Moment::Latest, "can be reached is entry 9 at"),
-        (Moment::Time(time_of(19) + 1), "name no moment"),
+        (Moment::Time(time_of(19) + 1), "omit the moment"),
         (Moment::Time(1), "the earliest moment is entry 0 at"),
         (Moment::Exact(Target::after(20)), "does not reach"),
         (Moment::Exact("5.3".parse().unwrap()), "no batch 3"),

@@ -30,8 +30,9 @@ pub(crate) fn run(flags: &HealthFlags) -> Result<(), Failed> {
     let node = node_access(flags.config.as_deref(), flags.http_addr.is_none()).map_err(usage)?;
     let (addr, tls) = node.http.unzip();
     let addr = flags.http_addr.clone().or(addr).ok_or_else(|| {
-        Failed::new(exit::USAGE, "no HTTP address to ask")
-            .with_hint(Some("give the node --http-addr, and this command too"))
+        Failed::new(exit::USAGE, "no HTTP address is configured").with_hint(Some(
+            "pass the same --http-addr to the node and to this command",
+        ))
     })?;
     let mut endpoint = Endpoint::new(&addr);
     if tls == Some(true) {

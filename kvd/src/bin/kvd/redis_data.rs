@@ -25,12 +25,12 @@ pub(crate) fn check(config: &NodeConfig) -> Result<(), Failed> {
         return Ok(());
     }
     let message = format!(
-        "{} is a Redis's data, and kvd would start empty beside it; load it with `kvd import`",
+        "{} holds Redis data, and kvd would start empty beside it; load it with `kvd import`",
         file.display()
     );
     let hint = format!(
-        "with Redis stopped, start kvd with `--dir {}` as its directory from now on; then run `{}`, \
-         adding --user and --password if kvd asks for them",
+        "stop Redis, and start kvd with `--dir {}` from now on. Then run `{}`, adding --user and --password \
+         if kvd asks for them",
         shell_word(file.with_file_name("kvd-data")),
         import_command(config, &file)
     );

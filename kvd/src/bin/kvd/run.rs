@@ -204,8 +204,8 @@ pub(crate) fn data_dir_failed(error: DataDirError) -> Failed {
             Some("run `kvd backend migrate` again, and keep its source".to_owned())
         }
         DataDirError::Backend { found, .. } => Some(format!(
-            "--backend {found}, another directory, or `kvd backend migrate`, which copies a \
-             stopped node to another engine"
+            "use --backend {found}, another directory, or `kvd backend migrate`, which copies a stopped \
+             node to another engine"
         )),
         DataDirError::Io { source, .. } if source.kind() == ErrorKind::DirectoryNotEmpty => {
             Some("keep its files, which may be backups; use a new directory".to_owned())

@@ -127,8 +127,8 @@ const CONDITIONS: &[Condition] = &[
     (
         "replicaof slaveof",
         |value| value == "no one",
-        "is refused: kvd replicates by Raft, and cannot be a Redis's replica; remove it, then add \
-         the node to a kvd cluster with `join`, or follow a Redis with `kvd import redis://HOST`",
+        "is refused: kvd replicates by Raft, and cannot be a Redis replica; remove it. To add the node to a \
+         kvd cluster, use `join`. To follow a Redis server, use `kvd import redis://HOST`",
     ),
     (
         "min-replicas-to-write min-slaves-to-write",

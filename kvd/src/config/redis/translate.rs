@@ -104,7 +104,7 @@ impl Translation {
         self.remarks.remove(name);
         self.remarks.extend(match name {
             "maxmemory" if value != "0" => {
-                Some((name, "is kvd's memory budget, and limits no data"))
+                Some((name, "is kvd's memory budget, and does not limit the data"))
             }
             "cluster-enabled" if parse_bool(&value) == Some(true) => Some((
                 name,

@@ -196,7 +196,7 @@ impl DiskGuard {
                 reserve,
                 "the disk is nearly full: commands that may grow the data are refused"
             ),
-            (true, false) => tracing::info!(free, floor, "the disk has room again"),
+            (true, false) => tracing::info!(free, floor, "the disk has enough free space again"),
             _ => {}
         }
     }

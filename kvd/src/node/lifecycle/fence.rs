@@ -15,10 +15,10 @@ use crate::raft::NodeId;
 use crate::raft::transport::Hello;
 use crate::{env, exit_code, fs};
 
-const REASON: &str = "this node has stopped serving: another cluster knows its address under another node id, so it \
-    is a second cluster on a lost member's empty disk. To rejoin, start it on an empty data directory \
-    (`kvd snapshot save --from` keeps its writes); to keep it separate, LEAVE it from the other \
-    cluster, delete the file FENCED in its data directory and restart it";
+const REASON: &str = "this node has stopped serving: it has formed a second cluster on a lost member's \
+    empty disk, and another cluster knows its address under another node id. To rejoin, start it on an \
+    empty data directory (`kvd snapshot save --from` keeps its writes). To keep it separate, LEAVE it from \
+    the other cluster, delete the file FENCED in its data directory and restart it";
 
 /// Whether this node is fenced.
 pub(super) struct Fence {

@@ -57,12 +57,15 @@ impl transport::Gate for PeerGate {
         let own = self.identity();
         let refuse = |code, text: String| Err(Refusal::new(code, text));
         if hello.group != 0 {
-            return refuse(RefusalCode::Other, "there is one group only".to_owned());
+            return refuse(
+                RefusalCode::Other,
+                "only one Raft group is supported".to_owned(),
+            );
         }
         if hello.sender.node == own.node {
             return refuse(
                 RefusalCode::Target,
-                "a node cannot talk to itself".to_owned(),
+                "a node cannot connect to itself".to_owned(),
             );
         }
         if hello.target != 0 && hello.target != own.node {
@@ -72,7 +75,7 @@ impl transport::Gate for PeerGate {
             return refuse(
                 RefusalCode::Target,
                 format!(
-                    "meant for node {:016x}, this is {:016x}",
+                    "the connection is meant for node {:016x}, but this is node {:016x}",
                     hello.target, own.node
                 ),
             );
@@ -113,7 +116,7 @@ impl transport::Gate for PeerGate {
             return Err(Refusal::new(
                 RefusalCode::Target,
                 format!(
-                    "dialed node {:016x}, met {:016x}",
+                    "dialed node {:016x}, but node {:016x} answered",
                     hello.target, welcome.node
                 ),
             ));
@@ -172,9 +175,9 @@ impl PeerGate {
             Ok(Err(seen)) => Err(Refusal::new(
                 RefusalCode::Incarnation,
                 format!(
-                    "the data directory of '{}' lacks its start {} that was seen before: it was \
-                     restored from an old copy, or is in use twice; LEAVE {}, and JOIN it with an \
-                     empty directory",
+                    "the data directory of '{}' has no record of its start number {}, which this node has \
+                     seen: it was restored from an old copy, or is in use twice; LEAVE {}, and JOIN it with \
+                     an empty directory",
                     peer.name, seen.number, peer.name
                 ),
             )),

@@ -171,7 +171,7 @@ impl Lifecycle {
                 services.users.confirm().await;
             };
             if timeout(2 * core.peer_timeout(), leads).await.is_err() {
-                tracing::warn!("this node does not lead its cluster of one yet");
+                tracing::warn!("this node is not yet the leader of its single-node cluster");
                 let (announcer, name) = (services.announcer.clone(), identity.name.clone());
                 tasks.push(self.spawn(async move { announcer.record_own_name(&name).await }));
             }

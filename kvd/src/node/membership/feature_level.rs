@@ -126,7 +126,7 @@ impl Levels {
             return Ok(());
         }
         let remedy = match &self.members_below(required)[..] {
-            [] => "it is about to rise, try again".to_owned(),
+            [] => "the level is about to rise, try again".to_owned(),
             names => format!(
                 "these members run an older version, are held by --max-feature-level or are down: {}",
                 names.join(", ")

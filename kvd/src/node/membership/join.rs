@@ -236,8 +236,8 @@ impl Membership {
             return Ok(());
         }
         Err(ChangeError::because(format_args!(
-            "{raft_addr} is on another machine, where {known} does not lead to '{name}': start that \
-             one with --announce-raft-addr HOST:PORT"
+            "{raft_addr} is on another machine, from which '{name}' is not reachable at {known}: start \
+             '{name}' with --announce-raft-addr HOST:PORT"
         )))
     }
 
@@ -294,13 +294,13 @@ impl Membership {
         let level = self.core.feature_level();
         if crate::node::membership::feature_level::storable(&engine) < level {
             return Err(ChangeError::because(format_args!(
-                "the engine of '{name}' has too low a value_bytes_max for feature level {level}"
+                "the engine of '{name}' has a value_bytes_max that is too low for feature level {level}"
             )));
         }
         let limits = self.core.settings.limits.keyspace();
         limits.fit(&engine).map_err(|misfit| {
             ChangeError::because(format_args!(
-                "the engine of '{name}' {misfit}, by this cluster's --max-entry-bytes"
+                "the engine of '{name}' {misfit}, given this cluster's --max-entry-bytes"
             ))
         })
     }

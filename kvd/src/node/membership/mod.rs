@@ -178,7 +178,7 @@ impl Membership {
         }
         match (meant, self.find(&name)) {
             (Some((meant, _)), Some((now, _))) if meant != now => Reply::error(format!(
-                "ERR '{name}' is another member by now; nothing was done"
+                "ERR '{name}' now refers to a different member; nothing was done"
             )),
             (_, Some((id, _))) => self.leave_as(id, name).await,
             (_, None) if self.is_awaited(&name).await => self.leave_as(NOBODY, name).await,

@@ -119,7 +119,7 @@ impl Greeter {
                 member = %member.name,
                 round_trip_ms = round_trip.as_millis(),
                 election_timeout_ms = self.core.settings.election_timeout.as_millis(),
-                "the round trip to a member does not fit the election timeout; set \
+                "the round trip to a member is too long for the election timeout; set \
                  --election-timeout to at least twice the round trip on every member"
             );
         }

@@ -16,7 +16,7 @@ impl ShardNode {
         self.catch_up().await?;
         if self.routing().shared().is_some() {
             if self.serving_table().await?.state.is_removed() {
-                return refusal("ERR this shard has been removed; ask another");
+                return refusal("ERR this shard has been removed; connect to another shard");
             }
             self.sync().await?;
         }

@@ -215,7 +215,7 @@ impl ShardNode {
             _ => false,
         };
         if !is_allowed {
-            return refusal("ERR another cluster may not take this step");
+            return refusal("ERR another cluster may not request this shard operation");
         }
         match &step {
             Step::Prepare(..) | Step::Load(..) if self.core.disk.is_below() => {

@@ -158,8 +158,8 @@ impl DefaultLogin {
             _ if self.is_stored => Ok(()),
             _ if new.is_stored => Err("it stores a default user, and the other shards do not"),
             (own, theirs) if own == theirs => Ok(()),
-            (_, None) => Err("it has no requirepass; all shards need the same"),
-            _ => Err("it has another requirepass; all shards need the same"),
+            (_, None) => Err("it has no requirepass; all shards need the same one"),
+            _ => Err("it has another requirepass; all shards need the same one"),
         }
     }
 }

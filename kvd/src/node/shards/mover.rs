@@ -179,7 +179,7 @@ impl ShardNode {
         tracing::debug!(slots = %range, to = target.name, keys = size.keys, "slots moved");
         let served_at = settled.or_else(|error| {
             refusal(format!(
-                "TIMEOUT the slots {range} have moved, and are served once the target has heard of it: {}",
+                "TIMEOUT the slots {range} have moved, and are served once the target has been notified: {}",
                 reason(&error)
             ))
         })?;

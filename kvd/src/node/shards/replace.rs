@@ -66,7 +66,7 @@ impl ShardNode {
         if let Err(error) = self.sync().await {
             tracing::warn!(
                 reason = reason(&error),
-                "the other shards learn the map later"
+                "cannot send the slot map to the other shards now; they will get it later"
             );
         }
         Ok(reply)
@@ -90,7 +90,7 @@ impl ShardNode {
             let Some(shard) = next.and_then(|it| succession.known.shard(it.id)) else {
                 return match plan.taken.is_empty() {
                     true => Ok(plan),
-                    false => refusal("TRYAGAIN slots have changed hands meanwhile"),
+                    false => refusal("TRYAGAIN slots have changed owners meanwhile"),
                 };
             };
             let step = match others.old.contains(&shard.id) {
@@ -234,8 +234,8 @@ fn question(succession: &Succession, conflict: &Conflict) -> Reply {
     let Succession { known, own, .. } = succession;
     let Some((first, _)) = conflict.written.first() else {
         return Reply::error(format!(
-            "ERR this cluster has taken keys in the slots {}, which are not those of {}; save them, \
-             then repeat with --discard-writes (DISCARDWRITES). The lost slots will be: {}",
+            "ERR this cluster has taken keys in the slots {}, which do not belong to {}; save them, then \
+             repeat with --discard-writes (DISCARDWRITES). The lost slots will be: {}",
             show_ranges(&conflict.strays),
             own.name,
             show_ranges(&conflict.lost)
@@ -250,9 +250,9 @@ fn question(succession: &Succession, conflict: &Conflict) -> Reply {
         false => "this cluster",
     };
     Reply::error(format!(
-        "ERR {newer} has a newer copy of the slots {} than {}, which may have taken writes to them \
-         since; choose with --keep-writes (KEEPWRITES) to keep the older copy and those writes, or \
-         --discard-writes (DISCARDWRITES) to serve the newer copy",
+        "ERR {newer} has a newer copy of the slots {} than {}, which may have accepted writes to them \
+         since. Use --keep-writes (KEEPWRITES) to keep the older copy and those writes, or --discard-writes \
+         (DISCARDWRITES) to serve the newer copy",
         show_ranges(&slots),
         names.join(" and ")
     ))

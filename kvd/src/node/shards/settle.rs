@@ -93,7 +93,7 @@ impl ShardNode {
                 && let Ok(_turn) = self.mover.turn.try_lock()
                 && let Err(error) = (self.settle().await).and(self.discard_leftovers().await)
             {
-                tracing::debug!(reason = reason(&error), "a move is not settled yet");
+                tracing::debug!(reason = reason(&error), "cannot yet finish or abort a move");
             }
             sleep(SETTLE_INTERVAL).await;
         }

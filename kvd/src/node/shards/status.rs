@@ -65,8 +65,10 @@ impl ShardNode {
         let fenced = table.as_ref().and_then(|table| {
             let reason = reason(table.fence.as_ref()?);
             Some(match report.keys.filter(|_| table.state.is_stand_in()) {
-                Some(1) => format!("{reason}. It keeps the 1 key that it has taken"),
-                Some(keys @ 2..) => format!("{reason}. It keeps the {keys} keys that it has taken"),
+                Some(1) => format!("{reason}. It keeps the 1 key that clients wrote to it"),
+                Some(keys @ 2..) => {
+                    format!("{reason}. It keeps the {keys} keys that clients wrote to it")
+                }
                 _ => reason.to_owned(),
             })
         });

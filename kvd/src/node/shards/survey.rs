@@ -78,7 +78,7 @@ impl ShardNode {
                 answers,
                 sponsor,
             }),
-            None => refusal("ERR this cluster has no map; give the address of another shard"),
+            None => refusal("ERR this cluster has no slot map; give the address of another shard"),
         }
     }
 }

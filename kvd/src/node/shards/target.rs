@@ -50,7 +50,7 @@ impl ShardNode {
             .abs_diff(capacity.time_ms.clamp(earliest_ms, latest_ms));
         if distance_ms > CLOCK_DISTANCE_MS_MAX {
             return refusal(format!(
-                "ERR the time of {name} differs from this shard's by {distance_ms} ms; set the clocks"
+                "ERR the time of {name} differs from this shard's by {distance_ms} ms; set the clocks to the same time"
             ));
         }
         self.check_capacity(&capacity)

@@ -153,7 +153,10 @@ impl Tickets {
             }
         };
         if timeout(patience, queue).await.is_err() {
-            tracing::debug!(?chore, "going ahead without a turn");
+            tracing::debug!(
+                ?chore,
+                "timed out waiting for the other members; starting anyway"
+            );
         }
         // The place is kept until the turn is visible.
         let turn = self.hold(chore, BUSY);

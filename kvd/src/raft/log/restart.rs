@@ -25,9 +25,9 @@ pub struct RestartState {
 
 /// The remedy for a node whose log or state is unusable. It cannot know whether any other node has
 /// its data.
-pub(crate) const REJOIN: &str = "keep this data directory, which may hold backups or the only copy \
-    of the data; if other members have the data, start the node on a new directory and JOIN it \
-    again, and otherwise see `kvd log verify` and `kvd snapshot restore --replace`";
+pub(crate) const REJOIN: &str = "keep this data directory, which may hold backups or the only copy of the \
+    data. If other members have the data, start the node on a new directory and JOIN it again. Otherwise \
+    see `kvd log verify` and `kvd snapshot restore --replace`";
 
 /// An inconsistency between the log and the state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -156,13 +156,16 @@ pub trait Gate: Send + Sync {
         let own = self.identity();
         if hello.target != 0 && hello.target != own.node {
             let text = format!(
-                "meant for node {:016x}, this is {:016x}",
+                "the connection is meant for node {:016x}, but this is node {:016x}",
                 hello.target, own.node
             );
             return Err(Refusal::new(RefusalCode::Target, text));
         }
         if hello.group != 0 {
-            return Err(Refusal::new(RefusalCode::Other, "there is one group only"));
+            return Err(Refusal::new(
+                RefusalCode::Other,
+                "only one Raft group is supported",
+            ));
         }
         same_cluster(own.cluster, hello.sender.cluster)?;
         Ok(own)
@@ -176,7 +179,7 @@ pub trait Gate: Send + Sync {
     fn confirm(&self, hello: &Hello, welcome: &Welcome) -> Result<(), Refusal> {
         if hello.target != 0 && hello.target != welcome.node {
             let text = format!(
-                "dialed node {:016x}, met {:016x}",
+                "dialed node {:016x}, but node {:016x} answered",
                 hello.target, welcome.node
             );
             return Err(Refusal::new(RefusalCode::Target, text));
@@ -533,7 +536,7 @@ fn read_magic(r: &mut Reader) -> Result<()> {
     }
     let version = r.u16("version")?;
     if version != PROTOCOL_VERSION {
-        let text = format!("protocol version {version}, this is {PROTOCOL_VERSION}");
+        let text = format!("unsupported protocol version {version}, expected {PROTOCOL_VERSION}");
         return Err(Refusal::new(RefusalCode::Version, text).into());
     }
     Ok(())

@@ -243,9 +243,11 @@ impl Link {
                 }
             }
         };
-        receiver
-            .await
-            .unwrap_or_else(|_| Err(CallError::NotSent("connecting was ended".to_owned())))
+        receiver.await.unwrap_or_else(|_| {
+            Err(CallError::NotSent(
+                "the connection attempt was cancelled".to_owned(),
+            ))
+        })
     }
 
     /// Sends one request and waits for its answer, without a deadline of its own.

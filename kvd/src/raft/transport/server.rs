@@ -425,7 +425,7 @@ impl Answers {
 /// Checks that a frame is for the Raft group named in the handshake.
 fn of_group(frame: Frame, group: u32) -> Result<Frame, WireError> {
     if frame.group != group {
-        return Err(Malformed("frame: of another group").into());
+        return Err(Malformed("frame: wrong Raft group").into());
     }
     Ok(frame)
 }

@@ -79,7 +79,7 @@ impl Backups {
         }
         let running = self.running_since?.elapsed();
         (running > interval?.max(DURATION_MAX))
-            .then(|| format!("one has been running for {} s", running.as_secs()))
+            .then(|| format!("a backup has been running for {} s", running.as_secs()))
     }
 
     fn finish(&mut self, outcome: io::Result<(BackupFile, bool)>) {
@@ -256,6 +256,6 @@ mod tests {
         sleep(hour).await;
         assert_eq!(backups.problem(Some(2 * hour)), None);
         let problem = backups.problem(Some(hour / 2));
-        assert_eq!(problem.unwrap(), "one has been running for 3600 s");
+        assert_eq!(problem.unwrap(), "a backup has been running for 3600 s");
     }
 }

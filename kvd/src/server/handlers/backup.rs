@@ -54,7 +54,7 @@ impl<S: Host> Session<S> {
         self.backup = None;
         let Some(lock) = BackupLock::take(&self.shared.backup_open) else {
             return Reply::error(
-                "ERR another connection has a backup open; there is one at a time",
+                "ERR another connection has a backup open; only one can be open at a time",
             );
         };
         let (index, spool) = match self.shared.host.backup(false).await {

@@ -265,7 +265,7 @@ async fn an_open_backup_is_owned_by_one_connection() {
     second
         .says(
             "BACKUP OPEN\r\n",
-            "-ERR another connection has a backup open; there is one at a time\r\n",
+            "-ERR another connection has a backup open; only one can be open at a time\r\n",
         )
         .await;
     first

@@ -20,7 +20,7 @@ pub(super) fn options_are_specified(kit: &Kit<'_>) -> Verdict {
     let is_plain = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
     ensure!(
         !kit.candidate.name.is_empty() && kit.candidate.name.bytes().all(is_plain),
-        "the name '{}' has other characters than a-z, 0-9, - and _",
+        "the name '{}' has characters other than a-z, 0-9, - and _",
         kit.candidate.name
     );
     for (at, spec) in kit.candidate.options.iter().enumerate() {
@@ -46,7 +46,9 @@ pub(super) fn options_are_specified(kit: &Kit<'_>) -> Verdict {
     }
     match Options::parse(&kit.candidate.options, [(unknown.as_str(), "1")]) {
         Err(error) if error.kind() == ErrorKind::InvalidOption => Ok(()),
-        Err(error) => Err(format!("an unknown option gave another error: {error}")),
+        Err(error) => Err(format!(
+            "an unknown option gave an unexpected error: {error}"
+        )),
         Ok(_) => Err("an unknown option was accepted".into()),
     }
 }

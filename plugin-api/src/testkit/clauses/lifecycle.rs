@@ -63,7 +63,7 @@ pub(super) fn second_opening_is_locked(kit: &Kit<'_>) -> Verdict {
     let subject = kit.open_with(&full)?;
     match kit.open_in(subject.dir()) {
         Err(error) if error.kind() == ErrorKind::Locked => {}
-        Err(error) => return Err(format!("a second opening gave another error: {error}")),
+        Err(error) => return Err(format!("a second open gave an unexpected error: {error}")),
         Ok(_) => return Err("a directory was opened twice at the same time".into()),
     }
     // The first instance must still work.
@@ -132,7 +132,11 @@ pub(super) fn reconfigure_keeps_contents(kit: &Kit<'_>) -> Verdict {
     compare("after reconfigure", &subject, &expected)?;
     match subject.backend.reconfigure(&[("no such option", "1")]) {
         Err(error) if error.kind() == ErrorKind::InvalidOption => {}
-        Err(error) => return Err(format!("an unknown option gave another error: {error}")),
+        Err(error) => {
+            return Err(format!(
+                "an unknown option gave an unexpected error: {error}"
+            ));
+        }
         Ok(()) => return Err("an unknown option was accepted".into()),
     }
     subject.write(&[Op::Put(b"a", b"new")], &mark(2))?;

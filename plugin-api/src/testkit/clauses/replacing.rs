@@ -62,7 +62,7 @@ pub(super) fn failed_replace_leaves_old_contents_or_none(kit: &Kit<'_>) -> Verdi
             Ok(()) => return Err("replace returned no error when its feed failed".into()),
             Err(error) => ensure!(
                 error.kind() == ErrorKind::Corruption && error.to_string().contains("feed broke"),
-                "replace returned another error than its feed's: {error}"
+                "replace returned an error other than its feed's: {error}"
             ),
         }
         old_or_none("after a failed replace", &subject, &old)?;

@@ -110,7 +110,7 @@ pub(super) fn view_without_capability_is_unsupported(kit: &Kit<'_>) -> Verdict<T
     }
     match kit.open()?.backend.view() {
         Err(error) if error.kind() == ErrorKind::Unsupported => Ok(Tried::All),
-        Err(error) => Err(format!("view gave another error: {error}")),
+        Err(error) => Err(format!("view gave an unexpected error: {error}")),
         Ok(_) => Err("there is a view, but the capability is not claimed".into()),
     }
 }

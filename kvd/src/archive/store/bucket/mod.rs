@@ -80,8 +80,8 @@ impl Bucket {
         }
         let folders = self.list_folders().map_err(|error| {
             io::Error::other(format!(
-                "the archive's location {QUERY_REFUSED} (cannot tell whether an archive already \
-                 exists there: {error})"
+                "the archive's location {QUERY_REFUSED} (cannot check whether an archive already exists \
+                 there: {error})"
             ))
         })?;
         if folders.is_empty() {

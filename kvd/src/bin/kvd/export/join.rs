@@ -105,8 +105,8 @@ pub(super) fn join(parts: Vec<Part>, file: impl Write) -> io::Result<Joined> {
             let rival = libraries.get(&name).map(|(_, shard)| shard);
             if let Some(first) = rival.or_else(|| own.iter().find_map(|it| functions.get(it))) {
                 warnings.push(format!(
-                    "library {} of {shard} is left out: {first} has other code under its name, or \
-                     that of one of its functions",
+                    "library {} of {shard} is left out: {first} has different code under the same library \
+                     name or function name",
                     quoted(name.as_bytes())
                 ));
                 continue;

@@ -65,7 +65,7 @@ pub(super) fn export(
     facts.splice(..0, [totals, libraries].into_iter().chain(readers));
     facts.extend(joined.warnings.iter().map(|it| format!("warning: {it}")));
     facts.push(
-        "note: each shard was read at its own moment, so the file is no snapshot across shards"
+        "note: each shard was read at a different moment; there is no snapshot across shards"
             .into(),
     );
     Ok((joined.bytes, facts))
@@ -92,7 +92,7 @@ fn download_all(shards: &[Shard], flags: &ExportFlags) -> Result<Vec<Part>, Fail
         match Part::open(file, preamble).map_err(in_file)? {
             part if part.label.name == shard.name() => Ok(part),
             _ => Err(moving(format!(
-                "{prefix}{} is no longer of that shard",
+                "{prefix}{} is no longer a member of that shard",
                 cluster.member()
             ))),
         }

@@ -38,7 +38,7 @@ pub(crate) struct ImportFlags {
     /// Accept the base of an append-only file, which lacks every write since its rewrite
     #[arg(long, requires = "source", conflicts_with_all = ["abort", "cutover", "scan"])]
     allow_aof_base: bool,
-    /// Finish following a server once kvd has caught up; without a source, ask the running import to
+    /// Finish following a server once kvd has caught up; without a source, finish the running import
     #[arg(long)]
     cutover: bool,
     /// Discard what an import has staged, and restore writes and expiry
@@ -108,7 +108,7 @@ impl ImportFlags {
         if let Some(url) = self.source.iter().find(|path| is_url(path)) {
             if self.source.len() > 1 {
                 return Err(usage(
-                    "a URL must be the only source; one node of a Redis Cluster stands for all shards",
+                    "a URL must be the only source; for a Redis Cluster, one node's URL imports all shards",
                 ));
             }
             let server = self.server(&url.to_string_lossy())?;

@@ -116,11 +116,11 @@ fn await_cutover(endpoint: &Endpoint, mut target: Target) -> Result<String> {
         let status = target.status()?;
         match &*status.state {
             _ if status.number != first.number => {
-                return Err(
-                    Failed::refused("the importer has refused the cutover because its source is a replica whose link to its \
-                         primary is down, or it was restarted")
-                        .hint("see its output, and repeat the command"),
-                );
+                return Err(Failed::refused(
+                    "the importer has refused the cutover: either it was restarted, or its \
+                         source is a replica whose link to its primary is down",
+                )
+                .hint("see its output, and repeat the command"));
             }
             "finished" => {
                 return Ok(format!(
@@ -136,8 +136,8 @@ fn await_cutover(endpoint: &Endpoint, mut target: Target) -> Result<String> {
     }
     Err(
         Failed::refused(format!("the importer has made no progress for {SILENCE:?}")).hint(
-            "see its output; a running importer still cuts over once it has caught up, unless you \
-             restart it; if it has died, `kvd import URL --cutover` resumes and finishes",
+            "see the importer's output. If it is running, it still cuts over once it has caught up; restart \
+             it to cancel that. If it has died, `kvd import URL --cutover` resumes and finishes",
         ),
     )
 }

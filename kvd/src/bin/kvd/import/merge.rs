@@ -14,7 +14,7 @@ use super::dataset::{Sink, discard, expires_by};
 use super::skip::Misfit;
 use crate::client::SlotSet;
 
-/// Stands for a database and a key's name.
+/// Stands for a database and a key's name. Finding keys that are in two files takes one for each key.
 type Fingerprint = [u64; 2];
 
 /// A sink that passes on each key and library of several sources once.
@@ -96,7 +96,7 @@ impl Sink for Merge<'_> {
         match self.earlier_file(key) {
             Some(file) => discard(value).map(|()| {
                 Some(format!(
-                    "it is also in {file}, so the files are of one shard or were saved during a migration"
+                    "it is also in {file}, so the files come from the same shard or were saved during a migration"
                 ))
             }),
             None => self.sink.key(key, value),

@@ -134,8 +134,8 @@ impl Import {
                 self.target
             ))
             .hint(
-                "stop the source's writers and add --scan, or import its RDB files; to keep it \
-                 serving, import into a cluster without shards, and add them after the cutover",
+                "stop the source's writers and add --scan, or import its RDB files. To keep the source \
+                 serving, import into a cluster without shards, and add shards after the cutover",
             )),
             _ => Ok(()),
         }

@@ -106,9 +106,9 @@ fn option_for(import: &Import, target: &Target, status: &Status) -> Result<Optio
         false => {
             let message = format!("the cluster at {} has data{on_shard}", import.target);
             Err(Failed::refused(message).hint(
-                "an import cannot add to it, and --replace erases all of its keys and functions, \
-                 also those of an earlier import; the shards of a Redis Cluster go in one \
-                 command: `kvd import a.rdb b.rdb c.rdb`, or the URL of any node",
+                "an import cannot add to existing data. --replace erases all keys and functions, including \
+                 those of an earlier import. Import all shards of a Redis Cluster in one command: `kvd \
+                 import a.rdb b.rdb c.rdb`, or the URL of any node",
             ))
         }
     }

@@ -35,8 +35,9 @@ impl Translator {
         match (&name[..], &args[1..]) {
             (b"SELECT", [db]) => {
                 let number = number::parse_int(db).and_then(|db| db.try_into().ok());
-                self.db = number
-                    .ok_or_else(|| Failed::refused(format!("{} is no database", quoted(db))))?;
+                self.db = number.ok_or_else(|| {
+                    Failed::refused(format!("{} is not a database number", quoted(db)))
+                })?;
             }
             (b"FUNCTION", [verb, .., code]) if is(verb, b"LOAD") => {
                 self.libraries(&[code.to_vec()], skipped, batch)

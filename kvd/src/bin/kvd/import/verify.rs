@@ -98,7 +98,8 @@ pub(super) fn run(
     verifier.compare_batch()?;
     verifier.find_surplus(source)?;
     if Owners::ask(verifier.targets.iter_mut())? != verifier.owners {
-        let error = Failed::refused("slots have moved during the comparison, so it is void");
+        let error =
+            Failed::refused("slots have moved during the comparison, so its result is invalid");
         return Err(error.hint("repeat the command without --replace, which only compares"));
     }
     let Verifier {

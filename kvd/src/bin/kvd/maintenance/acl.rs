@@ -56,7 +56,9 @@ pub(crate) fn acl(AclCommand::Import(flags): &AclCommand) -> Result<(), Failed> 
     let is_stock =
         |one: &mut Declared| one.name == DEFAULT_USER && one.is_like(&User::local_default(None));
     if users.extract_if(.., is_stock).next().is_some() {
-        say!("user 'default' stays as it is: the source's needs no password and may do everything");
+        say!(
+            "user 'default' stays as it is: in the source it needs no password and has all permissions"
+        );
     }
     if flags.dry_run {
         for user in &users {
@@ -75,8 +77,8 @@ pub(crate) fn acl(AclCommand::Import(flags): &AclCommand) -> Result<(), Failed> 
             shards.own
         ),
         Layout::Unknown => say!(
-            "note: if the cluster has shards, only this node's gets the users, because the login \
-             lacks +shard|status"
+            "note: the login lacks +shard|status, so if the cluster has shards, only this node's shard gets \
+             the users"
         ),
         Layout::Whole => {}
     }
@@ -102,8 +104,8 @@ fn import_on_each(shards: &[Shard], users: &[Declared]) -> Result<(), Failed> {
     }
     let text = format!("the users have not all reached {}", missed.join(", "));
     Err(Failed::new(code, text).with_hint(Some(
-        "remove the cause, and repeat the command; if it has changed your own password, give a \
-         member of that shard as --addr, and the old password",
+        "remove the cause, and repeat the command. If the import has changed your own password, use the old \
+         password and give a member of that shard as --addr",
     )))
 }
 
@@ -116,8 +118,8 @@ fn import(mut node: Remote, users: &[Declared], prefix: &str) -> Result<(), Fail
     {
         users.remove(at);
         say!(
-            "{prefix}user 'default' stays as it is: the source's needs no password, and would open this \
-             cluster; ACL SETUSER changes it"
+            "{prefix}user 'default' stays as it is: in the source it needs no password, which would open \
+             this cluster to anyone; ACL SETUSER changes it"
         );
     }
     // This command's own user goes last, since it may lose the permission to change the others.
@@ -125,7 +127,8 @@ fn import(mut node: Remote, users: &[Declared], prefix: &str) -> Result<(), Fail
     users.sort_by_key(|user| user.name == own);
     if users.iter().any(|user| user.name == own) && !users.iter().copied().any(may_change_users) {
         say!(
-            "warning: {prefix}no imported user may change users; if no other may, that needs --acl-recovery"
+            "warning: {prefix}no imported user may change users; if no existing user may either, changing \
+             users needs --acl-recovery"
         );
     }
     for user in users {

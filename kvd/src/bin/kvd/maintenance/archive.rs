@@ -89,13 +89,13 @@ pub(crate) struct FindFlags {
     /// Not after this time
     #[arg(long, value_name = "TIME", value_parser = time, alias = "to")]
     until: Option<u64>,
-    /// Command name; repeatable. EVAL stands for the writes of all scripts and functions
+    /// Command name; repeatable. EVAL selects the writes of all scripts and functions
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     command: Vec<CommandName>,
     /// Key or glob-style pattern; repeatable. FLUSHALL, FLUSHDB and SWAPDB match every key
     #[arg(long, value_name = "PATTERN", alias = "match")]
     key: Vec<OsString>,
-    /// The most commands to show of each timeline, oldest first
+    /// Maximum number of commands to show for each timeline, oldest first
     #[arg(long, default_value_t = 1000)]
     limit: usize,
     /// Skip the replay that marks commands without effect
@@ -142,7 +142,7 @@ impl MomentFlags {
         let moment = exact.map(Moment::Exact).or(self.time.map(Moment::Time));
         let plan = archive.plan(moment.unwrap_or(Moment::Latest), progress::bytes)?;
         for warning in &plan.warnings {
-            warn(&format!("{warning}; other pieces take its place"));
+            warn(&format!("{warning}; other pieces are used instead"));
         }
         Ok(plan)
     }

@@ -162,8 +162,8 @@ pub(super) fn ended(end: &End) -> Result<(), Failed> {
             ),
         )
         .with_hint(Some(
-            "a start truncates it if it cannot have been acknowledged; otherwise: kvd log repair \
-             --drop-tail",
+            "the node truncates it at startup if it cannot have been acknowledged; otherwise run: kvd log \
+             repair --drop-tail",
         ))),
         End::Damaged {
             file,
@@ -174,8 +174,9 @@ pub(super) fn ended(end: &End) -> Result<(), Failed> {
             format!("{} is damaged at byte {offset}: {reason}", file.display()),
         )
         .with_hint(Some(
-            "keep the directory. If other members have the data, JOIN the node again on a new one; \
-             only if all members are lost: kvd log repair --drop-from INDEX --accept-data-loss",
+            "keep the directory. If other members have the data, start the node on a new directory and JOIN \
+             it again. Only if all members are lost, run: kvd log repair --drop-from INDEX \
+             --accept-data-loss",
         ))),
     }
 }

@@ -36,8 +36,8 @@ use crate::run::data_dir_failed;
 use crate::{Failed, plugin};
 
 /// Follows the name of the shard that a backup is of.
-const ONE_OF_SEVERAL: &str = "this is one shard of several: each needs its own backup, and together \
-                              they are no snapshot across shards";
+const ONE_OF_SEVERAL: &str = "this is one shard of several: each needs its own backup, and there is no \
+                              snapshot across shards";
 
 fn failed(error: Error) -> Failed {
     match error {
@@ -123,7 +123,10 @@ pub(crate) fn snapshot(command: SnapshotCommand) -> Result<(), Failed> {
             make_room(&directory, replace, || match replace {
                 true if is_within(&file, &directory.join("groups")) => Err(Failed::new(
                     exit::USAGE,
-                    format!("{} is among the files that --replace moves", file.display()),
+                    format!(
+                        "{} is among the files that --replace moves aside",
+                        file.display()
+                    ),
                 )
                 .with_hint(Some("restore a copy of it"))),
                 true => snapshot::verify(&file)
@@ -234,8 +237,8 @@ fn report_new_cluster((reborn, label): &(Reborn, Option<Label>), directory: &Pat
     if let Some(label) = label {
         say!("it is a copy of {label}, one shard of several, and serves no keys yet");
         say!(
-            "next: stop all members of the old {}, and run `kvd shard replace ADDRESS` with \
-             this node's client address, and --addr of any running shard",
+            "next: stop all members of the old {}, and run `kvd shard replace ADDRESS`. ADDRESS is this \
+             node's client address, and --addr is any running shard",
             label.name
         );
     }

@@ -76,7 +76,7 @@ fn find(spec: &str) -> Result<PathBuf, Failed> {
 pub(crate) fn find_recorded(name: &str, flag: &str) -> Result<PathBuf, Failed> {
     find(name).map_err(|failed| {
         let mut hint = format!(
-            "the data directory needs this engine, and {flag} FILE_OR_FOLDER says where it is"
+            "the data directory needs this engine; give its location with {flag} FILE_OR_FOLDER"
         );
         hint.extend(failed.hint.iter().map(|more| format!("; {more}")));
         failed.with_hint(Some(&hint))

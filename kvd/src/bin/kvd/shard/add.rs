@@ -34,7 +34,7 @@ pub(super) struct AddFlags {
     /// Name for the shard [default: shard1, shard2 and so on]
     #[arg(long)]
     name: Option<String>,
-    /// Then give every shard the same number of slots
+    /// After adding it, give every shard the same number of slots
     #[arg(long)]
     rebalance: bool,
     #[command(flatten)]

@@ -68,9 +68,11 @@ impl Link {
     pub(super) fn call(&mut self, args: &[&str]) -> Result<Reply> {
         let name = &self.name;
         let Some(cluster) = &mut self.cluster else {
-            return Err(Failed::refused(format!("{name} has no port for this client")).hint(
-                "use --tls for shards that have only TLS ports, and only for those that have one",
-            ));
+            return Err(
+                Failed::refused(format!("{name} has no port for this client")).hint(
+                    "add --tls if the shard has only TLS ports; omit it if it has no TLS port",
+                ),
+            );
         };
         (cluster.call(args)).map_err(|failed| explain(failed, name, cluster.member().addr()))
     }
@@ -125,8 +127,8 @@ fn explain(mut failed: Failed, name: &str, addr: &str) -> Failed {
             .hint("use --password-file or --password, and --user; all shards need the same login"),
         Cause::ClusterDisabled => Failed::refused(format!("{name} runs with cluster-enabled no"))
             .hint(
-                "shards need Redis Cluster clients; once yours are, restart every member with \
-                 --cluster-enabled yes",
+                "shards need Redis Cluster clients; switch your clients first, then restart every member \
+                 with --cluster-enabled yes",
             ),
         Cause::UnknownCommand => {
             Failed::refused(format!("{name} is too old for shards, or is not kvd"))

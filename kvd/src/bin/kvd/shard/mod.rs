@@ -44,7 +44,7 @@ pub(crate) struct ShardFlags {
     /// Print the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask on a terminal
+    /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
     #[command(flatten)]
@@ -89,7 +89,7 @@ enum ShardCommand {
     },
     /// Let restored, empty or fenced clusters take the place of shards
     Replace(replace::ReplaceFlags),
-    /// Serve the slots that were lost in a replacement again, empty
+    /// Resume serving, without their keys, the slots that were lost in a replacement
     Claim {
         /// Slots and ranges, such as 0-99,500 [default: all lost slots]
         slots: Vec<SlotSet>,
@@ -110,7 +110,7 @@ struct MoveFlags {
     /// Move the slots of this shard
     #[arg(long, value_name = "SHARD", conflicts_with_all = ["slots", "key"])]
     from: Option<String>,
-    /// Move only this many of them; a repeated command moves as many again
+    /// Move only this many slots of --from; repeating the command moves that many again
     #[arg(long, requires = "from", conflicts_with_all = ["slots", "key"], value_parser = clap::value_parser!(u16).range(1..=16384))]
     count: Option<u16>,
     #[command(flatten)]
@@ -120,7 +120,7 @@ struct MoveFlags {
 /// How slots are moved.
 #[derive(Debug, Clone, Copy, Default, clap::Args)]
 struct PaceFlags {
-    /// Most bytes to move per second, such as 10mb [default: no limit]
+    /// Maximum bytes to move per second, such as 10mb [default: no limit]
     #[arg(long, value_name = "SIZE", value_parser = config::parse_rate)]
     rate: Option<u64>,
     /// Also move slots that are so large that their writers get TRYAGAIN meanwhile

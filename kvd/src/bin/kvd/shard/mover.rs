@@ -76,9 +76,9 @@ impl Mover {
         let goal = goal.fixed(&transfers);
         let hint = match &goal {
             Goal::Move { slots, to } if is_count => {
-                format!("to go on, move the slots {slots} --to {to}")
+                format!("to continue, move the slots {slots} --to {to}")
             }
-            _ => "no key is lost; repeat the command to go on".to_owned(),
+            _ => "no key is lost; repeat the command to continue".to_owned(),
         };
         let moved = self.execute(shards, &goal, transfers);
         moved.map_err(|error| error.or_hint(hint))?;

@@ -28,11 +28,11 @@ pub(super) struct ReplaceFlags {
     /// Another shard that is stopped for good, and will be replaced later; repeatable
     #[arg(long, value_name = "SHARD", value_delimiter = ',')]
     gone: Vec<String>,
-    /// Where an older copy of some slots has taken writes, keep it and drop the newer copy
+    /// If an older copy of some slots has accepted writes, keep it and drop the newer copy
     #[arg(long, conflicts_with = "discard_writes")]
     keep_writes: bool,
-    /// Drop such writes and serve the newer copy; also drop the keys that a cluster has taken in the
-    /// slots of other shards
+    /// Drop the writes to an older copy, and serve the newer copy. Also drop the keys that clients
+    /// wrote to this cluster in the slots of other shards
     #[arg(long)]
     discard_writes: bool,
 }
@@ -47,20 +47,20 @@ const NOTES: [(&str, [&str; 2], &str); 4] = [
     (
         "older",
         ["serves an old copy of", "would serve an old copy of"],
-        "; a shard that is gone had them later",
+        "; a stopped shard owned them more recently",
     ),
     (
         "dropped",
         ["deletes its keys of", "would delete its keys of"],
-        ", which had moved away, with any writes to them since it was put back",
+        ", which had moved away, with any writes to them since its disks were rolled back",
     ),
     (
         "kept",
         [
-            "keeps the keys that it has taken in",
-            "would keep the keys that it has taken in",
+            "keeps the keys that clients wrote to it in",
+            "would keep the keys that clients wrote to it in",
         ],
-        "; they are served after the claim",
+        "; they are served after `kvd shard claim`",
     ),
 ];
 
@@ -114,7 +114,7 @@ pub(super) fn replace(seed: &Endpoint, flags: &ReplaceFlags, is_dry: bool) -> Re
     if !flags.gone.is_empty() {
         let gone = printable(&flags.gone.join(" and "));
         say!(
-            "a backup of {gone} may have newer copies of some slots; replace that next, if possible \
+            "a backup of {gone} may have newer copies of some slots; replace that shard next, if possible \
              before clients write"
         );
     }

@@ -60,9 +60,12 @@ impl Reservation {
         let (name, token) = (link.name().to_owned(), self.token.clone());
         let reserved = retry(LEASE + RENEWAL, || reserve(&mut link, &token, LEASE));
         reserved.map_err(|error| match error.code {
-                exit::LOCKED => error.or_hint("wait until it ends; `kvd shard list` shows its moves, and an export holds off moves too"),
-                _ => error,
-            })?;
+            exit::LOCKED => error.or_hint(
+                "wait until it ends; `kvd shard list` shows its moves. \
+                     A running export also blocks moves",
+            ),
+            _ => error,
+        })?;
         let ((stop, stopped), (end, ended)) = (mpsc::channel(), mpsc::channel());
         let renew = move || {
             let _end: Sender<()> = end;

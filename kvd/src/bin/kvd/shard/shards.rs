@@ -49,7 +49,7 @@ impl Shards {
         self.read()?;
         if let Some(fence) = &self.status.fenced {
             return Err(Failed::refused(format!("{}: {fence}", self.any.name()))
-                .hint("give --addr a node of a shard that serves"));
+                .hint("set --addr to a node of a shard that is serving"));
         }
         let silent = self.call_any(&["SHARD", "SYNC"])?;
         let silent: Vec<_> = items(&silent).iter().map(text).collect();

@@ -69,12 +69,16 @@ impl<R: BufRead> AofReader<R> {
         self.offset += count;
         if count < len + 2 {
             return Err(match ends_with_command(&bytes) {
-                true => Stop::Damaged("the length of an argument covers the commands after it"),
+                true => Stop::Damaged(
+                    "the declared length of an argument extends into the following commands",
+                ),
                 false => Stop::Torn,
             });
         }
         if !bytes.ends_with(b"\r\n") {
-            return Err(Stop::Damaged("an argument does not end at its length"));
+            return Err(Stop::Damaged(
+                "an argument does not end at its declared length",
+            ));
         }
         bytes.truncate(len as usize);
         Ok(bytes)

@@ -82,7 +82,8 @@ impl FileSource {
         let name = &self.to_string();
         for other in &self.ignored {
             sink.note(format!(
-                "{name} is imported, not {}; name that file if it is another shard's, or Redis ran with appendonly no",
+                "{name} is imported, not {}; name that file if it belongs to another shard, or if Redis ran \
+                 with appendonly no",
                 other.display()
             ));
         }
@@ -148,7 +149,7 @@ impl FileSource {
         }
         if replay.commands == 0 && !has_preamble {
             return Err(
-                Failed::refused("not an RDB file, and no AOF with a whole command").at(name),
+                Failed::refused("not an RDB file, and not an AOF with a complete command").at(name),
             );
         }
         self.is_sharded = replay.is_sharded;

@@ -266,7 +266,7 @@ impl<'a, 'w> Follower<'a, 'w> {
     /// Loads the snapshots of all streams, and publishes them together.
     fn load(&mut self) -> Result<()> {
         if !self.session.position.is_empty() || self.streams[0].snapshots > 0 {
-            self.say("the source cannot continue where the import was; loading a new snapshot");
+            self.say("the source cannot resume from the import's offset; loading a new snapshot");
         }
         self.spinner.finish_and_clear();
         (self.batch, self.skipped) = Default::default();

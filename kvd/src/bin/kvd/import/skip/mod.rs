@@ -59,7 +59,7 @@ impl Import {
     pub(super) fn skip(&self, misfit: &Misfit) -> Result<()> {
         if !self.skip_incompatible {
             return Err(Failed::refused(misfit).hint(
-                "--dry-run lists all that does not fit, and --skip-incompatible imports the rest",
+                "--dry-run lists everything that does not fit, and --skip-incompatible imports the rest",
             ));
         }
         (self.say)(&format!("skipped: {misfit}"));
