@@ -229,8 +229,12 @@ impl Unit {
         .find_map(|(word, unit)| is_word(arg, word).then_some(unit))
     }
 
-    pub(super) fn is_seconds(self) -> bool {
-        matches!(self, Unit::Ex | Unit::ExAt)
+    /// `None` if the milliseconds overflow.
+    pub(super) fn to_ms(self, value: i64) -> Option<i64> {
+        match self {
+            Unit::Ex | Unit::ExAt => value.checked_mul(1000),
+            Unit::Px | Unit::PxAt => Some(value),
+        }
     }
 
     pub(super) fn is_relative(self) -> bool {
@@ -240,13 +244,7 @@ impl Unit {
 
 /// Parses the expiry option of a write, which must be positive. `command` is named in the error.
 pub(super) fn deadline(arg: &[u8], unit: Unit, command: &str) -> Result<Deadline, Reply> {
-    let value = integer(arg)?;
-    let ms = if unit.is_seconds() {
-        value.checked_mul(1000)
-    } else {
-        Some(value)
-    };
-    match ms {
+    match unit.to_ms(integer(arg)?) {
         Some(ms) if ms > 0 && unit.is_relative() => Ok(Deadline::After(ms)),
         Some(ms) if ms > 0 => Ok(Deadline::At(ms)),
         _ => Err(invalid_expire(command)),

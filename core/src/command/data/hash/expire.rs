@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Answer, edit, field_list, per_field};
 use crate::command::args::expiry_condition::ExpiryCondition;
 use crate::command::args::{Unit, command_name, deadline, integer, syntax_error};
-use crate::command::data::key::expire::{TTL_ABSENT, TTL_NONE, remaining_ms, rounded_seconds};
+use crate::command::data::key::expire::{TTL_ABSENT, TTL_NONE, shown};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::FAST;
 use crate::command::table::key_flags::KeyFlags;
@@ -224,16 +224,11 @@ fn hpersist(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 fn expiries(call: &Call<'_>, view: &View<'_>, unit: Unit) -> Answer {
     let names = field_list::parse(&call.args[2..], 1, syntax_error)?;
     let hash = Hash::open(view, call.args[1])?;
-    let show = |at_ms: i64| match unit {
-        Unit::Ex => rounded_seconds(remaining_ms(at_ms, view)),
-        Unit::Px => remaining_ms(at_ms, view),
-        Unit::ExAt => rounded_seconds(at_ms),
-        Unit::PxAt => at_ms,
-    };
+    let show = |at_ms: u64| shown(at_ms as i64, unit, view);
     per_field(call, names, |name| {
         Ok(Reply::Int(match hash.meta(name)? {
             None => TTL_ABSENT,
-            Some(field) => field.expires_at_ms.map_or(TTL_NONE, |at| show(at as i64)),
+            Some(field) => field.expires_at_ms.map_or(TTL_NONE, show),
         }))
     })
 }
