@@ -29,11 +29,11 @@ pub(crate) const ROWS: &[Spec] = &[Spec::session("client", -2, container::missin
     .subcommands(CLIENT)];
 
 const CLIENT: &[Spec] = &[
-    Spec::session("client|id", 2, client_id)
+    Spec::session("client|id", 2, |_| Ok(Effect::Client(Client::Id)))
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
         .docs(Group::Connection, "5.0.0", "", "Returns the client id"),
-    Spec::session("client|info", 2, client_info)
+    Spec::session("client|info", 2, |_| Ok(Effect::Client(Client::Info)))
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
         .docs(Group::Connection, "6.2.0", "", "Describes this connection"),
@@ -55,7 +55,7 @@ const CLIENT: &[Spec] = &[
             "connection-name",
             "Names this connection",
         ),
-    Spec::session("client|getname", 2, client_getname)
+    Spec::session("client|getname", 2, |_| Ok(Effect::Client(Client::GetName)))
         .flags(Flags::SENTINEL)
         .flags(ALWAYS.with(NOSCRIPT))
         .docs(
@@ -164,7 +164,7 @@ const CLIENT: &[Spec] = &[
             "timeout [WRITE | ALL]",
             "Pauses all commands, or only writes, on this node",
         ),
-    Spec::session("client|unpause", 2, client_unpause)
+    Spec::session("client|unpause", 2, |_| Ok(Effect::Client(Client::Unpause)))
         .flags(ADMIN)
         .complexity("O(N) with N held clients")
         .docs(Group::Connection, "6.2.0", "", "Ends a pause"),
@@ -187,18 +187,6 @@ pub(crate) fn client_name(arg: &[u8]) -> Result<Bytes, Reply> {
         return error("ERR Client names cannot contain spaces, newlines or special characters.");
     }
     Ok(owned(arg))
-}
-
-fn client_id(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Client(Client::Id))
-}
-
-fn client_info(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Client(Client::Info))
-}
-
-fn client_getname(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Client(Client::GetName))
 }
 
 fn client_setname(args: &[&[u8]]) -> Answer {
@@ -370,10 +358,6 @@ fn client_pause(args: &[&[u8]]) -> Answer {
     // Capped at a few centuries, so that adding it to an instant cannot overflow.
     let time = Duration::from_millis(ms.min(1 << 43));
     Ok(Effect::Client(Client::Pause { time, all }))
-}
-
-fn client_unpause(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Client(Client::Unpause))
 }
 
 fn client_unblock(args: &[&[u8]]) -> Answer {

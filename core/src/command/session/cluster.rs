@@ -18,7 +18,7 @@ pub(crate) const ROWS: &[Spec] = &[Spec::session("cluster", -2, container::missi
     .subcommands(CLUSTER)];
 
 const CLUSTER: &[Spec] = &[
-    Spec::session("cluster|slots", 2, cluster_slots)
+    Spec::session("cluster|slots", 2, |_| Ok(Effect::Cluster(Cluster::Slots)))
         .flags(Flags::STALE)
         .docs(
             Group::Cluster,
@@ -34,11 +34,11 @@ const CLUSTER: &[Spec] = &[
             "",
             "Returns the mapping of slots to nodes, by shard",
         ),
-    Spec::session("cluster|nodes", 2, cluster_nodes)
+    Spec::session("cluster|nodes", 2, |_| Ok(Effect::Cluster(Cluster::Nodes)))
         .flags(Flags::STALE)
         .complexity("O(N) with N members")
         .docs(Group::Cluster, "3.0.0", "", "Lists the members"),
-    Spec::session("cluster|info", 2, cluster_info)
+    Spec::session("cluster|info", 2, |_| Ok(Effect::Cluster(Cluster::Info)))
         .flags(Flags::STALE)
         .docs(
             Group::Cluster,
@@ -46,7 +46,7 @@ const CLUSTER: &[Spec] = &[
             "",
             "Returns the state of the cluster as text",
         ),
-    Spec::session("cluster|myid", 2, cluster_myid)
+    Spec::session("cluster|myid", 2, |_| Ok(Effect::Cluster(Cluster::MyId)))
         .flags(Flags::STALE)
         .docs(Group::Cluster, "3.0.0", "", "Returns this node's id"),
     Spec::node("cluster|myshardid", 2, |_| Some(Ok(Action::ShardId)))
@@ -63,7 +63,7 @@ const CLUSTER: &[Spec] = &[
         .docs(Group::Cluster, "3.0.0", "key", "Returns the slot of a key"),
     Spec::read("cluster|countkeysinslot", 3, cluster_countkeysinslot)
         .flags(Flags::STALE.with(Flags::LOCAL).with(COSTLY))
-        .check(check_countkeysinslot)
+        .check(|args| slot(args[2]).map(drop))
         .complexity("O(N) with N keys in the slot")
         .docs(
             Group::Cluster,
@@ -73,7 +73,7 @@ const CLUSTER: &[Spec] = &[
         ),
     streamed_read!("cluster|getkeysinslot", 4, cluster_getkeysinslot)
         .flags(Flags::STALE.with(Flags::LOCAL).with(COSTLY))
-        .check(check_getkeysinslot)
+        .check(|args| slot_and_count(args).map(drop))
         .complexity("O(N) with a count of N")
         .docs(
             Group::Cluster,
@@ -81,7 +81,7 @@ const CLUSTER: &[Spec] = &[
             "slot count",
             "Returns some keys that this node holds in a slot",
         ),
-    Spec::session("cluster|links", 2, cluster_links)
+    Spec::session("cluster|links", 2, |_| Ok(Effect::Cluster(Cluster::Links)))
         .flags(ALWAYS)
         .complexity("O(N) with N members")
         .docs(
@@ -133,28 +133,8 @@ const CLUSTER: &[Spec] = &[
 
 type Answer = Result<Effect, Reply>;
 
-fn cluster_slots(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Cluster(Cluster::Slots))
-}
-
 fn cluster_shards(_: &[&[u8]]) -> Answer {
     Ok(Effect::Cluster(Cluster::Shards))
-}
-
-fn cluster_nodes(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Cluster(Cluster::Nodes))
-}
-
-fn cluster_info(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Cluster(Cluster::Info))
-}
-
-fn cluster_myid(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Cluster(Cluster::MyId))
-}
-
-fn cluster_links(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Cluster(Cluster::Links))
 }
 
 fn cluster_replicas(args: &[&[u8]]) -> Answer {
@@ -187,10 +167,6 @@ fn slot(arg: &[u8]) -> Result<u16, Reply> {
     Ok(slot as u16)
 }
 
-fn check_countkeysinslot(args: &[&[u8]]) -> Result<(), Reply> {
-    slot(args[2]).map(|_| ())
-}
-
 fn cluster_countkeysinslot(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
     Ok(Reply::Int(
         view.count_keys_in_slot(slot(call.args[2])?)? as i64
@@ -207,10 +183,6 @@ fn slot_and_count(args: &[&[u8]]) -> Result<(u16, usize), Reply> {
     }
     let count = usize::try_from(count).map_or(KEYS_MAX, |count| count.min(KEYS_MAX));
     Ok((slot as u16, count))
-}
-
-fn check_getkeysinslot(args: &[&[u8]]) -> Result<(), Reply> {
-    slot_and_count(args).map(|_| ())
 }
 
 fn cluster_getkeysinslot(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {

@@ -29,7 +29,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "[message]",
             "Returns PONG, or the message",
         ),
-    Spec::session("echo", 2, echo)
+    Spec::session("echo", 2, |args| ok(Reply::Bulk(owned(args[1]))))
         .flags(ALWAYS.with(FAST))
         .docs(Group::Connection, "1.0.0", "message", "Returns the message"),
     Spec::session("hello", -1, hello)
@@ -50,12 +50,12 @@ pub(crate) const ROWS: &[Spec] = &[
             "[username] password",
             "Authenticates the connection",
         ),
-    Spec::session("quit", -1, quit)
+    Spec::session("quit", -1, |_| Ok(Effect::Quit))
         .flags(Flags::SENTINEL)
         .flags(Flags::IMMEDIATE.with(Flags::WHILE_SUBSCRIBED))
         .flags(HANDSHAKE)
         .docs(Group::Connection, "1.0.0", "", "Closes the connection"),
-    Spec::session("reset", 1, reset)
+    Spec::session("reset", 1, |_| Ok(Effect::Reset))
         .flags(Flags::SENTINEL)
         .flags(Flags::IMMEDIATE.with(Flags::WHILE_SUBSCRIBED))
         .flags(HANDSHAKE)
@@ -99,7 +99,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "numlocal numreplicas timeout",
             "As WAIT, since members sync what they hold; returns 1 for the leader, then the count",
         ),
-    Spec::session("readonly", 1, readonly)
+    Spec::session("readonly", 1, |_| Ok(Effect::ReadOnly))
         .flags(ALWAYS.with(FAST).with(Flags::CLUSTER_ONLY))
         .docs(
             Group::Connection,
@@ -107,10 +107,10 @@ pub(crate) const ROWS: &[Spec] = &[
             "",
             "Serves this connection's reads from local state, which may be stale",
         ),
-    Spec::session("readwrite", 1, readwrite)
+    Spec::session("readwrite", 1, |_| Ok(Effect::ReadWrite))
         .flags(ALWAYS.with(FAST).with(Flags::CLUSTER_ONLY))
         .docs(Group::Connection, "3.0.0", "", "Ends READONLY"),
-    Spec::session("asking", 1, asking)
+    Spec::session("asking", 1, |_| Ok(Effect::Asking))
         .flags(FAST.with(Flags::CLUSTER_ONLY))
         .docs(
             Group::Connection,
@@ -128,10 +128,6 @@ fn ping(args: &[&[u8]]) -> Answer {
         [_, message] => ok(Reply::Bulk(owned(message))),
         _ => error("ERR wrong number of arguments for 'ping' command"),
     }
-}
-
-fn echo(args: &[&[u8]]) -> Answer {
-    ok(Reply::Bulk(owned(args[1])))
 }
 
 fn hello(args: &[&[u8]]) -> Answer {
@@ -184,14 +180,6 @@ fn auth(args: &[&[u8]]) -> Answer {
     }
 }
 
-fn quit(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Quit)
-}
-
-fn reset(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Reset)
-}
-
 /// [`Effect`] cannot name a database, so the server gets a valid SELECT from the row's action.
 fn select(args: &[&[u8]]) -> Answer {
     match database::parse(args[1])? {
@@ -230,16 +218,4 @@ fn waitaof_action(args: &[&[u8]]) -> Option<Result<Action, Reply>> {
         Ok(Effect::Wait { replicas, timeout }) => Some(Ok(Action::WaitAof { replicas, timeout })),
         _ => None,
     }
-}
-
-fn readonly(_: &[&[u8]]) -> Answer {
-    Ok(Effect::ReadOnly)
-}
-
-fn readwrite(_: &[&[u8]]) -> Answer {
-    Ok(Effect::ReadWrite)
-}
-
-fn asking(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Asking)
 }

@@ -29,7 +29,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .subcommands(LATENCY)
         .complexity("Depends on the subcommand")
         .docs(Group::Server, "2.8.13", "", "Latency diagnostics"),
-    Spec::session("monitor", 1, monitor)
+    Spec::session("monitor", 1, |_| Ok(Effect::Monitor))
         .flags(ADMIN.with(Flags::NODE_LOCAL))
         .docs(
             Group::Server,
@@ -73,7 +73,7 @@ const MEMORY: &[Spec] = &[
         "",
         "Replies that the allocator has no statistics, as Redis does without jemalloc",
     ),
-    Spec::session("memory|purge", 2, memory_purge).docs(
+    Spec::session("memory|purge", 2, |_| ok(Reply::Ok)).docs(
         Group::Server,
         "4.0.0",
         "",
@@ -92,7 +92,7 @@ const SLOWLOG: &[Spec] = &[
             "[count]",
             "Returns the latest slow log entries, 10 by default",
         ),
-    Spec::session("slowlog|len", 2, slowlog_len)
+    Spec::session("slowlog|len", 2, |_| Ok(Effect::SlowLog(SlowLog::Len)))
         .flags(ADMIN)
         .docs(
             Group::Server,
@@ -100,7 +100,7 @@ const SLOWLOG: &[Spec] = &[
             "",
             "Returns the length of the slow log",
         ),
-    Spec::session("slowlog|reset", 2, slowlog_reset)
+    Spec::session("slowlog|reset", 2, |_| Ok(Effect::SlowLog(SlowLog::Reset)))
         .flags(ADMIN)
         .complexity("O(N) with N entries")
         .docs(Group::Server, "2.2.12", "", "Clears the slow log"),
@@ -207,10 +207,6 @@ fn memory_doctor(_: &[&[u8]]) -> Answer {
     ))
 }
 
-fn memory_purge(_: &[&[u8]]) -> Answer {
-    ok(Reply::Ok)
-}
-
 fn slowlog_get(args: &[&[u8]]) -> Answer {
     const DEFAULT_COUNT: usize = 10;
     let count = match args[2..] {
@@ -223,14 +219,6 @@ fn slowlog_get(args: &[&[u8]]) -> Answer {
         _ => return error("ERR wrong number of arguments for 'slowlog|get' command"),
     };
     Ok(Effect::SlowLog(SlowLog::Get(count)))
-}
-
-fn slowlog_len(_: &[&[u8]]) -> Answer {
-    Ok(Effect::SlowLog(SlowLog::Len))
-}
-
-fn slowlog_reset(_: &[&[u8]]) -> Answer {
-    Ok(Effect::SlowLog(SlowLog::Reset))
 }
 
 fn lower(args: &[&[u8]]) -> Vec<String> {
@@ -261,10 +249,6 @@ fn latency_doctor(_: &[&[u8]]) -> Answer {
          once CONFIG SET latency-monitor-threshold is above 0. A write waits for the disks of a majority: \
          INFO raft shows the members and how far each lags.",
     ))
-}
-
-fn monitor(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Monitor)
 }
 
 /// The longest DEBUG SLEEP.

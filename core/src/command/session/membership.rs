@@ -37,7 +37,7 @@ pub(crate) const ROWS: &[Spec] = &[
         "ADD id host:port | REMOVE id",
         "Adds or removes a member by id, as in RedisRaft",
     ),
-    Spec::session("raft.compare", 1, raft_compare)
+    Spec::session("raft.compare", 1, |_| Ok(Effect::Compare))
         .flags(Flags::ADMIN.with(NOSCRIPT).with(Flags::NO_MULTI))
         .complexity("O(N) with N keys, on each member, in the background")
         .docs(
@@ -75,10 +75,6 @@ fn leave(args: &[&[u8]]) -> Answer {
     Ok(Effect::Leave {
         name: member_name(args[1])?,
     })
-}
-
-fn raft_compare(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Compare)
 }
 
 fn raft_cluster(args: &[&[u8]]) -> Answer {

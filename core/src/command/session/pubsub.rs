@@ -17,7 +17,7 @@ const TOPICS: Flags = ALWAYS.with(Flags::PUBSUB);
 const SUBSCRIPTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::PUBSUB);
 
 pub(crate) const ROWS: &[Spec] = &[
-    Spec::session("subscribe", -2, subscribe)
+    Spec::session("subscribe", -2, |args| subscribe_to(Family::Channel, args))
         .flags(Flags::SENTINEL)
         .channels(Channels::All)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
@@ -38,7 +38,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "[channel [channel ...]]",
             "Unsubscribes from the given channels, or from all",
         ),
-    Spec::session("psubscribe", -2, psubscribe)
+    Spec::session("psubscribe", -2, |args| subscribe_to(Family::Pattern, args))
         .flags(Flags::SENTINEL)
         .channels(Channels::Patterns)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
@@ -59,7 +59,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "[pattern [pattern ...]]",
             "Unsubscribes from the given patterns, or from all",
         ),
-    Spec::session("ssubscribe", -2, ssubscribe)
+    Spec::session("ssubscribe", -2, |args| subscribe_to(Family::Shard, args))
         .channels(Channels::All)
         .routed(1)
         .flags(SUBSCRIPTION.with(Flags::WHILE_SUBSCRIBED))
@@ -81,7 +81,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "[shardchannel [shardchannel ...]]",
             "Unsubscribes from the given shard channels, or from all",
         ),
-    Spec::session("publish", 3, publish)
+    Spec::session("publish", 3, |args| message(false, args))
         .channels(Channels::First)
         .flags(TOPICS.with(FAST).with(Flags::MAY_REPLICATE))
         .complexity("O(N+M) with N subscribers and M patterns")
@@ -91,7 +91,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "channel message",
             "Publishes a message on all nodes and returns the number of local receivers",
         ),
-    Spec::session("spublish", 3, spublish)
+    Spec::session("spublish", 3, |args| message(true, args))
         .channels(Channels::First)
         .routed(1)
         .flags(TOPICS.with(FAST).with(Flags::MAY_REPLICATE))
@@ -132,7 +132,7 @@ const PUBSUB: &[Spec] = &[
             "[channel [channel ...]]",
             "Counts this node's subscribers per channel, excluding patterns",
         ),
-    Spec::session("pubsub|numpat", 2, numpat)
+    Spec::session("pubsub|numpat", 2, |_| Ok(Effect::Topics(Topics::Patterns)))
         .flags(TOPICS)
         .docs(
             Group::PubSub,
@@ -194,18 +194,6 @@ fn unsubscribe_from(family: Family, args: &[&[u8]]) -> Answer {
     Ok(Effect::Unsubscribe { family, names })
 }
 
-fn subscribe(args: &[&[u8]]) -> Answer {
-    subscribe_to(Family::Channel, args)
-}
-
-fn psubscribe(args: &[&[u8]]) -> Answer {
-    subscribe_to(Family::Pattern, args)
-}
-
-fn ssubscribe(args: &[&[u8]]) -> Answer {
-    subscribe_to(Family::Shard, args)
-}
-
 fn unsubscribe(args: &[&[u8]]) -> Answer {
     unsubscribe_from(Family::Channel, args)
 }
@@ -233,14 +221,6 @@ fn message(shard: bool, args: &[&[u8]]) -> Answer {
     Ok(Effect::Publish(message))
 }
 
-fn publish(args: &[&[u8]]) -> Answer {
-    message(false, args)
-}
-
-fn spublish(args: &[&[u8]]) -> Answer {
-    message(true, args)
-}
-
 fn active_channels(family: Family, args: &[&[u8]]) -> Answer {
     let pattern = match args[2..] {
         [] => None,
@@ -256,10 +236,6 @@ fn channels(args: &[&[u8]]) -> Answer {
 
 fn shardchannels(args: &[&[u8]]) -> Answer {
     active_channels(Family::Shard, args)
-}
-
-fn numpat(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Topics(Topics::Patterns))
 }
 
 fn subscriber_counts(family: Family, args: &[&[u8]]) -> Answer {

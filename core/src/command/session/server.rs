@@ -24,7 +24,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .docs(Group::Server, "2.0.0", "", "Commands about settings")
         .complexity("Depends on the subcommand")
         .subcommands(CONFIG),
-    Spec::session("time", 1, time)
+    Spec::session("time", 1, |_| Ok(Effect::Time))
         .flags(ALWAYS.with(FAST))
         .docs(
             Group::Server,
@@ -40,7 +40,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "[SCHEDULE]",
             "Starts a backup to this node's backup directory",
         ),
-    Spec::session("lastsave", 1, lastsave)
+    Spec::session("lastsave", 1, |_| Ok(Effect::LastSave))
         .categories(Categories::ADMIN, Categories::NONE)
         .flags(ALWAYS.with(FAST))
         .docs(
@@ -59,7 +59,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "[VERSION version]",
             "Draws a picture and shows the version",
         ),
-    Spec::session("role", 1, role)
+    Spec::session("role", 1, |_| Ok(Effect::Role))
         .flags(Flags::SENTINEL)
         .categories(Categories::ADMIN, Categories::NONE)
         .flags(ALWAYS.with(NOSCRIPT).with(FAST).with(Flags::DANGEROUS))
@@ -121,7 +121,7 @@ const CONFIG: &[Spec] = &[
             "",
             "Sets the counters of INFO to zero",
         ),
-    Spec::session("config|rewrite", 2, config_rewrite)
+    Spec::session("config|rewrite", 2, |_| Ok(Effect::Config(Config::Rewrite)))
         .flags(ADMIN)
         .docs(
             Group::Server,
@@ -133,7 +133,7 @@ const CONFIG: &[Spec] = &[
 ];
 
 const BACKUP: &[Spec] = &[
-    Spec::session("backup|open", 2, backup_open)
+    Spec::session("backup|open", 2, |_| Ok(Effect::Backup(Backup::Open)))
         .flags(ADMIN.with(Flags::NO_MULTI))
         .complexity("O(N) with N keys")
         .docs(
@@ -150,7 +150,7 @@ const BACKUP: &[Spec] = &[
             "offset",
             "Returns up to 1 MiB of this connection's snapshot",
         ),
-    Spec::session("backup|close", 2, backup_close)
+    Spec::session("backup|close", 2, |_| Ok(Effect::Backup(Backup::Close)))
         .flags(ADMIN.with(Flags::NO_MULTI))
         .docs(
             Group::Server,
@@ -194,14 +194,6 @@ fn config_resetstat(_: &[&[u8]]) -> Answer {
     Ok(Effect::Config(Config::ResetStat))
 }
 
-fn config_rewrite(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Config(Config::Rewrite))
-}
-
-fn time(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Time)
-}
-
 /// In Redis, SCHEDULE waits for an AOF rewrite. kvd has none to wait for.
 fn bgsave(args: &[&[u8]]) -> Result<Action, Reply> {
     match args {
@@ -209,10 +201,6 @@ fn bgsave(args: &[&[u8]]) -> Result<Action, Reply> {
         [_, option] if is_word(option, "SCHEDULE") => Ok(Action::BackgroundSave),
         _ => Err(syntax_error()),
     }
-}
-
-fn lastsave(_: &[&[u8]]) -> Answer {
-    Ok(Effect::LastSave)
 }
 
 fn lolwut(args: &[&[u8]]) -> Answer {
@@ -236,10 +224,6 @@ pub fn art(redis: Redis) -> Reply {
         "  [1]--[2]--[3]     one of them leads,\n   |    |    |      two of them agree,\n  \
          ===  ===  ===     three of them remember.\n\nRedis ver. {redis}, kvd ver. {version}\n"
     ))
-}
-
-fn role(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Role)
 }
 
 fn shutdown(args: &[&[u8]]) -> Answer {
@@ -266,19 +250,11 @@ fn shutdown(args: &[&[u8]]) -> Answer {
     Ok(Effect::Shutdown(shutdown))
 }
 
-fn backup_open(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Backup(Backup::Open))
-}
-
 fn backup_read(args: &[&[u8]]) -> Answer {
     match u64::try_from(integer(args[2])?) {
         Ok(offset) => Ok(Effect::Backup(Backup::Read(offset))),
         Err(_) => error("ERR offset is out of range"),
     }
-}
-
-fn backup_close(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Backup(Backup::Close))
 }
 
 /// The reply of TIME, for microseconds since the Unix epoch.

@@ -10,10 +10,10 @@ use crate::resp::Reply;
 const TRANSACTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::ALLOW_BUSY);
 
 pub(crate) const ROWS: &[Spec] = &[
-    Spec::session("multi", 1, multi)
+    Spec::session("multi", 1, |_| Ok(Effect::Multi))
         .flags(TRANSACTION.with(FAST).with(Flags::IMMEDIATE))
         .docs(Group::Transactions, "1.2.0", "", "Starts a transaction"),
-    Spec::session("exec", 1, exec)
+    Spec::session("exec", 1, |_| Ok(Effect::Exec))
         .role(Role::Exec)
         .flags(
             ALWAYS
@@ -28,7 +28,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "",
             "Executes the queued commands atomically",
         ),
-    Spec::session("discard", 1, discard)
+    Spec::session("discard", 1, |_| Ok(Effect::Discard))
         .flags(TRANSACTION.with(FAST).with(Flags::IMMEDIATE))
         .docs(
             Group::Transactions,
@@ -48,31 +48,15 @@ pub(crate) const ROWS: &[Spec] = &[
             "key [key ...]",
             "Aborts the next EXEC if one of these keys changes",
         ),
-    Spec::session("unwatch", 1, unwatch)
+    Spec::session("unwatch", 1, |_| Ok(Effect::Unwatch))
         .flags(TRANSACTION.with(FAST))
         .docs(Group::Transactions, "2.2.0", "", "Stops watching all keys"),
 ];
 
 type Answer = Result<Effect, Reply>;
 
-fn multi(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Multi)
-}
-
-fn exec(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Exec)
-}
-
-fn discard(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Discard)
-}
-
 fn watch(args: &[&[u8]]) -> Answer {
     Ok(Effect::Watch {
         keys: args[1..].iter().map(|key| owned(key)).collect(),
     })
-}
-
-fn unwatch(_: &[&[u8]]) -> Answer {
-    Ok(Effect::Unwatch)
 }

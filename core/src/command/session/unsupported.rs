@@ -41,7 +41,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]",
             "Refused: Raft elects the leader",
         ),
-    Spec::session("psync", -3, refuse_psync)
+    Spec::session("psync", -3, |_| Err(no_replication("PSYNC")))
         .flags(
             Flags::ADMIN
                 .with(NOSCRIPT)
@@ -103,10 +103,6 @@ fn refuse_failover(_: &[&[u8]]) -> Answer {
         single: "ERR FAILOVER not allowed: nodes elect their leader by Raft. Use \
                  RAFT.TRANSFER_LEADER command instead.",
     })
-}
-
-fn refuse_psync(_: &[&[u8]]) -> Answer {
-    Err(no_replication("PSYNC"))
 }
 
 pub(crate) fn no_replication(command: &str) -> Reply {

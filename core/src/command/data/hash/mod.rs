@@ -33,7 +33,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Sets fields and counts the new ones",
         )
         .complexity("O(log N) per field"),
-    Spec::write("hmset", -4, hmset)
+    Spec::write("hmset", -4, |call, txn| hset(call, txn).map(|_| Reply::Ok))
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST).with(ONE_EDIT))
@@ -181,10 +181,6 @@ fn hset(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         }
         Ok(Reply::Int(added))
     })
-}
-
-fn hmset(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    hset(call, txn).map(|_| Reply::Ok)
 }
 
 fn hsetnx(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {

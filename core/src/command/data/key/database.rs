@@ -4,7 +4,7 @@ use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::table::flag_sets::{COSTLY, FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Call, Failure, Flags, Group, Role, Spec};
-use crate::keyspace::{Db, Kind, Txn, View};
+use crate::keyspace::{Db, Kind, Txn};
 use crate::level::{DATA_TYPES_LEVEL, FIRST_LEVEL};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
@@ -65,7 +65,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "Deletes all keys in constant time",
         ),
     // Costly because it looks up every key that has an unflushed change.
-    Spec::read("dbsize", 1, dbsize)
+    Spec::read("dbsize", 1, |_, view| Ok(Reply::Int(view.len()? as i64)))
         .flags(FAST.with(COSTLY))
         .docs(Group::Generic, "1.0.0", "", "Returns the number of keys"),
 ];
@@ -219,8 +219,4 @@ fn flushall(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     check_flush(call.args)?;
     txn.flush_all()?;
     Ok(Reply::Ok)
-}
-
-fn dbsize(_: &Call<'_>, view: &View<'_>) -> Answer {
-    Ok(Reply::Int(view.len()? as i64))
 }

@@ -45,7 +45,7 @@ const fn restore_row(name: &'static str, since: &'static str, summary: &'static 
     Spec::write(name, -4, restore)
         .keys(1, 1, 1)
         .flags(GROWS.with(Flags::DANGEROUS))
-        .check(check_restore)
+        .check(|args| Options::parse(args).map(drop))
         .complexity("O(N + M log M) with N bytes of value and M elements")
         .docs(Group::Generic, since, syntax, summary)
 }
@@ -93,10 +93,6 @@ impl Options {
         }
         Ok(options)
     }
-}
-
-fn check_restore(args: &[&[u8]]) -> Result<(), Reply> {
-    Options::parse(args).map(|_| ())
 }
 
 fn restore(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {

@@ -79,7 +79,7 @@ pub(crate) const ROWS: &[Spec] = &[
         ),
     streamed_read!("scan", -2, scan)
         .flags(COSTLY)
-        .check(check_scan)
+        .check(|args| parse_scan(args).map(drop))
         .complexity("O(N) with a count of N")
         .docs(
             Group::Generic,
@@ -162,10 +162,6 @@ fn parse_scan<'a>(args: &[&'a [u8]]) -> Result<(u64, ScanOptions<'a>), Reply> {
         scan::cursor(args[1])?,
         ScanOptions::parse(&args[2..], &["TYPE"])?,
     ))
-}
-
-fn check_scan(args: &[&[u8]]) -> Result<(), Reply> {
-    parse_scan(args).map(|_| ())
 }
 
 fn scan(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {

@@ -9,7 +9,7 @@ use crate::keyspace::{Expire, Txn};
 use crate::resp::Reply;
 
 pub(crate) const ROWS: &[Spec] = &[
-    Spec::write("incr", 2, incr)
+    Spec::write("incr", 2, |call, txn| add(txn, call.args[1], 1))
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .docs(
@@ -18,7 +18,7 @@ pub(crate) const ROWS: &[Spec] = &[
             "key",
             "Increments an integer by one",
         ),
-    Spec::write("decr", 2, decr)
+    Spec::write("decr", 2, |call, txn| add(txn, call.args[1], -1))
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
         .docs(
@@ -30,7 +30,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("incrby", 3, incrby)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
-        .check(check_incrby)
+        .check(|args| integer(args[2]).map(drop))
         .docs(
             Group::String,
             "1.0.0",
@@ -40,7 +40,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("decrby", 3, decrby)
         .keys(1, 1, 1)
         .flags(GROWS.with(FAST))
-        .check(check_decrby)
+        .check(|args| decrement(args[2]).map(drop))
         .docs(
             Group::String,
             "1.0.0",
@@ -60,18 +60,6 @@ pub(crate) const ROWS: &[Spec] = &[
 
 type Answer = Result<Reply, Failure>;
 
-fn incr(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    add(txn, call.args[1], 1)
-}
-
-fn decr(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
-    add(txn, call.args[1], -1)
-}
-
-fn check_incrby(args: &[&[u8]]) -> Result<(), Reply> {
-    integer(args[2]).map(|_| ())
-}
-
 fn incrby(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     add(txn, call.args[1], integer(call.args[2])?)
 }
@@ -80,10 +68,6 @@ fn decrement(arg: &[u8]) -> Result<i64, Reply> {
     integer(arg)?
         .checked_neg()
         .ok_or_else(|| Reply::error("ERR decrement would overflow"))
-}
-
-fn check_decrby(args: &[&[u8]]) -> Result<(), Reply> {
-    decrement(args[2]).map(|_| ())
 }
 
 fn decrby(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {

@@ -10,7 +10,7 @@ use crate::resp::Reply;
 pub(crate) const ROWS: &[Spec] = &[Spec::read("lcs", -3, lcs)
     .keys(1, 2, 1)
     .flags(COSTLY)
-    .check(check)
+    .check(|args| options(&args[3..]).map(drop))
     .complexity("O(N*M) with strings of N and M bytes")
     .docs(
         Group::String,
@@ -55,10 +55,6 @@ fn options(args: &[&[u8]]) -> Result<Options, Reply> {
         return error("ERR If you want both the length and indexes, please just use IDX.");
     }
     Ok(options)
-}
-
-fn check(args: &[&[u8]]) -> Result<(), Reply> {
-    options(&args[3..]).map(|_| ())
 }
 
 fn lcs(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {

@@ -58,7 +58,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::OVERWRITE)
         .keys(1, 1, 1)
         .flags(GROWS)
-        .check(check_setex)
+        .check(|args| deadline(args[2], Unit::Ex, "setex").map(drop))
         .docs(
             Group::String,
             "2.0.0",
@@ -69,7 +69,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::OVERWRITE)
         .keys(1, 1, 1)
         .flags(GROWS)
-        .check(check_psetex)
+        .check(|args| deadline(args[2], Unit::Px, "psetex").map(drop))
         .docs(
             Group::String,
             "2.6.0",
@@ -88,7 +88,7 @@ pub(crate) const ROWS: &[Spec] = &[
     Spec::write("getex", -2, getex)
         .keys(1, 1, 1)
         .flags(FAST)
-        .check(check_getex)
+        .check(|args| GetexOption::parse(args).map(drop))
         .docs(
             Group::String,
             "6.2.0",
@@ -241,16 +241,8 @@ fn setnx(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     Ok(Reply::Int(1))
 }
 
-fn check_setex(args: &[&[u8]]) -> Result<(), Reply> {
-    deadline(args[2], Unit::Ex, "setex").map(|_| ())
-}
-
 fn setex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     set_for(call, txn, Unit::Ex, "setex")
-}
-
-fn check_psetex(args: &[&[u8]]) -> Result<(), Reply> {
-    deadline(args[2], Unit::Px, "psetex").map(|_| ())
 }
 
 fn psetex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
@@ -305,10 +297,6 @@ impl<'a> GetexOption<'a> {
             None => GetexOption::None,
         })
     }
-}
-
-fn check_getex(args: &[&[u8]]) -> Result<(), Reply> {
-    GetexOption::parse(args).map(|_| ())
 }
 
 fn getex(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {

@@ -56,7 +56,7 @@ pub(crate) const ROWS: &[Spec] = &[
         .access(KeyFlags::UPDATE)
         .keys(1, 1, 1)
         .flags(GROWS)
-        .check(check_setrange)
+        .check(|args| offset(args[2]).map(drop))
         .complexity("O(N) with N bytes written")
         .docs(
             Group::String,
@@ -132,10 +132,6 @@ pub(in crate::command) fn clamped_range(start: i64, end: i64, length: usize) -> 
 
 fn offset(arg: &[u8]) -> Result<u64, Reply> {
     u64::try_from(integer(arg)?).or_else(|_| error("ERR offset is out of range"))
-}
-
-fn check_setrange(args: &[&[u8]]) -> Result<(), Reply> {
-    offset(args[2]).map(|_| ())
 }
 
 fn setrange(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
