@@ -57,6 +57,9 @@ pub enum Failure {
     Engine(storage::Error),
 }
 
+/// What the function of a read or a write returns.
+type Answer = Result<Reply, Failure>;
+
 impl From<Reply> for Failure {
     fn from(reply: Reply) -> Self {
         Failure::Answer(reply)

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::Answer;
 use crate::command::args::{
     error, integer, is_plain, is_word, owned, printable, syntax_error, wrong_subcommand,
 };
@@ -17,16 +18,14 @@ use crate::command::table::flag_sets::{ADMIN, ALWAYS, NOSCRIPT};
 use crate::command::{Action, Flags, Group, Spec};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[Spec::session("client", -2, container::missing_subcommand)
+pub(crate) const ROWS: &[Spec] = &[container::row("client", CLIENT)
     .flags(Flags::CLIENT_CONTROL.with(Flags::NODE_LOCAL))
     .docs(
         Group::Connection,
         "2.4.0",
         "",
         "Commands about this connection and the others",
-    )
-    .complexity("Depends on the subcommand")
-    .subcommands(CLIENT)];
+    )];
 
 const CLIENT: &[Spec] = &[
     Spec::session("client|id", 2, |_| Ok(Effect::Client(Client::Id)))
@@ -179,8 +178,6 @@ const CLIENT: &[Spec] = &[
         ),
     container::help("client|help", Group::Connection, "5.0.0"),
 ];
-
-type Answer = Result<Effect, Reply>;
 
 pub(crate) fn client_name(arg: &[u8]) -> Result<Bytes, Reply> {
     if !is_plain(arg) {

@@ -1,5 +1,6 @@
 //! CLUSTER and its subcommands, for Redis Cluster clients.
 
+use super::Answer;
 use crate::command::args::{error, integer, is_word, printable, syntax_error};
 use crate::command::reply::range_reply::{Heading, RangeReply, Written, streamed_read};
 use crate::command::session::effect::{Cluster, Effect, Successor, ok};
@@ -11,11 +12,9 @@ use crate::keyspace;
 use crate::keyspace::View;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[Spec::session("cluster", -2, container::missing_subcommand)
+pub(crate) const ROWS: &[Spec] = &[container::row("cluster", CLUSTER)
     .flags(Flags::CLUSTER_ONLY.with(Flags::NODE_LOCAL))
-    .docs(Group::Cluster, "3.0.0", "", "Commands about the cluster")
-    .complexity("Depends on the subcommand")
-    .subcommands(CLUSTER)];
+    .docs(Group::Cluster, "3.0.0", "", "Commands about the cluster")];
 
 const CLUSTER: &[Spec] = &[
     Spec::session("cluster|slots", 2, |_| Ok(Effect::Cluster(Cluster::Slots)))
@@ -130,8 +129,6 @@ const CLUSTER: &[Spec] = &[
     shard::refused("cluster|set-config-epoch", "3.0.0"),
     container::help("cluster|help", Group::Cluster, "5.0.0"),
 ];
-
-type Answer = Result<Effect, Reply>;
 
 fn cluster_shards(_: &[&[u8]]) -> Answer {
     Ok(Effect::Cluster(Cluster::Shards))

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::Answer;
 use crate::command::args::{count, error, integer, is_word, owned, printable, syntax_error};
 use crate::command::data::key::database;
 use crate::command::session::client::client_name;
@@ -119,8 +120,6 @@ pub(crate) const ROWS: &[Spec] = &[
             "Marks the connection as a cluster client",
         ),
 ];
-
-type Answer = Result<Effect, Reply>;
 
 fn ping(args: &[&[u8]]) -> Answer {
     match args {

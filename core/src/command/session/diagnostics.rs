@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::Answer;
 use crate::command::args::{error, integer, is_word, printable, syntax_error};
 use crate::command::session::effect::{Effect, Latency, SlowLog, ok};
 use crate::command::table::container;
@@ -15,19 +16,12 @@ use crate::resp::Reply;
 const DEBUG_READ: Flags = ADMIN.with(Flags::LOCAL).with(COSTLY).with(Flags::DEBUG);
 
 pub(crate) const ROWS: &[Spec] = &[
-    Spec::session("memory", -2, container::missing_subcommand)
-        .subcommands(MEMORY)
-        .complexity("Depends on the subcommand")
-        .docs(Group::Server, "4.0.0", "", "Memory diagnostics"),
-    Spec::session("slowlog", -2, container::missing_subcommand)
+    container::row("memory", MEMORY).docs(Group::Server, "4.0.0", "", "Memory diagnostics"),
+    container::row("slowlog", SLOWLOG)
         .flags(ADMIN.with(Flags::NODE_LOCAL))
-        .subcommands(SLOWLOG)
-        .complexity("Depends on the subcommand")
         .docs(Group::Server, "2.2.12", "", "Slow log commands"),
-    Spec::session("latency", -2, container::missing_subcommand)
+    container::row("latency", LATENCY)
         .flags(ADMIN.with(Flags::NODE_LOCAL))
-        .subcommands(LATENCY)
-        .complexity("Depends on the subcommand")
         .docs(Group::Server, "2.8.13", "", "Latency diagnostics"),
     Spec::session("monitor", 1, |_| Ok(Effect::Monitor))
         .flags(ADMIN.with(Flags::NODE_LOCAL))
@@ -37,11 +31,9 @@ pub(crate) const ROWS: &[Spec] = &[
             "",
             "Streams every command that this node receives",
         ),
-    Spec::session("debug", -2, container::missing_subcommand)
+    container::row("debug", DEBUG)
         .flags(ADMIN.with(Flags::DEBUG).with(Flags::NODE_LOCAL))
-        .docs(Group::Server, "1.0.0", "", "Commands for tests")
-        .complexity("Depends on the subcommand")
-        .subcommands(DEBUG),
+        .docs(Group::Server, "1.0.0", "", "Commands for tests"),
 ];
 
 const MEMORY: &[Spec] = &[
@@ -172,8 +164,6 @@ const DEBUG: &[Spec] = &[
         ),
     container::help("debug|help", Group::Server, "1.0.0").flags(Flags::DEBUG),
 ];
-
-type Answer = Result<Effect, Reply>;
 
 /// The overhead of a record: its header, the key's slot and a possible expiry index entry.
 const RECORD_BYTES: usize = 32;

@@ -1,5 +1,6 @@
 //! Commands that change or compare the members: JOIN, LEAVE and the RedisRaft-style `RAFT.*`.
 
+use super::Answer;
 use crate::command::args::{error, is_plain, is_word, syntax_error};
 use crate::command::session::effect::{Effect, Successor};
 use crate::command::table::flag_sets::{ADMIN, NOSCRIPT};
@@ -55,8 +56,6 @@ pub(crate) const ROWS: &[Spec] = &[
             "Transfers leadership to a member, by name or id, or to the best candidate",
         ),
 ];
-
-type Answer = Result<Effect, Reply>;
 
 fn join(args: &[&[u8]]) -> Answer {
     let voter = match args[3..] {

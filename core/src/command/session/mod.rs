@@ -15,3 +15,6 @@ pub mod shard;
 pub mod sync;
 pub(super) mod transaction;
 pub(super) mod unsupported;
+
+/// What the function of a session command returns.
+pub(super) type Answer = Result<effect::Effect, crate::resp::Reply>;

@@ -7,10 +7,8 @@ use crate::command::table::flag_sets::NOSCRIPT;
 use crate::command::{Flags, Group, Spec};
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[Spec::session("module", -2, container::missing_subcommand)
-    .docs(Group::Server, "4.0.0", "", "Commands about modules")
-    .complexity("Depends on the subcommand")
-    .subcommands(MODULE)];
+pub(crate) const ROWS: &[Spec] =
+    &[container::row("module", MODULE).docs(Group::Server, "4.0.0", "", "Commands about modules")];
 
 const MODULE: &[Spec] = &[
     Spec::session("module|list", 2, |_| ok(Reply::Array(Vec::new())))

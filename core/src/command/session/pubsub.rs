@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::Answer;
 use crate::command::args::{error, wrong_subcommand};
 use crate::command::session::effect::{Effect, Topics};
 use crate::command::table::behaviour::Channels;
@@ -102,15 +103,12 @@ pub(crate) const ROWS: &[Spec] = &[
             "shardchannel message",
             "Publishes to a shard channel and returns the number of local receivers",
         ),
-    Spec::session("pubsub", -2, container::missing_subcommand)
-        .subcommands(PUBSUB)
-        .complexity("Depends on the subcommand")
-        .docs(
-            Group::PubSub,
-            "2.8.0",
-            "",
-            "Commands that inspect subscriptions",
-        ),
+    container::row("pubsub", PUBSUB).docs(
+        Group::PubSub,
+        "2.8.0",
+        "",
+        "Commands that inspect subscriptions",
+    ),
 ];
 
 const PUBSUB: &[Spec] = &[
@@ -160,8 +158,6 @@ const PUBSUB: &[Spec] = &[
         ),
     container::help("pubsub|help", Group::PubSub, "6.2.0"),
 ];
-
-type Answer = Result<Effect, Reply>;
 
 /// Longest name of a channel, in bytes.
 const CHANNEL_BYTES_MAX: usize = 64 << 10;

@@ -11,11 +11,9 @@ use crate::resp::Reply;
 
 const SINCE: &str = "2.8.4";
 
-pub(crate) const ROWS: &[Spec] = &[Spec::session("sentinel", -2, container::missing_subcommand)
+pub(crate) const ROWS: &[Spec] = &[container::row("sentinel", SUBCOMMANDS)
     .flags(Flags::SENTINEL)
     .flags(Flags::NODE_LOCAL)
-    .subcommands(SUBCOMMANDS)
-    .complexity("Depends on the subcommand")
     .docs(
         Group::Cluster,
         SINCE,

@@ -1,5 +1,6 @@
 //! Server administration: INFO, CONFIG, BACKUP and SHUTDOWN.
 
+use super::Answer;
 use crate::command::args::{error, integer, is_word, owned, printable, syntax_error};
 use crate::command::replicated::acl::Categories;
 use crate::command::session::effect::{Backup, Config, Effect, Shutdown, ok};
@@ -19,11 +20,9 @@ pub(crate) const ROWS: &[Spec] = &[
             "[section [section ...]]",
             "Returns the state of the server as text",
         ),
-    Spec::session("config", -2, container::missing_subcommand)
+    container::row("config", CONFIG)
         .flags(Flags::NODE_LOCAL)
-        .docs(Group::Server, "2.0.0", "", "Commands about settings")
-        .complexity("Depends on the subcommand")
-        .subcommands(CONFIG),
+        .docs(Group::Server, "2.0.0", "", "Commands about settings"),
     Spec::session("time", 1, |_| Ok(Effect::Time))
         .flags(ALWAYS.with(FAST))
         .docs(
@@ -82,10 +81,8 @@ pub(crate) const ROWS: &[Spec] = &[
             "[NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
             "Stops this node",
         ),
-    Spec::session("backup", -2, container::missing_subcommand)
+    container::row("backup", BACKUP)
         .flags(ADMIN.with(Flags::NO_MULTI))
-        .subcommands(BACKUP)
-        .complexity("Depends on the subcommand")
         .docs(
             Group::Server,
             "kvd 0.1.0",
@@ -160,8 +157,6 @@ const BACKUP: &[Spec] = &[
         ),
     container::help("backup|help", Group::Server, "kvd 0.1.0"),
 ];
-
-type Answer = Result<Effect, Reply>;
 
 fn info(args: &[&[u8]]) -> Answer {
     Ok(Effect::Info {

@@ -3,7 +3,7 @@
 use crate::command::args::{count, error, is_word, printable, syntax_error, take};
 use crate::command::session::membership::member_address;
 use crate::command::table::behaviour::ActionFn;
-use crate::command::table::container::{help, missing_subcommand};
+use crate::command::table::container::{self, help};
 use crate::command::table::flag_sets::{ALWAYS, NOSCRIPT};
 use crate::command::{Action, Effect, Flags, Group, Spec};
 use crate::keyspace::SlotRange;
@@ -18,15 +18,12 @@ const NAME_BYTES_MAX: usize = 64;
 /// The longest reservation, so that a mistaken one does not block moves for long.
 const RESERVATION_MS_MAX: u64 = 60_000;
 
-pub(crate) const ROWS: &[Spec] = &[Spec::session("shard", -2, missing_subcommand)
-    .docs(
-        Group::Cluster,
-        SINCE,
-        "",
-        "The commands that kvd shard sends",
-    )
-    .complexity("Depends on the subcommand")
-    .subcommands(SUBCOMMANDS)];
+pub(crate) const ROWS: &[Spec] = &[container::row("shard", SUBCOMMANDS).docs(
+    Group::Cluster,
+    SINCE,
+    "",
+    "The commands that kvd shard sends",
+)];
 
 const SUBCOMMANDS: &[Spec] = &[
     row(

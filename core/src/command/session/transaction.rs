@@ -1,11 +1,11 @@
 //! MULTI, EXEC and WATCH. The connection holds the transaction.
 
+use super::Answer;
 use crate::command::args::owned;
 use crate::command::session::effect::Effect;
 use crate::command::table::flag_sets::{ALWAYS, FAST, NOSCRIPT};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Flags, Group, Role, Spec};
-use crate::resp::Reply;
 
 const TRANSACTION: Flags = ALWAYS.with(NOSCRIPT).with(Flags::ALLOW_BUSY);
 
@@ -52,8 +52,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(TRANSACTION.with(FAST))
         .docs(Group::Transactions, "2.2.0", "", "Stops watching all keys"),
 ];
-
-type Answer = Result<Effect, Reply>;
 
 fn watch(args: &[&[u8]]) -> Answer {
     Ok(Effect::Watch {

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use super::Answer;
 use crate::command::args::error;
 use crate::command::replicated::acl::Categories;
 use crate::command::session::effect::Effect;
@@ -87,8 +88,6 @@ pub(crate) const ROWS: &[Spec] = &[
             "Refused: all members hold all keys",
         ),
 ];
-
-type Answer = Result<Effect, Reply>;
 
 fn refuse_replicaof(_: &[&[u8]]) -> Answer {
     Ok(Effect::Refuse {

@@ -1,11 +1,18 @@
 //! The parts shared by container commands, such as CLIENT, which group subcommands.
 
-use crate::command::args::{error, printable, syntax_error};
+use crate::command::args::{syntax_error, wrong_arity_of};
 use crate::command::session::effect::{Effect, ok};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::ALWAYS;
 use crate::command::{Group, Spec, table};
 use crate::resp::Reply;
+
+/// The row of a container that does nothing without a subcommand.
+pub(crate) const fn row(name: &'static str, subcommands: &'static [Spec]) -> Spec {
+    Spec::session(name, -2, missing_subcommand)
+        .complexity("Depends on the subcommand")
+        .subcommands(subcommands)
+}
 
 /// The row of a container's HELP subcommand.
 pub(crate) const fn help(name: &'static str, group: Group, since: &'static str) -> Spec {
@@ -22,10 +29,7 @@ pub(crate) const fn family_help(name: &'static str, family: Family, since: &'sta
 
 /// The function of a container that needs a subcommand. The arity check normally fails first.
 pub(crate) fn missing_subcommand(args: &[&[u8]]) -> Result<Effect, Reply> {
-    error(format!(
-        "ERR wrong number of arguments for '{}' command",
-        printable(args[0]).to_ascii_lowercase()
-    ))
+    Err(wrong_arity_of(args))
 }
 
 /// Builds a container command's HELP text from its rows.

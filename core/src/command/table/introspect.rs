@@ -2,7 +2,8 @@
 
 use crate::command::args::{error, is_word, syntax_error};
 use crate::command::replicated::acl::Categories;
-use crate::command::session::effect::{Effect, ok};
+use crate::command::session::Answer;
+use crate::command::session::effect::ok;
 use crate::command::table::columns::MovableKeys;
 use crate::command::table::flag_sets::ALWAYS;
 use crate::command::table::{TABLE, all, container, find, find_subcommand, syntax};
@@ -70,8 +71,6 @@ const COMMAND: &[Spec] = &[
         ),
     container::help("command|help", Group::Connection, "5.0.0"),
 ];
-
-type Answer = Result<Effect, Reply>;
 
 fn bulk(text: &str) -> Reply {
     Reply::bulk_from(text)
@@ -329,6 +328,7 @@ fn keys_of<'a>(request: &'a [&'a [u8]]) -> Result<(&'static Spec, Vec<&'a [u8]>)
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::Effect;
 
     /// Not a script, which every new command would have to update.
     #[test]

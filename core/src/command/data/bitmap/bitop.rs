@@ -2,12 +2,11 @@
 
 use std::ops::ControlFlow;
 
-use super::Answer;
 use crate::command::args::{error, printable, syntax_error};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::GROWS;
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::{Expire, Txn, View};
 use crate::level::{FIRST_LEVEL, REDIS_8_LEVEL};
 use crate::resp::Reply;

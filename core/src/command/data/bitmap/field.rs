@@ -1,12 +1,11 @@
 //! Integers at any bit offset: BITFIELD, and SETBIT and GETBIT as its one-bit cases.
 
-use super::Answer;
 use super::words::{Bits, Words};
 use crate::command::args::{STRING_BYTES_MAX, error, integer, is_word, syntax_error};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 use crate::resp::number::parse_int;

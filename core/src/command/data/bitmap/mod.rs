@@ -6,8 +6,3 @@ pub(crate) mod range;
 #[cfg(test)]
 mod tests;
 mod words;
-
-use crate::command::Failure;
-use crate::resp::Reply;
-
-type Answer = Result<Reply, Failure>;

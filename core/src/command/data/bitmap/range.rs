@@ -4,12 +4,11 @@ use std::cell::Cell;
 use std::ops::ControlFlow::{Break, Continue};
 use std::ops::{ControlFlow, Range};
 
-use super::Answer;
 use crate::command::args::{integer, is_word, syntax_error};
 use crate::command::data::string::range::{clamped_range, is_reversed};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::COSTLY;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::View;
 use crate::level::Redis;
 use crate::resp::Reply;

@@ -15,7 +15,7 @@ use crate::command::reply::range_reply::{Heading, RangeReply, Written, range_rea
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, FAST, GROWS, ONE_EDIT};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::types::hash::{Field, FieldMeta, Hash};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
@@ -143,8 +143,6 @@ pub(crate) const ROWS: &[Spec] = &[
         )
         .complexity("O(log N + count) per call"),
 ];
-
-type Answer = Result<Reply, Failure>;
 
 /// Runs `change` on the hash at the call's key. Saves it and emits `events` if it was modified.
 fn edit(

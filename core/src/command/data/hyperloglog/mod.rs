@@ -17,7 +17,7 @@ use crate::command::session::effect::{Effect, ok};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Flags, Spec};
+use crate::command::{Answer, Call, Failure, Flags, Spec};
 use crate::keyspace::{Expire, Txn, View};
 use crate::resp::Reply;
 use crate::result_limit::ResultSize;
@@ -76,8 +76,6 @@ pub(crate) const ROWS: &[Spec] = &[
             "Checks that both encodings agree and estimate a known count",
         ),
 ];
-
-type Answer = Result<Reply, Failure>;
 
 fn load(view: &View<'_>, key: &[u8]) -> Result<Option<Sketch>, Failure> {
     // One more byte is enough to refuse a longer string.

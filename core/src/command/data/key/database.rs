@@ -3,7 +3,7 @@
 use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::table::flag_sets::{COSTLY, FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Flags, Group, Role, Spec};
+use crate::command::{Answer, Call, Flags, Group, Role, Spec};
 use crate::keyspace::{Db, Kind, Txn};
 use crate::level::{DATA_TYPES_LEVEL, FIRST_LEVEL};
 use crate::resp::Reply;
@@ -72,8 +72,6 @@ pub(crate) const ROWS: &[Spec] = &[
 
 /// SELECT inside a command batch. It lasts until the end of the batch.
 pub(crate) static LOGGED_SELECT: Spec = Spec::write("select", 2, select).level(DATA_TYPES_LEVEL);
-
-type Answer = Result<Reply, Failure>;
 
 const SAME_OBJECT: &str = "ERR source and destination objects are the same";
 

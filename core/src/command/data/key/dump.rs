@@ -4,7 +4,7 @@ use crate::command::args::{error, integer, is_word, syntax_error};
 use crate::command::reply::range_reply::{RangeReply, Written, streamed_read};
 use crate::command::table::flag_sets::{COSTLY, GROWS};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Flags, Group, Spec};
+use crate::command::{Answer, Call, Failure, Flags, Group, Spec};
 use crate::keyspace::collection::Edit;
 use crate::keyspace::{Expire, Txn, View};
 use crate::level::DATA_TYPES_LEVEL;
@@ -49,8 +49,6 @@ const fn restore_row(name: &'static str, since: &'static str, summary: &'static 
         .complexity("O(N + M log M) with N bytes of value and M elements")
         .docs(Group::Generic, since, syntax, summary)
 }
-
-type Answer = Result<Reply, Failure>;
 
 fn dump(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {
     reply.serialized(|writer| Ok(rdb::dump_to(view, call.args[1], call.room, writer)?))

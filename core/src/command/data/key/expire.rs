@@ -4,7 +4,7 @@ use crate::command::args::expiry_condition::ExpiryCondition;
 use crate::command::args::{Unit, command_name, integer, invalid_expire};
 use crate::command::table::flag_sets::FAST;
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Group, Spec};
+use crate::command::{Answer, Call, Failure, Group, Spec};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
@@ -97,8 +97,6 @@ pub(crate) const ROWS: &[Spec] = &[
         .flags(FAST)
         .docs(Group::Generic, "2.2.0", "key", "Removes a key's expiry"),
 ];
-
-type Answer = Result<Reply, Failure>;
 
 /// The time that EXPIRE or a variant was given, in milliseconds, and its condition.
 fn parse(args: &[&[u8]], unit: Unit) -> Result<(i64, ExpiryCondition), Reply> {

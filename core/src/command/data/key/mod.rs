@@ -10,7 +10,7 @@ use crate::command::args::{is_word, scan};
 use crate::command::reply::range_reply::{Heading, RangeReply, Written, streamed_read};
 use crate::command::table::flag_sets::{COSTLY, FAST};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Flags, Group, Spec};
+use crate::command::{Answer, Call, Failure, Flags, Group, Spec};
 use crate::keyspace::{Txn, View};
 use crate::resp::{Reply, glob};
 
@@ -108,8 +108,6 @@ pub(crate) const ROWS: &[Spec] = &[
             "Renames a key unless the destination exists",
         ),
 ];
-
-type Answer = Result<Reply, Failure>;
 
 /// DEL and UNLINK are the same, because deleting is cheap for values of any size.
 fn del(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {

@@ -4,15 +4,17 @@ use std::ops::Range;
 
 use crate::command::table::container;
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Group, Spec};
+use crate::command::{Answer, Call, Failure, Group, Spec};
 use crate::keyspace::{Kind, RecordMeta, View};
 use crate::level::Redis;
 use crate::resp::{Reply, number};
 
-pub(crate) const ROWS: &[Spec] = &[Spec::session("object", -2, container::missing_subcommand)
-    .docs(Group::Generic, "2.2.3", "", "Commands that inspect values")
-    .complexity("Depends on the subcommand")
-    .subcommands(OBJECT)];
+pub(crate) const ROWS: &[Spec] = &[container::row("object", OBJECT).docs(
+    Group::Generic,
+    "2.2.3",
+    "",
+    "Commands that inspect values",
+)];
 
 const OBJECT: &[Spec] = &[
     Spec::read("object|encoding", 3, encoding)
@@ -53,8 +55,6 @@ const OBJECT: &[Spec] = &[
         ),
     container::help("object|help", Group::Generic, "6.2.0"),
 ];
-
-type Answer = Result<Reply, Failure>;
 
 /// The longest string that Redis encodes as `embstr`.
 const EMBEDDED_BYTES_MAX: usize = 44;

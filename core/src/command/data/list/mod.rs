@@ -15,7 +15,7 @@ use crate::command::reply::range_reply::{RangeReply, range_read};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS, ONE_EDIT};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree};
 use crate::keyspace::{Kind, Txn, View};
 use crate::resp::Reply;
@@ -122,8 +122,6 @@ const REBUILD_RATIO: u64 = 64;
 
 /// The most bytes of elements that such a trim copies.
 const REBUILD_BYTES_MAX: usize = 16 << 20;
-
-type Answer = Result<Reply, Failure>;
 
 /// The head or the tail of a list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -20,7 +20,7 @@ use crate::command::reply::range_reply::{
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, FAST, GROWS, ONE_EDIT};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Spec};
+use crate::command::{Answer, Call, Failure, Spec};
 use crate::keyspace::collection::{Collection, Tree};
 use crate::keyspace::{Kind, Txn, View};
 use crate::resp::{Reply, number};
@@ -103,8 +103,6 @@ pub(crate) const ROWS: &[Spec] = &[
 
 /// Redis lists up to this many integers in numeric order, and applications rely on that.
 const ORDERED_INTEGERS_MAX: u64 = 512;
-
-type Answer = Result<Reply, Failure>;
 
 fn sadd(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     add(txn, call.args[1], &call.args[2..]).map(Reply::Int)

@@ -12,15 +12,12 @@ use crate::keyspace::types::stream::{Consumer, Group, NAME_BYTES_MAX, Stream};
 use crate::resp::Reply;
 use crate::result_limit::{ResultSize, limits_removal};
 
-pub(crate) const ROWS: &[Spec] = &[Spec::session("xgroup", -2, container::missing_subcommand)
-    .about(
-        Family::Stream,
-        "5.0.0",
-        "",
-        "Commands that manage consumer groups",
-    )
-    .complexity("Depends on the subcommand")
-    .subcommands(XGROUP)];
+pub(crate) const ROWS: &[Spec] = &[container::row("xgroup", XGROUP).about(
+    Family::Stream,
+    "5.0.0",
+    "",
+    "Commands that manage consumer groups",
+)];
 
 const XGROUP: &[Spec] = &[
     Spec::write("xgroup|create", -5, create)

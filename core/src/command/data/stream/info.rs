@@ -12,10 +12,12 @@ use crate::keyspace::types::stream::{Group, Stream};
 use crate::level::Redis;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[Spec::session("xinfo", -2, container::missing_subcommand)
-    .about(Family::Stream, "5.0.0", "", "Commands that inspect streams")
-    .complexity("Depends on the subcommand")
-    .subcommands(XINFO)];
+pub(crate) const ROWS: &[Spec] = &[container::row("xinfo", XINFO).about(
+    Family::Stream,
+    "5.0.0",
+    "",
+    "Commands that inspect streams",
+)];
 
 const XINFO: &[Spec] = &[
     Spec::read("xinfo|consumers", 4, consumers)

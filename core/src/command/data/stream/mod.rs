@@ -19,15 +19,13 @@ pub(crate) use self::read::{
     awaited_id, block_request, claim_request, deliverable, is_unseen, resolve_ids,
     time_to_next_claim,
 };
-use crate::command::Failure;
 use crate::command::args::{integer, printable, syntax_error};
 use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::{Answer, Failure};
 use crate::keyspace;
 use crate::keyspace::View;
 use crate::keyspace::types::stream::{Group, Id, Stream, StreamEntry};
 use crate::resp::Reply;
-
-type Answer = Result<Reply, Failure>;
 
 impl From<Id> for Reply {
     fn from(id: Id) -> Self {

@@ -4,7 +4,7 @@ use super::long_double::LongDouble;
 use super::read_string;
 use crate::command::args::{error, integer};
 use crate::command::table::flag_sets::{FAST, GROWS};
-use crate::command::{Call, Failure, Group, Spec};
+use crate::command::{Answer, Call, Group, Spec};
 use crate::keyspace::{Expire, Txn};
 use crate::resp::Reply;
 
@@ -57,8 +57,6 @@ pub(crate) const ROWS: &[Spec] = &[
             "Increments a floating-point value by a number",
         ),
 ];
-
-type Answer = Result<Reply, Failure>;
 
 fn incrby(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     add(txn, call.args[1], integer(call.args[2])?)

@@ -18,7 +18,7 @@ use crate::command::reply::range_reply::{RangeReply, Written, streamed_read};
 use crate::command::table::columns::{Family, MovableKeys};
 use crate::command::table::flag_sets::{FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Flags, Group, Role, Spec};
+use crate::command::{Answer, Call, Failure, Flags, Group, Role, Spec};
 use crate::keyspace;
 use crate::keyspace::{Expire, Txn, View};
 use crate::resp::Reply;
@@ -154,8 +154,6 @@ pub(crate) const ROWS: &[Spec] = &[
             "Sets the values of several keys at once, with an optional condition and expiry",
         ),
 ];
-
-type Answer = Result<Reply, Failure>;
 
 /// The value of a key as a reply.
 fn bulk_of(view: &View<'_>, key: &[u8]) -> Answer {

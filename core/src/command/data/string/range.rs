@@ -6,7 +6,7 @@ use crate::command::args::{error, integer};
 use crate::command::reply::range_reply::{RangeReply, Written, streamed_read};
 use crate::command::table::flag_sets::{FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
-use crate::command::{Call, Failure, Group, Spec, args};
+use crate::command::{Answer, Call, Group, Spec, args};
 use crate::keyspace::{Txn, View};
 use crate::resp::Reply;
 
@@ -65,8 +65,6 @@ pub(crate) const ROWS: &[Spec] = &[
             "Overwrites part of a key's value, padding it with zeros if needed",
         ),
 ];
-
-type Answer = Result<Reply, Failure>;
 
 fn strlen(call: &Call<'_>, view: &View<'_>) -> Answer {
     let length = view.string_len(call.args[1])?;

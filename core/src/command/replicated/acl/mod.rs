@@ -36,11 +36,12 @@ use crate::level::OPERATIONS_LEVEL;
 use crate::level::Redis;
 use crate::resp::Reply;
 
-pub(crate) const ROWS: &[Spec] = &[Spec::session("acl", -2, container::missing_subcommand)
-    .flags(Flags::NODE_LOCAL)
-    .subcommands(ACL)
-    .complexity("Depends on the subcommand")
-    .docs(Group::Server, "6.0.0", "", "Manages users and permissions")];
+pub(crate) const ROWS: &[Spec] = &[container::row("acl", ACL).flags(Flags::NODE_LOCAL).docs(
+    Group::Server,
+    "6.0.0",
+    "",
+    "Manages users and permissions",
+)];
 
 const ANYONE: Flags = ALWAYS.with(NOSCRIPT);
 

@@ -7,7 +7,7 @@ use super::{
 use crate::command::args::{error, is_word, printable, wrong_subcommand};
 use crate::command::table::container::help;
 use crate::command::table::flag_sets::{COSTLY, GROWS, NOSCRIPT};
-use crate::command::{Action, Call, Failure, Flags, Group, Spec};
+use crate::command::{Action, Answer, Call, Flags, Group, Spec};
 use crate::keyspace::libraries::library_codes;
 use crate::keyspace::{Txn, View};
 use crate::rdb::libraries::encode_libraries;
@@ -102,8 +102,6 @@ pub(super) const ROWS: &[Spec] = &[
         "Lists the subcommands",
     ),
 ];
-
-type Answer = Result<Reply, Failure>;
 
 /// What FUNCTION RESTORE does with the existing libraries.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -23,9 +23,9 @@ pub use self::fuzz::fuzz_rdb;
 use self::session::Session;
 use super::eval;
 use crate::command::args::{count, is_word, owned, syntax_error};
-use crate::command::table::container::{help, missing_subcommand};
+use crate::command::table::container::{self, help};
 use crate::command::table::flag_sets::{COSTLY, GROWS, NOSCRIPT};
-use crate::command::{Call, Failure, Flags, Group, Spec};
+use crate::command::{Answer, Call, Failure, Flags, Group, Spec};
 use crate::keyspace::{ImportPhase, Txn, View};
 use crate::level::OPERATIONS_LEVEL;
 use crate::resp::Reply;
@@ -33,17 +33,16 @@ use crate::resp::Reply;
 const SINCE: &str = "kvd 0.2.0";
 const BY_RECORDS: &str = "O(N log M) with N records and M stored elements";
 
-const IMPORT: Spec = Spec::session("import", -2, missing_subcommand)
+const IMPORT: Spec = container::row("import", SUBCOMMANDS)
     .flags(Flags::LINEARIZABLE)
     .docs(
         Group::Server,
         SINCE,
         "",
         "The commands that kvd import sends",
-    )
-    .complexity("Depends on the subcommand");
+    );
 
-pub(crate) const ROWS: &[Spec] = &[IMPORT.subcommands(SUBCOMMANDS)];
+pub(crate) const ROWS: &[Spec] = &[IMPORT];
 
 const SUBCOMMANDS: &[Spec] = &[
     row(
@@ -114,8 +113,6 @@ const fn row(spec: Spec, syntax: &'static str, summary: &'static str) -> Spec {
         .level(OPERATIONS_LEVEL)
         .docs(Group::Server, SINCE, syntax, summary)
 }
-
-type Answer = Result<Reply, Failure>;
 type Args<'a> = &'a [&'a [u8]];
 
 /// Refuses a client's change of keys or functions during an import.

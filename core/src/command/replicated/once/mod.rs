@@ -20,7 +20,7 @@ use std::ops::ControlFlow;
 pub(crate) use self::slots::slot_of;
 use crate::command::args::{error, integer, is_word};
 use crate::command::table::flag_sets::GROWS;
-use crate::command::{Call, Failure, Flags, Group, Kind, Role, Spec};
+use crate::command::{Answer, Call, Failure, Flags, Group, Kind, Role, Spec};
 use crate::keyspace::{self, SlotUse, Txn, View};
 use crate::level::{FIRST_LEVEL, HISTORY_LEVEL, SHARDS_LEVEL};
 use crate::resp::{OutputBuffer, Protocol, Reply, ReplyDecoder};
@@ -66,8 +66,6 @@ pub(crate) const ROWS: &[Spec] = &[
             "Executes a write once per sequence number; a retry returns the stored reply",
         ),
 ];
-
-type Answer = Result<Reply, Failure>;
 
 /// The prefix of these system keys.
 const PREFIX: &str = "once:";
