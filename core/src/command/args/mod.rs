@@ -104,6 +104,29 @@ pub(super) fn is_word(arg: &[u8], word: &str) -> bool {
     arg.eq_ignore_ascii_case(word.as_bytes())
 }
 
+/// Whether the options of a command that flushes are none, SYNC or ASYNC.
+pub(super) fn is_flush_mode(options: &[&[u8]]) -> bool {
+    match options {
+        [mode] => is_word(mode, "SYNC") || is_word(mode, "ASYNC"),
+        _ => options.is_empty(),
+    }
+}
+
+/// The meaning of `arg`, if it is one of these keywords.
+pub(super) fn keyword<T: Copy>(arg: &[u8], meanings: &[(&str, T)]) -> Option<T> {
+    let found = meanings.iter().find(|(word, _)| is_word(arg, word));
+    found.map(|(_, meaning)| *meaning)
+}
+
+/// A timeout in whole milliseconds.
+pub(super) fn timeout_ms(arg: &[u8]) -> Result<u64, Reply> {
+    match number::parse_int(arg) {
+        None => error("ERR timeout is not an integer or out of range"),
+        Some(..0) => error("ERR timeout is negative"),
+        Some(ms) => Ok(ms as u64),
+    }
+}
+
 /// Whether `text` is printable ASCII without spaces.
 pub(super) fn is_plain(text: &[u8]) -> bool {
     text.iter().all(u8::is_ascii_graphic)

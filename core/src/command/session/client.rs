@@ -6,7 +6,8 @@ use bytes::Bytes;
 
 use super::Answer;
 use crate::command::args::{
-    error, integer, is_plain, is_word, owned, printable, syntax_error, wrong_subcommand,
+    at_least, error, integer, is_plain, is_word, keyword, owned, printable, syntax_error,
+    timeout_ms, wrong_subcommand,
 };
 use crate::command::replicated::acl::{DEFAULT_USER, no_such_user};
 use crate::command::session::effect::{
@@ -214,14 +215,8 @@ fn client_list(args: &[&[u8]]) -> Answer {
             kind = Some(client_kind(name)?);
         }
         [option, numbers @ ..] if is_word(option, "ID") && !numbers.is_empty() => {
-            let numbers = numbers.iter().map(|arg| {
-                integer(arg)
-                    .ok()
-                    .and_then(|id| u64::try_from(id).ok())
-                    .filter(|id| *id > 0)
-                    .ok_or_else(|| Reply::error("ERR Invalid client ID"))
-            });
-            ids = Some(numbers.collect::<Result<_, _>>()?);
+            let id = |arg: &&[u8]| at_least(1, arg, "ERR Invalid client ID");
+            ids = Some(numbers.iter().map(id).collect::<Result<_, _>>()?);
         }
         _ => return Err(syntax_error()),
     }
@@ -274,11 +269,11 @@ fn kill_filter(options: &[&[u8]]) -> Result<(KillFilter, ExtraFilters), Reply> {
     for pair in pairs {
         let (option, value) = (pair[0], pair[1]);
         if is_word(option, "ID") {
-            let id = integer(value).ok().and_then(|id| u64::try_from(id).ok());
-            filter.id = Some(
-                id.filter(|id| *id > 0)
-                    .ok_or_else(|| Reply::error("ERR client-id should be greater than 0"))?,
-            );
+            filter.id = Some(at_least(
+                1,
+                value,
+                "ERR client-id should be greater than 0",
+            )?);
         } else if is_word(option, "ADDR") {
             filter.addr = Some(printable(value));
         } else if is_word(option, "LADDR") {
@@ -307,11 +302,7 @@ fn max_age(seconds: &[u8]) -> Result<Duration, Reply> {
 }
 
 fn yes_or_no(value: &[u8], yes: &str, no: &str) -> Result<bool, Reply> {
-    match value {
-        _ if is_word(value, yes) => Ok(true),
-        _ if is_word(value, no) => Ok(false),
-        _ => Err(syntax_error()),
-    }
+    keyword(value, &[(yes, true), (no, false)]).ok_or_else(syntax_error)
 }
 
 /// NO-EVICT and NO-TOUCH only show in CLIENT LIST: kvd neither evicts clients nor records access
@@ -347,11 +338,7 @@ fn client_pause(args: &[&[u8]]) -> Answer {
         [_] => return error("ERR CLIENT PAUSE mode must be WRITE or ALL"),
         _ => return Err(wrong_subcommand("CLIENT", args[1])),
     };
-    let ms = integer(args[2])
-        .map_err(|_| Reply::error("ERR timeout is not an integer or out of range"))?;
-    let Ok(ms) = u64::try_from(ms) else {
-        return error("ERR timeout is negative");
-    };
+    let ms = timeout_ms(args[2])?;
     // Capped at a few centuries, so that adding it to an instant cannot overflow.
     let time = Duration::from_millis(ms.min(1 << 43));
     Ok(Effect::Client(Client::Pause { time, all }))
@@ -409,22 +396,14 @@ fn tracking(args: &[&[u8]]) -> Answer {
             _ => return Err(syntax_error()),
         }
     }
-    let begin = is_word(args[2], "ON");
-    if !begin && !is_word(args[2], "OFF") {
-        return Err(syntax_error());
-    }
-    Ok(Effect::Caching(match begin {
+    Ok(Effect::Caching(match yes_or_no(args[2], "ON", "OFF")? {
         true => Caching::Begin(options),
         false => Caching::End,
     }))
 }
 
 fn caching(args: &[&[u8]]) -> Answer {
-    let wanted = match args[2] {
-        word if is_word(word, "YES") => Some(true),
-        word if is_word(word, "NO") => Some(false),
-        _ => None,
-    };
+    let wanted = keyword(args[2], &[("YES", true), ("NO", false)]);
     Ok(Effect::Caching(Caching::Next(wanted)))
 }
 

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use super::Answer;
-use crate::command::args::{count, error, integer, is_word, owned, printable, syntax_error};
+use crate::command::args::{
+    count, error, integer, is_word, owned, printable, syntax_error, timeout_ms,
+};
 use crate::command::data::key::database;
 use crate::command::session::client::client_name;
 use crate::command::session::effect::{Credentials, Effect, Hello, ok};
@@ -192,11 +194,7 @@ fn select(args: &[&[u8]]) -> Answer {
 
 fn wait(args: &[&[u8]]) -> Answer {
     let replicas = integer(args[1])?;
-    let timeout_ms = integer(args[2])
-        .map_err(|_| Reply::error("ERR timeout is not an integer or out of range"))?;
-    let Ok(timeout_ms) = u64::try_from(timeout_ms) else {
-        return error("ERR timeout is negative");
-    };
+    let timeout_ms = timeout_ms(args[2])?;
     Ok(Effect::Wait {
         replicas: u64::try_from(replicas).unwrap_or(0),
         timeout: (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms)),

@@ -2,6 +2,7 @@
 
 use crate::command::args::{error, is_word, syntax_error};
 use crate::command::replicated::acl::Categories;
+use crate::command::reply::map;
 use crate::command::session::Answer;
 use crate::command::session::effect::ok;
 use crate::command::table::columns::MovableKeys;
@@ -165,7 +166,7 @@ fn key_specs(spec: &Spec) -> Reply {
         .into_iter()
         .enumerate()
         .map(|(nth, (begin, find))| {
-            fields([
+            map([
                 ("flags", flags[nth.min(1)].reply()),
                 ("begin_search", begin),
                 ("find_keys", find),
@@ -227,12 +228,8 @@ fn range(last: i64, step: i64, limit: i64) -> Reply {
     )
 }
 
-fn search<const N: usize>(kind: &str, spec: [(&str, Reply); N]) -> Reply {
-    fields([("type", bulk(kind)), ("spec", fields(spec))])
-}
-
-fn fields<const N: usize>(pairs: [(&str, Reply); N]) -> Reply {
-    Reply::Map(pairs.map(|(name, value)| (bulk(name), value)).into())
+fn search<const N: usize>(kind: &str, spec: [(&'static str, Reply); N]) -> Reply {
+    map([("type", bulk(kind)), ("spec", map(spec))])
 }
 
 fn docs(args: &[&[u8]]) -> Answer {

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::ops::ControlFlow::{Break, Continue};
 use std::ops::{ControlFlow, Range};
 
-use crate::command::args::{integer, is_word, syntax_error};
+use crate::command::args::{integer, keyword, syntax_error};
 use crate::command::data::string::range::{clamped_range, is_reversed};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::COSTLY;
@@ -94,12 +94,7 @@ impl Span {
 }
 
 fn unit_bits(arg: Option<&[u8]>) -> Result<usize, Reply> {
-    match arg {
-        None => Ok(8),
-        Some(unit) if is_word(unit, "BYTE") => Ok(8),
-        Some(unit) if is_word(unit, "BIT") => Ok(1),
-        Some(_) => Err(syntax_error()),
-    }
+    keyword(arg.unwrap_or(b"BYTE"), &[("BYTE", 8), ("BIT", 1)]).ok_or_else(syntax_error)
 }
 
 /// Visits a span in pieces, each with its bit offset. Bits of the first and last byte that are

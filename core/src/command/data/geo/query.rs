@@ -5,7 +5,7 @@ use super::point::{LATITUDE, LONGITUDE, Point};
 use super::position;
 use crate::command::Failure;
 use crate::command::args::{
-    double, double_or, error, integer, is_word, printable, syntax_error, take,
+    double, double_or, error, integer, keyword, printable, syntax_error, take,
 };
 use crate::keyspace::types::sorted_set::SortedSet;
 use crate::resp::Reply;
@@ -207,9 +207,8 @@ pub(super) fn point(longitude: &[u8], latitude: &[u8]) -> Result<Point, Reply> {
 
 /// The length of a unit in metres. The mile is rounded as in Redis.
 pub(super) fn unit_m(arg: &[u8]) -> Result<f64, Reply> {
-    [("M", 1.0), ("KM", 1000.0), ("FT", 0.3048), ("MI", 1609.34)]
-        .into_iter()
-        .find_map(|(word, metres)| is_word(arg, word).then_some(metres))
+    let units = [("M", 1.0), ("KM", 1000.0), ("FT", 0.3048), ("MI", 1609.34)];
+    keyword(arg, &units)
         .ok_or_else(|| Reply::error("ERR unsupported unit provided. please use M, KM, FT, MI"))
 }
 

@@ -1,6 +1,6 @@
 //! Commands that name a database or act on a whole one.
 
-use crate::command::args::{error, integer, is_word, syntax_error};
+use crate::command::args::{error, integer, is_flush_mode, is_word, syntax_error};
 use crate::command::table::flag_sets::{COSTLY, FAST, GROWS};
 use crate::command::table::key_flags::KeyFlags;
 use crate::command::{Answer, Call, Flags, Group, Role, Spec};
@@ -200,11 +200,9 @@ fn swapdb(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
 
 /// Both modes take the same time.
 fn check_flush(args: &[&[u8]]) -> Result<(), Reply> {
-    match args {
-        [_] => Ok(()),
-        [_, mode] if is_word(mode, "ASYNC") || is_word(mode, "SYNC") => Ok(()),
-        _ => Err(syntax_error()),
-    }
+    is_flush_mode(&args[1..])
+        .then_some(())
+        .ok_or_else(syntax_error)
 }
 
 fn flushdb(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {

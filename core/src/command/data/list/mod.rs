@@ -10,7 +10,7 @@ mod tests;
 use std::borrow::Cow;
 use std::ops::Range;
 
-use crate::command::args::{error, integer, is_word, rank_range, syntax_error};
+use crate::command::args::{error, integer, keyword, rank_range, syntax_error};
 use crate::command::reply::range_reply::{RangeReply, range_read};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{FAST, GROWS, ONE_EDIT};
@@ -132,11 +132,7 @@ enum End {
 
 impl End {
     fn parse(arg: &[u8]) -> Result<End, Reply> {
-        match arg {
-            _ if is_word(arg, "LEFT") => Ok(End::Left),
-            _ if is_word(arg, "RIGHT") => Ok(End::Right),
-            _ => Err(syntax_error()),
-        }
+        keyword(arg, &[("LEFT", End::Left), ("RIGHT", End::Right)]).ok_or_else(syntax_error)
     }
 
     /// The ranks of the elements at these distances from this end, as far as they exist.

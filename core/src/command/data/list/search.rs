@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{Answer, End, length};
-use crate::command::args::{at_least, error, integer, is_word, syntax_error};
+use crate::command::args::{at_least, error, integer, is_word, keyword, syntax_error};
 use crate::command::reply::range_reply::{Heading, RangeReply, Written, streamed_read};
 use crate::command::table::columns::Family;
 use crate::command::table::flag_sets::{COSTLY, GROWS};
@@ -90,11 +90,7 @@ fn unlimited_if_zero(limit: u64) -> u64 {
 }
 
 fn pivot_offset(arg: &[u8]) -> Result<u64, Reply> {
-    match arg {
-        _ if is_word(arg, "BEFORE") => Ok(0),
-        _ if is_word(arg, "AFTER") => Ok(1),
-        _ => Err(syntax_error()),
-    }
+    keyword(arg, &[("BEFORE", 0), ("AFTER", 1)]).ok_or_else(syntax_error)
 }
 
 fn linsert(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {

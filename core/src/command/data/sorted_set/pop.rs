@@ -4,7 +4,7 @@ use super::output;
 use super::remove::Removal;
 use crate::command::args::multi_pop::{MultiPop, last_timeout};
 use crate::command::args::window::Window;
-use crate::command::args::{count, is_word, optional, syntax_error};
+use crate::command::args::{count, keyword, optional, syntax_error};
 use crate::command::data::blocking::Form;
 use crate::command::table::columns::{Family, MovableKeys, Shape};
 use crate::command::table::flag_sets::{FAST, NOSCRIPT_IN_7_0};
@@ -100,10 +100,7 @@ enum End {
 
 impl End {
     fn parse(arg: &[u8]) -> Result<End, Reply> {
-        [("MIN", End::Min), ("MAX", End::Max)]
-            .into_iter()
-            .find_map(|(word, end)| is_word(arg, word).then_some(end))
-            .ok_or_else(syntax_error)
+        keyword(arg, &[("MIN", End::Min), ("MAX", End::Max)]).ok_or_else(syntax_error)
     }
 }
 

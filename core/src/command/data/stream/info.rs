@@ -3,6 +3,7 @@
 use super::{Answer, list, number, open_existing, require_group};
 use crate::command::args::{integer, is_word, wrong_subcommand};
 use crate::command::reply::bounded_array::BoundedArray;
+use crate::command::reply::map;
 use crate::command::table::columns::Family;
 use crate::command::table::container;
 use crate::command::table::flag_sets::COSTLY;
@@ -60,15 +61,6 @@ const DEFAULT_COUNT: usize = 10;
 const NEVER: Reply = Reply::Int(-1);
 
 type Field = (&'static str, Reply);
-
-fn map(fields: impl IntoIterator<Item = Field>) -> Reply {
-    Reply::Map(
-        fields
-            .into_iter()
-            .map(|(name, value)| (Reply::bulk(name), value))
-            .collect(),
-    )
-}
 
 fn consumers(call: &Call<'_>, view: &View<'_>) -> Answer {
     let (key, group) = (call.args[2], call.args[3]);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::delivery::Delivery;
 use super::entries::write_entries;
 use super::{Answer, clamped, ids, list};
-use crate::command::args::{error, is_word, owned, syntax_error};
+use crate::command::args::{error, is_word, owned, syntax_error, timeout_ms};
 use crate::command::data::blocking::Form;
 use crate::command::reply::bounded_array::BoundedArray;
 use crate::command::reply::range_reply::{RangeReply, Written};
@@ -238,14 +238,6 @@ fn require_xreadgroup(command: &[u8], option: &str) -> Result<(), Reply> {
     error(format!(
         "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
     ))
-}
-
-fn timeout_ms(arg: &[u8]) -> Result<u64, Reply> {
-    match number::parse_int(arg) {
-        None => error("ERR timeout is not an integer or out of range"),
-        Some(..0) => error("ERR timeout is negative"),
-        Some(ms) => Ok(ms as u64),
-    }
 }
 
 fn idle_ms(arg: &[u8]) -> Result<u64, Reply> {

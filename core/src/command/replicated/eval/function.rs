@@ -1,10 +1,11 @@
 //! The subcommands of FUNCTION.
 
 use super::{
-    Catalog, FunctionInfo, Request, SCRIPTING, ScriptOperation, is_flush_mode, kill, libraries,
-    library_code, on_any_node, on_leader, parse_name,
+    Catalog, FunctionInfo, Request, SCRIPTING, ScriptOperation, kill, libraries, library_code,
+    on_any_node, on_leader, parse_name,
 };
-use crate::command::args::{error, is_word, printable, wrong_subcommand};
+use crate::command::args::{error, is_flush_mode, is_word, printable, wrong_subcommand};
+use crate::command::reply::map;
 use crate::command::table::container::help;
 use crate::command::table::flag_sets::{COSTLY, GROWS, NOSCRIPT};
 use crate::command::{Action, Answer, Call, Flags, Group, Spec};
@@ -185,28 +186,23 @@ fn list(call: &Call<'_>, view: &View<'_>) -> Answer {
         }
         let functions = library.functions.into_iter().map(describe).collect();
         let mut fields = vec![
-            (Reply::bulk("library_name"), Reply::bulk_from(&library.name)),
-            (Reply::bulk("engine"), Reply::bulk("LUA")),
-            (Reply::bulk("functions"), Reply::Array(functions)),
+            ("library_name", Reply::bulk_from(&library.name)),
+            ("engine", Reply::bulk("LUA")),
+            ("functions", Reply::Array(functions)),
         ];
         if with_code {
-            fields.push((
-                Reply::bulk("library_code"),
-                library_code(view, &library.name)?.into(),
-            ));
+            fields.push(("library_code", library_code(view, &library.name)?.into()));
         }
-        listed.push(Reply::Map(fields));
+        listed.push(map(fields));
     }
     Ok(Reply::Array(listed))
 }
 
 fn describe(function: FunctionInfo) -> Reply {
-    Reply::Map(vec![
-        (Reply::bulk("name"), Reply::bulk(function.name)),
-        (Reply::bulk("description"), function.description.into()),
-        (
-            Reply::bulk("flags"),
-            Reply::Set(function.flags.names().map(Reply::simple).collect()),
-        ),
+    let flags = function.flags.names().map(Reply::simple);
+    map([
+        ("name", Reply::bulk(function.name)),
+        ("description", function.description.into()),
+        ("flags", Reply::Set(flags.collect())),
     ])
 }

@@ -14,7 +14,7 @@ pub use self::library::{
     FunctionInfo, LIBRARY_PREFIX, Library, ScriptFlags, function_flags, function_owner, libraries,
     library_code, parse_name,
 };
-use crate::command::args::{error, integer, is_word};
+use crate::command::args::{error, integer, is_flush_mode};
 use crate::command::session::effect::ok;
 use crate::command::table::behaviour::ActionFn;
 use crate::command::table::columns::{Family, MovableKeys};
@@ -307,13 +307,6 @@ fn exists(call: &Call<'_>, view: &View<'_>) -> Result<Reply, Failure> {
         .iter()
         .map(|sha| Ok(Reply::Int(is_cached(view, sha)?.into())));
     found.collect::<Result<_, _>>().map(Reply::Array)
-}
-
-fn is_flush_mode(options: &[&[u8]]) -> bool {
-    options.len() <= 1
-        && options
-            .iter()
-            .all(|mode| is_word(mode, "SYNC") || is_word(mode, "ASYNC"))
 }
 
 fn flush(call: &Call<'_>, txn: &mut Txn<'_>) -> Result<Reply, Failure> {
