@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::collection::damaged;
 use super::encoding::{self, GARBAGE, OF_EPOCHS, OWNER};
 use super::{Databases, Failure, State};
-use crate::storage::{Flow, Op, Range, Read, Store};
+use crate::storage::{Op, Range, Read, Store, between, continue_if};
 
 /// Entries deleted by one step of a [`Sweeper`].
 const STEP_ENTRIES: usize = 1024;
@@ -111,11 +111,7 @@ impl Sweeper {
         let mut keys = Vec::new();
         engine.scan(forward(rows), &mut |key, _| {
             keys.push(key.to_vec());
-            if keys.len() < ROWS_PER_SCAN {
-                Flow::Continue
-            } else {
-                Flow::Stop
-            }
+            continue_if(keys.len() < ROWS_PER_SCAN)
         })?;
         for key in &keys {
             let id = encoding::collection_named_by(key).ok_or_else(damaged)?;
@@ -149,11 +145,7 @@ fn dead_ranges(databases: &Databases, first_byte: u8) -> impl Iterator<Item = Ke
 }
 
 fn forward(range: &KeyRange) -> Range<'_> {
-    Range {
-        from: &range.start,
-        to: Some(&range.end),
-        reverse: false,
-    }
+    between(&range.start, &range.end)
 }
 
 /// The deletions of one sweep step.
@@ -176,11 +168,7 @@ impl Leftovers {
             first.get_or_insert_with(|| Bytes::copy_from_slice(key));
             key.clone_into(&mut last);
             self.entries += 1;
-            if self.entries < max {
-                Flow::Continue
-            } else {
-                Flow::Stop
-            }
+            continue_if(self.entries < max)
         })?;
         if let Some(first) = first {
             // The smallest key after the last one.

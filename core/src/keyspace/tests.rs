@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use super::encoding::tests::colliding;
 use super::snapshot::StreamError;
 use super::{snapshot, *};
-use crate::storage::{Engine, Flow, Mark, MemoryEngine, Op, Range, Read};
+use crate::storage::{Engine, Flow, Mark, MemoryEngine, Op, Range, Read, starting_at};
 
 type Value = (Vec<u8>, Option<u64>);
 type Model = BTreeMap<Vec<u8>, Value>;
@@ -71,11 +71,7 @@ fn overlong_keys_never_reach_the_engine() {
 }
 
 fn entries(read: &dyn Read) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let all = Range {
-        from: b"",
-        to: None,
-        reverse: false,
-    };
+    let all = starting_at(b"");
     let mut entries = Vec::new();
     read.scan(all, &mut |key, value| {
         entries.push((key.to_vec(), value.to_vec()));

@@ -20,7 +20,7 @@ use super::collection::{damaged, put_sized, put_varint};
 use super::encoding::{self, Place};
 use super::record::Header;
 use super::{DATABASES, Db, Failure, SlotRange, View, hash48};
-use crate::storage::{Flow, Range};
+use crate::storage::{Flow, between};
 
 pub(super) const RECORD: u64 = 1;
 pub(super) const PAGES: u64 = 2;
@@ -220,11 +220,7 @@ impl Exporter {
             encoding::page_key(id, self.next_page),
             encoding::page_key(id + 1, 0),
         );
-        let range = Range {
-            from: &from,
-            to: Some(&to),
-            reverse: false,
-        };
+        let range = between(&from, &to);
         let mut is_complete = Ok(true);
         view.read().scan(range, &mut |key, page| {
             let Some(number) = encoding::page_number(key) else {

@@ -18,7 +18,7 @@ use super::types::string::{append_to, visit_chunks};
 use super::{Databases, Db, Failure, KEY_BYTES_MAX, corruption, encoding, record};
 use crate::level::{FEATURE_LEVEL, Redis};
 use crate::storage;
-use crate::storage::{Flow, Range, Read};
+use crate::storage::{Flow, Read, between, continue_if};
 
 /// The lower bound of [`View::modified`] for absent keys, above any log index.
 pub(super) const ABSENT: u64 = 1 << 63;
@@ -340,11 +340,7 @@ impl<'a> View<'a> {
         mut out: impl FnMut(&[u8], &RecordMeta) -> ControlFlow<()>,
     ) -> Result<(), Failure> {
         self.live_records(Place::first_of(0), None, &mut |_, key, meta, _| {
-            if out(key, meta).is_break() {
-                Flow::Stop
-            } else {
-                Flow::Continue
-            }
+            continue_if(out(key, meta).is_continue())
         })
     }
 
@@ -389,13 +385,7 @@ impl<'a> View<'a> {
         mut more: impl FnMut(&[u8]) -> bool,
     ) -> Result<(), Failure> {
         let (from, to) = (Place::first_of(slot), Place::first_of(slot + 1));
-        self.live_records(from, Some(to), &mut |_, key, _, _| {
-            if more(key) {
-                Flow::Continue
-            } else {
-                Flow::Stop
-            }
-        })
+        self.live_records(from, Some(to), &mut |_, key, _, _| continue_if(more(key)))
     }
 
     pub(super) fn read(&self) -> &dyn Read {
@@ -497,11 +487,7 @@ impl<'a> View<'a> {
         let epoch = self.state.epoch;
         let from = encoding::record_from(epoch, from);
         let to = encoding::record_from(epoch, to);
-        let range = Range {
-            from: from.as_slice(),
-            to: Some(to.as_slice()),
-            reverse: false,
-        };
+        let range = between(from.as_slice(), to.as_slice());
         let mut failed = None;
         self.read().scan(
             range,

@@ -1,14 +1,13 @@
 //! Which shard a copy of data is from: a backup, an export or a stopped node.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::{fmt, io};
 
 use super::ShardState;
 use crate::keyspace::encoding::{DATABASES_KEY, STATE_KEY, SYSTEM_PREFIX};
 use crate::keyspace::snapshot::{self, Header, StreamError};
 use crate::keyspace::{Failure, SlotRange, View};
-use crate::storage::{self, Flow, Range, Read};
+use crate::storage::{self, Flow, Range, Read, scan_map};
 
 /// The auxiliary fields of an RDB file that hold a label.
 const NAME_FIELD: &str = "kvd-shard";
@@ -126,13 +125,7 @@ impl Read for Excerpt {
         range: Range<'_>,
         out: &mut dyn FnMut(&[u8], &[u8]) -> Flow,
     ) -> storage::Result<()> {
-        let end = range.to.map_or(Bound::Unbounded, Bound::Excluded);
-        let mut entries = self.0.range::<[u8], _>((Bound::Included(range.from), end));
-        let stops = |(key, value): &(&Vec<u8>, &Vec<u8>)| out(key, value) == Flow::Stop;
-        _ = match range.reverse {
-            true => entries.rfind(stops),
-            false => entries.find(stops),
-        };
+        scan_map(&self.0, range, out);
         Ok(())
     }
 }

@@ -16,7 +16,7 @@ use std::sync::{Arc, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 
-use super::{Engine, Flow, Memtable, Op, Range, Read, Result, Stack};
+use super::{Engine, Flow, Memtable, Op, Range, Read, Result, Stack, between};
 
 /// A scan's turn ends after this many entries, which lets the flusher write.
 pub(super) const TURN_ENTRIES: usize = 1024;
@@ -91,12 +91,7 @@ impl BeforeImages {
                     }
                 }
                 Op::DeleteRange(from, to) => {
-                    let range = Range {
-                        from,
-                        to: Some(to),
-                        reverse: false,
-                    };
-                    engine.scan(range, &mut |key, value| {
+                    engine.scan(between(from, to), &mut |key, value| {
                         if kept.get(key).is_none() {
                             found.push((key.into(), Some(Bytes::copy_from_slice(value))));
                         }

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
 use super::table::Table;
-use super::{Engine, Flow, Range, Result};
+use super::{Engine, Flow, Result, starting_at};
 
 /// A full filter has a false-positive rate of about 4%.
 const KEYS_PER_WORD: usize = 8;
@@ -183,12 +183,7 @@ impl Scan {
     /// Adds about `bytes` of entries, or stops at a full filter. Returns whether none is left.
     fn step(&mut self, engine: &dyn Engine, table: &Table, bytes: i64) -> Result<bool> {
         let (from, end, mut ended) = (std::mem::take(&mut self.from), self.bytes + bytes, true);
-        let range = Range {
-            from: &from,
-            to: None,
-            reverse: false,
-        };
-        engine.scan(range, &mut |key, value| {
+        engine.scan(starting_at(&from), &mut |key, value| {
             if self.bytes >= end || self.filter.is_full() {
                 (self.from, ended) = (key.to_vec(), false);
                 return Flow::Stop;

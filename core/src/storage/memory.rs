@@ -1,7 +1,6 @@
 //! An in-memory engine for tests and simulations. A simulated crash restores the last synced state.
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -9,6 +8,7 @@ use kvd_plugin_api::space::DELTA_CHANGES_MIN;
 
 use super::{
     Caps, Engine, EngineView, Error, ErrorKind, Feed, Flow, Limits, Mark, Op, Range, Read, Result,
+    between, scan_map,
 };
 
 type Map = BTreeMap<Bytes, Bytes>;
@@ -112,25 +112,6 @@ impl State {
     }
 }
 
-fn scan_map(map: &Map, range: Range<'_>, out: &mut dyn FnMut(&[u8], &[u8]) -> Flow) {
-    if range.to.is_some_and(|to| range.from >= to) {
-        return;
-    }
-    let to = range.to.map_or(Bound::Unbounded, Bound::Excluded);
-    let mut entries = map.range::<[u8], _>((Bound::Included(range.from), to));
-    loop {
-        let entry = if range.reverse {
-            entries.next_back()
-        } else {
-            entries.next()
-        };
-        match entry {
-            Some((key, value)) if out(key, value) == Flow::Continue => {}
-            _ => return,
-        }
-    }
-}
-
 impl Read for MemoryEngine {
     fn get(&self, key: &[u8], out: &mut dyn FnMut(&[u8])) -> Result<bool> {
         let value = self.lock().map.get(key).cloned();
@@ -179,11 +160,7 @@ impl Engine for MemoryEngine {
                 Op::Delete(key) => state.set(Bytes::copy_from_slice(key), None),
                 Op::DeleteRange(from, to) => {
                     let mut keys = Vec::new();
-                    let range = Range {
-                        from,
-                        to: Some(to),
-                        reverse: false,
-                    };
+                    let range = between(from, to);
                     scan_map(&state.map, range, &mut |key, _| {
                         keys.push(Bytes::copy_from_slice(key));
                         Flow::Continue

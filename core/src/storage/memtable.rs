@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::memtable_points::{Points, Undo};
 use super::runs::{Keys, Run, head_of};
-use super::{Engine, KeyCount, Mark, Op, Range, Read, Result, Stack};
+use super::{Engine, KeyCount, Mark, Op, Range, Read, Result, Stack, between};
 
 /// An ordered set of puts, tombstones and range tombstones.
 ///
@@ -65,11 +65,7 @@ impl Memtable {
 
     /// Removes the puts and tombstones in `from..to`.
     pub(crate) fn take_points(&mut self, from: &[u8], to: &[u8]) -> Vec<Undo> {
-        let range = Range {
-            from,
-            to: Some(to),
-            reverse: false,
-        };
+        let range = between(from, to);
         let mut runs = Vec::new();
         self.add_runs(range, &mut runs);
         let keys = Keys::new(&runs, range);

@@ -7,7 +7,7 @@ use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::sync::Arc;
 
-use super::Range;
+use super::{Range, starting_at};
 
 /// This many runs of similar size are merged.
 const FAN_IN: usize = 8;
@@ -131,11 +131,7 @@ impl<'a> Keys<'a> {
     }
 
     pub(super) fn all(runs: &'a [Arc<Run>]) -> Self {
-        let range = Range {
-            from: &[],
-            to: None,
-            reverse: false,
-        };
+        let range = starting_at(&[]);
         Self::new(runs, range)
     }
 

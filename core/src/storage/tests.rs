@@ -64,11 +64,7 @@ fn collect(read: &dyn Read, range: Range<'_>, max: usize) -> Vec<(Vec<u8>, Vec<u
     let mut entries = Vec::new();
     read.scan(range, &mut |key, value| {
         entries.push((key.to_vec(), value.to_vec()));
-        if entries.len() == max {
-            Flow::Stop
-        } else {
-            Flow::Continue
-        }
+        continue_if(entries.len() != max)
     })
     .unwrap();
     entries
@@ -97,11 +93,7 @@ fn expected(model: &Model, range: Range<'_>, max: usize) -> Vec<(Vec<u8>, Vec<u8
     entries
 }
 
-const ALL: Range<'_> = Range {
-    from: b"",
-    to: None,
-    reverse: false,
-};
+const ALL: Range<'_> = starting_at(b"");
 
 fn mark(index: u64) -> Mark {
     Mark {
@@ -374,15 +366,7 @@ fn reads_are_consistent_while_changes_are_stored(engine: TestEngine) {
                 std::thread::yield_now();
                 assert_eq!(value(&view, b"b"), expected);
                 // Each batch deletes the `k` range and adds one key to it, so one is visible.
-                let kinds = collect(
-                    &view,
-                    Range {
-                        from: b"k",
-                        to: Some(b"l"),
-                        reverse: false,
-                    },
-                    9,
-                );
+                let kinds = collect(&view, between(b"k", b"l"), 9);
                 assert_eq!(kinds.len(), usize::from(index > 0), "{kinds:?}");
                 last = index;
             }

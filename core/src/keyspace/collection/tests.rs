@@ -9,7 +9,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::keyspace::types::hash::Hash;
 use crate::keyspace::{Db, Expire, Limits, Sweeper, Txn, encoding, snapshot};
-use crate::storage::{Engine, Flow, Mark, MemoryEngine, Range, Store};
+use crate::storage::{Engine, Flow, Mark, MemoryEngine, Store, between};
 
 struct Keyspace {
     store: Store,
@@ -92,11 +92,7 @@ impl Keyspace {
 
 fn paged_entries(engine: &dyn Engine) -> usize {
     let mut entries = 0;
-    let range = Range {
-        from: &[encoding::PAGE],
-        to: Some(&[encoding::GARBAGE + 1]),
-        reverse: false,
-    };
+    let range = between(&[encoding::PAGE], &[encoding::GARBAGE + 1]);
     engine
         .scan(range, &mut |_, _| {
             entries += 1;

@@ -6,7 +6,7 @@ use super::{StreamError, Writer};
 use crate::keyspace::encoding::{self, COUNT, EXPIRY, META, OWNER, PAGE, Place, RECORD, REMOVAL};
 use crate::keyspace::lookahead::RowPosition;
 use crate::keyspace::{Databases, State, corruption, hash48, record};
-use crate::storage::{Flow, Range, Read};
+use crate::storage::{Read, between, continue_if};
 
 /// Owner rows read per scan. A scan callback cannot read their pages itself.
 const OWNERS_PER_SCAN: usize = 1024;
@@ -60,21 +60,10 @@ impl Writer<'_> {
             for space in spaces {
                 let [from, to] = [next, u64::MAX].map(|id| encoding::owner_key(*space, id));
                 let enough = ids.len() + OWNERS_PER_SCAN;
-                read.scan(
-                    Range {
-                        from: from.as_slice(),
-                        to: Some(to.as_slice()),
-                        reverse: false,
-                    },
-                    &mut |key, _| {
-                        ids.push(encoding::collection_named_by(key));
-                        if ids.len() < enough {
-                            Flow::Continue
-                        } else {
-                            Flow::Stop
-                        }
-                    },
-                )?;
+                read.scan(between(from.as_slice(), to.as_slice()), &mut |key, _| {
+                    ids.push(encoding::collection_named_by(key));
+                    continue_if(ids.len() < enough)
+                })?;
             }
             if ids.is_empty() {
                 return Ok(());
@@ -94,21 +83,10 @@ impl Writer<'_> {
 
     fn range(&mut self, read: &dyn Read, from: &[u8], to: &[u8]) -> Result<u64, StreamError> {
         let (before, mut written) = (self.entries, Ok(()));
-        read.scan(
-            Range {
-                from,
-                to: Some(to),
-                reverse: false,
-            },
-            &mut |key, value| {
-                written = self.entry(key, value);
-                if written.is_ok() {
-                    Flow::Continue
-                } else {
-                    Flow::Stop
-                }
-            },
-        )?;
+        read.scan(between(from, to), &mut |key, value| {
+            written = self.entry(key, value);
+            continue_if(written.is_ok())
+        })?;
         written.map(|()| self.entries - before)
     }
 }

@@ -11,7 +11,7 @@ use crate::keyspace::record::{Header, Row};
 use crate::keyspace::types::hash::Hash;
 use crate::keyspace::{Db, Failure, Phase, encoding, record};
 use crate::level::EARLY_ROWS_LEVEL;
-use crate::storage::Flow;
+use crate::storage::{Flow, continue_if};
 
 /// A record with a longer payload always has an exact row. Moving an early one rewrites the record.
 const EARLY_PAYLOAD_BYTES_MAX: usize = 4096;
@@ -127,11 +127,7 @@ impl Txn<'_> {
                 return Flow::Continue;
             }
             due.push((position, key.to_vec()));
-            if due.len() == *budget {
-                Flow::Stop
-            } else {
-                Flow::Continue
-            }
+            continue_if(due.len() != *budget)
         })?;
         for (RowPosition { at_ms, place }, key) in due {
             let old = self.old(place, &key)?;

@@ -8,7 +8,7 @@ use crate::keyspace::collection::damaged;
 use crate::keyspace::encoding::{self, Place};
 use crate::keyspace::record::{Header, Kind, Layout};
 use crate::keyspace::{Db, Failure, What};
-use crate::storage::{Flow, Range, Read};
+use crate::storage::{Flow, Read, between};
 
 impl Txn<'_> {
     /// Sets `key` to a string, replacing a value of any type.
@@ -174,17 +174,10 @@ impl Txn<'_> {
     fn copy_pages(&mut self, id: u64) -> Result<u64, Failure> {
         let (from, to) = (encoding::page_key(id, 0), encoding::page_key(id + 1, 0));
         let mut pages = Vec::new();
-        self.source().scan(
-            Range {
-                from: &from,
-                to: Some(&to),
-                reverse: false,
-            },
-            &mut |key, page| {
-                pages.push((encoding::page_number(key), Bytes::copy_from_slice(page)));
-                Flow::Continue
-            },
-        )?;
+        self.source().scan(between(&from, &to), &mut |key, page| {
+            pages.push((encoding::page_number(key), Bytes::copy_from_slice(page)));
+            Flow::Continue
+        })?;
         let copy = self.new_collection_id();
         for (number, page) in pages {
             self.change(

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use super::View;
 use crate::keyspace::lookahead::RowPosition;
 use crate::keyspace::{Failure, encoding, record};
-use crate::storage::{Flow, Range};
+use crate::storage::{Flow, between, continue_if};
 
 /// The most keys, and bytes of their values, that are read to estimate the average TTL.
 const SAMPLE_KEYS: usize = 1024;
@@ -58,10 +58,7 @@ impl<'a> View<'a> {
                 deadlines.push(found.gone_at_ms);
                 bytes += found.read_bytes;
                 // A sample that was cut short would be biased, so the limit is generous.
-                match deadlines.len() < SAMPLE_KEYS && bytes < 16 * SAMPLE_BYTES {
-                    true => Flow::Continue,
-                    false => Flow::Stop,
-                }
+                continue_if(deadlines.len() < SAMPLE_KEYS && bytes < 16 * SAMPLE_BYTES)
             })?;
         }
         // A hash that only loses some fields is in the index too.
@@ -228,11 +225,7 @@ impl<'a> View<'a> {
         let bound = |at: RowPosition| encoding::expiry_key(epoch, at.at_ms, at.place, b"");
         let last = || encoding::epoch_from(encoding::EXPIRY, epoch.checked_add(1));
         let (from, to) = (bound(from), to.map_or_else(last, bound));
-        let range = Range {
-            from: from.as_slice(),
-            to: Some(to.as_slice()),
-            reverse: false,
-        };
+        let range = between(from.as_slice(), to.as_slice());
         let mut failed = false;
         self.read().scan(
             range,

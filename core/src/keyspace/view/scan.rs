@@ -3,7 +3,7 @@
 use super::View;
 use crate::keyspace::encoding::Place;
 use crate::keyspace::{Failure, RecordMeta};
-use crate::storage::Flow;
+use crate::storage::{Flow, continue_if};
 
 impl View<'_> {
     /// One SCAN step: visits keys from `cursor` on, initially 0, and returns the next cursor, 0 at
@@ -63,7 +63,7 @@ impl View<'_> {
         if self.state.expiring > 0 {
             self.records(Place::first_of(0), None, &mut |_, _, header, _, live| {
                 found = live && header.layout.fields.is_some();
-                if found { Flow::Stop } else { Flow::Continue }
+                continue_if(!found)
             })?;
         }
         Ok(found)

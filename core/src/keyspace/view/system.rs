@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::View;
 use crate::keyspace::{Failure, encoding};
-use crate::storage::{Flow, Range};
+use crate::storage::{Flow, starting_at};
 
 impl View<'_> {
     /// The cluster metadata stored under `name`.
@@ -57,11 +57,7 @@ impl View<'_> {
         out: &mut dyn FnMut(&str, &[u8]) -> Flow,
     ) -> Result<(), Failure> {
         let from = encoding::system_key(prefix);
-        let range = Range {
-            from: from.as_slice(),
-            to: None,
-            reverse: false,
-        };
+        let range = starting_at(from.as_slice());
         self.read().scan(range, &mut |key, value| {
             if !key.starts_with(from.as_slice()) {
                 return Flow::Stop;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::DeltaCounts;
 use super::filter::{self, DeltaFilter};
 use super::format::{self, CHUNK_BYTES, ChunkInfo, EngineKey, KeyChange, Kind, damaged};
-use crate::storage::{Flow, Op, Range, Read, Result};
+use crate::storage::{Op, Read, Result, between, continue_if};
 
 /// The sorted changes of one flush, less those that have been merged or cut.
 pub(super) struct Delta {
@@ -231,19 +231,11 @@ fn scan_rows(
     to: &[u8],
     mut out: impl FnMut(u64, u32, &[u8]) -> Result<()>,
 ) -> Result<()> {
-    let range = Range {
-        from,
-        to: Some(to),
-        reverse: false,
-    };
+    let range = between(from, to);
     let mut result = Ok(());
     engine.scan(range, &mut |key, value| {
         result = format::split_key(key).and_then(|(id, number)| out(id, number, value));
-        if result.is_ok() {
-            Flow::Continue
-        } else {
-            Flow::Stop
-        }
+        continue_if(result.is_ok())
     })?;
     result
 }

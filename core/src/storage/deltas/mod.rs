@@ -27,6 +27,7 @@ pub use self::policy::{DELETIONS_MAX, DeltaCounts, DeltaLimits};
 use self::view::DeltaView;
 use super::{
     Caps, Costs, Engine, EngineView, Feed, Flow, Limits, Mark, Op, Origin, Range, Read, Result,
+    between,
 };
 
 /// An engine with its deltas.
@@ -117,11 +118,7 @@ impl DeltaEngine {
     }
 
     fn load(&self) -> Result<Contents> {
-        let all = Range {
-            from: PREFIX,
-            to: Some(END),
-            reverse: false,
-        };
+        let all = between(PREFIX, END);
         let mut found = false;
         self.engine.scan(all, &mut |_, _| {
             found = true;

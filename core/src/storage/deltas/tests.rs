@@ -9,18 +9,16 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::format::{Kind, PREFIX};
 use super::{DeltaEngine, DeltaLimits};
 use crate::storage::test_engine::TestEngine;
-use crate::storage::{Caps, Engine, Error, ErrorKind, Flow, Mark, MemoryEngine, Op, Range, Read};
+use crate::storage::{
+    Caps, Engine, Error, ErrorKind, Mark, MemoryEngine, Op, Range, Read, continue_if, starting_at,
+};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 type Changes = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 const CHANGES_MIN: usize = 16;
 const ROOMY: DeltaLimits = DeltaLimits::CONTINUED;
-const ALL: Range<'static> = Range {
-    from: b"",
-    to: None,
-    reverse: false,
-};
+const ALL: Range<'static> = starting_at(b"");
 
 /// An engine that asks for deltas, counts the writes of its own keys, and can fail.
 struct Bench {
@@ -103,11 +101,7 @@ fn scanned(read: &dyn Read, range: Range<'_>, limit: usize) -> Vec<(Vec<u8>, Vec
     let mut collect = |key: &[u8], value: &[u8]| {
         assert!(found.len() < limit, "the scan went on after Stop");
         found.push((key.to_vec(), value.to_vec()));
-        if found.len() < limit {
-            Flow::Continue
-        } else {
-            Flow::Stop
-        }
+        continue_if(found.len() < limit)
     };
     read.scan(range, &mut collect).unwrap();
     found

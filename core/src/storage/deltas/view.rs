@@ -171,13 +171,13 @@ impl Read for Arc<DeltaView> {
             if !reverse {
                 next.push(0);
             }
-            let flow = self.scan_under(between(&border, &next, reverse), slice, out);
+            let flow = self.scan_under(directed(&border, &next, reverse), slice, out);
             border = next;
             flow
         })?;
         let end = if reverse { from } else { to };
         if flow == Flow::Continue && border != end {
-            self.scan_under(between(&border, end, reverse), &[], out)?;
+            self.scan_under(directed(&border, end, reverse), &[], out)?;
         }
         Ok(())
     }
@@ -241,7 +241,7 @@ fn order(a: &[u8], b: &[u8], reverse: bool) -> Ordering {
 }
 
 /// The keys that a scan passes between two borders.
-fn between<'k>(start: &'k [u8], end: &'k [u8], reverse: bool) -> Range<'k> {
+fn directed<'k>(start: &'k [u8], end: &'k [u8], reverse: bool) -> Range<'k> {
     let (from, to) = if reverse { (end, start) } else { (start, end) };
     Range {
         from,

@@ -10,7 +10,7 @@ use super::format::{END, KeyChange, Kind, PREFIX};
 use super::policy::is_mostly_deletions;
 use super::view::DeltaView;
 use super::{Contents, DeltaEngine};
-use crate::storage::{Flow, Mark, Op, Range, Read as _, Result};
+use crate::storage::{Mark, Op, Read as _, Result, between, continue_if};
 
 /// A larger change fills half a page by itself, so a delta would only copy it twice.
 const SMALL_CHANGE_BYTES: usize = 2 << 10;
@@ -158,19 +158,11 @@ fn through(first: &[u8], last: &[u8]) -> KeyRange {
 /// Expiry and moves empty whole ranges. Those have few pages, and a delta would leave every scan to
 /// skip them.
 fn empties(view: &Arc<DeltaView>, group: &[Op<'_>], keys: &KeyRange) -> Result<bool> {
-    let range = Range {
-        from: &keys.start,
-        to: Some(&keys.end),
-        reverse: false,
-    };
+    let range = between(&keys.start, &keys.end);
     let (mut deletions, mut is_emptied) = (group.iter(), true);
     view.scan(range, &mut |key, _| {
         is_emptied = deletions.any(|op| *op == Op::Delete(key));
-        if is_emptied {
-            Flow::Continue
-        } else {
-            Flow::Stop
-        }
+        continue_if(is_emptied)
     })?;
     Ok(is_emptied)
 }

@@ -7,7 +7,7 @@ use super::{Shared, State, Store};
 use crate::storage::runs::head_of;
 use crate::storage::snapshot::Snapshot;
 use crate::storage::table::Change;
-use crate::storage::{Flow, KeyCount, Mark, Memtable, Op, Range, Read, Result};
+use crate::storage::{Flow, KeyCount, Mark, Memtable, Op, Read, Result, between};
 
 /// The minimum trimming effort per batch, in versions.
 const TRIM_EFFORT_MIN: usize = 1024;
@@ -137,12 +137,7 @@ impl Store {
         }
         let mut points = Memtable::new();
         for (from, to) in layer.ranges() {
-            let range = Range {
-                from,
-                to: Some(to),
-                reverse: false,
-            };
-            self.latest().scan(range, &mut |key, _| {
+            self.latest().scan(between(from, to), &mut |key, _| {
                 points.apply(Op::Delete(key));
                 Flow::Continue
             })?;

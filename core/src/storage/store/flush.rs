@@ -11,7 +11,7 @@ use crate::storage::key_filter::Filters;
 use crate::storage::runs::Run;
 use crate::storage::snapshot::Snapshot;
 use crate::storage::table::Version;
-use crate::storage::{Error, ErrorKind, Feed, Flow, Mark, Memtable, Op, Range, Result};
+use crate::storage::{Error, ErrorKind, Feed, Flow, Mark, Memtable, Op, Result, between};
 
 /// The number of versions that the flusher handles before it yields the table to the apply thread.
 const STEP_VERSIONS: usize = 2048;
@@ -212,12 +212,7 @@ impl Store {
             match *op {
                 Op::Put(key, _) | Op::Delete(key) => keys.push(key.to_vec()),
                 Op::DeleteRange(from, to) => {
-                    let range = Range {
-                        from,
-                        to: Some(to),
-                        reverse: false,
-                    };
-                    self.engine.scan(range, &mut |key, _| {
+                    self.engine.scan(between(from, to), &mut |key, _| {
                         keys.push(key.to_vec());
                         Flow::Continue
                     })?;
