@@ -4,9 +4,7 @@
 //! type u8 | value | version u16 | CRC-64 of all before
 //! ```
 
-use std::io;
-
-use crc::{CRC_64_REDIS, Crc, Digest, Table};
+use crc::{CRC_64_REDIS, Crc, Table};
 
 use super::Error;
 use crate::keyspace::Kind;
@@ -155,36 +153,6 @@ pub(crate) fn seal(mut body: Vec<u8>, version: u16) -> Vec<u8> {
     body.extend(version.to_le_bytes());
     body.extend(CRC.checksum(&body).to_le_bytes());
     body
-}
-
-/// Passes a type and value on, and appends the same footer as [`seal`].
-pub(super) struct Sealing<'w> {
-    writer: &'w mut dyn io::Write,
-    digest: Digest<'static, u64, Table<16>>,
-}
-
-impl<'w> Sealing<'w> {
-    pub(super) fn new(writer: &'w mut dyn io::Write) -> Self {
-        let digest = CRC.digest();
-        Sealing { writer, digest }
-    }
-
-    pub(super) fn finish(mut self, version: u16) -> io::Result<()> {
-        io::Write::write_all(&mut self, &version.to_le_bytes())?;
-        self.writer.write_all(&self.digest.finalize().to_le_bytes())
-    }
-}
-
-impl io::Write for Sealing<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.writer.write(bytes)?;
-        self.digest.update(&bytes[..written]);
-        Ok(written)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.writer.flush()
-    }
 }
 
 /// The payload without its footer, and its version, if the checksum matches.

@@ -26,7 +26,7 @@ mod ziplist;
 mod zipmap;
 
 use std::borrow::Cow;
-use std::io;
+use std::io::{self, Write};
 
 pub(crate) use self::encode::encode;
 pub use self::format::unseal;
@@ -53,11 +53,12 @@ pub(crate) fn dump_to(
     bytes_max: usize,
     writer: &mut dyn io::Write,
 ) -> Result<bool> {
-    let mut sealing = format::Sealing::new(writer);
+    let mut sealing = export::ChecksumWriter::new(writer);
     let Some(version) = encode(view, key, &mut Output::new(&mut sealing, bytes_max))? else {
         return Ok(false);
     };
-    sealing.finish(version)?;
+    sealing.write_all(&version.to_le_bytes())?;
+    sealing.write_all(&sealing.checksum())?;
     Ok(true)
 }
 
