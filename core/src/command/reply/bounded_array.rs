@@ -11,7 +11,6 @@ const RESERVED_PARTS_MAX: u64 = 1024;
 pub(crate) struct BoundedArray {
     parts: Vec<Reply>,
     room: usize,
-    over: bool,
 }
 
 impl BoundedArray {
@@ -19,7 +18,6 @@ impl BoundedArray {
         BoundedArray {
             parts: Vec::new(),
             room: call.room,
-            over: false,
         }
     }
 
@@ -42,40 +40,22 @@ impl BoundedArray {
         }
     }
 
-    /// Appends an element. Returns false once the limit is exceeded.
+    /// Appends an element, or fails if it exceeds the limit.
     #[inline]
-    pub(crate) fn push(&mut self, part: Reply) -> bool {
-        let bytes = part.bytes();
-        if self.over || bytes > self.room {
-            self.over = true;
-            self.parts = Vec::new();
-            return false;
-        }
-        self.room -= bytes;
-        self.parts.push(part);
-        true
-    }
-
-    /// Appends an element, or fails once the limit is exceeded.
     pub(crate) fn add(&mut self, part: impl Into<Reply>) -> Result<(), Reply> {
-        if self.push(part.into()) {
-            Ok(())
-        } else {
-            Err(too_long())
-        }
+        let part = part.into();
+        self.room = self.room.checked_sub(part.bytes()).ok_or_else(too_long)?;
+        self.parts.push(part);
+        Ok(())
     }
 
-    /// The array, or an error if it exceeded the limit.
-    pub(crate) fn finish(self) -> Result<Reply, Failure> {
-        Ok(Reply::Array(self.into_parts()?))
+    pub(crate) fn finish(self) -> Reply {
+        Reply::Array(self.parts)
     }
 
     /// As [`Self::finish`], for a reply of another type.
-    pub(crate) fn into_parts(self) -> Result<Vec<Reply>, Reply> {
-        match self.over {
-            true => Err(too_long()),
-            false => Ok(self.parts),
-        }
+    pub(crate) fn into_parts(self) -> Vec<Reply> {
+        self.parts
     }
 
     /// The array of `parts`. Stops at the first failure, or at the limit.
@@ -87,7 +67,7 @@ impl BoundedArray {
         for part in parts {
             array.add(part?)?;
         }
-        array.finish()
+        Ok(array.finish())
     }
 }
 
@@ -103,21 +83,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn oversized_array_is_an_error_and_frees_its_elements() {
+    fn an_oversized_array_is_an_error() {
         let call = Call {
             room: 1000,
             ..Call::new(&[], 0)
         };
         let mut few = BoundedArray::new(&call);
-        assert!((0..10).all(|_| few.push(Reply::bulk("value"))));
-        assert_eq!(
-            few.finish().unwrap(),
-            Reply::Array(vec![Reply::bulk("value"); 10])
-        );
+        assert!((0..10).all(|_| few.add(Reply::bulk("value")).is_ok()));
+        assert_eq!(few.finish(), Reply::Array(vec![Reply::bulk("value"); 10]));
         let mut many = BoundedArray::new(&call);
-        let taken = (0..100).filter(|_| many.push(Reply::bulk("value"))).count();
-        assert!(taken < 100);
-        assert_eq!(many.parts.capacity(), 0);
-        assert!(matches!(many.finish(), Err(Failure::Answer(reply)) if reply == too_long()));
+        let added = (0..100).try_for_each(|_| many.add(Reply::bulk("value")));
+        assert_eq!(added, Err(too_long()));
     }
 }

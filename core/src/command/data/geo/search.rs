@@ -207,5 +207,5 @@ fn reply(call: &Call<'_>, query: &Query<'_>, matches: Vec<Match>) -> Result<Repl
         }
         reply.add(parts)?;
     }
-    reply.finish()
+    Ok(reply.finish())
 }

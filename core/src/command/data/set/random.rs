@@ -90,7 +90,7 @@ fn pop_each(call: &Call<'_>, set: &mut Collection<'_>, count: u64) -> Answer {
     for _ in 0..count {
         popped.add(pop_one(set, &mut random)?)?;
     }
-    Ok(Reply::Set(popped.into_parts()?))
+    Ok(Reply::Set(popped.into_parts()))
 }
 
 /// Replaces the set with its survivors, which one pass chooses by selection sampling.
@@ -107,7 +107,7 @@ fn pop_most(call: &Call<'_>, set: &mut Collection<'_>, count: u64) -> Answer {
         }
     }
     *set = survivors;
-    Ok(Reply::Set(ordered(popped.into_parts()?)))
+    Ok(Reply::Set(ordered(popped.into_parts())))
 }
 
 fn srandmember(call: &Call<'_>, view: &View<'_>, reply: &mut RangeReply<'_>) -> Written {

@@ -32,7 +32,7 @@ pub(super) fn array(
     for scored in members {
         array.add(element(scored?, with_scores))?;
     }
-    array.finish()
+    Ok(array.finish())
 }
 
 /// Begins the same array as [`array()`], for `len` calls of [`write()`].

@@ -164,7 +164,7 @@ fn xclaim(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
         }
     }
     delivery.finish(false)?.save(txn, key)?;
-    claimed.finish()
+    Ok(claimed.finish())
 }
 
 /// The arguments of XAUTOCLAIM.
@@ -234,5 +234,5 @@ fn xautoclaim(call: &Call<'_>, txn: &mut Txn<'_>) -> Answer {
     }
     delivery.finish(false)?.save(txn, key)?;
     let cursor = next.map_or(Id::ZERO, |pending| pending.id);
-    Ok(vec![cursor.into(), claimed.finish()?, deleted.finish()?].into())
+    Ok(vec![cursor.into(), claimed.finish(), deleted.finish()].into())
 }

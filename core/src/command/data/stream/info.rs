@@ -80,7 +80,7 @@ fn consumers(call: &Call<'_>, view: &View<'_>) -> Answer {
             ("inactive", consumer.active_ms.map_or(NEVER, since)),
         ]))?;
     }
-    consumers.finish()
+    Ok(consumers.finish())
 }
 
 fn groups(call: &Call<'_>, view: &View<'_>) -> Answer {
@@ -99,7 +99,7 @@ fn groups(call: &Call<'_>, view: &View<'_>) -> Answer {
             view.redis(),
         )?)))?;
     }
-    groups.finish()
+    Ok(groups.finish())
 }
 
 fn position(stream: &Stream<'_>, group: &Group, redis: Redis) -> Result<[Field; 3], Failure> {
@@ -207,7 +207,7 @@ impl Full<'_> {
             fields.push(("consumers", self.consumers(&name, groups.nested())?));
             groups.add(map(fields))?;
         }
-        Ok([("entries", entries), ("groups", groups.finish()?)])
+        Ok([("entries", entries), ("groups", groups.finish())])
     }
 
     fn consumers(&self, group: &[u8], mut array: BoundedArray) -> Answer {
@@ -221,7 +221,7 @@ impl Full<'_> {
             ];
             array.add(map(fields.into_iter().chain(pending)))?;
         }
-        array.finish()
+        Ok(array.finish())
     }
 
     fn pending(

@@ -53,7 +53,7 @@ fn list<T>(
     for item in items {
         array.add(reply(item?))?;
     }
-    array.finish()
+    Ok(array.finish())
 }
 
 /// An integer argument for which a negative value means zero.

@@ -128,5 +128,5 @@ fn summary(call: &Call<'_>, stream: &Stream<'_>, group: &[u8]) -> Answer {
         }
     }
     let total = number(stream.pending_count(group, None, ..)?);
-    Ok(vec![total, first.id.into(), last.id.into(), consumers.finish()?].into())
+    Ok(vec![total, first.id.into(), last.id.into(), consumers.finish()].into())
 }

@@ -380,7 +380,7 @@ fn deliver_new(
             delivery.assign(id, delivery.now_ms, 1)?;
         }
     }
-    array.finish().map(Some)
+    Ok(Some(array.finish()))
 }
 
 /// Returns the number of entries claimed. They stay pending even with NOACK.
@@ -441,5 +441,5 @@ fn reread(delivery: &mut Delivery<'_>, after: Id, count: u64, mut array: Bounded
     for (id, deliveries) in delivered {
         delivery.assign(id, delivery.now_ms, deliveries)?;
     }
-    array.finish()
+    Ok(array.finish())
 }
