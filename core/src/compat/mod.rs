@@ -2,3 +2,4 @@
 
 mod memtable;
 mod txn;
+mod view;

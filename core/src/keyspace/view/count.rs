@@ -3,7 +3,7 @@
 use super::View;
 use crate::keyspace::encoding::Place;
 use crate::keyspace::{Failure, encoding};
-use crate::storage::Flow;
+use crate::storage::{self, Flow, KeyCount, Read};
 
 impl View<'_> {
     /// The number of keys, from the count that apply maintains. Within a transaction, it also looks
@@ -22,7 +22,7 @@ impl View<'_> {
     ///
     /// An engine error.
     pub fn records_len(&self) -> Result<u64, Failure> {
-        let stored = self.records_len_while(&mut || true)?;
+        let stored = self.stored_len(|read, count| read.count(count))?;
         Ok(stored.saturating_sub(self.hidden_len()?.0))
     }
 
@@ -40,15 +40,13 @@ impl View<'_> {
         Ok((records, expiring))
     }
 
-    /// The same, but omits a transaction's own changes if `goes_on` returns `false`. In a shard it
+    /// The number of stored records, given what `count` returns for their [`KeyCount`]. In a shard it
     /// includes the records of slots that are arriving or have left.
-    ///
-    /// # Errors
-    ///
-    /// An engine error.
-    pub fn records_len_while(&self, goes_on: &mut dyn FnMut() -> bool) -> Result<u64, Failure> {
-        let tally = encoding::tally(self.state.epoch);
-        let counted = self.read().count_while(&tally, goes_on)?;
+    pub(crate) fn stored_len(
+        &self,
+        count: impl FnOnce(&dyn Read, &KeyCount) -> storage::Result<i64>,
+    ) -> Result<u64, Failure> {
+        let counted = count(self.read(), &encoding::tally(self.state.epoch))?;
         let records = self.state.keys.checked_add_signed(counted);
         records.ok_or_else(|| Failure::corrupt("key count is negative"))
     }
